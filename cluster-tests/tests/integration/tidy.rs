@@ -10,7 +10,7 @@ const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Level of each crate, and the crates on its own level that it may use.
-const LEVELS: [(&str, u8, &[&str]); 23] = [
+const LEVELS: [(&str, u8, &[&str]); 28] = [
     ("model", 0, &[]),
     ("config", 0, &["model"]),
     ("telemetry", 0, &["model"]),
@@ -19,14 +19,19 @@ const LEVELS: [(&str, u8, &[&str]); 23] = [
     ("block", 1, &["chunk"]),
     ("relabel", 1, &[]),
     ("tls", 1, &[]),
+    ("template", 1, &[]),
     ("tsdb", 2, &[]),
     ("compact", 2, &[]),
     ("promql", 2, &[]),
     ("scrape", 2, &[]),
+    ("discovery", 2, &["scrape"]),
+    ("kubernetes", 2, &["scrape"]),
     ("objstore", 2, &[]),
     ("cluster", 3, &[]),
     ("store", 3, &["cluster"]),
     ("query", 3, &["store", "cluster"]),
+    ("frontend", 3, &["query", "store", "cluster"]),
+    ("notifier", 3, &[]),
     ("rules", 3, &["query"]),
     ("remote", 3, &["cluster"]),
     ("http", 4, &[]),

@@ -1,0 +1,1 @@
+//! Service discovery: DNS, clouds and registries.

@@ -1,0 +1,1 @@
+//! Query frontend: result cache, splitting, cost, statistics.

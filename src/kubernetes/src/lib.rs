@@ -1,0 +1,1 @@
+//! Service discovery in Kubernetes, and the objects of the Prometheus operator.

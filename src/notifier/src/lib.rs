@@ -1,0 +1,1 @@
+//! Notifier: queues alerts and sends them to Alertmanagers.
