@@ -14,7 +14,7 @@ global:
 rule_files:
   - 'rules/*.yml'
 
-# Alertmanagers that will receive the alerts.
+# Alertmanagers that receive the alerts.
 alerting:
   alertmanagers:
     - static_configs:

@@ -18,6 +18,7 @@ pub mod bucket_content;
 pub mod certs;
 pub mod exporter;
 pub mod generate;
+pub mod http_recorder;
 pub mod netns;
 pub mod node;
 pub mod peers;

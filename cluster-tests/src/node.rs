@@ -113,6 +113,8 @@ impl NodeSpec {
             .arg(format!("--node.name={}", self.name))
             .args(&self.args)
             .env_remove("KOIOS_JOIN")
+            // Tests that run in a pod must not find its API server.
+            .env_remove("KUBERNETES_SERVICE_HOST")
             .current_dir(self.dir.parent().unwrap_or(Path::new("/")))
             .stdin(Stdio::null());
         c

@@ -87,6 +87,19 @@ pub fn prometheus_at(port: u16, data: &Path, config: &Path, more: &[&str]) -> Pe
     start("prometheus", port, &args)
 }
 
+/// Starts one Alertmanager without receivers. Its files are in `dir`; `more` are additional flags.
+pub fn lone_alertmanager(port: u16, dir: &Path, more: &[String]) -> PeerProcess {
+    let config = dir.join(format!("alertmanager-{port}.yml"));
+    std::fs::write(&config, "route: {receiver: none}\nreceivers: [{name: none}]").expect("configuration");
+    let args = [
+        format!("--web.listen-address=127.0.0.1:{port}"),
+        format!("--config.file={}", config.display()),
+        format!("--storage.path={}", config.with_extension("").display()),
+        "--cluster.listen-address=".to_owned(),
+    ];
+    start("prometheus-alertmanager", port, &[&args, more].concat())
+}
+
 /// Starts Debian's `victoria-metrics` on its data directory, without retention and without a result cache.
 pub fn victoria_metrics(data: &Path) -> PeerProcess {
     let [port] = free_ports();

@@ -34,3 +34,13 @@ pub async fn within<T, F: Future<Output = Result<T, String>>>(
         }
     }
 }
+
+/// Waits until `read` returns `want`, with a limit that allows for a loaded machine.
+pub async fn until_equal<T: PartialEq<W> + std::fmt::Debug, W: std::fmt::Debug>(
+    want: W,
+    read: impl AsyncFn() -> Result<T, String>,
+) {
+    let check =
+        || async { read().await.and_then(|got| if got == want { Ok(()) } else { Err(format!("{got:?}")) }) };
+    until(&format!("{want:?}"), Duration::from_secs(120), check).await;
+}

@@ -1,8 +1,8 @@
 //! Discovery: owns the jobs of the configuration and their targets.
 //!
-//! Messages: `ApplyConfig` (a configuration) and `StopAllJobs` (shutdown). Target files are read within a
-//! second after a file watch reports a change, and in any case at their refresh interval. Targets of HTTP
-//! service discovery come from `HttpSdSources`. Without any configured job, the nodes of the cluster are
+//! Messages: `ApplyConfig` (a configuration) and `StopAllJobs` (shutdown). Every second it collects the
+//! targets of each job (`job_sources`) and the Alertmanagers (`alertmanager_discovery`).
+//! Without any configured job, the nodes of the cluster are
 //! scraped, and their list follows the member list. Each job has one scrape pool, which gets its targets from
 //! here. The pool of a job that was removed from the configuration stays until other nodes that know its
 //! targets have taken them over. Bound: 8 messages. After a panic it starts again with the configuration that
@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
@@ -18,12 +17,15 @@ use koios_cluster::ClusterView;
 use koios_cluster::known_targets::TargetKeys;
 use koios_config::ScrapeConfig;
 use koios_model::Labels;
-use koios_scrape::{FileDiscovery, FileWatch, TargetGroup, TargetSet, static_groups};
+use koios_notifier::Notifier;
+use koios_scrape::{TargetCache, TargetGroup, group_list};
 use parking_lot::Mutex;
 
+use super::alertmanager_discovery::AlertmanagerDiscovery;
 use super::http_sd_sources::HttpSdSources;
+use super::job_sources::{DiscoveredGroups, JobSources};
 use super::pool::{self, PoolSetup, ScrapePool, SetJobTargets, StopPool};
-use super::scrape_metrics::ScrapeMetrics;
+use super::scrape_metrics::SCRAPE;
 use super::target_knowledge::TargetKnowledge;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
 
@@ -44,6 +46,8 @@ pub struct DiscoverySetup {
     pub sources: Arc<HttpSdSources>,
     /// Tells peers which targets this node knows.
     pub knowledge: Arc<TargetKnowledge>,
+    /// Gets the discovered Alertmanagers.
+    pub notifier: Arc<Notifier>,
 }
 
 /// The jobs of a configuration.
@@ -56,15 +60,12 @@ pub struct ScrapeJobs {
 }
 
 struct DiscoveredJob {
-    config: Arc<ScrapeConfig>,
+    sources: JobSources,
     mailbox: Mailbox<ScrapePool>,
     supervisor: Supervisor,
-    files: FileDiscovery,
-    _watch: Option<FileWatch>,
-    touched: Arc<AtomicBool>,
-    file_groups: Vec<TargetGroup>,
-    next_poll_ns: u64,
-    last: Option<Arc<Vec<TargetGroup>>>,
+    cache: TargetCache,
+    /// What the pool got last.
+    last: Option<DiscoveredGroups>,
     posted_restarts: u64,
     /// Hashes of the targets that the pool got last.
     keys: Vec<u64>,
@@ -76,6 +77,7 @@ struct DiscoveredJob {
 pub struct Discovery {
     setup: DiscoverySetup,
     jobs: BTreeMap<String, DiscoveredJob>,
+    alertmanagers: AlertmanagerDiscovery,
     stopped: bool,
     _exit_guard: ExitGuard,
 }
@@ -83,24 +85,29 @@ pub struct Discovery {
 impl Discovery {
     /// Starts with the configuration in `setup.applied`.
     pub fn new(setup: DiscoverySetup, exit_guard: ExitGuard) -> Self {
-        Self { setup, jobs: BTreeMap::new(), stopped: false, _exit_guard: exit_guard }
+        Self {
+            setup,
+            jobs: BTreeMap::new(),
+            alertmanagers: AlertmanagerDiscovery::default(),
+            stopped: false,
+            _exit_guard: exit_guard,
+        }
     }
 
     fn apply(&mut self, jobs: &ScrapeJobs) {
         let wanted: BTreeMap<String, Arc<ScrapeConfig>> =
             jobs.configured.iter().chain(&jobs.own).map(|c| (c.job_name.clone(), c.clone())).collect();
         for (_, job) in self.jobs.iter_mut().filter(|(name, _)| !wanted.contains_key(*name)) {
-            (job.is_leaving, job._watch) = (true, None);
+            job.is_leaving = true;
         }
-        self.setup.sources.set_sources(wanted.values().flat_map(|c| &c.http_sd_configs));
         let metrics = &self.setup.pool.target_registry.metrics;
         for (name, config) in wanted {
             match self.jobs.get_mut(&name) {
-                Some(job) if *job.config == *config && !job.is_leaving => {}
+                Some(job) if job.sources.config == config && !job.is_leaving => {}
                 Some(job) => {
-                    (job.config, job.is_leaving) = (config, false);
+                    (job.sources, job.is_leaving) = (JobSources::new(config), false);
+                    (job.cache, job.last) = (TargetCache::default(), None);
                     metrics.pool_reloads.inc();
-                    job.watch_files();
                 }
                 None => {
                     let job = self.open(&name, config);
@@ -109,6 +116,8 @@ impl Discovery {
                 }
             }
         }
+        self.alertmanagers.follow_config(&self.setup);
+        self.update_sources();
         self.poll();
     }
 
@@ -118,50 +127,45 @@ impl Discovery {
         let supervisor = Supervisor::start(mailbox.clone(), self.setup.arbiter.clone(), move |exit_guard| {
             ScrapePool::new(pool_name.clone(), pool_setup.clone(), exit_guard)
         });
-        let mut job = DiscoveredJob {
-            files: FileDiscovery::new(&config.file_sd_configs),
-            config,
+        DiscoveredJob {
+            sources: JobSources::new(config),
             mailbox,
             supervisor,
-            _watch: None,
-            touched: Arc::default(),
-            file_groups: Vec::new(),
-            next_poll_ns: 0,
+            cache: TargetCache::default(),
             last: None,
             posted_restarts: 0,
             keys: Vec::new(),
             is_leaving: false,
-        };
-        job.watch_files();
-        job
+        }
+    }
+
+    /// Starts the shared sources that jobs and Alertmanagers need, and stops the others.
+    fn update_sources(&self) {
+        let jobs = self.jobs.values().filter(|job| !job.is_leaving).map(|job| &*job.sources.config);
+        let configs = jobs.chain(self.alertmanagers.configs());
+        self.setup.sources.set_sources(configs.flat_map(|c| &c.http_sd_configs));
     }
 
     fn poll(&mut self) {
         if self.stopped {
             return;
         }
-        let now_ns = self.setup.pool.clock.mono_ns();
+        if self.alertmanagers.follow_config(&self.setup) {
+            self.update_sources();
+        }
         let view = self.setup.pool.views.borrow().clone();
         let own = self.setup.applied.lock().own.clone();
         self.setup.sources.poll();
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.tell);
         let mut changed = self.end_jobs();
-        let metrics = &self.setup.pool.target_registry.metrics;
+        self.alertmanagers.poll(&self.setup);
         for (name, job) in &mut self.jobs {
-            if job.is_leaving {
-                changed |= job.post(Vec::new(), 0, metrics);
-                continue;
-            }
-            let mut groups = static_groups(&job.config);
-            groups.extend(job.poll_files(now_ns, metrics).iter().cloned());
+            let mut found =
+                if job.is_leaving { DiscoveredGroups::default() } else { job.sources.poll(&self.setup) };
             if own.as_ref().is_some_and(|o| o.job_name == *name) {
-                groups.push(own_group(&view));
+                found.lists.push(group_list([own_group(&view)]));
             }
-            let local = groups.iter().map(|g| g.targets.len()).sum();
-            for config in &job.config.http_sd_configs {
-                groups.extend(self.setup.sources.targets(config).iter().cloned());
-            }
-            changed |= job.post(groups, local, metrics);
+            changed |= job.post(found, &self.setup.pool);
         }
         if changed {
             let keys: TargetKeys = self.jobs.values().flat_map(|job| job.keys.iter().copied()).collect();
@@ -177,12 +181,13 @@ impl Discovery {
         let jobs = self.jobs.len();
         self.jobs.retain(|name, job| {
             let is_over = job.is_leaving
-                && job.last.as_ref().is_some_and(|l| l.is_empty())
+                && job.last.as_ref().is_some_and(|l| l.lists.is_empty())
                 && target_registry.is_idle(name);
             if is_over {
                 let _ = job.mailbox.send(StopPool { mark_stale: true });
                 job.supervisor.stop();
                 target_registry.metrics.jobs.lock().remove(name);
+                target_registry.metrics.remove_discovered(SCRAPE, name);
             }
             !is_over
         });
@@ -191,75 +196,36 @@ impl Discovery {
 }
 
 impl DiscoveredJob {
-    fn watch_files(&mut self) {
-        self.files = FileDiscovery::new(&self.config.file_sd_configs);
-        self.touched = Arc::new(AtomicBool::new(true));
-        self.last = None;
-        self._watch = None;
-        if !self.config.file_sd_configs.is_empty() {
-            let touched = self.touched.clone();
-            match self.files.watch(move || touched.store(true, Ordering::Release)) {
-                Ok(watch) => self._watch = Some(watch),
-                Err(why) => tracing::warn!(
-                    job = self.config.job_name,
-                    err = why,
-                    "cannot watch the target files for changes; reading them at every refresh_interval \
-                     instead"
-                ),
-            }
-        }
-    }
-
-    fn poll_files(&mut self, now_ns: u64, metrics: &ScrapeMetrics) -> &[TargetGroup] {
-        if self.config.file_sd_configs.is_empty() {
-            return &[];
-        }
-        if self.touched.swap(false, Ordering::AcqRel) || now_ns >= self.next_poll_ns {
-            self.next_poll_ns = now_ns + self.files.refresh_ms().max(1000) as u64 * 1_000_000;
-            let update = self.files.poll();
-            for p in update.problems {
-                metrics.file_errors.inc_by(u64::from(p.path.exists()));
-                tracing::warn!(
-                    file = %p.path.display(),
-                    err = p.cause,
-                    "cannot read target file; keeping its last targets"
-                );
-            }
-            self.file_groups = update.groups;
-        }
-        &self.file_groups
-    }
-
-    /// Sends the targets to the pool if they changed. Returns whether they were sent. `local` of them did not come
-    /// over HTTP.
-    fn post(&mut self, groups: Vec<TargetGroup>, local: usize, metrics: &ScrapeMetrics) -> bool {
+    /// Sends the targets to the pool if they changed. Returns whether they were sent.
+    fn post(&mut self, found: DiscoveredGroups, pool: &PoolSetup) -> bool {
         let restarts = self.supervisor.restarts();
-        let same = self.last.as_ref().is_some_and(|l| **l == groups) && self.posted_restarts == restarts;
-        if same {
+        if self.last.as_ref().is_some_and(|last| last.is_same(&found)) && self.posted_restarts == restarts {
+            self.last = Some(found);
             return false;
         }
-        let name = &self.config.job_name;
+        let (config, metrics) = (&self.sources.config, &pool.target_registry.metrics);
+        let name = &config.job_name;
+        metrics.record_discovered(SCRAPE, name, found.count(), pool.clock.now_ms());
         let seconds = metrics.jobs.lock().entry(name.clone()).or_default().sync_seconds.clone();
-        let set = Arc::new(seconds.time(|| TargetSet::from_groups(&self.config, &groups)));
+        let set = Arc::new(seconds.time(|| self.cache.update(config, &found.lists)));
         metrics.target_limit_exceeded.inc_by(u64::from(set.limit_error.is_some()));
         if let Some(job) = metrics.jobs.lock().get_mut(name) {
             job.syncs += 1;
             job.invalid_targets += set.errors.len();
-            job.target_limit = self.config.limits.targets;
-            job.discovered = (local > 0 || self.config.http_sd_configs.is_empty()).then_some(local);
+            job.target_limit = config.limits.targets;
         }
         for (labels, e) in &set.errors {
             tracing::warn!(
-                job = self.config.job_name,
+                job = config.job_name,
                 target = %labels,
                 err = %e,
                 "invalid target, skipped"
             );
         }
         let keys = set.active.iter().map(|t| t.key).collect();
-        let is_told = self.mailbox.send(SetJobTargets { config: self.config.clone(), set }).is_ok();
+        let is_told = self.mailbox.send(SetJobTargets { config: config.clone(), set }).is_ok();
         if is_told {
-            (self.last, self.keys, self.posted_restarts) = (Some(Arc::new(groups)), keys, restarts);
+            (self.last, self.keys, self.posted_restarts) = (Some(found), keys, restarts);
         }
         is_told
     }

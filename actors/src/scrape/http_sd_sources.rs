@@ -21,7 +21,7 @@ use koios_cluster::{ClusterView, Member};
 use koios_config::{HttpSd, StaticGroup};
 use koios_model::Clock;
 use koios_scrape::http_sd::parse;
-use koios_scrape::{HttpSdClient, SourceTargetList, TargetGroup, source_key};
+use koios_scrape::{GroupList, HttpSdClient, SourceTargetList, group_list, source_key};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -54,7 +54,7 @@ struct SdSource {
     source: Arc<HttpSdClient>,
     course: SdLeadership,
     list: SourceTargetList,
-    targets: Arc<Vec<TargetGroup>>,
+    targets: GroupList,
     is_asking: bool,
     counts: SdCounts,
 }
@@ -127,13 +127,13 @@ impl HttpSdSources {
             }
             None => SourceTargetList::default(),
         };
-        let targets = Arc::new(source.targets(list.groups()));
+        let targets = group_list(source.targets(list.groups()));
         let course = SdLeadership::new(key, config.refresh_ms, now_ns);
         SdSource { source, course, list, targets, is_asking: false, counts: SdCounts::default() }
     }
 
     /// Current targets of a source.
-    pub fn targets(&self, config: &HttpSd) -> Arc<Vec<TargetGroup>> {
+    pub fn targets(&self, config: &HttpSd) -> GroupList {
         self.all.lock().get(&source_key(config)).map(|e| e.targets.clone()).unwrap_or_default()
     }
 
@@ -215,7 +215,7 @@ impl HttpSdSources {
         if !entry.list.update(groups) {
             return;
         }
-        entry.targets = Arc::new(entry.source.targets(entry.list.groups()));
+        entry.targets = group_list(entry.source.targets(entry.list.groups()));
         let (path, text) = (path(&self.setup.dir, key), entry.list.text().clone());
         // Not on the threads that serve the network. The order is kept, because there is one request at a
         // time.

@@ -5,10 +5,12 @@
 //! deterministic schedule; a `ScrapeWriter` stores what it gets. Peers learn which targets this node knows (`target_knowledge`). These actors only
 //! coordinate: parsing, relabelling and staleness handling are in the scrape crate.
 
+mod alertmanager_discovery;
 pub mod discovery;
 pub mod failure_log;
 pub mod handover_notices;
 pub mod http_sd_sources;
+mod job_sources;
 pub mod pool;
 pub mod scrape_load;
 mod scrape_metrics;

@@ -22,6 +22,39 @@ const LIMITS: [(&str, &str); 4] = [
     ("label_", "prometheus_target_scrape_pool_exceeded_label_limits_total"),
 ];
 
+/// Values of the label `name` of `prometheus_sd_*`: discovery for scrape jobs, and for Alertmanagers.
+pub(super) const SCRAPE: &str = "scrape";
+pub(super) const NOTIFY: &str = "notify";
+
+/// Changes of the discovered targets, for one value of the label `name`.
+#[derive(Default)]
+struct DiscoveryUpdates {
+    count: u64,
+    /// By job: `DiscoveredGroups::count`, and the time of the last change in milliseconds.
+    configs: BTreeMap<String, (Option<usize>, i64)>,
+}
+
+impl DiscoveryUpdates {
+    fn export(&self, e: &mut MetricWriter, name: &str) {
+        for metric in ["prometheus_sd_received_updates_total", "prometheus_sd_updates_total"] {
+            e.counter(metric, "Changes of the discovered targets.", &[("name", name)], self.count as f64);
+        }
+        for (config, (targets, changed_ms)) in &self.configs {
+            let labels = &[("config", config.as_str()), ("name", name)];
+            if let Some(targets) = targets {
+                e.gauge(
+                    "prometheus_sd_discovered_targets",
+                    "Targets before relabelling.",
+                    labels,
+                    *targets as f64,
+                );
+            }
+            let help = "When the discovered targets last changed.";
+            e.gauge("prometheus_sd_last_update_timestamp_seconds", help, labels, *changed_ms as f64 / 1e3);
+        }
+    }
+}
+
 /// What discovery has done for one job.
 #[derive(Default)]
 pub(super) struct JobMetrics {
@@ -29,9 +62,6 @@ pub(super) struct JobMetrics {
     pub syncs: u64,
     pub invalid_targets: usize,
     pub target_limit: u64,
-    /// Static targets and those of files, before relabelling; `None` if all come over HTTP. Those are counted by their
-    /// source, and a sum must have each once.
-    pub discovered: Option<usize>,
 }
 
 /// See the module documentation.
@@ -42,6 +72,8 @@ pub(super) struct ScrapeMetrics {
     pub pool_reloads: Counter,
     pub target_limit_exceeded: Counter,
     pub file_errors: Counter,
+    pub file_scan_seconds: Summary,
+    updates: Mutex<BTreeMap<&'static str, DiscoveryUpdates>>,
     intervals: Mutex<BTreeMap<i64, Summary>>,
     limits_exceeded: [Counter; LIMITS.len()],
     duplicate: Counter,
@@ -50,6 +82,17 @@ pub(super) struct ScrapeMetrics {
 }
 
 impl ScrapeMetrics {
+    pub fn record_discovered(&self, name: &'static str, config: &str, targets: Option<usize>, now_ms: i64) {
+        let mut all = self.updates.lock();
+        let updates = all.entry(name).or_default();
+        updates.count += 1;
+        updates.configs.insert(config.to_owned(), (targets, now_ms));
+    }
+
+    pub fn remove_discovered(&self, name: &'static str, config: &str) {
+        self.updates.lock().entry(name).or_default().configs.remove(config);
+    }
+
     /// Records the time between the starts of two scrapes of a target.
     pub fn record_interval(&self, configured_ms: i64, actual_ns: u64) {
         let mut intervals = self.intervals.lock();
@@ -95,6 +138,10 @@ impl ScrapeMetrics {
         }
         let help = "Failures to read a target file.";
         e.counter("prometheus_sd_file_read_errors_total", help, &[], self.file_errors.get());
+        let (name, help) =
+            ("prometheus_sd_file_scan_duration_seconds", "Time to read the target files of a job.");
+        e.summary(name, help, &[], &[0.5, 0.9, 0.99], &self.file_scan_seconds);
+        self.updates.lock().iter().for_each(|(name, updates)| updates.export(e, name));
         for (name, job) in self.jobs.lock().iter() {
             job.export(e, name, targets.get(name));
         }
@@ -117,9 +164,5 @@ impl JobMetrics {
         let families: usize = active.iter().map(|t| t.families.lock().len()).sum();
         let help = "Metric families with metadata, over the targets of a job.";
         e.gauge("prometheus_target_metadata_cache_entries", help, job, families as f64);
-        if let Some(discovered) = self.discovered {
-            let (help, labels) = ("Targets before relabelling.", [("config", name), ("name", "scrape")]);
-            e.gauge("prometheus_sd_discovered_targets", help, &labels, discovered as f64);
-        }
     }
 }

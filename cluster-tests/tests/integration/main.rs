@@ -1,6 +1,7 @@
 //! Integration tests of `koios-cluster-tests`: one program, so that it is linked once, with a module per subject.
 
 mod admin;
+mod alertmanagers;
 mod backfill;
 mod balance;
 mod blocks;
@@ -42,6 +43,7 @@ mod net_links;
 mod net_partition;
 mod net_process;
 mod net_reach;
+mod notifier;
 mod object_stores;
 mod old_names;
 mod one_away;

@@ -1,44 +1,52 @@
 //! The `alerting:` section: which Alertmanagers get the alerts.
 
-use crate::http_client::{HttpClientConfig, SecretSource, source};
+use crate::global::GlobalConfig;
+use crate::http_client::{SecretSource, source};
 use crate::name_schemes::NameScheme;
 use crate::relabel::{RelabelRule, rules};
 use crate::remote::{SigV4, sigv4};
-use crate::scrape::Scheme;
+use crate::scrape::{Scheme, ScrapeConfig};
 use crate::section_reader::Section;
-use crate::service_discovery::{self, FileSd, StaticGroup};
-
-/// Alertmanager API version.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AlertmanagerApi {
-    /// `/api/v2/alerts`, the only one that Alertmanager still has.
-    #[default]
-    V2,
-}
 
 /// A set of Alertmanagers with common settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlertmanagerConfig {
-    /// URL scheme.
-    pub scheme: Scheme,
+    /// What a set has in common with a scrape job: service discovery, `relabel_configs`, scheme and HTTP client. As in
+    /// Prometheus, the name is `config-N`.
+    pub targets: ScrapeConfig,
     /// Prefix of the API path.
     pub path_prefix: String,
     /// Timeout of one request to an Alertmanager, milliseconds.
     pub timeout_ms: i64,
-    /// Determines the path and format of requests.
-    pub api_version: AlertmanagerApi,
-    /// HTTP client settings.
-    pub http: HttpClientConfig,
+    /// Time between two lookups of an address like `dns+name:port`, milliseconds. Not a key.
+    pub lookup_interval_ms: i64,
     /// AWS request signing.
     pub sigv4: Option<SigV4>,
-    /// Addresses from `static_configs`.
-    pub static_configs: Vec<StaticGroup>,
-    /// Addresses from files.
-    pub file_sd_configs: Vec<FileSd>,
-    /// Relabel rules for the addresses.
-    pub relabel_configs: Vec<RelabelRule>,
     /// Relabel rules for the alerts sent to this set.
     pub alert_relabel_configs: Vec<RelabelRule>,
+}
+
+impl Default for AlertmanagerConfig {
+    fn default() -> Self {
+        Self {
+            targets: ScrapeConfig::named("", &GlobalConfig::default()),
+            path_prefix: String::new(),
+            timeout_ms: 10_000,
+            lookup_interval_ms: 30_000,
+            sigv4: None,
+            alert_relabel_configs: Vec::new(),
+        }
+    }
+}
+
+impl AlertmanagerConfig {
+    /// Reads the fields that Prometheus and Thanos have in common.
+    pub(crate) fn read_request(s: &mut Section<'_>) -> Self {
+        let mut set = Self { path_prefix: s.string("path_prefix").unwrap_or_default(), ..Self::default() };
+        set.targets.scheme = s.one_of("scheme", Scheme::CHOICES).unwrap_or_default();
+        set.timeout_ms = s.duration("timeout").filter(|v| *v > 0).unwrap_or(set.timeout_ms);
+        set
+    }
 }
 
 /// The `alerting:` section.
@@ -54,33 +62,28 @@ impl AlertingConfig {
     pub(crate) fn read(mut s: Section<'_>, scheme: NameScheme) -> Self {
         let out = Self {
             alert_relabel_configs: rules(&mut s, "alert_relabel_configs", scheme),
-            alertmanagers: s.sections("alertmanagers").into_iter().map(|a| read_one(a, scheme)).collect(),
+            alertmanagers: s
+                .sections("alertmanagers")
+                .into_iter()
+                .enumerate()
+                .map(|(i, a)| read_one(a, i, scheme))
+                .collect(),
         };
         s.finish();
         out
     }
 }
 
-fn read_one(mut s: Section<'_>, scheme: NameScheme) -> AlertmanagerConfig {
-    let http = HttpClientConfig::read(&mut s);
-    let relabel_configs = rules(&mut s, "relabel_configs", scheme);
-    let sources = service_discovery::read(&mut s, scheme, relabel_configs.is_empty());
+fn read_one(mut s: Section<'_>, number: usize, scheme: NameScheme) -> AlertmanagerConfig {
+    let mut out = AlertmanagerConfig::read_request(&mut s);
+    (out.targets.job_name, out.targets.name_scheme) = (format!("config-{number}"), scheme);
+    out.targets.read_targets(&mut s);
     if let Some(version) = s.text("api_version").filter(|v| v.text != "v2") {
         let cause = format!("`api_version`: {:?} is not supported", version.text);
         s.ctx.error(1204, version.span, cause, "use `v2`; Alertmanager removed v1 in 0.27");
     }
-    let out = AlertmanagerConfig {
-        scheme: s.one_of("scheme", Scheme::CHOICES).unwrap_or_default(),
-        path_prefix: s.string("path_prefix").unwrap_or_default(),
-        timeout_ms: s.duration("timeout").filter(|v| *v > 0).unwrap_or(10_000),
-        api_version: AlertmanagerApi::V2,
-        http,
-        sigv4: s.section("sigv4").map(sigv4),
-        static_configs: sources.groups,
-        file_sd_configs: sources.files,
-        relabel_configs,
-        alert_relabel_configs: rules(&mut s, "alert_relabel_configs", scheme),
-    };
+    out.sigv4 = s.section("sigv4").map(sigv4);
+    out.alert_relabel_configs = rules(&mut s, "alert_relabel_configs", scheme);
     s.finish();
     out
 }

@@ -1,5 +1,5 @@
 //! The part of a configuration that belongs to the cluster and not to one node: scrape jobs, rule files,
-//! `global`, `koios.scrape`.
+//! `alerting`, `global`, `koios.scrape`.
 //!
 //! Renders this part as YAML that has the same meaning on every node: included files are merged, environment
 //! variables are expanded, and paths are those of the node that has the file. Name, zone, addresses, storage
@@ -24,7 +24,7 @@ pub(crate) struct Marks {
     pub(crate) paths: Vec<(YamlSpan, PathBuf)>,
 }
 
-/// A scrape job that other nodes may use.
+/// A scrape job, or the section `alerting`, that other nodes may use.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SharedJob {
     /// `job_name`.
@@ -49,6 +49,8 @@ pub struct ClusterPart {
     shown_rules: String,
     /// Scrape jobs, including those of `scrape_config_files`.
     pub jobs: Vec<SharedJob>,
+    /// The section `alerting`, unless it is empty.
+    pub alerting: Option<SharedJob>,
 }
 
 impl ClusterPart {
@@ -82,25 +84,33 @@ impl ClusterPart {
             rule_files: config.rule_files.clone(),
             shown_rules,
             jobs: jobs(root, &config.scrape_configs, marks),
+            alerting: field(root, "alerting").filter(|node| !node.is_empty()).map(|node| {
+                SharedJob::of("alerting", node, marks, |node| {
+                    let mut out = String::new();
+                    write_map(&mut out, &[entry("alerting", node.kind.clone())], 0);
+                    out
+                })
+            }),
         }
     }
 
     /// Name and text of each part, as written and without secrets. Two configurations are equal if all their
-    /// parts are equal.
+    /// parts are equal. `alerting` is none of them, so that nodes of versions that do not share it agree.
     pub fn shown(&self) -> impl Iterator<Item = (String, &str)> {
         let first = [("global".to_owned(), &*self.shown_head), ("rule_files".to_owned(), &*self.shown_rules)];
         let jobs = self.jobs.iter().map(|j| (format!("job {}", j.name), &*j.shown));
         first.into_iter().filter(|(_, text)| !text.is_empty()).chain(jobs)
     }
 
-    /// YAML that contains secrets. It has the jobs for which `takes` is true, and the rule files if
-    /// `with_rules` is set.
+    /// YAML that contains secrets. It has the jobs and `alerting` where `takes` is true, and the rule files
+    /// if `with_rules` is set.
     pub fn text(&self, with_rules: bool, takes: &dyn Fn(&SharedJob) -> bool) -> String {
         let mut out = self.head.clone();
         if with_rules && !self.rule_files.is_empty() {
             let files = self.rule_files.iter().map(|p| scalar(p.to_string_lossy().into_owned(), false));
             write_map(&mut out, &[entry("rule_files", YamlKind::Seq(files.collect()))], 0);
         }
+        out.extend(self.alerting.iter().filter(|a| takes(a)).map(|a| a.text.reveal()));
         out.push_str("scrape_configs:\n");
         self.jobs.iter().filter(|j| takes(j)).for_each(|j| out.push_str(j.text.reveal()));
         out
@@ -112,18 +122,21 @@ pub(crate) fn jobs(root: &YamlNode, read: &[ScrapeConfig], marks: &Marks) -> Vec
     let Some(YamlKind::Seq(nodes)) = field(root, "scrape_configs").map(|n| &n.kind) else {
         return Vec::new();
     };
-    let job = |(node, job): (&YamlNode, &ScrapeConfig)| {
+    nodes.iter().zip(read).map(|(node, job)| SharedJob::of(&job.job_name, node, marks, item)).collect()
+}
+
+impl SharedJob {
+    fn of(name: &str, node: &YamlNode, marks: &Marks, render: fn(&YamlNode) -> String) -> Self {
         let (mut shown, mut text) = (node.clone(), node.clone());
         mask_node(&mut shown, &marks.secrets);
         resolve(&mut text, &marks.paths);
-        SharedJob {
-            name: job.job_name.clone(),
+        Self {
+            name: name.to_owned(),
             has_secret: has_secret(node, &marks.secrets),
-            shown: item(&shown),
-            text: Secret::new(item(&text)),
+            shown: render(&shown),
+            text: Secret::new(render(&text)),
         }
-    };
-    nodes.iter().zip(read).map(job).collect()
+    }
 }
 
 /// Renders a job as an entry of a YAML list.

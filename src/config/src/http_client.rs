@@ -130,6 +130,11 @@ impl HttpClientConfig {
     /// Reads the fields from the section `s`.
     pub(crate) fn read(s: &mut Section<'_>) -> Self {
         one_credential(s);
+        Self::read_fields(s)
+    }
+
+    /// As `read`, but allows several kinds of credentials.
+    pub(crate) fn read_fields(s: &mut Section<'_>) -> Self {
         let bearer = source(s, "bearer_token", "bearer_token_file");
         let bearer =
             bearer.map(|credentials| Authorization { kind: "Bearer".into(), credentials: Some(credentials) });

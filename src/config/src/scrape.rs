@@ -162,16 +162,21 @@ impl ScrapeConfig {
         c.limits = ScrapeLimits::read(&mut s, global.limits);
         c.native_histogram_bucket_limit = s.integer("native_histogram_bucket_limit").unwrap_or(0);
         c.native_histogram_min_bucket_factor = s.float("native_histogram_min_bucket_factor").unwrap_or(0.0);
-        c.http = HttpClientConfig::read(&mut s);
-        c.relabel_configs = rules(&mut s, "relabel_configs", c.name_scheme);
+        c.read_targets(&mut s);
         c.metric_relabel_configs = rules(&mut s, "metric_relabel_configs", c.name_scheme);
-        let sources = service_discovery::read(&mut s, c.name_scheme, c.relabel_configs.is_empty());
-        c.static_configs = sources.groups;
-        c.unsupported_sd_configs = sources.unsupported;
         c.scrape_failure_log_file = s.path("scrape_failure_log_file").or(c.scrape_failure_log_file);
-        (c.file_sd_configs, c.http_sd_configs) = (sources.files, sources.https);
         s.finish();
         (c, name)
+    }
+
+    /// Reads how targets are found and reached. A set of Alertmanagers has the same fields.
+    pub(crate) fn read_targets(&mut self, s: &mut Section<'_>) {
+        self.http = HttpClientConfig::read(s);
+        self.relabel_configs = rules(s, "relabel_configs", self.name_scheme);
+        let sources = service_discovery::read(s, self.name_scheme, self.relabel_configs.is_empty());
+        self.static_configs = sources.groups;
+        self.unsupported_sd_configs = sources.unsupported;
+        (self.file_sd_configs, self.http_sd_configs) = (sources.files, sources.https);
     }
 
     fn times(&mut self, s: &mut Section<'_>, global: &GlobalConfig) {

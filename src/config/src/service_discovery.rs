@@ -138,7 +138,7 @@ fn group(mut s: Section<'_>, scheme: NameScheme, plain: bool) -> StaticGroup {
     StaticGroup { targets, labels: Labels::from_pairs(labels.into_iter().map(|(n, v)| (n.text, v.text))) }
 }
 
-fn file_sd(mut s: Section<'_>) -> FileSd {
+pub(crate) fn file_sd(mut s: Section<'_>) -> FileSd {
     let mut files = Vec::new();
     for file in s.texts("files") {
         let lower = file.text.to_ascii_lowercase();

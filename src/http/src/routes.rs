@@ -104,6 +104,7 @@ fn api_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/features").route(web::get().to(api::features::handle)))
         .service(web::resource("/scrape_pools").route(web::get().to(api::scrape_pools::handle)))
         .service(web::resource("/targets").route(web::get().to(api::targets::handle)))
+        .service(web::resource("/alertmanagers").route(web::get().to(api::alertmanagers::handle)))
         .service(web::resource("/blocks").route(web::get().to(api::blocks::handle)))
         .service(web::resource("/cluster").route(web::get().to(api::cluster::handle)))
         .service(web::resource("/cluster/nodes").route(web::get().to(api::cluster::nodes::handle)))

@@ -55,7 +55,7 @@ fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
         .alerting
         .alertmanagers
         .iter()
-        .map(|a| ("`alerting`".to_owned(), &a.file_sd_configs, Vec::new()));
+        .map(|a| ("`alerting`".to_owned(), &a.targets.file_sd_configs, Vec::new()));
     for (owner, target_files, clients) in jobs.chain(alertmanagers) {
         for problem in FileDiscovery::new(target_files).poll().problems {
             // Target files may be written later, so their absence is no error.

@@ -204,6 +204,8 @@ pub struct RunArgs {
     pub endpoint_group_strict: Vec<String>,
     #[command(flatten)]
     pub endpoint_tls: EndpointTlsArgs,
+    #[command(flatten)]
+    pub alerting: crate::alerting::AlertingArgs,
     /// File with endpoints in Thanos' format, with TLS settings for each.
     #[arg(long = "endpoint.sd-config-file", value_name = "FILE")]
     pub endpoint_sd_config_file: Option<PathBuf>,

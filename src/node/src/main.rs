@@ -6,6 +6,7 @@
 
 mod admin_actions;
 mod advertised_addresses;
+mod alerting;
 mod allocator;
 mod api_resources;
 mod backfill;

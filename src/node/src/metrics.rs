@@ -135,6 +135,7 @@ pub fn register_components(registry: &Registry, node: Arc<NodeComponents>, stora
         );
         node.queries.metrics.export(e);
         crate::storage_metrics::export(e, &node, &storage);
+        node.notifier.export(e);
     });
 }
 

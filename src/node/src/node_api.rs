@@ -68,6 +68,7 @@ impl NodeApiHandler {
 
     /// Applies the part of a configuration that belongs to the cluster.
     async fn apply_shared(&self, config: &Config) -> Result<(), String> {
+        self.components.notifier.apply(crate::alerting::notifier_config(&self.args, config)?);
         self.apply_jobs(jobs::configured(config)).await?;
         self.components.blocks.external.set(config.external_labels().clone());
         self.components
@@ -103,7 +104,10 @@ impl NodeApiHandler {
         let read = Settings::read(self.args.clone());
         let applied = match read {
             Ok(settings) => match self.reload_keys(settings.secret_file.as_deref()) {
-                Ok(()) if settings.config.file.is_none() => Ok(settings),
+                Ok(()) if settings.config.file.is_none() => {
+                    self.components.notifier.apply(settings.notifier.clone());
+                    Ok(settings)
+                }
                 Ok(()) => self.apply_file(&settings).await.map(|()| settings),
                 Err(e) => Err(e),
             },

@@ -1,7 +1,7 @@
 //! Reports of this node for peers and its own API, as JSON.
 //!
 //! The kind of a report is a word, optionally followed by a space and its arguments as JSON: `targets`,
-//! `jobs`, `members`, `record`, `slots`, `lost {…}`, `configuration {…}`, `configuration_state`,
+//! `alertmanagers`, `jobs`, `members`, `record`, `slots`, `lost {…}`, `configuration {…}`, `configuration_state`,
 //! `configurations`, `exemplars {…}`, `metadata {…}`, `target_metadata {…}`, `tsdb {…}`, `source {…}`,
 //! `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`. An invalid
 //! request gets no report.
@@ -78,6 +78,10 @@ impl NodeReports for LocalReports {
         }
         if kind == peer_record::RECORD_REPORT {
             return peer_record::encode(&self.gossip.view());
+        }
+        if kind == "alertmanagers" {
+            let urls = self.admin.components.notifier.urls();
+            return Some(json!({ "active": urls.active, "dropped": urls.dropped }).to_string());
         }
         if kind == "jobs" {
             return serde_json::to_string(&*self.leading.jobs.load_full()).ok();

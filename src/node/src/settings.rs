@@ -53,6 +53,7 @@ pub struct Settings {
     /// Which blocks of the bucket are visible.
     pub visibility: VisibilityDelays,
     pub selector: BlockSelector,
+    pub notifier: koios_notifier::NotifierConfig,
     pub features: Features,
     pub push_messages: Vec<koios_remote::WriteProtocol>,
     /// Endpoints outside the cluster that queries include.
@@ -106,6 +107,7 @@ impl Settings {
         Ok(Self {
             visibility: visibility(&args)?,
             selector: BlockSelector::read(&args.blocks)?,
+            notifier: crate::alerting::notifier_config(&args, &config)?,
             query_timeout_ms: timeout.max(1) as u64,
             query_concurrency: args.query_max_concurrency.unwrap_or(k.query.max_concurrency).clamp(1, 10_000)
                 as usize,
@@ -226,6 +228,7 @@ impl Settings {
             ("zone", self.zone.clone()),
         ]
         .into_iter()
+        .chain(a.alerting.shown())
         .map(|(n, v)| (n.to_owned(), v))
         .collect()
     }

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
+use futures::FutureExt;
 use koios_actors::actix_ext::{ComputePool, Mailbox, ShutdownSequence};
 use koios_actors::blocks::{BlockUploader, CutAll, FinishArchive, WalArchiver};
 use koios_actors::cluster::{Membership, SetState};
@@ -93,6 +94,8 @@ impl DrainContext {
                 on(self.components.runtime.net.clone(), copy),
             );
         }
+        let notifier = self.components.notifier.clone();
+        drain.step("send the waiting alerts", STEP, async move { notifier.stop().map(Ok).await });
         drain.step("leave", STEP, announce_state(self.membership.clone(), NodeState::Leaving, news));
         let (http, events) = (self.http.clone(), self.events.clone());
         drain.step("stop serving", STEP, async move {

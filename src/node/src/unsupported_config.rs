@@ -9,7 +9,6 @@ use koios_config::{Config, MinTlsVersion, OtlpConfig, ScrapeConfig};
 pub fn unsupported_settings(config: &Config) -> Vec<String> {
     let without_effect = [
         ("rule_files", !config.rule_files.is_empty(), "rules and alerts are not evaluated"),
-        ("alerting", !config.alerting.alertmanagers.is_empty(), "no alerts are sent"),
         (
             "remote_write",
             !config.remote_write.is_empty(),
@@ -32,8 +31,13 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
     ];
     let said = without_effect.into_iter().filter(|(_, is_set, _)| *is_set);
     let said = said.map(|(name, _, why)| format!("`{name}` has no effect here, because {why}"));
-    let of_jobs =
-        config.scrape_configs.iter().flat_map(|job| [job.discovery_warning(), old_tls(job)]).flatten();
+    let sets = config.alerting.alertmanagers.iter().map(|set| &set.targets);
+    let of_jobs = config
+        .scrape_configs
+        .iter()
+        .chain(sets)
+        .flat_map(|job| [job.discovery_warning(), old_tls(job)])
+        .flatten();
     said.chain(of_jobs).chain(config.renamed_keys().iter().cloned()).collect()
 }
 
@@ -67,7 +71,7 @@ mod tests {
                     alerting: {alertmanagers: [{static_configs: [{targets: ['a:1']}]}]}\n\
                     global: {query_log_file: q, scrape_failure_log_file: s}\nruntime: {gogc: -1}\n\
                     scrape_configs: [{job_name: a, dns_sd_configs: [{}], tls_config: {min_version: TLS10}}]";
-        let all = "rule_files alerting remote_write remote_read otlp tracing global.query_log_file \
+        let all = "rule_files remote_write remote_read otlp tracing global.query_log_file \
                    runtime.gogc dns_sd_configs TLS10";
         assert_eq!(names(text), all.split(' ').collect::<Vec<_>>());
     }

@@ -1,1 +1,18 @@
-//! Notifier: queues alerts and sends them to Alertmanagers.
+//! Sends alerts to Alertmanagers (API v2).
+//!
+//! Owns external labels and relabelling of alerts, one bounded queue and one task for each Alertmanager, and the
+//! metrics `prometheus_notifications_*`. It does not discover Alertmanagers: the caller passes the target groups.
+//!
+//! Invariants: `Notifier::send` never waits for the network. An Alertmanager gets the alerts in the order in which they
+//! were sent, and delays no other one. Nothing that is added to an alert depends on the node.
+
+mod alert;
+mod metrics;
+mod notifier;
+mod queue;
+mod sender;
+mod urls;
+
+pub use alert::Alert;
+pub use notifier::{Notifier, NotifierConfig, QueueOptions};
+pub use urls::AlertmanagerUrls;

@@ -20,6 +20,7 @@ mod oauth2;
 pub mod parse;
 pub mod schedule;
 pub mod target;
+mod target_cache;
 pub mod target_status;
 
 pub use fetcher::{FetchResult, Fetcher};
@@ -33,4 +34,5 @@ pub use ingest::{
 pub use native_histogram::NativeHistogram;
 pub use schedule::{current_due, due_after, next_due, schedule_offset, timeout_when_late};
 pub use target::{Target, TargetError, TargetGroup, TargetSet, populate_labels};
+pub use target_cache::{GroupList, TargetCache, group_list};
 pub use target_status::{DroppedTarget, TargetHealth, TargetStatus};

@@ -276,10 +276,7 @@ impl TargetSet {
     pub fn from_groups(job: &ScrapeConfig, groups: &[TargetGroup]) -> Self {
         let mut out = Self::default();
         let mut seen = HashSet::new();
-        let keep = match job.limits.keep_dropped_targets {
-            0 => DROPPED_MAX,
-            n => usize::try_from(n).unwrap_or(DROPPED_MAX).min(DROPPED_MAX),
-        };
+        let keep = dropped_max(job);
         for group in groups {
             for target in &group.targets {
                 match populate_labels(target, &group.labels, job) {
@@ -298,12 +295,22 @@ impl TargetSet {
                 }
             }
         }
-        let (count, limit) = (out.active.len() as u64, job.limits.targets);
-        if limit > 0 && count > limit {
-            out.limit_error =
-                Some(format!("target_limit exceeded (number of targets: {count}, limit: {limit})"));
-        }
+        out.check_limit(job);
         out
+    }
+
+    pub(crate) fn check_limit(&mut self, job: &ScrapeConfig) {
+        let (count, limit) = (self.active.len() as u64, job.limits.targets);
+        self.limit_error = (limit > 0 && count > limit)
+            .then(|| format!("target_limit exceeded (number of targets: {count}, limit: {limit})"));
+    }
+}
+
+/// Number of dropped targets that a job keeps.
+pub(crate) fn dropped_max(job: &ScrapeConfig) -> usize {
+    match job.limits.keep_dropped_targets {
+        0 => DROPPED_MAX,
+        n => usize::try_from(n).unwrap_or(DROPPED_MAX).min(DROPPED_MAX),
     }
 }
 

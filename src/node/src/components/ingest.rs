@@ -15,8 +15,8 @@ use koios_query::PeerClients;
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
 
-use super::ClusterComponents;
 use super::runtime::{NodeRuntime, report_requester};
+use super::{ClusterComponents, NodeComponents};
 use crate::configuration::jobs::jobs;
 use crate::settings::Settings;
 
@@ -163,7 +163,7 @@ impl IngestComponents {
         &self,
         settings: &Settings,
         hostname: &str,
-        cluster: &ClusterComponents,
+        components: &NodeComponents,
         (gossip, peers): (&Arc<Gossip>, &Arc<PeerClients>),
         sources: &Arc<HttpSdSources>,
     ) -> Mailbox<Discovery> {
@@ -179,7 +179,7 @@ impl IngestComponents {
         let knowledge = self.knowledge.get_or_init(known);
         let setup = DiscoverySetup {
             pool: PoolSetup {
-                views: cluster.ownership_view.subscribe(),
+                views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
                 distributor: self.distributor.clone(),
                 clock: self.runtime.clock.clone(),
@@ -198,12 +198,15 @@ impl IngestComponents {
             applied: self.applied.clone(),
             sources: sources.clone(),
             knowledge: knowledge.clone(),
+            notifier: components.notifier.clone(),
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
-        let supervisor =
-            Supervisor::start(mailbox.clone(), self.runtime.arbiters.arbiter("control"), move |exit_guard| {
-                Discovery::new(setup.clone(), exit_guard)
-            });
+        // A thread of its own, because relabelling a large job takes seconds.
+        let supervisor = Supervisor::start(
+            mailbox.clone(),
+            self.runtime.arbiters.arbiter("discovery"),
+            move |exit_guard| Discovery::new(setup.clone(), exit_guard),
+        );
         self.runtime.register_actor(&mailbox, supervisor);
         mailbox
     }

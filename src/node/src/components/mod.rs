@@ -14,6 +14,7 @@ mod runtime;
 use std::sync::Arc;
 
 use koios_model::Clock;
+use koios_notifier::Notifier;
 use koios_objstore::Bucket;
 use tokio::runtime::Handle;
 
@@ -28,6 +29,7 @@ use crate::settings::Settings;
 /// Everything that is created before the node joins the cluster.
 pub struct NodeComponents {
     pub runtime: Arc<NodeRuntime>,
+    pub notifier: Arc<Notifier>,
     pub ingest: IngestComponents,
     pub blocks: BlockComponents,
     pub cluster: ClusterComponents,
@@ -38,7 +40,9 @@ impl NodeComponents {
     /// Creates the components: shards without a WAL, and a bucket that is not read yet.
     pub fn new(settings: &Settings, clock: Arc<dyn Clock>, net: Handle, bucket: Bucket) -> Self {
         let runtime = Arc::new(NodeRuntime::new(clock, net, settings.config.koios.node.reserved_memory));
+        let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
         Self {
+            notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.net.clone()),
             ingest: IngestComponents::open(settings, runtime.clone()),
             blocks: BlockComponents::open(settings, runtime.clone(), bucket),
             cluster: ClusterComponents::open(settings, runtime.clone()),

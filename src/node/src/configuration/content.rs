@@ -89,8 +89,11 @@ impl ConfigurationContent {
             left_out.push(OmittedPart { what, why: why.to_owned(), advice: advice.to_owned() });
         };
         let mut taken = Vec::new();
-        for (job, read) in part.jobs.iter().zip(&config.scrape_configs) {
-            let (named, what) = (read.paths(), format!("job {}", job.name));
+        let of_sets = || config.alerting.alertmanagers.iter().flat_map(|set| set.targets.paths()).collect();
+        let alerting = part.alerting.iter().map(|section| (section, of_sets(), section.name.clone()));
+        let jobs = part.jobs.iter().zip(&config.scrape_configs);
+        let jobs = jobs.map(|(job, read)| (job, read.paths(), format!("job {}", job.name)));
+        for (job, named, what) in jobs.chain(alerting) {
             if job.has_secret && !is_encrypted {
                 refuse(what, "it contains a secret", NEEDS_SECRET);
             } else if !named.is_empty() && !is_encrypted {
@@ -98,7 +101,7 @@ impl ConfigurationContent {
             } else if let Err(why) = files.add(&named) {
                 refuse(what, &why, "give the nodes a configuration file of their own");
             } else {
-                taken.push(&job.name);
+                taken.push(job);
             }
         }
         let mut with_rules = !part.rule_files.is_empty();
@@ -109,7 +112,7 @@ impl ConfigurationContent {
             refuse("rule_files".to_owned(), &why, "give the nodes a configuration file of their own");
             with_rules = false;
         }
-        let text = part.text(with_rules, &|job| taken.contains(&&job.name));
+        let text = part.text(with_rules, &|job| taken.contains(&job));
         Self {
             digest: digest(&parts),
             since,

@@ -112,7 +112,8 @@ impl ConfigurationDir {
     /// All errors that this version finds in it.
     pub fn config(&self, content: &ConfigurationContent) -> Result<Config, String> {
         let mut config = koios_config::parse(&content.text, "").map_err(|e| e.to_string())?;
-        for job in &mut config.scrape_configs {
+        let sets = config.alerting.alertmanagers.iter_mut().map(|set| &mut set.targets);
+        for job in config.scrape_configs.iter_mut().chain(sets) {
             job.replace_paths(&mut |path| self.place(path));
             // Directories are watched from now on, including empty ones.
             for dir in job.paths().iter().filter_map(|p| p.parent()) {

@@ -29,7 +29,13 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (
         &[Prometheus],
         "alertmanager.drain-notification-queue-on-shutdown alertmanager.notification-batch-size= \
-         alertmanager.notification-queue-capacity= alertmanager.timeout= rules.alert.for-grace-period= \
+         alertmanager.notification-queue-capacity=",
+        Own,
+    ),
+    (&[Prometheus], "alertmanager.timeout=", NoEffect("`timeout` in the configuration does that")),
+    (
+        &[Prometheus],
+        "rules.alert.for-grace-period= \
          rules.alert.for-outage-tolerance= rules.alert.resend-delay= rules.max-concurrent-evals=",
         NoEffect("rules and alerts are not evaluated yet"),
     ),

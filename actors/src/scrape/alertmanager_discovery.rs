@@ -1,0 +1,114 @@
+//! Finds the Alertmanagers with the sources of scrape jobs and gives them to the notifier. `Discovery` runs it on
+//! every node.
+//!
+//! Each node looks up addresses with a prefix of Thanos (`dns+`, `dnssrv+`, `dnssrvnoa+`) itself, and keeps the last
+//! result while the lookup fails.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_config::{AlertmanagerConfig, ScrapeConfig};
+use koios_model::LabelsBuilder;
+use koios_scrape::TargetGroup;
+use koios_scrape::target::ADDRESS;
+use koios_store::endpoints::resolve::resolve;
+use koios_store::endpoints::spec::EndpointSpec;
+use tokio::sync::watch;
+
+use super::discovery::DiscoverySetup;
+use super::job_sources::{DiscoveredGroups, JobSources};
+use super::scrape_metrics::NOTIFY;
+
+/// See the module documentation.
+#[derive(Default)]
+pub(super) struct AlertmanagerDiscovery {
+    sets: Vec<DiscoveredSet>,
+}
+
+struct DiscoveredSet {
+    config: Arc<AlertmanagerConfig>,
+    sources: JobSources,
+    last: DiscoveredGroups,
+    /// Results by address with prefix. A lookup task ends after its receiver.
+    lookups: BTreeMap<String, watch::Receiver<Vec<String>>>,
+}
+
+impl AlertmanagerDiscovery {
+    /// Takes the sets of the notifier's configuration. Returns whether they changed.
+    pub fn follow_config(&mut self, setup: &DiscoverySetup) -> bool {
+        let (mut old, mut has_new) = (std::mem::take(&mut self.sets), false);
+        for config in setup.notifier.sets() {
+            let kept =
+                old.iter().position(|set| Arc::ptr_eq(&set.config, &config)).map(|i| old.swap_remove(i));
+            has_new |= kept.is_none();
+            self.sets.push(kept.unwrap_or_else(|| DiscoveredSet {
+                sources: JobSources::new(Arc::new(config.targets.clone())),
+                config,
+                last: DiscoveredGroups::default(),
+                lookups: BTreeMap::new(),
+            }));
+        }
+        for set in &old {
+            setup.pool.target_registry.metrics.remove_discovered(NOTIFY, &set.config.targets.job_name);
+        }
+        has_new || !old.is_empty()
+    }
+
+    pub fn configs(&self) -> impl Iterator<Item = &ScrapeConfig> {
+        self.sets.iter().map(|set| &set.config.targets)
+    }
+
+    pub fn poll(&mut self, setup: &DiscoverySetup) {
+        for set in &mut self.sets {
+            let found = set.sources.poll(setup);
+            if !found.is_same(&set.last) || set.lookups.values().any(|l| l.has_changed().unwrap_or(false)) {
+                let groups = set.resolve_groups(&found, setup);
+                setup.notifier.set_targets(&set.config, groups.iter());
+                let (name, now_ms) = (&set.config.targets.job_name, setup.pool.clock.now_ms());
+                setup.pool.target_registry.metrics.record_discovered(NOTIFY, name, found.count(), now_ms);
+            }
+            set.last = found;
+        }
+    }
+}
+
+impl DiscoveredSet {
+    /// The groups, with the results of lookups in place of the addresses with a prefix.
+    fn resolve_groups(&mut self, found: &DiscoveredGroups, setup: &DiscoverySetup) -> Vec<TargetGroup> {
+        let mut old = std::mem::take(&mut self.lookups);
+        let mut groups: Vec<_> =
+            found.lists.iter().flat_map(|list| list.iter()).map(|g| (**g).clone()).collect();
+        for group in &mut groups {
+            for target in std::mem::take(&mut group.targets) {
+                let address = target.value(ADDRESS);
+                if !address.contains('+') {
+                    group.targets.push(target);
+                    continue;
+                }
+                let lookup = self.lookups.entry(address.to_owned()).or_insert_with(|| {
+                    old.remove(address).unwrap_or_else(|| {
+                        let (results, receiver) = watch::channel(Vec::new());
+                        let interval = Duration::from_millis(self.config.lookup_interval_ms as u64);
+                        setup.pool.net.spawn(repeat_lookup(address.to_owned(), interval, results));
+                        receiver
+                    })
+                });
+                let at = |address: &String| LabelsBuilder::from_labels(&target).set(ADDRESS, address).build();
+                group.targets.extend(lookup.borrow_and_update().iter().map(at));
+            }
+        }
+        groups
+    }
+}
+
+async fn repeat_lookup(address: String, interval: Duration, results: watch::Sender<Vec<String>>) {
+    while !results.is_closed() {
+        let lookup = async { resolve(&EndpointSpec::parse(&address, false)?).await };
+        match lookup.await {
+            Ok(found) => drop(results.send_replace(found)),
+            Err(err) => tracing::warn!(address, err, "cannot look up Alertmanagers; keeping the last ones"),
+        }
+        tokio::time::sleep(interval).await;
+    }
+}

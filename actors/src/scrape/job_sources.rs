@@ -1,0 +1,103 @@
+//! Collects the target groups of one scrape job or one set of Alertmanagers from all its sources.
+//!
+//! Target files are read at the next poll after a file watch reports a change, and in any case at their refresh
+//! interval. The other sources are shared between jobs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use koios_config::ScrapeConfig;
+use koios_scrape::{FileDiscovery, FileWatch, GroupList, group_list, static_groups};
+
+use super::discovery::DiscoverySetup;
+
+/// What the sources of a job have found.
+#[derive(Default)]
+pub(super) struct DiscoveredGroups {
+    pub lists: Vec<GroupList>,
+    /// Number of targets that came from `http_sd_configs`; `None` for a job without them.
+    over_http: Option<usize>,
+}
+
+impl DiscoveredGroups {
+    pub fn is_same(&self, other: &Self) -> bool {
+        let same = |(a, b): (&GroupList, &GroupList)| Arc::ptr_eq(a, b) || a == b;
+        self.lists.len() == other.lists.len() && self.lists.iter().zip(&other.lists).all(same)
+    }
+
+    /// Targets before relabelling; `None` if all come over HTTP. Those are counted by their source, and a sum must
+    /// have each once.
+    pub fn count(&self) -> Option<usize> {
+        let count = count_targets(&self.lists) - self.over_http.unwrap_or(0);
+        (count > 0 || self.over_http.is_none()).then_some(count)
+    }
+}
+
+fn count_targets(lists: &[GroupList]) -> usize {
+    lists.iter().flat_map(|list| list.iter()).map(|group| group.targets.len()).sum()
+}
+
+/// See the module documentation.
+pub(super) struct JobSources {
+    pub config: Arc<ScrapeConfig>,
+    static_groups: GroupList,
+    files: FileDiscovery,
+    file_groups: GroupList,
+    _watch: Option<FileWatch>,
+    touched: Arc<AtomicBool>,
+    next_read_ns: u64,
+}
+
+impl JobSources {
+    pub fn new(config: Arc<ScrapeConfig>) -> Self {
+        let files = FileDiscovery::new(&config.file_sd_configs);
+        let touched = Arc::new(AtomicBool::new(true));
+        let flag = touched.clone();
+        let watch = (!config.file_sd_configs.is_empty())
+            .then(|| files.watch(move || flag.store(true, Ordering::Release)));
+        if let Some(Err(err)) = &watch {
+            tracing::warn!(
+                job = config.job_name,
+                err,
+                "cannot watch the target files for changes; reading them at every refresh_interval instead"
+            );
+        }
+        Self {
+            static_groups: group_list(static_groups(&config)),
+            config,
+            files,
+            file_groups: GroupList::default(),
+            _watch: watch.and_then(Result::ok),
+            touched,
+            next_read_ns: 0,
+        }
+    }
+
+    pub fn poll(&mut self, setup: &DiscoverySetup) -> DiscoveredGroups {
+        if !self.config.file_sd_configs.is_empty() {
+            self.read_files(setup);
+        }
+        let http: Vec<_> = self.config.http_sd_configs.iter().map(|sd| setup.sources.targets(sd)).collect();
+        DiscoveredGroups {
+            over_http: (!http.is_empty()).then(|| count_targets(&http)),
+            lists: [self.static_groups.clone(), self.file_groups.clone()].into_iter().chain(http).collect(),
+        }
+    }
+
+    fn read_files(&mut self, setup: &DiscoverySetup) {
+        let now_ns = setup.pool.clock.mono_ns();
+        if !self.touched.swap(false, Ordering::AcqRel) && now_ns < self.next_read_ns {
+            return;
+        }
+        self.next_read_ns = now_ns + self.files.refresh_ms().max(1000) as u64 * 1_000_000;
+        let metrics = &setup.pool.target_registry.metrics;
+        let update = metrics.file_scan_seconds.time(|| self.files.poll());
+        for p in update.problems {
+            metrics.file_errors.inc_by(u64::from(p.path.exists()));
+            tracing::warn!(file = %p.path.display(), err = p.cause, "cannot read target file; keeping its last targets");
+        }
+        if update.changed {
+            self.file_groups = group_list(update.groups);
+        }
+    }
+}

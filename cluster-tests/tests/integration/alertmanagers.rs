@@ -1,0 +1,75 @@
+//! Every node knows the Alertmanagers: from each kind of source, from flags, and from the cluster's configuration.
+
+use koios_cluster_tests::http_recorder::HttpRecorder;
+use koios_cluster_tests::wait::until_equal;
+use koios_cluster_tests::{Node, NodeSpec, free_ports, scratch};
+use serde_json::json;
+
+/// Waits until the node itself has queues for exactly these path prefixes.
+async fn until_prefixes(node: &Node, want: &str) {
+    let api = node.api();
+    until_equal(want, async || {
+        let metrics = api.metrics().await?;
+        let queues = metrics.keys().filter(|name| name.starts_with("prometheus_notifications_queue_length"));
+        let queues = queues.filter(|name| name.contains("127.0.0.1"));
+        Ok(queues.filter_map(|name| name.split('/').nth(3)).collect::<Vec<_>>().join(" "))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn every_node_knows_the_alertmanagers() {
+    let (dir, [port]) = (scratch(), free_ports());
+    let write = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name)
+    };
+    let at = format!("127.0.0.1:{port}");
+    let groups = json!([{ "targets": [at] }]);
+    let server = HttpRecorder::start(200, &groups.to_string()).await;
+    write("am.json", &groups.to_string());
+    let config = |prefix: &str| {
+        let sets = json!([
+            { "path_prefix": prefix, "static_configs": groups, "basic_auth": { "username": "u", "password": "p" } },
+            { "path_prefix": "file", "file_sd_configs": [{ "files": ["am.json"] }] },
+            { "path_prefix": "http", "http_sd_configs": [{ "url": format!("http://{}", server.addr), "refresh_interval": "2s" }] },
+            { "static_configs": groups, "relabel_configs": [{ "action": "drop" }] },
+        ]);
+        write("koios.yml", &json!({ "alerting": { "alertmanagers": sets } }).to_string())
+    };
+    let thanos = |prefix: &str| {
+        write(
+            "thanos.yml",
+            &format!("\u{feff}alertmanagers:\r\n- static_configs: ['{at}']\r\n  path_prefix: {prefix}\r\n"),
+        )
+    };
+    let secret =
+        format!("--cluster.secret-file={}", write("secret", "0123456789abcdef0123456789abcdef").display());
+    let mut first = NodeSpec::new("n0", dir.path()).config(&config("static")).arg(&secret).start();
+    let follower = NodeSpec::new("n1", dir.path())
+        .join(&first.spec)
+        .arg(&secret)
+        .arg(format!("--alertmanagers.url=dns+http://u:hunter2@localhost:{port}/dns"))
+        .arg(format!("--alertmanagers.config-file={}", thanos("thanos").display()))
+        .arg("--no-alertmanager.drain-notification-queue-on-shutdown")
+        .start();
+    until_prefixes(&first, "file http static").await;
+    until_prefixes(&follower, "dns file http static thanos").await;
+    follower.ready().await;
+    let all = first.api().data("/api/v1/alertmanagers", &[]).await.unwrap();
+    assert_eq!(all["activeAlertmanagers"][4], json!({ "url": format!("http://{at}/thanos/api/v2/alerts") }));
+    assert_eq!(all["droppedAlertmanagers"], json!([{ "url": format!("http://{at}/api/v2/alerts") }]));
+    let flags = follower.api().data("/api/v1/status/flags", &[]).await.unwrap();
+    assert_eq!(flags["alertmanager.drain-notification-queue-on-shutdown"], "false");
+    assert!(!format!("{flags}{all}{}", follower.log()).contains("hunter2"));
+
+    config("reloaded");
+    write("am.json", "[]");
+    first.signal("-HUP");
+    until_prefixes(&follower, "dns http reloaded thanos").await;
+    first.kill();
+    drop(server);
+    thanos("yaml");
+    follower.signal("-HUP");
+    until_prefixes(&follower, "dns http reloaded yaml").await;
+}

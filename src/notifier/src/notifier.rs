@@ -1,0 +1,205 @@
+//! The sets of Alertmanagers of a node, and the way of an alert into their queues.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use koios_config::{AlertmanagerConfig, RelabelRule};
+use koios_model::{Clock, Labels};
+use koios_scrape::TargetGroup;
+use koios_telemetry::MetricWriter;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio_util::sync::DropGuard;
+
+use crate::alert::Alert;
+use crate::metrics::DeliveryMetrics;
+use crate::queue::{AlertQueue, QueuedAlert};
+use crate::sender::{AlertClient, AlertSender};
+use crate::urls::AlertmanagerUrls;
+
+/// Settings that hold until the node stops.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueOptions {
+    /// Maximum number of alerts that wait for one Alertmanager.
+    pub capacity: usize,
+    /// Maximum number of alerts in one request.
+    pub batch_size: usize,
+    /// Whether `Notifier::stop` sends the waiting alerts.
+    pub drain: bool,
+}
+
+/// Settings that a reload can change. They are applied to an alert in this order.
+#[derive(Clone, Debug, Default)]
+pub struct NotifierConfig {
+    /// Added where an alert has no label of that name.
+    pub external_labels: Labels,
+    /// Names of labels to remove.
+    pub dropped_labels: Vec<String>,
+    /// Relabel rules for all alerts.
+    pub relabel: Vec<RelabelRule>,
+    /// Each has a name of its own in `targets.job_name`.
+    pub sets: Vec<Arc<AlertmanagerConfig>>,
+}
+
+struct AlertmanagerSet {
+    config: Arc<AlertmanagerConfig>,
+    client: Arc<AlertClient>,
+    urls: AlertmanagerUrls,
+    /// By URL. The guard closes the sender.
+    senders: BTreeMap<String, (Arc<AlertSender>, DropGuard)>,
+    /// Alerts from the time in which no Alertmanager is discovered, as after a start.
+    backlog: AlertQueue,
+}
+
+#[derive(Default)]
+struct NotifierState {
+    config: Arc<NotifierConfig>,
+    sets: Vec<AlertmanagerSet>,
+    /// By URL, which several sets may have.
+    metrics: BTreeMap<String, Arc<DeliveryMetrics>>,
+    tasks: JoinSet<()>,
+}
+
+/// See the documentation of the crate.
+pub struct Notifier {
+    options: QueueOptions,
+    clock: Arc<dyn Clock>,
+    net: Handle,
+    state: Mutex<NotifierState>,
+}
+
+impl Notifier {
+    /// A notifier that knows no Alertmanager before `set_targets`. Its requests run on `net`.
+    pub fn new(
+        options: QueueOptions,
+        config: NotifierConfig,
+        clock: Arc<dyn Clock>,
+        net: Handle,
+    ) -> Arc<Self> {
+        let notifier = Arc::new(Self { options, clock, net, state: Mutex::default() });
+        notifier.apply(config);
+        notifier
+    }
+
+    /// Replaces the configuration. An unchanged set keeps its queues; the others send what they have and end.
+    pub fn apply(&self, config: NotifierConfig) {
+        let mut state = self.state.lock();
+        let mut old = std::mem::take(&mut state.sets);
+        for config in &config.sets {
+            let unchanged = old.iter().position(|set| set.config == *config).map(|i| old.swap_remove(i));
+            state.sets.push(unchanged.unwrap_or_else(|| AlertmanagerSet {
+                config: config.clone(),
+                client: Arc::new(AlertClient::new(config, &self.clock)),
+                urls: AlertmanagerUrls::default(),
+                senders: BTreeMap::new(),
+                backlog: AlertQueue::new(self.options.capacity),
+            }));
+        }
+        state.config = Arc::new(config);
+    }
+
+    /// The sets whose Alertmanagers the caller must discover. An unchanged set stays the same `Arc`.
+    pub fn sets(&self) -> Vec<Arc<AlertmanagerConfig>> {
+        self.state.lock().sets.iter().map(|set| set.config.clone()).collect()
+    }
+
+    /// The external labels that alerts get.
+    pub fn external_labels(&self) -> Labels {
+        self.state.lock().config.external_labels.clone()
+    }
+
+    /// Replaces the discovered targets of one of `sets`.
+    pub fn set_targets<'a>(
+        &self,
+        config: &Arc<AlertmanagerConfig>,
+        groups: impl Iterator<Item = &'a TargetGroup>,
+    ) {
+        let urls = AlertmanagerUrls::of(config, groups);
+        let NotifierState { sets, metrics, tasks, .. } = &mut *self.state.lock();
+        let Some(set) = sets.iter_mut().find(|set| Arc::ptr_eq(&set.config, config)) else { return };
+        set.senders.retain(|url, _| urls.active.contains(url));
+        for url in urls.active.difference(&set.urls.active) {
+            let sender = Arc::new(AlertSender {
+                url: url.clone(),
+                queue: Mutex::new(AlertQueue::new(self.options.capacity)),
+                metrics: metrics.entry(url.clone()).or_insert_with(|| DeliveryMetrics::new().into()).clone(),
+                pushed: Default::default(),
+                closed: Default::default(),
+            });
+            let task = sender.clone().run(set.client.clone(), self.options.batch_size, self.clock.clone());
+            tasks.spawn_on(task, &self.net);
+            set.senders.insert(url.clone(), (sender.clone(), sender.closed.clone().drop_guard()));
+        }
+        set.urls = urls;
+        set.backlog.put_back(Vec::new(), self.clock.now_ms());
+        let (backlog, _) = set.backlog.take_batch(usize::MAX, self.clock.now_ms());
+        set.push(&backlog);
+        metrics.retain(|_, of_url| Arc::strong_count(of_url) > 1);
+        while tasks.try_join_next().is_some() {}
+    }
+
+    /// Queues alerts for every Alertmanager.
+    pub fn send(&self, alerts: Vec<Alert>) {
+        let (config, queued_ms) = (self.state.lock().config.clone(), self.clock.now_ms());
+        let relabel = |alert: Alert| {
+            let labels = Labels::from_pairs(config.external_labels.iter().chain(&alert.labels));
+            let labels = koios_relabel::process(&labels.without(&config.dropped_labels), &config.relabel)?;
+            Some(Alert { labels, ..alert })
+        };
+        let alerts: Vec<Alert> = alerts.into_iter().filter_map(relabel).collect();
+        for set in &mut self.state.lock().sets {
+            let encode = |alert: &Alert| {
+                let labels = koios_relabel::process(&alert.labels, &set.config.alert_relabel_configs)?;
+                Some(QueuedAlert {
+                    json: alert.encode(&labels).into(),
+                    queued_ms,
+                    ends_at_ms: alert.ends_at_ms,
+                })
+            };
+            let encoded: Vec<_> = alerts.iter().filter_map(encode).collect();
+            set.push(&encoded);
+        }
+    }
+
+    /// The Alertmanagers of all sets.
+    pub fn urls(&self) -> AlertmanagerUrls {
+        let mut all = AlertmanagerUrls::default();
+        for set in &self.state.lock().sets {
+            all.active.extend(set.urls.active.iter().cloned());
+            all.dropped.extend(set.urls.dropped.iter().cloned());
+        }
+        all
+    }
+
+    /// Takes no more alerts and sends those that wait. Dropping the future ends all requests.
+    pub async fn stop(&self) {
+        let mut tasks = std::mem::take(&mut *self.state.lock()).tasks;
+        while self.options.drain && tasks.join_next().await.is_some() {}
+    }
+
+    /// Writes the metrics.
+    pub fn export(&self, e: &mut MetricWriter) {
+        let state = self.state.lock();
+        let mut by_url = BTreeMap::new();
+        for (url, (sender, _)) in state.sets.iter().flat_map(|set| &set.senders) {
+            by_url.entry(url).or_insert((&sender.metrics, 0)).1 += sender.queue.lock().len();
+        }
+        let help = "Alertmanagers that get the alerts.";
+        e.gauge("prometheus_notifications_alertmanagers_discovered", help, &[], by_url.len() as f64);
+        let help = "Maximum number of alerts that wait for one Alertmanager.";
+        e.gauge("prometheus_notifications_queue_capacity", help, &[], self.options.capacity as f64);
+        for (url, (metrics, length)) in by_url {
+            metrics.export(e, url, length);
+        }
+    }
+}
+
+impl AlertmanagerSet {
+    fn push(&mut self, alerts: &[QueuedAlert]) {
+        if self.senders.is_empty() {
+            self.backlog.push(alerts);
+        }
+        self.senders.values().for_each(|(sender, _)| sender.push(alerts));
+    }
+}

@@ -1,0 +1,134 @@
+//! The task that empties the queue of one Alertmanager, one request at a time.
+//!
+//! A request without an answer, or with status 408, 429 or 5xx, is repeated after a growing pause. A closed sender
+//! goes on until its queue is empty or a request fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_config::AlertmanagerConfig;
+use koios_model::Clock;
+use koios_scrape::HttpClient;
+use koios_scrape::fetcher::read_body;
+use koios_scrape::http_client::reason;
+use parking_lot::Mutex;
+use reqwest::Method;
+use reqwest::header::{CONTENT_TYPE, USER_AGENT};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::metrics::DeliveryMetrics;
+use crate::queue::{AlertQueue, QueuedAlert};
+
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Maximum size of a response that is shown in the log, bytes.
+const RESPONSE_MAX: u64 = 2048;
+
+/// The HTTP client of a set of Alertmanagers.
+pub(crate) struct AlertClient {
+    http: HttpClient,
+    timeout: Duration,
+}
+
+enum SendError {
+    Temporary(String),
+    Rejected(String),
+}
+
+impl AlertClient {
+    pub fn new(config: &AlertmanagerConfig, clock: &Arc<dyn Clock>) -> Self {
+        Self {
+            http: HttpClient::new(config.targets.http.clone(), clock.clone()),
+            timeout: Duration::from_millis(config.timeout_ms as u64),
+        }
+    }
+
+    async fn send(&self, url: &str, batch: &[QueuedAlert]) -> Result<(), SendError> {
+        let body = format!("[{}]", batch.iter().map(|alert| &*alert.json).collect::<Vec<_>>().join(","));
+        let sent = tokio::time::timeout(self.timeout, self.post(url, body)).await;
+        sent.unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {:?}", self.timeout))))
+    }
+
+    async fn post(&self, url: &str, body: String) -> Result<(), SendError> {
+        let request = self.http.request(Method::POST, url).await;
+        let request = request
+            .map_err(|e| SendError::Temporary(e.to_string()))?
+            .header(CONTENT_TYPE, "application/json")
+            .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
+            .body(body);
+        let response = request.send().await.map_err(|e| SendError::Temporary(reason(&e)))?;
+        let status = response.status();
+        let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
+        let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());
+        match status.as_u16() {
+            200..300 => Ok(()),
+            408 | 429 | 500.. => Err(SendError::Temporary(why())),
+            _ => Err(SendError::Rejected(why())),
+        }
+    }
+}
+
+/// What the notifier shares with the task.
+pub(crate) struct AlertSender {
+    pub url: String,
+    pub queue: Mutex<AlertQueue>,
+    pub metrics: Arc<DeliveryMetrics>,
+    pub pushed: Notify,
+    pub closed: CancellationToken,
+}
+
+impl AlertSender {
+    pub fn push(&self, alerts: &[QueuedAlert]) {
+        let dropped = self.queue.lock().push(alerts);
+        self.count_dropped(dropped, "the queue is full; see --alertmanager.notification-queue-capacity");
+        self.pushed.notify_one();
+    }
+
+    fn count_dropped(&self, count: usize, err: &str) {
+        if count > 0 {
+            self.metrics.dropped.inc_by(count as u64);
+            tracing::warn!(alertmanager = self.url, count, err, "alerts dropped");
+        }
+    }
+
+    pub async fn run(self: Arc<Self>, client: Arc<AlertClient>, batch_size: usize, clock: Arc<dyn Clock>) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            // Read before the queue, so that no alert from before the close is missed.
+            let was_closed = self.closed.is_cancelled();
+            let (batch, expired) = self.queue.lock().take_batch(batch_size, clock.now_ms());
+            self.count_dropped(expired, "they expired in the queue");
+            if batch.is_empty() {
+                if was_closed {
+                    return;
+                }
+                self.closed.run_until_cancelled(self.pushed.notified()).await;
+                continue;
+            }
+            let (start_ns, count) = (clock.mono_ns(), batch.len());
+            let Err(error) = client.send(&self.url, &batch).await else {
+                self.metrics.record_latency((clock.mono_ns() - start_ns) as f64 / 1e9);
+                self.metrics.sent.inc_by(count as u64);
+                pause = PAUSE_MIN;
+                continue;
+            };
+            self.metrics.errors.inc_by(count as u64);
+            match error {
+                SendError::Rejected(err) => self.count_dropped(count, &err),
+                SendError::Temporary(err) if self.closed.is_cancelled() => {
+                    return self.count_dropped(count + self.queue.lock().len(), &err);
+                }
+                SendError::Temporary(err) => {
+                    if pause == PAUSE_MIN {
+                        tracing::warn!(alertmanager = self.url, count, err, "cannot send alerts; retrying");
+                    }
+                    let dropped = self.queue.lock().put_back(batch, clock.now_ms());
+                    self.count_dropped(dropped, &err);
+                    self.closed.run_until_cancelled(tokio::time::sleep(pause)).await;
+                    pause = (pause * 2).min(PAUSE_MAX);
+                }
+            }
+        }
+    }
+}
