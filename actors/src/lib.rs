@@ -12,4 +12,5 @@ pub mod blocks;
 pub mod cluster;
 pub mod ingest;
 pub mod query;
+pub mod rules;
 pub mod scrape;

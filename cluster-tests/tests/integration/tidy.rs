@@ -32,7 +32,7 @@ const LEVELS: [(&str, u8, &[&str]); 28] = [
     ("query", 3, &["store", "cluster"]),
     ("frontend", 3, &["query", "store", "cluster"]),
     ("notifier", 3, &[]),
-    ("rules", 3, &["query"]),
+    ("rules", 3, &["cluster"]),
     ("remote", 3, &["cluster"]),
     ("http", 4, &[]),
     ("actors", 4, &[]),

@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_model::{Labels, Matcher};
-use koios_proto::thanos::{RulesRequest, rules_request};
+use koios_proto::thanos::RulesRequest;
 use koios_query::Querier;
 use koios_query::coordinator::endpoints;
 use koios_store::storeapi::WithWarnings;
@@ -19,6 +18,8 @@ use serde_json::{Map, Value, json};
 
 use crate::api::{metadata, query_exemplars, targets, unscraped};
 use crate::api_state::NodeApi;
+use crate::rule_api::GroupDetail;
+use crate::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 
 /// Timeout of a request to an external endpoint.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -71,6 +72,32 @@ impl ClusterApiResources {
         let found = reports.into_iter().map(|(_, v)| v).chain(outside.found).collect();
         warnings.extend(outside.warnings);
         WithWarnings { found, warnings }
+    }
+
+    /// The matching rule groups of all nodes and external endpoints. `is_external`: the cluster's own rules get its
+    /// external labels.
+    ///
+    /// # Errors
+    /// A selector that does not parse.
+    pub async fn rule_groups(
+        &self,
+        ask: &RulesRequest,
+        via: &[String],
+        (detail, is_external): (GroupDetail, bool),
+    ) -> Result<WithWarnings<Value>, String> {
+        let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(ask.clone()));
+        let (mut own, mut outside) =
+            futures::future::join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
+        if is_external {
+            add_external_labels(&mut own.groups, &own.external_labels);
+        }
+        outside.found.insert(0, Value::Array(own.groups));
+        let mut picked =
+            pick_groups(merged_groups(outside.found, &self.querier.limits().replica_labels), ask)?;
+        Ok(WithWarnings {
+            found: each(&mut picked).map(Value::take).collect(),
+            warnings: [own.warnings, outside.warnings].concat(),
+        })
     }
 
     async fn targets(&self, ask: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
@@ -128,8 +155,8 @@ impl ClusterApiResources {
         let one = |found, warnings| WithWarnings { found: vec![found], warnings };
         Ok(match &ask {
             ApiResourceRequest::Rules(r) => {
-                let told = self.endpoint_resources(&ask, &via).await;
-                one(pick_groups(merged_groups(told.found), r)?, told.warnings)
+                let told = self.rule_groups(r, &via, (GroupDetail::Alerts, true)).await?;
+                one(Value::Array(told.found), told.warnings)
             }
             ApiResourceRequest::Targets(_) => self.targets(&ask, &via).await,
             ApiResourceRequest::Metadata(r) => {
@@ -151,80 +178,5 @@ impl ClusterApiResources {
                 self.head_sizes(limit, &ask, &via).await
             }
         })
-    }
-}
-
-/// Merges the rule groups of several responses. Each group appears once.
-fn merged_groups(answers: Vec<Value>) -> Value {
-    let mut seen = BTreeSet::new();
-    let lists =
-        answers.into_iter().filter_map(|v| if let Value::Array(list) = v { Some(list) } else { None });
-    lists.flatten().filter(|g| seen.insert(g.to_string())).collect()
-}
-
-/// Selects the groups and rules that match the request.
-///
-/// # Errors
-/// A selector that does not parse.
-pub fn pick_groups(groups: Value, ask: &RulesRequest) -> Result<Value, String> {
-    let read = |text: &String| koios_promql::parse_selector(text).map_err(|e| e.to_string());
-    let selectors: Vec<Vec<Matcher>> = ask.matcher_string.iter().map(read).collect::<Result<_, _>>()?;
-    let named = |list: &[String], v: &Value| list.is_empty() || list.iter().any(|n| v == n);
-    let kind = match ask.r#type() {
-        rules_request::Type::All => None,
-        rules_request::Type::Alert => Some("alerting"),
-        rules_request::Type::Record => Some("recording"),
-    };
-    let matches = |rule: &Value| {
-        let pairs = rule["labels"].as_object().into_iter().flatten();
-        let labels = Labels::from_pairs(pairs.filter_map(|(n, v)| Some((n.as_str(), v.as_str()?))));
-        let all = |set: &Vec<Matcher>| set.iter().all(|m| m.matches(labels.get(&m.name).unwrap_or("")));
-        selectors.is_empty() || selectors.iter().any(all)
-    };
-    let wanted = |rule: &Value| {
-        kind.is_none_or(|k| rule["type"] == k) && named(&ask.rule_name, &rule["name"]) && matches(rule)
-    };
-    let Value::Array(groups) = groups else { return Ok(json!([])) };
-    let complete = kind.is_none() && ask.rule_name.is_empty() && selectors.is_empty();
-    let picked = groups.into_iter().filter_map(|mut g| {
-        if !named(&ask.rule_group, &g["name"]) || !named(&ask.file, &g["file"]) {
-            return None;
-        }
-        if let Some(rules) = g["rules"].as_array_mut() {
-            rules.retain(wanted);
-        }
-        (complete || g["rules"].as_array().is_some_and(|r| !r.is_empty())).then_some(g)
-    });
-    Ok(picked.collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn groups_and_rules_that_are_wanted() {
-        let rule = |kind: &str, name: &str, team: &str| json!({"type": kind, "name": name, "labels": {"team": team}});
-        let g = json!({"name": "g", "file": "a.yml", "rules": [rule("alerting", "A", "x"), rule("recording", "r", "y")]});
-        let h = json!({"name": "h", "file": "b.yml", "rules": []});
-        let all = merged_groups(vec![json!([g, h]), json!([g]), json!(3)]);
-        let picked = |ask: RulesRequest| -> Vec<String> {
-            let found = pick_groups(all.clone(), &ask).unwrap();
-            let rules = |g: &Value| {
-                let names =
-                    g["rules"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap().to_owned());
-                format!("{}:{}", g["name"].as_str().unwrap(), names.collect::<Vec<_>>().join(","))
-            };
-            found.as_array().unwrap().iter().map(rules).collect()
-        };
-        let ask = RulesRequest::default;
-        assert_eq!(picked(ask()), ["g:A,r", "h:"]);
-        assert_eq!(picked(RulesRequest { r#type: 1, ..ask() }), ["g:A"]);
-        assert_eq!(picked(RulesRequest { r#type: 2, ..ask() }), ["g:r"]);
-        assert_eq!(picked(RulesRequest { rule_name: vec!["r".into()], ..ask() }), ["g:r"]);
-        assert_eq!(picked(RulesRequest { rule_group: vec!["h".into()], ..ask() }), ["h:"]);
-        assert_eq!(picked(RulesRequest { file: vec!["a.yml".into()], ..ask() }), ["g:A,r"]);
-        assert_eq!(picked(RulesRequest { matcher_string: vec!["{team=\"x\"}".into()], ..ask() }), ["g:A"]);
-        assert!(pick_groups(json!([]), &RulesRequest { matcher_string: vec!["{".into()], ..ask() }).is_err());
     }
 }

@@ -64,6 +64,8 @@ pub trait NodeApi: Send + Sync + 'static {
     fn tsdb_status(&self, limit: usize) -> String;
     /// Values for `/api/v1/status/runtimeinfo`.
     fn runtime(&self) -> RuntimeInfo;
+    /// The rules of the cluster.
+    fn rules(&self) -> Arc<dyn crate::rule_api::RuleApi>;
     /// Metrics in the Prometheus text format.
     fn metrics(&self) -> String;
     /// Reloads the configuration. The error is a message for the user.

@@ -18,6 +18,8 @@ pub mod raw_urls;
 pub mod request_metrics;
 pub mod route_prefix;
 pub mod routes;
+pub mod rule_api;
+pub mod rule_groups;
 
 pub use api::remote_read::READS_MAX;
 pub use api_state::{ApiState, NodeApi, NodeInfo, Readiness};

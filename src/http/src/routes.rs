@@ -28,6 +28,9 @@ impl AllowedOrigins {
 
 /// Registers all routes. All workers share one `state`.
 pub fn configure(config: &mut web::ServiceConfig, state: web::Data<ApiState>) {
+    if state.admin {
+        api::admin_rules::configure(config);
+    }
     config
         .app_data(state)
         .route("/-/healthy", web::get().to(lifecycle::healthy))
@@ -65,7 +68,12 @@ pub fn configure(config: &mut web::ServiceConfig, state: web::Data<ApiState>) {
                 // Relative, because there may be a route prefix.
                 .to(async || HttpResponse::Found().insert_header((header::LOCATION, "cluster")).finish()),
         )
-        .service(web::scope("/api/v1").wrap(from_fn(around_api)).configure(api_routes))
+        .service(
+            web::scope("/api/v1")
+                .wrap(from_fn(around_api))
+                .configure(api_routes)
+                .configure(api::rules::configure),
+        )
         .default_service(web::to(async || HttpResponse::NotFound().body("404 page not found\n")));
 }
 

@@ -239,6 +239,8 @@ pub struct RunArgs {
         value_delimiter = ','
     )]
     pub web_remote_write_messages: Vec<String>,
+    #[command(flatten)]
+    pub rules: crate::rules::args::RuleArgs,
     /// The sidecar role.
     #[command(flatten)]
     pub sidecar: crate::sidecar::SidecarArgs,
@@ -311,6 +313,11 @@ pub enum Command {
         #[command(subcommand)]
         what: QueryCommand,
     },
+    /// Work with the rules of a running cluster.
+    Rules {
+        #[command(subcommand)]
+        what: crate::rules::backfill_command::RulesCommand,
+    },
     /// Run test files.
     Test {
         #[command(subcommand)]
@@ -333,6 +340,8 @@ pub enum Command {
 
 #[derive(Debug, Subcommand)]
 pub enum CheckCommand {
+    /// Check rule files.
+    Rules(crate::rules::file_commands::CheckRulesArgs),
     /// Check configuration files.
     Config {
         /// Files.
@@ -428,11 +437,7 @@ pub enum QueryCommand {
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {
     /// Run rule unit tests (the files of `promtool test rules`).
-    Rules {
-        /// Files.
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-    },
+    Rules(crate::rules::file_commands::TestRulesArgs),
     /// Run PromQL test scripts (the language of Prometheus' promqltest).
     Promql {
         /// Files.

@@ -10,6 +10,7 @@ use crate::blocks_tool;
 use crate::check_config;
 use crate::cli::{CheckCommand, ClusterCommand, Command, QueryCommand, TestCommand};
 use crate::departure;
+use crate::rules::{backfill_command, file_commands};
 use crate::tsdb_tool;
 
 /// Runs a subcommand.
@@ -38,7 +39,9 @@ pub fn run(command: Command) -> ExitCode {
             print_from(&url, "/api/v1/query_range", &params)
         }
         Command::Test { what: TestCommand::Promql { files } } => test_promql(&files),
-        Command::Test { what: TestCommand::Rules { files } } => test_rules(&files),
+        Command::Test { what: TestCommand::Rules(args) } => file_commands::test(&args),
+        Command::Check { what: CheckCommand::Rules(args) } => file_commands::check(&args),
+        Command::Rules { what } => backfill_command::run(what),
         Command::Tsdb { what } => tsdb_tool::run(what),
         Command::Bucket { what } => blocks_tool::run(what),
         Command::Bench(args) => bench::run(&args),
@@ -69,18 +72,6 @@ fn test_promql(files: &[PathBuf]) -> ExitCode {
                 f.got
             );
         }
-    }
-    println!("{passed} passed, {failed} failed");
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn test_rules(files: &[PathBuf]) -> ExitCode {
-    let (mut passed, mut failed) = (0, 0);
-    for file in files {
-        let report = koios_rules::run_unit_file(file);
-        passed += report.passed;
-        failed += report.failed.len();
-        report.failed.iter().for_each(|why| println!("{}: {why}", file.display()));
     }
     println!("{passed} passed, {failed} failed");
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }

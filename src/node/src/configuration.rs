@@ -19,6 +19,7 @@ use std::sync::Arc;
 use koios_cluster::identity::replace_file;
 use koios_cluster::{ConfigurationRecord, ConfigurationSource, KeyRing};
 use koios_config::Config;
+use koios_rules::RuleText;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -80,6 +81,8 @@ pub struct NodeConfiguration {
     replicas: u8,
     state: Mutex<State>,
     others: Mutex<PeerConfigurations>,
+    /// The rule files in force on this node.
+    rules: Mutex<Vec<RuleText>>,
 }
 
 #[derive(Default)]
@@ -116,6 +119,7 @@ impl NodeConfiguration {
             replicas: found.config.koios.scrape.replicas,
             state: Mutex::new(State::of(found)),
             others: Mutex::default(),
+            rules: Mutex::default(),
         };
         new.state.lock().is_decided |= !joins;
         new
@@ -166,6 +170,16 @@ impl NodeConfiguration {
         let s = self.state.lock();
         let is_partial = s.problem.is_some() || s.restart.is_some() || !s.left_out().is_empty();
         ConfigurationRecord { source: s.source, digest: s.digest, since: s.since, is_partial }
+    }
+
+    /// The rule files that came with the cluster's configuration.
+    pub fn followed_rules(&self) -> Vec<RuleText> {
+        self.state.lock().kept.as_ref().map(|kept| kept.rules.clone()).unwrap_or_default()
+    }
+
+    /// Sets the rule files that followers get. They are not read from the disk, where they may be changed or broken.
+    pub fn offer_rules(&self, rules: Vec<RuleText>) {
+        *self.rules.lock() = rules;
     }
 
     /// Whether scrape jobs are configured, by a file or by the cluster.

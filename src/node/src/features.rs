@@ -13,6 +13,7 @@ use koios_tsdb::HeadEncodings;
 enum FeatureEffect {
     /// Always enabled.
     Always,
+    ConcurrentRules,
     DelayedNameRemoval,
     StartTimestamps,
     TypeAndUnitLabels,
@@ -28,7 +29,7 @@ use FeatureEffect::{Always, Missing};
 /// All names that Prometheus 3.14 knows.
 const FLAGS: [(&str, FeatureEffect); 32] = [
     ("auto-reload-config", Missing),
-    ("concurrent-rule-eval", Missing),
+    ("concurrent-rule-eval", FeatureEffect::ConcurrentRules),
     ("created-timestamp-zero-ingestion", Missing),
     ("delayed-compaction", Missing),
     ("exemplar-storage", Always),
@@ -66,6 +67,8 @@ const FLAGS: [(&str, FeatureEffect); 32] = [
 pub struct Features {
     /// Options of the query engine.
     pub engine: EngineOptions,
+    /// Independent rules of a group are evaluated at the same time.
+    pub concurrent_rules: bool,
     /// What the head writes.
     pub encodings: HeadEncodings,
     /// The default of `storage.tsdb.chunk_encoding.floats` is `xor2`.
@@ -91,6 +94,7 @@ impl Features {
             };
             match effect {
                 FeatureEffect::Always => {}
+                FeatureEffect::ConcurrentRules => out.concurrent_rules = true,
                 FeatureEffect::DelayedNameRemoval => out.engine.delayed_name_removal = true,
                 FeatureEffect::StartTimestamps => out.engine.start_timestamps = true,
                 FeatureEffect::StartStorage => out.encodings.start_timestamps = true,

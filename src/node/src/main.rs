@@ -50,6 +50,7 @@ mod peer_checks;
 mod peer_reports;
 mod prometheus_import;
 mod remote_write;
+mod rules;
 mod seed_calls;
 mod settings;
 mod shared_bucket;

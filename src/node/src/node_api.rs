@@ -113,28 +113,24 @@ impl NodeApiHandler {
             },
             Err(e) => Err(e),
         };
-        let mut runtime = self.runtime.write();
-        match applied {
-            Ok(settings) => {
-                if settings.config.file.is_some() {
-                    *self.config_yaml.write() = settings.config.redacted_yaml();
-                    self.features.apply_float_encoding(&settings.config);
-                }
-                self.configuration.read_again(&settings.configuration, self.clock.now_ms());
-                runtime.reload_ok = true;
-                runtime.config_time_ms = self.clock.now_ms();
-                unsupported_config::unsupported_settings(&settings.config)
-                    .iter()
-                    .for_each(|note| tracing::warn!("{note}"));
-                tracing::info!("configuration reloaded");
-                Ok(())
-            }
-            Err(e) => {
-                runtime.reload_ok = false;
-                tracing::error!(err = e, "configuration reload failed; the old configuration stays active");
-                Err(e)
-            }
+        let settings = applied.inspect_err(|e| {
+            self.runtime.write().reload_ok = false;
+            tracing::error!(err = e, "configuration reload failed; the old configuration stays active");
+        })?;
+        if settings.config.file.is_some() {
+            *self.config_yaml.write() = settings.config.redacted_yaml();
+            self.features.apply_float_encoding(&settings.config);
         }
+        self.configuration.read_again(&settings.configuration, self.clock.now_ms());
+        unsupported_config::unsupported_settings(&settings.config)
+            .iter()
+            .for_each(|note| tracing::warn!("{note}"));
+        self.reports.rules.reload(&settings.config).await;
+        let mut runtime = self.runtime.write();
+        self.reports.rules.sources.file_errors().inspect_err(|_| runtime.reload_ok = false)?;
+        (runtime.reload_ok, runtime.config_time_ms) = (true, self.clock.now_ms());
+        tracing::info!("configuration reloaded");
+        Ok(())
     }
 
     /// Reloads the cluster secrets. The first one encrypts messages; all of them can decrypt.
@@ -171,6 +167,10 @@ impl NodeApi for NodeApiHandler {
 
     fn runtime(&self) -> RuntimeInfo {
         self.runtime.read().clone()
+    }
+
+    fn rules(&self) -> Arc<dyn koios_http::rule_api::RuleApi> {
+        self.reports.rules.clone()
     }
 
     fn metrics(&self) -> String {

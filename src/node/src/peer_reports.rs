@@ -29,6 +29,7 @@ use crate::configuration::{self, NodeConfiguration};
 use crate::departure::{self, NodeDeparture};
 use crate::join::LostRangesReport;
 use crate::missed_deletions;
+use crate::rules::{self, NodeRules};
 use crate::shared_bucket::SharedCompactionStats;
 
 /// The report of the members that a node sees: names and generations.
@@ -55,6 +56,7 @@ pub struct LocalReports {
     /// HTTP service discovery.
     pub sources: Arc<HttpSdSources>,
     pub admin: Arc<AdminActions>,
+    pub rules: Arc<NodeRules>,
     /// Statistics of compaction in the shared bucket.
     pub leading: SharedCompactionStats,
     /// The configuration of this node and its origin.
@@ -99,6 +101,7 @@ impl NodeReports for LocalReports {
         let report = match word {
             LOST => self.lost_ranges(&ask)?,
             configuration::CONTENT => self.configuration.report(word, &ask)?,
+            _ if rules::REPORTS.contains(&word) => return self.rules.report(word, &ask),
             "exemplars" => self.exemplars(&ask)?,
             "metadata" => self.metadata(&ask)?,
             "tsdb" => {
@@ -124,6 +127,9 @@ impl NodeReports for LocalReports {
             return done;
         }
         let ask = serde_json::from_slice::<Value>(body).unwrap_or_default();
+        if let Some(done) = self.rules.act(&ask).await {
+            return done;
+        }
         match (ask.get("covered"), ask.get("offered"), ask.get("taken")) {
             (Some(covered), ..) => self.handover_notices.receive(covered),
             (_, Some(offered), _) => self.scrape_load.handle_offer(offered, &self.gossip.view(), &self.tell),

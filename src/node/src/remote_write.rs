@@ -23,15 +23,14 @@ pub fn is_receiver(settings: &Settings) -> bool {
     settings.args.web_enable_remote_write_receiver && settings.roles.has("receive")
 }
 
-/// The remote write receiver. It stores samples on this node and its peers.
-pub fn receiver(
-    settings: &Settings,
+/// Stores pushed samples and results of rules on this node and its peers.
+pub fn distributor(
     ingest: &IngestComponents,
     cluster: &ClusterComponents,
     gossip: &Arc<Gossip>,
     peers: &Arc<PeerClients>,
-) -> Option<Arc<Receiver>> {
-    let port = Distributor::new(DistributorSetup {
+) -> Arc<dyn WriteBackend> {
+    Arc::new(Distributor::new(DistributorSetup {
         local: Arc::new(LocalPush::new(ingest.distributor.clone())),
         peers: peers.clone(),
         views: gossip.subscribe(),
@@ -40,12 +39,19 @@ pub fn receiver(
         say: publish_unreplicated_now(gossip, &cluster.unreplicated, &cluster.zone_unreplicated),
         clock: cluster.runtime.clock.clone(),
         net: cluster.runtime.net.clone(),
-    });
+    }))
+}
+
+/// The remote write receiver.
+pub fn receiver(
+    settings: &Settings,
+    ingest: &IngestComponents,
+    writer: Arc<dyn WriteBackend>,
+) -> Option<Arc<Receiver>> {
     let bounds = &settings.config.koios.receive;
     let memory = ingest.runtime.memory.clone();
-    is_receiver(settings).then(|| {
-        Arc::new(Receiver::new(Arc::new(port), limits(bounds), settings.push_messages.clone(), memory))
-    })
+    is_receiver(settings)
+        .then(|| Arc::new(Receiver::new(writer, limits(bounds), settings.push_messages.clone(), memory)))
 }
 
 /// The limits for a request, from the configuration.

@@ -228,7 +228,7 @@ impl Settings {
             ("zone", self.zone.clone()),
         ]
         .into_iter()
-        .chain(a.alerting.shown())
+        .chain(a.alerting.shown().into_iter().chain(a.rules.shown()))
         .map(|(n, v)| (n.to_owned(), v))
         .collect()
     }

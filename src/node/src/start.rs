@@ -60,6 +60,7 @@ use crate::missed_deletions::MissedDeletions;
 use crate::node_api::NodeApiHandler;
 use crate::peer_checks::{self, PeerChecks};
 use crate::peer_reports::LocalReports;
+use crate::rules::NodeRules;
 use crate::seed_calls::SeedCaller;
 use crate::settings::Settings;
 use crate::shutdown::DrainContext;
@@ -197,19 +198,19 @@ impl RunningNode {
             f.queries.open_querier(s, gossip, f.queries.local_querier(s, &f.ingest, &f.blocks));
         let hostname = hostname();
         let now = f.runtime.clock.now_ms();
-        let runtime = Arc::new(RwLock::new(RuntimeInfo {
-            reload_ok: true,
-            config_time_ms: now,
-            corruptions: 0,
-            retention: crate::local_bucket::retention_text(&s.retention),
-        }));
+        let retention = crate::local_bucket::retention_text(&s.retention);
+        let runtime =
+            Arc::new(RwLock::new(RuntimeInfo { config_time_ms: now, retention, ..Default::default() }));
         let registry = Registry::new();
         let events = EventLog::new(f.runtime.clock.clone());
-        let receiver = crate::remote_write::receiver(s, &f.ingest, &f.cluster, gossip, &peers);
+        let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
+        let receiver = crate::remote_write::receiver(s, &f.ingest, writer.clone());
+        let rules = NodeRules::start(s, f, gossip, (&querier, writer), &registry);
+        runtime.write().reload_ok = rules.sources.file_errors().is_ok();
         let sources = f.ingest.sources(s, gossip, &peers);
         metrics::register(&registry, self.sources(&runtime, &receiver, &querier, &sources));
         metrics::register_components(&registry, f.clone(), s.args.storage_path.clone());
-        let reports = self.reports(&sources, &peers);
+        let reports = self.reports(&sources, &peers, rules);
         reports.departure.export(&registry);
         let removal = reports.departure.start_second_copies(s);
         let watched = (gossip.clone(), peers.clone(), events.clone());
@@ -308,7 +309,12 @@ impl RunningNode {
     }
 
     /// Creates the reports and actions for peers.
-    fn reports(&self, sources: &Arc<TargetSources>, peers: &Arc<PeerClients>) -> Arc<LocalReports> {
+    fn reports(
+        &self,
+        sources: &Arc<TargetSources>,
+        peers: &Arc<PeerClients>,
+        rules: Arc<NodeRules>,
+    ) -> Arc<LocalReports> {
         let (f, s) = (&self.components, &self.settings);
         let admin = Arc::new(AdminActions {
             enabled: s.args.web_enable_admin_api,
@@ -332,6 +338,7 @@ impl RunningNode {
             tell: f.ingest.message_sender(&self.gossiping.gossip, peers),
             sources: sources.clone(),
             admin: admin.clone(),
+            rules,
             leading: f.blocks.leading.clone(),
             configuration: s.configuration.clone(),
             departure: NodeDeparture::open(&admin, s, self.me.generation.value, &self.gossiping.gossip),

@@ -8,7 +8,6 @@ use koios_config::{Config, MinTlsVersion, OtlpConfig, ScrapeConfig};
 /// Returns one message per setting without effect, and one per key with an old name.
 pub fn unsupported_settings(config: &Config) -> Vec<String> {
     let without_effect = [
-        ("rule_files", !config.rule_files.is_empty(), "rules and alerts are not evaluated"),
         (
             "remote_write",
             !config.remote_write.is_empty(),
@@ -71,7 +70,7 @@ mod tests {
                     alerting: {alertmanagers: [{static_configs: [{targets: ['a:1']}]}]}\n\
                     global: {query_log_file: q, scrape_failure_log_file: s}\nruntime: {gogc: -1}\n\
                     scrape_configs: [{job_name: a, dns_sd_configs: [{}], tls_config: {min_version: TLS10}}]";
-        let all = "rule_files remote_write remote_read otlp tracing global.query_log_file \
+        let all = "remote_write remote_read otlp tracing global.query_log_file \
                    runtime.gogc dns_sd_configs TLS10";
         assert_eq!(names(text), all.split(' ').collect::<Vec<_>>());
     }

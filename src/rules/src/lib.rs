@@ -1,15 +1,33 @@
-//! Rules: rule groups, evaluation of recording rules, and Prometheus' rule unit tests.
+//! Recording and alerting rules: files, evaluation, who evaluates which group, and unit tests.
 //!
-//! Owns the parsing of rule files and test files, the evaluation of a recording rule as a pure function of series
-//! and a time, and the execution of unit tests. Uses no clock, storage or network. Alerting rules are parsed and
-//! checked but not evaluated yet; tests that need alerts fail with a message that says so.
+//! `rule_file` and `rule_set` load groups, `assignment` gives each an owner, and `group_task` runs one by its
+//! `schedule`. `group_runner` is one evaluation, with `recording` and `alerting` for one rule. Queries, writes and
+//! notifications are behind the traits of `backend`, so unit tests run the same code as a node.
 
-pub mod evaluate;
+mod alert_restore;
+pub mod alert_state;
+mod alert_templates;
+mod alerting;
+pub mod assignment;
+pub mod backend;
+pub mod backfill;
+pub mod group_runner;
+pub mod group_task;
+pub mod lint;
+mod recording;
+mod retrying_backend;
+pub mod rule;
 pub mod rule_file;
-pub mod series_store;
+pub mod rule_set;
+pub mod schedule;
+mod stale_series;
+pub mod status;
+pub mod stored_rules;
 pub mod unit_test;
+mod yaml;
 
-pub use evaluate::{RecordedSample, record};
-pub use rule_file::{Rule, RuleError, RuleGroup, read_rule_file, read_rules};
-pub use series_store::SeriesStore;
+pub use backend::{RuleBackend, RuleFailure, RuleOptions, RuleQuery};
+pub use rule::{Rule, RuleGroup};
+pub use rule_file::{RuleError, read_rule_file, read_rules};
+pub use rule_set::{LoadedGroup, RuleSet, RuleText};
 pub use unit_test::{UnitReport, run_unit_file};

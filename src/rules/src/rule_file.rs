@@ -1,12 +1,22 @@
-//! Parses rule files: `groups`, without unknown keys, with every expression parsed.
+//! Parses rule files: `groups`, without unknown keys, with every expression and template parsed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
-use koios_model::decode_text;
-use koios_model::duration::parse_duration;
-use koios_promql::{Expr, parse};
-use serde::Deserialize;
+use koios_model::{METRIC_NAME, Matcher};
+use koios_promql::parse;
+use koios_template::Template;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use serde_saphyr::Spanned;
+
+use crate::rule::{Rule, RuleGroup};
+use crate::rule_set::RuleText;
+use crate::yaml::{YamlDuration, from_yaml, or_default, texts};
+
+/// Most errors of one file in a message.
+const ERRORS_SHOWN: usize = 20;
 
 /// Why a rule file was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -18,47 +28,6 @@ pub struct RuleError {
     pub what: String,
 }
 
-/// A duration from YAML, milliseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct YamlDuration(pub i64);
-
-impl<'de> Deserialize<'de> for YamlDuration {
-    fn deserialize<D: serde::Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(d)?;
-        let why = |e| serde::de::Error::custom(format!("{e}; write a duration like 1m30s"));
-        parse_duration(&text).map(Self).map_err(why)
-    }
-}
-
-/// A key without a value counts as absent, as in Prometheus.
-pub(crate) fn or_default<'de, T, D>(d: D) -> Result<T, D::Error>
-where
-    T: Default + Deserialize<'de>,
-    D: serde::Deserializer<'de>,
-{
-    Ok(Option::<T>::deserialize(d)?.unwrap_or_default())
-}
-
-/// Texts by name. A name without a value has an empty text, as in Prometheus.
-pub(crate) fn texts<'de, D: serde::Deserializer<'de>>(d: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let read = Option::<BTreeMap<String, Option<String>>>::deserialize(d)?.unwrap_or_default();
-    Ok(read.into_iter().map(|(name, text)| (name, text.unwrap_or_default())).collect())
-}
-
-/// Parses YAML of a rule file or a test file.
-pub(crate) fn from_yaml<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
-    // Templates leave an empty document at the end.
-    let text = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')).unwrap_or(text);
-    serde_saphyr::from_str(text).map_err(|e| {
-        let why = e.to_string();
-        match why.contains("from_str_multiple") {
-            true => "a second YAML document starts in this file (`---`); put everything into the first one"
-                .to_owned(),
-            false => why,
-        }
-    })
-}
-
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawFile {
@@ -66,10 +35,11 @@ struct RawFile {
     groups: Vec<RawGroup>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawGroup {
-    name: String,
+    name: Spanned<String>,
+    partial_response_strategy: Option<String>,
     interval: Option<YamlDuration>,
     query_offset: Option<YamlDuration>,
     #[serde(default, deserialize_with = "or_default")]
@@ -80,12 +50,12 @@ struct RawGroup {
     labels: BTreeMap<String, String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawRule {
     record: Option<String>,
     alert: Option<String>,
-    expr: String,
+    expr: Spanned<String>,
     #[serde(rename = "for")]
     hold: Option<YamlDuration>,
     keep_firing_for: Option<YamlDuration>,
@@ -95,96 +65,128 @@ struct RawRule {
     annotations: BTreeMap<String, String>,
 }
 
-/// Rules that are evaluated one after the other.
-#[derive(Clone, Debug)]
-pub struct RuleGroup {
-    /// Name of the group. Unique within a file.
-    pub name: String,
-    /// The file with the group.
-    pub file: String,
-    /// Evaluation interval in milliseconds. `None` uses the global setting.
-    pub interval_ms: Option<i64>,
-    /// Query offset: how far before the evaluation time the rules read, milliseconds.
-    pub offset_ms: i64,
-    /// Maximum number of series per rule. 0 means no limit.
-    pub limit: u64,
-    /// The rules in evaluation order.
-    pub rules: Vec<Rule>,
-}
-
-/// A recording or alerting rule.
-#[derive(Clone, Debug)]
-pub struct Rule {
-    /// Metric or alert name.
-    pub name: String,
-    /// Whether this is an alerting rule.
-    pub alert: bool,
-    /// The expression.
-    pub expr: Expr,
-    /// Labels that the rule or its group sets. An empty value removes a label.
-    pub labels: BTreeMap<String, String>,
-}
-
 /// Reads a rule file from disk.
 ///
 /// # Errors
 /// As `read_rules`, or why the file cannot be read.
 pub fn read_rule_file(path: &Path) -> Result<Vec<RuleGroup>, RuleError> {
-    let file = path.display().to_string();
-    let text = std::fs::read(path).map_err(|e| e.to_string()).and_then(decode_text);
-    read_rules(&file, &text.map_err(|what| RuleError { file: file.clone(), what })?)
+    RuleText::read(path).and_then(|read| read_rules(&read.file, &read.text))
 }
 
 /// Parses a rule file.
 ///
 /// # Errors
-/// The first error in the file.
+/// The errors in the file, each with its line.
 pub fn read_rules(file: &str, text: &str) -> Result<Vec<RuleGroup>, RuleError> {
     let fault = |what: String| RuleError { file: file.to_owned(), what };
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
-    let raw: RawFile = from_yaml(text).map_err(fault)?;
-    let mut groups: Vec<RuleGroup> = Vec::new();
-    for g in raw.groups {
-        if g.name.is_empty() || groups.iter().any(|o| o.name == g.name) {
-            return Err(fault(format!("groupname: {:?} is empty or repeated in the same file", g.name)));
+    let raw: Option<RawFile> = from_yaml(text).map_err(fault)?;
+    check_groups(file, raw.unwrap_or_default().groups).map_err(fault)
+}
+
+/// Checks the YAML of one group, and returns the fields that it sets.
+pub(crate) fn group_as_json(yaml: &str) -> Result<Value, String> {
+    let raw: RawGroup = from_yaml(yaml)?;
+    let mut json = json!(raw);
+    check_groups("", vec![raw])?;
+    let remove_unset = |value: &mut Value| {
+        let is_set = |v: &Value| !v.is_null() && *v != json!({}) && *v != 0;
+        value.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, v| is_set(v)));
+    };
+    remove_unset(&mut json);
+    json["rules"].as_array_mut().into_iter().flatten().for_each(remove_unset);
+    Ok(json)
+}
+
+fn check_groups(file: &str, raw: Vec<RawGroup>) -> Result<Vec<RuleGroup>, String> {
+    let (mut groups, mut names, mut errors) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for g in raw {
+        let (line, name) = (g.name.referenced.line(), g.name.value);
+        if name.is_empty() {
+            errors.push(format!("line {line}: the name of a group must not be empty"));
+        } else if !names.insert(name.clone()) {
+            errors.push(format!(
+                "line {line}: groupname: {name:?} is repeated in the same file. Rename one group"
+            ));
         }
-        let rules: Result<Vec<Rule>, String> = g.rules.into_iter().map(|r| rule(r, &g.labels)).collect();
-        let rules = rules.map_err(|e| fault(format!("group {:?}: {e}", g.name)))?;
+        let strategy = g.partial_response_strategy.unwrap_or_default().to_lowercase();
+        if !["", "abort", "warn"].contains(&strategy.as_str()) {
+            errors.push(format!(
+                "line {line}: group {name:?}: partial_response_strategy must be abort or warn"
+            ));
+        }
+        let mut rules = Vec::new();
+        for raw in g.rules {
+            let line = raw.expr.referenced.line();
+            match rule(raw, &g.labels) {
+                Ok(rule) => rules.push(Arc::new(rule)),
+                Err(why) => errors.push(format!("line {line}: group {name:?}: {why}")),
+            }
+        }
         groups.push(RuleGroup {
-            name: g.name,
+            name,
             file: file.to_owned(),
-            interval_ms: g.interval.map(|i| i.0),
-            offset_ms: g.query_offset.map_or(0, |o| o.0),
+            interval_ms: g.interval.map(|i| i.0).filter(|ms| *ms > 0),
+            offset_ms: g.query_offset.map(|o| o.0),
             limit: g.limit,
+            accepts_partial: strategy == "warn",
             rules,
         });
     }
-    Ok(groups)
+    if errors.len() > ERRORS_SHOWN {
+        let more = errors.drain(ERRORS_SHOWN..).count();
+        errors.push(format!("and {more} more errors"));
+    }
+    if errors.is_empty() { Ok(groups) } else { Err(errors.join("\n")) }
 }
 
 fn rule(r: RawRule, of_group: &BTreeMap<String, String>) -> Result<Rule, String> {
+    let (expr, annotations) = (r.expr.value, r.annotations);
     let (name, alert) = match (r.record.filter(|n| !n.is_empty()), r.alert.filter(|n| !n.is_empty())) {
         (Some(name), None) => (name, false),
         (None, Some(name)) => (name, true),
-        _ => return Err(format!("a rule has one of `record` and `alert`; expression {:?}", r.expr)),
+        _ => return Err(format!("a rule has one of `record` and `alert`; expression {expr:?}")),
     };
     let in_rule = |e: String| format!("rule {name:?}: {e}");
-    let waits = [r.hold, r.keep_firing_for].into_iter().flatten().any(|d| d.0 > 0);
-    if !alert && (waits || !r.annotations.is_empty()) {
+    let [for_ms, keep_firing_ms] = [r.hold, r.keep_firing_for].map(|d| d.unwrap_or_default().0);
+    if !alert && (for_ms > 0 || keep_firing_ms > 0 || !annotations.is_empty()) {
         return Err(in_rule("`for`, `keep_firing_for` and `annotations` belong to alerts".to_owned()));
     }
     if !alert && name.contains(['{', '}']) {
         return Err(in_rule("braces present in the recording rule name; should it be in expr?".to_owned()));
     }
-    if r.labels.contains_key("__name__") {
-        return Err(in_rule("invalid label name: __name__".to_owned()));
-    }
-    let expr = parse(&r.expr).map_err(|e| in_rule(format!("could not parse expression: {e}")))?;
     let mut labels = of_group.clone();
     labels.extend(r.labels);
-    Ok(Rule { name, alert, expr, labels })
+    if let Some(invalid) = [METRIC_NAME, ""].iter().find(|n| labels.contains_key(**n)) {
+        return Err(in_rule(format!("invalid label name: {invalid}")));
+    }
+    let parsed = parse(&expr).map_err(|e| in_rule(format!("could not parse expression: {e}")))?;
+    let of_name = |set: &[Matcher]| set.iter().filter(|m| m.name == METRIC_NAME).cloned().collect();
+    let mut name_matchers: Vec<Vec<Matcher>> = parsed.selectors().into_iter().map(of_name).collect();
+    let mut templates = Vec::new();
+    for (kind, texts) in [("label", &labels), ("annotation", &annotations)].into_iter().filter(|_| alert) {
+        for (key, text) in texts {
+            let template = Template::parse_alert(&format!("__alert_{name}"), text);
+            templates.push(template.map_err(|e| in_rule(format!("{kind} {key:?}: {}", e.cause())))?);
+            // A query in a template may read any metric.
+            name_matchers.extend((text.contains("{{") && text.contains("query")).then(Vec::new));
+        }
+    }
+    let query = parsed.to_string();
+    Ok(Rule {
+        name,
+        alert,
+        expr,
+        query,
+        labels,
+        annotations,
+        for_ms,
+        keep_firing_ms,
+        templates,
+        name_matchers,
+    })
 }
 
 #[cfg(test)]
@@ -208,6 +210,24 @@ mod tests {
     }
 
     #[test]
+    fn many_rules_may_share_an_anchor() {
+        let first =
+            "groups:\n- name: a\n  rules:\n  - &r {alert: A, expr: 1, labels: {page: true, tier: 1.0}}\n";
+        let groups = read_rules("f", &(first.to_owned() + &"  - {<<: *r, for: 1m}\n".repeat(300))).unwrap();
+        let last = &groups[0].rules[300];
+        assert_eq!((&*last.expr, last.for_ms, &*last.labels["tier"]), ("1", 60_000, "1.0"));
+        assert!(read_rules("f", "# only a comment\n").unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_rule_that_reads_an_earlier_one_begins_a_stage() {
+        let text = r#"groups: [{name: g, rules: [{record: a, expr: b}, {record: b, expr: up}, {alert: C, expr: a},
+            {record: d, expr: d}, {record: e, expr: ALERTS}, {record: f, expr: '{job="x"}'},
+            {alert: G, expr: up, annotations: {s: '{{ query "f" }}'}}]}]"#;
+        assert_eq!(read_rules("f", text).unwrap()[0].stages(), [0..2, 2..4, 4..5, 5..6, 6..7]);
+    }
+
+    #[test]
     fn refuses_what_prometheus_refuses() {
         let one = |rule: &str| read_rules("f", &format!("groups:\n- name: a\n  rules:\n  - {rule}\n"));
         for (rule, part) in [
@@ -219,6 +239,10 @@ mod tests {
             ("{record: a, expr: up, labels: {__name__: b}}", "invalid label name"),
             ("{record: a, expr: up, colour: red}", "colour"),
             ("{alert: a, expr: up, for: long}", "duration"),
+            (
+                "{alert: a, expr: up, annotations: {s: '{{ nothing }}'}}",
+                "line 4: group \"a\": rule \"a\": annotation",
+            ),
         ] {
             let why = one(rule).unwrap_err().to_string();
             assert!(why.contains(part), "{rule}: {why}");

@@ -1,5 +1,6 @@
 //! `/api/v1`, one file per endpoint, and `/federate`.
 
+pub mod admin_rules;
 pub mod admin_tsdb;
 pub mod alertmanagers;
 pub mod blocks;
@@ -16,6 +17,7 @@ pub mod query_exemplars;
 pub mod query_range;
 pub mod remote_read;
 pub mod remote_write;
+pub mod rules;
 pub mod scrape_pools;
 pub mod series;
 pub mod status_buildinfo;

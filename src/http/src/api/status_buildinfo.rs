@@ -1,5 +1,5 @@
-//! `/api/v1/status/buildinfo`. All values are strings. There is no key `features`, because Grafana would
-//! detect another product.
+//! `/api/v1/status/buildinfo`. All values are strings. With the key `features` Grafana takes the server for Mimir and
+//! offers to edit rules, so it is there only with the admin API.
 
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ pub async fn version(state: web::Data<ApiState>) -> HttpResponse {
 
 fn build_info(state: &ApiState) -> Value {
     let f = &state.facts;
-    json!({
+    let mut info = json!({
         "version": API_LEVEL,
         "revision": f.revision,
         "branch": "main",
@@ -31,5 +31,9 @@ fn build_info(state: &ApiState) -> Value {
         "goVersion": f.rustc,
         "application": "Koios",
         "applicationVersion": f.version,
-    })
+    });
+    if state.admin {
+        info["features"] = json!({ "ruler_config_api": "true" });
+    }
+    info
 }

@@ -30,11 +30,17 @@ const START_PATIENCE: Duration = Duration::from_secs(5);
 /// Number of ids tried. The block keeps its own unless an upload under it was treated as abandoned.
 const ATTEMPTS: u32 = 8;
 
-struct Backfill {
+/// Puts blocks into the bucket as data of this cluster, one at a time.
+pub struct BlockImporter {
     node: Arc<NodeComponents>,
     name: String,
-    staging: PathBuf,
-    own_bucket: bool,
+    /// Deleted after each block.
+    pub staging: PathBuf,
+    pub own_bucket: bool,
+}
+
+struct Backfill {
+    importer: BlockImporter,
     imported: ImportedBlocks,
     /// Sizes of the pending blocks at the last look, bytes; `None` before the first.
     sizes: Option<BTreeMap<BlockId, u64>>,
@@ -55,10 +61,7 @@ pub async fn start(settings: &Settings, node: &Arc<NodeComponents>, name: &str) 
         Err(why) => return tracing::error!(err = why, "blocks in the storage directory are not imported"),
     };
     let mut backfill = Backfill {
-        node: node.clone(),
-        name: name.to_owned(),
-        staging: root.join("backfill"),
-        own_bucket: settings.own_bucket,
+        importer: BlockImporter::new(settings, node, name, "backfill"),
         imported,
         sizes: None,
         damaged: BTreeMap::new(),
@@ -90,15 +93,14 @@ impl Backfill {
             if before.get(&block.id) != Some(&size) || self.damaged.contains_key(&block.id) {
                 continue;
             }
-            self.node.blocks.bucket.check_writable().map_err(|e| e.to_string())?;
-            if let Err(why) = self.on_pool(move || Block::open(&path).and_then(|b| b.verify())).await {
+            self.importer.node.blocks.bucket.check_writable().map_err(|e| e.to_string())?;
+            if let Err(why) = self.importer.on_pool(move || Block::open(&path).and_then(|b| b.verify())).await
+            {
                 tracing::error!(block = %block.id, err = why, "block cannot be read and is not imported");
                 self.damaged.insert(block.id, size);
                 continue;
             }
-            let copied = self.copy_to_bucket(block.clone()).await;
-            let _ = std::fs::remove_dir_all(&self.staging);
-            if let Err(why) = copied {
+            if let Err(why) = self.importer.import(block.clone()).await {
                 result = Err(format!("block {}: {why}", block.id));
                 continue;
             }
@@ -108,9 +110,24 @@ impl Backfill {
             tracing::info!(path = %block.path.display(), "block imported; the original can be deleted");
         }
         if has_new {
-            self.node.blocks.catalogue.refresh().await?;
+            self.importer.node.blocks.catalogue.refresh().await?;
         }
         result
+    }
+}
+
+impl BlockImporter {
+    /// The importer of the node `name`, with the directory `staging` in its storage.
+    pub fn new(settings: &Settings, node: &Arc<NodeComponents>, name: &str, staging: &str) -> Self {
+        let staging = settings.args.storage_path.join(staging);
+        Self { node: node.clone(), name: name.to_owned(), staging, own_bucket: settings.own_bucket }
+    }
+
+    /// Queries see the block after the next refresh of the catalogue.
+    pub async fn import(&self, block: BlockEntry) -> Result<(), String> {
+        let copied = self.copy_to_bucket(block).await;
+        let _ = std::fs::remove_dir_all(&self.staging);
+        copied
     }
 
     async fn copy_to_bucket(&self, block: BlockEntry) -> Result<(), String> {
@@ -141,7 +158,7 @@ impl Backfill {
         Err(format!("{ATTEMPTS} uploads were aborted from outside. Check which program changes the bucket"))
     }
 
-    async fn on_pool<T: Send + 'static, E: ToString>(
+    pub async fn on_pool<T: Send + 'static, E: ToString>(
         &self,
         work: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) -> Result<T, String> {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use koios_cluster::{KeyRing, sealed};
 use koios_config::{Config, expand_globs};
+use koios_rules::RuleText;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh64::xxh64;
@@ -58,6 +59,9 @@ pub struct ConfigurationContent {
     pub text: String,
     /// Files that it refers to.
     pub files: Vec<CopiedFile>,
+    /// Rule files. They need no encryption, because `/api/v1/rules` shows them to everyone.
+    #[serde(default)]
+    pub rules: Vec<RuleText>,
     /// Parts of the configuration that followers do not get.
     pub left_out: Vec<OmittedPart>,
     /// Digests of all parts by name, including the omitted ones.
@@ -104,24 +108,36 @@ impl ConfigurationContent {
                 taken.push(job);
             }
         }
-        let mut with_rules = !part.rule_files.is_empty();
-        if with_rules && !is_encrypted {
-            refuse("rule_files".to_owned(), "they refer to files", NEEDS_SECRET);
-            with_rules = false;
-        } else if let Err(why) = files.add(&part.rule_files) {
-            refuse("rule_files".to_owned(), &why, "give the nodes a configuration file of their own");
-            with_rules = false;
-        }
-        let text = part.text(with_rules, &|job| taken.contains(&job));
+        let text = part.text(true, &|job| taken.contains(&job));
         Self {
             digest: digest(&parts),
             since,
             text,
             files: files.found.into_values().collect(),
+            rules: Vec::new(),
             left_out,
             parts,
             is_secret: is_encrypted,
         }
+    }
+
+    /// Adds the rule files, unless a follower could not send their alerts or they are too large.
+    pub fn with_rules(mut self, rules: &[RuleText]) -> Self {
+        let omitted = |why: &str, advice: &str| OmittedPart {
+            what: "rule_files".into(),
+            why: why.into(),
+            advice: advice.into(),
+        };
+        match self.left_out.iter().find(|part| part.what == "alerting") {
+            _ if rules.is_empty() => {}
+            Some(alerting) => self.left_out.push(omitted("their alerts need `alerting`", &alerting.advice)),
+            None if rules.iter().map(|r| r.text.len()).sum::<usize>() > BYTES_MAX => {
+                let why = format!("they have more than {} MB", BYTES_MAX >> 20);
+                self.left_out.push(omitted(&why, "give the nodes a configuration file of their own"));
+            }
+            None => self.rules = rules.to_vec(),
+        }
+        self
     }
 
     /// Encodes and compresses the configuration. The caller must encrypt it if `is_secret`.

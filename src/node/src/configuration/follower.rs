@@ -244,7 +244,10 @@ impl ConfigurationFollower {
             Err(why) => Err(why),
         };
         match applied {
-            Ok(config) => self.record_applied(&config, content, origin),
+            Ok(config) => {
+                self.record_applied(&config, content, origin);
+                self.port.reports.rules.reload(&config).await;
+            }
             Err(why) => {
                 let what =
                     format!("cannot apply the configuration of {from}; keeping the last valid one: {why}");
@@ -328,7 +331,9 @@ impl NodeConfiguration {
             (state.own.clone(), state.kept.clone(), state.since)
         };
         let content = match (own, kept) {
-            (Some(own), _) => Arc::new(ConfigurationContent::of(&own, since, self.ring.has_secret())),
+            (Some(own), _) => Arc::new(
+                ConfigurationContent::of(&own, since, self.ring.has_secret()).with_rules(&self.rules.lock()),
+            ),
             (None, Some(kept)) => kept,
             (None, None) => return Ok(()),
         };

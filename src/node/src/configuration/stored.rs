@@ -120,7 +120,6 @@ impl ConfigurationDir {
                 DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|e| e.to_string())?;
             }
         }
-        config.rule_files.iter_mut().for_each(|path| *path = self.place(path));
         Ok(config)
     }
 

@@ -37,7 +37,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
         &[Prometheus],
         "rules.alert.for-grace-period= \
          rules.alert.for-outage-tolerance= rules.alert.resend-delay= rules.max-concurrent-evals=",
-        NoEffect("rules and alerts are not evaluated yet"),
+        Own,
     ),
     (
         &[Prometheus],

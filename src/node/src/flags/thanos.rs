@@ -191,7 +191,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (&[Query], "query.dynamic-lookback-delta", NoEffect("the lookback always grows with the resolution")),
     (&[Query], "selector-label=", NoEffect("the StoreAPI announces `global.external_labels`")),
     (&[Query], "query.active-query-path=", NoEffect("running queries are not written to a file")),
-    (&[Query], "alert.query-url=", NoEffect("rules and alerts are not evaluated yet")),
+    (&[Query], "alert.query-url=", Own),
     (
         &[Query],
         "query.conn-metric.label= query.telemetry.request-duration-seconds-quantiles= \

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use koios_chunk::{SeriesChunks, encode_xor};
-use koios_http::api_resources::pick_groups;
+use koios_http::rule_groups::{each, pick_groups};
 use koios_model::{Clock, Labels, MatchType, Matcher, Reloadable, ReplicaSlot, SampleColumns, stale_nan};
 use koios_remote::read::ReadQuery;
 use koios_remote::read::client::ReadResponseLimits;
@@ -271,10 +271,6 @@ fn join<T>(results: Vec<WithWarnings<T>>) -> WithWarnings<T> {
         all.warnings.extend(one.warnings);
     }
     all
-}
-
-fn each(list: &mut Value) -> impl Iterator<Item = &mut Value> {
-    list.as_array_mut().into_iter().flatten()
 }
 
 fn put_labels(labels: &mut Value, external: &Labels) {

@@ -1,0 +1,140 @@
+//! `koios rules backfill`: has a running node evaluate recording rules for the past, two hours at a time.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use koios_model::SystemClock;
+use koios_model::duration::{format_duration, parse_duration};
+use koios_model::timestamp::{parse_time, rfc3339};
+use serde_json::Value;
+
+use super::backfill::PART_MS;
+
+/// Timeout for one part.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Subcommand)]
+pub enum RulesCommand {
+    /// Fill the past of recording rules that the cluster has loaded. Prints an estimate first. Times that have a sample
+    /// are left out, so it can be stopped and repeated. The node needs --web.enable-admin-api.
+    Backfill(BackfillArgs),
+}
+
+#[derive(Args, Debug)]
+pub struct BackfillArgs {
+    /// A node's HTTP address.
+    #[arg(long, default_value = "http://127.0.0.1:9090")]
+    url: String,
+    /// First time: seconds, RFC 3339, or a duration before now like 30d.
+    #[arg(long, value_parser = past_time)]
+    start: i64,
+    /// Last time.
+    #[arg(long, value_parser = past_time, default_value = "0s")]
+    end: i64,
+    /// Only print the estimate.
+    #[arg(long)]
+    dry_run: bool,
+    /// Names of recording rules, or rule files for all their recording rules. They are filled in this order, so name
+    /// a rule after those that it reads.
+    #[arg(required = true, value_name = "RULE")]
+    rules: Vec<String>,
+}
+
+fn past_time(text: &str) -> Result<i64, String> {
+    let now_ms = SystemClock::shared().now_ms();
+    let time = parse_time(text).or_else(|| parse_duration(text).ok().map(|ago| now_ms - ago));
+    time.map(|t| t.clamp(0, now_ms))
+        .ok_or_else(|| "write seconds, RFC 3339, or a duration like 30d".to_owned())
+}
+
+/// Runs the command.
+pub fn run(RulesCommand::Backfill(args): RulesCommand) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match runtime.map_err(|e| e.to_string()).and_then(|runtime| runtime.block_on(args.backfill())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => {
+            eprintln!("koios: {why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+impl BackfillArgs {
+    fn names(&self) -> Result<Vec<String>, String> {
+        let mut names = Vec::new();
+        for given in &self.rules {
+            if std::path::Path::new(given).is_file() {
+                let groups = koios_rules::read_rule_file(given.as_ref()).map_err(|e| e.to_string())?;
+                names.extend(
+                    groups.iter().flat_map(|g| &g.rules).filter(|r| !r.alert).map(|r| r.name.clone()),
+                );
+            } else {
+                names.push(given.clone());
+            }
+        }
+        names.dedup();
+        Ok(names)
+    }
+
+    async fn backfill(&self) -> Result<(), String> {
+        if self.start >= self.end {
+            return Err("--start must be before --end, and in the past".to_owned());
+        }
+        let (names, client, clock) = (self.names()?, reqwest::Client::new(), SystemClock::shared());
+        let blocks = self.start / PART_MS..=(self.end - 1) / PART_MS;
+        let parts =
+            Vec::from_iter(blocks.map(|n| (self.start.max(n * PART_MS), self.end.min((n + 1) * PART_MS))));
+        // The middle of the range stands for all of it.
+        let sample = parts[(self.start.midpoint(self.end) / PART_MS - self.start / PART_MS) as usize];
+        for name in &names {
+            let start_ns = clock.mono_ns();
+            let (series, samples) = self.fill(&client, name, sample, true).await?;
+            let samples = samples as f64 * (self.end - self.start) as f64 / (sample.1 - sample.0) as f64;
+            let seconds = ((clock.mono_ns() - start_ns) * parts.len() as u64).div_ceil(1_000_000_000);
+            let time = format_duration(seconds as i64 * 1000);
+            println!(
+                "{name}: estimate: {series} series, {samples:.0} samples, {} blocks, {time} of queries",
+                parts.len()
+            );
+        }
+        for name in names.iter().filter(|_| !self.dry_run) {
+            let mut written = 0;
+            for (part, done) in parts.iter().zip(1..) {
+                written += self.fill(&client, name, *part, false).await?.1;
+                println!(
+                    "{name}: {done} of {}, until {}: {written} samples written",
+                    parts.len(),
+                    rfc3339(part.1)
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the numbers of series and samples.
+    async fn fill(
+        &self,
+        client: &reqwest::Client,
+        name: &str,
+        (start, end): (i64, i64),
+        dry_run: bool,
+    ) -> Result<(u64, u64), String> {
+        let target = format!("{}/api/v1/admin/rules/backfill", self.url.trim_end_matches('/'));
+        let params = [
+            ("rule", name.to_owned()),
+            ("start", rfc3339(start)),
+            ("end", rfc3339(end)),
+            ("dry_run", dry_run.to_string()),
+        ];
+        let url = reqwest::Url::parse_with_params(&target, params).map_err(|e| format!("--url: {e}"))?;
+        let answer = async { client.post(url).timeout(PATIENCE).send().await?.json::<Value>().await };
+        let fix = "Give --url the HTTP address of a running node";
+        let answer =
+            answer.await.map_err(|e| format!("no answer from the node: {}. {fix}", e.without_url()))?;
+        let counts = answer["data"]["series"].as_u64().zip(answer["data"]["samples"].as_u64());
+        counts.ok_or_else(|| {
+            format!("{name}, from {}: {}", rfc3339(start), answer["error"].as_str().unwrap_or(fix))
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! Queries and writes of rules. Queries see the whole cluster, and results are replicated like pushed samples.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use koios_actors::actix_ext::{ComputePool, Work};
+use koios_model::{ErrorCode, HasErrorCode};
+use koios_promql::{SampleValue, VectorSample};
+use koios_query::{Querier, QueryError, QueryOptions, QueryRequest};
+use koios_remote::{PushBatch, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend};
+use koios_rules::backend::to_vector;
+use koios_rules::{RuleBackend, RuleFailure, RuleGroup, RuleQuery};
+
+use crate::components::NodeComponents;
+
+/// Most samples in one write, about as many as senders of remote write use.
+const WRITE_SAMPLES_MAX: usize = 10_000;
+
+/// The backend of a rule group.
+#[derive(Clone)]
+pub struct RuleStorage {
+    querier: Arc<Querier>,
+    writer: Arc<dyn WriteBackend>,
+    pool: ComputePool,
+}
+
+impl RuleStorage {
+    pub fn new(components: &NodeComponents, querier: &Arc<Querier>, writer: Arc<dyn WriteBackend>) -> Self {
+        Self { querier: querier.clone(), writer, pool: components.runtime.pool.for_work(Work::Query) }
+    }
+
+    /// The backend whose queries count as those of a group.
+    pub fn for_group(&self, _group: &RuleGroup) -> Self {
+        self.clone()
+    }
+}
+
+pub fn to_request(query: RuleQuery<'_>) -> QueryRequest {
+    QueryRequest {
+        query: query.expr.to_owned(),
+        start_ms: query.t_ms,
+        end_ms: query.t_ms,
+        step_ms: 0,
+        lookback_ms: query.lookback_ms,
+        timeout_ms: None,
+        partial: Some(query.partial),
+        terms: QueryOptions::default(),
+    }
+}
+
+fn to_failure(e: QueryError) -> RuleFailure {
+    match (&e, e.code()) {
+        (QueryError::Incomplete(gaps), _) => RuleFailure::Unavailable(format!(
+            "{}. With `partial_response_strategy: warn` the group is evaluated over the available data",
+            gaps.first().map(|gap| gap.to_warning()).unwrap_or_default()
+        )),
+        (_, ErrorCode::Unavailable | ErrorCode::Timeout) => RuleFailure::Unavailable(e.to_string()),
+        _ => RuleFailure::Invalid(e.to_string()),
+    }
+}
+
+fn to_batch(samples: &[VectorSample]) -> PushBatch {
+    let mut batch = PushBatch::default();
+    for (sample, at) in samples.iter().zip(0..) {
+        let v = match &sample.value {
+            SampleValue::Float(v) => PushValue::Float(*v),
+            SampleValue::Histogram(h) => PushValue::FloatHistogram(h.clone()),
+        };
+        batch.series.push(PushSeries { labels: sample.labels.clone(), samples: at..at + 1 });
+        batch.samples.push(PushSample { t: sample.t_ms, v, start: 0 });
+    }
+    batch
+}
+
+#[async_trait]
+impl RuleBackend for RuleStorage {
+    async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
+        to_vector(self.querier.query(to_request(query)).await.map_err(to_failure)?.output.value)
+    }
+
+    async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
+        let mut refused = None;
+        for part in samples.chunks(WRITE_SAMPLES_MAX) {
+            let outcome = self.writer.push(Arc::new(to_batch(part))).await;
+            let outcome =
+                outcome.map_err(|e| RuleFailure::Unavailable(format!("cannot store the result: {e}")))?;
+            // These two are normal when a new owner repeats an evaluation.
+            let is_error = |why| !matches!(why, PushRejectReason::Duplicate | PushRejectReason::OutOfOrder);
+            let first = outcome.rejected.into_iter().find(|(_, why)| is_error(*why));
+            refused = refused.or(first.map(|(at, why)| (&part[at as usize].labels, why.text())));
+        }
+        refused.map_or(Ok(()), |(series, why)| {
+            Err(RuleFailure::Invalid(format!("cannot store {series}: {why}")))
+        })
+    }
+
+    async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
+        self.pool.run(job).await.map_err(|e| RuleFailure::Unavailable(e.to_string()))
+    }
+}

@@ -1,0 +1,117 @@
+//! The rule groups that this node knows: from files, from the API, and from objects of the Prometheus operator.
+//!
+//! The functions that load block while they parse. Readers get a published list and never wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use koios_config::{Config, expand_globs};
+use koios_model::Clock;
+use koios_rules::rule_set::GroupDefaults;
+use koios_rules::{LoadedGroup, RuleError, RuleSet, RuleText};
+use koios_telemetry::{Gauge, Registry};
+use parking_lot::Mutex;
+
+use super::args::RuleArgs;
+use crate::settings::Settings;
+
+/// Names of the sources. They are part of the keys of groups, so all versions must have the same.
+const FILES: &str = "files";
+const STORED: &str = "stored";
+const EXTERNAL: &str = "external";
+
+/// The groups of all sources.
+#[derive(Default)]
+pub struct KnownRules {
+    /// Grows with each load.
+    pub revision: u64,
+    pub groups: Vec<Arc<LoadedGroup>>,
+    /// Why files could not be loaded.
+    pub errors: Vec<RuleError>,
+}
+
+/// See the module documentation.
+pub struct RuleSources {
+    args: RuleArgs,
+    clock: Arc<dyn Clock>,
+    defaults: Mutex<GroupDefaults>,
+    sets: Mutex<BTreeMap<&'static str, RuleSet>>,
+    known: ArcSwap<KnownRules>,
+    invalid: Gauge,
+}
+
+fn defaults(args: &RuleArgs, config: &Config) -> GroupDefaults {
+    let interval_ms =
+        args.eval_interval_ms.filter(|ms| *ms > 0).unwrap_or(config.global.evaluation_interval_ms);
+    GroupDefaults { interval_ms, offset_ms: config.global.rule_query_offset_ms }
+}
+
+impl RuleSources {
+    pub(super) fn new(settings: &Settings, clock: Arc<dyn Clock>, registry: &Registry) -> Arc<Self> {
+        Arc::new(Self {
+            args: settings.args.rules.clone(),
+            clock,
+            defaults: defaults(&settings.args.rules, &settings.config).into(),
+            sets: Mutex::default(),
+            known: ArcSwap::default(),
+            invalid: registry
+                .gauge("koios_rule_files_invalid", "Number of rule files that could not be loaded."),
+        })
+    }
+
+    /// The groups as they are now.
+    pub fn known(&self) -> Arc<KnownRules> {
+        self.known.load_full()
+    }
+
+    /// Loads the rule files, and returns those in force. `followed` are those of the cluster's configuration, whose
+    /// paths are of another machine.
+    pub(super) fn load_files(&self, config: &Config, followed: Vec<RuleText>) -> Vec<RuleText> {
+        *self.defaults.lock() = defaults(&self.args, config);
+        let configured = if config.file.is_some() { &config.rule_files[..] } else { &[] };
+        let mut paths = BTreeSet::from_iter(expand_globs(&[configured, &self.args.rule_files].concat()));
+        // No error, as in Prometheus: charts name files that exist only when they have rules.
+        for missing in paths.extract_if(.., |path| path.try_exists().is_ok_and(|exists| !exists)) {
+            tracing::warn!(file = %missing.display(), "there is no such rule file");
+        }
+        // Directories match patterns too, such as `..data` in a mounted ConfigMap.
+        let read = paths.iter().filter(|path| !path.is_dir()).map(|path| RuleText::read(path));
+        self.load(FILES, followed.into_iter().map(Ok).chain(read));
+        self.sets.lock()[FILES].texts()
+    }
+
+    /// Why rule files were refused at the last load.
+    pub fn file_errors(&self) -> Result<(), String> {
+        let errors = self.sets.lock().get(FILES).map(|set| set.errors.clone()).unwrap_or_default();
+        let text = Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n");
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("invalid rule files keep their old groups; all else was loaded:\n{text}"))
+        }
+    }
+
+    pub(super) fn set_stored(&self, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
+        self.load(STORED, texts);
+    }
+
+    /// Replaces the rules from objects of the Prometheus operator: YAML by the name that the API shows as file.
+    pub fn set_external(&self, files: BTreeMap<String, String>) {
+        let modified_ms = self.clock.now_ms();
+        self.load(EXTERNAL, files.into_iter().map(|(file, text)| Ok(RuleText { file, text, modified_ms })));
+    }
+
+    fn load(&self, source: &'static str, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
+        let mut sets = self.sets.lock();
+        sets.entry(source).or_default().load(texts);
+        let (before, defaults) = (self.known(), *self.defaults.lock());
+        let errors: Vec<_> = sets.values().flat_map(|set| set.errors.clone()).collect();
+        for RuleError { file, what } in errors.iter().filter(|e| !before.errors.contains(e)) {
+            tracing::error!(file, err = what, "cannot load a rule file; its groups stay as they were");
+        }
+        self.invalid.set(errors.len() as f64);
+        let groups = sets.iter().flat_map(|(source, set)| set.groups(source, defaults)).collect();
+        self.known.store(Arc::new(KnownRules { revision: before.revision + 1, groups, errors }));
+    }
+}

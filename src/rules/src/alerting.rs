@@ -1,0 +1,143 @@
+//! One evaluation of an alerting rule.
+//!
+//! If the evaluation before was not made here, the state is first taken from the storage. That one mechanism serves a
+//! restart, a takeover from another node, and the end of a partition.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use koios_model::Labels;
+use koios_promql::VectorSample;
+
+use crate::alert_restore::{self, StoredAlert};
+use crate::alert_state::{Alert, AlertResult, AlertSet};
+use crate::alert_templates;
+use crate::backend::RuleFailure;
+use crate::group_runner::Evaluation;
+use crate::rule::Rule;
+
+/// Most earlier evaluations that are repeated to find the start of `keep_firing_for`.
+const REPEATS_MAX: i64 = 1_000;
+
+/// What an alerting rule remembers between evaluations.
+#[derive(Default)]
+pub(crate) struct AlertingState {
+    pub alerts: AlertSet,
+    /// Time of the last successful evaluation.
+    pub evaluated_at: Option<i64>,
+    /// Whether the result of that evaluation was written.
+    pub is_stored: bool,
+    /// Alerts from before an outage. They may return one evaluation later, when there are new samples.
+    interrupted: BTreeMap<Labels, StoredAlert>,
+    /// Duration of the last restoration, nanoseconds.
+    pub restore_ns: u64,
+}
+
+async fn current_alerts(e: Evaluation<'_>, rule: &Arc<Rule>) -> Result<AlertResult, RuleFailure> {
+    let result = e.query(rule).await?;
+    check_alerts(result.len(), e.options.alerts_max)?;
+    alert_templates::expand(e, rule, result).await
+}
+
+fn check_alerts(alerts: usize, max: usize) -> Result<(), RuleFailure> {
+    if alerts > max {
+        return Err(RuleFailure::Invalid(format!(
+            "the rule has {alerts} alerts, and the limit is {max}. Aggregate over more labels, or raise \
+             --rules.max-alerts"
+        )));
+    }
+    Ok(())
+}
+
+impl AlertingState {
+    /// Returns the samples to write. Series that another node has written for this rule are added to `series`.
+    pub(crate) async fn evaluate(
+        &mut self,
+        e: Evaluation<'_>,
+        rule: &Arc<Rule>,
+        series: &mut HashSet<Labels>,
+    ) -> Result<Vec<VectorSample>, RuleFailure> {
+        let result = current_alerts(e, rule).await?;
+        let restores = self.evaluated_at != Some(e.previous().t_ms);
+        if restores {
+            let start_ns = e.clock.mono_ns();
+            self.restore(e, rule, &result).await?;
+            self.restore_ns = e.clock.mono_ns() - start_ns;
+            series.extend(self.alerts.samples(0).into_iter().map(|s| s.labels));
+        }
+        for (labels, stored) in self.interrupted.extract_if(.., |labels, _| result.contains_key(labels)) {
+            self.alerts.0.insert(labels, stored.to_alert(e, rule));
+        }
+        if !restores {
+            self.interrupted.clear();
+        }
+        self.alerts.trim(e.options.alerts_max);
+        self.alerts.advance(rule, result, e.t_ms);
+        (self.evaluated_at, self.is_stored) = (Some(e.t_ms), false);
+        let (active, limit) = (self.alerts.active().count(), e.loaded.group.limit);
+        let checked = match limit > 0 && active as u64 > limit {
+            true => Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {active} alerts"))),
+            false => check_alerts(active, e.options.alerts_max),
+        };
+        checked.inspect_err(|_| self.alerts.0.clear())?;
+        Ok(self.alerts.samples(e.sample_ms()))
+    }
+
+    async fn restore(
+        &mut self,
+        e: Evaluation<'_>,
+        rule: &Arc<Rule>,
+        result: &AlertResult,
+    ) -> Result<(), RuleFailure> {
+        let stored = alert_restore::read(e, rule).await?;
+        if self.is_stored {
+            // Another node has resolved and sent these.
+            self.alerts.0.retain(|labels, alert| {
+                alert.resolved_at.is_some() || stored.contains_key(labels) || result.contains_key(labels)
+            });
+        }
+        let mut absent = BTreeMap::new();
+        self.interrupted.clear();
+        for (labels, stored) in stored.into_iter().filter(|(_, s)| Some(s.seen_at) > self.evaluated_at) {
+            if stored.seen_at != e.previous().t_ms {
+                self.interrupted.insert(labels, stored);
+            } else if result.contains_key(&labels) {
+                self.alerts.0.insert(labels, stored.to_alert(e, rule));
+            } else {
+                absent.insert(labels, stored.to_alert(e, rule));
+            }
+        }
+        self.restore_absent(e, rule, absent).await;
+        Ok(())
+    }
+
+    /// Restores alerts that the expression no longer returns. The last evaluation that did gives their annotations and
+    /// the start of `keep_firing_for`, which are not stored.
+    async fn restore_absent(
+        &mut self,
+        e: Evaluation<'_>,
+        rule: &Arc<Rule>,
+        mut absent: BTreeMap<Labels, Alert>,
+    ) {
+        let mut later = e;
+        for _ in 0..(rule.keep_firing_ms / e.schedule.interval_ms + 2).min(REPEATS_MAX) {
+            if absent.is_empty() {
+                return;
+            }
+            let Ok(earlier) = current_alerts(later.previous(), rule).await else { break };
+            for (labels, content) in earlier {
+                if let Some(alert) = absent.remove(&labels) {
+                    self.alerts
+                        .0
+                        .insert(labels, Alert { content, keep_firing_since: Some(later.t_ms), ..alert });
+                }
+            }
+            later = later.previous();
+        }
+        // The rule was changed, unless these are the alerts of another rule with the same name.
+        let others = || e.loaded.group.rules.iter().filter(|other| !Arc::ptr_eq(other, rule));
+        self.alerts
+            .0
+            .extend(absent.into_iter().filter(|(labels, _)| !others().any(|r| r.may_produce(labels))));
+    }
+}

@@ -1,0 +1,218 @@
+//! Evaluates all rules of a group for one time, writes their results, and marks series that ended as stale.
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use koios_model::{Clock, Labels};
+use koios_promql::VectorSample;
+
+use crate::alert_state::Notification;
+use crate::alerting::AlertingState;
+use crate::backend::{RuleBackend, RuleFailure, RuleOptions, RuleQuery, stale_marker};
+use crate::recording;
+use crate::rule::Rule;
+use crate::rule_set::LoadedGroup;
+use crate::schedule::Schedule;
+use crate::status::{RuleOutcome, RuleStatus};
+
+/// Results wait for those of further rules until they have this many samples, or are this old.
+const BATCH_SAMPLES: usize = 10_000;
+const BATCH_NS: u64 = 500_000_000;
+
+/// A group at one evaluation time.
+#[derive(Clone, Copy)]
+pub(crate) struct Evaluation<'a> {
+    pub loaded: &'a LoadedGroup,
+    pub schedule: Schedule,
+    pub t_ms: i64,
+    pub options: &'a RuleOptions,
+    pub backend: &'a dyn RuleBackend,
+    pub clock: &'a dyn Clock,
+}
+
+impl Evaluation<'_> {
+    /// The time of queries and of written samples.
+    pub(crate) fn sample_ms(&self) -> i64 {
+        self.t_ms - self.loaded.offset_ms
+    }
+
+    pub(crate) fn previous(self) -> Self {
+        Self { t_ms: self.t_ms - self.schedule.interval_ms, ..self }
+    }
+
+    pub(crate) async fn query(&self, rule: &Rule) -> Result<Vec<VectorSample>, RuleFailure> {
+        self.backend.query(RuleQuery::whole(&rule.expr, self.sample_ms())).await
+    }
+}
+
+struct RuleRunner {
+    rule: Arc<Rule>,
+    /// The series that have no staleness marker after their last sample.
+    series: HashSet<Labels>,
+    alerting: AlertingState,
+    outcome: Option<RuleOutcome>,
+}
+
+impl RuleRunner {
+    /// Returns the samples and staleness markers to write. A rule that fails has none.
+    async fn evaluate(&mut self, e: Evaluation<'_>) -> Vec<VectorSample> {
+        let (started_ms, start_ns) = (e.clock.now_ms(), e.clock.mono_ns());
+        let result = match self.rule.alert {
+            true => self.alerting.evaluate(e, &self.rule, &mut self.series).await,
+            false => recording::evaluate(e, &self.rule).await,
+        };
+        self.outcome = Some(RuleOutcome {
+            started_ms,
+            seconds: (e.clock.mono_ns() - start_ns) as f64 / 1e9,
+            samples: result.as_ref().map_or(0, Vec::len),
+            error: result.as_ref().err().cloned(),
+        });
+        let Ok(mut samples) = result else { return Vec::new() };
+        let before = std::mem::replace(&mut self.series, samples.iter().map(|s| s.labels.clone()).collect());
+        samples.extend(before.difference(&self.series).map(|labels| stale_marker(labels, e.sample_ms())));
+        samples
+    }
+
+    /// Takes the result of writing what `evaluate` returned.
+    fn record_write(
+        &mut self,
+        samples: &[VectorSample],
+        result: &Result<(), RuleFailure>,
+        series_max: usize,
+    ) {
+        let Some(outcome) = self.outcome.as_mut().filter(|_| !samples.is_empty()) else { return };
+        self.alerting.is_stored = result.is_ok();
+        if let Err(why) = result {
+            outcome.error = Some(why.clone());
+            // Their markers are tried again.
+            self.series.extend(samples[outcome.samples..].iter().take(series_max).map(|s| s.labels.clone()));
+        }
+    }
+}
+
+/// A rule group with what it remembers between evaluations.
+pub struct GroupRunner {
+    loaded: Arc<LoadedGroup>,
+    options: Arc<RuleOptions>,
+    clock: Arc<dyn Clock>,
+    rules: Vec<RuleRunner>,
+    stages: Vec<Range<usize>>,
+    /// Series of rules that a reload has removed.
+    removed: Vec<Labels>,
+}
+
+impl GroupRunner {
+    /// Creates the runner before its first evaluation.
+    pub fn new(loaded: Arc<LoadedGroup>, options: Arc<RuleOptions>, clock: Arc<dyn Clock>) -> Self {
+        let (rules, stages, removed) = Default::default();
+        let mut runner = Self { loaded: loaded.clone(), options, clock, rules, stages, removed };
+        runner.update(loaded);
+        runner
+    }
+
+    /// The group that it evaluates.
+    pub fn loaded(&self) -> &Arc<LoadedGroup> {
+        &self.loaded
+    }
+
+    /// Takes a new version of the group. Rules with the same name and labels keep their state.
+    pub fn update(&mut self, loaded: Arc<LoadedGroup>) {
+        // Reversed, so that rules in their old order are found and removed at the end.
+        let mut old: Vec<_> = self.rules.drain(..).rev().collect();
+        for rule in loaded.group.rules.iter().cloned() {
+            self.rules.push(match old.iter().rposition(|o| o.rule.has_identity_of(&rule)) {
+                Some(at) => RuleRunner { rule, ..old.remove(at) },
+                None => RuleRunner {
+                    rule,
+                    series: HashSet::new(),
+                    alerting: AlertingState::default(),
+                    outcome: None,
+                },
+            });
+        }
+        self.removed.extend(old.into_iter().flat_map(|o| o.series));
+        (self.stages, self.loaded) = (loaded.group.stages(), loaded);
+    }
+
+    /// Evaluates the rules for `t_ms`. A rule that fails writes nothing, and the others still run. Returns whether
+    /// all data could be read and written.
+    pub async fn evaluate(&mut self, backend: &dyn RuleBackend, t_ms: i64) -> bool {
+        let schedule = Schedule::through(t_ms, self.loaded.interval_ms);
+        let e = Evaluation {
+            loaded: &self.loaded,
+            schedule,
+            t_ms,
+            options: &self.options,
+            backend,
+            clock: &*self.clock,
+        };
+        for stage in &self.stages {
+            let mut next = stage.start;
+            while next < stage.end {
+                next += evaluate_batch(e, &mut self.rules[next..stage.end]).await;
+            }
+        }
+        self.removed.retain(|labels| !self.rules.iter().any(|r| r.series.contains(labels)));
+        let markers: Vec<_> = self.removed.iter().map(|labels| stale_marker(labels, e.sample_ms())).collect();
+        if !markers.is_empty() && !matches!(backend.write(&markers).await, Err(RuleFailure::Unavailable(_))) {
+            self.removed.clear();
+        }
+        !self.errors().any(|(_, why)| matches!(why, RuleFailure::Unavailable(_)))
+    }
+
+    /// The rules that failed at their last evaluation.
+    pub fn errors(&self) -> impl Iterator<Item = (&Rule, &RuleFailure)> {
+        self.rules.iter().filter_map(|r| Some((&*r.rule, r.outcome.as_ref()?.error.as_ref()?)))
+    }
+
+    /// Passes the alerts that are due after the evaluation for `t_ms` to `send`, rule by rule.
+    pub fn notify(&mut self, t_ms: i64, mut send: impl FnMut(&Rule, Vec<Notification>)) {
+        // A rule whose query failed sends nothing: this node may be cut off, and its alerts resolved long ago.
+        for r in self.rules.iter_mut().filter(|r| r.alerting.evaluated_at == Some(t_ms)) {
+            let due = r.alerting.alerts.take_due(t_ms, self.options.resend_ms, self.loaded.interval_ms);
+            if !due.is_empty() {
+                send(&r.rule, due);
+            }
+        }
+    }
+
+    /// The state of each rule.
+    pub fn status(&self) -> Vec<RuleStatus> {
+        let status = |r: &RuleRunner| RuleStatus {
+            outcome: r.outcome.clone(),
+            alerts: r
+                .alerting
+                .alerts
+                .active()
+                .map(|(labels, alert)| (labels.clone(), alert.clone()))
+                .collect(),
+            restore_seconds: r.alerting.restore_ns as f64 / 1e9,
+        };
+        self.rules.iter().map(status).collect()
+    }
+
+    /// The series that end if nobody continues this group.
+    pub fn into_series(self) -> Vec<Labels> {
+        self.rules.into_iter().flat_map(|r| r.series).chain(self.removed).collect()
+    }
+}
+
+/// Evaluates the first of some independent rules and stores their results in one write. Returns their number.
+async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner]) -> usize {
+    let (mut batch, mut parts, start_ns) = (Vec::new(), Vec::new(), e.clock.mono_ns());
+    for concurrent in rules.chunks_mut(e.options.concurrency.max(1)) {
+        for samples in futures::future::join_all(concurrent.iter_mut().map(|r| r.evaluate(e))).await {
+            parts.push(batch.len()..batch.len() + samples.len());
+            batch.extend(samples);
+        }
+        if batch.len() >= BATCH_SAMPLES || e.clock.mono_ns() - start_ns >= BATCH_NS {
+            break;
+        }
+    }
+    let result = if batch.is_empty() { Ok(()) } else { e.backend.write(&batch).await };
+    for (rule, part) in rules.iter_mut().zip(&parts) {
+        rule.record_write(&batch[part.clone()], &result, e.options.series_max);
+    }
+    parts.len()
+}

@@ -1,0 +1,158 @@
+//! The rule files of one source as they were last loaded. A file that became invalid keeps its last valid content.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use koios_model::{Labels, decode_text};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use xxhash_rust::xxh64::xxh64;
+
+use crate::rule::RuleGroup;
+use crate::rule_file::{RuleError, read_rules};
+
+/// Largest rule file, bytes.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The content of a rule file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleText {
+    /// Its path or name, as the API shows it.
+    pub file: String,
+    /// YAML.
+    pub text: String,
+    /// Time of its last change, Unix milliseconds.
+    pub modified_ms: i64,
+}
+
+impl RuleText {
+    /// Reads a file in any usual encoding.
+    ///
+    /// # Errors
+    /// Why it cannot be read.
+    pub fn read(path: &Path) -> Result<Self, RuleError> {
+        let file = path.display().to_string();
+        let fault = |what: String| RuleError { file: file.clone(), what };
+        let metadata = std::fs::metadata(path).map_err(|e| fault(e.to_string()))?;
+        if metadata.len() > FILE_BYTES_MAX {
+            return Err(fault(format!(
+                "it has more than {} MB. Split it into several files",
+                FILE_BYTES_MAX >> 20
+            )));
+        }
+        let text = std::fs::read(path).map_err(|e| e.to_string()).and_then(decode_text).map_err(fault)?;
+        let age = metadata.modified().ok().and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());
+        Ok(Self { file, text, modified_ms: age.map_or(0, |age| age.as_millis() as i64) })
+    }
+}
+
+/// `evaluation_interval` and `rule_query_offset` of `global`, milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupDefaults {
+    /// For groups without `interval`.
+    pub interval_ms: i64,
+    /// For groups without `query_offset`.
+    pub offset_ms: i64,
+}
+
+/// A group with its defaults applied and its identity in the cluster.
+#[derive(Clone, Debug)]
+pub struct LoadedGroup {
+    /// The group as written.
+    pub group: Arc<RuleGroup>,
+    /// The same for this group on all nodes.
+    pub key: u64,
+    /// Changes with everything that changes its results.
+    pub digest: u64,
+    /// Time of the last change of its file, Unix milliseconds.
+    pub modified_ms: i64,
+    /// Evaluation interval, milliseconds. At least 1.
+    pub interval_ms: i64,
+    /// Query offset, milliseconds.
+    pub offset_ms: i64,
+}
+
+impl LoadedGroup {
+    /// A group without an identity in a cluster.
+    pub fn new(group: Arc<RuleGroup>, defaults: GroupDefaults) -> Self {
+        let interval_ms = group.interval_ms.unwrap_or(defaults.interval_ms).max(1);
+        let offset_ms = group.offset_ms.unwrap_or(defaults.offset_ms);
+        let head = json!([interval_ms, offset_ms, group.limit, group.accepts_partial]);
+        let rules = group
+            .rules
+            .iter()
+            .map(|r| json!([r.alert, r.name, r.expr, r.labels, r.annotations, r.for_ms, r.keep_firing_ms]));
+        let digest = rules.chain([head]).fold(0, |seed, part| xxh64(part.to_string().as_bytes(), seed));
+        Self { group, key: 0, digest, modified_ms: 0, interval_ms, offset_ms }
+    }
+
+    /// Of two versions of a group, the greater one is evaluated.
+    pub fn version(&self) -> (i64, u64) {
+        (self.modified_ms, self.digest)
+    }
+
+    /// The hash from which Prometheus takes the evaluation times.
+    pub fn schedule_hash(&self) -> u64 {
+        Labels::from_pairs([("file", &self.group.file), ("name", &self.group.name)]).hash64()
+    }
+
+    pub(crate) fn without_alerts(&self) -> Self {
+        let mut loaded = self.clone();
+        Arc::make_mut(&mut loaded.group).rules.retain(|rule| !rule.alert);
+        loaded
+    }
+}
+
+/// See the module documentation.
+#[derive(Default)]
+pub struct RuleSet {
+    files: BTreeMap<String, (RuleText, Vec<Arc<RuleGroup>>)>,
+    /// Why files were refused at the last load.
+    pub errors: Vec<RuleError>,
+}
+
+impl RuleSet {
+    /// Replaces the files. Those that are unchanged are not parsed again.
+    pub fn load(&mut self, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
+        let old = std::mem::take(self).files;
+        for text in texts {
+            let parsed = text.and_then(|new| match old.get(&new.file) {
+                Some(same) if same.0.text == new.text => Ok(same.clone()),
+                _ => read_rules(&new.file, &new.text)
+                    .map(|groups| (new, groups.into_iter().map(Arc::new).collect())),
+            });
+            let kept = parsed.map(Some).unwrap_or_else(|error| {
+                let kept = old.get(&error.file).cloned();
+                self.errors.push(error);
+                kept
+            });
+            self.files.extend(kept.map(|file| (file.0.file.clone(), file)));
+        }
+    }
+
+    /// The files whose groups are in force.
+    pub fn texts(&self) -> Vec<RuleText> {
+        self.files.values().map(|(text, _)| text.clone()).collect()
+    }
+
+    /// All groups. Their keys come from `source`, the name of the file and the name of the group. The directory is left
+    /// out, because nodes may keep the same files in different places.
+    pub fn groups(&self, source: &str, defaults: GroupDefaults) -> Vec<Arc<LoadedGroup>> {
+        let (mut all, mut repeats) = (Vec::new(), BTreeMap::new());
+        for (text, groups) in self.files.values() {
+            let file_name = text.file.rsplit('/').next().unwrap_or_default();
+            for group in groups {
+                let name = format!("{source}\n{file_name}\n{}", group.name);
+                let repeat = *repeats.entry(name.clone()).and_modify(|n| *n += 1).or_insert(0);
+                let (key, modified_ms) = (xxh64(name.as_bytes(), repeat), text.modified_ms);
+                all.push(Arc::new(LoadedGroup {
+                    key,
+                    modified_ms,
+                    ..LoadedGroup::new(group.clone(), defaults)
+                }));
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,148 @@
+//! Runs rule unit-test files like `promtool test rules`.
+//!
+//! For each test, all groups are evaluated every `evaluation_interval` from the start to the latest evaluation time.
+//! Alerts are compared after the last evaluation that is not later than their `eval_time`, expressions at the end.
+
+mod compare;
+pub mod series_store;
+mod test_file;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::executor::block_on;
+use koios_model::duration::format_duration;
+use koios_model::{Labels, ManualClock, decode_text};
+use koios_promql::promqltest::read_series;
+
+use crate::backend::{RuleBackend, RuleOptions, RuleQuery};
+use crate::group_runner::GroupRunner;
+use crate::rule::RuleGroup;
+use crate::rule_file::read_rule_file;
+use crate::rule_set::{GroupDefaults, LoadedGroup};
+use crate::yaml::from_yaml;
+use series_store::SeriesStore;
+use test_file::{RawFile, RawTest, RawTime};
+
+/// Maximum number of evaluations of one test's groups.
+const EVALUATIONS_MAX: i64 = 1_000_000;
+/// Default of `evaluation_interval`, milliseconds.
+const MINUTE_MS: i64 = 60_000;
+
+/// Results of a test file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnitReport {
+    /// Number of expectations that were met.
+    pub passed: usize,
+    /// Messages for unmet expectations, and for errors that kept a test from running.
+    pub failed: Vec<String>,
+}
+
+/// Runs a test file. Paths of rule files are relative to it.
+pub fn run_unit_file(path: &Path) -> UnitReport {
+    run_selected(path, &|_| true)
+}
+
+/// Runs the tests of a file whose names are selected.
+pub fn run_selected(path: &Path, is_selected: &dyn Fn(&str) -> bool) -> UnitReport {
+    let mut report = UnitReport::default();
+    if let Err(why) = run(path, is_selected, &mut report) {
+        report.failed.push(why);
+    }
+    report
+}
+
+fn run(path: &Path, is_selected: &dyn Fn(&str) -> bool, report: &mut UnitReport) -> Result<(), String> {
+    let text = decode_text(std::fs::read(path).map_err(|e| e.to_string())?)?;
+    let raw: RawFile = from_yaml(&text)?;
+    let patterns: Vec<_> = raw.rule_files.iter().map(|p| path.with_file_name("").join(p)).collect();
+    let mut groups = Vec::new();
+    for file in std::collections::BTreeSet::from_iter(koios_config::expand_globs(&patterns)) {
+        groups.extend(read_rule_file(&file).map_err(|e| e.to_string())?);
+    }
+    let order = |g: &RuleGroup| raw.group_eval_order.iter().position(|n| *n == g.name).unwrap_or(usize::MAX);
+    if let Some(unknown) = raw.group_eval_order.iter().find(|n| !groups.iter().any(|g| g.name == **n)) {
+        return Err(format!("group_eval_order names {unknown:?}, and no rule file has such a group"));
+    }
+    groups.sort_by(|a, b| (order(a), &a.file, &a.name).cmp(&(order(b), &b.file, &b.name)));
+    let interval_ms = raw.evaluation_interval.map(|i| i.0).filter(|ms| *ms > 0).unwrap_or(MINUTE_MS);
+    let load = |group| {
+        let group = Arc::new(RuleGroup { interval_ms: None, ..group });
+        Arc::new(LoadedGroup::new(group, GroupDefaults { interval_ms, offset_ms: 0 }))
+    };
+    let groups: Vec<_> = groups.into_iter().map(load).collect();
+    for (n, test) in raw.tests.iter().enumerate().filter(|(_, test)| is_selected(&test.name)) {
+        let name =
+            if test.name.is_empty() { format!("test {}", n + 1) } else { format!("test {:?}", test.name) };
+        for outcome in
+            run_test(test, &groups, interval_ms, raw.fuzzy_compare).unwrap_or_else(|e| vec![Err(e)])
+        {
+            match outcome {
+                Ok(()) => report.passed += 1,
+                Err(why) => report.failed.push(format!("{name}: {why}")),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The outcome of each expectation.
+fn run_test(
+    test: &RawTest,
+    groups: &[Arc<LoadedGroup>],
+    interval: i64,
+    fuzzy: bool,
+) -> Result<Vec<Result<(), String>>, String> {
+    let start = match &test.start_timestamp {
+        None => 0,
+        Some(RawTime::Number(seconds)) => (seconds * 1000.0) as i64,
+        Some(RawTime::Text(t)) => koios_model::timestamp::parse_time(t)
+            .ok_or_else(|| format!("start_timestamp {t:?} is neither seconds nor RFC 3339"))?,
+    };
+    let pairs: Vec<(String, String)> =
+        test.input_series.iter().map(|s| (s.series.clone(), s.values.clone())).collect();
+    let input =
+        read_series(&pairs, start, test.interval.map(|i| i.0).filter(|ms| *ms > 0).unwrap_or(interval))?;
+    let mut store = SeriesStore::new(input, interval);
+    let times = test.alert_rule_test.iter().map(|a| a.eval_time.0);
+    let last = times.chain(test.promql_expr_test.iter().map(|e| e.eval_time.0)).max().unwrap_or(0);
+    if last / interval > EVALUATIONS_MAX {
+        return Err(format!(
+            "needs more than {EVALUATIONS_MAX} evaluations; use a longer evaluation_interval"
+        ));
+    }
+    let options = Arc::new(RuleOptions {
+        external_labels: Labels::from_pairs(&test.external_labels).into(),
+        external_url: test.external_url.clone(),
+        ..RuleOptions::default()
+    });
+    let runner =
+        |group: &Arc<LoadedGroup>| GroupRunner::new(group.clone(), options.clone(), ManualClock::at(0));
+    let (mut runners, mut outcomes) = (Vec::from_iter(groups.iter().map(runner)), Vec::new());
+    for t in (0..=last).step_by(interval as usize) {
+        store.until_ms = start + t;
+        for runner in &mut runners {
+            block_on(runner.evaluate(&store, start + t));
+            if let Some((rule, why)) = runner.errors().next() {
+                let (group, at) = (&runner.loaded().group.name, format_duration(t));
+                return Err(format!("group {group:?}: rule {:?} at {at}: {why}", rule.name));
+            }
+        }
+        for a in test.alert_rule_test.iter().filter(|a| (t..t + interval).contains(&a.eval_time.0)) {
+            let place =
+                |why| format!("alertname {:?} at {}:\n{why}", a.alertname, format_duration(a.eval_time.0));
+            outcomes.push(compare::alerts(a, &runners).map_err(place));
+        }
+    }
+    store.until_ms = start + last;
+    for e in &test.promql_expr_test {
+        let got = block_on(store.query(RuleQuery::whole(&e.expr, start + e.eval_time.0)));
+        let compared =
+            got.map_err(|e| format!("  {e}")).and_then(|got| compare::samples(&e.exp_samples, got, fuzzy));
+        outcomes.push(
+            compared
+                .map_err(|why| format!("expr {:?} at {}:\n{why}", e.expr, format_duration(e.eval_time.0))),
+        );
+    }
+    Ok(outcomes)
+}

@@ -1,0 +1,91 @@
+//! Series in memory that rules read from and write to.
+//!
+//! The next rule sees written samples at once. Reads have an upper time limit, so that a test sees only the samples
+//! up to its current time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use koios_model::{Labels, SampleColumns};
+use koios_promql::{
+    MemorySeries, QueryControl, QueryParams, QueryPlan, SampleValue, Select, SeriesSource, VectorSample,
+    parse,
+};
+use parking_lot::Mutex;
+
+use crate::backend::{RuleBackend, RuleFailure, RuleQuery, to_vector};
+
+/// Series by their labels.
+#[derive(Debug)]
+pub struct SeriesStore {
+    series: Mutex<BTreeMap<Labels, Arc<MemorySeries>>>,
+    subquery_step_ms: i64,
+    /// Queries see no later samples. Milliseconds.
+    pub until_ms: i64,
+}
+
+impl SeriesStore {
+    /// Creates a store with initial series.
+    pub fn new(series: Vec<Arc<MemorySeries>>, subquery_step_ms: i64) -> Self {
+        let series = Mutex::new(series.into_iter().map(|s| (s.labels.clone(), s)).collect());
+        Self { series, subquery_step_ms, until_ms: i64::MAX }
+    }
+
+    fn select(&self, select: &Select) -> Vec<Box<dyn SeriesSource>> {
+        let matches = |l: &Labels| select.matchers.iter().all(|m| m.matches(l.value(&m.name)));
+        let source =
+            |s: &Arc<MemorySeries>| Box::new(SeriesUntil { series: s.clone(), until_ms: self.until_ms }) as _;
+        self.series.lock().values().filter(|s| matches(&s.labels)).map(source).collect()
+    }
+}
+
+#[async_trait]
+impl RuleBackend for SeriesStore {
+    async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
+        let invalid = |e: &dyn ToString| RuleFailure::Invalid(e.to_string());
+        let mut params = QueryParams::instant(query.t_ms);
+        params.default_subquery_step_ms = self.subquery_step_ms;
+        params.lookback_ms = query.lookback_ms.unwrap_or(params.lookback_ms);
+        let expr = parse(query.expr).map_err(|e| invalid(&e))?;
+        let plan = QueryPlan::new(&expr, &params).map_err(|e| invalid(&e))?;
+        let inputs = plan.selects().iter().map(|s| self.select(s)).collect();
+        to_vector(plan.evaluate(inputs, &QueryControl::new()).map_err(|e| invalid(&e))?.value)
+    }
+
+    /// A sample that is not newer than the last one of its series is ignored.
+    async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
+        let mut all = self.series.lock();
+        for VectorSample { labels, t_ms, value } in samples {
+            let fresh =
+                || Arc::new(MemorySeries { labels: labels.clone(), columns: SampleColumns::default() });
+            let columns = &mut Arc::make_mut(all.entry(labels.clone()).or_insert_with(fresh)).columns;
+            match value {
+                _ if columns.times.last() >= Some(t_ms) => {}
+                SampleValue::Float(v) => columns.push(*t_ms, *v),
+                SampleValue::Histogram(h) => columns.push_histogram(*t_ms, h.clone()),
+            }
+        }
+        Ok(())
+    }
+
+    async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
+        job();
+        Ok(())
+    }
+}
+
+struct SeriesUntil {
+    series: Arc<MemorySeries>,
+    until_ms: i64,
+}
+
+impl SeriesSource for SeriesUntil {
+    fn labels(&self) -> &Labels {
+        &self.series.labels
+    }
+
+    fn read(&self, mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<(), String> {
+        self.series.read(mint, maxt.min(self.until_ms), out)
+    }
+}
