@@ -161,7 +161,7 @@ fn entries<'a>(root: &'a YamlNode, name: &str) -> &'a [YamlEntry] {
     }
 }
 
-fn has_secret(node: &YamlNode, secrets: &[YamlSpan]) -> bool {
+pub(crate) fn has_secret(node: &YamlNode, secrets: &[YamlSpan]) -> bool {
     match &node.kind {
         YamlKind::Scalar { text, .. } => secrets.contains(&node.span) || mask_url(text).is_some(),
         YamlKind::Seq(nodes) => nodes.iter().any(|n| has_secret(n, secrets)),
@@ -171,7 +171,7 @@ fn has_secret(node: &YamlNode, secrets: &[YamlSpan]) -> bool {
 }
 
 /// Replaces paths with their resolved form.
-fn resolve(node: &mut YamlNode, paths: &[(YamlSpan, PathBuf)]) {
+pub(crate) fn resolve(node: &mut YamlNode, paths: &[(YamlSpan, PathBuf)]) {
     match &mut node.kind {
         YamlKind::Scalar { text, plain } => {
             if let Some((_, path)) = paths.iter().find(|(span, _)| *span == node.span) {
@@ -210,7 +210,8 @@ impl ScrapeConfig {
             }
         }
         let clients = self.http_sd_configs.iter_mut().map(|sd| &mut sd.http).chain([&mut self.http]);
-        clients.flat_map(secret_sources).for_each(|source| {
+        let of_providers = self.providers.iter_mut().flat_map(|provider| provider.secret_sources());
+        clients.flat_map(secret_sources).chain(of_providers).for_each(|source| {
             if let SecretSource::File(path) = source {
                 *path = place(path);
             }
@@ -229,7 +230,7 @@ impl HttpClientConfig {
     }
 }
 
-fn secret_sources(http: &mut HttpClientConfig) -> Vec<&mut SecretSource> {
+pub(crate) fn secret_sources(http: &mut HttpClientConfig) -> Vec<&mut SecretSource> {
     fn of_tls(tls: &mut TlsConfig) -> impl Iterator<Item = &mut SecretSource> {
         [&mut tls.ca, &mut tls.cert, &mut tls.key].into_iter().flatten()
     }

@@ -25,6 +25,7 @@ mod koios_section;
 mod name_schemes;
 mod oauth2;
 mod old_keys;
+mod providers;
 mod redacted_yaml;
 mod relabel;
 mod relabel_list;
@@ -56,6 +57,7 @@ pub use koios_section::{
 };
 pub use name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 pub use oauth2::{JwtGrant, OAuth2};
+pub use providers::ProviderConfig;
 pub use relabel::{RelabelAction, RelabelRule};
 pub use relabel_list::parse_relabel_list;
 pub use remote::{

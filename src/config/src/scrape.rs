@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::global::{GlobalConfig, ScrapeLimits, default_protocols, protocols, timeout_too_long};
 use crate::http_client::HttpClientConfig;
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
+use crate::providers::{self, ProviderConfig};
 use crate::relabel::{RelabelRule, rules};
 use crate::section_reader::{Section, SpannedText};
 use crate::service_discovery::{self, FileSd, HttpSd, StaticGroup};
@@ -90,6 +91,10 @@ pub struct ScrapeConfig {
     pub http_sd_configs: Vec<HttpSd>,
     /// Keys of the job's other kinds of service discovery. They find no targets.
     pub unsupported_sd_configs: Vec<&'static str>,
+    /// Targets from DNS, clouds and registries.
+    pub providers: Vec<ProviderConfig>,
+    /// Entries of service discovery that are left out, each with its mistake.
+    pub discovery_problems: Vec<String>,
     /// Log file for failed scrapes.
     pub scrape_failure_log_file: Option<PathBuf>,
     /// Relabel rules for targets.
@@ -129,22 +134,25 @@ impl ScrapeConfig {
             file_sd_configs: Vec::new(),
             http_sd_configs: Vec::new(),
             unsupported_sd_configs: Vec::new(),
+            providers: Vec::new(),
+            discovery_problems: Vec::new(),
             scrape_failure_log_file: global.scrape_failure_log_file.clone(),
             relabel_configs: Vec::new(),
             metric_relabel_configs: Vec::new(),
         }
     }
 
-    /// The message for users if the job has a service discovery that is not supported.
+    /// The message for users if a service discovery of the job is not supported or has a mistake.
     pub fn discovery_warning(&self) -> Option<String> {
-        (!self.unsupported_sd_configs.is_empty()).then(|| {
+        let unsupported = self.unsupported_sd_configs.iter().map(|key| {
             format!(
-                "job {:?} has no targets from `{}`: this service discovery is not supported. List the targets \
-                 in `static_configs`, `file_sd_configs` or `http_sd_configs`",
-                self.job_name,
-                self.unsupported_sd_configs.join("`, `")
+                "`{key}`: this service discovery is not supported. List the targets in `static_configs`, \
+                 `file_sd_configs` or `http_sd_configs`"
             )
-        })
+        });
+        let all: Vec<_> = unsupported.chain(self.discovery_problems.iter().cloned()).collect();
+        (!all.is_empty())
+            .then(|| format!("job {:?} has no targets from {}", self.job_name, all.join("; nor from ")))
     }
 
     /// Reads one job.
@@ -173,6 +181,7 @@ impl ScrapeConfig {
     pub(crate) fn read_targets(&mut self, s: &mut Section<'_>) {
         self.http = HttpClientConfig::read(s);
         self.relabel_configs = rules(s, "relabel_configs", self.name_scheme);
+        (self.providers, self.discovery_problems) = providers::read(s);
         let sources = service_discovery::read(s, self.name_scheme, self.relabel_configs.is_empty());
         self.static_configs = sources.groups;
         self.unsupported_sd_configs = sources.unsupported;

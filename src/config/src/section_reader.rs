@@ -106,6 +106,19 @@ impl<'a> Ctx<'a> {
         (errors, secrets)
     }
 
+    /// Runs `read` and returns its errors instead of reporting them. It marks no secrets, so call `skip` first.
+    pub(crate) fn apart<T>(&self, read: impl FnOnce() -> T) -> (T, Vec<ConfigError>) {
+        let (errors, secrets) = (self.errors.take(), self.secrets.borrow().len());
+        let value = read();
+        self.secrets.borrow_mut().truncate(secrets);
+        (value, self.errors.replace(errors))
+    }
+
+    /// Positions of the secrets found so far.
+    pub(crate) fn secrets(&self) -> Vec<YamlSpan> {
+        self.secrets.borrow().clone()
+    }
+
     /// Records the position of a URL with a password.
     pub(crate) fn mark_url_secret(&self, span: YamlSpan) {
         self.urls.borrow_mut().push(span);
@@ -154,7 +167,7 @@ pub(crate) struct Section<'a> {
     pub(crate) span: YamlSpan,
     /// Name for messages, e.g. `scrape_configs[0]`.
     pub(crate) name: String,
-    entries: &'a [YamlEntry],
+    pub(crate) entries: &'a [YamlEntry],
     asked: Vec<&'static str>,
 }
 

@@ -1,5 +1,5 @@
-//! Service discovery: static targets, targets from files and targets from HTTP servers. The other mechanisms
-//! of Prometheus are accepted and find no targets. The job keeps their names, so that the node can say so.
+//! Service discovery: static targets, targets from files, from HTTP servers and from `providers`. Other
+//! mechanisms are accepted and find no targets. The job keeps their names, so that the node can say so.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -47,38 +47,7 @@ pub struct HttpSd {
 }
 
 /// Mechanisms of Prometheus 3.14 that are not supported yet.
-const UNSUPPORTED: &[&str] = &[
-    "aws_sd_configs",
-    "azure_sd_configs",
-    "consul_sd_configs",
-    "digitalocean_sd_configs",
-    "dns_sd_configs",
-    "docker_sd_configs",
-    "dockerswarm_sd_configs",
-    "ec2_sd_configs",
-    "eureka_sd_configs",
-    "gce_sd_configs",
-    "hetzner_sd_configs",
-    "ionos_sd_configs",
-    "kubernetes_sd_configs",
-    "kuma_sd_configs",
-    "lightsail_sd_configs",
-    "linode_sd_configs",
-    "marathon_sd_configs",
-    "nerve_sd_configs",
-    "nomad_sd_configs",
-    "oci_sd_configs",
-    "openstack_sd_configs",
-    "outscale_sd_configs",
-    "ovhcloud_sd_configs",
-    "puppetdb_sd_configs",
-    "scaleway_sd_configs",
-    "serverset_sd_configs",
-    "stackit_sd_configs",
-    "triton_sd_configs",
-    "uyuni_sd_configs",
-    "vultr_sd_configs",
-];
+const UNSUPPORTED: &[&str] = &["kubernetes_sd_configs", "oci_sd_configs"];
 
 /// All sources of targets of one job.
 pub(crate) struct DiscoverySources {

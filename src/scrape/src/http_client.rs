@@ -102,7 +102,7 @@ impl HttpClient {
     }
 
     /// A client with the same configuration that connects to a Unix socket.
-    pub(crate) fn through_socket(&self, path: &Path) -> Self {
+    pub fn through_socket(&self, path: &Path) -> Self {
         Self { unix_socket: Some(path.to_owned()), ..Self::new(self.config.clone(), self.clock.clone()) }
     }
 
@@ -315,7 +315,11 @@ fn sensitive(text: &str) -> Result<HeaderValue, HttpError> {
     Ok(value)
 }
 
-pub(crate) fn read_secret(source: &SecretSource, what: &'static str) -> Result<String, HttpError> {
+/// The text of a secret. `what` names it in the error.
+///
+/// # Errors
+/// Its file cannot be read.
+pub fn read_secret(source: &SecretSource, what: &'static str) -> Result<String, HttpError> {
     match source {
         SecretSource::Inline(secret) => Ok(secret.reveal().to_owned()),
         SecretSource::File(path) => {

@@ -16,7 +16,7 @@ pub mod http_client;
 pub mod http_sd;
 pub mod ingest;
 pub mod native_histogram;
-mod oauth2;
+pub mod oauth2;
 pub mod parse;
 pub mod schedule;
 pub mod target;

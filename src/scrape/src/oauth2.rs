@@ -29,11 +29,10 @@ const JWT_LIFETIME_S: i64 = 1800;
 const TOKEN_LIFETIME_S: u64 = 60;
 
 /// Returns the value of `Authorization`, and for how many seconds it is valid.
-pub(crate) async fn fetch_token(
-    client: &Client,
-    oauth: &OAuth2,
-    now_ms: i64,
-) -> Result<(String, u64), HttpError> {
+///
+/// # Errors
+/// The credentials cannot be read, or the server gives no token.
+pub async fn fetch_token(client: &Client, oauth: &OAuth2, now_ms: i64) -> Result<(String, u64), HttpError> {
     let fail = |why: String| HttpError::Token { url: oauth.token_url.to_string(), why };
     let sent = if let Some(jwt) = &oauth.jwt {
         let assertion = assertion(oauth, jwt, now_ms / 1000)?;
@@ -74,8 +73,9 @@ fn request(client: &Client, oauth: &OAuth2, fields: &[(&str, &str)]) -> RequestB
         .body(form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish())
 }
 
+/// The value of `Authorization` and its lifetime in seconds, from the answer of a token endpoint.
 /// Some servers answer with a form instead of JSON, or write the lifetime as text.
-fn read_token(body: &[u8]) -> Option<(String, u64)> {
+pub fn read_token(body: &[u8]) -> Option<(String, u64)> {
     let answer: Value =
         serde_json::from_slice(body).unwrap_or_else(|_| form_urlencoded::parse(body).collect());
     let text = |name: &str| answer[name].as_str().filter(|text| !text.is_empty());

@@ -65,12 +65,13 @@ fn parts_that_are_not_read_keep_their_secrets() {
         scrape_configs:\n- job_name: a\n  scrape_failure_log_file: failures\n  \
         consul_sd_configs: [{server: 'http://u:hunter2@c', token: hunter2, basic_auth: {password: hunter2}}]\n  \
         ec2_sd_configs: [{region: north, secret_key: hunter2, proxy_connect_header: {A: [hunter2]}}]\n  \
+        oci_sd_configs: [{key_passphrase: hunter2}]\n  \
         oauth2: {client_id: a, token_url: 'http://a', client_certificate_key: hunter2}\n";
     let config = parse(text, "").unwrap();
     let shown = format!("{} {config:?}", config.redacted_yaml());
     assert!(!shown.contains("hunter2") && shown.contains("north"), "{shown}");
     let warning = config.scrape_configs[0].discovery_warning().unwrap();
-    assert!(warning.contains("\"a\" has no targets from `consul_sd_configs`, `ec2_sd_configs`"), "{warning}");
+    assert!(warning.contains("\"a\" has no targets from `oci_sd_configs`"), "{warning}");
     let shared = config.cluster_part();
     assert!(shared.jobs[0].has_secret);
     assert!(!shared.text(true, &|_| true).contains("failures"), "a peer must not choose a file to write");

@@ -5,3 +5,4 @@ mod cluster_part;
 mod corpus;
 mod meaning;
 mod old_keys;
+mod providers;

@@ -1,0 +1,141 @@
+//! Reads the entries of all mechanisms in a job.
+//!
+//! Released versions accept these entries unread. So an entry with mistakes is left out with a warning, and the file
+//! stays valid. For the same reason secrets are masked by their key, as in those versions: nodes compare masked texts.
+
+use super::mechanisms::{Client, Kind, MECHANISMS, Mechanism};
+use super::{ProviderConfig, Setting};
+use crate::cluster_part::{has_secret, resolve};
+use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
+use crate::redacted_yaml::{entry, mask_node, write_map};
+use crate::secret::MaskedUrl;
+use crate::section_reader::{Section, one_of};
+use crate::yaml::{YamlKind, YamlNode};
+
+/// The valid entries, and a message for each mistake in the others.
+pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) {
+    let (mut providers, mut problems) = (Vec::new(), Vec::new());
+    let ctx = job.ctx;
+    for mechanism in MECHANISMS {
+        if !job.skip(mechanism.key) {
+            continue;
+        }
+        let (entries, mut errors) = ctx.apart(|| job.sections(mechanism.key));
+        for section in entries {
+            let (provider, mistakes) = ctx.apart(|| read_entry(section, mechanism));
+            providers.extend(mistakes.is_empty().then_some(provider));
+            errors.extend(mistakes);
+        }
+        problems.extend(errors.iter().map(|e| {
+            format!(
+                "an entry of `{}` ({}:{}): {}; {}",
+                mechanism.key, e.place.file, e.place.line, e.cause, e.fix
+            )
+        }));
+    }
+    (providers, problems)
+}
+
+fn read_entry(mut s: Section<'_>, mechanism: &Mechanism) -> ProviderConfig {
+    let secrets = s.ctx.secrets();
+    let name = mechanism.key.trim_end_matches("_sd_configs");
+    let mut http = HttpClientConfig::default();
+    match mechanism.client {
+        Client::All => http = HttpClientConfig::read(&mut s),
+        Client::Tls => http.tls = s.section("tls_config").map(tls).unwrap_or_default(),
+        Client::None => http.proxy.from_environment = true,
+    }
+    let all = mechanism.required.iter().chain(mechanism.optional);
+    let options = all.map(|&(key, kind)| (key, setting(&mut s, key, kind))).collect();
+    let refresh_ms =
+        s.duration("refresh_interval").filter(|ms| *ms > 0).unwrap_or(mechanism.refresh_s * 1000);
+
+    let mut written = entry(name, YamlKind::Map(s.entries.to_vec()));
+    let has_secret = has_secret(&written.value, &secrets);
+    resolve(&mut written.value, &s.ctx.paths());
+    mask_node(&mut written.value, &secrets);
+    let mut identity = String::new();
+    write_map(&mut identity, &[written], 0);
+
+    let config = ProviderConfig { mechanism: name, refresh_ms, http, options, identity, has_secret };
+    for (key, _) in mechanism.required.iter().filter(|(key, _)| config.secret(key).is_none()) {
+        require(&s, key, "this service discovery");
+    }
+    check_combinations(&s, &config);
+    s.finish();
+    config
+}
+
+fn setting(s: &mut Section<'_>, key: &'static str, kind: Kind) -> Setting {
+    let one = |text: &str| Setting::Texts(vec![MaskedUrl::new(text)]);
+    match kind {
+        Kind::Text(default) => one(s.string(key).as_deref().unwrap_or(default)),
+        Kind::Url(default) if s.string(key).is_none_or(|text| text.is_empty()) => one(default),
+        Kind::Url(_) => Setting::Texts(url(s, key).into_iter().collect()),
+        Kind::Choice(words) => {
+            let chosen = s.text(key).filter(|t| !t.text.is_empty()).and_then(|written| {
+                let known = words.iter().copied().find(|word| word.eq_ignore_ascii_case(&written.text));
+                known.or_else(|| {
+                    one_of(s.ctx, key, &written, &words.iter().map(|w| (*w, *w)).collect::<Vec<_>>())
+                })
+            });
+            one(chosen.unwrap_or(words[0]))
+        }
+        Kind::Number(default) => Setting::Number(s.integer_in(key, 0..=65_535).unwrap_or(default)),
+        Kind::Duration(seconds) => {
+            Setting::Number(s.duration(key).filter(|ms| *ms > 0).map_or(seconds * 1000, i64::unsigned_abs))
+        }
+        Kind::Flag(default) => Setting::Flag(s.boolean_or(key, default)),
+        Kind::List => Setting::Texts(s.texts(key).into_iter().map(|t| MaskedUrl::new(t.text)).collect()),
+        Kind::Pairs => {
+            Setting::Filters(s.pairs(key).into_iter().map(|(n, v)| (n.text, vec![v.text])).collect())
+        }
+        Kind::Filters => Setting::Filters(s.sections(key).into_iter().map(filter).collect()),
+        Kind::Secret => {
+            Setting::Secret(s.secret(key).filter(|t| !t.reveal().is_empty()).map(SecretSource::Inline))
+        }
+        Kind::SecretOrFile(file) => Setting::Secret(source(s, key, file)),
+        Kind::File => Setting::Secret(s.path(key).map(SecretSource::File)),
+    }
+}
+
+fn filter(mut s: Section<'_>) -> (String, Vec<String>) {
+    require(&s, "name", "a filter");
+    require(&s, "values", "a filter");
+    let filter =
+        (s.string("name").unwrap_or_default(), s.texts("values").into_iter().map(|t| t.text).collect());
+    s.finish();
+    filter
+}
+
+fn require(s: &Section<'_>, key: &str, needed_by: &str) {
+    if s.raw(key).is_none_or(YamlNode::is_empty) {
+        s.missing(key, format!("add `{key}:`, which {needed_by} needs"));
+    }
+}
+
+fn check_combinations(s: &Section<'_>, config: &ProviderConfig) {
+    let exclude = |own: &[&str], others: &[&str]| {
+        own.iter().for_each(|key| others.iter().for_each(|other| s.exclusive(key, other)));
+    };
+    match config.mechanism {
+        "dns" if config.text("type") != "SRV" => require(s, "port", "every type but SRV"),
+        "azure" if config.text("authentication_method") == "OAuth" => {
+            for key in ["tenant_id", "client_id", "client_secret"] {
+                require(s, key, "`authentication_method: OAuth`");
+            }
+        }
+        "consul" => {
+            exclude(&["token"], &["authorization", "oauth2"]);
+            exclude(&["username", "password"], &["basic_auth"]);
+        }
+        "marathon" => exclude(
+            &["auth_token", "auth_token_file"],
+            &["basic_auth", "authorization", "bearer_token", "bearer_token_file"],
+        ),
+        "nerve" | "serverset" if config.texts("paths").iter().any(|path| !path.starts_with('/')) => {
+            s.ctx.error(1208, s.value_span("paths"), "a path is not absolute", "start each path with `/`");
+        }
+        _ => {}
+    }
+}
