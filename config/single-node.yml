@@ -10,7 +10,7 @@ global:
     cluster: home
     region: ${REGION}        # environment variables are expanded here, and only here
 
-# Recording and alerting rules, which are not evaluated yet. Wildcards are allowed in the last path element.
+# Recording and alerting rules. Wildcards are allowed in the last path element.
 rule_files:
   - 'rules/*.yml'
 

@@ -100,6 +100,32 @@ pub fn lone_alertmanager(port: u16, dir: &Path, more: &[String]) -> PeerProcess 
     start("prometheus-alertmanager", port, &[&args, more].concat())
 }
 
+/// Starts two Alertmanagers at `ip` as a cluster. They report each alert by itself to the webhook at `receiver`.
+pub fn alertmanager_pair(
+    ip: std::net::IpAddr,
+    dir: &Path,
+    receiver: std::net::SocketAddr,
+) -> [PeerProcess; 2] {
+    let (config, [web_a, web_b, gossip_a, gossip_b]) = (dir.join("alertmanager.yml"), free_ports());
+    // The second one reads its alerts, then waits for the first. If the first reports a change in that time, the second
+    // reports the old state again. So the wait is shorter than the interval, as by default.
+    let route = "route: {receiver: r, group_by: ['...'], group_wait: 500ms, group_interval: 3s}";
+    let text = format!("{route}\nreceivers: [{{name: r, webhook_configs: [{{url: 'http://{receiver}'}}]}}]");
+    std::fs::write(&config, text).expect("configuration");
+    [(web_a, gossip_a, gossip_b), (web_b, gossip_b, gossip_a)].map(|(port, own, other)| {
+        let args = [
+            format!("--web.listen-address={ip}:{port}"),
+            format!("--config.file={}", config.display()),
+            format!("--storage.path={}/alertmanager-{port}", dir.display()),
+            format!("--cluster.listen-address=127.0.0.1:{own}"),
+            format!("--cluster.peer=127.0.0.1:{other}"),
+            "--cluster.reconnect-interval=1s".to_owned(),
+            "--cluster.peer-timeout=2s".to_owned(),
+        ];
+        start("prometheus-alertmanager", port, &args)
+    })
+}
+
 /// Starts Debian's `victoria-metrics` on its data directory, without retention and without a result cache.
 pub fn victoria_metrics(data: &Path) -> PeerProcess {
     let [port] = free_ports();

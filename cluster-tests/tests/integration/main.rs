@@ -60,6 +60,7 @@ mod replicas;
 mod request_forms;
 mod resource_limits;
 mod restarts;
+mod rules;
 mod shared_compaction;
 mod shared_with_thanos;
 mod sidecar;

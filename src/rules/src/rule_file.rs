@@ -78,7 +78,13 @@ pub fn read_rule_file(path: &Path) -> Result<Vec<RuleGroup>, RuleError> {
 /// # Errors
 /// The errors in the file, each with its line.
 pub fn read_rules(file: &str, text: &str) -> Result<Vec<RuleGroup>, RuleError> {
-    let fault = |what: String| RuleError { file: file.to_owned(), what };
+    let fault = |mut what: String| {
+        // Text copied from a web page has them, and no editor shows the difference.
+        if let Some(line) = text.lines().position(|line| line.contains('\u{a0}')) {
+            what += &format!("\nline {} has a no-break space (U+00A0). Replace it with a space", line + 1);
+        }
+        RuleError { file: file.to_owned(), what }
+    };
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
@@ -239,6 +245,7 @@ mod tests {
             ("{record: a, expr: up, labels: {__name__: b}}", "invalid label name"),
             ("{record: a, expr: up, colour: red}", "colour"),
             ("{alert: a, expr: up, for: long}", "duration"),
+            ("{alert:\u{a0}a, expr: up}", "line 4 has a no-break space"),
             (
                 "{alert: a, expr: up, annotations: {s: '{{ nothing }}'}}",
                 "line 4: group \"a\": rule \"a\": annotation",

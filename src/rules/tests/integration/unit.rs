@@ -21,8 +21,9 @@ const RULES: &str = "groups:
 /// Whether promtool passes the same file. `None` when it is not installed. `labels` of a group need a version after
 /// 2.42.
 fn promtool(file: &Path) -> Option<bool> {
-    let out = Command::new("promtool").args(["test", "rules"]).arg(file).output().ok()?;
-    Some(out.status.success())
+    let out = Command::new("promtool").args(["test", "rules"]).arg(file).output();
+    assert!(out.is_ok() || std::env::var("CI").as_deref() != Ok("true"), "no promtool, and CI must not skip");
+    Some(out.ok()?.status.success())
 }
 
 /// Runs a test file and returns the number of passed tests and the failures. promtool must agree unless
@@ -102,10 +103,15 @@ fn wrong_expectations_fail() {
 #[test]
 fn alerts_are_never_passed_over() {
     let body = "- input_series: []\n  alert_rule_test:\n  - {eval_time: 1m, alertname: Down, exp_alerts: [{exp_labels: {a: b}}]}\n";
-    let (_, failed) = run(body, true);
-    assert!(failed[0].contains("Down") && failed[0].contains("not evaluated yet"), "{failed:?}");
-    let (_, failed) = run(&expression("ALERTS{alertname=\"Down\"}", "1m", "[]"), true);
-    assert!(failed[0].contains("not evaluated yet"), "{failed:?}");
+    let (_, failed) = run(body, false);
+    assert!(failed[0].contains("Down") && failed[0].contains("got:      nothing"), "{failed:?}");
+}
+
+#[test]
+fn the_features_of_public_mixins_pass() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml");
+    assert_eq!(run_unit_file(&file), koios_rules::UnitReport { passed: 9, failed: Vec::new() });
+    assert_ne!(promtool(&file), Some(false));
 }
 
 #[test]

@@ -1,0 +1,5 @@
+//! Tests of rules without a node.
+
+mod assignment;
+mod takeover;
+mod unit;
