@@ -23,13 +23,17 @@ pub(crate) static DNS_LOOKUPS: Counter =
 pub(crate) static DNS_FAILURES: Counter =
     counter("prometheus_sd_dns_lookup_failures_total", "DNS lookups that failed.");
 /// Failed refreshes by mechanism.
-pub(crate) static FAILURES: [(&str, Counter); 5] = [
+static FAILURES: [(&str, Counter); 5] = [
     ("azure", counter("prometheus_sd_azure_failures_total", "Failed refreshes from Azure.")),
     ("consul", counter("prometheus_sd_consul_rpc_failures_total", "Failed refreshes from Consul.")),
     ("kuma", counter("prometheus_sd_kuma_fetch_failures_total", "Failed refreshes from Kuma.")),
     ("linode", counter("prometheus_sd_linode_failures_total", "Failed refreshes from Linode.")),
     ("nomad", counter("prometheus_sd_nomad_failures_total", "Failed refreshes from Nomad.")),
 ];
+
+pub(crate) fn count_failure(mechanism: &str) {
+    FAILURES.iter().filter(|(name, _)| *name == mechanism).for_each(|(_, counter)| counter.increment());
+}
 
 /// Name, help and value of each counter.
 pub fn counters() -> Vec<(&'static str, &'static str, u64)> {

@@ -1,29 +1,82 @@
-//! Service discovery: DNS, clouds and registries.
+//! Service discovery by DNS, clouds and registries, with the targets and `__meta_` labels of Prometheus 3.14.
+//!
+//! Each mechanism is one function that lists all targets. They share `api` for requests, `document` for reading answers
+//! and `target` for labels. The caller decides when to refresh, and keeps the last list when a refresh fails.
+//!
+//! Invariants: a list is whole, or the refresh fails. Equal targets give equal lists. No error contains a secret.
 
+mod api;
+pub mod aws;
+mod azure;
+mod consul;
 mod counters;
+mod credentials;
 mod dns;
+mod docker;
+mod document;
+mod gce;
+mod hosting;
+mod openstack;
+mod registries;
 mod target;
+mod zookeeper;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use koios_config::{ProviderConfig, StaticGroup};
 use koios_model::Clock;
+use koios_scrape::HttpClient;
+use koios_scrape::http_client::read_secret;
+use parking_lot::Mutex;
 
 pub use counters::counters;
+
+use api::Api;
+use credentials::CredentialCache;
+
+/// Time for all requests of one refresh.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
+/// A request may take one refresh interval, but within these limits, milliseconds.
+const REQUEST_TIMEOUT_MS: (i64, i64) = (10_000, 120_000);
 
 type Result<T> = std::result::Result<T, String>;
 type Targets = Result<Vec<StaticGroup>>;
 
-/// One source of targets.
+/// One source of targets, with what it keeps between refreshes.
 pub struct Provider {
     config: ProviderConfig,
+    clock: Arc<dyn Clock>,
+    http: HttpClient,
+    /// Value of `Authorization` from a token endpoint.
+    token: CredentialCache<String>,
+    signer: std::sync::OnceLock<aws::Signer>,
     dns_answers: dns::LastAnswers,
+    /// Left by the last refresh, if its server can report changes.
+    watch: Mutex<Option<Watch>>,
+}
+
+enum Watch {
+    Consul(consul::CatalogVersion),
+    ZooKeeper(zookeeper::Session),
 }
 
 impl Provider {
-    /// A provider that connects at its first refresh.
-    pub fn new(config: &ProviderConfig, _clock: Arc<dyn Clock>) -> Self {
-        Self { config: config.clone(), dns_answers: dns::LastAnswers::default() }
+    /// A provider that reads files and connects at its first refresh.
+    pub fn new(config: &ProviderConfig, clock: Arc<dyn Clock>) -> Self {
+        let http =
+            if config.mechanism == "consul" { consul::client_config(config) } else { config.http.clone() };
+        Self {
+            config: config.clone(),
+            http: HttpClient::new(http, clock.clone()),
+            token: CredentialCache::new(clock.clone()),
+            clock,
+            signer: std::sync::OnceLock::new(),
+            dns_answers: Mutex::default(),
+            watch: Mutex::default(),
+        }
     }
 
     /// Its configuration.
@@ -31,21 +84,87 @@ impl Provider {
         &self.config
     }
 
-    /// All current targets.
+    /// All current targets, sorted, each in a group of its own.
     ///
     /// # Errors
-    /// Why there is no list.
+    /// Which request failed and why, as a log message.
     pub async fn refresh(&self) -> Targets {
-        let mut targets = match self.config.mechanism {
-            "dns" => dns::targets(self).await?,
-            other => return Err(format!("`{other}_sd_configs` is not supported")),
-        };
+        let listed = tokio::time::timeout(REFRESH_TIMEOUT, self.list()).await;
+        let listed =
+            listed.unwrap_or_else(|_| Err(format!("no whole list within {} s", REFRESH_TIMEOUT.as_secs())));
+        let mut targets = listed.inspect_err(|_| {
+            counters::count_failure(self.config.mechanism);
+            // The credentials may have been revoked.
+            self.token.clear();
+            if let Some(signer) = self.signer.get() {
+                signer.credentials.clear();
+            }
+        })?;
         targets.sort_by(|a, b| (&a.targets, &a.labels).cmp(&(&b.targets, &b.labels)));
+        targets.dedup();
         Ok(targets)
     }
 
-    /// Returns when the server reports a change, which DNS never does.
+    /// Returns when the server reports a change since the last refresh. Only Consul and ZooKeeper do, and never if the
+    /// connection fails, so the caller also needs the refresh interval.
     pub async fn wait_for_change(&self) {
-        std::future::pending().await
+        let watch = self.watch.lock().take();
+        let has_changed = match watch {
+            Some(Watch::Consul(version)) => consul::wait_for_change(self, version).await.is_ok(),
+            Some(Watch::ZooKeeper(session)) => session.wait_for_change().await.is_ok(),
+            None => false,
+        };
+        if !has_changed {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    fn list(&self) -> BoxFuture<'_, Targets> {
+        match if self.config.mechanism == "aws" { self.config.text("role") } else { self.config.mechanism } {
+            "azure" => azure::targets(self).boxed(),
+            "consul" => consul::targets(self).boxed(),
+            "digitalocean" => hosting::digitalocean::targets(self).boxed(),
+            "dns" => dns::targets(self).boxed(),
+            "docker" => docker::containers::targets(self).boxed(),
+            "dockerswarm" => docker::swarm::targets(self).boxed(),
+            "ec2" => aws::ec2::targets(self).boxed(),
+            "eureka" => registries::eureka::targets(self).boxed(),
+            "gce" => gce::targets(self).boxed(),
+            "hetzner" => hosting::hetzner::targets(self).boxed(),
+            "ionos" => hosting::ionos::targets(self).boxed(),
+            "kuma" => registries::kuma::targets(self).boxed(),
+            "lightsail" => aws::lightsail::targets(self).boxed(),
+            "linode" => hosting::linode::targets(self).boxed(),
+            "marathon" => registries::marathon::targets(self).boxed(),
+            "nerve" => zookeeper::targets(self, zookeeper::nerve).boxed(),
+            "nomad" => registries::nomad::targets(self).boxed(),
+            "openstack" => openstack::targets(self).boxed(),
+            "outscale" => hosting::outscale::targets(self).boxed(),
+            "ovhcloud" => hosting::ovhcloud::targets(self).boxed(),
+            "puppetdb" => registries::puppetdb::targets(self).boxed(),
+            "scaleway" => hosting::scaleway::targets(self).boxed(),
+            "serverset" => zookeeper::targets(self, zookeeper::serverset).boxed(),
+            "stackit" => hosting::stackit::targets(self).boxed(),
+            "triton" => hosting::triton::targets(self).boxed(),
+            "uyuni" => registries::uyuni::targets(self).boxed(),
+            "vultr" => hosting::vultr::targets(self).boxed(),
+            other => std::future::ready(Err(format!("unknown service discovery {other:?}"))).boxed(),
+        }
+    }
+
+    fn api(&self, base: impl Into<String>) -> Api<'_> {
+        let timeout_ms = self.config.refresh_ms.clamp(REQUEST_TIMEOUT_MS.0, REQUEST_TIMEOUT_MS.1);
+        Api::new(&self.http, base).timeout(Duration::from_millis(timeout_ms.unsigned_abs()))
+    }
+
+    fn port(&self) -> u64 {
+        self.config.number("port")
+    }
+
+    /// Empty if it is not set.
+    fn secret(&self, key: &'static str) -> Result<String> {
+        self.config
+            .secret(key)
+            .map_or(Ok(String::new()), |source| read_secret(source, key).map_err(|e| e.to_string()))
     }
 }

@@ -1,0 +1,94 @@
+//! The answer to a request: its body in the expected format, or a message that says what is wrong.
+
+use reqwest::StatusCode;
+use reqwest::header::HeaderMap;
+use serde_json::Value;
+
+use crate::Result;
+use crate::document::{Document, parse_xml};
+
+/// Its readers fail unless the status is a success.
+pub(crate) struct Reply {
+    /// Method and URL, for messages.
+    pub place: String,
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Vec<u8>,
+}
+
+impl Reply {
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+
+    /// For what an account may not be allowed to read: a refusal gives an empty value. A passing failure stays an
+    /// error, because it must not change the targets.
+    pub(crate) fn optional<T: Default>(&self, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        if self.status.is_client_error() && !self.is_throttled() { Ok(T::default()) } else { read(self) }
+    }
+
+    pub(super) fn is_throttled(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            || (self.status == StatusCode::SERVICE_UNAVAILABLE
+                && self.error_code().as_deref() == Some("RequestLimitExceeded"))
+    }
+
+    pub(crate) fn header(&self, name: &str) -> &str {
+        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+
+    /// The provider's name of the error, such as `UnauthorizedOperation`.
+    pub(crate) fn error_code(&self) -> Option<String> {
+        let body = serde_json::from_slice(&self.body).ok().or_else(|| parse_xml(&self.body).ok())?;
+        let paths = [
+            "error.status",
+            "error.code",
+            "error",
+            "__type",
+            "Response.Errors.Error.Code",
+            "ErrorResponse.Error.Code",
+        ];
+        let is_name = |code: &String| {
+            (1..60).contains(&code.len()) && code.chars().all(|c| c.is_ascii_alphabetic() || "._".contains(c))
+        };
+        paths.iter().map(|path| body.text(path)).find(is_name)
+    }
+
+    pub(crate) fn bytes(&self) -> Result<&[u8]> {
+        let fix = match self.status.as_u16() {
+            200..300 => return Ok(&self.body),
+            400 | 404 | 422 => "; check the address, names and filters of this service discovery",
+            401 | 403 => "; check the credentials and their permissions",
+            429 => "; raise `refresh_interval`",
+            _ => "",
+        };
+        let code = self.error_code().map(|code| format!(" ({code})")).unwrap_or_default();
+        Err(format!("{}: server returned HTTP status {}{code}{fix}", self.place, self.status))
+    }
+
+    pub(crate) fn text(&self) -> Result<String> {
+        Ok(String::from_utf8_lossy(self.bytes()?).trim().to_owned())
+    }
+
+    fn unexpected(&self, expected: &str) -> String {
+        format!("{}: the answer is not {expected}; check the address of the server", self.place)
+    }
+
+    pub(crate) fn object(&self) -> Result<Value> {
+        serde_json::from_slice(self.bytes()?).map(Value::Object).map_err(|_| self.unexpected("a JSON object"))
+    }
+
+    /// Servers written in Go send `null` for an empty list.
+    pub(crate) fn list(&self) -> Result<Vec<Value>> {
+        serde_json::from_slice(self.bytes()?)
+            .map(Option::unwrap_or_default)
+            .map_err(|_| self.unexpected("a JSON list"))
+    }
+
+    /// The content of the root element, which must have this name.
+    pub(crate) fn xml(&self, root: &str) -> Result<Value> {
+        let content =
+            parse_xml(self.bytes()?).ok().and_then(|mut document| document.get_mut(root).map(Value::take));
+        content.ok_or_else(|| self.unexpected(&format!("an XML document <{root}>")))
+    }
+}

@@ -1,0 +1,148 @@
+//! Azure: one target per virtual machine, also of scale sets, at the private address of its primary interface.
+
+use koios_config::StaticGroup;
+use serde_json::Value;
+
+use crate::api::{Api, Paging, concurrently};
+use crate::credentials::{Token, env, metadata_client, or_env, read_file};
+use crate::document::Document;
+use crate::target::{Fields, MetaLabels};
+use crate::{Provider, Result, Targets};
+
+const API_VERSION: &str = "2023-09-01";
+/// Interfaces of scale sets have no later version.
+const SCALE_SET_INTERFACE_VERSION: &str = "2018-10-01";
+
+const LABELS: &Fields = &[
+    ("machine_id", "id"),
+    ("machine_name", "name"),
+    ("machine_location", "location"),
+    ("machine_computer_name", "properties.osProfile.computerName"),
+    ("machine_os_type", "properties.storageProfile.osDisk.osType"),
+    ("machine_size", "properties.hardwareProfile.vmSize"),
+    ("machine_tag_*", "tags"),
+];
+
+/// URLs for the login and for the resource manager.
+fn cloud(name: &str) -> Result<(&'static str, &'static str)> {
+    match &*name.to_ascii_lowercase() {
+        "azurepubliccloud" | "azurecloud" | "azuregermancloud" => {
+            Ok(("https://login.microsoftonline.com", "https://management.azure.com"))
+        }
+        "azurechinacloud" => Ok(("https://login.chinacloudapi.cn", "https://management.chinacloudapi.cn")),
+        "azureusgovernment" | "azureusgovernmentcloud" => {
+            Ok(("https://login.microsoftonline.us", "https://management.usgovcloudapi.net"))
+        }
+        _ => Err(format!(
+            "unknown `environment` {name:?}: use AzurePublicCloud, AzureChinaCloud or AzureUSGovernment"
+        )),
+    }
+}
+
+pub(crate) async fn targets(provider: &Provider) -> Targets {
+    let config = &provider.config;
+    let (authority, manager) = cloud(config.text("environment"))?;
+    let api = provider
+        .api(manager)
+        .header("authorization", provider.token.get_or(login(provider, authority, manager)).await?);
+    let mut scope = format!("/subscriptions/{}", config.text("subscription_id"));
+    if !config.text("resource_group").is_empty() {
+        scope = format!("{scope}/resourceGroups/{}", config.text("resource_group"));
+    }
+    let mut groups = vec![(String::new(), format!("{scope}/providers/Microsoft.Compute"))];
+    let scale_sets = list(&api, &format!("{}/virtualMachineScaleSets", groups[0].1)).await?;
+    // The machines of flexible scale sets are ordinary ones.
+    let uniform = scale_sets.iter().filter(|set| set.text("properties.orchestrationMode") != "Flexible");
+    groups.extend(uniform.map(|set| (set.text("name"), set.text("id"))));
+    let mut targets = Vec::new();
+    for (scale_set, path) in groups {
+        let machines = list(&api, &format!("{path}/virtualMachines")).await?;
+        let found =
+            concurrently(machines.iter().map(|machine| target(provider, &api, machine, &scale_set))).await?;
+        targets.extend(found.into_iter().flatten());
+    }
+    Ok(targets)
+}
+
+async fn list(api: &Api<'_>, path: &str) -> Result<Vec<Value>> {
+    api.pages(path, &[("api-version", API_VERSION)], "value", Paging::Link("nextLink")).await
+}
+
+/// `None` for a machine that is deallocated or was just deleted.
+async fn target(
+    provider: &Provider,
+    api: &Api<'_>,
+    machine: &Value,
+    scale_set: &str,
+) -> Result<Option<StaticGroup>> {
+    let version = if scale_set.is_empty() { API_VERSION } else { SCALE_SET_INTERFACE_VERSION };
+    for id in machine.texts("properties.networkProfile.networkInterfaces", "id") {
+        let reply = api
+            .get(&id, &[("api-version", version), ("$expand", "IPConfigurations/PublicIPAddress")])
+            .await?;
+        let interface = if reply.is_not_found() { Value::Null } else { reply.object()? };
+        let addresses = interface.at("properties.ipConfigurations.0.properties");
+        if let Some(host) =
+            addresses.first_text(&["privateIPAddress"]).filter(|_| interface.flag("properties.primary"))
+        {
+            let labels = MetaLabels::new("azure")
+                .fields(machine, LABELS)
+                .set("subscription_id", provider.config.text("subscription_id"))
+                .set("tenant_id", provider.config.text("tenant_id"))
+                .set("machine_resource_group", machine.text("id").split('/').nth(4).unwrap_or_default())
+                .set("machine_scale_set", scale_set)
+                .set("machine_private_ip", &host)
+                .set("machine_public_ip", addresses.text("publicIPAddress.properties.ipAddress"));
+            return Ok(Some(labels.target(&host, provider.port())));
+        }
+    }
+    Ok(None)
+}
+
+/// The method `SDK` takes the first of these that the environment has: secret, workload identity, managed identity.
+async fn login(provider: &Provider, authority: &str, resource: &str) -> Result<Token> {
+    let config = &provider.config;
+    let client_id = or_env(config.text("client_id"), "AZURE_CLIENT_ID");
+    let secret = or_env(provider.secret("client_secret")?, "AZURE_CLIENT_SECRET");
+    let scope = format!("{resource}/.default");
+    let assertion;
+    let mut fields = match (config.text("authentication_method"), env("AZURE_FEDERATED_TOKEN_FILE")) {
+        ("OAuth" | "SDK", _) if !secret.is_empty() => vec![("client_secret", &*secret)],
+        ("WorkloadIdentity" | "SDK", Some(file)) => {
+            assertion = read_file(&file)?;
+            vec![
+                ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
+                ("client_assertion", &*assertion),
+            ]
+        }
+        ("WorkloadIdentity", None) => {
+            return Err("WorkloadIdentity needs the variable AZURE_FEDERATED_TOKEN_FILE".into());
+        }
+        ("SDK", None) => return managed_identity(provider, resource, &client_id).await,
+        _ => return managed_identity(provider, resource, config.text("client_id")).await,
+    };
+    fields.extend([("grant_type", "client_credentials"), ("client_id", &client_id), ("scope", &scope)]);
+    let authority = env("AZURE_AUTHORITY_HOST").unwrap_or_else(|| authority.into());
+    let tenant = or_env(config.text("tenant_id"), "AZURE_TENANT_ID");
+    provider
+        .token_by_form(&format!("{}/{tenant}/oauth2/v2.0/token", authority.trim_end_matches('/')), &fields)
+        .await
+}
+
+/// Without a client id, the identity is the one that the system has assigned.
+async fn managed_identity(provider: &Provider, resource: &str, client_id: &str) -> Result<Token> {
+    let client = metadata_client(&provider.clock);
+    let (api, version) = if let Some((url, secret)) = env("IDENTITY_ENDPOINT").zip(env("IDENTITY_HEADER")) {
+        (Api::new(&client, url).header("x-identity-header", secret), "2019-08-01")
+    } else {
+        let host =
+            env("AZURE_POD_IDENTITY_AUTHORITY_HOST").unwrap_or_else(|| "http://169.254.169.254".into());
+        (
+            Api::new(&client, format!("{host}/metadata/identity/oauth2/token")).header("metadata", "true"),
+            "2018-02-01",
+        )
+    };
+    api.get("", &[("api-version", version), ("resource", &format!("{resource}/")), ("client_id", client_id)])
+        .await?
+        .token()
+}

@@ -1,0 +1,136 @@
+//! Google Compute Engine: one target per instance, at the address of its first interface.
+//!
+//! Logs in with the application default credentials: a JSON file, else the service account of the host.
+
+use std::path::Path;
+
+use koios_config::{JwtGrant, Secret, SecretSource};
+use serde_json::{Value, json};
+
+use crate::api::{Api, Paging};
+use crate::credentials::{Token, env, in_home, metadata_client, parse_json, read_file};
+use crate::document::Document;
+use crate::target::{Fields, MetaLabels};
+use crate::{Provider, Result, Targets};
+
+const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
+/// Default lifetime of the token of an impersonated service account.
+const IMPERSONATION_S: u64 = 3600;
+
+const LABELS: &Fields = &[
+    ("instance_id", "id"),
+    ("instance_name", "name"),
+    ("instance_status", "status"),
+    ("machine_type", "machineType"),
+    ("zone", "zone"),
+    ("label_*", "labels"),
+    ("network", "networkInterfaces.0.network"),
+    ("subnetwork", "networkInterfaces.0.subnetwork"),
+    ("private_ip", "networkInterfaces.0.networkIP"),
+    ("public_ip", "networkInterfaces.0.accessConfigs.0.natIP"),
+];
+
+pub(crate) async fn targets(provider: &Provider) -> Targets {
+    let config = &provider.config;
+    let token = provider.token.get_or(login(provider)).await?;
+    let api = provider.api("https://compute.googleapis.com/compute/v1").header("authorization", token);
+    let path = format!("/projects/{}/zones/{}/instances", config.text("project"), config.text("zone"));
+    let instances = api
+        .pages(
+            &path,
+            &[("filter", config.text("filter"))],
+            "items",
+            Paging::Token("nextPageToken", "pageToken"),
+        )
+        .await?;
+    let target = |instance: &Value| {
+        let interfaces = instance.items("networkInterfaces");
+        let labels = MetaLabels::new("gce")
+            .set("project", config.text("project"))
+            .fields(instance, LABELS)
+            .list("tags", &instance.texts("tags.items", ""), config.text("tag_separator"))
+            .pairs("interface_ipv4_", interfaces, "name", "networkIP")
+            .pairs("metadata_", instance.items("metadata.items"), "key", "value");
+        Some(labels.target(&interfaces.first()?.text("networkIP"), provider.port()))
+    };
+    Ok(instances.iter().filter_map(target).collect())
+}
+
+async fn login(provider: &Provider) -> Result<Token> {
+    let of_gcloud = Some(in_home(".config/gcloud/application_default_credentials.json"))
+        .filter(|path| Path::new(path).exists());
+    let Some(path) = env("GOOGLE_APPLICATION_CREDENTIALS").or(of_gcloud) else {
+        let fix =
+            "no Google credentials: set GOOGLE_APPLICATION_CREDENTIALS, or give the host a service account";
+        return token_of_host(provider).await.map_err(|why| format!("{fix} ({why})"));
+    };
+    let file = parse_json(&read_file(&path)?, &path)?;
+    let Some(url) = file.first_text(&["service_account_impersonation_url"]) else {
+        return token_of_file(provider, &file, SCOPE).await;
+    };
+    let source = file.get("source_credentials").unwrap_or(&file);
+    let (token, _) =
+        token_of_file(provider, source, "https://www.googleapis.com/auth/cloud-platform").await?;
+    let api = provider.api(url).header("authorization", token);
+    let answer = api
+        .send(api.post("").await?.json(&json!({ "scope": [SCOPE], "delegates": file.items("delegates") })))
+        .await?
+        .object()?;
+    Ok((format!("Bearer {}", answer.text("accessToken")), IMPERSONATION_S))
+}
+
+async fn token_of_host(provider: &Provider) -> Result<Token> {
+    let client = metadata_client(&provider.clock);
+    let host = env("GCE_METADATA_HOST").unwrap_or_else(|| "169.254.169.254".into());
+    let api =
+        Api::new(&client, format!("http://{host}/computeMetadata/v1")).header("metadata-flavor", "Google");
+    api.get("/instance/service-accounts/default/token", &[("scopes", SCOPE)]).await?.token()
+}
+
+async fn token_of_file(provider: &Provider, file: &Value, scope: &str) -> Result<Token> {
+    let url = &file
+        .first_text(&["token_uri", "token_url"])
+        .unwrap_or_else(|| "https://oauth2.googleapis.com/token".into());
+    let field = |name: &'static str| (name, file[name].as_str().unwrap_or_default());
+    match (&*file.text("type"), file.first_text(&["credential_source.file"])) {
+        ("service_account", _) => {
+            let jwt = JwtGrant {
+                key: Some(SecretSource::Inline(Secret::new(file.text("private_key")))),
+                key_id: file.first_text(&["private_key_id"]),
+                algorithm: "RS256",
+                issuer: None,
+                audience: None,
+                claims: [("scope".to_owned(), scope.into())].into_iter().collect(),
+            };
+            provider.token_by_jwt(url, file.text("client_email"), jwt).await
+        }
+        ("authorized_user", _) => {
+            let fields = [
+                ("grant_type", "refresh_token"),
+                field("refresh_token"),
+                field("client_id"),
+                field("client_secret"),
+            ];
+            provider.token_by_form(url, &fields).await
+        }
+        ("external_account", Some(path)) => {
+            let mut subject = read_file(&path)?;
+            if let Some(name) = file.first_text(&["credential_source.format.subject_token_field_name"]) {
+                subject = parse_json(&subject, &path)?[name].text("");
+            }
+            let fields = [
+                ("grant_type", "urn:ietf:params:oauth:grant-type:token-exchange"),
+                ("requested_token_type", "urn:ietf:params:oauth:token-type:access_token"),
+                ("scope", scope),
+                ("subject_token", &subject),
+                field("subject_token_type"),
+                field("audience"),
+            ];
+            provider.token_by_form(url, &fields).await
+        }
+        (other, _) => Err(format!(
+            "Google credentials of type {other:?} cannot be used: use service_account, authorized_user, or \
+             external_account with a token file"
+        )),
+    }
+}

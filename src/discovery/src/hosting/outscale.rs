@@ -1,0 +1,52 @@
+//! Outscale: one target per virtual machine, at its private address, else at its public one.
+
+use serde_json::json;
+
+use crate::api::Cursor;
+use crate::aws::signature::{Credentials, Signature};
+use crate::credentials::non_empty;
+use crate::document::Document;
+use crate::target::{Fields, MetaLabels};
+use crate::{Provider, Targets};
+
+const LABELS: &Fields = &[
+    ("instance_id", "VmId"),
+    ("state", "State"),
+    ("subregion", "Placement.SubregionName"),
+    ("private_ip", "PrivateIp"),
+    ("public_ip", "PublicIp"),
+];
+
+pub(crate) async fn targets(provider: &Provider) -> Targets {
+    let config = &provider.config;
+    let region = config.text("region");
+    let api = provider.api(
+        non_empty(config.text("endpoint"))
+            .unwrap_or_else(|| format!("https://api.{region}.outscale.com/api/v1")),
+    );
+    let credentials = Credentials {
+        key_id: config.text("access_key").into(),
+        secret: provider.secret("secret_key")?,
+        session_token: None,
+    };
+    let signature = Signature { credentials, region, service: "oapi", now_ms: provider.clock.now_ms() };
+    let (mut targets, mut cursor, mut body) = (Vec::new(), Cursor::default(), json!({}));
+    loop {
+        let page = api.send(signature.signed(api.post("/ReadVms").await?.json(&body))?).await?.object()?;
+        for vm in page.items("Vms") {
+            let labels = MetaLabels::new("outscale_vm").set("region", region).fields(vm, LABELS).pairs(
+                "tag_",
+                vm.items("Tags"),
+                "Key",
+                "Value",
+            );
+            targets.extend(
+                vm.first_text(&["PrivateIp", "PublicIp"]).map(|host| labels.target(&host, provider.port())),
+            );
+        }
+        if !cursor.advance(page.text("NextPageToken"))? {
+            return Ok(targets);
+        }
+        body = json!({ "NextPageToken": cursor.token });
+    }
+}

@@ -1,0 +1,42 @@
+//! Kuma: one target per data plane proxy, from the monitoring assignments of the control plane (xDS over HTTP).
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::credentials::non_empty;
+use crate::document::Document;
+use crate::target::MetaLabels;
+use crate::{Provider, Targets};
+
+const RESOURCE_TYPE: &str = "type.googleapis.com/kuma.observability.v1.MonitoringAssignment";
+
+pub(crate) async fn targets(provider: &Provider) -> Targets {
+    let config = &provider.config;
+    let api =
+        provider.api(config.text("server")).timeout(Duration::from_millis(config.number("fetch_timeout")));
+    // Prometheus prefers its host name. Here any node may ask, and all must get the same assignments.
+    let id = non_empty(config.text("client_id")).unwrap_or_else(|| "prometheus".into());
+    // A request without a version is answered at once, with all assignments.
+    let request = api.post("/v3/discovery:monitoringassignments").await?;
+    let answer = api
+        .send(request.json(&json!({ "node": { "id": id }, "type_url": RESOURCE_TYPE })))
+        .await?
+        .object()?;
+    let mut targets = Vec::new();
+    for assignment in answer.items("resources") {
+        for proxy in assignment.items("targets") {
+            let labels = MetaLabels::new("kuma")
+                .fields(assignment, &[("mesh", "mesh"), ("service", "service"), ("label_*", "labels")])
+                .fields(proxy, &[("dataplane", "name"), ("label_*", "labels")])
+                .plain("instance", proxy.text("name"))
+                .plain("__scheme__", proxy.text("scheme"))
+                .plain(
+                    "__metrics_path__",
+                    proxy.first_text(&["metricsPath", "metrics_path"]).unwrap_or_default(),
+                );
+            targets.push(labels.target_at(proxy.text("address")));
+        }
+    }
+    Ok(targets)
+}

@@ -1,0 +1,53 @@
+//! Nomad: one target per registration of a service. The namespace `*` stands for all.
+
+use koios_config::ProviderConfig;
+use serde_json::Value;
+
+use crate::api::{Api, concurrently, encode, with_scheme};
+use crate::credentials::env;
+use crate::document::Document;
+use crate::target::{Fields, MetaLabels};
+use crate::{Provider, Result, Targets};
+
+const LABELS: &Fields = &[
+    ("address", "Address"),
+    ("dc", "Datacenter"),
+    ("namespace", "Namespace"),
+    ("node_id", "NodeID"),
+    ("service", "ServiceName"),
+    ("service_address", "Address"),
+    ("service_id", "ID"),
+    ("service_port", "Port"),
+];
+
+async fn list(api: &Api<'_>, config: &ProviderConfig, path: String, namespace: String) -> Result<Vec<Value>> {
+    let stale = if config.flag("allow_stale") { "true" } else { "" };
+    api.get(&path, &[("namespace", &namespace), ("region", config.text("region")), ("stale", stale)])
+        .await?
+        .list()
+}
+
+pub(crate) async fn targets(provider: &Provider) -> Targets {
+    let config = &provider.config;
+    let token = env("NOMAD_TOKEN").filter(|_| config.http.authorization.is_none()).unwrap_or_default();
+    let api = provider.api(with_scheme("http", config.text("server"))).header("x-nomad-token", token);
+    let mut requests = Vec::new();
+    for namespace in list(&api, config, "/v1/services".into(), config.text("namespace").into()).await? {
+        for name in namespace.texts("Services", "ServiceName") {
+            requests.push(list(
+                &api,
+                config,
+                format!("/v1/service/{}", encode(&name)),
+                namespace.text("Namespace"),
+            ));
+        }
+    }
+    let services = concurrently(requests.into_iter()).await?;
+    let target = |service: &Value| {
+        MetaLabels::new("nomad")
+            .fields(service, LABELS)
+            .list("tags", &service.texts("Tags", ""), config.text("tag_separator"))
+            .target(&service.text("Address"), service.number("Port"))
+    };
+    Ok(services.iter().flatten().map(target).collect())
+}
