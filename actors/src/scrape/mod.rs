@@ -8,6 +8,7 @@
 mod alertmanager_discovery;
 pub mod discovery;
 pub mod failure_log;
+pub mod first_scrapes;
 pub mod handover_notices;
 pub mod http_sd_sources;
 mod job_sources;

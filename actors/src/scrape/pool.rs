@@ -26,6 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::failure_log::FailureLog;
+use super::first_scrapes::FirstScrapes;
 use super::handover_notices::{self, HandoverNotice, HandoverNotices, SLOTS_PER_MESSAGE};
 use super::scrape_load::ScrapeLoad;
 use super::scraper::{self, JobContext, Reconfigure, Scraper, ScraperSetup, StopScraper};
@@ -64,6 +65,8 @@ pub struct PoolSetup {
     pub scrape_load: Arc<ScrapeLoad>,
     /// Sends a message to a node without waiting for its arrival.
     pub tell: SendToNode,
+    /// Decides which targets are scraped before their scheduled time.
+    pub first_scrapes: Arc<FirstScrapes>,
 }
 
 /// Sends a message to a node by name.
@@ -215,7 +218,10 @@ impl ScrapePool {
         let families = SharedFamilies::default();
         let stored = Arc::new(AtomicI64::new(i64::MIN));
         let samples = Arc::new(AtomicI64::new(scraper::NOT_SCRAPED));
+        let (view, now_ms) = (self.setup.views.borrow().clone(), self.setup.clock.now_ms());
+        let at_once = self.setup.first_scrapes.admit(&view, target.key, target.interval_ms, now_ms);
         let setup = ScraperSetup {
+            at_once: Arc::new(at_once.into()),
             job,
             target: target.clone(),
             slot,

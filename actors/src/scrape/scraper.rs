@@ -7,7 +7,7 @@
 //! markers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
@@ -46,6 +46,8 @@ pub struct JobContext {
 /// Dependencies of a scraper.
 #[derive(Clone)]
 pub struct ScraperSetup {
+    /// Scrape once before the first scheduled time (`first_scrapes`). Cleared then, so a restart does not repeat it.
+    pub at_once: Arc<AtomicBool>,
     /// Shared by the job.
     pub job: Arc<JobContext>,
     /// What is scraped, with its labels after relabelling.
@@ -211,8 +213,8 @@ impl Scraper {
     /// Writes the staleness markers of a removed target.
     fn write_end(&mut self, ctx: &mut Context<Self>) {
         let Some(writer) = self.writer.take_if(|_| self.last_due > i64::MIN) else { return };
-        // One interval after the last scrape, which is the time of the next one.
-        let work = writer.end(self.last_due + self.setup.target.interval_ms);
+        let target = &self.setup.target;
+        let work = writer.end(next_due(target.key, target.interval_ms, self.last_due));
         ctx.spawn(work.into_actor(self).map(|ended, _, _| {
             let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
             if let Err(err) = ended {
@@ -232,7 +234,13 @@ impl Actor for Scraper {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.schedule_next(ctx);
+        if self.setup.at_once.swap(false, Ordering::Relaxed) {
+            self.fetch(self.setup.clock.now_ms(), ctx);
+            // The time until the next scrape is no interval.
+            self.last_start_ns = None;
+        } else {
+            self.schedule_next(ctx);
+        }
     }
 }
 

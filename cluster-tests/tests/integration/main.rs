@@ -20,6 +20,7 @@ mod discovery;
 mod drain;
 mod earlier_names;
 mod fair_use;
+mod first_scrapes;
 mod fragments;
 mod full_disk;
 mod growing;

@@ -223,7 +223,7 @@ impl RunningNode {
             registry,
             gossip: gossip.clone(),
             peers: peers.clone(),
-            discovery: f.ingest.open_discovery(s, &hostname, f, (gossip, &peers), &sources),
+            discovery: f.ingest.open_discovery(s, &self.me, f, (gossip, &peers), &sources),
             keys: s.ring.clone(),
             runtime,
             config_yaml: RwLock::new(s.config.redacted_yaml()),

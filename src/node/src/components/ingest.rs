@@ -6,6 +6,7 @@ use std::time::Duration;
 use koios_actors::actix_ext::{Mailbox, Supervisor, Work};
 use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
 use koios_actors::scrape::discovery::{self, Discovery, DiscoverySetup, ScrapeJobs};
+use koios_actors::scrape::first_scrapes::FirstScrapes;
 use koios_actors::scrape::http_sd_sources::{HttpSdSources, SourcesSetup};
 use koios_actors::scrape::pool::{PoolSetup, SendToNode};
 use koios_actors::scrape::{HandoverNotices, ScrapeLoad, TargetKnowledge, TargetRegistry};
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use super::runtime::{NodeRuntime, report_requester};
 use super::{ClusterComponents, NodeComponents};
 use crate::configuration::jobs::jobs;
+use crate::identity::{Identity, hostname};
 use crate::settings::Settings;
 
 const SCRAPE_ARBITERS: usize = 2;
@@ -162,7 +164,7 @@ impl IngestComponents {
     pub fn open_discovery(
         &self,
         settings: &Settings,
-        hostname: &str,
+        me: &Identity,
         components: &NodeComponents,
         (gossip, peers): (&Arc<Gossip>, &Arc<PeerClients>),
         sources: &Arc<HttpSdSources>,
@@ -189,10 +191,11 @@ impl IngestComponents {
                     .map(|i| self.runtime.arbiters.arbiter(&format!("scrape-{i}")))
                     .collect(),
                 target_registry: self.target_registry.clone(),
-                external_host: hostname.to_owned(),
+                external_host: hostname(),
                 handover_notices: self.handover_notices.clone(),
                 scrape_load: self.scrape_load.clone(),
                 tell: self.message_sender(gossip, peers),
+                first_scrapes: FirstScrapes::new(!me.generation.restarted, components.cluster.unreplicated.clone()),
             },
             arbiter: self.runtime.arbiters.arbiter("control"),
             applied: self.applied.clone(),
