@@ -83,6 +83,9 @@ pub struct RunArgs {
     /// Availability zone of this node. Copies of data go to different zones.
     #[arg(long = "zone", env = "KOIOS_ZONE", value_name = "ZONE")]
     pub zone: Option<String>,
+    /// In a pod: if no zone is set, use the label topology.kubernetes.io/zone of this Kubernetes node.
+    #[arg(long = "zone.kubernetes-node", value_name = "NAME")]
+    pub zone_kubernetes_node: Option<String>,
     /// Roles of this node: all, or a list of scrape,receive,store,query,compact,rules.
     #[arg(long = "roles", env = "KOIOS_ROLES", value_name = "ROLES")]
     pub roles: Option<String>,
@@ -388,18 +391,7 @@ pub enum ClusterCommand {
     /// Check whether the node can be stopped without missing data or failing writes. The exit status is 0 if
     /// it can. Then no other node gets permission to stop until this one has left the cluster, or for 3
     /// minutes.
-    SafeToStop {
-        /// The node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-        /// Repeat the check until the node can be stopped, for at most this duration, e.g. 5m.
-        #[arg(long)]
-        wait: Option<String>,
-        /// The node will start again with its data directory, so it does not copy its data to other nodes
-        /// when it stops.
-        #[arg(long)]
-        restart: bool,
-    },
+    SafeToStop(crate::departure::safe_to_stop_command::SafeToStopArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -18,8 +18,8 @@ pub fn run(command: Command) -> ExitCode {
     match command {
         Command::Check { what: CheckCommand::Config { files } } => check_config::run(&files),
         Command::Cluster { what: ClusterCommand::Status { url } } => print_from(&url, "/cluster", &[]),
-        Command::Cluster { what: ClusterCommand::SafeToStop { url, wait, restart } } => {
-            departure::safe_to_stop_command::run(&url, restart, wait.as_deref())
+        Command::Cluster { what: ClusterCommand::SafeToStop(args) } => {
+            departure::safe_to_stop_command::run(&args)
         }
         Command::Cluster { what: ClusterCommand::Forget { name, url } } => {
             print_as(Method::POST, &url, "/api/v1/cluster/forget", &[("name", name)], &lines)

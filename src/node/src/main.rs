@@ -37,6 +37,7 @@ mod handshake_server;
 mod http_server;
 mod identity;
 mod join;
+mod kubernetes_pod;
 mod limit_watcher;
 mod listeners;
 mod local_bucket;

@@ -69,8 +69,9 @@ impl Settings {
         let found = Found::read(args.config_file.as_deref(), &args.storage_path)?;
         let config = found.config.clone();
         let k = &config.koios;
-        let zone =
-            args.zone.clone().or_else(|| k.cluster.zone.clone()).unwrap_or_else(|| "default".to_owned());
+        // Kubernetes sets a variable for a label that the pod lacks to the empty text.
+        let zone = args.zone.clone().filter(|zone| !zone.is_empty());
+        let zone = zone.or_else(|| k.cluster.zone.clone()).unwrap_or_else(|| "default".to_owned());
         check_name("zone", &zone).map_err(|e| e.to_string())?;
         let node_name = args.node_name.clone().or_else(|| k.node.name.clone());
         if let Some(name) = &node_name {

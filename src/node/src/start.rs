@@ -94,7 +94,9 @@ pub fn run(args: RunArgs) -> ExitCode {
     }
 }
 
-async fn node(settings: Settings, net: Handle) -> Result<(), String> {
+async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
+    // First, because process 1 of a container never gets a signal for which it has no handler yet.
+    let signals = Signals::listen()?;
     let clock = SystemClock::shared();
     let start_ns = clock.mono_ns();
     let me = Identity::acquire(&settings, &*clock)?;
@@ -103,6 +105,7 @@ async fn node(settings: Settings, net: Handle) -> Result<(), String> {
     install_panic_hook();
     log_unused_settings(&settings);
     settings.features.apply_float_encoding(&settings.config);
+    crate::kubernetes_pod::apply_zone(&mut settings).await?;
     let listeners = Listeners::open(&settings.args)?;
     let opened = Arc::new(bucket::open(&settings, &*clock, &net).await?);
     let components = Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone()));
@@ -136,16 +139,7 @@ async fn node(settings: Settings, net: Handle) -> Result<(), String> {
             alive: true,
         },
     )?;
-    let mut node = RunningNode {
-        settings,
-        me,
-        components,
-        gossiping,
-        membership,
-        callers,
-        opened,
-        signals: Signals::listen()?,
-    };
+    let mut node = RunningNode { settings, me, components, gossiping, membership, callers, opened, signals };
     let servers = node.start_servers(listeners.web, listeners.grpc)?;
     let ending = node.start_storage(servers.http, &servers.port).await?;
     let joined = node.join(&ending, &servers.port).await?;

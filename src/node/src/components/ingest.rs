@@ -195,7 +195,10 @@ impl IngestComponents {
                 handover_notices: self.handover_notices.clone(),
                 scrape_load: self.scrape_load.clone(),
                 tell: self.message_sender(gossip, peers),
-                first_scrapes: FirstScrapes::new(!me.generation.restarted, components.cluster.unreplicated.clone()),
+                first_scrapes: FirstScrapes::new(
+                    !me.generation.restarted,
+                    components.cluster.unreplicated.clone(),
+                ),
             },
             arbiter: self.runtime.arbiters.arbiter("control"),
             applied: self.applied.clone(),

@@ -4,52 +4,95 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use koios_model::SystemClock;
+use reqwest::{Client, StatusCode};
+
+use crate::kubernetes_pod::{self, AfterStop, LookupError};
 
 /// Timeout for one response.
 const PATIENCE: Duration = Duration::from_secs(30);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Longest wait of a pod that comes back with its volume. Its restart loses nothing, and may be what repairs the cluster.
+const POD_RESTART_WAIT_MS: u64 = 300_000;
 
-/// Prints each new response. `wait` is a duration like `5m`. Without it, there is only one request.
-pub fn run(url: &str, restart: bool, wait: Option<&str>) -> ExitCode {
-    let limit_ms = match wait.map(koios_model::duration::parse_duration).transpose() {
-        Ok(limit) => limit.unwrap_or(0).max(0) as u64,
-        Err(e) => return failed(&format!("--wait: {e}. Write a duration like 5m")),
-    };
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(e) => return failed(&e.to_string()),
-    };
-    let target =
-        format!("{}/-/safe-to-stop{}", url.trim_end_matches('/'), if restart { "?restart=true" } else { "" });
-    runtime.block_on(async {
-        let (clock, client) = (SystemClock::shared(), reqwest::Client::new());
-        let until_ns = clock.mono_ns().saturating_add(limit_ms.saturating_mul(1_000_000));
-        let mut last = String::new();
-        loop {
-            let answer = async {
-                let response = client.get(&target).timeout(PATIENCE).send().await?;
-                Ok::<_, reqwest::Error>((response.status().is_success(), response.text().await?))
-            };
-            let (may, text) = match answer.await {
-                Ok(answer) => answer,
-                Err(e) => {
-                    let fix = "Give --url the HTTP address of a running node";
-                    return failed(&format!("cannot reach {target}: {e}. {fix}"));
-                }
-            };
-            if text != last {
-                println!("{}", text.trim_end());
-            }
-            if may || clock.mono_ns() >= until_ns {
-                return if may { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-            }
-            last = text;
-            tokio::time::sleep(ASK_AGAIN).await;
-        }
-    })
+/// Flags of the command.
+#[derive(Debug, clap::Args)]
+pub struct SafeToStopArgs {
+    /// The node's HTTP address.
+    #[arg(long, default_value = "http://127.0.0.1:9090")]
+    url: String,
+    /// Repeat the check until the node can be stopped, for at most this duration, e.g. 5m.
+    #[arg(long)]
+    wait: Option<String>,
+    /// The node will start again with its data directory, so it does not copy its data to other nodes
+    /// when it stops.
+    #[arg(long)]
+    restart: bool,
+    /// For the preStop hook of a pod. --restart applies only if its StatefulSet keeps the pod, and then waits
+    /// for at most 5m. If no other pod stays, the command ends at once.
+    #[arg(long)]
+    statefulset: bool,
 }
 
-fn failed(why: &str) -> ExitCode {
-    eprintln!("koios: {why}");
-    ExitCode::FAILURE
+/// Prints each new response.
+pub fn run(args: &SafeToStopArgs) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match runtime.map_err(|e| e.to_string()).and_then(|runtime| runtime.block_on(wait_for_permission(args))) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(why) => {
+            eprintln!("koios: {why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn wait_for_permission(args: &SafeToStopArgs) -> Result<bool, String> {
+    let limit = args.wait.as_deref().map(koios_model::duration::parse_duration).transpose();
+    let limit_ms =
+        limit.map_err(|e| format!("--wait: {e}. Write a duration like 5m"))?.unwrap_or(0).max(0) as u64;
+    // A pod may have proxy variables for its object store.
+    let client = if args.statefulset { Client::builder().no_proxy() } else { Client::builder() };
+    let (clock, client) = (SystemClock::shared(), client.build().map_err(|e| e.to_string())?);
+    let begun_ns = clock.mono_ns();
+    let mut last = String::new();
+    // Until the API server has answered, a pod counts as leaving: needless copies do less harm than missing ones.
+    let mut restart = args.restart && !args.statefulset;
+    loop {
+        if args.statefulset {
+            match kubernetes_pod::after_stop().await {
+                Ok(AfterStop::NoOtherPod) => {
+                    println!("yes: the StatefulSet keeps no other pod to wait for");
+                    return Ok(true);
+                }
+                Ok(next) => restart = args.restart && next == AfterStop::Recreated,
+                // Also when the account was deleted together with the StatefulSet. Then no pod should wait.
+                Err(LookupError::Refused(why)) => return Err(format!("--statefulset: {why}")),
+                Err(LookupError::Unavailable(why)) => eprintln!("koios: --statefulset: {why}"),
+            }
+        }
+        let (status, text) = ask(&client, &args.url, restart).await?;
+        if text != last {
+            println!("{}", text.trim_end());
+        }
+        let waited_ms = clock.mono_ns().saturating_sub(begun_ns) / 1_000_000;
+        // A node that is still starting does no work that others must take over.
+        let is_starting = status == StatusCode::SERVICE_UNAVAILABLE;
+        let restarts_anyway =
+            args.statefulset && restart && (is_starting || waited_ms >= POD_RESTART_WAIT_MS);
+        if status.is_success() || restarts_anyway || waited_ms >= limit_ms {
+            return Ok(status.is_success());
+        }
+        last = text;
+        tokio::time::sleep(ASK_AGAIN).await;
+    }
+}
+
+async fn ask(client: &Client, url: &str, restart: bool) -> Result<(StatusCode, String), String> {
+    let target =
+        format!("{}/-/safe-to-stop{}", url.trim_end_matches('/'), if restart { "?restart=true" } else { "" });
+    let failed = |e: reqwest::Error| {
+        format!("cannot reach {target}: {e}. Give --url the HTTP address of a running node")
+    };
+    let response = client.get(&target).timeout(PATIENCE).send().await.map_err(failed)?;
+    Ok((response.status(), response.text().await.map_err(failed)?))
 }
