@@ -1,0 +1,2 @@
+# The defaults: three pods, each with its own blocks.
+{}

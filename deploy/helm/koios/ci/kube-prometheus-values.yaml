@@ -1,0 +1,10 @@
+# In place of the Prometheus of kube-prometheus, in its namespace.
+operatorObjects: {enabled: true, readSecrets: true}
+serviceMonitor: {enabled: true}
+scrape: {self: false, annotatedPods: false}
+mixin: {dashboards: true}
+config:
+  alerting:
+    alertmanagers:
+      - dns_sd_configs:
+          - {names: [alertmanager-operated], type: A, port: 9093}
