@@ -62,7 +62,8 @@ fn droplet(droplet: &Value, port: u64) -> StaticGroup {
 
 fn database(database: &Value, port: u64) -> Option<StaticGroup> {
     let labels = MetaLabels::new("digitalocean_db").fields(database, DATABASE_LABELS);
-    let labels =
-        database.texts("tags", "").iter().fold(labels, |labels, tag| labels.set(&format!("tag_{tag}"), true));
+    let labels = database.texts("tags", "").iter().fold(labels, |labels, tag| {
+        labels.plain(&format!("__meta_digitalocean_db_tag_{tag}"), "true".into())
+    });
     Some(labels.target(&database.first_text(&["private_connection.host", "connection.host"])?, port))
 }

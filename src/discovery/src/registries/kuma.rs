@@ -27,8 +27,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     for assignment in answer.items("resources") {
         for proxy in assignment.items("targets") {
             let labels = MetaLabels::new("kuma")
-                .fields(assignment, &[("mesh", "mesh"), ("service", "service"), ("label_*", "labels")])
                 .fields(proxy, &[("dataplane", "name"), ("label_*", "labels")])
+                .fields(assignment, &[("mesh", "mesh"), ("service", "service"), ("label_*", "labels")])
                 .plain("instance", proxy.text("name"))
                 .plain("__scheme__", proxy.text("scheme"))
                 .plain(

@@ -1,0 +1,101 @@
+"""Answers for the APIs of providers on loopback: ports 80 and 443, and docker.sock. Reads script.json.
+
+A request gets the first route with its `url` whose `needs` all occur in it. So Koios and its peer get an answer only if
+both send the same credentials and filters. Signatures of AWS and OVHcloud are checked: the secret of key K is K-secret.
+"""
+
+import base64
+import hashlib
+import http.server
+import json
+import pathlib
+import re
+import socketserver
+import ssl
+import subprocess
+import sys
+import threading
+import xmlrpc.client
+from urllib.parse import unquote_plus
+
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+SCRIPT = json.loads(pathlib.Path("script.json").read_text())
+ROUTES = [route for part in SCRIPT for route in part["routes"]]
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def has_valid_signature(self, body):
+        headers, url = self.headers, f"https://{self.headers['host']}{self.path}"
+        if "x-ovh-signature" in headers:
+            key, consumer, time = (headers[f"x-ovh-{name}"] for name in ["application", "consumer", "timestamp"])
+            digest = hashlib.sha1(f"{key}-secret+{consumer}+GET+{url}++{time}".encode())
+            return headers["x-ovh-signature"] == "$1$" + digest.hexdigest()
+        aws = re.match(r"AWS4.*?=(.*?)/\d+/(.*?)/(.*?)/.*Headers=(.*?),.*=(.*)", headers.get("authorization", ""))
+        if not aws:
+            return True
+        key, region, service, names, signature = aws.groups()
+        request = AWSRequest(self.command, url, {name: headers[name] for name in names.split(";")}, body)
+        request.context["timestamp"] = headers["x-amz-date"]
+        signer = SigV4Auth(Credentials(key, key + "-secret"), service, region)
+        return signature == signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
+
+    def searchable(self, body):
+        """The request as text, with lower-case header names, sorted JSON, and the content of JWTs."""
+        text = json.dumps(json.loads(body), sort_keys=True) if body.startswith(b"{") else unquote_plus(body.decode())
+        claims = [base64.urlsafe_b64decode(part + "==").decode() for part in re.findall(r"\beyJ[\w-]+(?=\.)", text)]
+        headers = [f"{name.lower()}: {value}" for name, value in self.headers.items()]
+        return " ".join([self.command, unquote_plus(self.path), *headers, text, *claims])
+
+    def answer(self):
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        host = self.headers["host"].split(":")[0] if self.client_address else "docker.test"
+        url = host + re.sub(r"^/v1\.\d\d", "", self.path.split("?")[0]).rstrip("/")
+        request = self.searchable(body)
+        matching = (r for r in ROUTES if r["url"] == url and all(need in request for need in r.get("needs", [])))
+        route = next(matching, None) if self.has_valid_signature(body) else None
+        if route is None:
+            print("no route:", request, file=sys.stderr)
+            route = {"status": 400}
+        if route.get("once"):
+            ROUTES.remove(route)
+        if "xmlrpc" in route:
+            content = xmlrpc.client.dumps((route["xmlrpc"],), methodresponse=True).encode()
+        else:
+            content = route.get("text", json.dumps(route.get("json"))).encode() * route.get("repeat", 1)
+        self.send_response_only(route.get("status", 200))
+        kind = "application/json" if "json" in route else "text/xml"
+        for name, value in {"Content-Type": kind, "Content-Length": len(content), **route.get("headers", {})}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(content)
+
+    do_GET = do_HEAD = do_POST = do_PUT = answer
+
+
+def main():
+    names = ",".join({"DNS:" + route["url"].split("/")[0] for route in ROUTES})
+    command = "openssl req -x509 -CA ca.pem -CAkey ca.key -newkey rsa:2048 -nodes -subj /CN=api -keyout api.key -out api.pem"
+    extensions = f" -addext basicConstraints=CA:FALSE -addext subjectAltName={names}"
+    subprocess.run((command + extensions).split(), check=True, capture_output=True)
+    key = json.dumps(pathlib.Path("api.key").read_text())
+    for part in SCRIPT:
+        for name, content in part.get("files", {}).items():
+            path = pathlib.Path(name)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(content if isinstance(content, str) else json.dumps(content).replace('"RSA_KEY"', key))
+
+    socketserver.TCPServer.request_queue_size = 128
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain("api.pem", "api.key")
+    secure = socketserver.ThreadingTCPServer(("127.0.0.1", 443), Handler)
+    secure.socket = tls.wrap_socket(secure.socket, server_side=True, do_handshake_on_connect=False)
+    for server in [secure, socketserver.ThreadingUnixStreamServer("docker.sock", Handler)]:
+        threading.Thread(target=server.serve_forever).start()
+    socketserver.ThreadingTCPServer(("127.0.0.1", 80), Handler).serve_forever()
+
+
+main()

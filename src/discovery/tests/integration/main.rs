@@ -1,0 +1,6 @@
+//! Tests of all mechanisms, against real servers where one can be installed, and beside Prometheus.
+
+mod comparison;
+mod isolation;
+mod real_servers;
+mod scripted_apis;
