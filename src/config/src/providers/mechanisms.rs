@@ -68,7 +68,11 @@ const ZOOKEEPER: Mechanism = Mechanism {
 };
 
 pub(super) const MECHANISMS: &[Mechanism] = &[
-    Mechanism { key: "aws_sd_configs", required: &[("role", Choice(&["ec2", "lightsail"]))], ..AWS },
+    Mechanism {
+        key: "aws_sd_configs",
+        required: &[("role", Choice(&["ec2", "lightsail", "ecs", "elasticache", "msk", "rds"]))],
+        ..AWS
+    },
     Mechanism {
         key: "azure_sd_configs",
         refresh_s: 300,

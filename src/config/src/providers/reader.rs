@@ -125,6 +125,15 @@ fn check_combinations(s: &Section<'_>, config: &ProviderConfig) {
                 require(s, key, "`authentication_method: OAuth`");
             }
         }
+        "aws" if !matches!(config.text("role"), "ec2" | "lightsail") => {
+            let cause = "only the roles `ec2` and `lightsail` are supported";
+            s.ctx.error(
+                1204,
+                s.value_span("role"),
+                cause,
+                "list the targets in `file_sd_configs` or `http_sd_configs`",
+            );
+        }
         "consul" => {
             exclude(&["token"], &["authorization", "oauth2"]);
             exclude(&["username", "password"], &["basic_auth"]);
