@@ -2,7 +2,7 @@
 cases:
 - config: {azure_sd_configs: [{subscription_id: s, tenant_id: t, client_id: c, client_secret: x, resource_group: g}]}
   targets: 2
-  changed: {__meta_azure_machine_size: B1s}
+  changed: {__meta_azure_machine_size: B1s, __meta_azure_machine_resource_group: G}
 - config: {gce_sd_configs: [{project: p, zone: z, filter: name=web*, tag_separator: ;, port: 9100}]}
   targets: 2
 - config: {lightsail_sd_configs: [{region: eu-west-1, access_key: k, secret_key: k-secret}]}

@@ -17,7 +17,7 @@ cases:
     scaleway_sd_configs:
     - &scaleway {role: instance, project_id: &id 11111111-1111-1111-1111-111111111111, access_key: SCW00000000000000000,
        secret_key: *id, name_filter: web, tags_filter: [a, b]}
-  targets: 2
+  targets: 1
   changed: {__meta_scaleway_instance_public_ipv4_addresses: ',127.2.0.1,', __meta_scaleway_instance_public_ipv6_addresses: ',::1,'}
 - {targets: 1, config: {scaleway_sd_configs: [{<<: *scaleway, role: baremetal, zone: fr-par-2}]}}
 - {targets: 1, config: {triton_sd_configs: [{account: a, endpoint: triton.test, port: 443, dns_suffix: test, groups: [a, b]}]}}
@@ -85,14 +85,13 @@ routes:
 - {url: api.scaleway.com/instance/v1/zones/fr-par-1/servers, needs: [page=2], json: {servers: []}}
 - url: api.scaleway.com/instance/v1/zones/fr-par-1/servers
   needs: [name=web, 'tags=a,b', 'x-auth-token: 11111111']
-  headers: {X-Total-Count: 3}
+  headers: {X-Total-Count: 2}
   json:
     servers:
     - {id: s, name: web, hostname: h, boot_type: local, organization: o, project: p, state: running, commercial_type: DEV, zone: fr-par-1,
        image: {id: i, name: Debian, arch: arm}, location: {cluster_id: '1', hypervisor_id: '2', node_id: '3'}, tags: [a, b],
        security_group: {id: g, name: open}, private_ip: 127.1.0.1, public_ip: {address: 127.2.0.1}, ipv6: {address: '::1'},
        public_ips: [{address: 127.2.0.1, family: inet}, {address: '::1', family: inet6}]}
-    - {id: public, boot_type: local, state: running, zone: fr-par-1, public_ip: {address: 127.2.0.2}}
     - {id: stopped, zone: fr-par-1}
 - {url: api.scaleway.com/baremetal/v1/zones/fr-par-2/servers, needs: [page=2], json: {servers: []}}
 - {url: api.scaleway.com/baremetal/v1/zones/fr-par-2/offers, needs: [page=2], json: {offers: []}}

@@ -32,6 +32,7 @@ cases:
   labels:
   - {__address__: '127.1.0.1:80', __meta_scaleway_instance_private_ipv4: 127.1.0.1, __meta_scaleway_instance_zone: fr-par-1,
      __meta_scaleway_instance_region: fr-par}
+  - {__address__: '127.2.0.2:80', __meta_scaleway_instance_public_ipv4: 127.2.0.2}
 - config: {stackit_sd_configs: [{project: p, service_account_key_path: account.json}]}
   labels:
   - {__address__: '127.2.0.1:80', __meta_stackit_project: p, __meta_stackit_id: s, __meta_stackit_public_ipv4: 127.2.0.1,
@@ -81,7 +82,7 @@ routes:
 - url: api.eu-west-2.outscale.com/api/v1/ReadVms
   needs: [Credential=k/]
   json: {Vms: [{VmId: i, PublicIp: 127.2.0.1, Tags: [{Key: a.b, Value: c}]}, {VmId: stopped}]}
-- {url: api.scaleway.com/instance/v1/zones/fr-par-1/servers, json: {servers: [{zone: fr-par-1, private_nics: [{id: nic}]}]}}
+- {url: api.scaleway.com/instance/v1/zones/fr-par-1/servers, json: {servers: [{zone: fr-par-1, private_nics: [{id: nic}]}, {public_ip: {address: 127.2.0.2}}]}}
 - {url: api.scaleway.com/ipam/v1/regions/fr-par/ips, needs: [resource_id=nic], json: {ips: [{address: 127.1.0.1/22}]}}
 - {url: service-account.api.stackit.cloud/token, needs: [RS512, '"iss":"i"', '"sub":"s"', '"aud":"a"'], json: {access_token: granted}}
 - url: iaas.api.eu01.stackit.cloud/v1/projects/p/servers

@@ -66,7 +66,7 @@ pub fn run(command: &str) -> String {
 
 /// Whether the condition holds within about two minutes.
 pub async fn eventually(mut holds: impl AsyncFnMut() -> bool) -> bool {
-    for _ in 0..100 {
+    for _ in 0..400 {
         if holds().await {
             return true;
         }

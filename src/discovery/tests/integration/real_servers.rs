@@ -110,15 +110,18 @@ fn consul_services() {
 #[test]
 fn nomad_services() {
     isolated(&["nomad"], async {
-        // The agent must not look for clouds or container engines, nor create control groups on the host.
+        // The agent must not look for clouds or container engines, nor use control groups, as it would as root.
         let agent = r#"disable_update_check = true
             consul { auto_advertise = false, server_auto_join = false, client_auto_join = false }
             client { cpu_total_compute = 1000, options {
               "fingerprint.allowlist" = "arch,cpu,host,memory,network,nomad,storage", "driver.allowlist" = "raw_exec" } }"#;
         std::fs::write("agent.hcl", agent).unwrap();
-        run("mount -t ramfs none /sys/fs/cgroup");
-        let _nomad =
-            Server::start("TMPDIR=$PWD nomad agent -dev -log-level=error -config=agent.hcl", 4646).await;
+        run("mount -t tmpfs none /sys/fs/cgroup");
+        let _nomad = Server::start(
+            "TMPDIR=$PWD unshare --map-user=65534 nomad agent -dev -log-level=error -config=agent.hcl",
+            4646,
+        )
+        .await;
         let job = yaml(
             "
             Job:
@@ -153,7 +156,10 @@ fn zookeeper_members() {
         let zookeeper =
             Server::start(&format!("{java}.server.ZooKeeperServerMain 2181 zookeeper"), 2181).await;
         let create = |nodes: &[&str]| {
-            format!("{java}.ZooKeeperMain -waitforconnection <<'END'\nls /\ncreate {}\nquit\nEND", nodes.join("\ncreate "))
+            format!(
+                "{java}.ZooKeeperMain -waitforconnection <<'END'\nls /\ncreate {}\nquit\nEND",
+                nodes.join("\ncreate ")
+            )
         };
         run(&create(&[
             "/nerve",
