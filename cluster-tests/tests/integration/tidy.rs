@@ -102,7 +102,7 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
 pub fn sources() -> Vec<(String, String)> {
     let root = root();
     let mut all = Vec::new();
-    for top in ["src", "actors", "proto", "cluster-tests"] {
+    for top in ["src", "actors", "proto", "cluster-tests", "fuzz"] {
         files(&root.join(top), &mut all);
     }
     all.into_iter()

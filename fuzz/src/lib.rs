@@ -1,0 +1,33 @@
+//! Fuzz targets for the parsers that read bytes from outside. No input may make one panic, overflow or hang.
+//!
+//! The test in `seeded` gives all targets one minute of seeded changes to their seeds. `fuzz/run` uses libFuzzer.
+
+mod messages;
+#[cfg(test)]
+mod seeded;
+mod storage;
+mod texts;
+
+/// A parser, and what is done with its result.
+pub struct FuzzTarget {
+    /// Its name for `fuzz/run`.
+    pub name: &'static str,
+    /// Valid inputs.
+    pub seeds: fn() -> Vec<Vec<u8>>,
+    /// Returns whether the input was accepted.
+    pub run: fn(&[u8]) -> bool,
+}
+
+/// All targets.
+pub static TARGETS: [FuzzTarget; 10] = [
+    FuzzTarget { name: "gossip", seeds: messages::gossip_seeds, run: messages::gossip },
+    FuzzTarget { name: "protobuf", seeds: messages::protobuf_seeds, run: messages::protobuf },
+    FuzzTarget { name: "remote_write", seeds: messages::write_seeds, run: messages::remote_write },
+    FuzzTarget { name: "remote_read", seeds: messages::read_seeds, run: messages::remote_read },
+    FuzzTarget { name: "exposition", seeds: texts::exposition_seeds, run: texts::exposition },
+    FuzzTarget { name: "promql", seeds: texts::promql_seeds, run: texts::promql },
+    FuzzTarget { name: "template", seeds: texts::template_seeds, run: texts::template },
+    FuzzTarget { name: "rule_file", seeds: texts::rule_file_seeds, run: texts::rule_file },
+    FuzzTarget { name: "index", seeds: storage::index_seeds, run: storage::index },
+    FuzzTarget { name: "chunk", seeds: storage::chunk_seeds, run: storage::chunk },
+];
