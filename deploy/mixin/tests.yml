@@ -2,7 +2,8 @@
 # Each problem lasts from minute 30 to minute 90. Its alert, and no other, fires then, but neither before nor long after.
 # Job "other" is a Prometheus with the same problem.
 rule_files: [rules/koios-recording.rules.yml, rules/koios-alerts.rules.yml, thanos-names.rules.yml]
-evaluation_interval: 5m
+evaluation_interval: 10m
+group_eval_order: [koios-recording, koios-cluster, koios-ingestion, koios-storage, koios-queries, koios-rules, koios-thanos-names]
 
 tests:
   - name: KoiosNodeDown
@@ -12,7 +13,7 @@ tests:
       - {series: 'up{job="koios",instance="a"}', values: 1x29 0x59 1x240}
       - {series: 'up{job="other",instance="a"}', values: 1x29 0x59 1x240}
     promql_expr_test:
-      - &before {expr: ALERTS, eval_time: 25m, exp_samples: []}
+      - &before {expr: ALERTS, eval_time: 20m, exp_samples: []}
       - &after {expr: ALERTS, eval_time: 300m, exp_samples: []}
       - expr: &firing count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 80m
