@@ -9,6 +9,7 @@
 
 mod block_fetching;
 mod block_opening;
+mod tombstone_tokens;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use parking_lot::Mutex;
 
 use self::block_opening::OpeningBlocks;
+use self::tombstone_tokens::TombstoneTokens;
 use crate::block_visibility::TOMBSTONES;
 use crate::catalogue::CatalogueView;
 use crate::disk_cache::{CacheOwner, DiskCache};
@@ -67,6 +69,7 @@ pub struct BlockPool {
     silent: Arc<SilentBlocks>,
     /// When series were last deleted in a block, as far as this pool has applied it, wall-clock milliseconds.
     deletions: Arc<Mutex<BTreeMap<BlockId, i64>>>,
+    tombstone_tokens: Arc<Mutex<TombstoneTokens>>,
     /// Locks for blocks that are being opened or changed.
     turns: Arc<Mutex<HashMap<BlockId, Weak<tokio::sync::Mutex<()>>>>>,
     tick: Arc<AtomicU64>,
@@ -86,6 +89,7 @@ impl BlockPool {
             damaged: Arc::default(),
             silent: Arc::default(),
             deletions: Arc::default(),
+            tombstone_tokens: Arc::default(),
             turns: Arc::default(),
             tick: Arc::default(),
             clock: SystemClock::shared(),
@@ -198,6 +202,12 @@ impl BlockPool {
     /// version.
     pub fn close_for_reload(&self, id: BlockId) {
         self.open.lock().remove(&id);
+        self.tombstone_tokens.lock().renew(id);
+    }
+
+    /// A number that changes when the tombstones of a block were read again; `None` if they never were.
+    pub fn tombstone_token(&self, id: BlockId) -> Option<u64> {
+        self.tombstone_tokens.lock().get(id)
     }
 
     /// Reads the tombstones of a cached block again, so that later queries do not see deleted series.

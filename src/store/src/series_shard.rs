@@ -21,6 +21,11 @@ pub struct SeriesShard {
 impl SeriesShard {
     /// Whether a series belongs to the shard.
     pub fn contains(&self, labels: &Labels) -> bool {
+        self.index_of(labels) == self.index
+    }
+
+    /// Number of the shard to which a series belongs.
+    pub fn index_of(&self, labels: &Labels) -> u64 {
         let mut bytes = Vec::with_capacity(256);
         for (n, v) in labels.iter().filter(|(n, _)| self.labels.iter().any(|l| l == n) == self.by) {
             for text in [n, v] {
@@ -28,6 +33,6 @@ impl SeriesShard {
                 bytes.push(0xff);
             }
         }
-        xxhash_rust::xxh64::xxh64(&bytes, 0) % self.count.max(1) == self.index
+        xxhash_rust::xxh64::xxh64(&bytes, 0) % self.count.max(1)
     }
 }

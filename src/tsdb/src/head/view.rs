@@ -13,6 +13,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, ReplicaSlot, cooperative};
 use parking_lot::{Mutex, RwLock};
 
+use super::changes::HeadChanges;
 use super::exemplars::ExemplarRing;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::Isolation;
@@ -40,6 +41,7 @@ pub struct HeadView {
     pub(crate) deletions: AtomicU64,
     /// Held while a checkpoint is written, because two would use the same temporary file.
     pub(crate) checkpointing: Mutex<()>,
+    pub(crate) changes: Mutex<HeadChanges>,
     pub(crate) index: RwLock<HeadIndex>,
     pub(crate) isolation: Isolation,
     pub(crate) counters: Counters,
@@ -67,6 +69,7 @@ impl HeadView {
             metadata: RwLock::default(),
             deletions: AtomicU64::new(0),
             checkpointing: Mutex::default(),
+            changes: Mutex::default(),
             index,
             isolation,
             counters,
@@ -209,6 +212,17 @@ impl HeadView {
     /// and slot. Exemplars of series that were removed from the head stay until newer ones replace them.
     pub fn exemplars(&self, sets: &[Vec<Matcher>], start: i64, end: i64) -> Vec<SeriesExemplars> {
         self.exemplars.read().select(sets, start, end)
+    }
+
+    /// Start, end and token of the changes of samples in `mint..=maxt`. While the tokens for a time stay the same, so
+    /// do its samples.
+    pub fn changes(&self, mint: i64, maxt: i64) -> Vec<(i64, i64, u64)> {
+        self.changes.lock().between(mint, maxt)
+    }
+
+    /// Times of the oldest and the newest sample. The first is the greater one while there is none.
+    pub fn time_range(&self) -> (i64, i64) {
+        (self.counters.min_time.load(Relaxed), self.counters.max_time.load(Relaxed))
     }
 
     /// Counters of the exemplars.

@@ -60,6 +60,8 @@ pub(super) struct StagedBatch {
     pub(super) late: Vec<StagedOutOfOrder>,
     /// Cells in which a chunk was closed.
     closed: Vec<u32>,
+    /// Time ranges of the samples of the open batch, which readers do not see yet.
+    hidden: Vec<(i64, i64)>,
 }
 
 /// A batch of which some parts may be appended already. Readers do not see them yet.
@@ -107,6 +109,8 @@ impl Shard {
     /// Makes all parts of a batch readable together.
     pub fn end_parts(&mut self, _: OpenBatch) {
         self.view.isolation.close();
+        let mut changes = self.view.changes.lock();
+        self.staged.hidden.drain(..).for_each(|(min, max)| changes.record(min, max));
     }
 
     fn append_entries(
@@ -371,9 +375,14 @@ impl Shard {
         }
         apply.floats(&self.table.pages, &self.staged, from..self.staged.samples.len());
         let (batch, oldest_reader) = (apply.batch, apply.oldest_reader);
-        let oldest_late = self.apply_out_of_order(batch, oldest_reader);
+        let (oldest_late, newest_late) = self.apply_out_of_order(batch, oldest_reader);
         if open.is_none() {
             self.view.isolation.commit(batch);
+            let mut changes = self.view.changes.lock();
+            changes.record(apply.min, apply.max);
+            changes.record(oldest_late, newest_late);
+        } else {
+            self.staged.hidden.extend([(apply.min, apply.max), (oldest_late, newest_late)]);
         }
         self.note_samples(apply.min.min(oldest_late), apply.max, count as u64, apply.chunks as u64);
         if !self.table.histograms.is_empty() {

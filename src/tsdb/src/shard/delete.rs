@@ -60,7 +60,10 @@ impl Shard {
         put_frame(&mut self.frames, |out| tombstones::encode(out, &stone));
         let lsn = self.wal.write(&self.frames)?;
         self.view.deletions.fetch_add(1, SeqCst);
-        self.apply_tombstone(&stone)?;
+        let (oldest, newest) = self.sample_times();
+        let applied = self.apply_tombstone(&stone);
+        self.view.changes.lock().record(mint.max(oldest), maxt.min(newest));
+        applied?;
         Ok(DeleteReport { lsn, series: ids.len() as u64 })
     }
 

@@ -148,6 +148,7 @@ impl Shard {
 
     fn end_gc(&mut self, sweep: &HeadGc) {
         self.table.renumber(&self.view);
+        self.view.changes.lock().truncate(sweep.before.min(sweep.min_time));
         self.knows_newest = sweep.keeps;
         let counters = &self.view.counters;
         counters.min_time.store(sweep.min_time, Relaxed);

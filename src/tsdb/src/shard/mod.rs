@@ -102,7 +102,10 @@ impl Shard {
         clock: Arc<dyn Clock>,
         disk: Arc<dyn Disk>,
     ) -> Result<(Self, ReplayReport), TsdbError> {
-        replay::open(opts, clock, disk)
+        let (shard, report) = replay::open(opts, clock, disk)?;
+        let (min, max) = shard.sample_times();
+        shard.view.changes.lock().record(min, max);
+        Ok((shard, report))
     }
 
     /// The read-only side of the shard. Cheap to get, and may be kept for any time.
@@ -153,6 +156,12 @@ impl Shard {
         self.view.late_window_ms.store(out_of_order_window_ms, Relaxed);
         self.view.exemplars.write().resize(exemplars_max as usize);
         Ok(())
+    }
+
+    /// No sample is outside this range. The view's newest time does not count late samples after a flush.
+    fn sample_times(&self) -> (i64, i64) {
+        let (oldest, newest) = self.view.time_range();
+        (oldest, newest.max(self.max_time))
     }
 
     fn wal_dir(&self) -> PathBuf {

@@ -81,10 +81,10 @@ impl Shard {
     }
 
     /// Inserts the batch's out-of-order samples into their series, after the in-order ones were appended. Returns
-    /// the oldest time, `i64::MAX` without any.
-    pub(super) fn apply_out_of_order(&mut self, batch: u64, oldest_reader: u64) -> i64 {
+    /// the oldest and the newest time, `i64::MAX` and `i64::MIN` without any.
+    pub(super) fn apply_out_of_order(&mut self, batch: u64, oldest_reader: u64) -> (i64, i64) {
         let (who, rule) = (BatchVisibility::new(batch, oldest_reader), self.rule());
-        let (mut min, mut taken, mut chunks) = (i64::MAX, 0, 0u64);
+        let (mut min, mut max, mut taken, mut chunks) = (i64::MAX, i64::MIN, 0, 0u64);
         let all = self.staged.late.len() as u64;
         for s in self.staged.late.drain(..) {
             let cell = s.cell as usize;
@@ -93,7 +93,7 @@ impl Shard {
             series.begin_batch(batch, oldest_reader);
             let is_float = matches!(s.v, HeadValue::Float(_));
             if series.insert_out_of_order(s.t, &s.v.with_start(s.start), who, rule) {
-                (min, taken) = (min.min(s.t), taken + 1);
+                (min, max, taken) = (min.min(s.t), max.max(s.t), taken + 1);
                 self.view.counters.totals.count_appended(is_float.into(), (!is_float).into());
                 // Merging chunks reduces their number.
                 chunks = chunks.wrapping_add((series.chunk_count() as u64).wrapping_sub(before));
@@ -104,6 +104,6 @@ impl Shard {
         c.late_repeated.fetch_add(all - taken, Relaxed);
         c.samples_appended.fetch_add(taken, Relaxed);
         c.chunks.fetch_add(chunks, Relaxed);
-        min
+        (min, max)
     }
 }
