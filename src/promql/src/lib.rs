@@ -24,7 +24,7 @@ pub use api::{
     QueryParams, QueryStats, QueryValue, SampleValue, Select, SelectHints, SeriesReader, SeriesSet,
     SeriesSource, SumBounds, VectorSample,
 };
-pub use engine::bare_notes;
-pub use plan::QueryPlan;
+pub use engine::{bare_notes, summarizes_steps};
+pub use plan::{QueryPlan, StepWindows};
 pub use syntax::ast::Expr;
 pub use syntax::{ParseError, ParserOptions, expr_to_json, parse, parse_selector, parse_with, prettify};

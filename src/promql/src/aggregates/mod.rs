@@ -13,8 +13,8 @@ mod topk;
 use hashbrown::HashMap;
 use koios_model::{Labels, METRIC_NAME};
 
-use crate::engine::{Ctx, Res, Row, RowSink, Timeline};
-use crate::plan::AggregateNode;
+use crate::engine::{Ctx, Res, Row, RowSink, Timeline, sorted};
+use crate::plan::{AggregateNode, MatrixArg, PlanNode};
 use crate::syntax::ast::AggOp;
 
 pub(crate) use accumulator::{add_to_sum, finish_sum};
@@ -113,6 +113,9 @@ impl Ctx<'_> {
         let mut groups: Groups<accumulator::GroupAccumulator> = Groups::new();
         let partial = self.precomputed(&a.expr).is_some_and(|g| g.partial);
         let mut charge = self.budget.reserve(0)?;
+        let (sorts, mut held) = (!partial && !a.expr.invariant && a.sorts_rows(), Vec::new());
+        let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));
+        let has_subquery = sorts && a.expr.find(&is_subquery).is_some();
         self.rows(&a.expr, tl, &mut |row: Row| {
             self.count_row_work(&row)?;
             let before = groups.list.len();
@@ -123,10 +126,20 @@ impl Ctx<'_> {
             }
             match partial {
                 true => groups.list[g].2.merge_partial(&row),
+                false if sorts => {
+                    // The operator that collected such rows has counted them. A subquery makes longer ones.
+                    charge.add(if has_subquery { row.col.sample_count() } else { 0 })?;
+                    held.push((g, row));
+                }
                 false => groups.list[g].2.add(&row, &self.notes, a.expr.span),
             }
             Ok(())
         })?;
+        let longest = held.iter().map(|(_, row)| row.labels.heap_bytes()).max().unwrap_or(0);
+        for (g, row) in sorted(held, longest, self.control, |a, b| a.1.labels.cmp(&b.1.labels))? {
+            self.count_row_work(&row)?;
+            groups.list[g].2.add(&row, &self.notes, a.expr.span);
+        }
         for (labels, drop_name, fold) in groups.list {
             self.count_work(labels.heap_bytes() + tl.n)?;
             let col = fold.finish(&self.notes, a.expr.span);

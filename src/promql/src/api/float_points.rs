@@ -28,8 +28,11 @@ impl Default for PointTimes {
 }
 
 impl FloatPoints {
-    /// Creates points from one value per step. A step without a point has the value `ABSENT_BITS`.
-    pub(crate) fn at_steps(first_ms: i64, step_ms: i64, values: Vec<f64>) -> Self {
+    /// The value of a step without a point.
+    pub const ABSENT: f64 = f64::from_bits(ABSENT_BITS);
+
+    /// Creates points from one value per step. A step without a point has the value `ABSENT`.
+    pub fn at_steps(first_ms: i64, step_ms: i64, values: Vec<f64>) -> Self {
         Self { values, times: PointTimes::Steps(first_ms, step_ms) }
     }
 

@@ -225,6 +225,11 @@ pub fn without_positions(notes: &[String]) -> Vec<String> {
     bare.into_iter().collect()
 }
 
+/// Whether the text of an annotation has counts and times of all steps, so that it holds for one range only.
+pub fn summarizes_steps(note: &str) -> bool {
+    note.starts_with(FORCED)
+}
+
 fn is_place(text: &str) -> bool {
     let digits = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
     let place = text.strip_suffix(')').and_then(|t| t.split_once(':'));

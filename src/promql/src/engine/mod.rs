@@ -32,8 +32,8 @@ use crate::syntax::ast::ValueType;
 use parallel::{SeriesRange, SharedEvaluation};
 use sorted_input::SortedSeriesSet;
 
-pub use annotations::without_positions as bare_notes;
 pub(crate) use annotations::{Annotations, ForcedMonotonicity, HistogramOperation};
+pub use annotations::{summarizes_steps, without_positions as bare_notes};
 pub(crate) use cancellation::sorted;
 pub(crate) use column::{CellRef, CellValue, Column, Row};
 pub(crate) use interpolate::{interpolate, interpolate_hist};

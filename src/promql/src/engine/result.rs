@@ -131,7 +131,7 @@ fn matrix_series(row: Row, tl: &Timeline) -> MatrixSeries {
 
 impl MatrixSeries {
     /// Number of samples that the series counts as.
-    fn weight(&self) -> u64 {
+    pub fn weight(&self) -> u64 {
         let hists: usize = self.histograms.iter().map(|(_, h)| 1 + h.size_in_samples()).sum();
         (self.floats.capacity_used() + hists) as u64
     }

@@ -4,6 +4,7 @@
 //! at every step. Values are computed in `engine`.
 
 mod build;
+mod division;
 mod duration;
 mod node;
 
@@ -16,6 +17,7 @@ use crate::api::{
 use crate::engine;
 use crate::syntax::ast::{Expr, ValueType};
 
+pub use division::StepWindows;
 pub(crate) use node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
 };

@@ -12,6 +12,13 @@ use super::ast::{
     MatchCardinality, NumberLiteral, RangeEdges, VectorMatching, VectorSelector,
 };
 
+impl Expr {
+    /// The text without what has no meaning: comments, spaces, the order of matchers. Also for deeply nested queries.
+    pub fn normalized(&self) -> Option<String> {
+        crate::deep_recursion::with_stack_for(self.height.0 as usize, || self.to_string()).ok()
+    }
+}
+
 impl Display for Expr {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match &self.kind {

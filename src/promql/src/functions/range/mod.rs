@@ -17,7 +17,7 @@ use koios_model::Labels;
 
 use crate::api::EvalError;
 use crate::engine::{
-    Annotations, CellValue, Ctx, RangeSeries, Res, Row, RowSink, Timeline, Window, WindowBounds,
+    Annotations, CellRef, CellValue, Ctx, RangeSeries, Res, Row, RowSink, Timeline, Window, WindowBounds,
 };
 use crate::plan::{CallNode, MatrixArg};
 use crate::syntax::ast::{RangeEdges, Span};
@@ -262,10 +262,10 @@ impl Ctx<'_> {
         Ok(row)
     }
 
-    /// Adds an info if a series of floats does not look like a counter by its name or type.
+    /// Adds an info if a series with floats does not look like a counter by its name or type.
     fn check_counter(&self, row: &Row, span: Span) {
         let metric = row.labels.metric_name();
-        if metric.is_empty() || row.col.has_hists() {
+        if metric.is_empty() || !row.col.present().any(|(_, c)| matches!(c, CellRef::Float(_))) {
             return;
         }
         if self.plan.params.options.type_and_unit_labels {
