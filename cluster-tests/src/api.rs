@@ -39,9 +39,25 @@ impl Api {
     /// # Errors
     /// When the node does not answer.
     pub async fn get(&self, path: &str, params: &[(&str, &str)]) -> Result<(u16, String), String> {
+        self.request("GET", path, params, &[]).await
+    }
+
+    /// Sends a request without a body and returns status and body.
+    ///
+    /// # Errors
+    /// When the node does not answer.
+    pub async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        params: &[(&str, &str)],
+        headers: &[(&str, &str)],
+    ) -> Result<(u16, String), String> {
         let url = reqwest::Url::parse_with_params(&format!("{}{path}", self.base), params)
             .map_err(|e| e.to_string())?;
-        let response = self.client.get(url).send().await.map_err(|e| e.to_string())?;
+        let request = self.client.request(method.parse().expect("a method"), url);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let response = request.send().await.map_err(|e| e.to_string())?;
         let status = response.status().as_u16();
         Ok((status, response.text().await.map_err(|e| e.to_string())?))
     }

@@ -189,6 +189,11 @@ impl Node {
         self.memory("VmHWM:")
     }
 
+    /// Resident memory of the process without mapped files, in bytes.
+    pub fn own_memory(&self) -> u64 {
+        self.memory("RssAnon:")
+    }
+
     /// Limits the memory of the process to what it has and this many bytes.
     pub fn leave_memory(&self, bytes: u64) {
         let limit = Rlimit { current: Some(self.memory("VmData:") + bytes), ..getrlimit(Resource::Data) };

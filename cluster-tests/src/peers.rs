@@ -50,7 +50,8 @@ impl Drop for PeerProcess {
     }
 }
 
-fn start(program: &str, port: u16, args: &[String]) -> PeerProcess {
+/// Starts a program that listens on `port`.
+pub fn start(program: &str, port: u16, args: &[String]) -> PeerProcess {
     let child = Command::new(program)
         .args(args)
         .stdin(Stdio::null())

@@ -16,10 +16,20 @@ use crate::{Node, NodeSpec, until};
 pub const START_MS: i64 = 1_700_006_400_000 / 7_200_000 * 7_200_000;
 /// Interval between samples, in milliseconds.
 pub const INTERVAL_MS: i64 = 15_000;
+const FIRST_RANGE: (i64, i64) = (START_MS, START_MS + 7_200_000);
 
 /// Writes a two-hour block of this cluster to `dir`. The series must be sorted by labels.
 pub fn write_block(dir: &Path, series: impl IntoIterator<Item = (Labels, SampleColumns)>) {
-    write(dir, ("test", &[("replica", "0")]), series);
+    write_block_at(dir, FIRST_RANGE, series);
+}
+
+/// As `write_block`, for another time range. Its end is exclusive.
+pub fn write_block_at(
+    dir: &Path,
+    range: (i64, i64),
+    series: impl IntoIterator<Item = (Labels, SampleColumns)>,
+) {
+    write(dir, range, ("test", &[("replica", "0")]), series);
 }
 
 /// As `write_block`, but the producer is a Prometheus with these external labels.
@@ -28,16 +38,17 @@ pub fn write_foreign_block(
     external: &[(&str, &str)],
     series: impl IntoIterator<Item = (Labels, SampleColumns)>,
 ) {
-    write(dir, ("sidecar", external), series);
+    write(dir, FIRST_RANGE, ("sidecar", external), series);
 }
 
 fn write(
     dir: &Path,
+    (start, end): (i64, i64),
     (source, external): (&str, &[(&str, &str)]),
     series: impl IntoIterator<Item = (Labels, SampleColumns)>,
 ) {
     std::fs::create_dir_all(dir).expect("block directory");
-    let id = BlockId::from_parts(START_MS as u64, 42);
+    let id = BlockId::from_parts(start as u64, 42);
     let mut w = BlockWriter::create(dir, id).expect("block writer");
     for (labels, columns) in series {
         w.add_series(&labels, &encode_xor(&columns, 120)).expect("series");
@@ -45,7 +56,7 @@ fn write(
     let labels = external.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
     let thanos = ThanosMeta { labels, source: source.into(), ..ThanosMeta::default() };
     let extras = BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() };
-    w.finish(START_MS, START_MS + 7_200_000, extras).expect("finished block");
+    w.finish(start, end, extras).expect("finished block");
 }
 
 /// Samples every 15 s from the start of the block.

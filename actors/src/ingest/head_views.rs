@@ -191,6 +191,16 @@ impl HeadReader for HeadViews {
         Ok((Arc::new(FoundInShards(found)), copies))
     }
 
+    fn changes(&self, mint: i64, maxt: i64) -> Option<Vec<(i64, i64, u64)>> {
+        Some(self.all().ok()?.iter().flat_map(|view| view.changes(mint, maxt)).collect())
+    }
+
+    fn time_range(&self) -> (i64, i64) {
+        let Ok(views) = self.all() else { return (i64::MIN, i64::MAX) };
+        let ranges = views.iter().map(|view| view.time_range());
+        ranges.fold((i64::MAX, i64::MIN), |a, b| (a.0.min(b.0), a.1.max(b.1)))
+    }
+
     fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, String> {
         let views = self.all()?;
         Ok(views.iter().filter(|v| in_range(v, mint, maxt)).flat_map(|v| v.label_names(matchers)).collect())

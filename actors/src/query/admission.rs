@@ -1,44 +1,31 @@
-//! ActiveQueryTracker: owns the list of active queries and limits how many run at the same time.
+//! ActiveQueryTracker: limits how many queries run at the same time.
 //!
-//! Messages: `AdmitQuery`, `ReleaseQuery` and `ListActiveQueries`. A query gets a slot at once, or when one
-//! becomes free, in order of arrival. A waiting query whose caller is gone is skipped. The actor does not run
-//! queries itself. Bound: 512 messages, 2,048 waiting queries. After a panic it starts with all slots free and
-//! ignores releases of slots that the previous actor gave out.
+//! Messages: `AdmitQuery` and `ReleaseQuery`. A query gets a slot at once, or when `fair_queue` says that it is its
+//! turn. A waiting query whose caller is gone is skipped. The actor does not run queries itself. Bound: 512
+//! messages. After a panic it starts with all slots free and ignores releases of slots that the previous actor gave out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message};
 use async_trait::async_trait;
+use koios_query::traits::QueryClass;
 use koios_query::{QueryAdmission, QueryError, QueryPermit};
 use tokio::sync::oneshot;
 
 use super::engine_metrics::EngineMetrics;
+use super::fair_queue::FairQueue;
 use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 512;
-/// Most queries that wait for a slot.
-pub const WAITERS_MAX: usize = 2048;
-/// Characters of a query kept in the list.
-const SHOWN_MAX: usize = 1024;
-
-/// A query that is running.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ActiveQuery {
-    /// Number of the query since the start of the actor.
-    pub id: u64,
-    /// PromQL, cut to 1,024 characters.
-    pub query: String,
-}
 
 /// The actor; see the module documentation.
 pub struct ActiveQueryTracker {
-    places: usize,
     next: u64,
-    active: BTreeMap<u64, ActiveQuery>,
-    waiting: VecDeque<(String, oneshot::Sender<RunningQuerySlot>)>,
+    active: BTreeMap<u64, QueryClass>,
+    queue: FairQueue<oneshot::Sender<RunningQuerySlot>>,
     mailbox: Mailbox<ActiveQueryTracker>,
     _exit_guard: ExitGuard,
 }
@@ -67,22 +54,23 @@ impl ActiveQueryTracker {
     /// A tracker with `places` slots that receives its messages through `mailbox`.
     pub fn new(places: usize, mailbox: Mailbox<ActiveQueryTracker>, exit_guard: ExitGuard) -> Self {
         Self {
-            places: places.max(1),
             next: 1,
             active: BTreeMap::new(),
-            waiting: VecDeque::new(),
+            queue: FairQueue::new(places),
             mailbox,
             _exit_guard: exit_guard,
         }
     }
 
-    fn start_query(&mut self, query: String, reply: oneshot::Sender<RunningQuerySlot>) {
-        let id = self.next;
-        self.next += 1;
-        let shown = query.chars().take(SHOWN_MAX).collect();
-        self.active.insert(id, ActiveQuery { id, query: shown });
-        // If the caller is gone, the slot is released when the value that could not be sent is dropped.
-        let _ = reply.send(RunningQuerySlot { id, mailbox: self.mailbox.clone() });
+    fn start_queries(&mut self) {
+        self.queue.retain(|reply| !reply.is_closed());
+        while let Some((class, reply)) = self.queue.pop() {
+            let id = self.next;
+            self.next += 1;
+            self.active.insert(id, class);
+            // If the caller is gone, the slot is released when the value that could not be sent is dropped.
+            let _ = reply.send(RunningQuerySlot { id, mailbox: self.mailbox.clone() });
+        }
     }
 }
 
@@ -91,7 +79,7 @@ impl Actor for ActiveQueryTracker {
 }
 
 /// Requests a slot. The result is a receiver for the slot, or `None` if too many queries wait.
-pub struct AdmitQuery(String);
+pub struct AdmitQuery(QueryClass);
 
 impl Message for AdmitQuery {
     type Result = Option<PendingAdmission>;
@@ -109,16 +97,9 @@ impl Handler<BoundedMessage<AdmitQuery>> for ActiveQueryTracker {
         _: &mut Context<Self>,
     ) -> actix::MessageResult<BoundedMessage<AdmitQuery>> {
         let (reply, waiting) = oneshot::channel();
-        if self.active.len() < self.places {
-            self.start_query(m.body.0, reply);
-        } else {
-            self.waiting.retain(|(_, reply)| !reply.is_closed());
-            if self.waiting.len() >= WAITERS_MAX {
-                return actix::MessageResult(None);
-            }
-            self.waiting.push_back((m.body.0, reply));
-        }
-        actix::MessageResult(Some(PendingAdmission(waiting)))
+        let has_room = self.queue.push(m.body.0, reply);
+        self.start_queries();
+        actix::MessageResult(has_room.then_some(PendingAdmission(waiting)))
     }
 }
 
@@ -132,30 +113,10 @@ impl Handler<BoundedMessage<ReleaseQuery>> for ActiveQueryTracker {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<ReleaseQuery>, _: &mut Context<Self>) {
-        if self.active.remove(&m.body.0).is_none() {
-            return;
+        if let Some(class) = self.active.remove(&m.body.0) {
+            self.queue.release(&class);
+            self.start_queries();
         }
-        while self.active.len() < self.places {
-            let Some((query, reply)) = self.waiting.pop_front() else { break };
-            if !reply.is_closed() {
-                self.start_query(query, reply);
-            }
-        }
-    }
-}
-
-/// Lists the active queries.
-pub struct ListActiveQueries;
-
-impl Message for ListActiveQueries {
-    type Result = Vec<ActiveQuery>;
-}
-
-impl Handler<BoundedMessage<ListActiveQueries>> for ActiveQueryTracker {
-    type Result = Vec<ActiveQuery>;
-
-    fn handle(&mut self, _: BoundedMessage<ListActiveQueries>, _: &mut Context<Self>) -> Vec<ActiveQuery> {
-        self.active.values().cloned().collect()
     }
 }
 
@@ -164,7 +125,7 @@ pub struct TrackerAdmission(pub Mailbox<ActiveQueryTracker>, pub Arc<EngineMetri
 
 #[async_trait]
 impl QueryAdmission for TrackerAdmission {
-    async fn admit(&self, query: &str, timeout_ms: u64) -> Result<QueryPermit, QueryError> {
+    async fn admit(&self, class: QueryClass, timeout_ms: u64) -> Result<QueryPermit, QueryError> {
         let (timeout, counted) = (Duration::from_millis(timeout_ms), self.1.begin_query());
         let overloaded = |why: &str| QueryError::Overloaded(why.to_owned());
         let timed_out = || {
@@ -173,7 +134,7 @@ impl QueryAdmission for TrackerAdmission {
             )
         };
         let slot = async {
-            match self.0.ask(AdmitQuery(query.to_owned()), timeout).await {
+            match self.0.ask(AdmitQuery(class), timeout).await {
                 Ok(Some(waiting)) => {
                     waiting.0.await.map_err(|_| overloaded("the query queue is restarting. Try again"))
                 }
@@ -207,14 +168,15 @@ mod tests {
         });
         let desk =
             TrackerAdmission(mailbox.clone(), EngineMetrics::new(1, koios_model::SystemClock::shared()));
-        let first = desk.admit("first", 1000).await.unwrap();
+        let first = desk.admit(QueryClass::default(), 1000).await.unwrap();
         for ms in [0, 20] {
-            assert!(matches!(desk.admit("second", ms).await, Err(QueryError::TimeoutWaiting(_))));
+            assert!(matches!(
+                desk.admit(QueryClass::default(), ms).await,
+                Err(QueryError::TimeoutWaiting(_))
+            ));
         }
-        let timeout = Duration::from_secs(5);
-        assert_eq!(mailbox.ask(ListActiveQueries, timeout).await.unwrap()[0].query, "first");
         drop(first);
-        let third = desk.admit("third", 5000).await.unwrap();
+        let third = desk.admit(QueryClass::default(), 5000).await.unwrap();
         drop(third);
         supervisor.stop();
         arbiter.stop();

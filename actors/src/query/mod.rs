@@ -3,7 +3,8 @@
 pub mod admission;
 pub mod compute;
 mod engine_metrics;
+mod fair_queue;
 
-pub use admission::{ActiveQuery, ActiveQueryTracker, TrackerAdmission};
+pub use admission::{ActiveQueryTracker, TrackerAdmission};
 pub use compute::QueryCompute;
 pub use engine_metrics::EngineMetrics;

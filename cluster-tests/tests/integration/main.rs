@@ -22,6 +22,7 @@ mod earlier_names;
 mod fair_use;
 mod first_scrapes;
 mod fragments;
+mod frontend;
 mod full_disk;
 mod growing;
 mod grpc_tls;

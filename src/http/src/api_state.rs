@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use koios_cluster::{ClusterView, EventLog};
+use koios_frontend::Frontend;
 use koios_model::{Clock, Labels, Reloadable};
 use koios_query::Querier;
 use koios_remote::Receiver;
@@ -16,6 +17,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::api_resources::ClusterApiResources;
 use crate::codec::response::ApiError;
+use crate::downstream::Downstream;
 use crate::request_metrics::RequestMetrics;
 
 /// Startup state of a node.
@@ -132,6 +134,10 @@ pub struct RuntimeInfo {
 pub struct ApiState {
     /// Runs queries.
     pub querier: Arc<Querier>,
+    /// Caches, limits and records the queries of clients.
+    pub frontend: Arc<Frontend>,
+    /// The server that answers the API instead of this node.
+    pub downstream: Option<Downstream>,
     /// All other functions of the node.
     pub node: Arc<dyn NodeApi>,
     /// Constant properties of the process.

@@ -72,6 +72,7 @@ pub fn configure(config: &mut web::ServiceConfig, state: web::Data<ApiState>) {
             web::scope("/api/v1")
                 .wrap(from_fn(around_api))
                 .configure(api_routes)
+                .configure(query_routes)
                 .configure(api::rules::configure),
         )
         .default_service(web::to(async || HttpResponse::NotFound().body("404 page not found\n")));
@@ -96,6 +97,7 @@ fn api_routes(config: &mut web::ServiceConfig) {
     post_and_put!("/cluster/forget", api::cluster::forget::handle);
     get_and_post!("/query", api::query::handle);
     get_and_post!("/query_range", api::query_range::handle);
+    get_and_post!("/query_cost", api::query_cost::handle);
     get_and_post!("/query_exemplars", api::query_exemplars::handle);
     get_and_post!("/series", api::series::handle);
     get_and_post!("/labels", api::labels::handle);
@@ -141,6 +143,15 @@ fn api_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/status/tsdb").route(web::get().to(api::status_tsdb::handle)));
 }
 
+fn query_routes(config: &mut web::ServiceConfig) {
+    config
+        .service(web::resource("/cluster/queries").route(web::get().to(api::cluster::queries::list)))
+        .service(web::resource("/cluster/queries/{id}").route(web::delete().to(api::cluster::queries::stop)))
+        .service(
+            web::resource("/cluster/query_stats").route(web::get().to(api::cluster::queries::statistics)),
+        );
+}
+
 /// Paths that are available before the node is ready. They help to find out why it is not.
 const ALWAYS: [&str; 3] = ["/api/v1/status/buildinfo", "/api/v1/status/flags", "/api/v1/status/walreplay"];
 
@@ -149,7 +160,7 @@ fn always_answers(path: &str) -> bool {
 }
 
 async fn around_api(
-    request: ServiceRequest,
+    mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let origin =
@@ -163,6 +174,9 @@ async fn around_api(
         request.into_response(HttpResponse::NoContent().finish())
     } else if starting && !always_answers(request.path()) {
         request.into_response(lifecycle::not_ready(Readiness::Starting))
+    } else if let Some(downstream) = state.as_ref().and_then(|s| s.downstream.as_ref()) {
+        let answer = downstream.pass_on(&mut request).await;
+        request.into_response(answer.unwrap_or_else(HttpResponse::from_error))
     } else {
         next.call(request).await?.map_into_boxed_body()
     };

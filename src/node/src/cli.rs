@@ -12,7 +12,7 @@ use koios_model::Regexp;
     name = "koios",
     version,
     about,
-    after_help = "Command lines of Prometheus work, and those of Thanos as `koios sidecar`, `koios store` and `koios query`.",
+    after_help = "Command lines of Prometheus work, and those of Thanos as `koios sidecar`, `koios store`, `koios query` and `koios query-frontend`.",
     disable_help_subcommand = true,
     args_conflicts_with_subcommands = true
 )]
@@ -193,6 +193,8 @@ pub struct RunArgs {
     /// If some data may be missing, return an error instead of a partial result.
     #[arg(long = "no-query.partial-response", conflicts_with = "query_partial_response")]
     pub no_query_partial_response: bool,
+    #[command(flatten)]
+    pub frontend: crate::query_frontend::FrontendArgs,
     /// gRPC address of a Thanos component or another Koios cluster to query too: HOST:PORT or dns+HOST:PORT. Repeatable.
     #[arg(long = "endpoint", alias = "store", value_name = "ADDRESS")]
     pub endpoint: Vec<String>,
@@ -269,7 +271,7 @@ impl RunArgs {
 }
 
 /// A whole number, also as `5e7`, which Prometheus accepts and Helm writes.
-fn count(text: &str) -> Result<u64, String> {
+pub fn count(text: &str) -> Result<u64, String> {
     let number = text.parse::<f64>().ok().filter(|n| *n >= 0.0 && n.fract() == 0.0);
     number.map(|n| n as u64).ok_or_else(|| "write a whole number, e.g. 50000000 or 5e7".to_owned())
 }

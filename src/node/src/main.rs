@@ -50,6 +50,7 @@ mod open_files;
 mod peer_checks;
 mod peer_reports;
 mod prometheus_import;
+mod query_frontend;
 mod remote_write;
 mod rules;
 mod seed_calls;

@@ -134,6 +134,7 @@ pub fn register_components(registry: &Registry, node: Arc<NodeComponents>, stora
             is_ready.into(),
         );
         node.queries.metrics.export(e);
+        node.queries.frontend.get().into_iter().for_each(|frontend| frontend.export(e));
         crate::storage_metrics::export(e, &node, &storage);
         node.notifier.export(e);
     });

@@ -84,6 +84,9 @@ impl NodeApiHandler {
         self.apply_shared(&settings.config).await?;
         self.components.blocks.retention.set(settings.retention);
         self.runtime.write().retention = crate::local_bucket::retention_text(&settings.retention);
+        if let Some(frontend) = self.components.queries.frontend.get() {
+            frontend.set_query_log(settings.config.global.query_log_file.as_deref());
+        }
         Ok(())
     }
 

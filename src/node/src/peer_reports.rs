@@ -121,6 +121,10 @@ impl NodeReports for LocalReports {
         Some(report.to_string())
     }
 
+    async fn answer_frontend(&self, request: &str) -> Result<Vec<u8>, String> {
+        self.admin.components.queries.frontend.get().ok_or("it is starting")?.answer_peer(request).await
+    }
+
     async fn run_admin_action(&self, body: &[u8]) -> Result<(), String> {
         // These actions are only for requests between nodes, not for operators.
         if let Some(done) = self.departure.act(body).await {

@@ -190,6 +190,7 @@ impl RunningNode {
         let (f, s, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
         let (querier, peers) =
             f.queries.open_querier(s, gossip, f.queries.local_querier(s, &f.ingest, &f.blocks));
+        let frontend = crate::query_frontend::start(s, f, &querier)?;
         let hostname = hostname();
         let now = f.runtime.clock.now_ms();
         let retention = crate::local_bucket::retention_text(&s.retention);
@@ -199,7 +200,7 @@ impl RunningNode {
         let events = EventLog::new(f.runtime.clock.clone());
         let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
         let receiver = crate::remote_write::receiver(s, &f.ingest, writer.clone());
-        let rules = NodeRules::start(s, f, gossip, (&querier, writer), &registry);
+        let rules = NodeRules::start(s, f, gossip, (&frontend, writer), &registry);
         runtime.write().reload_ok = rules.sources.file_errors().is_ok();
         let sources = f.ingest.sources(s, gossip, &peers);
         metrics::register(&registry, self.sources(&runtime, &receiver, &querier, &sources));
@@ -234,6 +235,8 @@ impl RunningNode {
         limit_watcher::start(&f.ingest, gossip, &f.queries.problems);
         let state = web::Data::new(ApiState {
             querier,
+            frontend,
+            downstream: crate::query_frontend::downstream(s)?,
             node: port.clone(),
             facts: self.facts(&hostname, now),
             net: f.runtime.net.clone(),

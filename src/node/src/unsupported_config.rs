@@ -20,7 +20,6 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
         ),
         ("otlp", config.otlp != OtlpConfig::default(), "OTLP is not received"),
         ("tracing", config.tracing.is_some(), "no traces are sent"),
-        ("global.query_log_file", config.global.query_log_file.is_some(), "queries are not logged"),
         ("runtime.gogc", config.runtime.gogc.is_some(), "Koios has no garbage collector"),
         (
             "storage.tsdb.stale_series_compaction_threshold",
@@ -70,7 +69,7 @@ mod tests {
                     alerting: {alertmanagers: [{static_configs: [{targets: ['a:1']}]}]}\n\
                     global: {query_log_file: q, scrape_failure_log_file: s}\nruntime: {gogc: -1}\n\
                     scrape_configs: [{job_name: a, dns_sd_configs: [{}], tls_config: {min_version: TLS10}}]";
-        let all = "remote_write remote_read otlp tracing global.query_log_file \
+        let all = "remote_write remote_read otlp tracing \
                    runtime.gogc dns_sd_configs TLS10";
         assert_eq!(names(text), all.split(' ').collect::<Vec<_>>());
     }

@@ -23,6 +23,7 @@ pub mod traits;
 pub use coordinator::fragment_scheduler::FragmentScheduler;
 pub use coordinator::hedge::Hedger;
 pub use coordinator::peer_client::PeerClients;
+pub use coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
 pub use coordinator::querier::{
     MetadataRequest, Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings, ReadSelect,
 };
@@ -35,6 +36,7 @@ pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, Missing
 pub use request::fragment_limits::FragmentLimits;
 pub use request::missing_range::MissingRange;
 pub use request::query_options::{EndpointOptions, MaxResolution, QueryOptions};
+pub use request::query_trace::{QueryTrace, SourceCost};
 pub use request::select_params::SelectParams;
 pub use samples::sample_reader::SampleReader;
 pub use stats::{CoordinatorStats, ServedStats};

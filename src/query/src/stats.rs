@@ -20,6 +20,8 @@ pub struct CoordinatorStats {
     pub pushed: AtomicU64,
     /// Parts that could have been pushed down, and were not in the end.
     pub push_declined: AtomicU64,
+    /// Aggregations that this node evaluated in shards.
+    pub sharded: AtomicU64,
     /// Responses returned although something may be missing.
     pub partial: AtomicU64,
     /// Responses refused because something may be missing.

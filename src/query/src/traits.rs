@@ -90,6 +90,17 @@ pub trait HeadReader: Send + Sync + 'static {
         Ok((Arc::new(found), copies))
     }
 
+    /// Start, end and token of the changes of samples in `[mint, maxt]`: while the tokens for a time stay the same, so do
+    /// its samples. `None` if that is not known.
+    fn changes(&self, _mint: i64, _maxt: i64) -> Option<Vec<(i64, i64, u64)>> {
+        None
+    }
+
+    /// Times of the oldest sample and of the newest one that came in order.
+    fn time_range(&self) -> (i64, i64) {
+        (i64::MIN, i64::MAX)
+    }
+
     /// Label names of matching series.
     ///
     /// # Errors
@@ -202,11 +213,13 @@ pub(crate) struct PoolHelpers {
     pub pool: Arc<dyn CpuPool>,
     /// The runtime from which jobs are sent to the pool.
     pub net: Handle,
+    /// Whether the query may use them.
+    pub is_allowed: bool,
 }
 
 impl HelperThreads for PoolHelpers {
     fn max_jobs(&self) -> usize {
-        self.pool.threads().saturating_sub(1)
+        if self.is_allowed { self.pool.threads().saturating_sub(1) } else { 0 }
     }
 
     fn spawn(&self, job: HelperTask) {
@@ -234,14 +247,27 @@ impl QueryPermit {
     }
 }
 
+/// Whose query waits for a permit, and how many of its kind may run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueryClass {
+    /// Hash of the tenant.
+    pub tenant: u64,
+    /// Hash of the caller.
+    pub caller: u64,
+    /// Most running queries of the tenant.
+    pub tenant_max: Option<usize>,
+    /// For a heavy query: most running heavy queries of the caller.
+    pub heavy_max: Option<usize>,
+}
+
 /// Limits how many queries run at the same time.
 #[async_trait]
 pub trait QueryAdmission: Send + Sync + 'static {
-    /// Waits at most `timeout_ms` milliseconds for a permit. `query` is shown in the list of active queries.
+    /// Waits at most `timeout_ms` milliseconds for a permit.
     ///
     /// # Errors
     /// `TimeoutWaiting` when there was no permit in time, `Overloaded` when too many queries wait.
-    async fn admit(&self, query: &str, timeout_ms: u64) -> Result<QueryPermit, QueryError>;
+    async fn admit(&self, class: QueryClass, timeout_ms: u64) -> Result<QueryPermit, QueryError>;
 
     /// Records the durations of an answered query, and the number of its samples.
     fn record_answer(&self, fetch_ns: u64, eval_ns: u64, samples: u64);
@@ -263,6 +289,14 @@ pub trait ReplicaWriter: Send + Sync + 'static {
 pub trait NodeReports: Send + Sync + 'static {
     /// The report called `kind`; `None` when there is no such report.
     fn report(&self, kind: &str) -> Option<String>;
+
+    /// The answer of this node's query frontend to that of a peer.
+    ///
+    /// # Errors
+    /// Why there is none.
+    async fn answer_frontend(&self, _request: &str) -> Result<Vec<u8>, String> {
+        Err("it has no query frontend".to_owned())
+    }
 
     /// Does this node's part of an administrative action on the cluster.
     ///

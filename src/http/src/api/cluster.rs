@@ -9,6 +9,7 @@ pub mod forget;
 pub mod jobs;
 pub mod nodes;
 pub mod ownership;
+pub mod queries;
 
 use actix_web::{HttpResponse, web};
 use koios_model::timestamp::rfc3339;

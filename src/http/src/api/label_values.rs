@@ -4,6 +4,7 @@ use actix_web::{HttpResponse, web};
 
 use super::labels::label_values;
 use crate::api_state::ApiState;
+use crate::codec::caller::RequestCaller;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;
 
@@ -15,6 +16,7 @@ pub async fn handle(
     state: web::Data<ApiState>,
     path: web::Path<String>,
     params: Params,
+    caller: RequestCaller,
 ) -> Result<HttpResponse, ApiError> {
     let name = unescape(&path);
     if name.is_empty() {
@@ -23,7 +25,7 @@ pub async fn handle(
             koios_model::format::go_quote(&path)
         )));
     }
-    label_values(&state, &params, name).await
+    label_values(&state, &params, name, caller).await
 }
 
 /// Decodes the `U__` escaping of UTF-8 names in paths: `_hex_` is a code point, `__` an underscore. A text

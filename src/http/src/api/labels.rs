@@ -3,6 +3,7 @@
 use actix_web::{HttpResponse, web};
 
 use crate::api_state::ApiState;
+use crate::codec::caller::RequestCaller;
 use crate::codec::json::strings;
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
@@ -11,8 +12,12 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 ///
 /// # Errors
 /// Those of Prometheus.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    label_values(&state, &params, String::new()).await
+pub async fn handle(
+    state: web::Data<ApiState>,
+    params: Params,
+    caller: RequestCaller,
+) -> Result<HttpResponse, ApiError> {
+    label_values(&state, &params, String::new(), caller).await
 }
 
 /// Label names (`name` empty) or the values of one label.
@@ -20,11 +25,12 @@ pub(super) async fn label_values(
     state: &ApiState,
     params: &Params,
     name: String,
+    caller: RequestCaller,
 ) -> Result<HttpResponse, ApiError> {
-    let (request, limit) = super::metadata_request(params, ApiError::bad_data)?;
-    let querier = state.querier.clone();
+    let (request, limit) = super::metadata_request(state, params, ApiError::bad_data)?;
+    let frontend = state.frontend.clone();
     let (mut words, gaps) =
-        state.run_on_network(async move { querier.label_values(&request, &name).await }).await?;
+        state.run_on_network(async move { frontend.label_values(request, &name, caller.0).await }).await?;
     let mut notes = ResponseNotes::default().with_missing_ranges(&gaps);
     if limit > 0 && words.len() > limit {
         words.truncate(limit);

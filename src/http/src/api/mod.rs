@@ -13,6 +13,7 @@ pub mod labels;
 pub mod metadata;
 pub mod parse_query;
 pub mod query;
+pub mod query_cost;
 pub mod query_exemplars;
 pub mod query_range;
 pub mod remote_read;
@@ -47,11 +48,13 @@ pub(crate) const MAX_TIME_MS: i64 = i64::MAX / 1_000_000;
 /// Reads the parameters that labels, label values and series have in common. `wrap` creates the error for an
 /// invalid `match[]`.
 pub(crate) fn metadata_request(
+    state: &ApiState,
     params: &Params,
     wrap: impl Fn(String) -> ApiError,
 ) -> Result<(MetadataRequest, usize), ApiError> {
     let limit = params.limit()?;
-    let mint = params.metadata_time("start", MIN_TIME_MS)?;
+    let range = state.frontend.settings().labels_range_ms;
+    let mint = params.metadata_time("start", range.map_or(MIN_TIME_MS, |ms| state.clock.now_ms() - ms))?;
     let maxt = params.metadata_time("end", MAX_TIME_MS)?;
     let selectors = params.selectors().map_err(wrap)?;
     let (partial, terms) = (params.partial()?, query_options(params)?);

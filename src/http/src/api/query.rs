@@ -8,6 +8,7 @@ use actix_web::{HttpResponse, web};
 use koios_query::{QueryRequest, QueryResponse};
 
 use crate::api_state::ApiState;
+use crate::codec::caller::RequestCaller;
 use crate::codec::params::Params;
 use crate::codec::query_result::{self, QueryResultBody};
 use crate::codec::query_stats::{self, StatsParam};
@@ -18,11 +19,19 @@ use crate::codec::thanos_params::query_options;
 ///
 /// # Errors
 /// Those of Prometheus, and 503 if the result would be incomplete.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(
+    state: web::Data<ApiState>,
+    params: Params,
+    caller: RequestCaller,
+) -> Result<HttpResponse, ApiError> {
     let limit = params.limit()?;
+    run(&state, instant_request(&state, &params)?, limit, &params, caller).await
+}
+
+/// Reads the parameters of an instant query.
+pub(super) fn instant_request(state: &ApiState, params: &Params) -> Result<QueryRequest, ApiError> {
     let time = params.time("time", Some(state.clock.now_ms()))?;
-    let request = request(&params, time, time, 0)?;
-    run(&state, request, limit, query_stats::stats_param(&params)).await
+    request(params, time, time, 0)
 }
 
 /// Reads the parameters that instant and range queries have in common.
@@ -50,11 +59,15 @@ pub(super) async fn run(
     state: &ApiState,
     request: QueryRequest,
     limit: usize,
-    stats: StatsParam,
+    params: &Params,
+    RequestCaller(mut caller): RequestCaller,
 ) -> Result<HttpResponse, ApiError> {
-    let querier = state.querier.clone();
-    let QueryResponse { mut output, gaps, timings } =
-        state.run_on_network(async move { querier.query(request).await }).await?;
+    let (frontend, stats) = (state.frontend.clone(), query_stats::stats_param(params));
+    caller.wants_stats = stats != StatsParam::No;
+    let answer = state.run_on_network(async move { frontend.query(request, caller).await }).await?;
+    let sources =
+        if params.first("stats") == Some("all") { query_stats::sources(&answer) } else { String::new() };
+    let QueryResponse { mut output, gaps, timings } = answer.response;
     let mut notes =
         ResponseNotes { warnings: output.warnings, infos: output.infos }.with_missing_ranges(&gaps);
     if query_result::truncate(&mut output.value, limit) {
@@ -65,7 +78,7 @@ pub(super) async fn run(
     }
     let mut end = String::new();
     if stats != StatsParam::No {
-        query_stats::push(&mut end, &output.stats, &timings);
+        query_stats::push(&mut end, &output.stats, &timings, &sources);
     }
     end.push('}');
     push_end(&mut end, notes);

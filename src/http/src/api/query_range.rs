@@ -1,11 +1,12 @@
 //! `/api/v1/query_range`: range queries.
 
 use actix_web::{HttpResponse, web};
+use koios_query::QueryRequest;
 
 use super::query::{request, run};
 use crate::api_state::ApiState;
+use crate::codec::caller::RequestCaller;
 use crate::codec::params::{Params, invalid};
-use crate::codec::query_stats;
 use crate::codec::response::ApiError;
 
 /// Maximum number of steps between start and end.
@@ -15,8 +16,17 @@ const STEPS_MAX: i64 = 11_000;
 ///
 /// # Errors
 /// Those of Prometheus.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(
+    state: web::Data<ApiState>,
+    params: Params,
+    caller: RequestCaller,
+) -> Result<HttpResponse, ApiError> {
     let limit = params.limit()?;
+    run(&state, range_request(&params)?, limit, &params, caller).await
+}
+
+/// Reads the parameters of a range query.
+pub(super) fn range_request(params: &Params) -> Result<QueryRequest, ApiError> {
     let start = params.time("start", None)?;
     let end = params.time("end", None)?;
     if end < start {
@@ -34,5 +44,5 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         let why = "exceeded maximum resolution of 11,000 points per timeseries. Try decreasing the query resolution (?step=XX)";
         return Err(ApiError::bad_data(why.to_owned()));
     }
-    run(&state, request(&params, start, end, step)?, limit, query_stats::stats_param(&params)).await
+    request(params, start, end, step)
 }

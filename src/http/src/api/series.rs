@@ -3,6 +3,7 @@
 use actix_web::{HttpResponse, web};
 
 use crate::api_state::ApiState;
+use crate::codec::caller::RequestCaller;
 use crate::codec::json::{push_labels, push_list};
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
@@ -11,13 +12,18 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 ///
 /// # Errors
 /// Those of Prometheus.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(
+    state: web::Data<ApiState>,
+    params: Params,
+    caller: RequestCaller,
+) -> Result<HttpResponse, ApiError> {
     if params.all("match[]").next().is_none() {
         return Err(ApiError::bad_data("no match[] parameter provided".to_owned()));
     }
-    let (request, limit) = super::metadata_request(&params, |why| invalid("match[]", &why))?;
-    let querier = state.querier.clone();
-    let (mut series, gaps) = state.run_on_network(async move { querier.series(&request).await }).await?;
+    let (request, limit) = super::metadata_request(&state, &params, |why| invalid("match[]", &why))?;
+    let frontend = state.frontend.clone();
+    let (mut series, gaps) =
+        state.run_on_network(async move { frontend.series(request, caller.0).await }).await?;
     let mut notes = ResponseNotes::default().with_missing_ranges(&gaps);
     if limit > 0 && series.len() > limit {
         series.truncate(limit);

@@ -1,5 +1,6 @@
 //! Decodes request parameters and encodes responses.
 
+pub mod caller;
 pub mod exposition;
 pub mod exposition_format;
 mod exposition_protobuf;

@@ -3,9 +3,11 @@
 //! Koios does not have all stages of Prometheus. Sorting is part of the evaluation, so its own time is 0. The
 //! preparation time is the time for fetching series.
 
+use koios_frontend::FrontendResponse;
 use koios_model::format::push_json_float;
 use koios_promql::QueryStats;
 use koios_query::QueryTimings;
+use serde_json::{Value, json};
 
 use super::params::Params;
 
@@ -33,8 +35,30 @@ pub fn stats_param(params: &Params) -> StatsParam {
     }
 }
 
-/// Writes `,"stats":{…}`, the last field of `data`.
-pub fn push(data: &mut String, stats: &QueryStats, timings: &QueryTimings) {
+/// The fields that `stats=all` adds: where the answer came from, and what it lacks.
+pub fn sources(answer: &FrontendResponse) -> String {
+    let sources = answer.trace.sources().into_iter().map(|((node, kind), cost)| {
+        json!({
+            "kind": kind,
+            "node": node,
+            "blocks": Value::from_iter(cost.blocks.iter().map(ToString::to_string)),
+            "requests": cost.requests,
+            "series": cost.series,
+            "bytes": cost.bytes,
+            "seconds": cost.micros as f64 / 1e6,
+            "error": cost.error,
+        })
+    });
+    let missing = answer.response.gaps.iter().map(|gap| {
+        let (from, until) = (gap.from as f64 / 1000.0, gap.until as f64 / 1000.0);
+        json!({ "from": from, "until": until, "nodes": gap.holders, "reason": gap.reason_text() })
+    });
+    let (sources, missing) = (Value::from_iter(sources), Value::from_iter(missing));
+    format!(",\"sources\":{sources},\"cache\":{},\"missing\":{missing}", json!(answer.cache))
+}
+
+/// Writes `,"stats":{…}`, the last field of `data`, with `more` at its end.
+pub fn push(data: &mut String, stats: &QueryStats, timings: &QueryTimings, more: &str) {
     data.push_str(",\"stats\":{\"timings\":{");
     let run = timings.fetch_ns + timings.eval_ns;
     let fields = [
@@ -51,7 +75,7 @@ pub fn push(data: &mut String, stats: &QueryStats, timings: &QueryTimings) {
         push_json_float(data, *ns as f64 / 1e9);
     }
     data.push_str(&format!(
-        "}},\"samples\":{{\"totalQueryableSamples\":{},\"samplesRead\":{},\"peakSamples\":{}}}}}",
+        "}},\"samples\":{{\"totalQueryableSamples\":{},\"samplesRead\":{},\"peakSamples\":{}}}{more}}}",
         stats.samples_queryable, stats.samples_read, stats.samples_peak
     ));
 }
@@ -66,7 +90,7 @@ mod tests {
         let stats =
             QueryStats { samples_read: 3, samples_queryable: 2, samples_peak: 1, ..QueryStats::default() };
         let timings = QueryTimings { queue_ns: 500_000_000, fetch_ns: 1_000_000_000, eval_ns: 2_000_000_000 };
-        push(&mut data, &stats, &timings);
+        push(&mut data, &stats, &timings, "");
         assert_eq!(
             data,
             ",\"stats\":{\"timings\":{\

@@ -1,4 +1,4 @@
-//! Takes command lines of Prometheus and of Thanos' sidecar, store and query, so that units, images and charts keep
+//! Takes command lines of Prometheus and of Thanos' sidecar, store, query and query-frontend, so that units, images and charts keep
 //! working.
 //!
 //! Runs before the command line is parsed. A flag without effect is removed and reported in the log. A flag that protects
@@ -39,6 +39,7 @@ pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLin
     let program = match word(1).as_deref() {
         Some("sidecar") => Program::Sidecar,
         Some("store") => Program::Store,
+        Some("query-frontend") => Program::QueryFrontend,
         // `koios query instant` is a subcommand.
         Some("query") if word(2).is_some_and(|w| w.starts_with("--") && w != "--help") => Program::Query,
         Some(other) if !other.starts_with('-') => {

@@ -7,6 +7,7 @@ pub(super) enum Program {
     Sidecar,
     Store,
     Query,
+    QueryFrontend,
 }
 
 /// How Koios treats a flag.

@@ -10,6 +10,10 @@ fn read(line: &str) -> Result<(String, usize), String> {
     Ok((line.args.join(OsStr::new(" ")).into_string().unwrap(), line.notes.len()))
 }
 
+fn program_name(program: &Program) -> String {
+    format!("{program:?}").replace("Frontend", "-frontend").to_lowercase()
+}
+
 fn parsed(line: &str) -> RunArgs {
     Cli::try_parse_from(read(line).unwrap().0.split(' ')).unwrap().run
 }
@@ -106,7 +110,7 @@ fn every_flag_is_treated_as_its_row_says() {
     command.build();
     let own = |name: &str| command.get_arguments().find(|arg| names(arg).any(|n| n == name));
     for (flag, program) in table::all().flat_map(|f| f.programs.iter().map(move |p| (f, p))) {
-        let word = format!(" {program:?}").to_lowercase().replace(" prometheus", "");
+        let word = format!(" {}", program_name(program)).replace(" prometheus", "");
         let value = if flag.takes_value { " v" } else { "" };
         let got = read(&format!("koios{word} --objstore.config=c --{}{value}", flag.name));
         let target = match flag.treatment {
@@ -130,7 +134,7 @@ fn every_flag_is_treated_as_its_row_says() {
 
 fn row((programs, names, treatment): &table::FlagGroup) -> String {
     let flags: Vec<_> = names.split(' ').map(|name| format!("`--{}`", name.trim_end_matches('='))).collect();
-    let programs: Vec<_> = programs.iter().map(|p| format!("{p:?}").to_lowercase()).collect();
+    let programs: Vec<_> = programs.iter().map(program_name).collect();
     let treatment = match treatment {
         Treatment::Own => "**effect**".to_owned(),
         Treatment::Renamed(to) => format!("**effect**, as `--{to}`"),

@@ -1,6 +1,6 @@
-//! The flags of `thanos sidecar`, `thanos store` and `thanos query`, with hidden and older ones that charts still set.
+//! The flags of `thanos sidecar`, `store`, `query` and `query-frontend`, with hidden and older ones that charts still set.
 
-use super::table::Program::{Query, Sidecar, Store};
+use super::table::Program::{Query, QueryFrontend, Sidecar, Store};
 use super::table::Treatment::{NoEffect, Own, Protects, Renamed, WebConfig};
 use super::table::{FlagGroup, Program};
 
@@ -190,7 +190,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     ),
     (&[Query], "query.dynamic-lookback-delta", NoEffect("the lookback always grows with the resolution")),
     (&[Query], "selector-label=", NoEffect("the StoreAPI announces `global.external_labels`")),
-    (&[Query], "query.active-query-path=", NoEffect("running queries are not written to a file")),
+    (&[Query], "query.active-query-path=", NoEffect("`queries.active` is in the storage directory")),
     (&[Query], "alert.query-url=", Own),
     (
         &[Query],
@@ -210,4 +210,65 @@ pub(super) const FLAGS: &[FlagGroup] = &[
         NoEffect("names and files of endpoints are read every 30 s"),
     ),
     (&[Query], "endpoint.sd-config-reload-interval=", NoEffect("that file is read at the start")),
+    (
+        &[QueryFrontend],
+        "labels.default-time-range= labels.partial-response labels.split-interval= \
+         query-frontend.default-tenant-id= query-frontend.downstream-url= \
+         query-frontend.log-queries-longer-than= query-frontend.org-id-header= \
+         query-frontend.slow-query-logs-user-header= query-frontend.tenant-header= \
+         query-frontend.vertical-shards= query-range.align-range-with-step query-range.max-query-length= \
+         query-range.max-query-parallelism= query-range.max-split-interval= \
+         query-range.min-split-interval= query-range.partial-response query-range.response-cache-config= \
+         query-range.response-cache-config-file= query-range.split-interval=",
+        Own,
+    ),
+    (&[QueryFrontend], "labels.response-cache-config=", Renamed("query-range.response-cache-config")),
+    (
+        &[QueryFrontend],
+        "labels.response-cache-config-file=",
+        Renamed("query-range.response-cache-config-file"),
+    ),
+    (
+        &[QueryFrontend],
+        "labels.response-cache-max-freshness= query-range.response-cache-max-freshness=",
+        NoEffect("cached results are checked against the data, however recent"),
+    ),
+    (
+        &[QueryFrontend],
+        "labels.max-retries-per-request= query-range.max-retries-per-request= \
+         query.max-retries-per-request=",
+        NoEffect("a failed request is repeated on the other nodes that have the data"),
+    ),
+    (
+        &[QueryFrontend],
+        "labels.max-query-parallelism= query-range.horizontal-shards=",
+        NoEffect("the cost of a request decides its parts"),
+    ),
+    (
+        &[QueryFrontend],
+        "query-range.request-downsampled",
+        NoEffect("an empty answer is not asked again; see --query.auto-downsampling"),
+    ),
+    (
+        &[QueryFrontend],
+        "cache-compression-type= query-frontend.compress-responses",
+        NoEffect("stored results are always compressed, and responses if the client accepts it"),
+    ),
+    (&[QueryFrontend], "query-frontend.force-query-stats", NoEffect("statistics are always collected")),
+    (
+        &[QueryFrontend],
+        "query-frontend.enable-x-functions",
+        NoEffect("xrate, xincrease and xdelta are not implemented"),
+    ),
+    (
+        &[QueryFrontend],
+        "query-frontend.downstream-tripper-config= query-frontend.downstream-tripper-config-file= \
+         query-frontend.forward-header=",
+        NoEffect("requests are passed on with fixed settings and all headers"),
+    ),
+    (
+        &[QueryFrontend],
+        "query-frontend.tenant-certificate-field=",
+        Protects("tenants are not kept apart yet", &[]),
+    ),
 ];

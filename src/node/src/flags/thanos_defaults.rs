@@ -1,4 +1,4 @@
-//! The defaults of a node that is started as `koios sidecar`, `koios store` or `koios query`.
+//! The defaults of a node that is started as `koios sidecar`, `store`, `query` or `query-frontend`.
 //!
 //! It does what that component of Thanos did and no more: it does not scrape, take writes or compact. And it must start
 //! on one machine with a Prometheus and the other components, so it takes neither their ports nor their directories.
@@ -20,7 +20,22 @@ impl ArgumentReader<'_> {
         match self.program {
             Program::Sidecar => self.add_sidecar_defaults(),
             Program::Query => self.add_default("storage.path", "koios-query"),
+            Program::QueryFrontend => self.add_frontend_defaults(),
             Program::Store | Program::Prometheus => self.add_default("storage.path", "koios-store"),
+        }
+    }
+
+    fn add_frontend_defaults(&mut self) {
+        self.add_default("storage.path", "koios-query-frontend");
+        // The switch has no value when it is turned on.
+        if !self.kept.iter().any(|(name, _)| name == "query-range.align-range-with-step") {
+            self.add_default("query-range.align-range-with-step", "true");
+        }
+        self.add_default("labels.default-time-range", "24h");
+        self.add_default("query-frontend.downstream-url", "http://localhost:9090");
+        // That component has no gRPC port, and the usual one belongs to a querier on the same machine.
+        if self.value("cluster.listen-address").is_some_and(|address| address == "127.0.0.1:0") {
+            self.add_default("grpc.listen-address", "127.0.0.1:0");
         }
     }
 

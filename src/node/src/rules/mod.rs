@@ -23,6 +23,7 @@ use koios_actors::actix_ext::{Mailbox, Supervisor};
 use koios_actors::rules::{RuleManager, RuleMetrics, RunningGroups, manager};
 use koios_cluster::Gossip;
 use koios_config::Config;
+use koios_frontend::Frontend;
 use koios_query::Querier;
 use koios_remote::WriteBackend;
 use koios_rules::RuleOptions;
@@ -67,7 +68,7 @@ impl NodeRules {
         settings: &Settings,
         components: &Arc<NodeComponents>,
         gossip: &Arc<Gossip>,
-        (querier, writer): (&Arc<Querier>, Arc<dyn WriteBackend>),
+        (frontend, writer): (&Arc<Frontend>, Arc<dyn WriteBackend>),
         registry: &Registry,
     ) -> Arc<Self> {
         let (runtime, me, running) =
@@ -75,7 +76,7 @@ impl NodeRules {
         let url = settings.url(gossip.record().http);
         let options = Arc::new(settings.args.rules.options(&url, settings.features.concurrent_rules));
         let host = host::NodeRuleHost {
-            storage: query::RuleStorage::new(components, querier, writer),
+            storage: query::RuleStorage::new(components, frontend, writer),
             notifier: components.notifier.clone(),
             generator_url: settings.args.rules.generator_url(&url),
             metrics: RuleMetrics::register(registry, running.clone()),
@@ -95,7 +96,7 @@ impl NodeRules {
             sources,
             components: components.clone(),
             gossip: gossip.clone(),
-            querier: querier.clone(),
+            querier: frontend.querier().clone(),
             configuration: settings.configuration.clone(),
             options,
             admin: settings.args.web_enable_admin_api,

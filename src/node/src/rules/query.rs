@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::{ComputePool, Work};
+use koios_frontend::Frontend;
 use koios_model::{ErrorCode, HasErrorCode};
 use koios_promql::{SampleValue, VectorSample};
-use koios_query::{Querier, QueryError, QueryOptions, QueryRequest};
+use koios_query::{QueryError, QueryOptions, QueryRequest};
 use koios_remote::{PushBatch, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend};
 use koios_rules::backend::to_vector;
 use koios_rules::{RuleBackend, RuleFailure, RuleGroup, RuleQuery};
@@ -19,19 +20,26 @@ const WRITE_SAMPLES_MAX: usize = 10_000;
 /// The backend of a rule group.
 #[derive(Clone)]
 pub struct RuleStorage {
-    querier: Arc<Querier>,
+    frontend: Arc<Frontend>,
+    /// File and name of the group.
+    group: (String, String),
     writer: Arc<dyn WriteBackend>,
     pool: ComputePool,
 }
 
 impl RuleStorage {
-    pub fn new(components: &NodeComponents, querier: &Arc<Querier>, writer: Arc<dyn WriteBackend>) -> Self {
-        Self { querier: querier.clone(), writer, pool: components.runtime.pool.for_work(Work::Query) }
+    pub fn new(components: &NodeComponents, frontend: &Arc<Frontend>, writer: Arc<dyn WriteBackend>) -> Self {
+        Self {
+            frontend: frontend.clone(),
+            group: Default::default(),
+            writer,
+            pool: components.runtime.pool.for_work(Work::Query),
+        }
     }
 
     /// The backend whose queries count as those of a group.
-    pub fn for_group(&self, _group: &RuleGroup) -> Self {
-        self.clone()
+    pub fn for_group(&self, group: &RuleGroup) -> Self {
+        Self { group: (group.file.clone(), group.name.clone()), ..self.clone() }
     }
 }
 
@@ -75,7 +83,8 @@ fn to_batch(samples: &[VectorSample]) -> PushBatch {
 #[async_trait]
 impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
-        to_vector(self.querier.query(to_request(query)).await.map_err(to_failure)?.output.value)
+        let answer = self.frontend.rule_query(to_request(query), &self.group.0, &self.group.1).await;
+        to_vector(answer.map_err(to_failure)?.output.value)
     }
 
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {

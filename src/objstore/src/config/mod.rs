@@ -209,7 +209,10 @@ fn hedging(raw: Option<RawHedging>) -> Result<Option<HedgingConfig>, ObjstoreErr
 }
 
 /// Replaces `$(NAME)` by the variable's value, as Thanos does in this file. One in a comment need not be set.
-fn expand(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<String, ObjstoreError> {
+///
+/// # Errors
+/// If a variable is not set.
+pub fn expand(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<String, ObjstoreError> {
     let (mut out, mut rest) = (String::with_capacity(yaml.len()), yaml);
     let mut unset = Vec::new();
     while let Some(start) = rest.find("$(") {

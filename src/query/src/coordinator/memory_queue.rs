@@ -11,7 +11,8 @@ use koios_model::{Clock, NoMemory, RequestMemory};
 use koios_promql::{EvalError, QueryOutput};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::coordinator::querier::{Querier, RunningQuery};
+use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;

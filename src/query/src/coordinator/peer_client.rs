@@ -21,7 +21,7 @@ use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
 use crate::request::fragment_limits::query_limit_text;
 use crate::request::fragment_pb;
 use crate::request::peer_auth;
-use crate::request::peer_protocol::{HEALTH, OVERLOADED_HEADER, read_health_report};
+use crate::request::peer_protocol::{FRONTEND, HEALTH, OVERLOADED_HEADER, read_health_report};
 use crate::request::pushdown::{PushdownRequest, PushdownResult};
 use crate::request::pushdown_pb;
 
@@ -164,8 +164,31 @@ impl PeerClients {
     /// # Errors
     /// See `CallError`.
     pub async fn report(&self, node: &Member, kind: &str, timeout: Duration) -> Result<Vec<u8>, CallError> {
-        let request = pb::ReportRequest { kind: kind.to_owned() };
-        self.call(node, ChannelPurpose::Control, timeout, |mut client| {
+        self.report_on(ChannelPurpose::Control, node, kind.to_owned(), timeout).await
+    }
+
+    /// The answer of the query frontend of `node`. It is part of a query, so it takes the connection of queries.
+    ///
+    /// # Errors
+    /// See `CallError`.
+    pub async fn ask_frontend(
+        &self,
+        node: &Member,
+        request: &str,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CallError> {
+        self.report_on(ChannelPurpose::Queries, node, format!("{FRONTEND}{request}"), timeout).await
+    }
+
+    async fn report_on(
+        &self,
+        purpose: ChannelPurpose,
+        node: &Member,
+        kind: String,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CallError> {
+        let request = pb::ReportRequest { kind };
+        self.call(node, purpose, timeout, |mut client| {
             let request = self.sign(request.clone(), timeout);
             async move { Ok(client.report(request).await?.into_inner().body) }
         })

@@ -22,17 +22,18 @@ use tokio::sync::watch;
 
 use crate::coordinator::external_labels;
 use crate::coordinator::memory_queue::MemoryQueue;
+use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
-use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::QueryOptions;
+use crate::request::query_trace::QueryTrace;
 use crate::request::select_params::SelectParams;
 use crate::samples::merge::MergedList;
 use crate::samples::sample_reader::{SampleReader, lookback_of, resolution_of};
 use crate::stats::CoordinatorStats;
-use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
+use crate::traits::{PoolHelpers, QueryAdmission, QueryClass, run_on_pool};
 
 /// Selects of one query that are fetched at the same time.
 const SELECTS_IN_FLIGHT: usize = 4;
@@ -179,7 +180,7 @@ impl Querier {
         Ok(QueryPlan::new(&parse(&request.query)?, &self.params(request))?.selects().to_vec())
     }
 
-    fn params(&self, request: &QueryRequest) -> QueryParams {
+    pub(super) fn params(&self, request: &QueryRequest) -> QueryParams {
         QueryParams {
             start_ms: request.start_ms,
             end_ms: request.end_ms,
@@ -194,7 +195,7 @@ impl Querier {
     }
 
     /// The coarsest resolution to read, milliseconds between samples.
-    fn resolution(&self, request: &QueryRequest) -> i64 {
+    pub(super) fn resolution(&self, request: &QueryRequest) -> i64 {
         request.terms.resolution.millis(self.limits.auto_downsampling, request.step_ms)
     }
 
@@ -215,42 +216,21 @@ impl Querier {
     /// # Errors
     /// See `QueryError`; `Incomplete` depends on the policy on partial responses.
     pub async fn query(&self, request: QueryRequest) -> Result<QueryResponse, QueryError> {
-        let expr = parse(&request.query)?;
-        let params = self.params(&request);
-        let plan = QueryPlan::new(&expr, &params)?;
-        let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits.timeout_ms);
+        let query = self.prepare(request)?;
         let asked_ns = self.clock.mono_ns();
-        let deadline_ns = asked_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
-        let ticket = self.admission.admit(&request.query, timeout_ms).await?;
-        let admitted_ns = self.clock.mono_ns();
-
-        let (view, exclude_local) = request.terms.filter_view(self.view());
-        let run = RunningQuery {
-            view,
-            exclude_local,
-            resolution_ms: self.resolution(&request),
-            id: self.query_id(),
-            plan: Arc::new(plan),
-            query: request.query,
-            terms: request.terms,
-            params,
-            deadline_ns,
-            partial: request.partial.unwrap_or(self.limits.partial_response),
-            pending: PendingRequests::default(),
-        };
-        let form = if run.terms.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
-        let executed = self.execute_with_memory(&run, form).await;
-        let is_late = self.clock.mono_ns() >= deadline_ns;
-        let (output, gaps, fetched_ns) =
-            executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;
-        drop(ticket);
-        let timings = QueryTimings {
-            queue_ns: admitted_ns.saturating_sub(asked_ns),
-            fetch_ns: fetched_ns.saturating_sub(admitted_ns),
-            eval_ns: self.clock.mono_ns().saturating_sub(fetched_ns),
-        };
+        let timeout_ms = query.deadline_ns.saturating_sub(asked_ns).div_ceil(1_000_000);
+        let _permit = self.admission.admit(QueryClass::default(), timeout_ms).await?;
+        let queue_ns = self.clock.mono_ns().saturating_sub(asked_ns);
+        let range = (query.params.start_ms, query.params.end_ms);
+        let QueryResponse { output, gaps, timings } =
+            self.evaluate(&query, range, &self.setup(QueryTrace::default())).await?;
         self.admission.record_answer(timings.fetch_ns, timings.eval_ns, output.stats.samples_queryable);
-        Ok(QueryResponse { output, gaps, timings })
+        Ok(QueryResponse { output, gaps, timings: QueryTimings { queue_ns, ..timings } })
+    }
+
+    /// The limit on running queries.
+    pub fn admission(&self) -> &dyn QueryAdmission {
+        &*self.admission
     }
 
     /// Fetches and evaluates. Returns the result, what is missing, and the time when everything was fetched.
@@ -291,7 +271,7 @@ impl Querier {
                 .await?;
             gaps.extend(selected.gaps);
             thanos |= matches!(&selected.series, SelectedSeries::List(list) if list.has_other_producers());
-            inputs.push(selected.series.into_series_set());
+            inputs.push(selected.series);
         }
         gaps.dedup();
         if !gaps.is_empty() {
@@ -302,24 +282,41 @@ impl Querier {
             return Err(QueryError::Incomplete(gaps));
         }
         let fetched_ns = self.clock.mono_ns();
-        let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
-        let memory = Arc::new(self.coordinator.parts.memory.request());
-        let control = QueryControl::with_deadline(move || clock.mono_ns() > deadline_ns).with_memory(memory);
-        let stop = CancelQueryOnDrop(control.clone());
-        let pool = self.coordinator.parts.pool.clone();
-        let helpers = Arc::new(PoolHelpers { pool: pool.clone(), net: Handle::current() });
-        let plan = run.plan.clone();
-        let mut output = run_on_pool(&*pool, move || match pushed.is_empty() {
-            true => plan.evaluate_sets(inputs, &control, helpers),
-            false => plan.evaluate_with_pushdown(inputs, pushed, &control, helpers),
-        })
-        .await??;
-        drop(stop);
+        let mut output = self.evaluate_inputs(run, inputs, pushed).await?;
         if thanos {
             output.warnings = bare_notes(&output.warnings);
             output.infos = bare_notes(&output.infos);
         }
         Ok((output, gaps, fetched_ns))
+    }
+
+    async fn evaluate_inputs(
+        &self,
+        run: &RunningQuery,
+        mut inputs: Vec<SelectedSeries>,
+        pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
+    ) -> Result<QueryOutput, QueryError> {
+        let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
+        let memory = Arc::new(self.coordinator.parts.memory.request());
+        let control = QueryControl::with_deadline(move || clock.mono_ns() > deadline_ns).with_memory(memory);
+        let _stop = CancelQueryOnDrop(control.clone());
+        let pool = self.coordinator.parts.pool.clone();
+        let helpers =
+            Arc::new(PoolHelpers { pool, net: Handle::current(), is_allowed: run.setup.is_parallel });
+        if run.setup.shards > 1
+            && pushed.is_empty()
+            && let [SelectedSeries::List(list)] = &mut inputs[..]
+            && let Some(labels) = run.plan.shard_labels()
+        {
+            return self.evaluate_shards(run, std::mem::take(list), labels, (control, helpers)).await;
+        }
+        let (plan, inputs) =
+            (run.plan.clone(), inputs.into_iter().map(SelectedSeries::into_series_set).collect());
+        let evaluate = move || match pushed.is_empty() {
+            true => plan.evaluate_sets(inputs, &control, helpers),
+            false => plan.evaluate_with_pushdown(inputs, pushed, &control, helpers),
+        };
+        Ok(self.run_on_pool(evaluate).await??)
     }
 
     fn select_params(&self, run: &RunningQuery, timeout: Duration) -> Vec<SelectParams> {
@@ -349,6 +346,7 @@ impl Querier {
                 exclude_local: run.exclude_local,
                 outside: run.terms.endpoint_options(),
                 pending: run.pending.clone(),
+                trace: run.setup.trace.clone(),
             }
         };
         selects.iter().map(select).collect()
@@ -534,7 +532,7 @@ impl Querier {
         }
     }
 
-    fn query_id(&self) -> String {
+    pub(super) fn query_id(&self) -> String {
         self.next_id.fetch_add(1, Ordering::Relaxed).to_string()
     }
 
@@ -550,21 +548,6 @@ impl Querier {
             false => Err(QueryError::Incomplete(gaps)),
         }
     }
-}
-
-/// A query with its permit.
-pub(super) struct RunningQuery {
-    view: Arc<ClusterView>,
-    exclude_local: bool,
-    resolution_ms: i64,
-    terms: QueryOptions,
-    id: String,
-    plan: Arc<QueryPlan>,
-    query: String,
-    params: QueryParams,
-    pub(super) deadline_ns: u64,
-    partial: bool,
-    pending: PendingRequests,
 }
 
 /// Cancels a query when its caller goes away.

@@ -25,6 +25,7 @@ use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
 use crate::request::fragment_limits::query_limit_text;
 use crate::request::missing_range::MissingRange;
+use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::samples::merge::{MergedList, MergedSeries, merge_lists};
@@ -69,7 +70,7 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Whether a select concerns any endpoint beside the cluster.
-    pub(crate) fn needs_endpoints(&self, select: &SelectParams) -> bool {
+    pub fn needs_endpoints(&self, select: &SelectParams) -> bool {
         endpoints::has_matching_endpoint(&self.endpoints, &self.parts.block_pool.own_labels(), select)
     }
 
@@ -98,6 +99,7 @@ impl Coordinator {
                 let _pending = select.pending.add(describe(&node, &scope));
                 (scope.bytes_max, scope.timeout) = (budget.remaining(), left());
                 scope.may_split &= !labels_only;
+                let begun = self.hedger.now_us();
                 let mut answer = if node.name == view.me {
                     let own = self.parts.select(&scope, select.matchers.clone(), own_form).await;
                     own.map_err(own_failure)?
@@ -107,6 +109,8 @@ impl Coordinator {
                         self.peers.select(&node, ring_hash, &scope, matchers, labels_only, (left(), budget));
                     asked.await.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?
                 };
+                let cost = SourceCost::of_response(&answer, self.micros_since(begun));
+                select.trace.add(&node.name, scope.source_kind(), cost);
                 let account = FragmentTrailer {
                     missing: std::mem::take(&mut answer.missing),
                     moved: std::mem::take(&mut answer.moved),
@@ -117,11 +121,19 @@ impl Coordinator {
         };
         let catalogue = self.parts.catalogue.load_full();
         let own = self.parts.block_pool.own_labels();
+        let begun = self.hedger.now_us();
         let outside = endpoints::select_series(&self.endpoints, &own, select, form, (budget, &catalogue));
         let (inside, (beside, missing)) = tokio::join!(self.run_rounds(view, select, &ask, false), outside);
         let (mut answers, mut gaps) = inside?;
         if let Some(e) = budget.no_memory() {
             return Err(e.into());
+        }
+        for answer in &beside {
+            select.trace.add(
+                &view.me,
+                "endpoints",
+                SourceCost::of_response(answer, self.micros_since(begun)),
+            );
         }
         answers.extend(beside);
         gaps.extend(missing);
@@ -192,6 +204,10 @@ impl Coordinator {
         Ok((all.into_iter().collect(), gaps))
     }
 
+    pub(crate) fn micros_since(&self, begun_us: u64) -> u64 {
+        self.hedger.now_us().saturating_sub(begun_us)
+    }
+
     /// Returns how much time is left for all rounds together.
     fn time_left(&self, select: &SelectParams) -> impl Fn() -> Duration + Send + Sync + use<'_> {
         let all = u64::try_from(endpoints::timeout_for(select).as_micros()).unwrap_or(u64::MAX);
@@ -200,7 +216,7 @@ impl Coordinator {
     }
 
     /// Whether a node should be avoided.
-    pub(crate) fn should_avoid(&self, m: &Member) -> bool {
+    pub fn should_avoid(&self, m: &Member) -> bool {
         self.peers.reachability().is_ejected(&m.name, m.generation) || self.hedger.should_avoid(&m.name)
     }
 
@@ -227,6 +243,7 @@ impl Coordinator {
         while !questions.is_empty() {
             let mut split = Vec::new();
             for (node, scope, result) in asking.send_all(&rounds, questions, &avoid).await {
+                trace_failure(select, &node, &scope, &result);
                 match result {
                     Ok((_, account)) if account.split > 0 => {
                         CoordinatorStats::count(&self.stats.split);
@@ -279,6 +296,22 @@ impl Coordinator {
 fn describe(node: &Member, scope: &FragmentRequest) -> String {
     let what = if scope.own { "data" } else { "blocks" };
     format!("{what} from {}", node.name)
+}
+
+fn trace_failure<T>(
+    select: &SelectParams,
+    node: &Member,
+    scope: &FragmentRequest,
+    result: &FragmentResult<T>,
+) {
+    let error = match result {
+        Ok((_, trailer)) => trailer.missing.first().map(|part| part.detail.clone()),
+        Err(e) => Some(e.message().to_owned()),
+    };
+    if error.is_some() {
+        let cost = SourceCost { requests: result.is_err().into(), error, ..SourceCost::default() };
+        select.trace.add(&node.name, scope.source_kind(), cost);
+    }
 }
 
 fn own_failure(e: QueryError) -> CallError {

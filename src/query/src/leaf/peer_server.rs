@@ -24,7 +24,9 @@ use crate::leaf::request_queue::RequestKind;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
 use crate::request::fragment_pb;
 use crate::request::peer_auth;
-use crate::request::peer_protocol::{HEALTH, MESSAGE_BYTES_MAX, health_report, overloaded_status, status};
+use crate::request::peer_protocol::{
+    FRONTEND, HEALTH, MESSAGE_BYTES_MAX, health_report, overloaded_status, status,
+};
 use crate::request::pushdown::PushdownResult;
 use crate::request::pushdown_pb;
 use crate::stats::CoordinatorStats;
@@ -215,6 +217,11 @@ impl Peer for PeerService {
         let kind = request.into_inner().kind;
         if kind == HEALTH {
             return Ok(Response::new(pb::ReportReply { body: health_report(&self.parts.health()) }));
+        }
+        if let Some(request) = kind.strip_prefix(FRONTEND) {
+            self.wait_until_caught_up().await?;
+            let body = self.reports.answer_frontend(request).await.map_err(Status::failed_precondition)?;
+            return Ok(Response::new(pb::ReportReply { body }));
         }
         let body =
             self.reports.report(&kind).ok_or_else(|| Status::not_found(format!("no report {kind:?}")))?;

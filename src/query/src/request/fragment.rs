@@ -41,6 +41,17 @@ pub struct FragmentRequest {
     pub timeout: Duration,
 }
 
+impl FragmentRequest {
+    /// What is read, as the statistics of a query call it.
+    pub(crate) fn source_kind(&self) -> &'static str {
+        match (self.own, self.whole_bucket || !self.blocks.is_empty()) {
+            (true, true) => "bucket",
+            (true, false) => "head",
+            (false, _) => "blocks",
+        }
+    }
+}
+
 /// Maximum number of shards of one fragment.
 pub const SHARDS_MAX: u32 = 64;
 

@@ -114,7 +114,7 @@ impl MissingRange {
 
 /// Joins ranges that touch and have the same reason, so that a query over many blocks gets few warnings. Returns them
 /// in time order.
-pub(crate) fn join_ranges(mut ranges: Vec<MissingRange>) -> Vec<MissingRange> {
+pub fn join_ranges(mut ranges: Vec<MissingRange>) -> Vec<MissingRange> {
     ranges.sort_by(|a, b| (&a.reason, a.from, a.until).cmp(&(&b.reason, b.from, b.until)));
     let mut joined: Vec<MissingRange> = Vec::with_capacity(ranges.len());
     for range in ranges {

@@ -15,4 +15,5 @@ pub mod pending_requests;
 pub mod pushdown;
 pub(crate) mod pushdown_pb;
 pub mod query_options;
+pub mod query_trace;
 pub mod select_params;

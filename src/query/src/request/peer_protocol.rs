@@ -10,6 +10,8 @@ use crate::request::error::QueryError;
 
 /// Maximum size of a message in both directions, bytes.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// Begins the kind of the reports that query frontends ask of each other. Earlier versions know no such report.
+pub(crate) const FRONTEND: &str = "frontend ";
 /// Metadata key that marks a refusal because too many requests are served.
 pub const OVERLOADED_HEADER: &str = "x-koios-full";
 /// Name of the report that health calls ask for.

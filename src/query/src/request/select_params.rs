@@ -7,6 +7,7 @@ use koios_store::ExternalLabelMode;
 
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::EndpointOptions;
+use crate::request::query_trace::QueryTrace;
 use crate::samples::sample_reader::SampleReader;
 
 /// The data that one select reads from all nodes together.
@@ -40,6 +41,8 @@ pub struct SelectParams {
     pub outside: EndpointOptions,
     /// The requests that are running, for the error when the time is over.
     pub pending: PendingRequests,
+    /// Receives where the data came from.
+    pub trace: QueryTrace,
 }
 
 impl Default for SelectParams {
@@ -60,6 +63,7 @@ impl Default for SelectParams {
             exclude_local: false,
             outside: EndpointOptions::default(),
             pending: PendingRequests::default(),
+            trace: QueryTrace::default(),
         }
     }
 }

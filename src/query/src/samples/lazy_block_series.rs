@@ -24,6 +24,15 @@ pub struct LazyBlockSeries {
 }
 
 impl LazyBlockSeries {
+    /// Number of the series, and their share of the block's bytes. Counting these would read the index once more.
+    pub(crate) fn approximate_size(&self) -> (u64, u64) {
+        let (block, series) = (self.block.block(), self.numbers.len() as u64);
+        let meta = block.meta();
+        let read = self.range.1.min(meta.max_time).saturating_sub(self.range.0.max(meta.min_time));
+        let share = read as f64 / meta.max_time.saturating_sub(meta.min_time).max(1) as f64;
+        (series, (block.bytes() as f64 * share * series as f64 / meta.stats.num_series.max(1) as f64) as u64)
+    }
+
     /// The series with these numbers, as far as their chunks overlap the inclusive range. The block must not add
     /// labels to them.
     pub fn new(block: SharedBlock, numbers: Vec<u32>, range: (i64, i64)) -> Self {

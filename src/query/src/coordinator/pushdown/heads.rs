@@ -20,6 +20,7 @@ use crate::coordinator::select::Coordinator;
 use crate::leaf::head_copies::{merged, rows, window};
 use crate::request::error::QueryError;
 use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
+use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
 use crate::traits::{run_cancellable, run_on_pool};
 
@@ -87,7 +88,8 @@ impl Coordinator {
             let choice = own_choice.await.map_err(|_| nothing())?;
             self.parts.answer(request, held, choice).await.map_err(|e| e.to_string())
         };
-        let talks = join_all(talks);
+        let names: Vec<&String> = others().map(|f| &f.node.name).chain([&view.me]).collect();
+        let (talks, begun) = (join_all(talks), self.hedger.now_us());
         let (_, (others, own)) = join(choosing, join(talks, own)).await;
         let others = others.into_iter().map(|a| a.map_err(|e| e.message().to_owned()));
         let answers: Result<Vec<HeadAnswer>, String> = others.chain([own]).collect();
@@ -95,6 +97,9 @@ impl Coordinator {
             Ok(answers) => self.joined(request, answers).await,
             Err(why) => Err(why),
         };
+        for (name, rows) in names.into_iter().zip(rows.iter().flatten()) {
+            select.trace.add(name, "pushdown", SourceCost::of_rows(rows, &[], self.micros_since(begun)));
+        }
         Some(rows.map_err(|why| declined(&why)).ok())
     }
 

@@ -25,6 +25,7 @@ use crate::coordinator::fragment_plan;
 use crate::coordinator::select::Coordinator;
 use crate::request::fragment::{FragmentRequest, FragmentShard, SeriesForm};
 use crate::request::pushdown::{PushdownRequest, steps};
+use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
 use crate::stats::CoordinatorStats;
 
@@ -149,7 +150,13 @@ impl Coordinator {
                 ..select.fragment(false, cover.clone(), false)
             };
             let request = PushdownRequest { scope, ..request.clone() };
-            async move { self.push_down_to(view, &node, &request, select.timeout).await }
+            async move {
+                let begun = self.hedger.now_us();
+                let rows = self.push_down_to(view, &node, &request, select.timeout).await?;
+                let cost = SourceCost::of_rows(&rows, &request.scope.blocks, self.micros_since(begun));
+                select.trace.add(&node.name, "pushdown", cost);
+                Some(rows)
+            }
         });
         let rows: Option<Vec<PushdownRows>> = join_all(asks).await.into_iter().collect();
         // A new block may have samples that a head dropped meanwhile.

@@ -1,0 +1,139 @@
+//! Decides which waiting query runs next. Pure.
+//!
+//! Tenants take turns, and so do the callers of a tenant: next is who has the fewest running queries, then who was
+//! served longest ago. Heavy queries leave a quarter of the slots to others.
+
+use std::collections::{HashMap, VecDeque};
+
+use koios_query::traits::QueryClass;
+
+/// Most queries that wait for a slot. As many more may wait for callers that have few.
+pub const WAITERS_MAX: usize = 2048;
+/// Up to this many waiting queries of a caller are few.
+const FEW: usize = 64;
+
+/// What a tenant or a caller has got.
+#[derive(Clone, Copy, Default)]
+struct SlotUse {
+    running: usize,
+    heavy: usize,
+    last_start: u64,
+}
+
+/// All tenants, a tenant, or a caller of a tenant.
+type SlotUser = (Option<u64>, Option<u64>);
+
+fn users(class: &QueryClass) -> [SlotUser; 3] {
+    [(None, None), (Some(class.tenant), None), (Some(class.tenant), Some(class.caller))]
+}
+
+/// Waiting queries, each with a `T`, and the use of the slots.
+pub(super) struct FairQueue<T> {
+    places: usize,
+    starts: u64,
+    uses: HashMap<SlotUser, SlotUse>,
+    waiting: VecDeque<(QueryClass, T)>,
+}
+
+impl<T> FairQueue<T> {
+    pub fn new(places: usize) -> Self {
+        Self { places: places.max(1), starts: 0, uses: HashMap::new(), waiting: VecDeque::new() }
+    }
+
+    /// Adds a query. Returns false if too many wait.
+    pub fn push(&mut self, class: QueryClass, query: T) -> bool {
+        let own = || self.waiting.iter().filter(|(other, _)| users(other) == users(&class)).count();
+        let has_room =
+            self.waiting.len() < WAITERS_MAX || (self.waiting.len() < 2 * WAITERS_MAX && own() < FEW);
+        if has_room {
+            self.waiting.push_back((class, query));
+        }
+        has_room
+    }
+
+    /// Removes waiting queries that are not wanted any more.
+    pub fn retain(&mut self, is_wanted: impl Fn(&T) -> bool) {
+        self.waiting.retain(|(_, query)| is_wanted(query));
+    }
+
+    /// The next query that may run. It has its slot until `release`.
+    pub fn pop(&mut self) -> Option<(QueryClass, T)> {
+        let of = |user: SlotUser| self.uses.get(&user).copied().unwrap_or_default();
+        if of((None, None)).running >= self.places {
+            return None;
+        }
+        let mut previous = None;
+        // Of equal neighbours only the first can be next.
+        let firsts = self
+            .waiting
+            .iter()
+            .enumerate()
+            .filter(|(_, (class, _))| previous.replace(*class) != Some(*class));
+        let ranks = firsts.filter_map(|(at, (class, _))| {
+            let [all, tenant, caller] = users(class).map(of);
+            let may_run = class.tenant_max.is_none_or(|most| tenant.running < most)
+                && class
+                    .heavy_max
+                    .is_none_or(|most| caller.heavy < most && all.heavy < self.places - self.places / 4);
+            may_run.then_some((tenant.running, tenant.last_start, caller.running, caller.last_start, at))
+        });
+        let (.., at) = ranks.min()?;
+        let (class, query) = self.waiting.remove(at)?;
+        self.starts += 1;
+        for user in users(&class) {
+            let used = self.uses.entry(user).or_default();
+            used.running += 1;
+            used.heavy += usize::from(class.heavy_max.is_some());
+            used.last_start = self.starts;
+        }
+        Some((class, query))
+    }
+
+    /// Frees the slot of a query.
+    pub fn release(&mut self, class: &QueryClass) {
+        for user in users(class) {
+            self.uses.entry(user).and_modify(|used| {
+                used.running -= 1;
+                used.heavy -= usize::from(class.heavy_max.is_some());
+            });
+        }
+        if self.waiting.is_empty() || self.uses.len() > 4 * WAITERS_MAX {
+            self.uses.retain(|_, used| used.running > 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn class(tenant: u64, caller: u64) -> QueryClass {
+        QueryClass { tenant, caller, ..QueryClass::default() }
+    }
+
+    #[test]
+    fn tenants_and_their_callers_take_turns() {
+        let mut queue = FairQueue::new(1);
+        for (tenant, caller, name) in [(1, 1, 'a'), (1, 2, 'b'), (2, 1, 'x')] {
+            (0..3).for_each(|_| assert!(queue.push(class(tenant, caller), name)));
+        }
+        let mut order = String::new();
+        while let Some((class, name)) = queue.pop() {
+            assert!(queue.pop().is_none());
+            order.push(name);
+            queue.release(&class);
+        }
+        assert_eq!(order, "axbxaxbab");
+    }
+
+    #[test]
+    fn a_flood_leaves_slots_and_room_in_the_queue_to_others() {
+        for (heavy_max, tenant_max, slots) in [(Some(99), None, 15), (Some(2), None, 2), (None, Some(3), 3)] {
+            let mut queue = FairQueue::new(20);
+            while queue.push(QueryClass { heavy_max, tenant_max, ..class(1, 1) }, "flood") {}
+            assert!(queue.push(class(2, 2), "small"));
+            let started: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(_, name)| name).collect();
+            assert_eq!((started.len(), started[1]), (slots + 1, "small"));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Results on disk, in Memcached and in Redis outlast a node, but not a deletion.
+
+use koios_cluster_tests::binary::peer;
+use koios_cluster_tests::peers::{self, PeerProcess};
+use koios_cluster_tests::{certs, free_ports, scratch};
+
+use super::*;
+
+async fn server(program: &str, port: u16, flags: &str) -> PeerProcess {
+    let process = peers::start(program, port, &flags.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    let connect =
+        || async { tokio::net::TcpStream::connect(("127.0.0.1", port)).await.map_err(|e| e.to_string()) };
+    until("it listens", PATIENCE, connect).await;
+    process
+}
+
+/// Asks a panel, and waits until what was evaluated for it is in the tier.
+async fn evaluated(node: &Node, panel: Panel<'_>) -> i64 {
+    let writes = counter(node, "cache_writes").await;
+    let steps = panel.evaluated(node).await;
+    let is_written = || async {
+        (steps == 0 || counter(node, "cache_writes").await > writes).then_some(()).ok_or_else(|| node.log())
+    };
+    until("it is written", PATIENCE, is_written).await;
+    steps
+}
+
+async fn check(root: &Path, flag: String, server: Option<PeerProcess>) {
+    (0..6).for_each(|n| write_block(root, n));
+    let spec = over_blocks("n", root).arg(flag);
+    let restart = async |steps: i64| {
+        let node = started(&spec).await;
+        // A query does not wait for a slow first connection.
+        evaluated(&node, Panel(&format!("m + {steps}"), START_MS, START_MS, MINUTE)).await;
+        assert_eq!(evaluated(&node, OVER_BLOCKS).await, steps);
+        node
+    };
+    drop(restart(72).await);
+    delete(&restart(0).await, "m{host='05'}", (START_MS + 2 * HOUR, START_MS + 3 * HOUR)).await;
+    let node = restart(13).await;
+    if let Some(mut server) = server {
+        server.kill();
+        Panel("max(m)", START_MS, START_MS + HOUR, MINUTE).until_cached(&node).await;
+        assert!(node.log().contains("queries go on without it") && !node.log().contains("hunter2"));
+    }
+}
+
+#[tokio::test]
+async fn on_disk() {
+    check(scratch().path(), "--query.cache-disk-size=1MB".to_owned(), None).await;
+}
+
+#[tokio::test]
+async fn in_memcached() {
+    if !peer("memcached") {
+        return;
+    }
+    let (dir, [port]) = (scratch(), free_ports());
+    let memcached = server("memcached", port, &format!("-u nobody -l 127.0.0.1 -p {port}")).await;
+    let file = dir.path().join("cache.yml");
+    std::fs::write(
+        &file,
+        format!(
+            "\u{feff}type: MEMCACHED\r\nconfig:\r\n  addresses: [dns+127.0.0.1:{port}]\r\n  timeout: 5s\r\n"
+        ),
+    )
+    .unwrap();
+    check(
+        dir.path(),
+        format!("--query-range.response-cache-config-file={}", file.display()),
+        Some(memcached),
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn in_redis_with_tls_a_password_and_a_sentinel() {
+    if !peer("redis-server") {
+        return;
+    }
+    let (dir, [port, watching]) = (scratch(), free_ports());
+    certs::authority(dir.path(), "r");
+    let d = dir.path().display();
+    let tls = format!(
+        "--dir {d} --bind 127.0.0.1 --port 0 --tls-replication yes --tls-cert-file {d}/r.pem --tls-key-file {d}/r.key \
+         --tls-ca-cert-file {d}/r-ca.pem --tls-port"
+    );
+    let redis = server("redis-server", port, &format!("{tls} {port} --requirepass hunter2")).await;
+    std::fs::write(dir.path().join("s.conf"), format!("sentinel monitor main 127.0.0.1 {port} 1\n")).unwrap();
+    let _sentinel =
+        server("redis-server", watching, &format!("{d}/s.conf --sentinel {tls} {watching}")).await;
+    let flag = format!(
+        "--query-range.response-cache-config={{type: redis, config: {{addr: '127.0.0.1:{watching}', master_name: main, db: 2, \
+         password: hunter2, tls_enabled: true, tls_config: {{ca_file: {d}/r-ca.pem, cert_file: {d}/r.pem, key_file: {d}/r.key}}}}}}"
+    );
+    check(dir.path(), flag, Some(redis)).await;
+}

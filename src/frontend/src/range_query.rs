@@ -1,0 +1,250 @@
+//! Answers a range query from cached steps and new ones, and stores the result.
+//!
+//! The version of the data is read before and after the evaluation, and a step is stored only if both agree. An answer
+//! for which a source failed is not stored, even if it is complete: another replica may have other values.
+
+use std::ops::Range;
+
+use koios_model::Matcher;
+use koios_promql::{EvalError, MatrixSeries, QueryOutput, QueryParams, QueryValue, summarizes_steps};
+use koios_query::request::missing_range::join_ranges;
+use koios_query::{PreparedQuery, QueryError, QueryResponse, SourceCost};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::cache::CacheKey;
+use crate::cache::extent::{Annotations, CachedSteps, Extent, ExtentQuestion};
+use crate::execution::{Execution, matrix};
+use crate::records::running::QueryKind;
+use crate::splitting::{interval, runs, split};
+use crate::steps::{join, memory_bytes};
+use crate::version::{DataVersion, VersionRequest};
+
+/// More windows than this count as one from the first to the last.
+const WINDOWS_MAX: usize = 16;
+/// Larger results are joined on the compute pool, bytes.
+const SMALL_BYTES: u64 = 1 << 20;
+
+/// How a query is cached.
+struct CachePlan {
+    request: VersionRequest,
+    version: DataVersion,
+    /// Steps by which parts overlap, so that subqueries are also evaluated between two parts.
+    margin: usize,
+    /// Hash of the text, on which the positions in annotations depend.
+    text: u64,
+}
+
+impl CachePlan {
+    fn window_ms(&self) -> i64 {
+        self.request.windows.iter().map(|(back, ahead)| ahead.saturating_sub(*back)).max().unwrap_or(0)
+    }
+}
+
+fn hull(ranges: impl Iterator<Item = (i64, i64)>) -> Option<(i64, i64)> {
+    ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+}
+
+impl Execution<'_> {
+    pub async fn answer_with_cache(&mut self, normalized: &str) -> Result<QueryResponse, QueryError> {
+        let plan = match self.cache_plan(normalized).await {
+            Ok(plan) => plan,
+            Err(why) => {
+                self.work.cache.bypassed = Some(why);
+                self.admit(1.0).await?;
+                return self.evaluate_whole().await;
+            }
+        };
+        let (frontend, key, count) = (self.frontend, plan.request.key, self.steps.count());
+        let wants_stats = self.running.caller.wants_stats;
+        let question =
+            ExtentQuestion { steps: self.steps, version: &plan.version, text: plan.text, wants_stats };
+        let (cached, _evaluating) =
+            frontend.lookup(key, &question, (self.patience(), self.time_left() / 4)).await;
+        if let Some(cached) = cached.as_ref().filter(|cached| cached.count == count)
+            && let Some((response, _)) =
+                self.join_parts(Some(cached), Vec::new(), Annotations::default()).await?
+        {
+            return Ok(response);
+        }
+        let cached = cached.filter(|cached| cached.count < count);
+        let length = |steps: usize| steps as f64 * self.steps.step as f64 + plan.window_ms() as f64;
+        let share = length(count - cached.as_ref().map_or(0, |cached| cached.count)) / length(count);
+        self.admit(share).await?;
+        let (response, notes) = match self.answer_in_parts(&plan, cached.as_ref()).await? {
+            Some(joined) => joined,
+            None => {
+                let (response, mut notes) = (self.evaluate_whole().await?, Annotations::default());
+                notes.add(&response.output, self.steps.times(&(0..count)));
+                (response, notes)
+            }
+        };
+        self.store(&plan, &response, notes, cached.map_or(0, |cached| cached.extent.unsaved_steps)).await;
+        Ok(response)
+    }
+
+    async fn cache_plan(&self, normalized: &str) -> Result<CachePlan, String> {
+        let (PreparedQuery { request, plan, params, resolution_ms, .. }, steps) = (self.query, self.steps);
+        let obstacles = [
+            (self.running.kind != QueryKind::Range || !steps.is_valid(), "only range queries are cached"),
+            (self.running.caller.no_store, "the request has Cache-Control: no-store"),
+            (!request.terms.stores.is_empty(), "the request has storeMatch[]"),
+            (plan.selects().is_empty(), "the query reads no data"),
+            (self.time_left().is_zero(), "its time is over"),
+        ];
+        if let Some((_, why)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+            return Err(why.to_owned());
+        }
+        let names_range = ["start()", "end()", "range()"].iter().any(|call| normalized.contains(call));
+        let found = plan.step_windows().filter(|_| !names_range).unwrap_or_default();
+        let (mut windows, margin) = (found.windows, usize::from(found.has_subquery));
+        windows.iter_mut().for_each(|(back, _)| *back = back.saturating_sub(steps.step * margin as i64));
+        if windows.len() > WINDOWS_MAX {
+            windows = Vec::from_iter(hull(windows.into_iter()));
+        }
+        let of_windows =
+            windows.iter().map(|w| (steps.start.saturating_add(w.0), steps.end.saturating_add(w.1)));
+        let range = hull(plan.selects().iter().map(|s| (s.min_time_ms, s.max_time_ms)).chain(of_windows))
+            .unwrap_or_default();
+        let aligned =
+            QueryParams { start_ms: steps.start.rem_euclid(steps.step), end_ms: 0, ..params.clone() };
+        let options = (&request.terms, resolution_ms, &self.frontend.querier.limits().replica_labels);
+        let key =
+            CacheKey::of(&format!("{:?} {aligned:?} {options:?} {normalized}", self.running.caller.tenant));
+        let text = xxh3_64(request.query.as_bytes());
+        let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
+        Ok(CachePlan { version: self.version(&request).await?, request, margin, text })
+    }
+
+    async fn version(&self, request: &VersionRequest) -> Result<DataVersion, String> {
+        let selectors: Vec<&[Matcher]> = self.query.plan.selects().iter().map(|s| &s.matchers[..]).collect();
+        self.frontend.version(&self.setup.view, request, &selectors, self.patience()).await
+    }
+
+    /// The runs of steps to evaluate. A query that is over a limit on what it reads is not split to get below it.
+    fn parts(&self, plan: &CachePlan, cached: Option<&CachedSteps>) -> Vec<Range<usize>> {
+        let all = || std::iter::once(0..self.steps.count()).collect();
+        let missing: Vec<Range<usize>> = cached.map_or_else(all, |cached| runs(&cached.is_cached, false));
+        let (total, limits) =
+            (self.cost.as_ref().map(|cost| cost.total).unwrap_or_default(), self.frontend.querier.limits());
+        let may_split = total.samples <= limits.fetch_samples_max && total.series <= limits.engine.series_max;
+        match interval(&self.frontend.settings, self.steps, total.samples, plan.window_ms())
+            .filter(|_| may_split)
+        {
+            Some(interval) => missing.into_iter().flat_map(|run| split(self.steps, run, interval)).collect(),
+            None => missing,
+        }
+    }
+
+    /// Evaluates the steps that are not cached. `None` if only one evaluation of all steps gives the exact answer.
+    async fn answer_in_parts(
+        &mut self,
+        plan: &CachePlan,
+        cached: Option<&CachedSteps>,
+    ) -> Result<Option<(QueryResponse, Annotations)>, QueryError> {
+        let parts = self.parts(plan, cached);
+        if plan.version.steps.is_empty()
+            || self.running.caller.wants_stats
+            || (cached.is_none() && parts.len() == 1)
+        {
+            return Ok(None);
+        }
+        let widen = |run: &Range<usize>| {
+            run.start.saturating_sub(plan.margin)..(run.end + plan.margin).min(self.steps.count())
+        };
+        let evaluated: Vec<Range<usize>> = parts.iter().map(widen).collect();
+        let responses = match self.evaluate_parts(&evaluated).await {
+            // Which of several errors is told depends on the range.
+            Err(QueryError::Eval(EvalError::Execution(_))) => return Ok(None),
+            other => other?,
+        };
+        let mut notes = Annotations::default();
+        evaluated.iter().zip(&responses).for_each(|(run, r)| notes.add(&r.output, self.steps.times(run)));
+        if notes.infos.keys().any(|note| summarizes_steps(note)) {
+            return Ok(None);
+        }
+        self.join_parts(cached, parts.into_iter().zip(responses).collect(), notes).await
+    }
+
+    /// `None` if it is not known whether an annotation of the cached result belongs to the steps that are taken.
+    async fn join_parts(
+        &mut self,
+        cached: Option<&CachedSteps>,
+        mut parts: Vec<(Range<usize>, QueryResponse)>,
+        mut notes: Annotations,
+    ) -> Result<Option<(QueryResponse, Annotations)>, QueryError> {
+        let (steps, querier) = (self.steps, &self.frontend.querier);
+        let old_bytes = cached.map_or(0, |cached| memory_bytes(&cached.extent.series));
+        let bytes = old_bytes + parts.iter().map(|(_, r)| memory_bytes(matrix(&r.output))).sum::<u64>();
+        // Without memory for the copy, the plain evaluation waits for it or says what is missing.
+        if cached.is_some_and(|cached| !notes.add_cached(cached, steps))
+            || querier.coordinator().parts.memory.request().add(bytes).is_err()
+        {
+            return Ok(None);
+        }
+        let gaps = join_ranges(parts.iter_mut().flat_map(|(_, r)| std::mem::take(&mut r.gaps)).collect());
+        let old = cached.map(|cached| (runs(&cached.is_cached, true), cached.extent.clone()));
+        let work = move || {
+            let old = old
+                .iter()
+                .flat_map(|(runs, extent)| runs.iter().map(|run| (run.clone(), &extent.series[..])));
+            join(steps, parts.iter().map(|(run, r)| (run.clone(), matrix(&r.output))).chain(old).collect())
+        };
+        let series = if bytes <= SMALL_BYTES { work() } else { querier.run_on_pool(work).await? };
+        self.check_size(series.iter().map(MatrixSeries::weight).sum())?;
+        if let Some(cached) = cached {
+            self.work.cache.cached_steps = cached.count;
+            let series = cached.extent.series.len() as u64;
+            let cost = SourceCost {
+                requests: 1,
+                series,
+                bytes: old_bytes,
+                micros: cached.micros,
+                ..SourceCost::default()
+            };
+            self.running.trace.add(cached.source.as_ref().unwrap_or(&self.setup.view.me), "cache", cost);
+        }
+        let output = QueryOutput {
+            value: QueryValue::Matrix(series),
+            warnings: notes.warnings.keys().cloned().collect(),
+            infos: notes.infos.keys().cloned().collect(),
+            stats: cached.and_then(|cached| cached.extent.stats).unwrap_or(self.work.stats),
+        };
+        Ok(Some((QueryResponse { output, gaps, timings: self.work.timings }, notes)))
+    }
+
+    async fn store(
+        &mut self,
+        plan: &CachePlan,
+        response: &QueryResponse,
+        notes: Annotations,
+        unsaved_steps: usize,
+    ) {
+        let (series, cache) = (matrix(&response.output), &self.frontend.cache);
+        if !cache.takes(memory_bytes(series)) {
+            self.work.cache.bypassed = Some("the result is too large for --query.cache-size".to_owned());
+            return;
+        }
+        if !response.gaps.is_empty() || self.running.trace.has_failures() {
+            return;
+        }
+        let Ok(after) = self.version(&plan.request).await else { return };
+        let agreed = |(before, after): (&u64, &u64)| if before == after { *before } else { 0 };
+        let mut versions: Vec<u64> = plan.version.steps.iter().zip(&after.steps).map(agreed).collect();
+        if notes.infos.keys().any(|note| summarizes_steps(note)) {
+            versions.clear();
+        }
+        let used = &self.work.cache;
+        let is_one_evaluation = used.parts == 1 && used.cached_steps == 0 && self.setup.shards <= 1;
+        let extent = Extent {
+            steps: self.steps,
+            versions,
+            whole_version: agreed((&plan.version.whole, &after.whole)),
+            text: plan.text,
+            series: series.to_vec(),
+            notes,
+            stats: is_one_evaluation.then_some(response.output.stats),
+            unsaved_steps: unsaved_steps + used.steps - used.cached_steps,
+        };
+        cache.store(plan.request.key, extent);
+    }
+}

@@ -1,0 +1,167 @@
+//! The queries that wait or run on this node, in memory and in the file `queries.active`.
+//!
+//! The file is a JSON list as in Prometheus. A thread of its own writes it, so that a disk that hangs delays no query. It
+//! is at most `PAUSE` behind, and is not synced: it is for a process that dies, not for a machine.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Duration;
+
+use koios_model::Clock;
+use koios_query::QueryTrace;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::{SHOWN_MAX, shortened};
+use crate::caller::Caller;
+use crate::peers::StopOutcome;
+
+/// Time between two writes of the file.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Most queries that a node lists, and that it writes to the file. The oldest come first.
+const LISTED_MAX: usize = 1000;
+const WRITTEN_MAX: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum QueryKind {
+    Instant,
+    Range,
+    Labels,
+    Series,
+    Rule,
+}
+
+pub(crate) struct RunningQuery {
+    id: u64,
+    pub kind: QueryKind,
+    pub text: String,
+    /// Start, end and step, milliseconds.
+    pub times: (i64, i64, i64),
+    pub caller: Caller,
+    pub started_ms: i64,
+    pub started_ns: u64,
+    pub trace: QueryTrace,
+    pub is_waiting: AtomicBool,
+    pub stop: Notify,
+}
+
+pub(crate) struct RunningQueries {
+    queries: Mutex<BTreeMap<u64, Arc<RunningQuery>>>,
+    /// Begins at a random number, so that ids differ between nodes and processes.
+    next_id: AtomicU64,
+    changed: SyncSender<()>,
+}
+
+/// Logs the queries in the file. What follows the list is the rest of a longer one.
+fn log_unfinished(path: &Path) {
+    let bytes = std::fs::read(path).unwrap_or_default();
+    let list = serde_json::Deserializer::from_slice(&bytes).into_iter::<Vec<Value>>().next();
+    if let Some(queries) = list.and_then(Result::ok).filter(|queries| !queries.is_empty()).map(Value::Array) {
+        tracing::warn!(%queries, "these queries did not finish in the last run of this node");
+    }
+}
+
+impl RunningQueries {
+    pub fn start(path: PathBuf) -> Arc<Self> {
+        log_unfinished(&path);
+        let (changed, changes) = sync_channel(1);
+        let next_id = AtomicU64::new(RandomState::new().hash_one(0) >> 1);
+        let running = Arc::new(Self { queries: Mutex::default(), next_id, changed });
+        // A new file, because a Prometheus may have the old one mapped.
+        let _ = std::fs::remove_file(&path);
+        let source = Arc::downgrade(&running);
+        let write = move |file: File| {
+            while let Some(text) = source.upgrade().map(|running| running.file_text()) {
+                let _ = file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_len(text.len() as u64));
+                std::thread::sleep(PAUSE);
+                let _ = changes.recv();
+            }
+        };
+        let thread = std::thread::Builder::new().name("active-queries".to_owned()).stack_size(256 << 10);
+        if let Err(e) = File::create(&path).and_then(|file| thread.spawn(move || write(file))) {
+            tracing::warn!(file = %path.display(), err = %e, "running queries are not written to the file");
+        }
+        running
+    }
+
+    fn oldest(&self, most: usize) -> Vec<Arc<RunningQuery>> {
+        self.queries.lock().values().take(most).cloned().collect()
+    }
+
+    fn file_text(&self) -> String {
+        let entry = |q: Arc<RunningQuery>| json!({ "query": shortened(&q.text, 1000), "timestamp_sec": q.started_ms / 1000, "caller": q.caller.name() });
+        Value::from_iter(self.oldest(WRITTEN_MAX).into_iter().map(entry)).to_string()
+    }
+
+    pub fn add(
+        &self,
+        kind: QueryKind,
+        text: &str,
+        times: (i64, i64, i64),
+        caller: Caller,
+        clock: &dyn Clock,
+    ) -> Arc<RunningQuery> {
+        let query = Arc::new(RunningQuery {
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
+            kind,
+            text: text.to_owned(),
+            times,
+            caller,
+            started_ms: clock.now_ms(),
+            started_ns: clock.mono_ns(),
+            trace: QueryTrace::default(),
+            is_waiting: matches!(kind, QueryKind::Instant | QueryKind::Range).into(),
+            stop: Notify::new(),
+        });
+        self.queries.lock().insert(query.id, query.clone());
+        let _ = self.changed.try_send(());
+        query
+    }
+
+    pub fn remove(&self, query: &RunningQuery) {
+        self.queries.lock().remove(&query.id);
+        let _ = self.changed.try_send(());
+    }
+
+    pub fn stop(&self, id: &str, even_rules: bool) -> StopOutcome {
+        match u64::from_str_radix(id, 16).ok().and_then(|id| self.queries.lock().get(&id).cloned()) {
+            None => StopOutcome::NotFound,
+            Some(query) if query.kind == QueryKind::Rule && !even_rules => StopOutcome::IsRule,
+            Some(query) => {
+                query.stop.notify_one();
+                StopOutcome::Stopped
+            }
+        }
+    }
+
+    /// The entries of `/api/v1/cluster/queries`.
+    pub fn list(&self, node: &str, now_ns: u64) -> Vec<Value> {
+        let seconds = |ms: i64| ms as f64 / 1000.0;
+        let entry = |q: Arc<RunningQuery>| {
+            json!({
+                "id": format!("{:016x}", q.id),
+                "node": node,
+                "kind": q.kind,
+                "query": shortened(&q.text, SHOWN_MAX),
+                "start": seconds(q.times.0),
+                "end": seconds(q.times.1),
+                "step": seconds(q.times.2),
+                "state": if q.is_waiting.load(Ordering::Relaxed) { "waiting" } else { "running" },
+                "startedAt": seconds(q.started_ms),
+                "seconds": now_ns.saturating_sub(q.started_ns) as f64 / 1e9,
+                "fetchedBytes": q.trace.fetched_bytes(),
+                "caller": q.caller,
+            })
+        };
+        self.oldest(LISTED_MAX).into_iter().map(entry).collect()
+    }
+}

@@ -1,0 +1,94 @@
+//! Where the data of one query came from, and what each source cost. Bound: one entry for each node and kind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use koios_model::BlockId;
+use koios_promql::PushdownRows;
+use parking_lot::Mutex;
+
+use crate::request::fragment::{DataPart, FragmentResponse};
+
+/// Most blocks that are named for one source.
+const BLOCKS_MAX: usize = 64;
+
+/// What a query got from one source.
+#[derive(Clone, Debug, Default)]
+pub struct SourceCost {
+    /// Some of the blocks that were read.
+    pub blocks: BTreeSet<BlockId>,
+    /// Number of requests.
+    pub requests: u64,
+    /// Series, or rows of a pushdown, in all responses.
+    pub series: u64,
+    /// Size of their chunks or rows.
+    pub bytes: u64,
+    /// Duration of all requests together, microseconds.
+    pub micros: u64,
+    /// Why the last failed request failed.
+    pub error: Option<String>,
+}
+
+impl SourceCost {
+    pub(crate) fn of_response(response: &FragmentResponse, micros: u64) -> Self {
+        let chunks = response.series.iter().flat_map(|s| &s.chunks);
+        let (series, bytes) = response.picked.as_ref().map_or((0, 0), |lazy| lazy.approximate_size());
+        let block = |part: &DataPart| if let DataPart::Block(id) = part { Some(*id) } else { None };
+        Self {
+            blocks: response.served.iter().filter_map(block).take(BLOCKS_MAX).collect(),
+            requests: 1,
+            series: series + response.series.len() as u64,
+            bytes: bytes + chunks.map(|c| c.data.len() as u64).sum::<u64>(),
+            micros,
+            error: None,
+        }
+    }
+
+    pub(crate) fn of_rows(rows: &PushdownRows, blocks: &[BlockId], micros: u64) -> Self {
+        Self {
+            blocks: blocks.iter().copied().collect(),
+            requests: 1,
+            series: rows.rows.len() as u64,
+            bytes: rows.rows.iter().map(|row| 8 * row.values.len() as u64).sum(),
+            micros,
+            error: None,
+        }
+    }
+}
+
+/// Costs by node and kind of source.
+pub type QuerySources = BTreeMap<(String, &'static str), SourceCost>;
+
+/// The sources of one query. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct QueryTrace(Arc<Mutex<QuerySources>>);
+
+impl QueryTrace {
+    /// Adds to the cost of a source.
+    pub fn add(&self, node: &str, kind: &'static str, cost: SourceCost) {
+        let mut sources = self.0.lock();
+        let sum = sources.entry((node.to_owned(), kind)).or_default();
+        let room = BLOCKS_MAX - sum.blocks.len();
+        sum.blocks.extend(cost.blocks.into_iter().take(room));
+        sum.requests += cost.requests;
+        sum.series += cost.series;
+        sum.bytes += cost.bytes;
+        sum.micros += cost.micros;
+        sum.error = cost.error.or(sum.error.take());
+    }
+
+    /// All sources so far.
+    pub fn sources(&self) -> QuerySources {
+        self.0.lock().clone()
+    }
+
+    /// Bytes that were read from heads, blocks and endpoints so far.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.0.lock().iter().filter(|((_, kind), _)| *kind != "cache").map(|(_, cost)| cost.bytes).sum()
+    }
+
+    /// Whether a source failed. The answer may be complete nevertheless, with the samples of another replica.
+    pub fn has_failures(&self) -> bool {
+        self.0.lock().values().any(|cost| cost.error.is_some())
+    }
+}
