@@ -35,7 +35,7 @@ async fn every_node_knows_the_alertmanagers() {
             { "path_prefix": "http", "http_sd_configs": [{ "url": format!("http://{}", server.addr), "refresh_interval": "2s" }] },
             { "static_configs": groups, "relabel_configs": [{ "action": "drop" }] },
         ]);
-        write("koios.yml", &json!({ "alerting": { "alertmanagers": sets } }).to_string())
+        write("first.yml", &json!({ "alerting": { "alertmanagers": sets } }).to_string())
     };
     let thanos = |prefix: &str| {
         write(
