@@ -19,6 +19,7 @@ pub mod certs;
 pub mod exporter;
 pub mod generate;
 pub mod http_recorder;
+pub mod kubernetes;
 pub mod netns;
 pub mod node;
 pub mod peers;

@@ -141,6 +141,18 @@ pub fn victoria_metrics(data: &Path) -> PeerProcess {
     start("victoria-metrics", port, &args)
 }
 
+/// Starts `victoria-metrics` with the scrape jobs of a configuration file.
+pub fn victoria_metrics_scraping(data: &Path, config: &Path) -> PeerProcess {
+    let [port] = free_ports();
+    let args = [
+        format!("-httpListenAddr=127.0.0.1:{port}"),
+        format!("-storageDataPath={}", data.display()),
+        format!("-promscrape.config={}", config.display()),
+        "-promscrape.kubernetesSDCheckInterval=1s".to_owned(),
+    ];
+    start("victoria-metrics", port, &args)
+}
+
 /// Starts an S3 server (moto) with a bucket `koios`.
 pub async fn s3() -> PeerProcess {
     let [port] = free_ports();

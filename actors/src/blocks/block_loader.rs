@@ -28,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::actix_ext::ExitGuard;
-use crate::scrape::http_sd_sources::RequestReport;
+use crate::scrape::polled_sources::RequestReport;
 
 /// Most messages: none are sent.
 pub const BOUND: usize = 1;

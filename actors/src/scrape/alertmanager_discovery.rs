@@ -4,7 +4,7 @@
 //! Each node looks up addresses with a prefix of Thanos (`dns+`, `dnssrv+`, `dnssrvnoa+`) itself, and keeps the last
 //! result while the lookup fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl AlertmanagerDiscovery {
                 old.iter().position(|set| Arc::ptr_eq(&set.config, &config)).map(|i| old.swap_remove(i));
             has_new |= kept.is_none();
             self.sets.push(kept.unwrap_or_else(|| DiscoveredSet {
-                sources: JobSources::new(Arc::new(config.targets.clone())),
+                sources: JobSources::new(Arc::new(config.targets.clone()), setup),
                 config,
                 last: DiscoveredGroups::default(),
                 lookups: BTreeMap::new(),
@@ -59,9 +59,9 @@ impl AlertmanagerDiscovery {
         self.sets.iter().map(|set| &set.config.targets)
     }
 
-    pub fn poll(&mut self, setup: &DiscoverySetup) {
+    pub fn poll(&mut self, setup: &DiscoverySetup, warnings: &mut BTreeSet<String>) {
         for set in &mut self.sets {
-            let found = set.sources.poll(setup);
+            let found = set.sources.poll(setup, "the set of Alertmanagers", warnings);
             if !found.is_same(&set.last) || set.lookups.values().any(|l| l.has_changed().unwrap_or(false)) {
                 let groups = set.resolve_groups(&found, setup);
                 setup.notifier.set_targets(&set.config, groups.iter());

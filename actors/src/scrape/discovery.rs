@@ -2,11 +2,10 @@
 //!
 //! Messages: `ApplyConfig` (a configuration) and `StopAllJobs` (shutdown). Every second it collects the
 //! targets of each job (`job_sources`) and the Alertmanagers (`alertmanager_discovery`).
-//! Without any configured job, the nodes of the cluster are
-//! scraped, and their list follows the member list. Each job has one scrape pool, which gets its targets from
-//! here. The pool of a job that was removed from the configuration stays until other nodes that know its
-//! targets have taken them over. Bound: 8 messages. After a panic it starts again with the configuration that
-//! was applied last.
+//! The jobs of the Prometheus operator's objects are added to the configured ones. Without a configuration, the
+//! nodes of the cluster are scraped, and their list follows the member list. Each job has one scrape pool, which gets
+//! its targets from here. The pool of a removed job stays until other nodes that know its targets have taken them
+//! over. Bound: 8 messages. After a panic it starts again with the configuration that was applied last.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,23 +14,27 @@ use std::time::Duration;
 use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
 use koios_cluster::ClusterView;
 use koios_cluster::known_targets::TargetKeys;
-use koios_config::ScrapeConfig;
+use koios_config::{GlobalConfig, ScrapeConfig};
+use koios_kubernetes::operator::{OperatorObjects, OperatorOptions};
 use koios_model::Labels;
 use koios_notifier::Notifier;
 use koios_scrape::{TargetCache, TargetGroup, group_list};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::alertmanager_discovery::AlertmanagerDiscovery;
-use super::http_sd_sources::HttpSdSources;
 use super::job_sources::{DiscoveredGroups, JobSources};
 use super::pool::{self, PoolSetup, ScrapePool, SetJobTargets, StopPool};
-use super::scrape_metrics::SCRAPE;
+use super::scrape_metrics::{NOTIFY, SCRAPE};
+use super::shared_sources::SharedSources;
 use super::target_knowledge::TargetKnowledge;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 8;
 const LOOK: Duration = Duration::from_secs(1);
+/// How long a changed job goes on as it was while a new source has not answered, so that no series ends meanwhile.
+const PENDING_NS: u64 = 15_000_000_000;
 
 /// Dependencies of discovery.
 #[derive(Clone)]
@@ -42,8 +45,12 @@ pub struct DiscoverySetup {
     pub arbiter: ArbiterHandle,
     /// The configuration applied last. It survives a restart of the actor.
     pub applied: Arc<Mutex<ScrapeJobs>>,
-    /// HTTP service discovery.
-    pub sources: Arc<HttpSdSources>,
+    /// Service discovery over the network.
+    pub sources: Arc<SharedSources>,
+    /// Which objects of the Prometheus operator are read, if any.
+    pub operator: Option<OperatorOptions>,
+    /// Gets the text of each PrometheusRule object, by name.
+    pub rule_files: watch::Sender<BTreeMap<String, String>>,
     /// Tells peers which targets this node knows.
     pub knowledge: Arc<TargetKnowledge>,
     /// Gets the discovered Alertmanagers.
@@ -57,6 +64,8 @@ pub struct ScrapeJobs {
     pub configured: Vec<Arc<ScrapeConfig>>,
     /// The job that scrapes the nodes of the cluster, if no job is configured.
     pub own: Option<Arc<ScrapeConfig>>,
+    /// Defaults for the jobs of the operator's objects.
+    pub global: GlobalConfig,
 }
 
 struct DiscoveredJob {
@@ -67,6 +76,7 @@ struct DiscoveredJob {
     /// What the pool got last.
     last: Option<DiscoveredGroups>,
     posted_restarts: u64,
+    pending_until_ns: u64,
     /// Hashes of the targets that the pool got last.
     keys: Vec<u64>,
     /// The job is no longer in the configuration.
@@ -78,6 +88,7 @@ pub struct Discovery {
     setup: DiscoverySetup,
     jobs: BTreeMap<String, DiscoveredJob>,
     alertmanagers: AlertmanagerDiscovery,
+    operator: Option<OperatorObjects>,
     stopped: bool,
     _exit_guard: ExitGuard,
 }
@@ -86,6 +97,7 @@ impl Discovery {
     /// Starts with the configuration in `setup.applied`.
     pub fn new(setup: DiscoverySetup, exit_guard: ExitGuard) -> Self {
         Self {
+            operator: setup.operator.as_ref().map(|options| setup.sources.kubernetes.open_operator(options)),
             setup,
             jobs: BTreeMap::new(),
             alertmanagers: AlertmanagerDiscovery::default(),
@@ -95,8 +107,13 @@ impl Discovery {
     }
 
     fn apply(&mut self, jobs: &ScrapeJobs) {
-        let wanted: BTreeMap<String, Arc<ScrapeConfig>> =
-            jobs.configured.iter().chain(&jobs.own).map(|c| (c.job_name.clone(), c.clone())).collect();
+        let of_objects = self.operator.iter().flat_map(OperatorObjects::jobs);
+        // The file wins over an object with the same job name.
+        let wanted: BTreeMap<String, Arc<ScrapeConfig>> = of_objects
+            .chain(&jobs.configured)
+            .chain(&jobs.own)
+            .map(|c| (c.job_name.clone(), c.clone()))
+            .collect();
         for (_, job) in self.jobs.iter_mut().filter(|(name, _)| !wanted.contains_key(*name)) {
             job.is_leaving = true;
         }
@@ -105,8 +122,9 @@ impl Discovery {
             match self.jobs.get_mut(&name) {
                 Some(job) if job.sources.config == config && !job.is_leaving => {}
                 Some(job) => {
-                    (job.sources, job.is_leaving) = (JobSources::new(config), false);
+                    (job.sources, job.is_leaving) = (JobSources::new(config, &self.setup), false);
                     (job.cache, job.last) = (TargetCache::default(), None);
+                    job.pending_until_ns = self.setup.pool.clock.mono_ns() + PENDING_NS;
                     metrics.pool_reloads.inc();
                 }
                 None => {
@@ -116,9 +134,7 @@ impl Discovery {
                 }
             }
         }
-        self.alertmanagers.follow_config(&self.setup);
         self.update_sources();
-        self.poll();
     }
 
     fn open(&self, name: &str, config: Arc<ScrapeConfig>) -> DiscoveredJob {
@@ -128,12 +144,13 @@ impl Discovery {
             ScrapePool::new(pool_name.clone(), pool_setup.clone(), exit_guard)
         });
         DiscoveredJob {
-            sources: JobSources::new(config),
+            sources: JobSources::new(config, &self.setup),
             mailbox,
             supervisor,
             cache: TargetCache::default(),
             last: None,
             posted_restarts: 0,
+            pending_until_ns: 0,
             keys: Vec::new(),
             is_leaving: false,
         }
@@ -142,31 +159,49 @@ impl Discovery {
     /// Starts the shared sources that jobs and Alertmanagers need, and stops the others.
     fn update_sources(&self) {
         let jobs = self.jobs.values().filter(|job| !job.is_leaving).map(|job| &*job.sources.config);
-        let configs = jobs.chain(self.alertmanagers.configs());
-        self.setup.sources.set_sources(configs.flat_map(|c| &c.http_sd_configs));
+        let metrics = &self.setup.pool.target_registry.metrics;
+        metrics.count_invalid(SCRAPE, jobs.clone());
+        metrics.count_invalid(NOTIFY, self.alertmanagers.configs());
+        self.setup.sources.polled.set_sources(jobs.chain(self.alertmanagers.configs()));
     }
 
-    fn poll(&mut self) {
+    /// Reads the objects of the operator. Returns whether their jobs may have changed.
+    fn update_operator(&mut self, global: &GlobalConfig) -> bool {
+        let Some(operator) = &mut self.operator else { return false };
+        let has_changed = operator.update(global);
+        if has_changed && *self.setup.rule_files.borrow() != *operator.rule_files() {
+            self.setup.rule_files.send_replace(operator.rule_files().clone());
+        }
+        has_changed
+    }
+
+    fn poll(&mut self, has_new_config: bool) {
         if self.stopped {
             return;
         }
-        if self.alertmanagers.follow_config(&self.setup) {
-            self.update_sources();
+        let jobs = self.setup.applied.lock().clone();
+        let has_new_sets = self.alertmanagers.follow_config(&self.setup);
+        if self.update_operator(&jobs.global) || has_new_config || has_new_sets {
+            self.apply(&jobs);
         }
         let view = self.setup.pool.views.borrow().clone();
-        let own = self.setup.applied.lock().own.clone();
+        let mut warnings = self.operator.iter().flat_map(OperatorObjects::warnings).collect();
         self.setup.sources.poll();
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.tell);
         let mut changed = self.end_jobs();
-        self.alertmanagers.poll(&self.setup);
+        self.alertmanagers.poll(&self.setup, &mut warnings);
         for (name, job) in &mut self.jobs {
-            let mut found =
-                if job.is_leaving { DiscoveredGroups::default() } else { job.sources.poll(&self.setup) };
-            if own.as_ref().is_some_and(|o| o.job_name == *name) {
+            let mut found = if job.is_leaving {
+                DiscoveredGroups::default()
+            } else {
+                job.sources.poll(&self.setup, "job", &mut warnings)
+            };
+            if jobs.own.as_ref().is_some_and(|o| o.job_name == *name) {
                 found.lists.push(group_list([own_group(&view)]));
             }
             changed |= job.post(found, &self.setup.pool);
         }
+        self.setup.pool.target_registry.set_warnings(warnings);
         if changed {
             let keys: TargetKeys = self.jobs.values().flat_map(|job| job.keys.iter().copied()).collect();
             self.setup.knowledge.set_own(keys);
@@ -198,6 +233,9 @@ impl Discovery {
 impl DiscoveredJob {
     /// Sends the targets to the pool if they changed. Returns whether they were sent.
     fn post(&mut self, found: DiscoveredGroups, pool: &PoolSetup) -> bool {
+        if found.is_pending && pool.clock.mono_ns() < self.pending_until_ns {
+            return false;
+        }
         let restarts = self.supervisor.restarts();
         if self.last.as_ref().is_some_and(|last| last.is_same(&found)) && self.posted_restarts == restarts {
             self.last = Some(found);
@@ -242,15 +280,14 @@ impl Actor for Discovery {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        let jobs = self.setup.applied.lock().clone();
-        self.apply(&jobs);
+        self.poll(true);
         again(ctx);
     }
 }
 
 fn again(ctx: &mut Context<Discovery>) {
     ctx.run_later(LOOK, |me, ctx| {
-        me.poll();
+        me.poll(false);
         again(ctx);
     });
 }
@@ -266,8 +303,8 @@ impl Handler<BoundedMessage<ApplyConfig>> for Discovery {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<ApplyConfig>, _: &mut Context<Self>) {
-        *self.setup.applied.lock() = m.body.0.clone();
-        self.apply(&m.body.0);
+        *self.setup.applied.lock() = m.body.0;
+        self.poll(true);
     }
 }
 

@@ -3,13 +3,16 @@
 //! Target files are read at the next poll after a file watch reports a change, and in any case at their refresh
 //! interval. The other sources are shared between jobs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_config::ScrapeConfig;
-use koios_scrape::{FileDiscovery, FileWatch, GroupList, group_list, static_groups};
+use koios_scrape::{FileDiscovery, FileWatch, GroupList, group_list, source_key, static_groups};
 
 use super::discovery::DiscoverySetup;
+use super::kubernetes_sources::SharedView;
+use super::polled_client::provider_keys;
 
 /// What the sources of a job have found.
 #[derive(Default)]
@@ -17,6 +20,8 @@ pub(super) struct DiscoveredGroups {
     pub lists: Vec<GroupList>,
     /// Number of targets that came from `http_sd_configs`; `None` for a job without them.
     over_http: Option<usize>,
+    /// Whether a source has given neither a list nor an error yet.
+    pub is_pending: bool,
 }
 
 impl DiscoveredGroups {
@@ -46,10 +51,12 @@ pub(super) struct JobSources {
     _watch: Option<FileWatch>,
     touched: Arc<AtomicBool>,
     next_read_ns: u64,
+    /// For each entry of `kubernetes_sd_configs`.
+    kubernetes: Vec<Result<Vec<SharedView>, String>>,
 }
 
 impl JobSources {
-    pub fn new(config: Arc<ScrapeConfig>) -> Self {
+    pub fn new(config: Arc<ScrapeConfig>, setup: &DiscoverySetup) -> Self {
         let files = FileDiscovery::new(&config.file_sd_configs);
         let touched = Arc::new(AtomicBool::new(true));
         let flag = touched.clone();
@@ -64,6 +71,11 @@ impl JobSources {
         }
         Self {
             static_groups: group_list(static_groups(&config)),
+            kubernetes: config
+                .kubernetes_sd_configs
+                .iter()
+                .map(|sd| setup.sources.kubernetes.open_views(sd))
+                .collect(),
             config,
             files,
             file_groups: GroupList::default(),
@@ -73,15 +85,48 @@ impl JobSources {
         }
     }
 
-    pub fn poll(&mut self, setup: &DiscoverySetup) -> DiscoveredGroups {
+    /// Adds a message for each source that fails to `warnings`. `kind` says what has the sources.
+    pub fn poll(
+        &mut self,
+        setup: &DiscoverySetup,
+        kind: &str,
+        warnings: &mut BTreeSet<String>,
+    ) -> DiscoveredGroups {
         if !self.config.file_sd_configs.is_empty() {
             self.read_files(setup);
         }
-        let http: Vec<_> = self.config.http_sd_configs.iter().map(|sd| setup.sources.targets(sd)).collect();
-        DiscoveredGroups {
+        let (config, polled) = (&self.config, &setup.sources.polled);
+        let http: Vec<_> = config
+            .http_sd_configs
+            .iter()
+            .map(|sd| polled.targets(source_key(sd)).0.unwrap_or_default())
+            .collect();
+        let mut found = DiscoveredGroups {
             over_http: (!http.is_empty()).then(|| count_targets(&http)),
             lists: [self.static_groups.clone(), self.file_groups.clone()].into_iter().chain(http).collect(),
+            is_pending: false,
+        };
+        let mut add =
+            |mechanism: &str, (list, error): (Option<GroupList>, Option<String>)| {
+                let result = if list.is_some() { "keeps its last" } else { "has no" };
+                found.is_pending |= list.is_none() && error.is_none();
+                found.lists.extend(list);
+                let name = &config.job_name;
+                warnings.extend(error.map(|why| {
+                    format!("{kind} {name:?} {result} targets from `{mechanism}_sd_configs`: {why}")
+                }));
+            };
+        provider_keys(config).for_each(|(key, provider)| add(provider.mechanism, polled.targets(key)));
+        for entry in &self.kubernetes {
+            match entry {
+                Ok(views) => views
+                    .iter()
+                    .map(|view| view.lock())
+                    .for_each(|mut view| add("kubernetes", (view.groups(), view.error()))),
+                Err(why) => add("kubernetes", (None, Some(why.clone()))),
+            }
         }
+        found
     }
 
     fn read_files(&mut self, setup: &DiscoverySetup) {

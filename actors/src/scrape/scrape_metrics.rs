@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use koios_compact::inspect::go_duration;
+use koios_config::ScrapeConfig;
 use koios_scrape::ScrapeReport;
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use koios_tsdb::RejectReason;
@@ -30,6 +31,8 @@ pub(super) const NOTIFY: &str = "notify";
 #[derive(Default)]
 struct DiscoveryUpdates {
     count: u64,
+    /// Entries that are left out because of a mistake.
+    invalid: usize,
     /// By job: `DiscoveredGroups::count`, and the time of the last change in milliseconds.
     configs: BTreeMap<String, (Option<usize>, i64)>,
 }
@@ -39,6 +42,8 @@ impl DiscoveryUpdates {
         for metric in ["prometheus_sd_received_updates_total", "prometheus_sd_updates_total"] {
             e.counter(metric, "Changes of the discovered targets.", &[("name", name)], self.count as f64);
         }
+        let help = "Entries of service discovery that are not valid.";
+        e.gauge("prometheus_sd_failed_configs", help, &[("name", name)], self.invalid as f64);
         for (config, (targets, changed_ms)) in &self.configs {
             let labels = &[("config", config.as_str()), ("name", name)];
             if let Some(targets) = targets {
@@ -87,6 +92,11 @@ impl ScrapeMetrics {
         let updates = all.entry(name).or_default();
         updates.count += 1;
         updates.configs.insert(config.to_owned(), (targets, now_ms));
+    }
+
+    pub fn count_invalid<'a>(&self, name: &'static str, jobs: impl Iterator<Item = &'a ScrapeConfig>) {
+        self.updates.lock().entry(name).or_default().invalid =
+            jobs.map(|job| job.discovery_problems.len()).sum();
     }
 
     pub fn remove_discovered(&self, name: &'static str, config: &str) {

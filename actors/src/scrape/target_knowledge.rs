@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use super::http_sd_sources::RequestReport;
+use super::polled_sources::RequestReport;
 
 /// Name of the report that peers request.
 pub const REPORT: &str = "known_targets";

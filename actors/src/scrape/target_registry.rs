@@ -75,6 +75,8 @@ fn to_metadata(f: &FamilyMetadata) -> MetricMetadata {
 #[derive(Default)]
 pub struct TargetRegistry {
     jobs: Mutex<BTreeMap<String, JobTargets>>,
+    /// Of sources that fail, and of invalid objects of the Prometheus operator.
+    warnings: Mutex<BTreeSet<String>>,
     pub(super) metrics: ScrapeMetrics,
 }
 
@@ -82,6 +84,13 @@ impl TargetRegistry {
     /// Sets the targets of a job.
     pub fn set_job(&self, job: &str, board: JobTargets) {
         self.jobs.lock().insert(job.to_owned(), board);
+    }
+
+    /// Replaces the warnings of discovery and logs the new ones.
+    pub(super) fn set_warnings(&self, warnings: BTreeSet<String>) {
+        let mut shown = self.warnings.lock();
+        warnings.difference(&shown).for_each(|warning| tracing::warn!("{warning}"));
+        *shown = warnings;
     }
 
     /// Writes the metrics of scraping.
@@ -215,7 +224,8 @@ impl TargetRegistry {
     pub fn to_json(&self) -> String {
         let jobs = self.jobs.lock().clone();
         let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), Map::new());
-        let warnings: Vec<String> = jobs.values().filter_map(|job| job.warning.clone()).collect();
+        let mut warnings = self.warnings.lock().clone();
+        warnings.extend(jobs.values().filter_map(|job| job.warning.clone()));
         for (name, job) in jobs {
             for (targets, lingering) in [(job.active, false), (job.lingering, true)] {
                 for target in targets {

@@ -32,6 +32,7 @@ mod hostile_targets;
 mod http_api;
 mod joining;
 mod known_targets;
+mod kubernetes;
 mod late_buckets;
 mod many_blocks;
 mod many_requests;

@@ -209,7 +209,11 @@ impl ScrapeConfig {
                 *file = copy;
             }
         }
+        for file in self.kubernetes_sd_configs.iter_mut().filter_map(|sd| sd.connection.kubeconfig.as_mut()) {
+            *file = place(file);
+        }
         let clients = self.http_sd_configs.iter_mut().map(|sd| &mut sd.http).chain([&mut self.http]);
+        let clients = clients.chain(self.kubernetes_sd_configs.iter_mut().map(|sd| &mut sd.connection.http));
         let of_providers = self.providers.iter_mut().flat_map(|provider| provider.secret_sources());
         clients.flat_map(secret_sources).chain(of_providers).for_each(|source| {
             if let SecretSource::File(path) = source {

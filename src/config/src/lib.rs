@@ -22,6 +22,7 @@ mod glob;
 mod global;
 mod http_client;
 mod koios_section;
+mod kubernetes_sd;
 mod name_schemes;
 mod oauth2;
 mod old_keys;
@@ -54,6 +55,9 @@ pub use http_client::{
 pub use koios_section::{
     ClusterSection, KoiosSection, NodeSection, QuerySection, ReceiveSection, ScrapeSection, StorageSection,
     StoreSection, WalArchiveMode, WalSync, is_host_and_port,
+};
+pub use kubernetes_sd::{
+    AttachMetadata, KubernetesConnection, KubernetesRole, KubernetesSd, KubernetesSelector,
 };
 pub use name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 pub use oauth2::{JwtGrant, OAuth2};

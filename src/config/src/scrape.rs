@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use crate::document::read_document;
 use crate::global::{GlobalConfig, ScrapeLimits, default_protocols, protocols, timeout_too_long};
 use crate::http_client::HttpClientConfig;
+use crate::kubernetes_sd::{self, KubernetesSd};
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 use crate::providers::{self, ProviderConfig};
 use crate::relabel::{RelabelRule, rules};
@@ -87,6 +89,8 @@ pub struct ScrapeConfig {
     pub static_configs: Vec<StaticGroup>,
     /// Targets from files.
     pub file_sd_configs: Vec<FileSd>,
+    /// Targets from Kubernetes.
+    pub kubernetes_sd_configs: Vec<KubernetesSd>,
     /// Targets from HTTP servers.
     pub http_sd_configs: Vec<HttpSd>,
     /// Keys of the job's other kinds of service discovery. They find no targets.
@@ -132,6 +136,7 @@ impl ScrapeConfig {
             http: HttpClientConfig::default(),
             static_configs: Vec::new(),
             file_sd_configs: Vec::new(),
+            kubernetes_sd_configs: Vec::new(),
             http_sd_configs: Vec::new(),
             unsupported_sd_configs: Vec::new(),
             providers: Vec::new(),
@@ -153,6 +158,19 @@ impl ScrapeConfig {
         let all: Vec<_> = unsupported.chain(self.discovery_problems.iter().cloned()).collect();
         (!all.is_empty())
             .then(|| format!("job {:?} has no targets from {}", self.job_name, all.join("; nor from ")))
+    }
+
+    /// Reads a generated job, which is one mapping in flow style.
+    ///
+    /// # Errors
+    /// Cause and fix of each mistake, without the text, which may have secrets.
+    pub fn parse(text: &str, global: &GlobalConfig) -> Result<Self, String> {
+        let read =
+            read_document(&format!("scrape_configs: [{text}]"), "generated", |s| jobs(s, global).pop());
+        let job = read.map_err(|errors| {
+            Vec::from_iter(errors.iter().map(|e| format!("{}; {}", e.cause, e.fix))).join(". ")
+        })?;
+        job.ok_or_else(|| "the job is empty".to_owned())
     }
 
     /// Reads one job.
@@ -182,6 +200,12 @@ impl ScrapeConfig {
         self.http = HttpClientConfig::read(s);
         self.relabel_configs = rules(s, "relabel_configs", self.name_scheme);
         (self.providers, self.discovery_problems) = providers::read(s);
+        self.kubernetes_sd_configs = providers::valid_entries(
+            s,
+            "kubernetes_sd_configs",
+            &mut self.discovery_problems,
+            &kubernetes_sd::read,
+        );
         let sources = service_discovery::read(s, self.name_scheme, self.relabel_configs.is_empty());
         self.static_configs = sources.groups;
         self.unsupported_sd_configs = sources.unsupported;

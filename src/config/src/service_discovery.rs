@@ -47,7 +47,7 @@ pub struct HttpSd {
 }
 
 /// Mechanisms of Prometheus 3.14 that are not supported yet.
-const UNSUPPORTED: &[&str] = &["kubernetes_sd_configs", "oci_sd_configs"];
+const UNSUPPORTED: &[&str] = &["oci_sd_configs"];
 
 /// All sources of targets of one job.
 pub(crate) struct DiscoverySources {

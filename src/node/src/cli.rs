@@ -211,6 +211,8 @@ pub struct RunArgs {
     pub endpoint_tls: EndpointTlsArgs,
     #[command(flatten)]
     pub alerting: crate::alerting::AlertingArgs,
+    #[command(flatten)]
+    pub operator: crate::operator_objects::OperatorArgs,
     /// File with endpoints in Thanos' format, with TLS settings for each.
     #[arg(long = "endpoint.sd-config-file", value_name = "FILE")]
     pub endpoint_sd_config_file: Option<PathBuf>,

@@ -47,6 +47,7 @@ mod missed_deletions;
 mod node_api;
 mod open_connections;
 mod open_files;
+mod operator_objects;
 mod peer_checks;
 mod peer_reports;
 mod prometheus_import;

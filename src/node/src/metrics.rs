@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use koios_actors::actix_ext::{ActorRegistry, Mailbox};
 use koios_actors::blocks::{LocalBucket, LocalBucketStats, LocalCompactor};
 use koios_actors::ingest::HeadViews;
-use koios_actors::scrape::{HttpSdSources as TargetSources, ScrapeLoad, TargetRegistry};
+use koios_actors::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
 use koios_cluster::Gossip;
 use koios_cluster::gossip::IDS_BYTES_MAX;
 use koios_http::Readiness;
@@ -70,7 +70,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
         crate::wal_archive::export(e, &s.shipping);
         crate::shared_bucket::export(e, &s.leading);
         cluster(e, &s.gossip);
-        discovery(e, &s.targets);
+        s.targets.export(e);
         scales(e, &s.scrape_load);
         crate::cluster_status_metrics::export(e, &s.querier, s.clock.now_ms());
         let help = "Replica slots that this node scrapes only until the new node has started.";
@@ -224,29 +224,6 @@ fn limits(e: &mut MetricWriter, series: &SeriesLimit, memory: &RequestMemory) {
     e.counter("koios_request_memory_refused_total", help, &[], memory.refused() as f64);
     let help = "Total number of requests that failed because there was no memory for them.";
     e.counter("koios_request_memory_failed_total", help, &[], memory.failed() as f64);
-}
-
-/// Metrics of HTTP service discovery, with Prometheus' names. The label `url` is the source, which several
-/// jobs may share.
-fn discovery(e: &mut MetricWriter, sources: &TargetSources) {
-    for s in sources.statuses() {
-        let labels = [("mechanism", "http"), ("url", s.url.as_str())];
-        let failed = s.counts.failed as f64;
-        e.counter(
-            "prometheus_sd_refresh_failures_total",
-            "Total number of failed refreshes.",
-            &labels,
-            failed,
-        );
-        let help = "Number of targets that the service discovery returned and that are in use.";
-        e.gauge("prometheus_sd_discovered_targets", help, &labels, s.targets as f64);
-        let help = "Total number of refreshes by this node. The other nodes of the zone get the targets from the leader.";
-        e.counter("koios_sd_requests_total", help, &labels, s.counts.asked as f64);
-        let help = "Always 0: empty target lists are no longer ignored.";
-        e.counter("koios_sd_empty_results_ignored_total", help, &labels, 0.0);
-        let leads = f64::from(u8::from(s.leads));
-        e.gauge("koios_sd_leads", "Whether this node refreshes the targets for its zone.", &labels, leads);
-    }
 }
 
 fn scales(e: &mut MetricWriter, scrape_load: &ScrapeLoad) {

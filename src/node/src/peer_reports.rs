@@ -3,7 +3,7 @@
 //! The kind of a report is a word, optionally followed by a space and its arguments as JSON: `targets`,
 //! `alertmanagers`, `jobs`, `members`, `record`, `slots`, `lost {…}`, `configuration {…}`, `configuration_state`,
 //! `configurations`, `exemplars {…}`, `metadata {…}`, `target_metadata {…}`, `tsdb {…}`, `source {…}`,
-//! `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`. An invalid
+//! `kubernetes {…}`, `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`. An invalid
 //! request gets no report.
 
 use std::collections::BTreeMap;
@@ -12,9 +12,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use koios_actors::blocks::block_loader;
 use koios_actors::ingest::HeadViews;
+use koios_actors::scrape::kubernetes_sources::KUBERNETES_REPORT;
 use koios_actors::scrape::pool::SendToNode;
 use koios_actors::scrape::{
-    HandoverNotices, HttpSdSources, ScrapeLoad, TargetRegistry, http_sd_sources, target_knowledge,
+    HandoverNotices, ScrapeLoad, SharedSources, TargetRegistry, polled_sources, target_knowledge,
 };
 use koios_cluster::known_targets::TargetKeys;
 use koios_cluster::{Gossip, TimeRange, peer_record};
@@ -53,8 +54,8 @@ pub struct LocalReports {
     pub scrape_load: Arc<ScrapeLoad>,
     /// Sends a message to a node.
     pub tell: SendToNode,
-    /// HTTP service discovery.
-    pub sources: Arc<HttpSdSources>,
+    /// Service discovery over the network.
+    pub sources: Arc<SharedSources>,
     pub admin: Arc<AdminActions>,
     pub rules: Arc<NodeRules>,
     /// Statistics of compaction in the shared bucket.
@@ -114,7 +115,8 @@ impl NodeReports for LocalReports {
             "known" => self.target_registry.known_json(&TargetKeys::parse(ask["keys"].as_str()?).ok()?),
             target_knowledge::REPORT => self.admin.components.ingest.knowledge.get()?.report(&ask)?,
             missed_deletions::REPORT => self.admin.missed.report(&ask),
-            http_sd_sources::SOURCE_REPORT => self.sources.report(&ask)?,
+            polled_sources::SOURCE_REPORT => self.sources.polled.report(&ask)?,
+            KUBERNETES_REPORT => return self.sources.kubernetes.report(arguments),
             departure::VOTE | departure::copy_messages::REPORT => self.departure.report(word, &ask)?,
             _ => return None,
         };

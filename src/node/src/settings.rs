@@ -229,7 +229,7 @@ impl Settings {
             ("zone", self.zone.clone()),
         ]
         .into_iter()
-        .chain(a.alerting.shown().into_iter().chain(a.rules.shown()))
+        .chain(a.alerting.shown().into_iter().chain(a.rules.shown()).chain(a.operator.shown()))
         .map(|(n, v)| (n.to_owned(), v))
         .collect()
     }

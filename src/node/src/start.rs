@@ -14,7 +14,7 @@ use actix_web::dev::ServerHandle;
 use actix_web::web;
 use koios_actors::blocks::CatalogueHandle;
 use koios_actors::cluster::SetState;
-use koios_actors::scrape::HttpSdSources as TargetSources;
+use koios_actors::scrape::SharedSources as TargetSources;
 use koios_cluster::handshake::Caller;
 use koios_cluster::peer_book::PeerBook;
 use koios_cluster::received_calls::Callers;

@@ -27,7 +27,7 @@ pub fn static_groups(job: &ScrapeConfig) -> Vec<TargetGroup> {
 }
 
 /// Converts a group and adds the label that says where it was found.
-pub(crate) fn group(source: String, from: &StaticGroup, found: Option<(&str, &str)>) -> TargetGroup {
+pub fn group(source: String, from: &StaticGroup, found: Option<(&str, &str)>) -> TargetGroup {
     let mut labels = LabelsBuilder::from_labels(&from.labels);
     if let Some((name, place)) = found {
         labels.set(name, place);

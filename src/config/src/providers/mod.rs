@@ -14,7 +14,7 @@ use crate::cluster_part::secret_sources;
 use crate::http_client::{HttpClientConfig, SecretSource};
 use crate::secret::MaskedUrl;
 
-pub(crate) use reader::read;
+pub(crate) use reader::{read, valid_entries};
 
 /// One source of targets.
 #[derive(Clone, Debug, PartialEq)]

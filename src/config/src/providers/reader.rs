@@ -15,25 +15,36 @@ use crate::yaml::{YamlKind, YamlNode};
 /// The valid entries, and a message for each mistake in the others.
 pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) {
     let (mut providers, mut problems) = (Vec::new(), Vec::new());
-    let ctx = job.ctx;
     for mechanism in MECHANISMS {
-        if !job.skip(mechanism.key) {
-            continue;
-        }
-        let (entries, mut errors) = ctx.apart(|| job.sections(mechanism.key));
-        for section in entries {
-            let (provider, mistakes) = ctx.apart(|| read_entry(section, mechanism));
-            providers.extend(mistakes.is_empty().then_some(provider));
-            errors.extend(mistakes);
-        }
-        problems.extend(errors.iter().map(|e| {
-            format!(
-                "an entry of `{}` ({}:{}): {}; {}",
-                mechanism.key, e.place.file, e.place.line, e.cause, e.fix
-            )
-        }));
+        providers
+            .extend(valid_entries(job, mechanism.key, &mut problems, &|s| Some(read_entry(s, mechanism))));
     }
     (providers, problems)
+}
+
+/// The valid entries of the list `key`. Adds a message for each mistake in the others to `problems`.
+pub(crate) fn valid_entries<T>(
+    job: &mut Section<'_>,
+    key: &'static str,
+    problems: &mut Vec<String>,
+    read: &dyn Fn(Section<'_>) -> Option<T>,
+) -> Vec<T> {
+    let (ctx, mut valid) = (job.ctx, Vec::new());
+    if !job.skip(key) {
+        return valid;
+    }
+    let (entries, mut errors) = ctx.apart(|| job.sections(key));
+    for section in entries {
+        let (entry, mistakes) = ctx.apart(|| read(section));
+        valid.extend(entry.filter(|_| mistakes.is_empty()));
+        errors.extend(mistakes);
+    }
+    problems.extend(
+        errors.iter().map(|e| {
+            format!("an entry of `{key}` ({}:{}): {}; {}", e.place.file, e.place.line, e.cause, e.fix)
+        }),
+    );
+    valid
 }
 
 fn read_entry(mut s: Section<'_>, mechanism: &Mechanism) -> ProviderConfig {

@@ -1,5 +1,6 @@
 //! Ingestion: the shards of the head, and the targets that this node scrapes.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -7,14 +8,15 @@ use koios_actors::actix_ext::{Mailbox, Supervisor, Work};
 use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
 use koios_actors::scrape::discovery::{self, Discovery, DiscoverySetup, ScrapeJobs};
 use koios_actors::scrape::first_scrapes::FirstScrapes;
-use koios_actors::scrape::http_sd_sources::{HttpSdSources, SourcesSetup};
 use koios_actors::scrape::pool::{PoolSetup, SendToNode};
 use koios_actors::scrape::{HandoverNotices, ScrapeLoad, TargetKnowledge, TargetRegistry};
+use koios_actors::scrape::{SharedSources, SourcesSetup};
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
 use koios_query::PeerClients;
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::runtime::{NodeRuntime, report_requester};
 use super::{ClusterComponents, NodeComponents};
@@ -37,6 +39,8 @@ pub struct IngestComponents {
     pub distributor: ShardRouter,
     pub target_registry: Arc<TargetRegistry>,
     pub applied: Arc<Mutex<ScrapeJobs>>,
+    /// The text of each PrometheusRule object that discovery has read, by name.
+    pub operator_rules: watch::Sender<BTreeMap<String, String>>,
     /// Scrape load of this node.
     pub scrape_load: Arc<ScrapeLoad>,
     /// Which targets this node and its peers know, once discovery runs.
@@ -62,6 +66,7 @@ impl IngestComponents {
                 .with_start_timestamps(settings.features.encodings.start_timestamps),
             target_registry: Arc::default(),
             applied: Arc::default(),
+            operator_rules: watch::Sender::default(),
             scrape_load: Arc::new(ScrapeLoad::new(runtime.clock.clone())),
             knowledge: OnceLock::new(),
             handover_notices: Arc::default(),
@@ -167,7 +172,7 @@ impl IngestComponents {
         me: &Identity,
         components: &NodeComponents,
         (gossip, peers): (&Arc<Gossip>, &Arc<PeerClients>),
-        sources: &Arc<HttpSdSources>,
+        sources: &Arc<SharedSources>,
     ) -> Mailbox<Discovery> {
         *self.applied.lock() = jobs(settings);
         let known = || {
@@ -203,6 +208,8 @@ impl IngestComponents {
             arbiter: self.runtime.arbiters.arbiter("control"),
             applied: self.applied.clone(),
             sources: sources.clone(),
+            operator: settings.args.operator.options(),
+            rule_files: self.operator_rules.clone(),
             knowledge: knowledge.clone(),
             notifier: components.notifier.clone(),
         };
@@ -217,14 +224,14 @@ impl IngestComponents {
         mailbox
     }
 
-    /// HTTP service discovery. One node per zone sends the requests.
+    /// Service discovery over the network. One node per zone sends the requests.
     pub fn sources(
         &self,
         settings: &Settings,
         gossip: &Arc<Gossip>,
         peers: &Arc<PeerClients>,
-    ) -> Arc<HttpSdSources> {
-        HttpSdSources::new(SourcesSetup {
+    ) -> Arc<SharedSources> {
+        SharedSources::new(SourcesSetup {
             views: gossip.subscribe(),
             ask: report_requester(peers),
             dir: settings.args.storage_path.join("discovery"),

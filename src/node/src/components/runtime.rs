@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 
 use koios_actors::actix_ext::{ActorRegistry, Arbiters, ComputePool, Mailbox, Supervisor};
-use koios_actors::scrape::http_sd_sources::{LEADER_TIMEOUT, RequestReport};
+use koios_actors::scrape::polled_sources::{LEADER_TIMEOUT, RequestReport};
 use koios_model::{Clock, RequestMemory};
 use koios_query::PeerClients;
 use parking_lot::Mutex;

@@ -20,12 +20,16 @@ pub fn jobs(settings: &Settings) -> ScrapeJobs {
 
 /// The jobs of a configuration.
 pub fn configured(config: &Config) -> ScrapeJobs {
-    ScrapeJobs { configured: config.scrape_configs.iter().cloned().map(Arc::new).collect(), own: None }
+    ScrapeJobs {
+        configured: config.scrape_configs.iter().cloned().map(Arc::new).collect(),
+        own: None,
+        global: config.global.clone(),
+    }
 }
 
 /// The built-in job that scrapes the nodes of the cluster every 15 s.
 pub fn own() -> ScrapeJobs {
     let text = "scrape_configs: [{job_name: koios, scrape_interval: 15s, scrape_timeout: 10s}]";
     let own = koios_config::parse(text, "built in").ok().and_then(|c| c.scrape_configs.into_iter().next());
-    ScrapeJobs { configured: Vec::new(), own: own.map(|c: ScrapeConfig| Arc::new(c)) }
+    ScrapeJobs { own: own.map(|c: ScrapeConfig| Arc::new(c)), ..ScrapeJobs::default() }
 }

@@ -107,6 +107,8 @@ impl NodeRules {
             importer: BlockImporter::new(settings, components, &me, "rule-backfill").into(),
         });
         rules.load(&settings.config);
+        let objects = components.ingest.operator_rules.subscribe();
+        runtime.net.spawn(crate::operator_objects::load_rules(objects, rules.sources.clone()));
         runtime.net.spawn(rules.clone().exchange_forever());
         rules
     }

@@ -21,7 +21,9 @@ use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
 use crate::request::fragment_limits::query_limit_text;
 use crate::request::fragment_pb;
 use crate::request::peer_auth;
-use crate::request::peer_protocol::{FRONTEND, HEALTH, OVERLOADED_HEADER, read_health_report};
+use crate::request::peer_protocol::{
+    FRONTEND, HEALTH, OVERLOADED_HEADER, REPORT_BYTES_MAX, read_health_report,
+};
 use crate::request::pushdown::{PushdownRequest, PushdownResult};
 use crate::request::pushdown_pb;
 
@@ -188,7 +190,8 @@ impl PeerClients {
         timeout: Duration,
     ) -> Result<Vec<u8>, CallError> {
         let request = pb::ReportRequest { kind };
-        self.call(node, purpose, timeout, |mut client| {
+        self.call(node, purpose, timeout, |client| {
+            let mut client = client.max_decoding_message_size(REPORT_BYTES_MAX);
             let request = self.sign(request.clone(), timeout);
             async move { Ok(client.report(request).await?.into_inner().body) }
         })

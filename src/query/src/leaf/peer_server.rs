@@ -25,7 +25,7 @@ use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
 use crate::request::fragment_pb;
 use crate::request::peer_auth;
 use crate::request::peer_protocol::{
-    FRONTEND, HEALTH, MESSAGE_BYTES_MAX, health_report, overloaded_status, status,
+    FRONTEND, HEALTH, MESSAGE_BYTES_MAX, REPORT_BYTES_MAX, health_report, overloaded_status, status,
 };
 use crate::request::pushdown::PushdownResult;
 use crate::request::pushdown_pb;
@@ -74,7 +74,7 @@ impl PeerService {
     pub fn into_server(self) -> PeerServer<Self> {
         PeerServer::new(self)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(REPORT_BYTES_MAX)
     }
 
     /// Waits for the turn of a request. If it does not come in time another node may be free. Nodes of older versions

@@ -12,6 +12,8 @@ use crate::request::error::QueryError;
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Begins the kind of the reports that query frontends ask of each other. Earlier versions know no such report.
 pub(crate) const FRONTEND: &str = "frontend ";
+/// Maximum size of a report, in bytes. A target from Kubernetes takes about 3 KB in the report of targets.
+pub const REPORT_BYTES_MAX: usize = 256 << 20;
 /// Metadata key that marks a refusal because too many requests are served.
 pub const OVERLOADED_HEADER: &str = "x-koios-full";
 /// Name of the report that health calls ask for.

@@ -1,0 +1,169 @@
+//! Scrape jobs and rule files from the objects of the Prometheus operator.
+//!
+//! An object becomes the text of the jobs that the operator would generate (`jobs`), which is then read and checked
+//! like a configuration file. An invalid object keeps its last valid jobs and affects no other object.
+
+mod fields;
+mod jobs;
+mod relabel_rules;
+mod secrets;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use koios_config::{GlobalConfig, KubernetesConnection, ScrapeConfig};
+use serde_json::Value;
+use tokio::runtime::Handle;
+
+use crate::client::ApiClient;
+use crate::object::Object;
+use crate::scope::{Resource, Scope};
+use crate::watch::Collection;
+use secrets::{SecretCache, SecretData};
+
+/// Default of `keep_dropped_targets`. Each of these jobs drops nearly all pods of its namespaces.
+const DROPPED_TARGETS: u64 = 100;
+
+/// Which objects are read.
+#[derive(Clone, Debug)]
+pub struct OperatorOptions {
+    /// The API server, also for the targets of the jobs.
+    pub connection: KubernetesConnection,
+    /// Empty for all.
+    pub namespaces: BTreeSet<String>,
+    /// Label selector; empty for all.
+    pub selector: String,
+}
+
+#[derive(Default)]
+struct ObjectJobs {
+    object: Arc<Object>,
+    /// Holding them keeps them up to date.
+    secrets: Vec<Arc<SecretData>>,
+    jobs: Vec<Arc<ScrapeConfig>>,
+    error: Option<String>,
+}
+
+/// See the module documentation.
+pub struct OperatorObjects {
+    collections: Vec<Arc<Collection>>,
+    connection: KubernetesConnection,
+    secrets: SecretCache,
+    /// What the jobs were made from.
+    revisions: Vec<Option<u64>>,
+    global: GlobalConfig,
+    /// Both by `kind/namespace/name`.
+    jobs: BTreeMap<String, ObjectJobs>,
+    rule_files: BTreeMap<String, String>,
+}
+
+impl OperatorObjects {
+    /// `open` gives the collection of each scope. `client` reads Secrets and ConfigMaps, on `net`.
+    pub fn new(
+        options: &OperatorOptions,
+        client: Arc<ApiClient>,
+        net: Handle,
+        open: impl FnMut(Scope) -> Arc<Collection>,
+    ) -> Self {
+        let namespaces =
+            options.namespaces.iter().map(String::as_str).chain(options.namespaces.is_empty().then_some(""));
+        let scopes =
+            namespaces.flat_map(|n| Resource::OF_OPERATOR.map(|r| Scope::new(r, n, &options.selector, "")));
+        Self {
+            collections: scopes.map(open).collect(),
+            connection: options.connection.clone(),
+            secrets: SecretCache::new(client, net),
+            revisions: Vec::new(),
+            global: GlobalConfig::default(),
+            jobs: BTreeMap::new(),
+            rule_files: BTreeMap::new(),
+        }
+    }
+
+    /// Reads the current objects. Returns whether jobs or rule files may have changed.
+    pub fn update(&mut self, global: &GlobalConfig) -> bool {
+        let revisions: Vec<_> = self.collections.iter().map(|c| c.state.lock().store.revision()).collect();
+        let (new_secrets, new_global) = (self.secrets.take_changed(), *global != self.global);
+        if revisions == self.revisions && !new_secrets && !new_global {
+            return false;
+        }
+        (self.revisions, self.global) = (revisions, global.clone());
+        let mut old = std::mem::take(&mut self.jobs);
+        self.rule_files.clear();
+        for collection in self.collections.clone() {
+            let (resource, objects) = (collection.scope.resource, collection.state.lock().store.objects());
+            for (key, object) in objects {
+                let name = format!("{}/{key}", resource.name());
+                if resource == Resource::PrometheusRule {
+                    // JSON is YAML, and the fields are those of a rule file.
+                    self.rule_files.insert(name, object.spec.clone());
+                    continue;
+                }
+                let mut entry = old.remove(&name).unwrap_or_default();
+                if new_global
+                    || (new_secrets && !entry.secrets.is_empty())
+                    || !Arc::ptr_eq(&entry.object, &object)
+                {
+                    entry.object = object;
+                    self.make_jobs(resource, &key, &mut entry);
+                }
+                self.jobs.insert(name, entry);
+            }
+        }
+        true
+    }
+
+    fn make_jobs(&mut self, resource: Resource, key: &str, entry: &mut ObjectJobs) {
+        let spec = serde_json::from_str(&entry.object.spec).unwrap_or_default();
+        let (mut used, mut is_waiting) = (Vec::new(), false);
+        let generated = jobs::generate(resource, key, &spec, &mut |reference| {
+            let data = self.secrets.open(&reference);
+            used.push(data.clone());
+            data.value(&reference).unwrap_or_else(|| {
+                // Go on, so that all its secrets are requested at once.
+                is_waiting = true;
+                Ok(String::new())
+            })
+        });
+        entry.secrets = used;
+        if !is_waiting {
+            let jobs = generated.and_then(|jobs| jobs.iter().map(|job| self.read_job(job)).collect());
+            entry.error = jobs.map(|jobs| entry.jobs = jobs).err();
+        }
+    }
+
+    fn read_job(&self, generated: &Value) -> Result<Arc<ScrapeConfig>, String> {
+        let mut job = ScrapeConfig::parse(&generated.to_string(), &self.global)?;
+        for sd in job.kubernetes_sd_configs.iter_mut().filter(|sd| sd.connection.api_server.is_none()) {
+            sd.connection = self.connection.clone();
+        }
+        if job.limits.keep_dropped_targets == 0 {
+            job.limits.keep_dropped_targets = DROPPED_TARGETS;
+        }
+        Ok(Arc::new(job))
+    }
+
+    /// The jobs of all objects.
+    pub fn jobs(&self) -> impl Iterator<Item = &Arc<ScrapeConfig>> {
+        self.jobs.values().flat_map(|entry| &entry.jobs)
+    }
+
+    /// The text of a rule file for each PrometheusRule, by name.
+    pub fn rule_files(&self) -> &BTreeMap<String, String> {
+        &self.rule_files
+    }
+
+    /// Messages about objects that cannot be read or used.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let unread = self
+            .collections
+            .iter()
+            .filter_map(|c| Some(format!("objects of the Prometheus operator: {}", c.error()?)));
+        unread.chain(self.jobs.iter().filter_map(|(name, entry)| {
+            let result = if entry.jobs.is_empty() { "is not used" } else { "is used in its last valid form" };
+            Some(format!("{name} {result}: {}", entry.error.as_ref()?))
+        }))
+    }
+}

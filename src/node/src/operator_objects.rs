@@ -1,0 +1,71 @@
+//! The flags that select objects of the Prometheus operator, and the way of their rules to the rule manager.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use koios_config::KubernetesConnection;
+use koios_kubernetes::operator::OperatorOptions;
+use tokio::sync::watch;
+
+use crate::rules::sources::RuleSources;
+
+/// Flags for objects of the Prometheus operator.
+#[derive(Args, Clone, Debug, Default)]
+pub struct OperatorArgs {
+    /// Read PrometheusRule, ServiceMonitor, PodMonitor, Probe and ScrapeConfig objects from Kubernetes.
+    #[arg(long = "kubernetes.operator-objects")]
+    operator_objects: bool,
+    /// Read them only from this namespace. Repeatable.
+    #[arg(
+        long = "kubernetes.operator-objects.namespace",
+        value_name = "NAME",
+        value_delimiter = ',',
+        requires = "operator_objects"
+    )]
+    operator_namespaces: Vec<String>,
+    /// Read only those with these labels, e.g. release=monitoring.
+    #[arg(
+        long = "kubernetes.operator-objects.selector",
+        value_name = "SELECTOR",
+        requires = "operator_objects"
+    )]
+    operator_selector: Option<String>,
+    /// The kubeconfig file for these objects and their targets. Default: the service account of the pod.
+    #[arg(long = "kubernetes.kubeconfig", value_name = "FILE", requires = "operator_objects")]
+    operator_kubeconfig: Option<PathBuf>,
+}
+
+impl OperatorArgs {
+    pub fn options(&self) -> Option<OperatorOptions> {
+        self.operator_objects.then(|| OperatorOptions {
+            connection: KubernetesConnection::from_kubeconfig(self.operator_kubeconfig.clone()),
+            namespaces: self.operator_namespaces.iter().cloned().collect(),
+            selector: self.operator_selector.clone().unwrap_or_default(),
+        })
+    }
+
+    /// Names and values for `/api/v1/status/flags`.
+    pub fn shown(&self) -> [(&'static str, String); 4] {
+        [
+            (
+                "kubernetes.kubeconfig",
+                self.operator_kubeconfig.clone().unwrap_or_default().display().to_string(),
+            ),
+            ("kubernetes.operator-objects", self.operator_objects.to_string()),
+            ("kubernetes.operator-objects.namespace", self.operator_namespaces.join(",")),
+            ("kubernetes.operator-objects.selector", self.operator_selector.clone().unwrap_or_default()),
+        ]
+    }
+}
+
+/// Loads the PrometheusRule objects whenever discovery has read others.
+pub async fn load_rules(mut files: watch::Receiver<BTreeMap<String, String>>, sources: Arc<RuleSources>) {
+    // Discovery may have read the saved objects already.
+    files.mark_changed();
+    while files.changed().await.is_ok() {
+        let (files, sources) = (files.borrow_and_update().clone(), sources.clone());
+        let _ = tokio::task::spawn_blocking(move || sources.set_external(files)).await;
+    }
+}
