@@ -35,7 +35,7 @@ async fn every_node_knows_the_alertmanagers() {
             { "path_prefix": "http", "http_sd_configs": [{ "url": format!("http://{}", server.addr), "refresh_interval": "2s" }] },
             { "static_configs": groups, "relabel_configs": [{ "action": "drop" }] },
         ]);
-        write("first.yml", &json!({ "alerting": { "alertmanagers": sets } }).to_string())
+        write("first.yml", &json!({ "global": { "external_labels": { "pod": "n0" } }, "alerting": { "alertmanagers": sets } }).to_string())
     };
     let thanos = |prefix: &str| {
         write(
@@ -56,6 +56,7 @@ async fn every_node_knows_the_alertmanagers() {
     until_prefixes(&first, "file http static").await;
     until_prefixes(&follower, "dns file http static thanos").await;
     follower.ready().await;
+    assert!(first.log().contains("--alert.label-drop=pod"));
     let all = first.api().data("/api/v1/alertmanagers", &[]).await.unwrap();
     assert_eq!(all["activeAlertmanagers"][4], json!({ "url": format!("http://{at}/thanos/api/v2/alerts") }));
     assert_eq!(all["droppedAlertmanagers"], json!([{ "url": format!("http://{at}/api/v2/alerts") }]));
@@ -72,4 +73,47 @@ async fn every_node_knows_the_alertmanagers() {
     thanos("yaml");
     follower.signal("-HUP");
     until_prefixes(&follower, "dns http reloaded yaml").await;
+}
+
+#[tokio::test]
+async fn one_node_asks_a_provider_and_all_keep_its_last_list() {
+    let (dir, server) = (scratch(), HttpRecorder::start(200, r#"[{"certname":"127.0.0.1"}]"#).await);
+    let port = server.addr.port();
+    let entries = json!([{ "url": format!("http://{}", server.addr), "query": "q", "port": port, "refresh_interval": "1s" }]);
+    let config = json!({ "scrape_configs": [{ "job_name": "a", "puppetdb_sd_configs": entries }],
+        "alerting": { "alertmanagers": [{ "puppetdb_sd_configs": entries, "path_prefix": "found" }] } });
+    std::fs::write(dir.path().join("koios.yml"), config.to_string()).unwrap();
+    let spec = |name| NodeSpec::new(name, dir.path());
+    let first = spec("n0");
+    // The last one has no scraping node in its zone.
+    let ruler = spec("n2").join(&first).arg("--zone=b").arg("--roles=rules,query");
+    let mut nodes = [first.start(), spec("n1").join(&first).start(), ruler.start()];
+    let apis = nodes.each_ref().map(Node::api);
+    let sum = async |prefix: &str| {
+        let mut sum = 0.0;
+        for api in &apis {
+            sum += api
+                .metrics()
+                .await?
+                .iter()
+                .filter(|(name, _)| name.starts_with(prefix))
+                .map(|(_, v)| v)
+                .sum::<f64>();
+        }
+        Ok(sum)
+    };
+    let targets = async || sum(r#"prometheus_sd_discovered_targets{config="a""#).await;
+    until_equal(3.0, &targets).await;
+    until_equal(2.0, async || sum("koios_sd_leads").await).await;
+    server.response.lock().0 = 500;
+    let warning = "keeps its last targets from `puppetdb_sd_configs`";
+    until_equal(true, async || Ok(apis[0].get("/api/v1/targets", &[]).await?.1.contains(warning))).await;
+    assert!(sum("prometheus_sd_refresh_failures_total").await.unwrap() > 0.0);
+    nodes[2].kill();
+    nodes[2] = ruler.start();
+    for node in &nodes {
+        until_prefixes(node, "found").await;
+    }
+    *server.response.lock() = (200, "[]".to_owned());
+    until_equal(0.0, &targets).await;
 }

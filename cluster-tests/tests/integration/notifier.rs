@@ -137,7 +137,9 @@ async fn credentials_of_prometheus_and_thanos_are_sent() {
     let server = HttpRecorder::start(200, r#"{"access_token":"granted","token_type":"Bearer"}"#).await;
     let at = server.addr;
     let mut config = config(&json!({ "alertmanagers": [{ "static_configs": [{ "targets": [at] }],
-        "oauth2": { "client_id": "a", "client_secret": "b", "token_url": format!("http://{at}/token") } }] }));
+        "oauth2": { "client_id": "a", "client_secret": "b", "token_url": format!("http://{at}/token") } },
+        { "static_configs": [{ "targets": [at] }], "path_prefix": "aws",
+          "sigv4": { "region": "eu-west-1", "access_key": "a", "secret_key": "b" } }] }));
     let thanos = json!({ "alertmanagers": [{ "static_configs": [at], "path_prefix": "/yaml", "api_version": "v1",
         "file_sd_configs": [{ "files": [], "refresh_interval": "0s" }],
         "http_config": { "basic_auth": { "username": "", "password": "", "password_file": "" },
@@ -153,7 +155,12 @@ async fn credentials_of_prometheus_and_thanos_are_sent() {
     notifier.send(alerts("a"));
     notifier.stop().await;
     let requests = server.requests.lock();
-    for (prefix, header) in [("", "Bearer granted"), ("/yaml", "Bearer token"), ("/url", "Basic dTpwQA==")] {
+    for (prefix, header) in [
+        ("", "Bearer granted"),
+        ("/yaml", "Bearer token"),
+        ("/aws", "/eu-west-1/aps/aws4_request"),
+        ("/url", "Basic dTpwQA=="),
+    ] {
         let line = format!("POST {prefix}/api/v2/alerts ");
         assert!(
             requests.iter().any(|(_, r)| r.head.starts_with(&line) && r.head.contains(header)),

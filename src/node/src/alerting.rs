@@ -133,6 +133,21 @@ pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig
     })
 }
 
+/// Warns of an external label with the name of this node or its host. It is not dropped unasked, because on other
+/// nodes the same value is not recognized.
+pub fn check_external_labels(config: &NotifierConfig, node: Option<&str>) {
+    let labels =
+        koios_relabel::process(&config.external_labels.without(&config.dropped_labels), &config.relabel);
+    let (labels, host) =
+        (labels.filter(|_| !config.sets.is_empty()).unwrap_or_default(), crate::identity::hostname());
+    for (name, _) in labels.iter().filter(|(_, value)| *value == host || Some(*value) == node) {
+        tracing::warn!(
+            "the external label `{name}` names this node. If other nodes have another value, their alerts count as \
+             different ones: set --alert.label-drop={name} on every node"
+        );
+    }
+}
+
 /// Parses the text of `flag`, or the file of the same flag with `-file`.
 fn read_yaml<T>(
     flag: &str,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_config::AlertmanagerConfig;
+use koios_discovery::aws::Signer;
 use koios_model::Clock;
 use koios_scrape::HttpClient;
 use koios_scrape::fetcher::read_body;
@@ -28,6 +29,7 @@ const RESPONSE_MAX: u64 = 2048;
 /// The HTTP client of a set of Alertmanagers.
 pub(crate) struct AlertClient {
     http: HttpClient,
+    signer: Option<Signer>,
     timeout: Duration,
 }
 
@@ -40,6 +42,7 @@ impl AlertClient {
     pub fn new(config: &AlertmanagerConfig, clock: &Arc<dyn Clock>) -> Self {
         Self {
             http: HttpClient::new(config.targets.http.clone(), clock.clone()),
+            signer: config.sigv4.as_ref().map(|sigv4| Signer::new(sigv4, clock.clone())),
             timeout: Duration::from_millis(config.timeout_ms as u64),
         }
     }
@@ -57,7 +60,13 @@ impl AlertClient {
             .header(CONTENT_TYPE, "application/json")
             .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
             .body(body);
-        let response = request.send().await.map_err(|e| SendError::Temporary(reason(&e)))?;
+        let (client, request) = request.build_split();
+        let mut request = request.map_err(|e| SendError::Rejected(reason(&e)))?;
+        if let Some(signer) = &self.signer {
+            // The default service of Prometheus: Amazon's managed one.
+            signer.sign(&mut request, "aps").await.map_err(SendError::Temporary)?;
+        }
+        let response = client.execute(request).await.map_err(|e| SendError::Temporary(reason(&e)))?;
         let status = response.status();
         let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
         let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());

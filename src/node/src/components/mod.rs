@@ -41,6 +41,7 @@ impl NodeComponents {
     pub fn new(settings: &Settings, clock: Arc<dyn Clock>, net: Handle, bucket: Bucket) -> Self {
         let runtime = Arc::new(NodeRuntime::new(clock, net, settings.config.koios.node.reserved_memory));
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
+        crate::alerting::check_external_labels(&config, settings.node_name.as_deref());
         Self {
             notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.net.clone()),
             ingest: IngestComponents::open(settings, runtime.clone()),
