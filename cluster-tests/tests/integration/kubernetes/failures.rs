@@ -153,3 +153,21 @@ async fn ten_thousand_pods_reach_every_node() {
     until_equal(99, async || Ok(api.data("/api/v1/cluster/scrape-assignments", &[]).await?["count"].take()))
         .await;
 }
+
+#[tokio::test]
+async fn more_labels_than_fit_into_a_message_reach_the_peer_and_the_api() {
+    let (dir, server, target) = (scratch(), ApiServer::start().await, HttpRecorder::start(200, "").await);
+    let nodes = start(dir.path(), &server, &target, &["a", "a"]).await;
+    for i in 0..70 {
+        let mut pod = small_pod(&format!("p{i}"), "192.0.2.1");
+        pod["metadata"]["annotations"]["large"] = "x".repeat(250_000).into();
+        server.put("pods", pod);
+    }
+    until_discovered(&nodes, 70).await;
+    // `data` fails on the warning about a peer without a report.
+    let api = nodes[0].api();
+    until_equal(70, async || {
+        Ok(api.data("/api/v1/targets", &[]).await?["droppedTargetCounts"]["pods"].take())
+    })
+    .await;
+}

@@ -21,7 +21,8 @@ fn job(name: &str, entry: Value, target: &HttpRecorder) -> Value {
 }
 
 /// Labels that VictoriaMetrics 1.79 does not have, with role and value. The second test checks them.
-const NEWER: [(&str, &str, &str); 11] = [
+const NEWER: [(&str, &str, &str); 12] = [
+    ("service", "service_port_number", "8080"),
     ("node", "node_condition_diskpressure", "false"),
     ("pod", "pod_container_id", "containerd://1"),
     ("pod", "pod_container_image", "app:1"),
@@ -35,6 +36,14 @@ const NEWER: [(&str, &str, &str); 11] = [
     ("endpointslice", "endpointslice_endpoint_zone", "z1"),
 ];
 
+/// Unlike Prometheus, it gives endpoints the type and IP of their service, and does not give the other ports of their
+/// pods the labels of the endpoints object.
+fn peer_deviates(job: &str, address: &str, name: &str) -> bool {
+    job.starts_with("endpoints")
+        && (["service_type", "service_cluster_ip"].contains(&name)
+            || (address.ends_with(":81") && name.starts_with(job)))
+}
+
 /// The number of targets, if both have the same; otherwise the labels that only one has.
 async fn compare(koios: &Api, peer: &Api) -> Result<usize, String> {
     let lines = |targets: &[LabelMap]| {
@@ -45,7 +54,8 @@ async fn compare(koios: &Api, peer: &Api) -> Result<usize, String> {
             let is_newer = |name: &str| {
                 NEWER.iter().any(|(role, n, _)| job.split('-').next() == Some(role) && *n == name)
             };
-            let common = target.iter().filter(|(name, _)| !is_newer(name));
+            let common =
+                target.iter().filter(|(name, _)| !is_newer(name) && !peer_deviates(job, address, name));
             lines.extend(common.map(|(name, value)| format!("{job} {address}{path} {name}={value}")));
         }
         lines
@@ -132,6 +142,11 @@ async fn newer_labels_and_attached_metadata_follow_prometheus() {
     ];
     for (role, name, value) in NEWER.into_iter().chain(attached) {
         until_equal((name, true), async || Ok((name, has(role, name, value).await?))).await;
+    }
+    for target in target_labels(&api).await.unwrap().iter().filter(|t| t["job"].starts_with("endpoints")) {
+        assert!(
+            target.contains_key(&format!("{}_name", target["job"])) && !target.contains_key("service_type")
+        );
     }
     for warning in ["forbidden/pods: status 403", "did you mean `pod`?"] {
         until_equal(true, async || targets_mention(&api, warning).await).await;

@@ -19,11 +19,16 @@ fn write_config(dir: &Path, config: &Value) -> PathBuf {
     dir.join("config.yml")
 }
 
+/// Whatever warnings the response has.
+async fn active_targets(api: &Api) -> Result<Vec<Value>, String> {
+    let (_, text) = api.get("/api/v1/targets", &[("state", "active")]).await?;
+    let response: Value = serde_json::from_str(&text).unwrap_or_default();
+    response["data"]["activeTargets"].as_array().cloned().ok_or(text)
+}
+
 /// The labels of the active targets, without empty ones, sorted.
 async fn target_labels(api: &Api) -> Result<Vec<LabelMap>, String> {
-    let data = api.data("/api/v1/targets", &[("state", "active")]).await?;
-    let labels =
-        data["activeTargets"].as_array().into_iter().flatten().map(|target| target["labels"].clone());
+    let labels = active_targets(api).await?.into_iter().map(|mut target| target["labels"].take());
     let mut all: Vec<LabelMap> = serde_json::from_value(labels.collect()).map_err(|e| e.to_string())?;
     all.iter_mut().for_each(|labels| labels.retain(|_, value| !value.is_empty()));
     all.sort();

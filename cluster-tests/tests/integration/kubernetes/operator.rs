@@ -7,7 +7,7 @@ use koios_cluster_tests::{Api, NodeSpec, scratch};
 use serde_json::{Value, json};
 
 use super::objects::{fill, object, pod};
-use super::targets_mention;
+use super::{active_targets, targets_mention};
 
 fn put(server: &ApiServer, resource: &str, name: &str, spec: Value) {
     server.put(resource, object("shop", name, json!({ "spec": spec })));
@@ -15,13 +15,12 @@ fn put(server: &ApiServer, resource: &str, name: &str, spec: Value) {
 
 /// Job, path and labels of each target.
 async fn targets(api: &Api) -> Result<Vec<String>, String> {
-    let data = api.data("/api/v1/targets", &[]).await?;
     let line = |t: &Value| {
         let path = t["scrapeUrl"].as_str()?.splitn(4, '/').last()?;
         (t["scrapePool"] != "koios")
             .then(|| format!("{} /{path} {}", t["scrapePool"], t["labels"]).replace('"', ""))
     };
-    let mut lines: Vec<_> = data["activeTargets"].as_array().into_iter().flatten().filter_map(line).collect();
+    let mut lines: Vec<_> = active_targets(api).await?.iter().filter_map(line).collect();
     lines.sort();
     Ok(lines)
 }

@@ -9,8 +9,9 @@ use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
 use koios_actors::scrape::discovery::{self, Discovery, DiscoverySetup, ScrapeJobs};
 use koios_actors::scrape::first_scrapes::FirstScrapes;
 use koios_actors::scrape::pool::{PoolSetup, SendToNode};
-use koios_actors::scrape::{HandoverNotices, ScrapeLoad, TargetKnowledge, TargetRegistry};
-use koios_actors::scrape::{SharedSources, SourcesSetup};
+use koios_actors::scrape::{
+    HandoverNotices, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
+};
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
 use koios_query::PeerClients;
