@@ -1,0 +1,104 @@
+// Where an answer came from, what each source cost, and which part may be incomplete.
+
+import { href, type QueryAnswer } from "../api/client";
+import type { Source } from "../api/types";
+import { DataTable, numberColumn, textColumn } from "../components/DataTable";
+import { Notice } from "../components/feedback";
+import { Disclosure, Properties } from "../components/layout";
+import { Badge, Time } from "../components/values";
+import { formatBytes, formatSeconds, plural } from "../lib/units";
+
+const KINDS: Record<string, string> = {
+  head: "Head (recent samples)",
+  blocks: "Blocks in the bucket",
+  bucket: "Head and the node's own blocks",
+  pushdown: "Computed where the data is",
+  endpoints: "External stores",
+  cache: "Result cache",
+};
+
+function describe({ kind, blocks, error }: Source) {
+  const title = KINDS[kind] ?? kind;
+  return (
+    <>
+      {blocks.length ? (
+        <Disclosure title={`${title}: ${plural(blocks.length, "block")}`}>
+          <span className="labels">
+            {blocks.map((ulid) => (
+              <a key={ulid} href={href("blocks", { block: ulid })}>
+                {ulid}
+              </a>
+            ))}
+          </span>
+        </Disclosure>
+      ) : (
+        title
+      )}
+      {error && <Notice tone="warn">{error}</Notice>}
+    </>
+  );
+}
+
+export function SourceTable({ sources }: { sources: Source[] }) {
+  return (
+    sources.length > 0 && (
+      <DataTable<Source>
+        label="Sources"
+        rows={sources}
+        columns={[
+          textColumn("Node", (source) => source.node),
+          { title: "Source", cell: describe },
+          numberColumn("Requests", (source) => source.requests),
+          numberColumn("Series", (source) => source.series),
+          numberColumn("Size", (source) => source.bytes, formatBytes),
+          numberColumn("Time", (source) => source.seconds, formatSeconds),
+        ]}
+      />
+    )
+  );
+}
+
+export function Origin({ answer }: { answer: QueryAnswer }) {
+  // Behind a load balancer, an older node may have answered, which does not say it.
+  if (!answer.stats?.sources) return null;
+  const { timings, samples, sources, missing = [], cache } = answer.stats;
+  const nodes = new Set(sources.filter((source) => !source.error).map((source) => source.node)).size;
+  const summary = [
+    plural(answer.series.length, "series"),
+    formatSeconds(timings.execTotalTime),
+    `${plural(samples.samplesRead, "sample")} read`,
+    plural(nodes, "node"),
+  ];
+  return (
+    <Disclosure
+      className="origin"
+      open={missing.length > 0}
+      title={
+        <>
+          <span className="grow">Where this answer came from</span>
+          <span className="dim">{summary.join(" · ")}</span>
+          <Badge tone={missing.length ? "warn" : "good"}>{missing.length ? "may be incomplete" : "complete"}</Badge>
+        </>
+      }
+    >
+      {missing.map(({ from, until, nodes, reason }, i) => (
+        <Notice key={i} tone="warn">
+          <span>
+            From <Time at={from} /> to <Time at={until} />
+            {nodes.length > 0 && `, data of ${nodes.join(", ")}`}: {reason}
+          </span>
+        </Notice>
+      ))}
+      <SourceTable sources={sources} />
+      <Properties
+        of={{
+          Time: `${formatSeconds(timings.execQueueTime)} waiting, ${formatSeconds(timings.queryPreparationTime)} fetching, ${formatSeconds(timings.innerEvalTime)} evaluating`,
+          Memory: `at most ${plural(samples.peakSamples, "sample")} at once`,
+          "Result cache":
+            cache &&
+            (cache.bypassed ? `not used: ${cache.bypassed}` : `${cache.cachedSteps} of ${plural(cache.steps, "step")}`),
+        }}
+      />
+    </Disclosure>
+  );
+}

@@ -1,0 +1,82 @@
+// One query: its expression, its controls and its answer.
+
+import { Button, Tabs } from "@mantine/core";
+import type { Load } from "../api/useLoad";
+import { Empty, Notes } from "../components/feedback";
+import { Controls } from "./Controls";
+import { ExplainView } from "./explain/ExplainView";
+import { ExpressionBar, type PanelActions } from "./ExpressionBar";
+import { GraphView } from "./GraphView";
+import { Origin } from "./Origin";
+import type { Panel, PanelProps } from "./panelState";
+import { QueryError } from "./QueryError";
+import { TableView } from "./TableView";
+import { useResult, type Result } from "./useResult";
+
+const EXAMPLES = {
+  "Which targets are up?": "up",
+  "Samples per job": "sum by (job) (scrape_samples_scraped)",
+  "Slowest scrapes": "topk(5, scrape_duration_seconds)",
+};
+
+function Answer({ load, ...props }: PanelProps & { load: Load<Result> }) {
+  const { panel, change } = props;
+  const result = load.value?.panel.tab === panel.tab ? load.value : undefined;
+  const View = panel.tab === "graph" ? GraphView : TableView;
+  if (!panel.expr.trim()) {
+    return (
+      <Empty title="No query yet">
+        Type the name of a metric, browse them in the metric explorer, or start with an example.
+        <div className="row">
+          {Object.entries(EXAMPLES).map(([title, expr]) => (
+            <Button key={title} onClick={() => change({ expr })}>
+              {title}
+            </Button>
+          ))}
+        </div>
+      </Empty>
+    );
+  }
+  return (
+    <>
+      {(panel.tree || panel.tab === "explain") && <ExplainView key={`${load.round} ${panel.expr}`} panel={panel} />}
+      {load.loading && <div className="progress" role="progressbar" aria-label="Running" />}
+      {load.error && <QueryError expr={panel.expr} error={load.error} />}
+      {result && <Notes {...result} />}
+      {result &&
+        (result.series.length || result.earlier.length ? (
+          <View {...props} result={result} />
+        ) : (
+          <Empty title="The result is empty">
+            Try another time, or{" "}
+            <button className="link" onClick={() => change({ tab: "explain" })}>
+              see which part of the expression has no series
+            </button>
+            .
+          </Empty>
+        ))}
+      {result && <Origin answer={result} />}
+    </>
+  );
+}
+
+export function QueryPanel(props: PanelProps & PanelActions) {
+  const { panel, change } = props;
+  const load = useResult(panel);
+  return (
+    <section className="card panel">
+      <ExpressionBar {...props} load={load} />
+      <Tabs value={panel.tab} onChange={(tab) => change({ tab: tab as Panel["tab"] })}>
+        <Tabs.List>
+          <Tabs.Tab value="table">Table</Tabs.Tab>
+          <Tabs.Tab value="graph">Graph</Tabs.Tab>
+          <Tabs.Tab value="explain">Explain</Tabs.Tab>
+        </Tabs.List>
+        <Tabs.Panel value={panel.tab} className="stack" pt="sm">
+          <Controls panel={panel} change={change} />
+          <Answer panel={panel} change={change} load={load} />
+        </Tabs.Panel>
+      </Tabs>
+    </section>
+  );
+}

@@ -1,0 +1,67 @@
+// All pages, in the order of the navigation. The node has the same paths in src/http/src/pages/app.rs.
+
+import type { ComponentType } from "react";
+import type { IconName } from "../components/Icon";
+import { currentPage, navigate } from "../lib/location";
+import { AlertmanagersPage } from "../pages/alerting/AlertmanagersPage";
+import { AlertsPage } from "../pages/alerting/AlertsPage";
+import { RulesPage } from "../pages/alerting/RulesPage";
+import { ClusterPage } from "../pages/cluster/ClusterPage";
+import { QueriesPage } from "../pages/cluster/QueriesPage";
+import { ConfigPage, FlagsPage, RuntimePage } from "../pages/cluster/nodePages";
+import { CardinalityPage } from "../pages/explore/CardinalityPage";
+import { SeriesPage } from "../pages/explore/SeriesPage";
+import { DiscoveryPage } from "../pages/scraping/DiscoveryPage";
+import { TargetsPage } from "../pages/scraping/TargetsPage";
+import { BlocksPage } from "../pages/storage/BlocksPage";
+import { StoresPage } from "../pages/storage/StoresPage";
+import { TsdbPage } from "../pages/storage/TsdbPage";
+import { QueryPage } from "../query/QueryPage";
+
+/** `api` is the route behind the page; `key` opens the page when it is pressed after "g". */
+type Page = { path: string; title: string; icon: IconName; View: ComponentType; api?: string; key?: string };
+
+export const SECTIONS: Record<string, Page[]> = {
+  Explore: [
+    { path: "query", title: "Query", icon: "graph", View: QueryPage, key: "q" },
+    { path: "cardinality", title: "Cardinality", icon: "bars", View: CardinalityPage },
+    { path: "series", title: "Series", icon: "pulse", View: SeriesPage },
+  ],
+  Alerting: [
+    { path: "alerts", title: "Alerts", icon: "bell", View: AlertsPage, api: "alerts", key: "a" },
+    { path: "rules", title: "Rules", icon: "list", View: RulesPage, api: "rules", key: "r" },
+    {
+      path: "alertmanager-discovery",
+      title: "Alertmanagers",
+      icon: "send",
+      View: AlertmanagersPage,
+      api: "alertmanagers",
+    },
+  ],
+  Scraping: [
+    { path: "targets", title: "Targets", icon: "target", View: TargetsPage, api: "targets", key: "t" },
+    { path: "service-discovery", title: "Service discovery", icon: "search", View: DiscoveryPage, api: "targets" },
+  ],
+  Storage: [
+    { path: "tsdb-status", title: "TSDB status", icon: "database", View: TsdbPage, api: "status/tsdb" },
+    { path: "blocks", title: "Blocks", icon: "blocks", View: BlocksPage, api: "blocks", key: "b" },
+    { path: "stores", title: "Stores", icon: "server", View: StoresPage, api: "stores" },
+  ],
+  System: [
+    { path: "cluster", title: "Cluster", icon: "nodes", View: ClusterPage, api: "cluster", key: "c" },
+    { path: "queries", title: "Running queries", icon: "clock", View: QueriesPage, api: "cluster/queries" },
+    { path: "status", title: "Runtime", icon: "info", View: RuntimePage, api: "status/runtimeinfo" },
+    { path: "config", title: "Configuration", icon: "file", View: ConfigPage, api: "status/config" },
+    { path: "flags", title: "Flags", icon: "flag", View: FlagsPage, api: "status/flags" },
+  ],
+};
+
+export const PAGES = Object.values(SECTIONS).flat();
+
+/** Opens a page by its relative URL. The node renders /cluster, so going there or away from it loads a document. */
+export function openPage(url: string) {
+  if (url === "cluster" || currentPage() === "cluster") return location.assign(url);
+  navigate(url);
+  document.querySelector("main")!.focus();
+  scrollTo(0, 0);
+}
