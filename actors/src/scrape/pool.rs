@@ -243,7 +243,7 @@ impl ScrapePool {
         ScrapeLoop { target, mailbox, supervisor, status, families, stored, known: i64::MIN, samples }
     }
 
-    fn post(&self, config: &ScrapeConfig, set: &Arc<TargetSet>) {
+    fn post(&self, config: &Arc<ScrapeConfig>, set: &Arc<TargetSet>) {
         let keep = match config.limits.keep_dropped_targets {
             0 => usize::MAX,
             n => n as usize,
@@ -263,6 +263,7 @@ impl ScrapePool {
         let (lingering, active): (Vec<_>, Vec<_>) =
             self.loops.iter().partition(|((key, slot), _)| self.handover.is_lingering(*key, *slot));
         let board = JobTargets {
+            config: Some(config.clone()),
             active: active.into_iter().map(shown).collect(),
             dropped,
             dropped_count: set.dropped_count,

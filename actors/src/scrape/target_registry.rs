@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_cluster::known_targets::TargetKeys;
+use koios_config::ScrapeConfig;
 use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
 use koios_model::{Labels, Matcher, ReplicaSlot};
@@ -48,6 +49,8 @@ pub struct TargetMetadata {
 /// The targets of one job.
 #[derive(Clone, Default)]
 pub struct JobTargets {
+    /// The settings with which they are scraped.
+    pub config: Option<Arc<ScrapeConfig>>,
     /// Targets scraped here.
     pub active: Vec<ActiveTarget>,
     /// Targets dropped by relabelling, at most `keep_dropped_targets` of them.
@@ -96,6 +99,11 @@ impl TargetRegistry {
     /// Writes the metrics of scraping.
     pub fn export(&self, e: &mut MetricWriter) {
         self.metrics.export(e, &self.jobs.lock());
+    }
+
+    /// The settings of a job; `None` if this node does not have it.
+    pub fn job_config(&self, job: &str) -> Option<Arc<ScrapeConfig>> {
+        self.jobs.lock().get(job)?.config.clone()
     }
 
     /// Removes a job that no longer exists.

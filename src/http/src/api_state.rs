@@ -152,6 +152,8 @@ pub struct ApiState {
     pub lifecycle: bool,
     /// Whether `/api/v1/admin` is enabled.
     pub admin: bool,
+    /// What only the pages need.
+    pub pages: crate::pages::PageState,
     /// Counts and durations of requests.
     pub request_metrics: RequestMetrics,
     /// Recent events of the cluster.

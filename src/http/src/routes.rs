@@ -59,20 +59,13 @@ pub fn configure(config: &mut web::ServiceConfig, state: web::Data<ApiState>) {
         .route("/version", web::get().to(api::status_buildinfo::version))
         .route("/federate", web::get().to(api::federate::handle))
         .route("/metrics", web::get().to(lifecycle::metrics))
-        .route("/targets", web::get().to(pages::targets::handle))
-        .route("/cluster", web::get().to(pages::cluster::handle))
-        .route("/cluster/live.js", web::get().to(pages::cluster::script))
-        .route(
-            "/",
-            web::get()
-                // Relative, because there may be a route prefix.
-                .to(async || HttpResponse::Found().insert_header((header::LOCATION, "cluster")).finish()),
-        )
+        .configure(pages::configure)
         .service(
             web::scope("/api/v1")
                 .wrap(from_fn(around_api))
                 .configure(api_routes)
                 .configure(query_routes)
+                .configure(page_api_routes)
                 .configure(api::rules::configure),
         )
         .default_service(web::to(async || HttpResponse::NotFound().body("404 page not found\n")));
@@ -152,8 +145,41 @@ fn query_routes(config: &mut web::ServiceConfig) {
         );
 }
 
+/// Routes that exist for the pages of Koios and of other programs.
+fn page_api_routes(config: &mut web::ServiceConfig) {
+    use api::{notifications, scrape_jobs, search, silences};
+    config
+        .service(
+            web::resource("/search/{kind:metric_names|label_names|label_values}")
+                .get(search::handle)
+                .post(search::handle),
+        )
+        .service(
+            web::resource("/targets/relabel_steps")
+                .get(scrape_jobs::relabel_steps)
+                .post(scrape_jobs::relabel_steps),
+        )
+        .service(web::resource("/scrape_pools/config").get(scrape_jobs::config))
+        .service(web::resource("/status/tsdb/blocks").get(api::blocks::in_use))
+        .service(web::resource("/status/self_metrics").get(api::status_self_metrics::handle))
+        .service(web::resource("/notifications").get(notifications::handle))
+        .service(web::resource("/notifications/live").get(notifications::live))
+        .service(web::resource("/openapi.yaml").get(api::openapi::handle))
+        .service(
+            web::resource("/alertmanagers/recipients").get(silences::recipients).post(silences::recipients),
+        )
+        .service(web::resource("/admin/silences").post(silences::create));
+}
+
 /// Paths that are available before the node is ready. They help to find out why it is not.
-const ALWAYS: [&str; 3] = ["/api/v1/status/buildinfo", "/api/v1/status/flags", "/api/v1/status/walreplay"];
+const ALWAYS: [&str; 6] = [
+    "/api/v1/notifications",
+    "/api/v1/notifications/live",
+    "/api/v1/openapi.yaml",
+    "/api/v1/status/buildinfo",
+    "/api/v1/status/flags",
+    "/api/v1/status/walreplay",
+];
 
 fn always_answers(path: &str) -> bool {
     ALWAYS.contains(&path) || path == "/api/v1/cluster" || path.starts_with("/api/v1/cluster/")

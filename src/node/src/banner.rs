@@ -31,6 +31,7 @@ impl Banner {
                 "koios {} ready in {:.2} s     cluster {:?}   node {}   zone {}",
                 self.version, self.seconds, self.cluster, self.node, self.zone
             ),
+            format!("  pages    {}/query", self.http),
             format!("  query    {}/api/v1/query", self.http),
             if self.receives {
                 format!("  write    {}/api/v1/write (remote write 1.0 and 2.0), and by scraping", self.http)

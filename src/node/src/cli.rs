@@ -101,6 +101,8 @@ pub struct RunArgs {
     /// Regular expression for the origins whose web pages may read the API. It must match the whole origin.
     #[arg(long = "web.cors.origin", default_value = ".*", value_name = "REGEX", value_parser = origins)]
     pub web_cors_origin: Regexp,
+    #[command(flatten)]
+    pub pages: crate::pages::PageArgs,
     /// Address to listen on for gRPC: Thanos StoreAPI and requests between nodes.
     #[arg(long = "grpc.listen-address", default_value = "0.0.0.0:10901", value_name = "ADDR", value_parser = listen_address)]
     pub grpc_listen: SocketAddr,

@@ -51,7 +51,7 @@ const FLAGS: [(&str, FeatureEffect); 32] = [
     ("promql-extended-range-selectors", Always),
     ("promql-negative-offset", Always),
     ("promql-per-step-stats", Missing),
-    ("search-api", Missing),
+    ("search-api", Always),
     ("st-storage", FeatureEffect::StartStorage),
     ("st-synthesis", Missing),
     ("type-and-unit-labels", FeatureEffect::TypeAndUnitLabels),

@@ -184,7 +184,7 @@ impl NodeApi for NodeApiHandler {
         let outcome = self.reload_config().await;
         let (what, why) = match &outcome {
             Ok(()) => ("configuration reloaded", String::new()),
-            Err(e) => ("configuration reload failed; the old configuration stays active", e.clone()),
+            Err(e) => (koios_http::api::notifications::RELOAD_FAILED_EVENT, e.clone()),
         };
         let node = self.gossip.view().me.clone();
         self.events.push(EventDetails { kind: EventKind::Node, node, what: what.to_owned(), why });

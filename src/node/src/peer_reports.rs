@@ -109,6 +109,8 @@ impl NodeReports for LocalReports {
                 let limit = ask["limit"].as_u64().unwrap_or(10).min(TSDB_MAX) as usize;
                 return Some(crate::tsdb_status::tsdb(&self.heads, limit));
             }
+            "relabel_steps" => crate::job_reports::relabel_steps(&self.target_registry, &ask)?,
+            "job_settings" => crate::job_reports::settings(&self.target_registry, &ask)?,
             "target_metadata" => self.target_metadata(&ask)?,
             block_loader::LOADED_REPORT => block_loader::report(&self.block_pool, &ask)?,
             // Targets that this node knows, no matter which node scrapes them.

@@ -230,6 +230,7 @@ impl Settings {
         ]
         .into_iter()
         .chain(a.alerting.shown().into_iter().chain(a.rules.shown()).chain(a.operator.shown()))
+        .chain(a.pages.flags())
         .map(|(n, v)| (n.to_owned(), v))
         .collect()
     }

@@ -245,6 +245,7 @@ impl RunningNode {
             request_metrics: RequestMetrics::register(&port.registry),
             lifecycle: s.args.web_enable_lifecycle,
             admin: s.args.web_enable_admin_api,
+            pages: crate::pages::state(s, f, gossip.record().http),
             events,
             replicas: s.config.koios.scrape.replicas,
             ownership_view: f.cluster.ownership_view.subscribe(),

@@ -11,8 +11,10 @@ mod metrics;
 mod notifier;
 mod queue;
 mod sender;
+mod silence;
 mod urls;
 
 pub use alert::Alert;
 pub use notifier::{Notifier, NotifierConfig, QueueOptions};
+pub use silence::{Recipients, Silence};
 pub use urls::AlertmanagerUrls;

@@ -16,6 +16,7 @@ use crate::alert::Alert;
 use crate::metrics::DeliveryMetrics;
 use crate::queue::{AlertQueue, QueuedAlert};
 use crate::sender::{AlertClient, AlertSender};
+use crate::silence::Recipients;
 use crate::urls::AlertmanagerUrls;
 
 /// Settings that hold until the node stops.
@@ -40,6 +41,14 @@ pub struct NotifierConfig {
     pub relabel: Vec<RelabelRule>,
     /// Each has a name of its own in `targets.job_name`.
     pub sets: Vec<Arc<AlertmanagerConfig>>,
+}
+
+impl NotifierConfig {
+    /// The labels that an alert has before the rules of each set; `None` if it is dropped.
+    fn apply_to(&self, labels: &Labels) -> Option<Labels> {
+        let labels = Labels::from_pairs(self.external_labels.iter().chain(labels));
+        koios_relabel::process(&labels.without(&self.dropped_labels), &self.relabel)
+    }
 }
 
 struct AlertmanagerSet {
@@ -142,11 +151,7 @@ impl Notifier {
     /// Queues alerts for every Alertmanager.
     pub fn send(&self, alerts: Vec<Alert>) {
         let (config, queued_ms) = (self.state.lock().config.clone(), self.clock.now_ms());
-        let relabel = |alert: Alert| {
-            let labels = Labels::from_pairs(config.external_labels.iter().chain(&alert.labels));
-            let labels = koios_relabel::process(&labels.without(&config.dropped_labels), &config.relabel)?;
-            Some(Alert { labels, ..alert })
-        };
+        let relabel = |alert: Alert| Some(Alert { labels: config.apply_to(&alert.labels)?, ..alert });
         let alerts: Vec<Alert> = alerts.into_iter().filter_map(relabel).collect();
         for set in &mut self.state.lock().sets {
             let encode = |alert: &Alert| {
@@ -160,6 +165,21 @@ impl Notifier {
             let encoded: Vec<_> = alerts.iter().filter_map(encode).collect();
             set.push(&encoded);
         }
+    }
+
+    /// The sets to which an alert with these labels is sent.
+    pub fn recipients(&self, labels: &Labels) -> Vec<Recipients> {
+        let state = self.state.lock();
+        let Some(labels) = state.config.apply_to(labels) else { return Vec::new() };
+        let of_set = |set: &AlertmanagerSet| {
+            let labels = koios_relabel::process(&labels, &set.config.alert_relabel_configs)?;
+            Some(Recipients {
+                urls: set.urls.active.iter().cloned().collect(),
+                labels,
+                client: set.client.clone(),
+            })
+        };
+        state.sets.iter().filter(|set| !set.urls.active.is_empty()).filter_map(of_set).collect()
     }
 
     /// The Alertmanagers of all sets.

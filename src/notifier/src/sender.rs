@@ -33,7 +33,7 @@ pub(crate) struct AlertClient {
     timeout: Duration,
 }
 
-enum SendError {
+pub(crate) enum SendError {
     Temporary(String),
     Rejected(String),
 }
@@ -49,11 +49,16 @@ impl AlertClient {
 
     async fn send(&self, url: &str, batch: &[QueuedAlert]) -> Result<(), SendError> {
         let body = format!("[{}]", batch.iter().map(|alert| &*alert.json).collect::<Vec<_>>().join(","));
+        self.post_in_time(url, body).await.map(drop)
+    }
+
+    /// Returns the body of the response.
+    pub async fn post_in_time(&self, url: &str, body: String) -> Result<String, SendError> {
         let sent = tokio::time::timeout(self.timeout, self.post(url, body)).await;
         sent.unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {:?}", self.timeout))))
     }
 
-    async fn post(&self, url: &str, body: String) -> Result<(), SendError> {
+    async fn post(&self, url: &str, body: String) -> Result<String, SendError> {
         let request = self.http.request(Method::POST, url).await;
         let request = request
             .map_err(|e| SendError::Temporary(e.to_string()))?
@@ -71,7 +76,7 @@ impl AlertClient {
         let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
         let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());
         match status.as_u16() {
-            200..300 => Ok(()),
+            200..300 => Ok(String::from_utf8_lossy(&text).into_owned()),
             408 | 429 | 500.. => Err(SendError::Temporary(why())),
             _ => Err(SendError::Rejected(why())),
         }

@@ -41,6 +41,11 @@ enum Setting {
 }
 
 impl ProviderConfig {
+    /// All values of `mechanism`.
+    pub fn mechanisms() -> impl Iterator<Item = &'static str> {
+        mechanisms::MECHANISMS.iter().map(|mechanism| mechanism.key.trim_end_matches("_sd_configs"))
+    }
+
     /// The entry as written, with masked secrets. It is the same on nodes that take the configuration from a peer.
     pub fn identity(&self) -> &str {
         &self.identity

@@ -53,6 +53,17 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     Ok(success(&data.to_string(), ResponseNotes::default()))
 }
 
+/// Answers `/api/v1/status/tsdb/blocks`, Prometheus' form: the meta.json of the blocks in use, oldest first.
+pub async fn in_use(state: web::Data<ApiState>) -> HttpResponse {
+    let view = state.querier.coordinator().parts.catalogue.load_full();
+    let is_used =
+        |id| !view.is_superseded(id) && view.marks(id).is_none_or(|marks| marks.deletion_ms.is_none());
+    let mut blocks: Vec<_> =
+        view.blocks().iter().filter(|(id, _)| is_used(**id)).map(|(_, meta)| &**meta).collect();
+    blocks.sort_by_key(|meta| meta.min_time);
+    success(&json!({ "blocks": blocks }).to_string(), ResponseNotes::default())
+}
+
 fn block(view: &CatalogueView, id: BlockId, open: bool) -> Option<Value> {
     let meta = view.blocks().get(&id)?;
     let mut shown = serde_json::to_value(&**meta).ok()?;

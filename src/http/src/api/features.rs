@@ -1,9 +1,10 @@
-//! `/api/v1/features`: what this version of PromQL has, by category, as Prometheus lists it.
+//! `/api/v1/features`: what this node can do, by category, as Prometheus lists it.
 
-use actix_web::HttpResponse;
+use actix_web::{HttpResponse, web};
 use koios_promql::syntax::functions::FUNCTIONS;
 use serde_json::{Map, Value, json};
 
+use crate::api_state::ApiState;
 use crate::codec::response::{ResponseNotes, success};
 
 const KEYWORDS: [&str; 18] = [
@@ -26,7 +27,8 @@ const KEYWORDS: [&str; 18] = [
     "subqueries",
     "without",
 ];
-const OPERATORS: [&str; 34] = [
+const OPERATORS: [&str; 35] = [
+    "@",
     "!=",
     "!~",
     "%",
@@ -63,16 +65,42 @@ const OPERATORS: [&str; 34] = [
     ">/",
 ];
 
+/// Category, the features that every node has, and those that none has.
+const FIXED: [(&str, &str, &str); 8] = [
+    (
+        "api",
+        "exclude_alerts label_values_match openapi_3.1 openapi_3.2 query_stats query_warnings search \
+         search_fuzz_alg_jarowinkler search_fuzz_alg_subsequence time_range_labels time_range_series",
+        "otlp_write_receiver",
+    ),
+    ("otlp_receiver", "", "delta_conversion native_delta_ingestion"),
+    ("prometheus", "server_mode", "agent_mode auto_reload_config"),
+    ("promql", "", "per_step_stats"),
+    ("rules", "keep_firing_for query_offset", ""),
+    ("scrape", "extra_scrape_metrics", "start_timestamp_zero_ingestion type_and_unit_labels"),
+    ("tsdb", "exemplar_storage native_histograms xor2_encoding", "delayed_compaction use_uncached_io"),
+    ("ui", "ui_v3", "ui_v2"),
+];
+
 fn enabled<'a>(names: impl IntoIterator<Item = &'a str>) -> Value {
     Value::Object(names.into_iter().map(|n| (n.to_owned(), Value::Bool(true))).collect::<Map<_, _>>())
 }
 
 /// Answers GET.
-pub async fn handle() -> HttpResponse {
-    let data = json!({
+pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
+    let mut data = json!({
+        "api": { "admin": state.admin, "lifecycle": state.lifecycle, "remote_write_receiver": state.receiver.is_some() },
+        "templating_functions": enabled(koios_template::function_names()),
         "promql": enabled(KEYWORDS),
         "promql_functions": enabled(FUNCTIONS.iter().map(|f| f.name)),
         "promql_operators": enabled(OPERATORS),
     });
+    for (category, present, absent) in FIXED {
+        present.split_whitespace().for_each(|name| data[category][name] = true.into());
+        absent.split_whitespace().for_each(|name| data[category][name] = false.into());
+    }
+    for &(category, name, is_on) in &state.pages.features {
+        data[category][name] = is_on.into();
+    }
     success(&data.to_string(), ResponseNotes::default())
 }

@@ -35,7 +35,7 @@ pub(super) fn instant_request(state: &ApiState, params: &Params) -> Result<Query
 }
 
 /// Reads the parameters that instant and range queries have in common.
-pub(super) fn request(
+pub(crate) fn request(
     params: &Params,
     start_ms: i64,
     end_ms: i64,

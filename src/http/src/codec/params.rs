@@ -57,6 +57,17 @@ impl Params {
         self.0.iter().filter(move |(n, _)| n == name).map(|(_, v)| v.as_str())
     }
 
+    /// The first value of a parameter that must be given.
+    pub(crate) fn required(&self, name: &str) -> Result<&str, ApiError> {
+        self.first(name).ok_or_else(|| ApiError::bad_data(format!("no {name} parameter provided")))
+    }
+
+    /// Reads `labels`, a JSON object of strings.
+    pub(crate) fn label_set(&self) -> Result<std::collections::BTreeMap<String, String>, ApiError> {
+        serde_json::from_str(self.required("labels")?)
+            .map_err(|e| ApiError::bad_data(format!("error parsing labels: {e}")))
+    }
+
     /// A time in milliseconds, or `default`.
     ///
     /// # Errors

@@ -2,8 +2,8 @@
 //! codes.
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::ContentType;
-use actix_web::{HttpResponse, ResponseError};
+use actix_web::http::header::{self, ContentType};
+use actix_web::{HttpResponse, HttpResponseBuilder, ResponseError};
 use koios_model::{ErrorCode, HasErrorCode};
 use koios_query::{MissingRange, QueryError};
 
@@ -122,6 +122,18 @@ pub fn success(data: &str, notes: ResponseNotes) -> HttpResponse {
     body.push_str(data);
     push_end(&mut body, notes);
     HttpResponse::Ok().content_type(ContentType::json()).body(body)
+}
+
+/// Begins a response of server-sent events.
+pub fn event_stream() -> HttpResponseBuilder {
+    let mut response = HttpResponse::Ok();
+    response
+        .content_type("text/event-stream")
+        .insert_header((header::CACHE_CONTROL, "no-store"))
+        // Compression and buffering would delay the events.
+        .insert_header((header::CONTENT_ENCODING, "identity"))
+        .insert_header(("X-Accel-Buffering", "no"));
+    response
 }
 
 /// Writes the end of a successful response after `data`.

@@ -1,7 +1,7 @@
 //! `/cluster`: the data of `/api/v1/cluster` as an HTML page for browsers, or as text for terminals.
 //!
-//! `ClusterPage` has the data for both. `html` creates the page, and `live.js` is its only script. The page
-//! loads nothing from other servers. All texts from the network are escaped.
+//! `ClusterPage` has the data for both. `html` creates the page, and `live.js` keeps it current. It needs
+//! no JavaScript to be read. All texts from the network are escaped.
 
 mod html;
 
@@ -13,6 +13,7 @@ use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 use koios_query::cluster_status::{self, ClusterHealth, Coverage, StatusInput, ViewAgreement};
 
+use super::app;
 use crate::api::cluster::{HOUR_MS, HOURS, configuration, jobs};
 use crate::api_state::ApiState;
 
@@ -23,10 +24,6 @@ const EVENTS_SHOWN: usize = 12;
 const WEAK_SHOWN: usize = 10;
 /// Maximum number of compaction groups with pending work.
 const JOBS_SHOWN: usize = 20;
-/// Content security policy: the page may load its own script, use inline styles, and send requests to its own
-/// node.
-const POLICY: &str =
-    "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'";
 
 /// All data of the page.
 struct ClusterPage {
@@ -55,18 +52,15 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
     let shown = state.querier.with_status_input(state.clock.now_ms(), |facts| {
         ClusterPage::of(facts, (configuration, jobs), events)
     });
-    let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
-    if !accept.contains("text/html") {
+    if !app::is_browser(&request) {
         return HttpResponse::Ok().content_type(ContentType::plaintext()).body(text(&shown));
     }
     let part = request.query_string().split('&').any(|p| p == "part=1");
-    HttpResponse::Ok()
-        .content_type(ContentType::html())
-        .insert_header((header::CACHE_CONTROL, "no-store"))
-        .insert_header((header::VARY, "Accept"))
-        .insert_header((header::CONTENT_SECURITY_POLICY, POLICY))
-        .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-        .body(if part { html::live_part(&shown) } else { html::page(&shown) })
+    app::html_response(if part {
+        html::live_part(&shown)
+    } else {
+        app::document(&state.pages, html::HEAD, &html::page(&shown))
+    })
 }
 
 /// Answers GET with the page's script.

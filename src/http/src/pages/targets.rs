@@ -1,11 +1,12 @@
-//! `/targets`: the warnings and the active targets of `/api/v1/targets` as plain text, by job.
+//! `/targets`: the page for browsers; for terminals, the warnings and the active targets as plain text, by job.
 
 use std::fmt::Write as _;
 
 use actix_web::http::header::{ContentType, X_CONTENT_TYPE_OPTIONS};
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::Value;
 
+use super::app;
 use crate::api::targets::fetch;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
@@ -15,7 +16,14 @@ use crate::codec::response::ApiError;
 ///
 /// # Errors
 /// Those of `/api/v1/targets`.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(
+    state: web::Data<ApiState>,
+    request: HttpRequest,
+    params: Params,
+) -> Result<HttpResponse, ApiError> {
+    if app::is_browser(&request) {
+        return Ok(app::page(state).await);
+    }
     let (data, warnings) = fetch(&state, &params).await?;
     let targets = data["activeTargets"].as_array().map_or(&[][..], Vec::as_slice);
     let mut page = format!("Targets: {}\n", targets.len());

@@ -102,8 +102,9 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     ),
     (
         &[Prometheus],
-        "web.console.libraries= web.console.templates=",
-        NoEffect("Koios has no console templates"),
+        "web.console.libraries= web.console.templates= web.max-notifications-subscribers= web.page-title= \
+         web.search.max-limit= web.user-assets=",
+        Own,
     ),
     (&[Prometheus], "web.enable-otlp-receiver", NoEffect("OTLP is not received yet")),
     (&[Prometheus], "web.local-assets= web.ui-build-path=", NoEffect("the pages are part of the program")),
@@ -112,11 +113,8 @@ pub(super) const FLAGS: &[FlagGroup] = &[
         "web.max-connections=",
         NoEffect("the limit follows from the number of open files that the system allows"),
     ),
-    (&[Prometheus], "web.page-title=", NoEffect("the pages have their own titles")),
     (&[Prometheus], "web.read-timeout=", NoEffect("idle connections are closed after five minutes")),
-    (&[Prometheus], "web.search.max-limit=", NoEffect("the search API is not implemented yet")),
     (&[Prometheus], "web.use-old-ui", NoEffect("there is one set of pages")),
-    (&[Prometheus], "web.user-assets=", NoEffect("there is no path /user")),
     (
         &[Prometheus],
         "query.promql.enable-delayed-name-removal",
@@ -129,7 +127,6 @@ pub(super) const FLAGS: &[FlagGroup] = &[
         NoEffect("native histograms are always enabled"),
     ),
     (&[Prometheus], "storage.tsdb.delayed-compaction.max-percent=", NoEffect("compaction is not delayed")),
-    (&[Prometheus], "web.max-notifications-subscribers=", NoEffect("there are no live notifications")),
 ];
 
 /// Values of `--enable-feature` that only older versions of Prometheus and Thanos have, and why they have no effect.

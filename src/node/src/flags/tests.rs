@@ -23,8 +23,8 @@ fn usual_command_lines_of_prometheus_are_accepted() {
     for (line, want, notes) in [
         (
             "koios --config.file=/etc/p.yml --storage.tsdb.path=/p --web.console.libraries=/l --web.console.templates /t",
-            "koios --config.file=/etc/p.yml --storage.tsdb.path=/p",
-            2,
+            "koios --config.file=/etc/p.yml --storage.tsdb.path=/p --web.console.libraries=/l --web.console.templates=/t",
+            0,
         ),
         (
             "koios --storage.tsdb.retention 30d --storage.tsdb.wal-compression --web.enable-lifecycle",
@@ -61,7 +61,7 @@ fn values_are_read_as_prometheus_reads_them() {
     let both = parsed("koios --storage.tsdb.retention.time=1d --storage.tsdb.retention=2d");
     assert_eq!(both.retention_time.as_deref(), Some("1d"));
     assert_eq!(parsed("koios --enable-feature=auto-gomaxprocs,old-ui").enable_feature, ["old-ui"]);
-    assert!(read("koios --web.page-title --web.config.file=w").unwrap_err().contains("needs a value"));
+    assert!(read("koios --web.read-timeout --web.config.file=w").unwrap_err().contains("needs a value"));
 }
 
 #[test]

@@ -116,7 +116,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
         "objstore-parquet.config= objstore-parquet.config-file=",
         NoEffect("blocks are read even if they were converted to Parquet"),
     ),
-    (&[Store], "bucket-web-label= web.disable", NoEffect("there is no block viewer")),
+    (&[Store], "bucket-web-label= web.disable", NoEffect("/blocks is always served")),
     (
         &[Store],
         "disable-admin-operations",

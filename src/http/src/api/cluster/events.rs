@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use actix_web::http::header;
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::{StreamExt, stream};
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
-use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::codec::response::{ApiError, ResponseNotes, event_stream, success};
 
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
@@ -55,13 +54,7 @@ pub async fn live(
         };
         Some((Ok(Bytes::from(text)), (reader, observer)))
     });
-    Ok(HttpResponse::Ok()
-        .content_type("text/event-stream")
-        .insert_header((header::CACHE_CONTROL, "no-store"))
-        // Compression and buffering would delay the events.
-        .insert_header((header::CONTENT_ENCODING, "identity"))
-        .insert_header(("X-Accel-Buffering", "no"))
-        .streaming(opening.chain(events)))
+    Ok(event_stream().streaming(opening.chain(events)))
 }
 
 fn since(params: &Params) -> Result<Option<u64>, ApiError> {

@@ -1,0 +1,55 @@
+//! `/api/v1/targets/relabel_steps` and `/api/v1/scrape_pools/config`: details of one scrape job.
+//!
+//! `/api/v1/targets` lists the jobs of all nodes, so peers are asked about a job that this node does not have.
+
+use actix_web::{HttpResponse, web};
+use serde_json::{Value, json};
+
+use crate::api_state::ApiState;
+use crate::codec::params::Params;
+use crate::codec::response::{ApiError, ResponseNotes, success};
+
+/// Answers GET with the labels after each relabel rule.
+///
+/// # Errors
+/// `bad_data` for an unknown job, or labels that are not a JSON object of strings.
+pub async fn relabel_steps(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+    let ask = json!({ "job": params.required("scrapePool")?, "labels": params.label_set()? });
+    let steps = job_report(&state, "relabel_steps", &ask).await?;
+    Ok(success(&json!({ "steps": steps }).to_string(), ResponseNotes::default()))
+}
+
+/// Answers GET with the job as YAML. A job that is not in the main file lacks its discovery and HTTP client settings.
+///
+/// # Errors
+/// `bad_data` for an unknown job.
+pub async fn config(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+    let job = params.required("scrapePool")?;
+    let yaml = match job_yaml(&state.node.config_yaml(), job) {
+        Some(yaml) => yaml,
+        None => serde_saphyr::to_string(&job_report(&state, "job_settings", &json!({ "job": job })).await?)
+            .map_err(|e| ApiError::internal(&e.to_string()))?,
+    };
+    Ok(success(&json!({ "yaml": yaml }).to_string(), ResponseNotes::default()))
+}
+
+async fn job_report(state: &ApiState, word: &str, ask: &Value) -> Result<Value, ApiError> {
+    let kind = format!("{word} {ask}");
+    if let Some(own) = state.node.report(&kind).and_then(|json| serde_json::from_str(&json).ok()) {
+        return Ok(own);
+    }
+    super::reports(state, kind).await?.0.pop().ok_or_else(|| {
+        ApiError::bad_data(format!("error retrieving scrape config: scrape pool {} not found", ask["job"]))
+    })
+}
+
+/// Cuts a job out of the text of `/api/v1/status/config`, in which each job begins with `- ` in the first column.
+fn job_yaml(config: &str, name: &str) -> Option<String> {
+    let section = config.lines().skip_while(|line| *line != "scrape_configs:").skip(1);
+    let lines: Vec<&str> =
+        section.take_while(|line| line.starts_with("- ") || line.starts_with("  ")).collect();
+    let names = [format!("job_name: {name}"), format!("job_name: {}", json!(name))];
+    let mut jobs = lines.chunk_by(|_, next| !next.starts_with('-'));
+    let job = jobs.find(|job| job.iter().any(|line| names.iter().any(|name| *name == line[2..])))?;
+    Some(job.iter().flat_map(|line| [&line[2..], "\n"]).collect())
+}
