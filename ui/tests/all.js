@@ -1,0 +1,7 @@
+// All tests, in one process because they share servers. Those that end servers come last.
+
+import "./routes.js";
+import "./query.js";
+import "./graph.js";
+import "./pages.js";
+import "./failures.js";
