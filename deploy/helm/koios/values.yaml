@@ -103,6 +103,11 @@ securityContext:
   allowPrivilegeEscalation: false
   capabilities: {drop: [ALL]}
 
+# With TLS or logins on the HTTP port: fields for the httpGet of the probes, e.g. {scheme: HTTPS}, and flags for
+# `koios cluster safe-to-stop`, e.g. [--url=https://localhost:9090].
+probeHttpGet: {}
+preStopArgs: []
+
 extraArgs: []
 extraEnv: []
 extraVolumes: []

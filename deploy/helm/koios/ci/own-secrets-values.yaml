@@ -11,6 +11,8 @@ service: {type: NodePort, port: 80}
 nodeSelector: {pool: monitoring}
 tolerations: [{key: monitoring, operator: Exists}]
 podLabels: {team: platform}
+probeHttpGet: {httpHeaders: [{name: User-Agent, value: probe}]}
+preStopArgs: ["--url=http://localhost:9090"]
 extraArgs: [--log.format=json]
 extraEnv: [{name: REGION, value: eu}]
 config:

@@ -89,12 +89,12 @@ spec:
             - {name: grpc, containerPort: 10901}
             - {name: cluster, containerPort: 7946}
           readinessProbe:
-            httpGet: {path: /-/ready, port: web}
+            httpGet: {{ merge (dict "path" "/-/ready" "port" "web") .Values.probeHttpGet | toJson }}
             periodSeconds: 2
             timeoutSeconds: 5
           # It answers during the replay of the WAL too.
           livenessProbe:
-            httpGet: {path: /-/healthy, port: web}
+            httpGet: {{ merge (dict "path" "/-/healthy" "port" "web") .Values.probeHttpGet | toJson }}
             periodSeconds: 15
             timeoutSeconds: 10
             failureThreshold: 8
@@ -112,6 +112,7 @@ spec:
                   {{- if .Values.persistence.enabled }}
                   - --restart
                   {{- end }}
+                  {{- with .Values.preStopArgs }}{{ toYaml . | nindent 18 }}{{ end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
