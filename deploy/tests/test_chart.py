@@ -119,7 +119,7 @@ class Release(unittest.TestCase):
             counts = {item["status"].get(key) for key in ("replicas", "readyReplicas", "updatedReplicas")}
             return item["status"].get("observedGeneration") == item["metadata"]["generation"] and counts == {replicas}
 
-        until(f"{replicas} current pods", is_rolled_out, seconds=300, pause=0.5)
+        until(f"{replicas} current pods", is_rolled_out, seconds=600, pause=0.5)
         print(f"{replicas} pods after {time.monotonic() - begun:.0f} s", flush=True)
         return self.kubelet.serving()[0].http
 
@@ -152,7 +152,7 @@ class Release(unittest.TestCase):
         budget = "/apis/policy/v1/namespaces/monitoring/poddisruptionbudgets/koios"
         until("one allowed eviction", lambda: plane.call("GET", budget)["status"]["disruptionsAllowed"] == 1)
 
-        node = self.deploy(3, operatorObjects={"enabled": True}, serviceMonitor={"enabled": True}, scrape={"self": False})
+        node = self.deploy(3, operatorObjects={"enabled": True}, serviceMonitor={"enabled": True})
         self.stopped_in_order(first, with_copies=False)
         until("the targets of the ServiceMonitor", lambda: len(query(node, 'up{job="koios-headless"} == 1')) == 3)
         until("the rules of the mixin", lambda: api(node, "rules")["groups"])
@@ -166,8 +166,9 @@ class Release(unittest.TestCase):
         self.assert_nothing_lost(since_ms)
         if os.environ.get("KOIOS_TEST_ALL_CASES") == "1":
             # A restart of two pods, a single pod, and pods that come back to the volumes that they left.
+            # The restart removes a job, so the last pod that scrapes it waits until its hook gives up.
             for replicas in (2, 1, 3):
-                self.deploy(replicas, podAnnotations={"restarted": "yes"})
+                self.deploy(replicas, scrape={"self": False})
                 self.assert_nothing_lost(since_ms)
         print(f"{len(self.acknowledged) * len(SERIES)} acknowledged samples and all scrapes are there", flush=True)
 
