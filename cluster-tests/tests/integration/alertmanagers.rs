@@ -103,7 +103,7 @@ async fn one_node_asks_a_provider_and_all_keep_its_last_list() {
         Ok(sum)
     };
     let targets = async || sum(r#"prometheus_sd_discovered_targets{config="a""#).await;
-    until_equal(3.0, &targets).await;
+    until_equal(3.0, async || targets().await).await;
     until_equal(2.0, async || sum("koios_sd_leads").await).await;
     server.response.lock().0 = 500;
     let warning = "keeps its last targets from `puppetdb_sd_configs`";
@@ -115,5 +115,5 @@ async fn one_node_asks_a_provider_and_all_keep_its_last_list() {
         until_prefixes(node, "found").await;
     }
     *server.response.lock() = (200, "[]".to_owned());
-    until_equal(0.0, &targets).await;
+    until_equal(0.0, async || targets().await).await;
 }

@@ -183,7 +183,7 @@ async fn a_prometheus_rule_fires_with_the_same_labels_from_either_node() {
         let groups = api.data("/api/v1/rules", &[]).await?["groups"].take();
         Ok(Value::from_iter(groups.as_array().into_iter().flatten().map(|group| group["file"].clone())))
     };
-    until_equal(json!(["prometheusRule/shop/selected"]), &files).await;
+    until_equal(json!(["prometheusRule/shop/selected"]), async || files().await).await;
     server.state.lock().delete("prometheusrules", "shop", "selected");
-    until_equal(json!([]), &files).await;
+    until_equal(json!([]), async || files().await).await;
 }
