@@ -42,7 +42,7 @@ class ControlPlane:
         until("the API server", lambda: self.call("GET", "/apis/rbac.authorization.k8s.io/v1/clusterroles/view"))
         self.controllers = Process(
             "kube-controller-manager", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0",
-            "--controllers=statefulset,disruption,garbagecollector,endpointslice", cwd=home)
+            "--controllers=statefulset,disruption,garbagecollector,endpoint,endpointslice", cwd=home)
 
     def call(self, method, path, body=None):
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"

@@ -4,6 +4,7 @@ serviceMonitor: {enabled: true}
 scrape: {self: false, annotatedPods: false}
 mixin: {dashboards: true}
 config:
+  global: {evaluation_interval: 30s}
   alerting:
     alertmanagers:
       - dns_sd_configs:
