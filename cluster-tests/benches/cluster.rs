@@ -140,7 +140,7 @@ async fn run() {
         for (what, path, params) in
             [("instant", "/api/v1/query", &at[..]), ("range of 15 min", "/api/v1/query_range", &over[..])]
         {
-            let (p50, p99) = latency(&nodes[0].api(), path, params, questions).await;
+            let (p50, p99) = latency(&nodes[0].api().uncached(), path, params, questions).await;
             println!("    {what:30} p50 {p50:7.2} ms   p99 {p99:7.2} ms");
         }
     }

@@ -26,12 +26,18 @@ pub(crate) fn shared_client() -> reqwest::Client {
 pub struct Api {
     base: String,
     client: reqwest::Client,
+    no_store: bool,
 }
 
 impl Api {
     /// A client for this HTTP address.
     pub fn new(addr: SocketAddr) -> Self {
-        Self { base: format!("http://{addr}"), client: shared_client() }
+        Self { base: format!("http://{addr}"), client: shared_client(), no_store: false }
+    }
+
+    /// The same client, whose GET requests are evaluated each time: not cached, and not joined with equal ones.
+    pub fn uncached(&self) -> Self {
+        Self { no_store: true, ..self.clone() }
     }
 
     /// Sends a GET and returns status and body.
@@ -39,7 +45,8 @@ impl Api {
     /// # Errors
     /// When the node does not answer.
     pub async fn get(&self, path: &str, params: &[(&str, &str)]) -> Result<(u16, String), String> {
-        self.request("GET", path, params, &[]).await
+        let header = self.no_store.then_some(("Cache-Control", "no-store"));
+        self.request("GET", path, params, header.as_slice()).await
     }
 
     /// Sends a request without a body and returns status and body.

@@ -86,7 +86,9 @@ impl Running {
         let url = format!("http://{}/api/v1/{path}", self.addr);
         let url = reqwest::Url::parse_with_params(&url, params).map_err(|e| e.to_string())?;
         let (before, watch, begun) = (self.cpu_ms(), Watch::start(self.pid), Instant::now());
-        let mut response = self.client.get(url).send().await.map_err(|e| e.to_string())?;
+        // A repeat would measure the result cache.
+        let request = self.client.get(url).header("Cache-Control", "no-store");
+        let mut response = request.send().await.map_err(|e| e.to_string())?;
         let status = response.status();
         let mut first = None;
         while let Some(piece) = response.chunk().await.map_err(|e| e.to_string())? {

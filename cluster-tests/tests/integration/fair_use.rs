@@ -25,7 +25,7 @@ async fn small_queries_pass_expensive_ones() {
     let api = node.api();
     let at = START_MS as f64 / 1000.0 + 7000.0;
     let expensive = || {
-        let api = api.clone();
+        let api = api.uncached();
         tokio::spawn(async move {
             let (from, to) = ((at - 5000.0).to_string(), at.to_string());
             let query = "sum(quantile_over_time(0.5, (load)[2h:1s]))";

@@ -101,7 +101,7 @@ async fn rows_parts_and_chunks_come_to_the_same() {
     let dir = scratch();
     let small = "push_down: false, fragment_series: 7, fragment_bytes: 2KiB";
     let nodes = three(dir.path(), 12, ["push_down: true", small, small]).await;
-    let (pushing, fetching) = (nodes[0].api(), nodes[1].api());
+    let (pushing, fetching) = (nodes[0].api().uncached(), nodes[1].api().uncached());
     for query in [
         "count by (job) (rate(made_total[5m]))",
         "max without (n) (made_total)",

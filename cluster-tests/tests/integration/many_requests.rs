@@ -58,7 +58,8 @@ async fn given_up(api: &Api) {
         let (start, end) = (now() - 300.0, now());
         let mut asked = JoinSet::new();
         for _ in 0..100 {
-            let (api, panel, start, end) = (api.clone(), panel.clone(), start.to_string(), end.to_string());
+            let (api, panel, start, end) =
+                (api.uncached(), panel.clone(), start.to_string(), end.to_string());
             asked.spawn(async move {
                 let params = [("query", &*panel), ("start", &*start), ("end", &*end), ("step", "5")];
                 api.get("/api/v1/query_range", &params).await

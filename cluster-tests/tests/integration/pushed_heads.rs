@@ -30,7 +30,7 @@ const QUERIES: [&str; 11] = [
 async fn ask(api: &Api, query: &str, at: f64) -> Result<(Value, Value), String> {
     let (start, end) = (format!("{:.3}", at - 6.0), format!("{at:.3}"));
     let params = [("query", query), ("start", &start), ("end", &end), ("step", "1")];
-    Ok((api.query(query, at).await?, api.data("/api/v1/query_range", &params).await?))
+    Ok((api.query(query, at).await?, api.uncached().data("/api/v1/query_range", &params).await?))
 }
 
 /// Compares the results of the node with pushdown and the one without, at a time when both nodes see the same samples.

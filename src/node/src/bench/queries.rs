@@ -113,6 +113,8 @@ async fn fetch(client: &reqwest::Client, base: &str, round: &QueryRound) -> Resu
     let url = reqwest::Url::parse_with_params(&format!("{base}/api/v1/{path}"), &params)
         .map_err(|e| e.to_string())?;
     let request = client.get(url).timeout(PATIENCE).header("Accept-Encoding", "identity");
+    // A repeat would measure the result cache.
+    let request = request.header("Cache-Control", "no-store");
     let response = request.send().await.map_err(|e| format!("{base}: {e}"))?;
     Ok(response.bytes().await.map_err(|e| format!("{base}: {e}"))?.to_vec())
 }
