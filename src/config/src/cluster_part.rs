@@ -1,5 +1,5 @@
 //! The part of a configuration that belongs to the cluster and not to one node: scrape jobs, rule files,
-//! `alerting`, `global`, `koios.scrape`.
+//! `alerting`, `global`, `koios.scrape`, `koios.security`.
 //!
 //! Renders this part as YAML that has the same meaning on every node: included files are merged, environment
 //! variables are expanded, and paths are those of the node that has the file. Name, zone, addresses, storage
@@ -51,6 +51,8 @@ pub struct ClusterPart {
     pub jobs: Vec<SharedJob>,
     /// The section `alerting`, unless it is empty.
     pub alerting: Option<SharedJob>,
+    /// `koios.security`, indented as a field of `koios`.
+    security: Option<SharedJob>,
 }
 
 impl ClusterPart {
@@ -84,6 +86,13 @@ impl ClusterPart {
             rule_files: config.rule_files.clone(),
             shown_rules,
             jobs: jobs(root, &config.scrape_configs, marks),
+            security: field(root, "koios").and_then(|koios| field(koios, "security")).map(|node| {
+                SharedJob::of("koios.security", node, marks, |node| {
+                    let mut out = "  ".to_owned();
+                    write_map(&mut out, &[entry("security", node.kind.clone())], 2);
+                    out
+                })
+            }),
             alerting: field(root, "alerting").filter(|node| !node.is_empty()).map(|node| {
                 SharedJob::of("alerting", node, marks, |node| {
                     let mut out = String::new();
@@ -99,13 +108,21 @@ impl ClusterPart {
     pub fn shown(&self) -> impl Iterator<Item = (String, &str)> {
         let first = [("global".to_owned(), &*self.shown_head), ("rule_files".to_owned(), &*self.shown_rules)];
         let jobs = self.jobs.iter().map(|j| (format!("job {}", j.name), &*j.shown));
-        first.into_iter().filter(|(_, text)| !text.is_empty()).chain(jobs)
+        let security = self.security.iter().map(|s| (s.name.clone(), &*s.shown));
+        first.into_iter().filter(|(_, text)| !text.is_empty()).chain(security).chain(jobs)
     }
 
     /// YAML that contains secrets. It has the jobs and `alerting` where `takes` is true, and the rule files
     /// if `with_rules` is set.
     pub fn text(&self, with_rules: bool, takes: &dyn Fn(&SharedJob) -> bool) -> String {
         let mut out = self.head.clone();
+        // Never left out: a node without it would serve the cluster's data to everyone. It requires a cluster secret.
+        if let Some(security) = &self.security {
+            if !out.lines().any(|line| line == "koios:") {
+                out.push_str("koios:\n");
+            }
+            out.push_str(security.text.reveal());
+        }
         if with_rules && !self.rule_files.is_empty() {
             let files = self.rule_files.iter().map(|p| scalar(p.to_string_lossy().into_owned(), false));
             write_map(&mut out, &[entry("rule_files", YamlKind::Seq(files.collect()))], 0);

@@ -213,14 +213,15 @@ fn authorization(mut s: Section<'_>) -> Authorization {
     }
 }
 
-/// Reads a `tls_config`.
-pub(crate) fn tls(mut s: Section<'_>) -> TlsConfig {
-    const VERSIONS: &[(&str, MinTlsVersion)] = &[
+pub(crate) const VERSIONS: &[(&str, MinTlsVersion)] = &[
         ("TLS10", MinTlsVersion::Tls10),
         ("TLS11", MinTlsVersion::Tls11),
         ("TLS12", MinTlsVersion::Tls12),
         ("TLS13", MinTlsVersion::Tls13),
     ];
+
+/// Reads a `tls_config`.
+pub(crate) fn tls(mut s: Section<'_>) -> TlsConfig {
     let out = TlsConfig {
         ca: source(&mut s, "ca", "ca_file"),
         cert: source(&mut s, "cert", "cert_file"),

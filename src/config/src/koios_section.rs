@@ -7,6 +7,7 @@ use koios_model::ReplicaSlot;
 
 use crate::compaction::CompactSection;
 use crate::section_reader::Section;
+use crate::security::SecuritySection;
 
 /// `koios.node`
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -247,6 +248,8 @@ pub struct KoiosSection {
     pub node: NodeSection,
     /// Seeds, zone, secret and gossip.
     pub cluster: ClusterSection,
+    /// Roles of clients, and encryption between nodes.
+    pub security: SecuritySection,
     /// Scraping.
     pub scrape: ScrapeSection,
     /// Head, WAL, retention and bucket.
@@ -266,6 +269,7 @@ impl KoiosSection {
         let out = Self {
             node: s.section("node").map(node).unwrap_or_default(),
             cluster: s.section("cluster").map(cluster).unwrap_or_default(),
+            security: s.section("security").map(SecuritySection::read).unwrap_or_default(),
             scrape: s.section("scrape").map(scrape).unwrap_or_default(),
             storage: s.section("storage").map(storage).unwrap_or_default(),
             store: s.section("store").map(store).unwrap_or_default(),

@@ -34,11 +34,13 @@ mod remote;
 mod scrape;
 mod secret;
 mod section_reader;
+mod security;
 mod service_discovery;
 mod storage;
 mod suggest;
 mod telemetry;
 mod thanos_alerting;
+mod web;
 mod yaml;
 
 pub use alerting::{AlertingConfig, AlertmanagerConfig};
@@ -69,6 +71,8 @@ pub use remote::{
 };
 pub use scrape::{Scheme, ScrapeConfig};
 pub use secret::{MaskedUrl, Secret};
+pub use security::{AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport, ZonePolicy};
+pub use web::{ClientAuth, RateLimit, ServerTlsConfig, WebConfig};
 pub use service_discovery::{FileSd, HttpSd, StaticGroup, parse_target_groups};
 pub use storage::{StorageConfig, TsdbConfig};
 pub use telemetry::{OtlpConfig, RuntimeConfig, TracingConfig};

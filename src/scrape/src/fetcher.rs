@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flate2::write::MultiGzDecoder;
+use futures::future::BoxFuture;
 use koios_config::{EscapingScheme, ScrapeConfig, ScrapeProtocol};
 use koios_model::Clock;
 use koios_model::size::format_size;
@@ -46,6 +47,9 @@ pub struct FetchResult {
     pub seconds: f64,
 }
 
+/// Gets the metrics of a target in the text format without HTTP. `None` if the target is scraped as usual.
+pub type DirectFetch = Arc<dyn Fn(&Target) -> Option<BoxFuture<'static, Result<Vec<u8>, String>>> + Send + Sync>;
+
 /// Fetches the metrics of the targets of one job.
 pub struct Fetcher {
     http: Arc<HttpClient>,
@@ -56,6 +60,7 @@ pub struct Fetcher {
     accept_encoding: &'static str,
     fallback: Option<ScrapeProtocol>,
     body_limit: u64,
+    direct: Option<DirectFetch>,
 }
 
 impl Fetcher {
@@ -69,7 +74,14 @@ impl Fetcher {
             accept_encoding: if job.enable_compression { "gzip" } else { "identity" },
             fallback: job.fallback_scrape_protocol,
             body_limit: job.limits.body_size,
+            direct: None,
         }
+    }
+
+    /// Asks `direct` before each request.
+    #[must_use]
+    pub fn with_direct(self, direct: DirectFetch) -> Self {
+        Self { direct: Some(direct), ..self }
     }
 
     /// Scrapes a target once. Reuses the memory of `buffer`, which the result returns.
@@ -103,6 +115,9 @@ impl Fetcher {
         target: &Target,
         buffer: Vec<u8>,
     ) -> Result<(Vec<u8>, ExpositionFormat), ScrapeFailure> {
+        if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
+            return Ok((text.await.map_err(failed)?, ExpositionFormat::Text));
+        }
         let transport = |why: String| failed(format!("Get {:?}: {why}", target.url));
         let request = self
             .client(target)

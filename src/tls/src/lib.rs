@@ -1,8 +1,14 @@
-//! TLS settings for clients with a `ca_file`, which accept the servers that Prometheus and Thanos accept.
+//! TLS settings of clients, servers and nodes, which accept the certificates that Prometheus and Thanos accept, and the
+//! certificate authority of a cluster.
 //!
-//! Reads no files and opens no connections. `verifier` has the rules. They are tested with real handshakes in the
-//! scrape crate.
+//! Reads no files and opens no connections. `verifier` has the rules for servers, `client_verifier` those for clients
+//! and nodes. They are tested with real handshakes in the scrape crate and in the cluster tests.
 
+mod authority;
+mod certificate;
+mod client_verifier;
+mod node;
+mod server;
 mod verifier;
 
 use std::sync::Arc;
@@ -12,6 +18,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, crypto};
 
+pub use authority::{Authority, generate_key, random_token};
+pub use certificate::{Certificate, NodeName};
+pub use node::{NODE_PROTOCOL, NodeTls, Revocations};
+pub use server::{KeyedChain, ServerTls};
 use verifier::CaFileVerifier;
 
 /// What a client trusts and offers.
@@ -64,7 +74,11 @@ impl ClientTls<'_> {
     }
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+/// All certificates of a PEM file.
+///
+/// # Errors
+/// If it is not valid PEM.
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     CertificateDer::pem_slice_iter(pem)
         .collect::<Result<_, _>>()
         .map_err(|_| "it is not valid PEM".to_owned())

@@ -14,8 +14,7 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// The object identifier of the extension `basicConstraints` (RFC 5280, 4.2.1.9), DER.
-const BASIC_CONSTRAINTS: &[u8] = &[0x06, 0x03, 0x55, 0x1d, 0x13];
+use crate::certificate::BASIC_CONSTRAINTS;
 
 #[derive(Debug)]
 pub(crate) struct CaFileVerifier {
@@ -58,23 +57,7 @@ impl ServerCertVerifier for CaFileVerifier {
                 other => other,
             }
         };
-        match verify(leaf, self.algorithms.all) {
-            // webpki has no option to skip this one check. It gets a copy that says `CA:FALSE`, so that it makes all
-            // other checks, and the issuer's signature is verified over the original.
-            Err(e) if is_ca_as_server(&e) => {
-                let copy = without_ca_flag(leaf).ok_or(e)?;
-                let wrapped: Vec<_> = self
-                    .algorithms
-                    .all
-                    .iter()
-                    .map(|&inner| OverOriginal { inner, copy: &copy, original: leaf })
-                    .collect();
-                let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
-                    wrapped.iter().map(|a| a as _).collect();
-                verify(&copy, &algorithms)?;
-            }
-            other => other?,
-        }
+        verify_despite_ca_flag(leaf, self.algorithms.all, verify)?;
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -100,6 +83,25 @@ impl ServerCertVerifier for CaFileVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Runs `verify`, and accepts a certificate whose only fault is `CA:TRUE`.
+pub(crate) fn verify_despite_ca_flag(leaf: &CertificateDer<'_>, all: &[&dyn SignatureVerificationAlgorithm], verify: impl Fn(&CertificateDer<'_>, &[&dyn SignatureVerificationAlgorithm]) -> Result<(), Error>) -> Result<(), Error> {
+        match verify(leaf, all) {
+            // webpki has no option to skip this one check. It gets a copy that says `CA:FALSE`, so that it makes all
+            // other checks, and the issuer's signature is verified over the original.
+            Err(e) if is_ca_as_server(&e) => {
+                let copy = without_ca_flag(leaf).ok_or(e)?;
+                let wrapped: Vec<_> = all
+                    .iter()
+                    .map(|&inner| OverOriginal { inner, copy: &copy, original: leaf })
+                    .collect();
+                let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+                    wrapped.iter().map(|a| a as _).collect();
+                verify(&copy, &algorithms)
+            }
+            other => other,
+        }
 }
 
 fn is_ca_as_server(error: &Error) -> bool {

@@ -1,0 +1,137 @@
+//! The public keys of an identity provider (RFC 7517): from a file, a URL, or its discovery document.
+//!
+//! They are fetched for the first token, for a token with an unknown key, and in the background when they are old.
+//! While the provider is down, the last keys stay in use. A token never decides which URL is asked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jsonwebtoken::DecodingKey;
+use koios_config::{MaskedUrl, OidcConfig};
+use koios_model::Clock;
+use koios_scrape::HttpClient;
+use koios_scrape::fetcher::read_body;
+use koios_scrape::http_client::reason;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::authenticator::Refusal;
+use crate::watched::Watched;
+
+/// Age at which keys are fetched again, and least time between two fetches. Nanoseconds.
+const MAX_AGE_NS: u64 = 300_000_000_000;
+const PAUSE_NS: u64 = 5_000_000_000;
+const PATIENCE: Duration = Duration::from_secs(10);
+const BODY_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Clone)]
+pub(crate) struct SigningKey {
+    id: Option<String>,
+    pub(crate) algorithm: Option<String>,
+    pub(crate) public: DecodingKey,
+}
+
+#[derive(Default)]
+struct Fetched {
+    keys: Vec<SigningKey>,
+    /// End of the last attempt, monotonic nanoseconds.
+    at_ns: Option<u64>,
+    error: Option<String>,
+}
+
+pub(crate) struct ProviderKeys {
+    config: OidcConfig,
+    file: Option<Watched<Vec<SigningKey>>>,
+    client: HttpClient,
+    clock: Arc<dyn Clock>,
+    fetched: Mutex<Fetched>,
+    fetching: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl ProviderKeys {
+    pub(crate) fn new(config: OidcConfig, clock: Arc<dyn Clock>) -> Self {
+        let file = config.jwks_file.clone().map(|path| {
+            Watched::new(move |files| {
+                let set = serde_json::from_str(&files.text(&path)?).unwrap_or_default();
+                parse(&set).map_err(|why| format!("{}: {why}", path.display()))
+            })
+        });
+        let client = HttpClient::new(config.http.clone(), clock.clone());
+        Self { config, file, client, clock, fetched: Mutex::default(), fetching: Arc::default() }
+    }
+
+    /// Why the last attempt to read the keys failed.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let why = self.file.as_ref().map_or_else(|| self.fetched.lock().error.clone(), |file| file.current().err());
+        why.map(|why| format!("keys of the identity provider: {why}"))
+    }
+
+    /// The keys with an ID, or all of them.
+    pub(crate) async fn with_id(self: &Arc<Self>, id: Option<&str>) -> Result<Vec<SigningKey>, Refusal> {
+        let select = |keys: &[SigningKey]| -> Vec<SigningKey> {
+            keys.iter().filter(|key| id.is_none() || key.id.is_none() || key.id.as_deref() == id).cloned().collect()
+        };
+        if let Some(file) = &self.file {
+            return Ok(select(&file.cached().unwrap_or_default()));
+        }
+        let known = select(&self.fetched.lock().keys);
+        self.refresh_after(if known.is_empty() { PAUSE_NS } else { MAX_AGE_NS });
+        if !known.is_empty() {
+            return Ok(known);
+        }
+        drop(self.fetching.lock().await);
+        let fetched = self.fetched.lock();
+        match fetched.error {
+            Some(_) => Err(Refusal::Unavailable("the keys of the identity provider cannot be fetched. Try again")),
+            None => Ok(select(&fetched.keys)),
+        }
+    }
+
+    fn refresh_after(self: &Arc<Self>, age_ns: u64) {
+        if self.fetched.lock().at_ns.is_some_and(|at| self.clock.mono_ns() < at + age_ns) {
+            return;
+        }
+        let (Ok(turn), this) = (self.fetching.clone().try_lock_owned(), self.clone()) else { return };
+        tokio::spawn(async move {
+            let keys = this.fetch().await;
+            let mut fetched = this.fetched.lock();
+            fetched.at_ns = Some(this.clock.mono_ns());
+            fetched.error = keys.map(|keys| fetched.keys = keys).err();
+            drop(turn);
+        });
+    }
+
+    async fn fetch(&self) -> Result<Vec<SigningKey>, String> {
+        if let Some(url) = &self.config.jwks_url {
+            return parse(&self.get(url).await?);
+        }
+        let issuer = self.config.issuer.trim_end_matches('/');
+        let document = self.get(&format!("{issuer}/.well-known/openid-configuration")).await?;
+        let url = document["jwks_uri"].as_str().filter(|url| url.starts_with("https:") || issuer.starts_with("http:"));
+        parse(&self.get(url.ok_or("its discovery document has no `jwks_uri` with HTTPS. Set `jwks_url`")?).await?)
+    }
+
+    async fn get(&self, url: &str) -> Result<Value, String> {
+        let get = async {
+            let request = self.client.request(reqwest::Method::GET, url).await.map_err(|e| e.to_string())?;
+            let response = request.timeout(PATIENCE).send().await.map_err(|e| reason(&e))?;
+            if !response.status().is_success() {
+                return Err(format!("status {}", response.status()));
+            }
+            let body = read_body(response, BODY_BYTES_MAX).await.map_err(|failure| failure.cause)?;
+            serde_json::from_slice(&body).map_err(|e| format!("not JSON: {e}"))
+        };
+        get.await.map_err(|why| format!("{}: {why}", MaskedUrl::new(url)))
+    }
+}
+
+/// Leaves out keys for encryption, symmetric keys and unknown kinds.
+fn parse(set: &Value) -> Result<Vec<SigningKey>, String> {
+    let usable = set["keys"].as_array().into_iter().flatten().filter(|k| k["kty"] != "oct" && k["use"] != "enc");
+    let keys = Vec::from_iter(usable.filter_map(|key| {
+        let text = |field: &str| key[field].as_str().map(str::to_owned);
+        let public = DecodingKey::from_jwk(&serde_json::from_value(key.clone()).ok()?).ok()?;
+        Some(SigningKey { id: text("kid"), algorithm: text("alg"), public })
+    }));
+    if keys.is_empty() { Err("no JSON Web Key Set with an RSA, EC or Ed25519 key".to_owned()) } else { Ok(keys) }
+}

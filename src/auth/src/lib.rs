@@ -1,0 +1,22 @@
+//! Who a client is and what it may do. Knows neither the HTTP server nor gRPC.
+//!
+//! `authenticator` makes a `Principal` of credentials, with `passwords`, `policy` and `oidc`. `routes` has the rule of
+//! every route. `web_file` follows `--web.config.file`. Invariant: no message contains a credential.
+
+mod authenticator;
+mod jwks;
+mod oidc;
+mod passwords;
+mod policy;
+mod principal;
+mod rate_limit;
+pub mod routes;
+#[cfg(test)]
+mod tests;
+pub mod watched;
+pub mod web_file;
+
+pub use authenticator::{Authenticator, Credentials, Refusal};
+pub use policy::AccessPolicy;
+pub use principal::{Principal, Role, Roles};
+pub use rate_limit::RateLimiter;

@@ -1,0 +1,124 @@
+//! A value that is made of files, and made again when one of them has changed.
+//!
+//! A check costs one `stat` for each file. It follows symbolic links, so it sees updates of Kubernetes volumes.
+
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_config::SecretSource;
+use parking_lot::Mutex;
+
+/// Largest file, bytes.
+const FILE_MAX: u64 = 16 << 20;
+/// A file that is written in place is empty for a moment, and an empty web configuration admits everyone.
+const REWRITE_PATIENCE: Duration = Duration::from_millis(200);
+
+/// Inode, size and time of the last change. `None` for a missing file.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+fn stamp(path: &Path) -> Stamp {
+    path.metadata().ok().map(|m| (m.ino(), m.len(), m.ctime(), m.ctime_nsec()))
+}
+
+/// Reads files and remembers their state.
+#[derive(Default)]
+pub struct FileReader {
+    seen: Vec<(PathBuf, Stamp)>,
+    /// Files that had content when they were read last.
+    had_content: Vec<PathBuf>,
+}
+
+impl FileReader {
+    /// The text of a file, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// The path and the cause.
+    pub fn optional(&mut self, path: &Path) -> Result<Option<String>, String> {
+        self.seen.push((path.to_owned(), stamp(path)));
+        let mut bytes = Vec::new();
+        let mut read = || std::fs::File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut bytes);
+        let mut size = read();
+        if matches!(size, Ok(0)) && self.had_content.iter().any(|known| known == path) {
+            std::thread::sleep(REWRITE_PATIENCE);
+            size = read();
+        }
+        let text = match size {
+            Ok(size) if size as u64 > FILE_MAX => Err(format!("it has more than {} MiB", FILE_MAX >> 20)),
+            Ok(_) => koios_model::decode_text(bytes),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(e) => {
+                // The cause may pass without a change of the file, as a lack of file descriptors does.
+                self.seen.push((path.to_owned(), None));
+                Err(e.to_string())
+            }
+        };
+        text.map(Some).map_err(|why| format!("{}: {why}", path.display()))
+    }
+
+    /// The text of a file.
+    ///
+    /// # Errors
+    /// The path and the cause.
+    pub fn text(&mut self, path: &Path) -> Result<String, String> {
+        self.optional(path)?.ok_or_else(|| format!("{}: no such file. Check the path", path.display()))
+    }
+
+    pub(crate) fn secret(&mut self, source: &SecretSource) -> Result<String, String> {
+        match source {
+            SecretSource::Inline(secret) => Ok(secret.reveal().to_owned()),
+            SecretSource::File(path) => self.text(path),
+        }
+    }
+}
+
+type Loader<T> = Box<dyn Fn(&mut FileReader) -> Result<T, String> + Send + Sync>;
+
+/// See the module documentation.
+pub struct Watched<T> {
+    load: Loader<T>,
+    state: Mutex<State<T>>,
+}
+
+struct State<T> {
+    files: FileReader,
+    latest: Result<Arc<T>, String>,
+    last_good: Option<Arc<T>>,
+}
+
+impl<T> Watched<T> {
+    /// Loads the value for the first time.
+    pub fn new(load: impl Fn(&mut FileReader) -> Result<T, String> + Send + Sync + 'static) -> Self {
+        let mut files = FileReader::default();
+        let latest = load(&mut files).map(Arc::new);
+        Self { load: Box::new(load), state: Mutex::new(State { files, last_good: latest.clone().ok(), latest }) }
+    }
+
+    /// The value of the files as they are now.
+    ///
+    /// # Errors
+    /// Why they are invalid.
+    pub fn current(&self) -> Result<Arc<T>, String> {
+        let state = &mut *self.state.lock();
+        if state.files.seen.iter().any(|(path, seen)| stamp(path) != *seen) {
+            let before = state.files.seen.drain(..).filter(|(_, seen)| seen.is_none_or(|s| s.1 > 0));
+            state.files.had_content = before.map(|(path, _)| path).collect();
+            state.latest = (self.load)(&mut state.files).map(Arc::new);
+            state.last_good = state.latest.clone().ok().or(state.last_good.take());
+        }
+        state.latest.clone()
+    }
+
+    /// As `current`, but the last valid value while the files are invalid. A certificate and its key are not
+    /// replaced at the same moment.
+    pub fn last_good(&self) -> Option<Arc<T>> {
+        self.current().ok().or_else(|| self.state.lock().last_good.clone())
+    }
+
+    /// The value at the last check, if it was valid.
+    pub(crate) fn cached(&self) -> Option<Arc<T>> {
+        self.state.lock().latest.clone().ok()
+    }
+}

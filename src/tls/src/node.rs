@@ -1,0 +1,164 @@
+//! Mutual TLS between the nodes of a cluster: TLS 1.3, one certificate for both directions.
+//!
+//! Host names are not verified, because nodes change their addresses. A certificate counts if a trusted CA issued it
+//! and it is not revoked. The caller checks that its holder belongs to the cluster.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_config::ClientAuth;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::SingleCertAndKey;
+use rustls::version::TLS13;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+
+use crate::certificate::Certificate;
+use crate::client_verifier::{ClientVerifier, parse};
+use crate::server::{KeyedChain, forbid_resumption};
+
+/// The name in ALPN by which the gRPC port tells nodes from other clients.
+pub const NODE_PROTOCOL: &[u8] = b"koios-node/1";
+
+/// Revoked certificates, as lines `node NAME` and `serial HEX`. Unlike a CRL the list holds for every CA, and for all
+/// certificates that a node has ever had.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Revocations(BTreeSet<String>);
+
+impl Revocations {
+    /// Reads a list. `#` starts a comment.
+    ///
+    /// # Errors
+    /// The first line that has another form.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut all = BTreeSet::new();
+        for (line, number) in text.lines().zip(1..) {
+            match line.split('#').next().unwrap_or("").split_whitespace().collect::<Vec<_>>()[..] {
+                [] => continue,
+                ["node", name] => all.insert(format!("node {name}")),
+                ["serial", hex] if hex.chars().all(|c| c.is_ascii_hexdigit() || c == ':') => all.insert(serial(hex)),
+                _ => return Err(format!("line {number} of the revoked certificates: write `node NAME` or `serial HEX`")),
+            };
+        }
+        Ok(Self(all))
+    }
+
+    /// Whether all certificates of a node are revoked.
+    pub fn has_node(&self, name: &str) -> bool {
+        self.0.contains(&format!("node {name}"))
+    }
+
+    /// The list as `parse` reads it, sorted.
+    pub fn text(&self) -> String {
+        self.0.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
+    }
+}
+
+fn serial(hex: &str) -> String {
+    format!("serial {}", hex.replace(':', "").trim_start_matches('0').to_uppercase())
+}
+
+/// What a node presents to its peers, and what it accepts of them.
+pub struct NodeTls {
+    /// For connections from peers. `verify` must follow the handshake.
+    pub server: Arc<ServerConfig>,
+    /// For connections to peers. `verify` must follow the handshake.
+    pub client: Arc<ClientConfig>,
+    /// That of this node.
+    pub certificate: Certificate,
+    /// The certificate of this node and its intermediates.
+    pub chain: Vec<CertificateDer<'static>>,
+    verifier: Arc<ClientVerifier>,
+    revoked: Revocations,
+}
+
+impl NodeTls {
+    /// `cas` and `crls` are PEM; there need not be a CRL.
+    ///
+    /// # Errors
+    /// The part that cannot be used.
+    pub fn new(own: KeyedChain, cas: &str, crls: &str, revoked: Revocations) -> Result<Self, String> {
+        let cas = crate::certificates(cas.as_bytes()).unwrap_or_default();
+        let mut verifier = ClientVerifier::new(cas, ClientAuth { is_required: true, is_verified: true });
+        if verifier.trusted.is_empty() {
+            return Err("the CA file has no CERTIFICATE in PEM format".to_owned());
+        }
+        let lists = CertificateRevocationListDer::pem_slice_iter(crls.as_bytes());
+        let lists = lists.map(|der| Some(webpki::OwnedCertRevocationList::from_der(&der.ok()?).ok()?.into()));
+        verifier.revocation_lists = lists.collect::<Option<_>>().unwrap_or_default();
+        if verifier.revocation_lists.is_empty() && !crls.trim().is_empty() {
+            return Err("the CRL file must have lists of version 2 in PEM format".to_owned());
+        }
+        let (verifier, provider) = (Arc::new(verifier), Arc::new(aws_lc_rs::default_provider()));
+        let (chain, resolver) = (own.signer.cert.clone(), Arc::new(SingleCertAndKey::from(own.signer)));
+        let mut server = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|e| e.to_string())?
+            .with_client_cert_verifier(verifier.clone())
+            .with_cert_resolver(resolver.clone());
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|e| e.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(CalleeVerifier(verifier.clone())))
+            .with_client_cert_resolver(resolver);
+        forbid_resumption(&mut server);
+        server.alpn_protocols.push(NODE_PROTOCOL.to_vec());
+        client.alpn_protocols.push(NODE_PROTOCOL.to_vec());
+        Ok(Self { server: server.into(), client: client.into(), certificate: own.leaf, chain, verifier, revoked })
+    }
+
+    /// The certificate of a chain that is acceptable at this time, in seconds.
+    ///
+    /// # Errors
+    /// Why it is not.
+    pub fn verify(&self, chain: &[CertificateDer<'_>], now_s: i64) -> Result<Certificate, Error> {
+        let (der, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        let leaf = parse(der)?;
+        let is_named = leaf.node().is_some_and(|name| self.revoked.has_node(&name.node));
+        if is_named || self.revoked.0.contains(&serial(&leaf.serial)) {
+            return Err(CertificateError::Revoked.into());
+        }
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s.max(0) as u64));
+        self.verifier.verify_client_cert(der, intermediates, now).map(|_| leaf)
+    }
+
+    /// The CA of this node's certificate. With intermediates, the trusted CA that lasts longest.
+    pub fn authority(&self) -> Option<&Certificate> {
+        let trusted = self.verifier.trusted.iter().map(|(_, ca)| ca);
+        trusted.max_by_key(|ca| (ca.common_name == self.certificate.issuer, ca.not_after))
+    }
+}
+
+/// Applies the rules for callers to the node that is called.
+#[derive(Debug)]
+struct CalleeVerifier(Arc<ClientVerifier>);
+
+impl ServerCertVerifier for CalleeVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.0.verify_client_cert(leaf, intermediates, now).map(|_| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(&self, message: &[u8], cert: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, cert, signed)
+    }
+
+    fn verify_tls13_signature(&self, message: &[u8], cert: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, cert, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
