@@ -49,6 +49,8 @@ pub struct PoolSetup {
     pub distributor: ShardRouter,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
+    /// For targets that are not scraped over HTTP.
+    pub direct: koios_scrape::fetcher::DirectFetch,
     /// Runtime for fetching.
     pub net: Handle,
     /// For parsing large scrapes.
@@ -335,7 +337,8 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
                 runtime.clone()
             }
             _ => {
-                let fetcher = Fetcher::new(&config, self.setup.clock.clone());
+                let fetcher =
+                    Fetcher::new(&config, self.setup.clock.clone()).with_direct(self.setup.direct.clone());
                 let (settings, refused) = (IngestSettings::from_job(&config), set.limit_error.clone());
                 let failure_log = config
                     .scrape_failure_log_file

@@ -10,7 +10,7 @@ const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Level of each crate, and the crates on its own level that it may use.
-const LEVELS: [(&str, u8, &[&str]); 28] = [
+const LEVELS: [(&str, u8, &[&str]); 29] = [
     ("model", 0, &[]),
     ("config", 0, &["model"]),
     ("telemetry", 0, &["model"]),
@@ -24,6 +24,7 @@ const LEVELS: [(&str, u8, &[&str]); 28] = [
     ("compact", 2, &[]),
     ("promql", 2, &[]),
     ("scrape", 2, &[]),
+    ("auth", 2, &["scrape"]),
     ("discovery", 2, &["scrape"]),
     ("kubernetes", 2, &["scrape"]),
     ("objstore", 2, &[]),

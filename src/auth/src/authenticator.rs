@@ -38,7 +38,8 @@ pub enum Refusal {
 
 impl Refusal {
     /// For a request without credentials.
-    pub const NO_CREDENTIALS: Self = Self::Unauthenticated("send a password, a bearer token or a client certificate");
+    pub const NO_CREDENTIALS: Self =
+        Self::Unauthenticated("send a password, a bearer token or a client certificate");
 }
 
 impl std::fmt::Display for Refusal {
@@ -70,7 +71,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// Why the credentials do not count.
-    pub async fn identify(&self, sent: Credentials<'_>, web: &WebConfig, policy: Option<&AccessPolicy>) -> Result<Principal, Refusal> {
+    pub async fn identify(
+        &self,
+        sent: Credentials<'_>,
+        web: &WebConfig,
+        policy: Option<&AccessPolicy>,
+    ) -> Result<Principal, Refusal> {
         // A connection may outlast its certificate.
         if sent.certificate.is_some_and(|c| !c.is_valid_at(self.clock.now_ms() / 1000)) {
             return Err(Refusal::Unauthenticated("the client certificate has expired"));
@@ -79,7 +85,9 @@ impl Authenticator {
         let (scheme, value) = header.split_once(' ').unwrap_or((&header, ""));
         let is = |name: &str| scheme.eq_ignore_ascii_case(name);
         match policy {
-            None if web.users.is_empty() => Ok(Principal::unrestricted(sent.certificate.map_or("", |c| &c.identities()[0]))),
+            None if web.users.is_empty() => {
+                Ok(Principal::unrestricted(sent.certificate.map_or("", |c| &c.identities()[0])))
+            }
             None if is("basic") => Ok(Principal::unrestricted(self.user(value, web).await?)),
             None => Err(Refusal::Unauthenticated("send a user and a password of the web configuration")),
             Some(policy) if is("basic") => Ok(policy.of_user(&self.user(value, web).await?)),
@@ -96,6 +104,10 @@ impl Authenticator {
         let login = STANDARD.decode(encoded.trim()).map_err(|_| wrong)?;
         let colon = login.iter().position(|b| *b == b':').ok_or(wrong)?;
         let user = std::str::from_utf8(&login[..colon]).map_err(|_| wrong)?;
-        if self.passwords.verify(&web.users, user, &login[colon + 1..]).await? { Ok(user.to_owned()) } else { Err(wrong) }
+        if self.passwords.verify(&web.users, user, &login[colon + 1..]).await? {
+            Ok(user.to_owned())
+        } else {
+            Err(wrong)
+        }
     }
 }

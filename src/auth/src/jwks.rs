@@ -62,14 +62,18 @@ impl ProviderKeys {
 
     /// Why the last attempt to read the keys failed.
     pub(crate) fn problem(&self) -> Option<String> {
-        let why = self.file.as_ref().map_or_else(|| self.fetched.lock().error.clone(), |file| file.current().err());
+        let why =
+            self.file.as_ref().map_or_else(|| self.fetched.lock().error.clone(), |file| file.current().err());
         why.map(|why| format!("keys of the identity provider: {why}"))
     }
 
     /// The keys with an ID, or all of them.
     pub(crate) async fn with_id(self: &Arc<Self>, id: Option<&str>) -> Result<Vec<SigningKey>, Refusal> {
         let select = |keys: &[SigningKey]| -> Vec<SigningKey> {
-            keys.iter().filter(|key| id.is_none() || key.id.is_none() || key.id.as_deref() == id).cloned().collect()
+            keys.iter()
+                .filter(|key| id.is_none() || key.id.is_none() || key.id.as_deref() == id)
+                .cloned()
+                .collect()
         };
         if let Some(file) = &self.file {
             return Ok(select(&file.cached().unwrap_or_default()));
@@ -82,7 +86,9 @@ impl ProviderKeys {
         drop(self.fetching.lock().await);
         let fetched = self.fetched.lock();
         match fetched.error {
-            Some(_) => Err(Refusal::Unavailable("the keys of the identity provider cannot be fetched. Try again")),
+            Some(_) => {
+                Err(Refusal::Unavailable("the keys of the identity provider cannot be fetched. Try again"))
+            }
             None => Ok(select(&fetched.keys)),
         }
     }
@@ -107,8 +113,14 @@ impl ProviderKeys {
         }
         let issuer = self.config.issuer.trim_end_matches('/');
         let document = self.get(&format!("{issuer}/.well-known/openid-configuration")).await?;
-        let url = document["jwks_uri"].as_str().filter(|url| url.starts_with("https:") || issuer.starts_with("http:"));
-        parse(&self.get(url.ok_or("its discovery document has no `jwks_uri` with HTTPS. Set `jwks_url`")?).await?)
+        let url = document["jwks_uri"]
+            .as_str()
+            .filter(|url| url.starts_with("https:") || issuer.starts_with("http:"));
+        parse(
+            &self
+                .get(url.ok_or("its discovery document has no `jwks_uri` with HTTPS. Set `jwks_url`")?)
+                .await?,
+        )
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {
@@ -127,11 +139,16 @@ impl ProviderKeys {
 
 /// Leaves out keys for encryption, symmetric keys and unknown kinds.
 fn parse(set: &Value) -> Result<Vec<SigningKey>, String> {
-    let usable = set["keys"].as_array().into_iter().flatten().filter(|k| k["kty"] != "oct" && k["use"] != "enc");
+    let usable =
+        set["keys"].as_array().into_iter().flatten().filter(|k| k["kty"] != "oct" && k["use"] != "enc");
     let keys = Vec::from_iter(usable.filter_map(|key| {
         let text = |field: &str| key[field].as_str().map(str::to_owned);
         let public = DecodingKey::from_jwk(&serde_json::from_value(key.clone()).ok()?).ok()?;
         Some(SigningKey { id: text("kid"), algorithm: text("alg"), public })
     }));
-    if keys.is_empty() { Err("no JSON Web Key Set with an RSA, EC or Ed25519 key".to_owned()) } else { Ok(keys) }
+    if keys.is_empty() {
+        Err("no JSON Web Key Set with an RSA, EC or Ed25519 key".to_owned())
+    } else {
+        Ok(keys)
+    }
 }

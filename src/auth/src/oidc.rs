@@ -33,24 +33,36 @@ impl Oidc {
         let unknown = Refusal::Unauthenticated("the token is not known");
         let decode = |part: &str| serde_json::from_slice::<Value>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
         let (signed, signature) = token.rsplit_once('.').ok_or(unknown)?;
-        let (header, claims) = signed.split_once('.').and_then(|(h, c)| decode(h).zip(decode(c))).ok_or(unknown)?;
+        let (header, claims) =
+            signed.split_once('.').and_then(|(h, c)| decode(h).zip(decode(c))).ok_or(unknown)?;
         // HMAC would take the public key as its secret.
-        let name = header["alg"].as_str().filter(|name| !name.starts_with("HS") && header.get("crit").is_none());
+        let name =
+            header["alg"].as_str().filter(|name| !name.starts_with("HS") && header.get("crit").is_none());
         let algorithm: Algorithm = name.and_then(|name| name.parse().ok()).ok_or(unknown)?;
         let keys = self.keys.with_id(header["kid"].as_str()).await?;
-        let is_signed = keys.iter().filter(|key| key.algorithm.is_none() || key.algorithm.as_deref() == name).any(|key| {
-            jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.public, algorithm).unwrap_or(false)
-        });
+        let is_signed = keys
+            .iter()
+            .filter(|key| key.algorithm.is_none() || key.algorithm.as_deref() == name)
+            .any(|key| {
+                jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.public, algorithm)
+                    .unwrap_or(false)
+            });
         let now = self.clock.now_ms() as f64 / 1000.0;
         let has_begun = claims.get("nbf").is_none_or(|nbf| nbf.as_f64().is_some_and(|t| t <= now + LEEWAY_S));
         let checks = [
             (is_signed, "the token is not signed by the identity provider"),
             (claims["iss"] == self.config.issuer, "the token is from another issuer"),
-            (claim_values(&claims, "aud").contains(&self.config.audience), "the token is for another audience"),
+            (
+                claim_values(&claims, "aud").contains(&self.config.audience),
+                "the token is for another audience",
+            ),
             (claims["exp"].as_f64().is_some_and(|t| t > now - LEEWAY_S), "the token has expired"),
             (has_begun, "the token is not valid yet"),
         ];
-        checks.iter().find(|(holds, _)| !holds).map_or(Ok(claims), |(_, why)| Err(Refusal::Unauthenticated(why)))
+        checks
+            .iter()
+            .find(|(holds, _)| !holds)
+            .map_or(Ok(claims), |(_, why)| Err(Refusal::Unauthenticated(why)))
     }
 }
 

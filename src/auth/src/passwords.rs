@@ -35,14 +35,21 @@ impl Passwords {
         Self { key, results: Mutex::default(), turn: Arc::new(Semaphore::new(1)) }
     }
 
-    pub(crate) async fn verify(&self, users: &[(String, Secret)], user: &str, password: &[u8]) -> Result<bool, Refusal> {
+    pub(crate) async fn verify(
+        &self,
+        users: &[(String, Secret)],
+        user: &str,
+        password: &[u8],
+    ) -> Result<bool, Refusal> {
         let Some((name, hash)) = users.iter().find(|(name, _)| name == user).or(users.first()) else {
             return Ok(false);
         };
         // Only the password can contain a colon.
         let login = [hash.reveal().as_bytes(), user.as_bytes(), password].join(&b':');
         let digest = hmac::sign(&self.key, &login).as_ref().to_vec();
-        let cached = || self.results.lock().iter().position(|all| all.contains(&digest)).map(|at| at == 1 && name == user);
+        let cached = || {
+            self.results.lock().iter().position(|all| all.contains(&digest)).map(|at| at == 1 && name == user)
+        };
         if let Some(is_right) = cached() {
             return Ok(is_right);
         }
@@ -54,7 +61,9 @@ impl Passwords {
         }
         let (password, hash) = (password.to_vec(), hash.clone());
         // The thread holds the turn, because it goes on when the client leaves.
-        let check = tokio::task::spawn_blocking(move || (bcrypt::verify(password, hash.reveal()).unwrap_or(false), turn));
+        let check = tokio::task::spawn_blocking(move || {
+            (bcrypt::verify(password, hash.reveal()).unwrap_or(false), turn)
+        });
         let (matches, _turn) = check.await.map_err(|_| Refusal::Unavailable("the node is stopping"))?;
         let results = &mut self.results.lock()[usize::from(matches)];
         if results.len() >= RESULTS_MAX {

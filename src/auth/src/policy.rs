@@ -10,7 +10,7 @@ use koios_tls::Certificate;
 
 use crate::authenticator::Refusal;
 use crate::oidc::{Oidc, claim_values};
-use crate::principal::Principal;
+use crate::principal::{Principal, Role};
 use crate::watched::Watched;
 
 /// Tokens are checked fast, so short ones could be guessed.
@@ -36,13 +36,21 @@ impl AccessPolicy {
             });
             Some((at, token))
         });
-        Self { tokens: tokens.collect(), oidc: config.oidc.clone().map(|c| Oidc::new(c, clock.clone())), config }
+        Self {
+            tokens: tokens.collect(),
+            oidc: config.oidc.clone().map(|c| Oidc::new(c, clock.clone())),
+            config,
+        }
     }
 
     /// Reads changed files again. Returns why some cannot be used.
     pub fn check_files(&self) -> Vec<String> {
         let tokens = self.tokens.iter().filter_map(|(at, token)| {
-            Some(format!("token of principal {:?}: {}", self.config.principals[*at].name, token.current().err()?))
+            Some(format!(
+                "token of principal {:?}: {}",
+                self.config.principals[*at].name,
+                token.current().err()?
+            ))
         });
         tokens.chain(self.oidc.iter().filter_map(|oidc| oidc.keys.problem())).collect()
     }
@@ -71,7 +79,10 @@ impl AccessPolicy {
     pub(crate) fn of_certificate(&self, certificate: &Certificate) -> Principal {
         let names = certificate.identities();
         // Without a name, a browser whose certificate no entry names is asked for a password.
-        self.find("", |credential| matches!(credential, Credential::CertificateName(name) if names.contains(name)))
+        self.find(
+            "",
+            |credential| matches!(credential, Credential::CertificateName(name) if names.contains(name)),
+        )
     }
 
     pub(crate) async fn of_token(&self, token: &str) -> Result<Principal, Refusal> {
@@ -81,9 +92,14 @@ impl AccessPolicy {
         let oidc = self.oidc.as_ref().ok_or(Refusal::Unauthenticated("the token is not known"))?;
         let claims = oidc.verify(token).await?;
         let has = |(name, value): &(String, String)| claim_values(&claims, name).contains(value);
-        let mut principal = self.find("", |c| matches!(c, Credential::OidcClaims(all) if all.iter().all(has)));
+        let mut principal =
+            self.find("", |c| matches!(c, Credential::OidcClaims(all) if all.iter().all(has)));
         if let Some(name) = oidc.config.tenants_claim.as_ref().filter(|_| !principal.name.is_empty()) {
             claim_values(&claims, name).iter().for_each(|tenant| principal.add_tenant(tenant));
+            // No tenants would stand for the default tenant.
+            if principal.tenants.is_empty() && !principal.has(Role::Admin) && !principal.trust_tenant_header {
+                return Err(Refusal::Unauthenticated("the token names no tenant"));
+            }
         }
         if let Some(name) = claim_values(&claims, &oidc.config.name_claim).pop() {
             principal.name = name;
@@ -93,8 +109,10 @@ impl AccessPolicy {
 
     fn of_static_token(&self, token: &str) -> Option<Principal> {
         let given = digest(&SHA256, token.as_bytes());
-        let is_given = |known: Arc<Digest>| verify_slices_are_equal((*known).as_ref(), given.as_ref()).is_ok();
+        let is_given =
+            |known: Arc<Digest>| verify_slices_are_equal((*known).as_ref(), given.as_ref()).is_ok();
         let found = self.tokens.iter().filter(|(_, known)| known.cached().is_some_and(is_given));
-        Some(self.combine("", found.map(|(at, _)| &self.config.principals[*at]))).filter(|p| !p.name.is_empty())
+        Some(self.combine("", found.map(|(at, _)| &self.config.principals[*at])))
+            .filter(|p| !p.name.is_empty())
     }
 }

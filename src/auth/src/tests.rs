@@ -27,7 +27,14 @@ async fn a_password_counts_for_its_user_and_only_while_the_file_has_it() {
         let sent = Credentials { authorization: Some(header.as_bytes()), certificate: None };
         auth.identify(sent, &web, None).await.is_ok()
     };
-    for (user, sent, want) in [("ann", "ann:pä:ss", true), ("ann", "ann:pä", false), ("ann", "ann", false), ("ann", "bob:pä:ss", false), ("bob", "ann:pä:ss", false), ("bob", "bob:pä:ss", true)] {
+    for (user, sent, want) in [
+        ("ann", "ann:pä:ss", true),
+        ("ann", "ann:pä", false),
+        ("ann", "ann", false),
+        ("ann", "bob:pä:ss", false),
+        ("bob", "ann:pä:ss", false),
+        ("bob", "bob:pä:ss", true),
+    ] {
         assert_eq!([login(user, sent).await, login(user, sent).await], [want; 2], "{user} {sent}");
     }
 }
@@ -54,8 +61,12 @@ fn provider_key(id: &str) -> (EcdsaKeyPair, Value) {
 }
 
 fn token(key: &EcdsaKeyPair, algorithm: &str, id: &str, claims: &Value) -> String {
-    let signed = [&json!({"alg": algorithm, "kid": id}), claims].map(|part| B64.encode(part.to_string())).join(".");
-    format!("{signed}.{}", B64.encode(key.sign(&aws_lc_rs::rand::SystemRandom::new(), signed.as_bytes()).unwrap()))
+    let signed =
+        [&json!({"alg": algorithm, "kid": id}), claims].map(|part| B64.encode(part.to_string())).join(".");
+    format!(
+        "{signed}.{}",
+        B64.encode(key.sign(&aws_lc_rs::rand::SystemRandom::new(), signed.as_bytes()).unwrap())
+    )
 }
 
 /// Serves a document that is both the discovery document and the key set. Returns the issuer.
@@ -89,11 +100,22 @@ async fn tokens_of_an_identity_provider_are_checked_and_its_keys_are_followed() 
     };
     let ann = with("nbf", json!(1010)).await.unwrap();
     assert!(ann.name == "ann" && ann.has(Role::Read) && ann.tenants == ["a"], "{ann:?}");
-    assert_eq!(with("realm", json!("sre")).await, Ok(Principal { name: "ann".into(), ..Principal::default() }));
-    for (name, value) in [("iss", json!("x")), ("aud", json!("x")), ("exp", json!(900)), ("exp", Value::Null), ("nbf", json!(1100)), ("nbf", json!("1"))] {
+    assert_eq!(
+        with("realm", json!("sre")).await,
+        Ok(Principal { name: "ann".into(), ..Principal::default() })
+    );
+    for (name, value) in [
+        ("iss", json!("x")),
+        ("aud", json!("x")),
+        ("exp", json!(900)),
+        ("exp", Value::Null),
+        ("nbf", json!(1100)),
+        ("nbf", json!("1")),
+    ] {
         assert!(matches!(with(name, value).await, Err(Refusal::Unauthenticated(_))), "{name}");
     }
-    let counts = async |key, algorithm, id| policy.of_token(&token(key, algorithm, id, &claims)).await.is_ok();
+    let counts =
+        async |key, algorithm, id| policy.of_token(&token(key, algorithm, id, &claims)).await.is_ok();
     for (key, algorithm) in [(&new, "ES256"), (&old, "none"), (&old, "HS256"), (&old, "RS256")] {
         assert!(!counts(key, algorithm, "1").await, "{algorithm}");
     }
@@ -122,8 +144,12 @@ fn the_rate_limit_allows_a_burst_and_then_one_request_in_each_interval() {
 fn a_policy_is_strict_where_it_says_nothing_and_mistakes_are_errors() {
     let read = |text: &str| koios_config::parse(&format!("koios: {{security: {{{text}}}}}"), "k.yml");
     assert_eq!(policy("", ManualClock::at(0)).anonymous(), Principal::default());
-    let zones = read("zones: {pairs: [{zones: [a, b], transport: plain}]}").unwrap().koios.security.zones.unwrap();
-    assert_eq!(["a", "b", "c"].map(|to| zones.between("b", to)), [Transport::Plain, Transport::Plain, Transport::Mtls]);
+    let zones =
+        read("zones: {pairs: [{zones: [a, b], transport: plain}]}").unwrap().koios.security.zones.unwrap();
+    assert_eq!(
+        ["a", "b", "c"].map(|to| zones.between("b", to)),
+        [Transport::Plain, Transport::Plain, Transport::Mtls]
+    );
     for (text, want) in [
         ("zones: {other: tls}", "did you mean `mtls`"),
         ("zones: {pairs: [{zones: [a], transport: plain}]}", "two zones"),

@@ -93,7 +93,10 @@ impl<T> Watched<T> {
     pub fn new(load: impl Fn(&mut FileReader) -> Result<T, String> + Send + Sync + 'static) -> Self {
         let mut files = FileReader::default();
         let latest = load(&mut files).map(Arc::new);
-        Self { load: Box::new(load), state: Mutex::new(State { files, last_good: latest.clone().ok(), latest }) }
+        Self {
+            load: Box::new(load),
+            state: Mutex::new(State { files, last_good: latest.clone().ok(), latest }),
+        }
     }
 
     /// The value of the files as they are now.

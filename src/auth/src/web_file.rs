@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_config::{SecretSource, ServerTlsConfig, WebConfig};
+use koios_config::{ConfigErrors, SecretSource, ServerTlsConfig, WebConfig};
 use koios_tls::{KeyedChain, ServerTls};
 
 use crate::watched::{FileReader, Watched};
@@ -29,12 +29,10 @@ impl WebFile {
         let path = path.to_owned();
         let read = move |files: &mut FileReader| match path.as_os_str().is_empty() {
             true => Ok(WebConfig::default()),
-            false => WebConfig::parse(&files.text(&path)?, &path.to_string_lossy()).map_err(|mut errors| {
-                // In a file that does not parse, nobody knows which lines have keys and hashes.
-                for error in &mut errors.0 {
-                    (error.place.text, error.related) = (String::new(), None);
-                }
-                errors.to_string()
+            // Without the lines of the file: if it does not parse, nobody knows which have keys and hashes.
+            false => WebConfig::parse(&files.text(&path)?, &path.to_string_lossy()).map_err(|errors| {
+                Vec::from_iter(errors.0.into_iter().map(|error| ConfigErrors(vec![error]).summary()))
+                    .join("\n")
             }),
         };
         let (config, was_on) = (Watched::new(read.clone()), AtomicBool::new(false));
@@ -67,8 +65,13 @@ impl WebFile {
 ///
 /// # Errors
 /// The file or the setting that cannot be used, and why.
-pub fn server_tls(settings: &ServerTlsConfig, protocols: &[&str], files: &mut FileReader) -> Result<ServerTls, String> {
-    let (cert, key) = settings.cert.as_ref().zip(settings.key.as_ref()).ok_or("TLS needs a certificate and its key")?;
+pub fn server_tls(
+    settings: &ServerTlsConfig,
+    protocols: &[&str],
+    files: &mut FileReader,
+) -> Result<ServerTls, String> {
+    let (cert, key) =
+        settings.cert.as_ref().zip(settings.key.as_ref()).ok_or("TLS needs a certificate and its key")?;
     let own = KeyedChain::parse(&files.secret(cert)?, &files.secret(key)?)
         .map_err(|why| format!("certificate {} with key {}: {why}", shown(cert), shown(key)))?;
     let client_cas = match &settings.client_ca {
@@ -76,7 +79,9 @@ pub fn server_tls(settings: &ServerTlsConfig, protocols: &[&str], files: &mut Fi
             .ok()
             .filter(|all| !all.is_empty())
             .ok_or_else(|| format!("client CA {}: no CERTIFICATE in PEM format", shown(ca)))?,
-        None if settings.client_auth.is_some_and(|a| a.is_verified) => rustls_native_certs::load_native_certs().certs,
+        None if settings.client_auth.is_some_and(|a| a.is_verified) => {
+            rustls_native_certs::load_native_certs().certs
+        }
         None => Vec::new(),
     };
     ServerTls::new(settings, own, client_cas, protocols)

@@ -29,7 +29,7 @@ pub async fn check_name_is_free(
     own: SocketAddr,
     peers: &[SocketAddr],
     keys: &KeyRing,
-) -> Result<Vec<HandshakeResponse>, JoinProblem> {
+) -> Result<Vec<(SocketAddr, HandshakeResponse)>, JoinProblem> {
     let asked: BTreeSet<SocketAddr> = peers.iter().copied().filter(|a| *a != own).take(ASKED_MAX).collect();
     let caller = Caller::new(me, generation);
     let answers = handshake_all(&caller, asked, keys).await;
@@ -45,7 +45,7 @@ pub async fn check_name_is_free(
     };
     match found {
         Some(addr) => Err(JoinProblem::SameName { name: me.to_owned(), addr }),
-        None => Ok(answers.into_iter().map(|(_, answer)| answer).collect()),
+        None => Ok(answers),
     }
 }
 
@@ -76,7 +76,14 @@ mod tests {
         let keys = Arc::new(KeyRing::new("c", &[]));
         let known = Arc::new(move |asked: &str| knows.filter(|_| asked == "twin"));
         let callers = Arc::new(Callers::new(koios_model::SystemClock::shared()));
-        let host = Host { node: name.into(), generation: 1, ring: keys, known, callers };
+        let host = Host {
+            node: name.into(),
+            generation: 1,
+            ring: keys,
+            known,
+            callers,
+            tls_port: Arc::new(|| None),
+        };
         tokio::spawn(handshake::serve(listener, host));
         addr
     }

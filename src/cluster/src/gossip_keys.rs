@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 
 use crate::configuration::ConfigurationRecord;
 use crate::departure::Departure;
+use crate::protection::Protection;
 use crate::removed_nodes::CopyRecord;
 
 /// Maximum number of keys that a node gossips.
@@ -216,6 +217,8 @@ pub struct NodeRecord {
     pub rpc: SocketAddr,
     /// HTTP address.
     pub http: SocketAddr,
+    /// What its ports ask for.
+    pub protection: Protection,
     /// Lifecycle state.
     pub state: NodeState,
     /// Start of `state`, wall-clock milliseconds.
@@ -254,6 +257,7 @@ impl NodeRecord {
             zone: zone.to_owned(),
             rpc,
             http,
+            protection: Protection::default(),
             state: NodeState::Starting,
             since: 0,
             head: HeadSummary::default(),
@@ -310,7 +314,7 @@ impl NodeRecord {
             (VERSION, format!("1|{}|{}", self.version, self.born)),
             (ROLES, format!("1|{}|{}", self.roles.names().join(","), self.weight)),
             (ZONE, format!("1|{}", self.zone)),
-            (ADDRESSES, format!("1|{}|{}|plain", self.rpc, self.http)),
+            (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
             // Before the holes: a peer that receives these must already know which part of them is lost for good.
             (LOST_ALONE, format!("1|{}", ranges_text(&self.head.lost_alone))),
             (HEAD, format!("1|{min}|{unreplicated}|{}|{holes}", self.head.series_log2)),
@@ -351,6 +355,7 @@ impl NodeRecord {
             zone: one(ZONE),
             rpc: addresses.first()?.parse().ok()?,
             http: addresses.get(1)?.parse().ok()?,
+            protection: Protection::from_field(addresses.get(3).unwrap_or(&"")),
             state: NodeState::parse(state.first()?)?,
             since: state.get(1)?.parse().ok()?,
             departure: Departure::from_field(state.get(2).copied()),
@@ -467,6 +472,7 @@ mod tests {
             zone: "a".into(),
             rpc: "10.0.0.1:10901".parse().unwrap(),
             http: "[::1]:9090".parse().unwrap(),
+            protection: Protection { has_logins: true, requires_certificates: true, ..Protection::default() },
             state: NodeState::Draining,
             since: 17,
             head: HeadSummary {

@@ -126,6 +126,9 @@ pub struct HandshakeResponse {
     /// The caller's address that does not answer.
     #[serde(default)]
     pub unreached: Option<SocketAddr>,
+    /// Its gRPC port, if it accepts only nodes with a certificate. Left out when addresses were tested, for lack of room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_port: Option<u16>,
     proof: String,
 }
 
@@ -145,6 +148,8 @@ pub struct Host {
     pub known: NodeAddressLookup,
     /// Records who called.
     pub callers: Arc<Callers>,
+    /// Gives `HandshakeResponse::tls_port`.
+    pub tls_port: Arc<dyn Fn() -> Option<u16> + Send + Sync>,
 }
 
 /// Answers handshakes until the task of the listener is dropped.
@@ -194,6 +199,7 @@ async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
         membership: ring.membership(),
         tried: is_peer && ask.addresses.is_some(),
         unreached,
+        tls_port: (host.tls_port)().filter(|_| ask.addresses.is_none()),
         proof: ring.proof(&[b"doorbell", ask.nonce.as_bytes(), host.node.as_bytes()]),
     };
     let mut text = serde_json::to_string(&answer).ok()?;
@@ -298,7 +304,14 @@ mod tests {
 
     fn host(node: &str, ring: Arc<KeyRing>) -> Host {
         let callers = Arc::new(Callers::new(koios_model::SystemClock::shared()));
-        Host { node: node.into(), generation: 1, ring, known: Arc::new(|_: &str| None), callers }
+        Host {
+            node: node.into(),
+            generation: 1,
+            ring,
+            known: Arc::new(|_: &str| None),
+            callers,
+            tls_port: Arc::new(|| None),
+        }
     }
 
     async fn start_server(cluster: &str, secrets: &[&str]) -> SocketAddr {
@@ -372,6 +385,7 @@ mod tests {
             membership: keys.membership(),
             tried: false,
             unreached: Some(wide),
+            tls_port: None,
             proof: ask.proof.clone(),
         };
         let lengths =

@@ -214,11 +214,11 @@ fn authorization(mut s: Section<'_>) -> Authorization {
 }
 
 pub(crate) const VERSIONS: &[(&str, MinTlsVersion)] = &[
-        ("TLS10", MinTlsVersion::Tls10),
-        ("TLS11", MinTlsVersion::Tls11),
-        ("TLS12", MinTlsVersion::Tls12),
-        ("TLS13", MinTlsVersion::Tls13),
-    ];
+    ("TLS10", MinTlsVersion::Tls10),
+    ("TLS11", MinTlsVersion::Tls11),
+    ("TLS12", MinTlsVersion::Tls12),
+    ("TLS13", MinTlsVersion::Tls13),
+];
 
 /// Reads a `tls_config`.
 pub(crate) fn tls(mut s: Section<'_>) -> TlsConfig {

@@ -71,9 +71,12 @@ pub use remote::{
 };
 pub use scrape::{Scheme, ScrapeConfig};
 pub use secret::{MaskedUrl, Secret};
-pub use security::{AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport, ZonePolicy};
-pub use web::{ClientAuth, RateLimit, ServerTlsConfig, WebConfig};
+pub use security::{
+    AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport,
+    ZonePolicy,
+};
 pub use service_discovery::{FileSd, HttpSd, StaticGroup, parse_target_groups};
 pub use storage::{StorageConfig, TsdbConfig};
 pub use telemetry::{OtlpConfig, RuntimeConfig, TracingConfig};
 pub use thanos_alerting::parse_thanos_alertmanagers;
+pub use web::{ClientAuth, RateLimit, ServerTlsConfig, WebConfig};

@@ -183,7 +183,8 @@ impl SecuritySection {
 fn access(mut s: Section<'_>) -> AccessConfig {
     let anonymous = s.section("anonymous").map(grant).unwrap_or_default();
     let oidc = s.section("oidc").map(oidc);
-    let principals = s.sections("principals").into_iter().filter_map(|p| principal(p, oidc.is_some())).collect();
+    let principals =
+        s.sections("principals").into_iter().filter_map(|p| principal(p, oidc.is_some())).collect();
     s.finish();
     AccessConfig { anonymous, principals, oidc }
 }
@@ -211,7 +212,8 @@ fn required(s: &mut Section<'_>, name: &'static str, fix: &str) -> String {
 
 fn principal(mut s: Section<'_>, has_oidc: bool) -> Option<PrincipalConfig> {
     let name = required(&mut s, "name", "give the client a name for messages and logs");
-    let claims = Vec::from_iter(s.pairs("oidc_claims").into_iter().map(|(name, value)| (name.text, value.text)));
+    let claims =
+        Vec::from_iter(s.pairs("oidc_claims").into_iter().map(|(name, value)| (name.text, value.text)));
     if !claims.is_empty() && !has_oidc {
         let fix = "add `oidc` with `issuer` and `audience` to `access`";
         s.ctx.error(1332, s.key_span("oidc_claims"), "`oidc_claims` needs an identity provider", fix);
@@ -224,7 +226,12 @@ fn principal(mut s: Section<'_>, has_oidc: bool) -> Option<PrincipalConfig> {
     ];
     if given.iter().flatten().count() != 1 {
         let fix = "set one of `user`, `token`, `token_file`, `certificate_name` and `oidc_claims`";
-        s.ctx.error(1332, s.key_span("name"), format!("principal {name:?} needs exactly one credential"), fix);
+        s.ctx.error(
+            1332,
+            s.key_span("name"),
+            format!("principal {name:?} needs exactly one credential"),
+            fix,
+        );
     }
     Some(PrincipalConfig { name, grant: grant(s), credential: given.into_iter().flatten().next()? })
 }

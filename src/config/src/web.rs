@@ -105,10 +105,15 @@ impl WebConfig {
 
     /// Whether clients must prove who they are.
     pub fn requires_login(&self) -> bool {
-        let by_certificate = |tls: &ServerTlsConfig| {
-            tls.client_auth.is_some_and(|a| a.is_verified && (a.is_required || tls.client_allowed_sans.is_some()))
-        };
-        !self.users.is_empty() || self.tls.as_ref().is_some_and(by_certificate)
+        !self.users.is_empty() || self.tls.as_ref().is_some_and(ServerTlsConfig::verifies_all_clients)
+    }
+}
+
+impl ServerTlsConfig {
+    /// Whether every client needs a certificate of a trusted CA.
+    pub fn verifies_all_clients(&self) -> bool {
+        self.client_auth
+            .is_some_and(|a| a.is_verified && (a.is_required || self.client_allowed_sans.is_some()))
     }
 }
 
@@ -182,7 +187,8 @@ fn headers(s: &mut Section<'_>) -> Vec<(String, String)> {
 
 fn rate_limit(mut s: Section<'_>) -> Option<RateLimit> {
     let interval_ns = s.parsed("interval", 1201, |text| {
-        nanoseconds(text).ok_or_else(|| (format!("{text:?} is not a duration"), "write e.g. `10ms`".to_owned()))
+        nanoseconds(text)
+            .ok_or_else(|| (format!("{text:?} is not a duration"), "write e.g. `10ms`".to_owned()))
     });
     let burst = s.integer("burst").unwrap_or(0);
     s.finish();

@@ -28,11 +28,16 @@ impl AllowedOrigins {
 
 /// Registers all routes. All workers share one `state`.
 pub fn configure(config: &mut web::ServiceConfig, state: web::Data<ApiState>) {
-    if state.admin {
+    let has_admin_api = state.admin;
+    register(config.app_data(state), has_admin_api);
+}
+
+/// Each route needs a rule in `koios_auth::routes`.
+fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
+    if has_admin_api {
         api::admin_rules::configure(config);
     }
     config
-        .app_data(state)
         .route("/-/healthy", web::get().to(lifecycle::healthy))
         .route("/-/healthy", web::head().to(lifecycle::healthy))
         .route("/-/ready", web::get().to(lifecycle::ready))
@@ -223,3 +228,6 @@ async fn around_api(
     }
     Ok(response)
 }
+
+#[cfg(test)]
+mod tests;

@@ -35,6 +35,24 @@ pub fn run(files: &[PathBuf]) -> ExitCode {
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
+/// `koios check web-config`, with the output of promtool.
+pub fn web(files: &[PathBuf]) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    for file in files {
+        match koios_auth::web_file::WebFile::open(file) {
+            Ok(web) => {
+                eprintln!("{} SUCCESS", file.display());
+                web.warnings().iter().for_each(|warning| eprintln!("  warning: {warning}"));
+            }
+            Err(why) => {
+                eprintln!("{} FAILED: {why}", file.display());
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    code
+}
+
 /// What the files that a configuration names contain, and what is wrong with them.
 fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
     let (mut found, mut faults) = (Vec::new(), Vec::new());
@@ -80,6 +98,10 @@ fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
         for (labels, why) in TargetSet::from_groups(job, &groups).errors {
             faults.push(format!("target {:?} of job {:?}: {why}", labels.value(ADDRESS), job.job_name));
         }
+    }
+    if let Some(access) = config.koios.security.access.clone() {
+        faults
+            .extend(koios_auth::AccessPolicy::new(access, &koios_model::SystemClock::shared()).check_files());
     }
     (found, faults)
 }

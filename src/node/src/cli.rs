@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use koios_model::Regexp;
 
+use crate::tool_client::ClientArgs;
+
 /// Metrics server with the functions of Prometheus and Thanos in one program.
 #[derive(Debug, Parser)]
 #[command(
@@ -21,20 +23,6 @@ pub struct Cli {
     pub command: Option<Command>,
     #[command(flatten)]
     pub run: RunArgs,
-}
-
-/// TLS settings of the gRPC server, with the flag names of Thanos.
-#[derive(Args, Clone, Debug, Default)]
-pub struct GrpcTlsArgs {
-    /// PEM file with the TLS certificate chain of the gRPC server. Turns TLS on.
-    #[arg(long = "grpc-server-tls-cert", value_name = "FILE", requires = "grpc_tls_key")]
-    pub grpc_tls_cert: Option<PathBuf>,
-    /// PEM file with the private key of the certificate.
-    #[arg(long = "grpc-server-tls-key", value_name = "FILE", requires = "grpc_tls_cert")]
-    pub grpc_tls_key: Option<PathBuf>,
-    /// PEM file with the CA of client certificates. If set, every client needs a certificate.
-    #[arg(long = "grpc-server-tls-client-ca", value_name = "FILE", requires = "grpc_tls_cert")]
-    pub grpc_tls_client_ca: Option<PathBuf>,
 }
 
 /// TLS settings for endpoints that have none of their own, with the flag names of Thanos.
@@ -107,7 +95,7 @@ pub struct RunArgs {
     #[arg(long = "grpc.listen-address", default_value = "0.0.0.0:10901", value_name = "ADDR", value_parser = listen_address)]
     pub grpc_listen: SocketAddr,
     #[command(flatten)]
-    pub grpc_tls: GrpcTlsArgs,
+    pub security: crate::security::args::SecurityArgs,
     /// Address to listen on for cluster traffic: gossip over UDP, joining over TCP.
     #[arg(long = "cluster.listen-address", default_value = "0.0.0.0:7946", value_name = "ADDR", value_parser = listen_address)]
     pub cluster_listen: SocketAddr,
@@ -316,17 +304,25 @@ pub enum Command {
     Cluster {
         #[command(subcommand)]
         what: ClusterCommand,
+        #[command(flatten)]
+        client: ClientArgs,
     },
     /// Run a PromQL query on a running node.
     Query {
         #[command(subcommand)]
         what: QueryCommand,
+        #[command(flatten)]
+        client: ClientArgs,
     },
     /// Work with the rules of a running cluster.
     Rules {
         #[command(subcommand)]
         what: crate::rules::backfill_command::RulesCommand,
+        #[command(flatten)]
+        client: ClientArgs,
     },
+    /// Create and renew the certificates of nodes.
+    Certs(crate::certificates::command::CertsArgs),
     /// Run test files.
     Test {
         #[command(subcommand)]
@@ -351,6 +347,12 @@ pub enum Command {
 pub enum CheckCommand {
     /// Check rule files.
     Rules(crate::rules::file_commands::CheckRulesArgs),
+    /// Check files for --web.config.file, with their certificates.
+    WebConfig {
+        /// Files.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
     /// Check configuration files.
     Config {
         /// Files.

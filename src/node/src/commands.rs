@@ -11,37 +11,24 @@ use crate::check_config;
 use crate::cli::{CheckCommand, ClusterCommand, Command, QueryCommand, TestCommand};
 use crate::departure;
 use crate::rules::{backfill_command, file_commands};
+use crate::tool_client::ClientArgs;
 use crate::tsdb_tool;
+
+/// Timeout for the response of a node.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(150);
 
 /// Runs a subcommand.
 pub fn run(command: Command) -> ExitCode {
     match command {
         Command::Check { what: CheckCommand::Config { files } } => check_config::run(&files),
-        Command::Cluster { what: ClusterCommand::Status { url } } => print_from(&url, "/cluster", &[]),
-        Command::Cluster { what: ClusterCommand::SafeToStop(args) } => {
-            departure::safe_to_stop_command::run(&args)
-        }
-        Command::Cluster { what: ClusterCommand::Forget { name, url } } => {
-            print_as(Method::POST, &url, "/api/v1/cluster/forget", &[("name", name)], &lines)
-        }
-        Command::Cluster { what: ClusterCommand::Explain { url, query, target, start, end } } => {
-            let given = [("query", query), ("target", target), ("start", start), ("end", end)];
-            let params: Vec<_> = given.into_iter().filter_map(|(n, v)| Some((n, v?))).collect();
-            print_lines(&url, "/api/v1/cluster/explain", &params)
-        }
-        Command::Query { what: QueryCommand::Instant { url, time, expr } } => {
-            let mut params = vec![("query", expr)];
-            params.extend(time.map(|t| ("time", t)));
-            print_from(&url, "/api/v1/query", &params)
-        }
-        Command::Query { what: QueryCommand::Range { url, start, end, step, expr } } => {
-            let params = [("query", expr), ("start", start), ("end", end), ("step", step)];
-            print_from(&url, "/api/v1/query_range", &params)
-        }
+        Command::Check { what: CheckCommand::WebConfig { files } } => check_config::web(&files),
+        Command::Certs(args) => exit_code(crate::certificates::command::run(args).map(|()| true)),
+        Command::Cluster { what, client } => run_async(cluster(what, &client)),
+        Command::Query { what, client } => run_async(query(what, &client)),
         Command::Test { what: TestCommand::Promql { files } } => test_promql(&files),
         Command::Test { what: TestCommand::Rules(args) } => file_commands::test(&args),
         Command::Check { what: CheckCommand::Rules(args) } => file_commands::check(&args),
-        Command::Rules { what } => backfill_command::run(what),
+        Command::Rules { what, client } => run_async(backfill_command::run(what, &client)),
         Command::Tsdb { what } => tsdb_tool::run(what),
         Command::Bucket { what } => blocks_tool::run(what),
         Command::Bench(args) => bench::run(&args),
@@ -77,14 +64,49 @@ fn test_promql(files: &[PathBuf]) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Sends a request to a running node and prints the response.
-fn print_from(url: &str, path: &str, params: &[(&str, String)]) -> ExitCode {
-    print_as(Method::GET, url, path, params, &|text| text.to_owned())
+/// `Ok(false)` is a failure that the command has reported itself.
+fn exit_code(result: Result<bool, String>) -> ExitCode {
+    let succeeded = result.inspect_err(|why| eprintln!("koios: {why}")).unwrap_or(false);
+    if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Sends a request to a running node and prints the lines of the response, or its error.
-fn print_lines(url: &str, path: &str, params: &[(&str, String)]) -> ExitCode {
-    print_as(Method::GET, url, path, params, &lines)
+fn run_async(command: impl Future<Output = Result<bool, String>>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    exit_code(runtime.map_err(|e| e.to_string()).and_then(|runtime| runtime.block_on(command)))
+}
+
+async fn cluster(what: ClusterCommand, client: &ClientArgs) -> Result<bool, String> {
+    let (method, url, path, params) = match what {
+        ClusterCommand::SafeToStop(args) => return departure::safe_to_stop_command::run(&args, client).await,
+        ClusterCommand::Status { url } => (Method::GET, url, "/cluster", Vec::new()),
+        ClusterCommand::Forget { name, url } => {
+            (Method::POST, url, "/api/v1/cluster/forget", vec![("name", name)])
+        }
+        ClusterCommand::Explain { url, query, target, start, end } => {
+            let given = [("query", query), ("target", target), ("start", start), ("end", end)];
+            let params = given.into_iter().filter_map(|(n, v)| Some((n, v?))).collect();
+            (Method::GET, url, "/api/v1/cluster/explain", params)
+        }
+    };
+    let (status, text) = client.open(true)?.ask(method, (&url, path), &params, PATIENCE).await?;
+    println!("{}", lines(&text).trim_end());
+    Ok(status.is_success())
+}
+
+async fn query(what: QueryCommand, client: &ClientArgs) -> Result<bool, String> {
+    let (url, path, params) = match what {
+        QueryCommand::Instant { url, time, expr } => {
+            (url, "/api/v1/query", [("query", expr)].into_iter().chain(time.map(|t| ("time", t))).collect())
+        }
+        QueryCommand::Range { url, start, end, step, expr } => (
+            url,
+            "/api/v1/query_range",
+            vec![("query", expr), ("start", start), ("end", end), ("step", step)],
+        ),
+    };
+    let (status, text) = client.open(true)?.ask(Method::GET, (&url, path), &params, PATIENCE).await?;
+    println!("{}", text.trim_end());
+    Ok(status.is_success())
 }
 
 /// The lines of a JSON response, or its error.
@@ -96,40 +118,5 @@ fn lines(text: &str) -> String {
     match answer["error"].as_str() {
         Some(error) => error.to_owned(),
         None => [words(&answer["data"]["lines"]), words(&answer["warnings"])].concat().join("\n"),
-    }
-}
-
-fn print_as(
-    method: Method,
-    url: &str,
-    path: &str,
-    params: &[(&str, String)],
-    shape: &dyn Fn(&str) -> String,
-) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(e) => {
-            eprintln!("koios: {e}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let target = format!("{}{path}", url.trim_end_matches('/'));
-    let asked = runtime.block_on(async {
-        let url = reqwest::Url::parse_with_params(&target, params).map_err(|e| e.to_string())?;
-        let request =
-            reqwest::Client::new().request(method, url).timeout(std::time::Duration::from_secs(150));
-        let response = request.send().await.map_err(|e| e.to_string())?;
-        let ok = response.status().is_success();
-        Ok::<_, String>((ok, response.text().await.map_err(|e| e.to_string())?))
-    });
-    match asked {
-        Ok((ok, text)) => {
-            println!("{}", shape(&text).trim_end());
-            if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-        }
-        Err(e) => {
-            eprintln!("koios: cannot reach {target}: {e}. Give --url the HTTP address of a running node");
-            ExitCode::FAILURE
-        }
     }
 }

@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::open_connections::ConnectionGuard;
 
@@ -32,14 +31,6 @@ pub struct CountedStream {
 
 /// Reads and writes up to this size may be HTTP/2 pings, which do not count as use. Bytes.
 const PING_MAX: usize = 64;
-
-impl Connected for CountedStream {
-    type ConnectInfo = TcpConnectInfo;
-
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
-    }
-}
 
 impl AsyncRead for CountedStream {
     fn poll_read(

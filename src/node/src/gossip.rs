@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::gossip_keys::HeadSummary;
+use koios_cluster::handshake::HandshakeResponse;
 use koios_cluster::own_addresses::KnownAddresses;
 use koios_cluster::peer_book::PeerBook;
 use koios_cluster::received_calls::Callers;
@@ -59,15 +60,11 @@ pub async fn start(
     });
     let (listen, advertise, warnings) = exposure(settings, listening.cluster, advertise)?;
     let asked: Vec<SocketAddr> = seeds.iter().chain(&saved).copied().collect();
-    let alone = duplicate_name::check_name_is_free(
-        (&me.name, me.generation.value),
-        advertise,
-        &asked,
-        &settings.ring,
-    )
-    .await;
-    let answers = alone.map_err(|problem| format!("cannot join: {problem}"))?;
-    if let Some(id) = answers.iter().find_map(|a| a.membership.cluster()).filter(|_| membership.is_guessed) {
+    let answers = ask_peers(settings, me, cluster, advertise, &asked)
+        .await
+        .map_err(|why| format!("cannot join: {why}"))?;
+    if let Some(id) = answers.iter().find_map(|a| a.1.membership.cluster()).filter(|_| membership.is_guessed)
+    {
         membership.set(Membership::Member(id));
     }
     let Addresses { http, rpc, .. } = listening.addresses(advertise);
@@ -75,6 +72,7 @@ pub async fn start(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         born: me.generation.born,
         roles: settings.roles,
+        protection: cluster.security.protection(),
         since: cluster.runtime.clock.now_ms(),
         head: unread_head(settings, cluster),
         bucket: bucket.id().to_owned(),
@@ -108,6 +106,22 @@ pub async fn start(
         );
     }
     Ok(GossipStart { gossip, rpc, warnings })
+}
+
+/// Checks the name and the certificate of this node before gossip starts, so that a refused node never becomes a member.
+async fn ask_peers(
+    settings: &Settings,
+    me: &Identity,
+    cluster: &ClusterComponents,
+    advertise: SocketAddr,
+    peers: &[SocketAddr],
+) -> Result<Vec<(SocketAddr, HandshakeResponse)>, String> {
+    let answers =
+        duplicate_name::check_name_is_free((&me.name, me.generation.value), advertise, peers, &settings.ring);
+    let answers = answers.await.map_err(|problem| problem.to_string())?;
+    let strict =
+        Vec::from_iter(answers.iter().filter_map(|(at, a)| Some(SocketAddr::new(at.ip(), a.tls_port?))));
+    cluster.security.peers.check_admission(&strict).await.map(|()| answers)
 }
 
 /// The head summary until the WAL is replayed: with a WAL the head may have samples of any time, without one

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use koios_cluster::Gossip;
 use koios_cluster::handshake::{self, Host};
 use koios_cluster::received_calls::Callers;
-use tokio::runtime::Handle;
 
+use crate::components::ClusterComponents;
 use crate::identity::Identity;
 use crate::settings::Settings;
 
@@ -16,20 +16,22 @@ pub fn start_handshake_server(
     listener: TcpListener,
     settings: &Settings,
     me: &Identity,
-    net: &Handle,
+    cluster: &ClusterComponents,
     callers: &Arc<Callers>,
 ) -> Arc<OnceLock<Arc<Gossip>>> {
     let met = Arc::new(OnceLock::<Arc<Gossip>>::new());
     let gossip = met.clone();
     let known = move |asked: &str| gossip.get()?.view().members.get(asked).map(|m| m.gossip);
+    let (peers, grpc_port) = (cluster.security.peers.clone(), settings.args.grpc_listen.port());
     let host = Host {
         node: me.name.clone(),
         generation: me.generation.value,
         ring: settings.ring.clone(),
         known: Arc::new(known),
         callers: callers.clone(),
+        tls_port: Arc::new(move || peers.requires_certificates().then_some(grpc_port)),
     };
-    net.spawn(async move {
+    cluster.runtime.net.spawn(async move {
         match tokio::net::TcpListener::from_std(listener) {
             Ok(l) => handshake::serve(l, host).await,
             Err(e) => {

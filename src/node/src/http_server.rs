@@ -3,30 +3,36 @@
 //! Limit: `open_files::http_connections_max` connections for all workers together, whatever the number of
 //! cores.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use actix_http::{HttpService, Protocol};
 use actix_server::Server;
-use actix_service::{ServiceFactoryExt, fn_service, map_config};
+use actix_service::{Service, ServiceFactory, fn_factory, fn_service, map_config};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{AppConfig, Extensions, ServerHandle, ServiceRequest, ServiceResponse};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::{App, middleware, web};
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use koios_http::raw_urls::{RawUrlStream, restore_query};
-use koios_http::route_prefix::{RoutePrefix, strip_prefix};
+use koios_http::route_prefix::strip_prefix;
 use koios_http::routes::AllowedOrigins;
 use koios_http::{ApiState, NodeApi, request_metrics};
-use koios_model::Regexp;
 use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::http_connection::{ClientConnection, ClientStream, ConnectionServer};
 use crate::node_api::NodeApiHandler;
-use crate::open_connections::{ConnectionGuard, OpenConnections, RequestGuard};
+use crate::open_connections::{OpenConnections, RequestGuard};
 use crate::open_files;
+use crate::security::NodeSecurity;
+use crate::security::http::{authenticate, authorize};
+use crate::settings::Settings;
 
 /// Seconds that open connections have to finish at shutdown.
 const HTTP_DRAIN_S: u64 = 5;
@@ -42,8 +48,10 @@ const HTTP_IDLE: Duration = Duration::from_secs(300);
 pub fn http(
     listeners: Vec<TcpListener>,
     state: web::Data<ApiState>,
-    (prefix, origins): (RoutePrefix, Regexp),
+    settings: &Settings,
+    security: Arc<NodeSecurity>,
 ) -> Result<ServerHandle, String> {
+    let (prefix, origins) = (settings.route_prefix(), settings.args.web_cors_origin.clone());
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let connections_max = open_files::http_connections_max();
     let connections = OpenConnections::new(connections_max);
@@ -55,38 +63,34 @@ pub fn http(
     let shutdown = server.graceful_shutdown_signal();
     // What `actix_web::HttpServer` builds, which cannot wrap its sockets.
     let service = move || {
-        let (prefix, connections, shutdown) = (prefix.clone(), connections.clone(), shutdown.clone());
+        let (prefix, shutdown) = (prefix.clone(), shutdown.clone());
+        let stopping = move || {
+            let shutdown = shutdown.clone();
+            async move { shutdown.notified().await }.boxed_local()
+        };
         let app = App::new()
             .app_data(AllowedOrigins(origins.clone()))
+            .app_data(web::Data::from(security.clone()))
+            .wrap(from_fn(authorize))
             .wrap(from_fn(move |request, next| strip_prefix(prefix.clone(), request, next)))
+            .wrap(from_fn(authenticate))
             .wrap(from_fn(restore_query))
             .wrap(middleware::Compress::default())
             .wrap(from_fn(request_metrics::measure))
             .wrap(from_fn(mark_busy))
             .configure(|config| koios_http::configure(config, state.clone()));
         let http = HttpService::build()
-            .graceful_shutdown_signal(move || {
-                let shutdown = shutdown.clone();
-                async move { shutdown.notified().await }
-            })
+            .graceful_shutdown_signal(stopping.clone())
             .keep_alive(HTTP_IDLE)
             .client_disconnect_timeout(Duration::from_secs(1))
             // If a client disconnects, its query is cancelled.
             .h1_allow_half_closed(false)
-            .on_connect_ext(move |stream: &RawUrlStream<TcpStream>, data: &mut Extensions| {
+            .on_connect_ext(|stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {
                 data.insert(stream.long_queries());
-                if let Ok(guard) = connections.add(&stream.socket) {
-                    data.insert(guard);
-                }
+                data.insert(stream.socket.tag.clone());
             })
             .finish(map_config(app, |()| AppConfig::default()));
-        let accept = |socket: TcpStream| async move {
-            // Without this, the last part of a long response waits 40 ms for the client's delayed acknowledgement.
-            let _ = socket.set_nodelay(true);
-            let peer = socket.peer_addr().ok();
-            Ok((RawUrlStream::new(socket), Protocol::Http1, peer))
-        };
-        fn_service(accept).and_then(http)
+        socket_service(http, (security.clone(), connections.clone()), stopping)
     };
     for listener in listeners {
         server =
@@ -100,6 +104,26 @@ pub fn http(
         }
     });
     Ok(handle)
+}
+
+/// Puts TLS and HTTP/2 in front of actix' service for HTTP/1.
+fn socket_service(
+    http: impl ServiceFactory<(RawUrlStream<ClientStream>, Protocol, Option<SocketAddr>), Config = ()> + 'static,
+    (security, connections): (Arc<NodeSecurity>, Arc<OpenConnections>),
+    stopping: impl Fn() -> LocalBoxFuture<'static, ()> + Clone + 'static,
+) -> impl ServiceFactory<TcpStream, Config = ()> {
+    fn_factory(move || {
+        let (security, connections, stopping) =
+            (security.clone(), connections.clone(), Box::new(stopping.clone()));
+        http.new_service(()).map_ok(move |http| {
+            let http1 = Box::new(move |stream: ClientStream| {
+                let address = stream.tag.address;
+                http.call((RawUrlStream::new(stream), Protocol::Http1, address)).map(drop).boxed_local()
+            });
+            let server = Rc::new(ConnectionServer { security, connections, http1, stopping });
+            fn_service(move |socket: TcpStream| server.clone().serve(socket).map(Ok::<(), ()>))
+        })
+    })
 }
 
 /// A response body whose connection counts as busy until the body is sent.
@@ -127,7 +151,8 @@ async fn mark_busy(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BusyBody>, actix_web::Error> {
-    let guard = request.conn_data::<ConnectionGuard>().map(ConnectionGuard::begin_request);
+    let guard =
+        request.conn_data::<Rc<ClientConnection>>().and_then(|c| Some(c.guard.as_ref()?.begin_request()));
     let response = next.call(request).await?.map_into_boxed_body();
     Ok(response.map_body(|_, body| BusyBody { body, _request: guard }))
 }

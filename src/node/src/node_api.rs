@@ -68,6 +68,7 @@ impl NodeApiHandler {
 
     /// Applies the part of a configuration that belongs to the cluster.
     async fn apply_shared(&self, config: &Config) -> Result<(), String> {
+        self.components.cluster.security.apply(config);
         self.components.notifier.apply(crate::alerting::notifier_config(&self.args, config)?);
         self.apply_jobs(jobs::configured(config)).await?;
         self.components.blocks.external.set(config.external_labels().clone());
@@ -78,8 +79,9 @@ impl NodeApiHandler {
         Ok(())
     }
 
-    /// Applies this node's file. The head comes first, because only it can refuse a value.
+    /// Applies this node's file. What can refuse a value comes first.
     async fn apply_file(&self, settings: &Settings) -> Result<(), String> {
+        self.components.cluster.security.check(&settings.config)?;
         self.components.ingest.reload_head_limits(settings).await?;
         self.apply_shared(&settings.config).await?;
         self.components.blocks.retention.set(settings.retention);

@@ -1,7 +1,8 @@
 //! Reports of this node for peers and its own API, as JSON.
 //!
 //! The kind of a report is a word, optionally followed by a space and its arguments as JSON: `targets`,
-//! `alertmanagers`, `jobs`, `members`, `record`, `slots`, `lost {…}`, `configuration {…}`, `configuration_state`,
+//! `alertmanagers`, `jobs`, `members`, `record`, `slots`, `security`, `metrics`,
+//! `lost {…}`, `configuration {…}`, `configuration_state`,
 //! `configurations`, `exemplars {…}`, `metadata {…}`, `target_metadata {…}`, `tsdb {…}`, `source {…}`,
 //! `kubernetes {…}`, `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`. An invalid
 //! request gets no report.
@@ -85,6 +86,9 @@ impl NodeReports for LocalReports {
         if kind == "alertmanagers" {
             let urls = self.admin.components.notifier.urls();
             return Some(json!({ "active": urls.active, "dropped": urls.dropped }).to_string());
+        }
+        if crate::security::status::REPORTS.contains(&kind) {
+            return self.admin.components.cluster.security.report(kind);
         }
         if kind == "jobs" {
             return serde_json::to_string(&*self.leading.jobs.load_full()).ok();

@@ -156,7 +156,9 @@ impl Settings {
     pub fn url(&self, http: SocketAddr) -> String {
         // One with a login is not shown.
         let external = self.args.web_external_url.clone().filter(|u| u.contains("://") && !u.contains('@'));
-        let url = external.unwrap_or_else(|| format!("http://{http}{}", self.route_prefix()));
+        let web = koios_auth::web_file::WebFile::open(self.args.security.web_config_file());
+        let scheme = if web.is_ok_and(|web| web.server_tls().is_some()) { "https" } else { "http" };
+        let url = external.unwrap_or_else(|| format!("{scheme}://{http}{}", self.route_prefix()));
         url.trim_end_matches('/').to_owned()
     }
 
@@ -183,9 +185,6 @@ impl Settings {
             ("enable-feature", a.enable_feature.join(",")),
             ("endpoint", a.endpoint.join(",")),
             ("endpoint-strict", a.endpoint_strict.join(",")),
-            ("grpc-server-tls-cert", path(&a.grpc_tls.grpc_tls_cert)),
-            ("grpc-server-tls-client-ca", path(&a.grpc_tls.grpc_tls_client_ca)),
-            ("grpc-server-tls-key", path(&a.grpc_tls.grpc_tls_key)),
             ("grpc.listen-address", addr(a.grpc_listen)),
             ("ignore-deletion-marks-delay", duration(self.visibility.ignore_deletion_marks_ms)),
             ("join", self.join.join(",")),
@@ -231,6 +230,7 @@ impl Settings {
         .into_iter()
         .chain(a.alerting.shown().into_iter().chain(a.rules.shown()).chain(a.operator.shown()))
         .chain(a.pages.flags())
+        .chain(a.security.shown())
         .map(|(n, v)| (n.to_owned(), v))
         .collect()
     }

@@ -25,7 +25,6 @@ use koios_model::SystemClock;
 use koios_objstore::{Bucket, BucketAccess};
 use koios_query::leaf::peer_server::WRITES_MAX;
 use koios_query::leaf::request_admission::RequestAdmission;
-use koios_query::request::peer_auth;
 use koios_query::thanos::store_api_source::StoreApiSource;
 use koios_query::{PeerClients, PeerService, Querier};
 use koios_remote::Receiver;
@@ -47,7 +46,6 @@ use crate::departure::NodeDeparture;
 use crate::event_watcher::EventWatcher;
 use crate::gossip::{self, GossipStart};
 use crate::grpc_server::{self, GrpcServices};
-use crate::grpc_tls;
 use crate::handshake_server;
 use crate::http_server::{self, Signals};
 use crate::identity::{Identity, hostname, wait_for_duplicate};
@@ -61,6 +59,7 @@ use crate::node_api::NodeApiHandler;
 use crate::peer_checks::{self, PeerChecks};
 use crate::peer_reports::LocalReports;
 use crate::rules::NodeRules;
+use crate::security::{self, NodeSecurity};
 use crate::seed_calls::SeedCaller;
 use crate::settings::Settings;
 use crate::shutdown::DrainContext;
@@ -106,9 +105,11 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     log_unused_settings(&settings);
     settings.features.apply_float_encoding(&settings.config);
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
+    let security = NodeSecurity::open(&settings, &me.name, clock.clone())?;
     let listeners = Listeners::open(&settings.args)?;
     let opened = Arc::new(bucket::open(&settings, &*clock, &net).await?);
-    let components = Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone()));
+    let components =
+        Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone(), security));
     // The handshake server starts before this node calls others. Otherwise nodes that start together would
     // wait for each other.
     let membership = Arc::new(LocalMembership::open(&settings, &me, &*clock)?);
@@ -117,7 +118,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
         listeners.handshake,
         &settings,
         &me,
-        &components.runtime.net,
+        &components.cluster,
         &callers,
     );
     let gossiping = gossip::start(
@@ -197,6 +198,7 @@ impl RunningNode {
         let runtime =
             Arc::new(RwLock::new(RuntimeInfo { config_time_ms: now, retention, ..Default::default() }));
         let registry = Registry::new();
+        security::status::start(f, gossip, &registry);
         let events = EventLog::new(f.runtime.clock.clone());
         let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
         let receiver = crate::remote_write::receiver(s, &f.ingest, writer.clone());
@@ -252,7 +254,7 @@ impl RunningNode {
             receiver,
             reads: Arc::new(Semaphore::new(koios_http::READS_MAX)),
         });
-        let http = http_server::http(web, state.clone(), (s.route_prefix(), s.args.web_cors_origin.clone()))?;
+        let http = http_server::http(web, state.clone(), s, f.cluster.security.clone())?;
         self.start_grpc(grpc, reports, &state)?;
         Ok(NodeServers { http, port })
     }
@@ -296,11 +298,7 @@ impl RunningNode {
             querier: state.querier.clone(),
             ready: Arc::new(move || readiness.load(Ordering::Acquire) == Readiness::Ready as u8),
         };
-        let (ring, clock) = (s.ring.clone(), f.runtime.clock.clone());
-        let security = grpc_server::GrpcSecurity {
-            tls: grpc_tls::read(&s.args.grpc_tls)?,
-            belongs: Arc::new(move |metadata| peer_auth::verify(&ring, clock.now_ms(), metadata)),
-        };
+        let security = f.cluster.security.clone();
         grpc_server::serve(&f.runtime.net, grpc, services, security, f.cluster.peer_bytes.clone())?;
         crate::endpoints::start(&f.runtime.net, &f.queries.endpoints, &self.gossiping.gossip);
         Ok(())
@@ -413,11 +411,15 @@ impl RunningNode {
         let losses = self.components.cluster.losses.clone();
         let (endpoints, configuration) =
             (self.components.queries.endpoints.clone(), self.settings.configuration.clone());
+        let security = self.components.cluster.security.clone();
         let work = async move {
             let joined = match has_only_static_peers {
                 true => Ok(join::meet_static_peers(&gossip).await),
                 false => Joining::with(&mut meetings, &gossip).run().await,
             };
+            if joined.is_ok() {
+                security.peers.wait_for_admission(&gossip).await?;
+            }
             if joined.is_ok() && !has_only_static_peers {
                 peer_checks::start_peer_checks(&net, meetings, &gossip);
             }
@@ -435,7 +437,7 @@ impl RunningNode {
                 configuration::restart::restart_if_needed(&configuration);
                 let _ = missed.caught_up().wait_for(|done| *done).await;
             }
-            joined
+            joined.map_err(|problem| problem.to_string())
         };
         let rival = wait_for_duplicate(&self.gossiping.gossip);
         tokio::select! {
@@ -524,6 +526,7 @@ impl RunningNode {
     fn banner(&self, seconds: f64, joined: &JoinResult) -> Banner {
         let view = self.gossiping.gossip.view();
         let mut warnings = self.gossiping.warnings.clone();
+        warnings.extend(self.components.cluster.security.start_warnings(&self.settings.args));
         match joined {
             // The first node has no seed, but after a restart it knows its peers.
             JoinResult::Alone if view.members.len() > 1 => {}

@@ -48,7 +48,8 @@ pub struct FetchResult {
 }
 
 /// Gets the metrics of a target in the text format without HTTP. `None` if the target is scraped as usual.
-pub type DirectFetch = Arc<dyn Fn(&Target) -> Option<BoxFuture<'static, Result<Vec<u8>, String>>> + Send + Sync>;
+pub type DirectFetch =
+    Arc<dyn Fn(&Target) -> Option<BoxFuture<'static, Result<Vec<u8>, String>>> + Send + Sync>;
 
 /// Fetches the metrics of the targets of one job.
 pub struct Fetcher {

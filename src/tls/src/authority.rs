@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SanType, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm,
 };
 
 use crate::certificate::{Certificate, NODE_SCHEME, NodeName};
@@ -71,7 +71,9 @@ impl Authority {
             .find(|(ca, _)| ca.public_key == key.subject_public_key_info())
             .ok_or("the key of the CA belongs to none of its certificates")?;
         let ["Koios", "CA", _, cluster] = certificate.common_name.split(' ').collect::<Vec<_>>()[..] else {
-            return Err("`koios certs init` did not make this CA. Issue certificates with its own tools".to_owned());
+            return Err(
+                "`koios certs init` did not make this CA. Issue certificates with its own tools".to_owned()
+            );
         };
         let pem = pem::encode(&pem::Pem::new("CERTIFICATE", der.to_vec())).replace('\r', "");
         let issuer = Issuer::new(parameters(&certificate.common_name, 0..0), key);
@@ -82,7 +84,13 @@ impl Authority {
     ///
     /// # Errors
     /// If the key or a name is invalid, or the CA has expired.
-    pub fn issue(&self, name: &NodeName, hosts: &[String], key: &[u8], validity: Range<i64>) -> Result<String, String> {
+    pub fn issue(
+        &self,
+        name: &NodeName,
+        hosts: &[String],
+        key: &[u8],
+        validity: Range<i64>,
+    ) -> Result<String, String> {
         if key.len() != PUBLIC_KEY_BYTES {
             return Err("the public key is not one of P-256".to_owned());
         }
@@ -96,7 +104,8 @@ impl Authority {
             params.subject_alt_names.push(SanType::URI(uri.try_into()?));
             (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            params.extended_key_usages =
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             params.signed_by(&PublicKey(key), &self.issuer)
         };
         sign().map(|certificate| certificate.pem()).map_err(|e| e.to_string())
@@ -141,7 +150,13 @@ mod tests {
         let name = NodeName { cluster: ca.cluster.clone(), zone: "a".into(), node: node.into() };
         let (key, public) = generate_key().unwrap();
         let pem = ca.issue(&name, &["h.example".into(), "::1".into()], &public, DAY..100 * DAY).unwrap();
-        NodeTls::new(KeyedChain::parse(&pem, &key).unwrap(), &ca.pem, "", Revocations::parse(revoked).unwrap()).unwrap()
+        NodeTls::new(
+            KeyedChain::parse(&pem, &key).unwrap(),
+            &ca.pem,
+            "",
+            Revocations::parse(revoked).unwrap(),
+        )
+        .unwrap()
     }
 
     #[test]

@@ -53,7 +53,9 @@ impl Certificate {
         let [signed_part, algorithm, signature] = <[_; 3]>::try_from(elements(der)?).ok()?;
         let fields = elements(&signed_part)?;
         let is_version_1 = !fields.first()?.starts_with(&[0xa0]);
-        let [serial, _, issuer, validity, subject, key, optional @ ..] = &fields[usize::from(!is_version_1)..] else {
+        let [serial, _, issuer, validity, subject, key, optional @ ..] =
+            &fields[usize::from(!is_version_1)..]
+        else {
             return None;
         };
         let [not_before, not_after] = <[_; 2]>::try_from(elements(validity)?).ok()?;
@@ -77,7 +79,9 @@ impl Certificate {
             let parts = elements(&extension)?;
             let value = || elements(&content(parts.last()?)?);
             match parts.first()?.as_slice() {
-                ALTERNATIVE_NAMES => certificate.names = value()?.iter().filter_map(|n| general_name(n)).collect(),
+                ALTERNATIVE_NAMES => {
+                    certificate.names = value()?.iter().filter_map(|n| general_name(n)).collect()
+                }
                 BASIC_CONSTRAINTS => certificate.is_ca = value()?.first().is_some_and(|f| *f == [1, 1, 0xff]),
                 _ => {}
             }

@@ -11,7 +11,9 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+};
 use webpki::{CertRevocationList, EndEntityCert, KeyUsage, RevocationOptionsBuilder, UnknownStatusPolicy};
 
 use crate::certificate::Certificate;
@@ -34,7 +36,10 @@ impl ClientVerifier {
         let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
         Self {
             hints,
-            trusted: trusted.into_iter().filter_map(|der| Certificate::parse(&der).map(|c| (der, c))).collect(),
+            trusted: trusted
+                .into_iter()
+                .filter_map(|der| Certificate::parse(&der).map(|c| (der, c)))
+                .collect(),
             allowed_names: None,
             revocation_lists: Vec::new(),
             auth,
@@ -51,25 +56,36 @@ impl ClientVerifier {
         let now_s = now.as_secs() as i64;
         if !leaf.is_valid_at(now_s) {
             let is_early = now_s < leaf.not_before;
-            return Err(if is_early { CertificateError::NotValidYet } else { CertificateError::Expired }.into());
+            return Err(
+                if is_early { CertificateError::NotValidYet } else { CertificateError::Expired }.into()
+            );
         }
         let is_trusted = self.trusted.iter().any(|(trusted, _)| trusted[..] == der[..]);
-        let mut issuers = self.trusted.iter().filter(|(_, c)| (c.is_ca || c.is_version_1) && c.is_valid_at(now_s));
+        let mut issuers =
+            self.trusted.iter().filter(|(_, c)| (c.is_ca || c.is_version_1) && c.is_valid_at(now_s));
         // webpki, which reads the revocation lists, refuses version 1.
         if leaf.is_version_1 && self.revocation_lists.is_empty() {
             let named = self.algorithms.all.iter().copied();
-            let named = Vec::from_iter(named.filter(|a| a.signature_alg_id()[..] == leaf.signature_algorithm[..]));
+            let named =
+                Vec::from_iter(named.filter(|a| a.signature_alg_id()[..] == leaf.signature_algorithm[..]));
             let is_signed = issuers.any(|(_, ca)| has_signed(ca, &named, &leaf.signed_part, &leaf.signature));
-            return if is_trusted || is_signed { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) };
+            return if is_trusted || is_signed {
+                Ok(())
+            } else {
+                Err(CertificateError::UnknownIssuer.into())
+            };
         }
-        let anchors = Vec::from_iter(issuers.filter_map(|(der, _)| webpki::anchor_from_trusted_cert(der).ok()));
+        let anchors =
+            Vec::from_iter(issuers.filter_map(|(der, _)| webpki::anchor_from_trusted_cert(der).ok()));
         let lists = Vec::from_iter(&self.revocation_lists);
         let revocation = RevocationOptionsBuilder::new(&lists).ok();
-        let revocation = revocation.map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
+        let revocation =
+            revocation.map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
         verify_despite_ca_flag(der, self.algorithms.all, |der, algorithms| {
             let usage = KeyUsage::client_auth();
             let verified = EndEntityCert::try_from(der).and_then(|leaf| {
-                leaf.verify_for_usage(algorithms, &anchors, intermediates, now, usage, revocation, None).map(drop)
+                leaf.verify_for_usage(algorithms, &anchors, intermediates, now, usage, revocation, None)
+                    .map(drop)
             });
             Err(Error::from(match verified {
                 Ok(()) => return Ok(()),

@@ -40,8 +40,14 @@ impl Revocations {
             match line.split('#').next().unwrap_or("").split_whitespace().collect::<Vec<_>>()[..] {
                 [] => continue,
                 ["node", name] => all.insert(format!("node {name}")),
-                ["serial", hex] if hex.chars().all(|c| c.is_ascii_hexdigit() || c == ':') => all.insert(serial(hex)),
-                _ => return Err(format!("line {number} of the revoked certificates: write `node NAME` or `serial HEX`")),
+                ["serial", hex] if hex.chars().all(|c| c.is_ascii_hexdigit() || c == ':') => {
+                    all.insert(serial(hex))
+                }
+                _ => {
+                    return Err(format!(
+                        "line {number} of the revoked certificates: write `node NAME` or `serial HEX`"
+                    ));
+                }
             };
         }
         Ok(Self(all))
@@ -109,7 +115,14 @@ impl NodeTls {
         forbid_resumption(&mut server);
         server.alpn_protocols.push(NODE_PROTOCOL.to_vec());
         client.alpn_protocols.push(NODE_PROTOCOL.to_vec());
-        Ok(Self { server: server.into(), client: client.into(), certificate: own.leaf, chain, verifier, revoked })
+        Ok(Self {
+            server: server.into(),
+            client: client.into(),
+            certificate: own.leaf,
+            chain,
+            verifier,
+            revoked,
+        })
     }
 
     /// The certificate of a chain that is acceptable at this time, in seconds.
@@ -125,6 +138,11 @@ impl NodeTls {
         }
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s.max(0) as u64));
         self.verifier.verify_client_cert(der, intermediates, now).map(|_| leaf)
+    }
+
+    /// Common names of the trusted CAs.
+    pub fn trusted(&self) -> Vec<String> {
+        self.verifier.trusted.iter().map(|(_, ca)| ca.common_name.clone()).collect()
     }
 
     /// The CA of this node's certificate. With intermediates, the trusted CA that lasts longest.
@@ -150,11 +168,21 @@ impl ServerCertVerifier for CalleeVerifier {
         self.0.verify_client_cert(leaf, intermediates, now).map(|_| ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, message: &[u8], cert: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
         self.0.verify_tls12_signature(message, cert, signed)
     }
 
-    fn verify_tls13_signature(&self, message: &[u8], cert: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
         self.0.verify_tls13_signature(message, cert, signed)
     }
 

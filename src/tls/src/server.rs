@@ -18,7 +18,8 @@ use crate::certificate::Certificate;
 use crate::client_verifier::ClientVerifier;
 
 /// As in Go, they cannot be turned off.
-const TLS13_SUITES: [&str; 3] = ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
+const TLS13_SUITES: [&str; 3] =
+    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 const MISSING_SUITES: [&str; 8] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
@@ -50,7 +51,8 @@ impl KeyedChain {
     /// Which of them cannot be used, and why.
     pub fn parse(chain: &str, key: &str) -> Result<Self, String> {
         let chain = crate::certificates(chain.as_bytes()).unwrap_or_default();
-        let leaf = chain.first().and_then(|der| Certificate::parse(der)).ok_or("no CERTIFICATE in PEM format")?;
+        let leaf =
+            chain.first().and_then(|der| Certificate::parse(der)).ok_or("no CERTIFICATE in PEM format")?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|_| "no PRIVATE KEY in PEM format without a password")?;
         let key = aws_lc_rs::sign::any_supported_type(&key)
@@ -93,7 +95,8 @@ impl ServerTls {
             missing.push("TLS before 1.2".to_owned());
         }
         let versions = [(MinTlsVersion::Tls13, &TLS13), (MinTlsVersion::Tls12, &TLS12)];
-        let versions = Vec::from_iter(versions.iter().filter(|v| allowed.contains(&(v.0 as u8))).map(|v| v.1));
+        let versions =
+            Vec::from_iter(versions.iter().filter(|v| allowed.contains(&(v.0 as u8))).map(|v| v.1));
         let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(&versions).map_err(|_| {
             "no client could connect with these versions, cipher suites and curves. Allow TLS 1.3 with X25519 or CurveP256"
         })?;
@@ -134,7 +137,11 @@ fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<Cry
             Some(suite) => chosen.cipher_suites.push(*suite),
             None if TLS13_SUITES.contains(&name.as_str()) => {}
             None if MISSING_SUITES.contains(&name.as_str()) => missing.push(name.clone()),
-            None => return Err(format!("unknown cipher: {name}. Write e.g. TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256")),
+            None => {
+                return Err(format!(
+                    "unknown cipher: {name}. Write e.g. TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+                ));
+            }
         }
     }
     if !settings.curves.is_empty() {

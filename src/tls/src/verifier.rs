@@ -86,22 +86,24 @@ impl ServerCertVerifier for CaFileVerifier {
 }
 
 /// Runs `verify`, and accepts a certificate whose only fault is `CA:TRUE`.
-pub(crate) fn verify_despite_ca_flag(leaf: &CertificateDer<'_>, all: &[&dyn SignatureVerificationAlgorithm], verify: impl Fn(&CertificateDer<'_>, &[&dyn SignatureVerificationAlgorithm]) -> Result<(), Error>) -> Result<(), Error> {
-        match verify(leaf, all) {
-            // webpki has no option to skip this one check. It gets a copy that says `CA:FALSE`, so that it makes all
-            // other checks, and the issuer's signature is verified over the original.
-            Err(e) if is_ca_as_server(&e) => {
-                let copy = without_ca_flag(leaf).ok_or(e)?;
-                let wrapped: Vec<_> = all
-                    .iter()
-                    .map(|&inner| OverOriginal { inner, copy: &copy, original: leaf })
-                    .collect();
-                let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
-                    wrapped.iter().map(|a| a as _).collect();
-                verify(&copy, &algorithms)
-            }
-            other => other,
+pub(crate) fn verify_despite_ca_flag(
+    leaf: &CertificateDer<'_>,
+    all: &[&dyn SignatureVerificationAlgorithm],
+    verify: impl Fn(&CertificateDer<'_>, &[&dyn SignatureVerificationAlgorithm]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    match verify(leaf, all) {
+        // webpki has no option to skip this one check. It gets a copy that says `CA:FALSE`, so that it makes all
+        // other checks, and the issuer's signature is verified over the original.
+        Err(e) if is_ca_as_server(&e) => {
+            let copy = without_ca_flag(leaf).ok_or(e)?;
+            let wrapped: Vec<_> =
+                all.iter().map(|&inner| OverOriginal { inner, copy: &copy, original: leaf }).collect();
+            let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+                wrapped.iter().map(|a| a as _).collect();
+            verify(&copy, &algorithms)
         }
+        other => other,
+    }
 }
 
 fn is_ca_as_server(error: &Error) -> bool {

@@ -30,8 +30,14 @@ pub const HOUR_MS: i64 = 3_600_000;
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
     let mut data = state.querier.with_status_input(state.clock.now_ms(), describe);
     data["configuration"] = configuration::of(&*state.node);
+    data["security"] = security(&state);
     data["lastEvent"] = Value::from(state.events.last_seq());
     field_names::answer(data, ResponseNotes::default())
+}
+
+/// How this node and its connections to peers are protected. `lines` says the same for people.
+pub fn security(state: &ApiState) -> Value {
+    serde_json::from_str(&state.node.report("security").unwrap_or_default()).unwrap_or_default()
 }
 
 /// The state of the cluster as JSON.

@@ -14,7 +14,7 @@ use koios_model::timestamp::rfc3339;
 use koios_query::cluster_status::{self, ClusterHealth, Coverage, StatusInput, ViewAgreement};
 
 use super::app;
-use crate::api::cluster::{HOUR_MS, HOURS, configuration, jobs};
+use crate::api::cluster::{HOUR_MS, HOURS, configuration, jobs, security};
 use crate::api_state::ApiState;
 
 /// Columns of the timeline in the text and on the page.
@@ -37,6 +37,8 @@ struct ClusterPage {
     rows: Vec<NodeRow>,
     /// Source of this node's configuration, and differences to other nodes.
     configuration: Vec<String>,
+    /// Certificates of this node, and which of its connections are encrypted.
+    security: Vec<String>,
     /// Compactions of the shared bucket, one line per group.
     jobs: Vec<String>,
     /// Recent events, newest first.
@@ -49,8 +51,10 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
     events.reverse();
     let jobs = jobs::list_jobs(&*state.node).iter().take(JOBS_SHOWN).map(jobs::line).collect();
     let configuration = configuration::lines(&configuration::of(&*state.node));
-    let shown = state.querier.with_status_input(state.clock.now_ms(), |facts| {
-        ClusterPage::of(facts, (configuration, jobs), events)
+    let security = serde_json::from_value(security(&state)["lines"].take()).unwrap_or_default();
+    let shown = state.querier.with_status_input(state.clock.now_ms(), |facts| ClusterPage {
+        security,
+        ..ClusterPage::of(facts, (configuration, jobs), events)
     });
     if !app::is_browser(&request) {
         return HttpResponse::Ok().content_type(ContentType::plaintext()).body(text(&shown));
@@ -144,6 +148,7 @@ impl ClusterPage {
             coverage: cluster_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS),
             rows,
             configuration,
+            security: Vec::new(),
             jobs,
             events,
         }
@@ -221,6 +226,8 @@ fn text(s: &ClusterPage) -> String {
         out.push_str(&format!("\nconfiguration of {}: {from}\n", s.me));
         further.iter().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
+    out.push_str(&format!("\nsecurity of {}\n", s.me));
+    s.security.iter().for_each(|line| out.push_str(&format!("  {line}\n")));
     if !s.jobs.is_empty() {
         out.push_str("\ncompaction of the shared bucket\n");
         s.jobs.iter().for_each(|line| out.push_str(&format!("  {line}\n")));

@@ -12,11 +12,13 @@ use tokio::sync::watch;
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
+use crate::security::NodeSecurity;
 use crate::settings::Settings;
 
 /// The cluster state of this node.
 pub struct ClusterComponents {
     pub runtime: Arc<NodeRuntime>,
+    pub security: Arc<NodeSecurity>,
     /// Time ranges for which only this node has data.
     pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     /// Data that this node lost with its disk or a part of its WAL.
@@ -31,7 +33,7 @@ pub struct ClusterComponents {
 
 impl ClusterComponents {
     /// Loads the state of earlier starts.
-    pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>) -> Self {
+    pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>, security: Arc<NodeSecurity>) -> Self {
         let state = settings.args.storage_path.join("cluster");
         let holds = settings.args.storage_path.join("head").exists();
         let now_ms = runtime.clock.now_ms();
@@ -44,6 +46,7 @@ impl ClusterComponents {
             zone_unreplicated: Arc::new(Mutex::new(zone_unreplicated)),
             ownership_view: watch::Sender::default(),
             peer_bytes: Arc::default(),
+            security,
             runtime,
         }
     }

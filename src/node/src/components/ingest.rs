@@ -192,6 +192,11 @@ impl IngestComponents {
                 distributor: self.distributor.clone(),
                 clock: self.runtime.clock.clone(),
                 net: self.runtime.net.clone(),
+                direct: crate::security::own_scrape::fetcher(
+                    self.applied.clone(),
+                    gossip.clone(),
+                    peers.clone(),
+                ),
                 pool: self.runtime.pool.for_work(Work::Scrape),
                 arbiters: (0..SCRAPE_ARBITERS)
                     .map(|i| self.runtime.arbiters.arbiter(&format!("scrape-{i}")))

@@ -24,6 +24,7 @@ pub use ingest::{IngestComponents, shard_options};
 pub use queries::QueryComponents;
 pub use runtime::NodeRuntime;
 
+use crate::security::NodeSecurity;
 use crate::settings::Settings;
 
 /// Everything that is created before the node joins the cluster.
@@ -38,7 +39,13 @@ pub struct NodeComponents {
 
 impl NodeComponents {
     /// Creates the components: shards without a WAL, and a bucket that is not read yet.
-    pub fn new(settings: &Settings, clock: Arc<dyn Clock>, net: Handle, bucket: Bucket) -> Self {
+    pub fn new(
+        settings: &Settings,
+        clock: Arc<dyn Clock>,
+        net: Handle,
+        bucket: Bucket,
+        security: Arc<NodeSecurity>,
+    ) -> Self {
         let runtime = Arc::new(NodeRuntime::new(clock, net, settings.config.koios.node.reserved_memory));
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
         crate::alerting::check_external_labels(&config, settings.node_name.as_deref());
@@ -46,8 +53,8 @@ impl NodeComponents {
             notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.net.clone()),
             ingest: IngestComponents::open(settings, runtime.clone()),
             blocks: BlockComponents::open(settings, runtime.clone(), bucket),
-            cluster: ClusterComponents::open(settings, runtime.clone()),
-            queries: QueryComponents::open(settings, runtime.clone()),
+            cluster: ClusterComponents::open(settings, runtime.clone(), security.clone()),
+            queries: QueryComponents::open(settings, runtime.clone(), security.peers.clone()),
             runtime,
         }
     }

@@ -20,6 +20,8 @@ use koios_query::{
 use koios_remote::read::client::ReadResponseLimits;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
+use koios_store::storeapi::PeerAccess;
+use koios_store::storeapi::peer_connector::PeerConnector;
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
@@ -29,6 +31,7 @@ use crate::sidecar;
 /// Queries of this node, and requests from other nodes.
 pub struct QueryComponents {
     pub runtime: Arc<NodeRuntime>,
+    connector: Arc<dyn PeerConnector>,
     /// Statistics of the fragments that this node served.
     pub served: Arc<ServedStats>,
     /// Endpoints outside the cluster.
@@ -46,15 +49,19 @@ pub struct QueryComponents {
 
 impl QueryComponents {
     /// Creates the components with the configured endpoints.
-    pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>) -> Self {
+    pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>, connector: Arc<dyn PeerConnector>) -> Self {
         let (cluster, files) = (settings.ring.cluster(), settings.args.store_sd_files.clone());
         let endpoints =
             EndpointSet::new(cluster.to_owned(), settings.endpoints.clone(), files, runtime.clock.clone())
                 .with_default_tls(crate::endpoints::default_tls(&settings.args));
         let (ring, now) = (settings.ring.clone(), runtime.clock.clone());
-        endpoints.set_signer(Arc::new(move |metadata| peer_auth::sign(&ring, now.now_ms(), metadata)));
+        endpoints.set_peer_access(PeerAccess {
+            connector: connector.clone(),
+            signer: Arc::new(move |metadata| peer_auth::sign(&ring, now.now_ms(), metadata)),
+        });
         let peer_requests = RequestAdmission::new(REQUESTS_MAX, super::cores(), runtime.clock.clone());
         Self {
+            connector,
             served: Arc::default(),
             endpoints: Arc::new(endpoints),
             peer_requests,
@@ -99,6 +106,13 @@ impl QueryComponents {
         Ok(())
     }
 
+    /// Clients of all peers, with connections of their own.
+    pub fn peer_clients(&self, settings: &Settings) -> PeerClients {
+        let reach = Arc::new(Reachability::new(self.runtime.clock.clone()));
+        PeerClients::new(settings.ring.clone(), self.runtime.clock.clone(), reach)
+            .with_connector(self.connector.clone())
+    }
+
     /// The data of this node as queries read it.
     pub fn local_querier(
         &self,
@@ -139,8 +153,7 @@ impl QueryComponents {
         gossip: &Gossip,
         local: LocalQuerier,
     ) -> (Arc<Querier>, Arc<PeerClients>) {
-        let reach = Arc::new(Reachability::new(self.runtime.clock.clone()));
-        let peers = Arc::new(PeerClients::new(settings.ring.clone(), self.runtime.clock.clone(), reach));
+        let peers = Arc::new(self.peer_clients(settings));
         health_calls::start(&self.runtime.net, peers.clone(), gossip.subscribe());
         let mailbox: Mailbox<ActiveQueryTracker> = Mailbox::new("query-desk", admission::BOUND);
         let (inner, places) = (mailbox.clone(), settings.query_concurrency);

@@ -92,6 +92,15 @@ impl ConfigurationContent {
         let mut refuse = |what: String, why: &str, advice: &str| {
             left_out.push(OmittedPart { what, why: why.to_owned(), advice: advice.to_owned() });
         };
+        let named =
+            Vec::from_iter(config.koios.security.clone().paths_mut().into_iter().map(|path| path.clone()));
+        if is_encrypted && let Err(why) = files.add(&named) {
+            refuse(
+                "the files of koios.security".to_owned(),
+                &why,
+                "give the nodes a configuration file of their own",
+            );
+        }
         let mut taken = Vec::new();
         let of_sets = || config.alerting.alertmanagers.iter().flat_map(|set| set.targets.paths()).collect();
         let alerting = part.alerting.iter().map(|section| (section, of_sets(), section.name.clone()));

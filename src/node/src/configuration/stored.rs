@@ -112,6 +112,7 @@ impl ConfigurationDir {
     /// All errors that this version finds in it.
     pub fn config(&self, content: &ConfigurationContent) -> Result<Config, String> {
         let mut config = koios_config::parse(&content.text, "").map_err(|e| e.to_string())?;
+        config.koios.security.paths_mut().into_iter().for_each(|path| *path = self.place(path));
         let sets = config.alerting.alertmanagers.iter_mut().map(|set| &mut set.targets);
         for job in config.scrape_configs.iter_mut().chain(sets) {
             job.replace_paths(&mut |path| self.place(path));

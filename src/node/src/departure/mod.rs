@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_actors::blocks::{CopyReceiver, CopyStats};
+use koios_cluster::Gossip;
 use koios_cluster::departure::Departure;
 use koios_cluster::stop_permission::{self, Vote, VoteRequest, Voter};
-use koios_cluster::{Gossip, Reachability};
 use koios_query::PeerClients;
 use koios_telemetry::Registry;
 use parking_lot::Mutex;
@@ -74,11 +74,7 @@ impl NodeDeparture {
             components: f.clone(),
             admin: admin.clone(),
             gossip: gossip.clone(),
-            peers: PeerClients::new(
-                s.ring.clone(),
-                f.runtime.clock.clone(),
-                Arc::new(Reachability::new(f.runtime.clock.clone())),
-            ),
+            peers: f.queries.peer_clients(s),
             generation,
             voter: Mutex::default(),
             told,

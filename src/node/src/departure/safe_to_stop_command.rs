@@ -1,12 +1,12 @@
 //! `koios cluster safe-to-stop`: asks a running node whether it can be stopped, repeatedly with `--wait`.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use koios_model::SystemClock;
-use reqwest::{Client, StatusCode};
+use reqwest::{Method, StatusCode};
 
 use crate::kubernetes_pod::{self, AfterStop, LookupError};
+use crate::tool_client::ClientArgs;
 
 /// Timeout for one response.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -33,26 +33,13 @@ pub struct SafeToStopArgs {
     statefulset: bool,
 }
 
-/// Prints each new response.
-pub fn run(args: &SafeToStopArgs) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(|e| e.to_string()).and_then(|runtime| runtime.block_on(wait_for_permission(args))) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(why) => {
-            eprintln!("koios: {why}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn wait_for_permission(args: &SafeToStopArgs) -> Result<bool, String> {
+/// Prints each new response. Returns whether the node may stop.
+pub async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> Result<bool, String> {
     let limit = args.wait.as_deref().map(koios_model::duration::parse_duration).transpose();
     let limit_ms =
         limit.map_err(|e| format!("--wait: {e}. Write a duration like 5m"))?.unwrap_or(0).max(0) as u64;
     // A pod may have proxy variables for its object store.
-    let client = if args.statefulset { Client::builder().no_proxy() } else { Client::builder() };
-    let (clock, client) = (SystemClock::shared(), client.build().map_err(|e| e.to_string())?);
+    let (clock, client) = (SystemClock::shared(), client.open(!args.statefulset)?);
     let begun_ns = clock.mono_ns();
     let mut last = String::new();
     // Until the API server has answered, a pod counts as leaving: needless copies do less harm than missing ones.
@@ -70,7 +57,9 @@ async fn wait_for_permission(args: &SafeToStopArgs) -> Result<bool, String> {
                 Err(LookupError::Unavailable(why)) => eprintln!("koios: --statefulset: {why}"),
             }
         }
-        let (status, text) = ask(&client, &args.url, restart).await?;
+        let params = Vec::from_iter(restart.then(|| ("restart", "true".to_owned())));
+        let (status, text) =
+            client.ask(Method::GET, (&args.url, "/-/safe-to-stop"), &params, PATIENCE).await?;
         if text != last {
             println!("{}", text.trim_end());
         }
@@ -85,14 +74,4 @@ async fn wait_for_permission(args: &SafeToStopArgs) -> Result<bool, String> {
         last = text;
         tokio::time::sleep(ASK_AGAIN).await;
     }
-}
-
-async fn ask(client: &Client, url: &str, restart: bool) -> Result<(StatusCode, String), String> {
-    let target =
-        format!("{}/-/safe-to-stop{}", url.trim_end_matches('/'), if restart { "?restart=true" } else { "" });
-    let failed = |e: reqwest::Error| {
-        format!("cannot reach {target}: {e}. Give --url the HTTP address of a running node")
-    };
-    let response = client.get(&target).timeout(PATIENCE).send().await.map_err(failed)?;
-    Ok((response.status(), response.text().await.map_err(failed)?))
 }

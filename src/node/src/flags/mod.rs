@@ -15,9 +15,7 @@ mod thanos_defaults;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-use serde_json::Value;
-
-use table::{NO_WEB_CONFIG, PeerFlag, Program, Treatment};
+use table::{PeerFlag, Program, Treatment};
 
 /// A command line that has only flags of Koios.
 #[derive(Debug)]
@@ -41,7 +39,13 @@ pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLin
         Some("store") => Program::Store,
         Some("query-frontend") => Program::QueryFrontend,
         // `koios query instant` is a subcommand.
-        Some("query") if word(2).is_some_and(|w| w.starts_with("--") && w != "--help") => Program::Query,
+        Some("query")
+            if word(2).is_some_and(|w| {
+                w.starts_with("--") && w != "--help" && !w.starts_with("--http.config.file")
+            }) =>
+        {
+            Program::Query
+        }
         Some(other) if !other.starts_with('-') => {
             return Ok(CommandLine { args, notes: Vec::new(), is_of_thanos: false });
         }
@@ -89,14 +93,6 @@ fn split_flag(arg: &OsStr) -> Option<Flag> {
 
 fn names(arg: &clap::Arg) -> impl Iterator<Item = &str> {
     arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default())
-}
-
-/// Whether a YAML file has no settings. The Prometheus operator always passes such a file.
-fn sets_nothing(file: &OsStr) -> bool {
-    let is_empty = |value: &Value| value.is_null() || value.as_object().is_some_and(|map| map.is_empty());
-    let root =
-        std::fs::read_to_string(file).ok().and_then(|text| serde_saphyr::from_str::<Value>(&text).ok());
-    root.is_some_and(|root| root.is_null() || root.as_object().is_some_and(|map| map.values().all(is_empty)))
 }
 
 struct ArgumentReader<'a> {
@@ -165,10 +161,6 @@ impl ArgumentReader<'_> {
                 self.ignore(&name, why)
             }
             Treatment::Protects(why, _) => self.refuse(&name, why),
-            Treatment::WebConfig if value.as_deref().is_some_and(sets_nothing) => {
-                self.ignore(&name, "the file sets nothing. It is not read again before the next start");
-            }
-            Treatment::WebConfig => self.refuse(&name, NO_WEB_CONFIG),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::table::FlagGroup;
 use super::table::Program::Prometheus;
-use super::table::Treatment::{NoEffect, Own, Renamed, WebConfig};
+use super::table::Treatment::{NoEffect, Own, Renamed};
 
 pub(super) const FLAGS: &[FlagGroup] = &[
     (
@@ -16,7 +16,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     ),
     (&[Prometheus], "help-long help-man", Renamed("help")),
     (&[Prometheus], "storage.tsdb.retention=", Renamed("storage.tsdb.retention.time")),
-    (&[Prometheus], "web.config.file=", WebConfig),
+    (&[Prometheus], "web.config.file=", Own),
     (
         &[Prometheus],
         "agent storage.agent.checkpoint-batch-size= storage.agent.checkpoint-from-in-memory-series \

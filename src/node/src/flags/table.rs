@@ -21,12 +21,7 @@ pub(super) enum Treatment {
     NoEffect(&'static str),
     /// It protects something, and ends the start with this reason, unless it is empty or has one of these values.
     Protects(&'static str, &'static [&'static str]),
-    /// It names a file with TLS and logins for HTTP, and ends the start unless that file sets nothing.
-    WebConfig,
 }
-
-/// Why a `Treatment::WebConfig` is refused.
-pub(super) const NO_WEB_CONFIG: &str = "TLS and logins on the HTTP port are not implemented yet";
 
 /// The programs that have some flags, the names of the flags, and their treatment. Names are separated by spaces, and
 /// end with `=` if the flag takes a value.

@@ -36,7 +36,7 @@ fn usual_command_lines_of_prometheus_are_accepted() {
             "koios",
             1,
         ),
-        ("koios --web.config.file= --join a --zone b", "koios --join=a --zone=b", 0),
+        ("koios --web.config.file= --join a --zone b", "koios --web.config.file= --join=a --zone=b", 0),
         ("koios --query.partial-response --help", "koios --query.partial-response --help", 0),
         ("koios tsdb ls --unknown", "koios tsdb ls --unknown", 0),
     ] {
@@ -46,10 +46,9 @@ fn usual_command_lines_of_prometheus_are_accepted() {
 
 #[test]
 fn all_faults_are_reported_at_once() {
-    let faults = read("koios --web.config.file=w.yml --storage.pth=x --colour").unwrap_err();
+    let faults = read("koios --grpc-client-tls-min-version=1.3 --storage.pth=x --colour").unwrap_err();
     assert_eq!(faults.lines().count(), 3, "{faults}");
-    for part in ["--web.config.file cannot be ignored", "did you mean --storage.path?", "--colour: see koios"]
-    {
+    for part in ["min-version cannot be ignored", "did you mean --storage.path?", "--colour: see koios"] {
         assert!(faults.contains(part), "{part}: {faults}");
     }
 }
@@ -84,24 +83,8 @@ fn components_of_thanos_have_their_defaults() {
 
 #[test]
 fn a_flag_that_protects_passes_only_if_it_asks_for_nothing() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    for (text, passes) in [
-        ("", true),
-        ("# none\n", true),
-        ("tls_server_config: {}", true),
-        ("basic_auth_users: {a: b}", false),
-        ("basic_auth_users: {a: }", false),
-        ("{", false),
-    ] {
-        std::fs::write(&file, text).unwrap();
-        assert_eq!(
-            read(&format!("koios --web.config.file={}", file.path().display())).is_ok(),
-            passes,
-            "{text}"
-        );
-    }
-    assert!(read("koios query --no-query.enforce-tenancy --grpc-server-tls-min-version=1.2").is_ok());
-    assert!(read("koios query --grpc-server-tls-min-version=1.3").is_err());
+    assert!(read("koios query --no-query.enforce-tenancy --grpc-client-tls-min-version=1.2").is_ok());
+    assert!(read("koios query --grpc-client-tls-min-version=1.3").is_err());
 }
 
 #[test]
@@ -121,7 +104,7 @@ fn every_flag_is_treated_as_its_row_says() {
                 assert!(*program != Program::Prometheus || own(flag.name).is_none(), "{flag:?}");
                 continue;
             }
-            Treatment::Protects(..) | Treatment::WebConfig => {
+            Treatment::Protects(..) => {
                 assert!(got.unwrap_err().contains("cannot be ignored"), "{flag:?}");
                 continue;
             }
@@ -141,7 +124,6 @@ fn row((programs, names, treatment): &table::FlagGroup) -> String {
         Treatment::NoEffect(why) => format!("accepted without effect: {why}"),
         Treatment::Protects(why, []) => format!("**refused**: {why}"),
         Treatment::Protects(why, met) => format!("**refused** unless it is {}: {why}", met.join(", ")),
-        Treatment::WebConfig => format!("**refused** unless the file sets nothing: {NO_WEB_CONFIG}"),
     };
     format!("| {} | {} | {treatment} |", flags.join(", "), programs.join(", "))
 }

@@ -1,7 +1,7 @@
 //! The flags of `thanos sidecar`, `store`, `query` and `query-frontend`, with hidden and older ones that charts still set.
 
 use super::table::Program::{Query, QueryFrontend, Sidecar, Store};
-use super::table::Treatment::{NoEffect, Own, Protects, Renamed, WebConfig};
+use super::table::Treatment::{NoEffect, Own, Protects, Renamed};
 use super::table::{FlagGroup, Program};
 
 const ALL: &[Program] = &[Sidecar, Store, Query];
@@ -16,17 +16,8 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (ALL, "help-long help-man", Renamed("help")),
     (ALL, "http-address=", Renamed("web.listen-address")),
     (ALL, "grpc-address=", Renamed("grpc.listen-address")),
-    (ALL, "http.config=", WebConfig),
-    (
-        ALL,
-        "grpc-server-tls-min-version=",
-        Protects("the gRPC server accepts TLS 1.2 and 1.3", &["1.0", "1.1", "1.2"]),
-    ),
-    (
-        ALL,
-        "grpc-server-tls-ciphers= grpc-server-tls-curves=",
-        Protects("cipher suites and curves cannot be restricted", &[]),
-    ),
+    (ALL, "http.config=", Renamed("web.config.file")),
+    (ALL, "grpc-server-tls-ciphers= grpc-server-tls-curves= grpc-server-tls-min-version=", Own),
     (ALL, "auto-gomemlimit.ratio= enable-auto-gomemlimit", NoEffect("there is no Go runtime to tune")),
     (ALL, "tracing.config= tracing.config-file=", NoEffect("traces are not sent yet")),
     (

@@ -1,6 +1,5 @@
 //! `koios rules backfill`: has a running node evaluate recording rules for the past, two hours at a time.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,6 +9,7 @@ use koios_model::timestamp::{parse_time, rfc3339};
 use serde_json::Value;
 
 use super::backfill::PART_MS;
+use crate::tool_client::{ClientArgs, ToolClient};
 
 /// Timeout for one part.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -49,15 +49,8 @@ fn past_time(text: &str) -> Result<i64, String> {
 }
 
 /// Runs the command.
-pub fn run(RulesCommand::Backfill(args): RulesCommand) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(|e| e.to_string()).and_then(|runtime| runtime.block_on(args.backfill())) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("koios: {why}");
-            ExitCode::FAILURE
-        }
-    }
+pub async fn run(RulesCommand::Backfill(args): RulesCommand, client: &ClientArgs) -> Result<bool, String> {
+    args.backfill(client.open(true)?).await.map(|()| true)
 }
 
 impl BackfillArgs {
@@ -77,11 +70,11 @@ impl BackfillArgs {
         Ok(names)
     }
 
-    async fn backfill(&self) -> Result<(), String> {
+    async fn backfill(&self, client: ToolClient) -> Result<(), String> {
         if self.start >= self.end {
             return Err("--start must be before --end, and in the past".to_owned());
         }
-        let (names, client, clock) = (self.names()?, reqwest::Client::new(), SystemClock::shared());
+        let (names, clock) = (self.names()?, SystemClock::shared());
         let blocks = self.start / PART_MS..=(self.end - 1) / PART_MS;
         let parts =
             Vec::from_iter(blocks.map(|n| (self.start.max(n * PART_MS), self.end.min((n + 1) * PART_MS))));
@@ -115,23 +108,21 @@ impl BackfillArgs {
     /// Returns the numbers of series and samples.
     async fn fill(
         &self,
-        client: &reqwest::Client,
+        client: &ToolClient,
         name: &str,
         (start, end): (i64, i64),
         dry_run: bool,
     ) -> Result<(u64, u64), String> {
-        let target = format!("{}/api/v1/admin/rules/backfill", self.url.trim_end_matches('/'));
         let params = [
             ("rule", name.to_owned()),
             ("start", rfc3339(start)),
             ("end", rfc3339(end)),
             ("dry_run", dry_run.to_string()),
         ];
-        let url = reqwest::Url::parse_with_params(&target, params).map_err(|e| format!("--url: {e}"))?;
-        let answer = async { client.post(url).timeout(PATIENCE).send().await?.json::<Value>().await };
+        let target = (self.url.as_str(), "/api/v1/admin/rules/backfill");
+        let (_, text) = client.ask(reqwest::Method::POST, target, &params, PATIENCE).await?;
+        let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         let fix = "Give --url the HTTP address of a running node";
-        let answer =
-            answer.await.map_err(|e| format!("no answer from the node: {}. {fix}", e.without_url()))?;
         let counts = answer["data"]["series"].as_u64().zip(answer["data"]["samples"].as_u64());
         counts.ok_or_else(|| {
             format!("{name}, from {}: {}", rfc3339(start), answer["error"].as_str().unwrap_or(fix))

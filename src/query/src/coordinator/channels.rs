@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use koios_model::Clock;
 use koios_proto::peer::peer_client::PeerClient;
 use koios_store::storeapi::cancelled_calls::may_cancel;
+use koios_store::storeapi::peer_connector::{ByteStream, Dialer, PeerConnector};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -48,6 +48,8 @@ pub(crate) enum ChannelPurpose {
 #[derive(Default)]
 struct PeerConnections {
     channels: [Option<Channel>; 4],
+    /// `PeerConnector::revision` of the channels.
+    revision: u64,
     /// When bytes came last, monotonic nanoseconds.
     heard_ns: Arc<AtomicU64>,
 }
@@ -55,13 +57,14 @@ struct PeerConnections {
 /// Connections to all peers.
 pub(crate) struct PeerChannels {
     clock: Arc<dyn Clock>,
+    pub connector: Option<Arc<dyn PeerConnector>>,
     peers: Mutex<HashMap<SocketAddr, PeerConnections>>,
 }
 
 impl PeerChannels {
     /// Without open connections.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, peers: Mutex::default() }
+        Self { clock, connector: None, peers: Mutex::default() }
     }
 
     /// A client for a purpose. The connection is opened by the first call.
@@ -71,9 +74,13 @@ impl PeerChannels {
             peers.clear();
         }
         let peer = peers.entry(addr).or_default();
+        let revision = self.connector.as_ref().map_or(0, |connector| connector.revision());
+        if std::mem::replace(&mut peer.revision, revision) != revision {
+            // Running calls keep their connections until they end.
+            peer.channels = Default::default();
+        }
         let heard = &peer.heard_ns;
-        let channel = peer.channels[purpose as usize]
-            .get_or_insert_with(|| open(addr, self.clock.clone(), heard.clone()));
+        let channel = peer.channels[purpose as usize].get_or_insert_with(|| self.open(addr, heard.clone()));
         PeerClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -96,22 +103,18 @@ impl PeerChannels {
     pub fn received_since(&self, addr: SocketAddr, since_ns: u64) -> bool {
         self.peers.lock().get(&addr).is_some_and(|p| p.heard_ns.load(Ordering::Relaxed) > since_ns)
     }
-}
 
-fn open(addr: SocketAddr, clock: Arc<dyn Clock>, heard_ns: Arc<AtomicU64>) -> Channel {
-    let uri = Uri::builder().scheme("http").authority(addr.to_string()).path_and_query("/").build();
-    let endpoint = may_cancel(Endpoint::from(uri.expect("BUG: a socket address is an authority")))
-        .connect_timeout(CONNECT)
-        .http2_keep_alive_interval(PING_AFTER)
-        .keep_alive_timeout(PING_PATIENCE);
-    endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-        let (clock, heard_ns) = (clock.clone(), heard_ns.clone());
-        async move {
-            let stream = TcpStream::connect(addr).await?;
-            stream.set_nodelay(true)?;
-            io::Result::Ok(TokioIo::new(TrackedStream { stream, clock, heard_ns }))
-        }
-    }))
+    fn open(&self, address: SocketAddr, heard_ns: Arc<AtomicU64>) -> Channel {
+        let uri = Uri::builder().scheme("http").authority(address.to_string()).path_and_query("/").build();
+        let endpoint = may_cancel(Endpoint::from(uri.expect("BUG: a socket address is an authority")))
+            .http2_keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(PING_PATIENCE);
+        let clock = self.clock.clone();
+        let track = move |stream| -> Box<dyn ByteStream> {
+            Box::new(TrackedStream { stream, clock: clock.clone(), heard_ns: heard_ns.clone() })
+        };
+        Dialer { address, timeout: CONNECT, wrap: Arc::new(track) }.channel(&endpoint, self.connector.clone())
+    }
 }
 
 /// A connection that records when bytes came.

@@ -13,6 +13,7 @@ use koios_cluster::{HealthReport, KeyRing, Member, Reachability};
 use koios_model::{Clock, Matcher, MemoryUse, NoMemory};
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_client::PeerClient;
+use koios_store::storeapi::peer_connector::PeerConnector;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, TimeoutExpired};
 
@@ -70,6 +71,13 @@ impl PeerClients {
     /// Without open connections.
     pub fn new(ring: Arc<KeyRing>, clock: Arc<dyn Clock>, reach: Arc<Reachability>) -> Self {
         Self { ring, clock: clock.clone(), reachability: reach, channels: PeerChannels::new(clock) }
+    }
+
+    /// Opens all connections with `connector`.
+    #[must_use]
+    pub fn with_connector(mut self, connector: Arc<dyn PeerConnector>) -> Self {
+        self.channels.connector = Some(connector);
+        self
     }
 
     /// Which peers can be reached.

@@ -26,7 +26,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
 use crate::endpoints::spec::{EndpointSpec, EndpointTls, read_targets};
 use crate::storeapi::client::{EndpointClient, EndpointInfo};
-use crate::storeapi::{RequestSigner, SidecarSource};
+use crate::storeapi::{PeerAccess, SidecarSource};
 
 /// How often an endpoint is asked for its description, and how long it may take to answer.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -126,9 +126,9 @@ impl EndpointSet {
         self.sidecars.set_local(me, source);
     }
 
-    /// Sets the signer that proves to peers that a request comes from this cluster.
-    pub fn set_signer(&self, seal: RequestSigner) {
-        self.sidecars.set_signer(seal);
+    /// Sets what proves to peers that a request comes from this cluster.
+    pub fn set_peer_access(&self, access: PeerAccess) {
+        self.sidecars.set_peer_access(access);
     }
 
     /// This node's own sidecar.

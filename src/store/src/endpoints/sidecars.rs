@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::storeapi::client::EndpointClient;
-use crate::storeapi::{RequestSigner, SIDECAR_HEADER, SidecarSource};
+use crate::storeapi::{PeerAccess, SIDECAR_HEADER, SidecarSource};
 
 /// Time limit for the answer of a node.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -45,7 +45,7 @@ struct SidecarState {
 pub(super) struct SidecarRegistry {
     known: Mutex<BTreeMap<String, SidecarState>>,
     local: Mutex<Option<(ClusterPeer, Arc<dyn SidecarSource>)>>,
-    seal: Mutex<Option<RequestSigner>>,
+    access: Mutex<Option<PeerAccess>>,
 }
 
 impl SidecarRegistry {
@@ -53,8 +53,8 @@ impl SidecarRegistry {
         *self.local.lock() = Some((me, source));
     }
 
-    pub fn set_signer(&self, seal: RequestSigner) {
-        *self.seal.lock() = Some(seal);
+    pub fn set_peer_access(&self, access: PeerAccess) {
+        *self.access.lock() = Some(access);
     }
 
     pub fn local(&self) -> Option<Arc<dyn SidecarSource>> {
@@ -79,7 +79,7 @@ impl SidecarRegistry {
             Some((me, source)) if me.name == node.name => {
                 Ok(EndpointClient::local_sidecar(&me.address, source.clone()))
             }
-            _ => EndpointClient::to_sidecar_of(&node.address, self.seal.lock().clone()),
+            _ => EndpointClient::to_sidecar_of(&node.address, self.access.lock().clone()),
         }
     }
 
@@ -87,9 +87,9 @@ impl SidecarRegistry {
     /// answered.
     pub async fn update_peers(&self, nodes: Vec<ClusterPeer>) -> (bool, bool) {
         let (mut changed, strangers) = self.merge_peers(nodes);
-        let seal = self.seal.lock().clone();
+        let access = self.access.lock().clone();
         let asked = join_all(strangers.into_iter().map(|node| async {
-            let has = probe_sidecar(&node, seal.clone()).await;
+            let has = probe_sidecar(&node, access.clone()).await;
             (node, has)
         }));
         let mut all = true;
@@ -124,8 +124,8 @@ impl SidecarRegistry {
 }
 
 /// Whether a node has a sidecar; `None` when it does not answer.
-async fn probe_sidecar(node: &ClusterPeer, seal: Option<RequestSigner>) -> Option<bool> {
-    let client = EndpointClient::to_sidecar_of(&node.address, seal).ok()?;
+async fn probe_sidecar(node: &ClusterPeer, access: Option<PeerAccess>) -> Option<bool> {
+    let client = EndpointClient::to_sidecar_of(&node.address, access).ok()?;
     match client.info(PATIENCE).await {
         Ok(_) => Some(true),
         Err(e) if e.code() == Code::FailedPrecondition => Some(false),

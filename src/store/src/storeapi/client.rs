@@ -25,8 +25,8 @@ use crate::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use crate::storeapi::cancelled_calls::may_cancel;
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
 use crate::storeapi::{
-    RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SeriesRequest, SidecarSource, VIA_HEADER, WithWarnings,
-    api_resources_pb, matchers_to_pb,
+    PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SeriesRequest, SidecarSource, VIA_HEADER,
+    WithWarnings, api_resources_pb, matchers_to_pb, peer_connector::Dialer,
 };
 
 const CONNECT: Duration = Duration::from_secs(5);
@@ -154,6 +154,12 @@ impl std::fmt::Debug for EndpointClient {
     }
 }
 
+fn endpoint(scheme: &str, address: &str) -> Result<Endpoint, String> {
+    let endpoint =
+        Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|e| format!("{address}: {e}"))?;
+    Ok(may_cancel(endpoint).http2_keep_alive_interval(ALIVE).keep_alive_timeout(ALIVE))
+}
+
 impl EndpointClient {
     /// A client for `address` (`host:port`). It connects at the first request.
     ///
@@ -161,11 +167,7 @@ impl EndpointClient {
     /// When the address is invalid, or the TLS settings cannot be used.
     pub fn new(address: &str, tls: Option<ClientTlsConfig>) -> Result<Self, String> {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"));
-        let mut endpoint = may_cancel(endpoint.map_err(|e| format!("{address}: {e}"))?)
-            .connect_timeout(CONNECT)
-            .http2_keep_alive_interval(ALIVE)
-            .keep_alive_timeout(ALIVE);
+        let mut endpoint = endpoint(scheme, address)?.connect_timeout(CONNECT);
         if let Some(tls) = tls {
             endpoint = endpoint.tls_config(tls).map_err(|e| format!("{address}: {e}"))?;
         }
@@ -180,13 +182,11 @@ impl EndpointClient {
     ///
     /// # Errors
     /// As `new`.
-    pub fn to_sidecar_of(address: &str, seal: Option<RequestSigner>) -> Result<Self, String> {
-        let client = Self::new(address, None)?;
-        let way = match client.way {
-            EndpointTransport::Grpc(channel) => EndpointTransport::SidecarOfPeer(channel),
-            other => other,
-        };
-        Ok(Self { way, seal, ..client })
+    pub fn to_sidecar_of(address: &str, access: Option<PeerAccess>) -> Result<Self, String> {
+        let dialer = Dialer::new(address.parse().map_err(|e| format!("{address}: {e}"))?, CONNECT);
+        let (seal, connector) = access.map(|access| (access.signer, access.connector)).unzip();
+        let way = EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint("http", address)?, connector));
+        Ok(Self { address: address.to_owned(), way, seal })
     }
 
     /// A client for this node's own sidecar; `address` is the address of this node.

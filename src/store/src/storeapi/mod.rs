@@ -15,6 +15,7 @@ mod api_resources_pb;
 pub mod cancelled_calls;
 pub mod client;
 pub mod info;
+pub mod peer_connector;
 pub mod series_frames;
 pub mod server;
 
@@ -38,6 +39,15 @@ pub const VIA_HEADER: &str = "x-koios-via";
 
 /// Adds a token to a request that proves that a node of this cluster sent it.
 pub type RequestSigner = Arc<dyn Fn(&mut tonic::metadata::MetadataMap) + Send + Sync>;
+
+/// What a node needs to call the StoreAPI of its peers.
+#[derive(Clone)]
+pub struct PeerAccess {
+    /// For each request.
+    pub signer: RequestSigner,
+    /// For each connection.
+    pub connector: Arc<dyn peer_connector::PeerConnector>,
+}
 
 /// Metadata key with which a node asks a peer for its sidecar only. In the response it means that the peer has a
 /// sidecar.

@@ -49,6 +49,7 @@ pub fn live_part(s: &ClusterPage) -> String {
         card(&format!("Data of the last {HOURS} hours"), &strip(s)),
         card("Nodes", &nodes),
         card("Configuration of this node", &list(&s.configuration)),
+        card("Security of this node", &list(&s.security)),
         if s.jobs.is_empty() {
             String::new()
         } else {

@@ -1,0 +1,92 @@
+//! One connection of an HTTP client: plain or TLS, HTTP/1 or HTTP/2.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use koios_tls::{Certificate, ServerTls};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::open_connections::{ConnectionGuard, OpenConnections};
+use crate::security::{self, NodeSecurity};
+use crate::tagged_stream::{StreamTag, TLS_HANDSHAKE, TaggedStream};
+
+const HANDSHAKE: Duration = Duration::from_secs(10);
+/// The answer to a request without TLS, in Go's words, which people search for.
+pub const USE_HTTPS: &str = "Client sent an HTTP request to an HTTPS server.\n";
+
+/// What requests know of their connection.
+pub struct ClientConnection {
+    pub address: Option<SocketAddr>,
+    pub guard: Option<ConnectionGuard>,
+    pub is_tls: bool,
+    /// That of the client, if it was verified.
+    pub certificate: Option<Certificate>,
+}
+
+impl StreamTag for Rc<ClientConnection> {}
+
+/// Unencrypted HTTP/1.
+pub type ClientStream = TaggedStream<Rc<ClientConnection>>;
+
+/// Serves the connections of one worker.
+pub struct ConnectionServer {
+    pub security: Arc<NodeSecurity>,
+    pub connections: Arc<OpenConnections>,
+    /// Lets actix serve a stream until it ends.
+    pub http1: Box<dyn Fn(ClientStream) -> LocalBoxFuture<'static, ()>>,
+    /// Ends when the server stops.
+    pub stopping: Box<dyn Fn() -> LocalBoxFuture<'static, ()>>,
+}
+
+impl ConnectionServer {
+    /// Serves a connection until it ends.
+    pub async fn serve(self: Rc<Self>, socket: TcpStream) {
+        // Without this, the last part of a long response waits 40 ms for the client's delayed acknowledgement.
+        let _ = socket.set_nodelay(true);
+        let (address, guard) = (socket.peer_addr().ok(), self.connections.add(&socket).ok());
+        let connection = ClientConnection { address, guard, is_tls: false, certificate: None };
+        let Some(tls) = self.security.web.server_tls() else {
+            return (self.http1)(TaggedStream { stream: Box::new(socket), tag: Rc::new(connection) }).await;
+        };
+        let stream = match tokio::time::timeout(HANDSHAKE, Box::pin(handshake(socket, &tls))).await {
+            Ok(Ok(Some(stream))) => Box::new(stream),
+            Ok(Err(why)) => return self.security.refusals.handshake("http", address, &why),
+            _ => return,
+        };
+        let session = stream.get_ref().1;
+        let certificate = security::client_certificate(&tls, session);
+        let tag = Rc::new(ClientConnection { is_tls: true, certificate, ..connection });
+        match session.alpn_protocol() {
+            Some(b"h2") => Box::pin(crate::http2::serve(TaggedStream { stream, tag }, self)).await,
+            _ => (self.http1)(TaggedStream { stream, tag }).await,
+        }
+    }
+}
+
+/// `None` for a client that does not begin one.
+async fn handshake(mut socket: TcpStream, tls: &ServerTls) -> io::Result<Option<TlsStream<TcpStream>>> {
+    let mut first = [0];
+    if socket.peek(&mut first).await.unwrap_or(0) == 0 {
+        return Ok(None);
+    }
+    let (result, mut socket) = if first[0] == TLS_HANDSHAKE {
+        match TlsAcceptor::from(tls.config.clone()).accept(socket).into_fallible().await {
+            Ok(stream) => return Ok(Some(stream)),
+            Err((why, socket)) => (Err(why), socket),
+        }
+    } else {
+        socket.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{USE_HTTPS}").as_bytes()).await?;
+        (Ok(None), socket)
+    };
+    // Closing with unread bytes resets the connection, and the client would not learn the reason.
+    let _ = socket.shutdown().await;
+    let _ = tokio::io::copy(&mut socket.take(1 << 20), &mut tokio::io::sink()).await;
+    result
+}

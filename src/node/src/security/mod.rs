@@ -1,0 +1,157 @@
+//! The protection of a node: TLS and logins for clients (`http`, `grpc`), and the zone policy for peers (`peers`).
+//!
+//! This module has the settings in force. `status` reports on them. The certificate of the node comes from
+//! `crate::certificates`.
+
+pub mod args;
+pub mod grpc;
+pub mod http;
+mod links;
+pub mod own_scrape;
+mod peer_handshake;
+mod peers;
+mod refusals;
+pub mod status;
+
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwapOption;
+use koios_auth::watched::Watched;
+use koios_auth::web_file::{WebFile, server_tls};
+use koios_auth::{AccessPolicy, Authenticator, RateLimiter, Refusal};
+use koios_cluster::{ConfigurationSource, Gossip, Protection};
+use koios_config::{Config, SecuritySection};
+use koios_model::Clock;
+use koios_telemetry::Registry;
+use koios_tls::{Certificate, ServerTls};
+
+use crate::certificates::NodeCertificates;
+use crate::configuration::NodeConfiguration;
+use crate::settings::Settings;
+use peers::PeerSecurity;
+use refusals::RefusalLog;
+
+const SET_SECRET: &str =
+    "Write one with `openssl rand -hex 32 > secret`, and start every node with --cluster.secret-file=secret";
+
+/// See the module documentation.
+pub struct NodeSecurity {
+    pub web: WebFile,
+    pub peers: Arc<PeerSecurity>,
+    pub refusals: RefusalLog,
+    grpc_tls: Option<Watched<ServerTls>>,
+    access: ArcSwapOption<AccessPolicy>,
+    authenticator: Authenticator,
+    rate_limiter: RateLimiter,
+    /// In Thanos, the web configuration says nothing about gRPC.
+    replaces_thanos: bool,
+    configuration: Arc<NodeConfiguration>,
+    /// Set before the servers start.
+    running: OnceLock<(Arc<Gossip>, Arc<Registry>)>,
+    clock: Arc<dyn Clock>,
+}
+
+impl NodeSecurity {
+    /// Reads all files.
+    ///
+    /// # Errors
+    /// The first setting that cannot be kept, and how to fix it.
+    pub fn open(settings: &Settings, node: &str, clock: Arc<dyn Clock>) -> Result<Arc<Self>, String> {
+        let args = &settings.args.security;
+        let grpc_tls = args.grpc_tls().map(|tls| {
+            Watched::new(move |files| {
+                server_tls(&tls, &["h2"], files).map_err(|why| format!("--grpc-server-tls-*: {why}"))
+            })
+        });
+        grpc_tls.as_ref().map(Watched::current).transpose()?;
+        let certificates = NodeCertificates::open(settings, node, clock.clone())?;
+        let security = Self {
+            web: WebFile::open(args.web_config_file()).map_err(|why| format!("--web.config.file: {why}"))?,
+            peers: Arc::new(PeerSecurity::new(certificates, settings.ring.clone(), clock.clone())),
+            refusals: RefusalLog::new(clock.clone()),
+            grpc_tls,
+            access: ArcSwapOption::empty(),
+            authenticator: Authenticator::new(clock.clone()),
+            rate_limiter: RateLimiter::new(clock.clone()),
+            replaces_thanos: settings.args.replaces_thanos,
+            configuration: settings.configuration.clone(),
+            running: OnceLock::new(),
+            clock,
+        };
+        security.check(&settings.config)?;
+        security.apply(&settings.config);
+        Ok(Arc::new(security))
+    }
+
+    /// Whether this node can keep the policies of a configuration.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        let (section, has_certificate) = (&config.koios.security, self.peers.certificates.is_some());
+        if (has_certificate || *section != SecuritySection::default()) && !self.peers.ring.has_secret() {
+            return Err(format!(
+                "koios.security and certificates of nodes need a cluster secret, because without one anybody can join as a node. {SET_SECRET}"
+            ));
+        }
+        // A follower starts with what it has saved, because the cluster may have something better by now.
+        if config.file.is_none() {
+            return Ok(());
+        }
+        if !has_certificate && section.zones.as_ref().is_some_and(|zones| zones.needs_certificate()) {
+            return Err(format!("koios.security.zones asks for mtls, but {}", peers::NO_CERTIFICATE));
+        }
+        let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+        policy
+            .and_then(|p| p.check_files().pop())
+            .map_or(Ok(()), |why| Err(format!("koios.security.access: {why}")))
+    }
+
+    /// Puts the policies in force. What they demand and the node cannot do fails from now on.
+    pub fn apply(&self, config: &Config) {
+        let section = &config.koios.security;
+        match self.access.load_full().filter(|policy| Some(&policy.config) == section.access.as_ref()) {
+            Some(unchanged) => drop(unchanged.check_files()),
+            None => {
+                self.access.store(section.access.clone().map(|a| Arc::new(AccessPolicy::new(a, &self.clock))))
+            }
+        }
+        self.peers.set_policy(section.zones.clone());
+    }
+
+    /// The access policy. A node that follows the cluster serves nobody while its peers have one and it has not.
+    fn policy(&self) -> Result<Option<Arc<AccessPolicy>>, Refusal> {
+        let policy = self.access.load_full();
+        if policy.is_none()
+            && self.peers.ring.has_secret()
+            && !self.peers_with(|p| p.has_roles).is_empty()
+            && self.configuration.record().source != ConfigurationSource::File
+        {
+            return Err(Refusal::Unavailable(
+                "this node waits for the access policy of the cluster. Try again",
+            ));
+        }
+        Ok(policy)
+    }
+
+    /// Names of live peers.
+    fn peers_with(&self, has: impl Fn(Protection) -> bool) -> Vec<String> {
+        let view = self.running.get().map(|(gossip, _)| gossip.view()).unwrap_or_default();
+        let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+        peers.filter(|m| has(m.record.protection)).map(|m| m.name.clone()).collect()
+    }
+
+    /// What this node tells its peers.
+    pub fn protection(&self) -> Protection {
+        let (web, has_roles) = (self.web.config.last_good(), self.access.load().is_some());
+        Protection {
+            has_https: self.web.server_tls().is_some(),
+            has_logins: has_roles || web.is_some_and(|web| web.requires_login()),
+            has_roles,
+            requires_certificates: self.peers.requires_certificates(),
+            issues_certificates: self.peers.certificates.as_ref().is_some_and(|c| c.has_authority()),
+        }
+    }
+}
+
+/// The certificate of a client, if it proves who the client is.
+pub fn client_certificate(tls: &ServerTls, session: &rustls::ServerConnection) -> Option<Certificate> {
+    Certificate::parse(session.peer_certificates().filter(|_| tls.verifies_clients)?.first()?)
+}

@@ -1,0 +1,225 @@
+//! What a node says about its protection: at its start, in its log, in metrics and on `/cluster`.
+//!
+//! One task looks at the files, the peers and the open connections every second.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::{ClusterView, Gossip, Problem};
+use koios_config::{Credential, Transport};
+use koios_model::timestamp::rfc3339;
+use koios_telemetry::Registry;
+use koios_tls::Certificate;
+use serde_json::{Value, json};
+
+use super::{NodeSecurity, SET_SECRET, own_scrape, peers};
+use crate::cli::RunArgs;
+use crate::components::NodeComponents;
+
+/// The kinds of reports that `NodeSecurity::report` answers.
+pub const REPORTS: [&str; 2] = ["security", own_scrape::REPORT];
+const LOOK: Duration = Duration::from_secs(1);
+/// Rounds after which certificates of open connections are verified again, and after which warnings are repeated.
+const VERIFY_EVERY: u64 = 30;
+const REPEAT_EVERY: u64 = 86_400;
+
+/// Registers the metrics and starts the tasks.
+pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<Registry>) {
+    let (security, problems) = (components.cluster.security.clone(), components.queries.problems.clone());
+    let _ = security.running.set((gossip.clone(), registry.clone()));
+    let shown = security.clone();
+    registry.collector(move |e| {
+        for ((port, reason), count) in shown.refusals.counts.lock().iter() {
+            let (help, labels) =
+                ("Refused connections and requests.", [("port", *port), ("reason", *reason)]);
+            e.counter("koios_security_refusals_total", help, &labels, *count as f64);
+        }
+        for (usage, certificate) in shown.certificates() {
+            let (help, end) = ("When a certificate in use expires.", certificate.not_after as f64);
+            e.gauge("koios_certificate_expiry_timestamp_seconds", help, &[("usage", usage)], end);
+        }
+    });
+    if let Some(certificates) = security.peers.certificates.clone() {
+        components.runtime.net.spawn(certificates.keep_current(gossip.clone()));
+    }
+    let gossip = gossip.clone();
+    components.runtime.net.spawn(async move {
+        let mut logged = Vec::new();
+        for round in 0u64.. {
+            security.peers.review(round.is_multiple_of(VERIFY_EVERY));
+            let protection = security.protection();
+            gossip.update_record(|record| record.protection = protection);
+            let faults = security.faults();
+            problems.set(
+                "security",
+                faults.first().map(|fault| Problem {
+                    is_failing: false,
+                    cause: format!("{}: {fault}", gossip.view().me),
+                    advice: "see the section on security on /cluster of that node".to_owned(),
+                }),
+            );
+            let all = [faults, security.warnings()].concat();
+            let new = all.iter().filter(|line| round.is_multiple_of(REPEAT_EVERY) || !logged.contains(*line));
+            new.for_each(|line| tracing::warn!("{line}"));
+            logged = all;
+            tokio::time::sleep(LOOK).await;
+        }
+    });
+}
+
+impl NodeSecurity {
+    /// What is said once, at the start.
+    pub fn start_warnings(&self, args: &RunArgs) -> Vec<String> {
+        let (has_logins, mut all) = (self.protection().has_logins, Vec::new());
+        if let Some(address) = args.web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
+            all.push(format!("HTTP on {address} has no authentication, so all who reach it can use the API: set --web.config.file"));
+        }
+        if has_logins && !self.peers.ring.has_secret() {
+            all.push(format!("without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login. {SET_SECRET}"));
+        }
+        if args.security.has_unused_grpc_options() {
+            all.push(
+                "gRPC does not use TLS: its --grpc-server-tls-* flags need --grpc-server-tls-cert".to_owned(),
+            );
+        }
+        all
+    }
+
+    /// The certificates in use, by what they are for.
+    fn certificates(&self) -> Vec<(&'static str, Certificate)> {
+        let node = self.peers.certificates.as_ref().and_then(|c| c.files.last_good());
+        let all = [
+            ("http", self.web.server_tls().map(|tls| tls.certificate.clone())),
+            ("grpc", self.grpc_tls.as_ref().and_then(|tls| Some(tls.last_good()?.certificate.clone()))),
+            ("node", node.as_ref().map(|tls| tls.certificate.clone())),
+            ("ca", node.and_then(|tls| tls.authority().cloned())),
+        ];
+        all.into_iter().filter_map(|(usage, certificate)| Some((usage, certificate?))).collect()
+    }
+
+    fn expiring(&self, usages: [&str; 2], fix: &str) -> Vec<String> {
+        let now_s = self.clock.now_ms() / 1000;
+        let soon = self
+            .certificates()
+            .into_iter()
+            .filter(|(usage, c)| usages.contains(usage) && c.expires_soon(now_s));
+        soon.map(|(usage, c)| {
+            let verb = if c.not_after < now_s { "expired" } else { "expires" };
+            format!("the {usage} certificate {verb} at {}. {fix}", rfc3339(c.not_after * 1000))
+        })
+        .collect()
+    }
+
+    /// What makes the cluster count as degraded.
+    fn faults(&self) -> Vec<String> {
+        let mut all =
+            Vec::from_iter(self.web.tls.current().err().map(|why| format!("--web.config.file: {why}")));
+        all.extend(self.grpc_tls.as_ref().and_then(|tls| tls.current().err()));
+        all.extend(self.access.load().iter().flat_map(|policy| policy.check_files()));
+        match &self.peers.certificates {
+            Some(certificates) => all.extend(certificates.problem()),
+            None => all.extend(self.peers.requires_certificates().then(|| peers::NO_CERTIFICATE.to_owned())),
+        }
+        all.extend(self.expiring(["node", "ca"], "Replace it with `koios certs rotate`"));
+        let own = self.protection();
+        let stricter =
+            self.peers_with(|p| (p.has_logins && !own.has_logins) || (p.has_roles && !own.has_roles));
+        if let Some(peer) = stricter.first().filter(|_| self.policy().is_ok()) {
+            all.push(format!("clients get the cluster's data without the logins or roles that {peer} asks for. Give every node the same --web.config.file and koios.security"));
+        }
+        all
+    }
+
+    /// What is only logged and shown.
+    fn warnings(&self) -> Vec<String> {
+        let mut all = [self.web.warnings(), self.expiring(["http", "grpc"], "Replace its files")].concat();
+        all.extend(
+            self.grpc_tls.iter().filter_map(|tls| tls.last_good()).flat_map(|tls| tls.warnings.clone()),
+        );
+        let web = self.web.config.last_good().unwrap_or_default();
+        for principal in self.access.load().iter().flat_map(|policy| &policy.config.principals) {
+            if matches!(&principal.credential, Credential::User(user) if web.users.iter().all(|u| u.0 != *user))
+            {
+                all.push(format!(
+                    "principal {:?} cannot log in: add its user to --web.config.file",
+                    principal.name
+                ));
+            }
+        }
+        if self.peers.policy.load().as_ref().is_some_and(|policy| policy.permissive) {
+            all.push("nodes without a certificate are accepted unencrypted. Remove `permissive` from koios.security.zones when all have one".to_owned());
+        }
+        all
+    }
+
+    /// Answers one of `REPORTS`.
+    pub fn report(&self, kind: &str) -> Option<String> {
+        let (gossip, registry) = self.running.get()?;
+        if kind == own_scrape::REPORT {
+            return Some(registry.render_text());
+        }
+        let (own, on) = (self.protection(), |is_on: bool| if is_on { "on" } else { "off" });
+        let mut lines = vec![format!(
+            "HTTPS {}, logins {}, roles {}",
+            on(own.has_https),
+            on(own.has_logins),
+            on(own.has_roles)
+        )];
+        let certificates = Value::from_iter(self.certificates().into_iter().map(|(usage, c)| {
+            let end = rfc3339(c.not_after * 1000);
+            lines.push(format!("{usage} certificate: from {:?}, valid until {end}", c.issuer));
+            json!({ "usage": usage, "serial": c.serial, "issuer": c.issuer, "notAfter": end })
+        }));
+        let trusted = self.peers.certificates.as_ref().and_then(|c| Some(c.files.last_good()?.trusted()));
+        lines.extend(trusted.iter().map(|names| format!("trusted CAs: {}", names.join(", "))));
+        let connections = self.connections(&gossip.view(), &mut lines);
+        let warnings = [self.faults(), self.warnings()].concat();
+        lines.extend(warnings.iter().cloned());
+        let report = json!({
+            "https": own.has_https,
+            "logins": own.has_logins,
+            "roles": own.has_roles,
+            "certificates": certificates,
+            "trustedCAs": trusted.unwrap_or_default(),
+            "connections": connections,
+            "warnings": warnings,
+            "lines": lines,
+        });
+        Some(report.to_string())
+    }
+
+    /// Open connections by peer, transport and direction. Incoming ones without a certificate have no known peer.
+    fn connections(&self, view: &ClusterView, lines: &mut Vec<String>) -> Value {
+        let (links, mut counts) = (self.peers.links.open(), BTreeMap::<_, [u32; 2]>::new());
+        let members =
+            BTreeMap::from_iter(view.members.values().filter(|m| m.is_alive()).map(|m| (m.record.rpc, m)));
+        for link in &links {
+            let key = match (&link.peer, link.called.and_then(|address| members.get(&address))) {
+                (Some(peer), _) => (&peer.node, &peer.zone, peer.transport, true),
+                (None, Some(member)) => (&member.name, &member.record.zone, Transport::Plain, false),
+                (None, None) => continue,
+            };
+            counts.entry(key).or_default()[usize::from(link.called.is_some())] += 1;
+        }
+        for (address, why) in self.peers.failures.lock().iter() {
+            lines.extend(members.get(address).map(|m| format!("handshake with {} failed: {why}", m.name)));
+        }
+        let has_policy = self.peers.policy.load().is_some();
+        if !has_policy {
+            lines.push("connections between nodes: plain, without certificates".to_owned());
+        }
+        counts.retain(|key, _| *key.0 != view.me);
+        Value::from_iter(counts.into_iter().map(|((node, zone, transport, is_certified), [incoming, outgoing])| {
+            let transport = if transport == Transport::Mtls { "mtls" } else { "plain" };
+            let note = if is_certified { "" } else { " without certificates" };
+            if has_policy {
+                lines.push(format!("connections with {node} in zone {zone}: {transport}{note}, {outgoing} out, {incoming} in"));
+            }
+            json!({
+                "node": node, "zone": zone, "transport": transport, "certified": is_certified,
+                "outgoing": outgoing, "incoming": incoming,
+            })
+        }))
+    }
+}

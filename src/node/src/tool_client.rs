@@ -1,0 +1,69 @@
+//! The HTTP client of subcommands that ask a running node.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use koios_auth::watched::FileReader;
+use koios_config::HttpClientConfig;
+use koios_model::SystemClock;
+use koios_scrape::HttpClient;
+use koios_scrape::http_client::reason;
+use reqwest::{Method, StatusCode, Url};
+
+/// Flags of all such subcommands.
+#[derive(Debug, clap::Args)]
+pub struct ClientArgs {
+    /// File with credentials and TLS settings, as for promtool: basic_auth, authorization, oauth2, tls_config.
+    #[arg(long = "http.config.file", env = "KOIOS_HTTP_CONFIG_FILE", value_name = "FILE", global = true)]
+    http_config_file: Option<PathBuf>,
+}
+
+/// See the module documentation.
+pub struct ToolClient(HttpClient);
+
+impl ClientArgs {
+    /// Reads the file. Without one, `uses_proxy` says whether the proxy variables apply.
+    pub fn open(&self, uses_proxy: bool) -> Result<ToolClient, String> {
+        let mut config = HttpClientConfig::default();
+        config.proxy.from_environment = uses_proxy;
+        if let Some(path) = &self.http_config_file {
+            let text =
+                FileReader::default().text(path).map_err(|why| format!("--http.config.file: {why}"))?;
+            config =
+                koios_config::parse_http_client(&text, &path.to_string_lossy()).map_err(|e| e.to_string())?;
+        }
+        Ok(ToolClient(HttpClient::new(config, SystemClock::shared())))
+    }
+}
+
+impl ToolClient {
+    /// Status and text of the response. A refused login is an error.
+    pub async fn ask(
+        &self,
+        method: Method,
+        (node, path): (&str, &str),
+        params: &[(&str, String)],
+        timeout: Duration,
+    ) -> Result<(StatusCode, String), String> {
+        let target = format!("{}{path}", node.trim_end_matches('/'));
+        let shown = koios_config::MaskedUrl::new(&target);
+        let failed = |why: String| {
+            format!("cannot reach {shown}: {why}. Give --url the HTTP address of a running node")
+        };
+        let url =
+            if params.is_empty() { Url::parse(&target) } else { Url::parse_with_params(&target, params) };
+        let url = url.map_err(|e| failed(e.to_string()))?;
+        let request =
+            self.0.request(method, url.as_str()).await.map_err(|e| format!("--http.config.file: {e}"))?;
+        let response = request.timeout(timeout).send().await.map_err(|e| failed(reason(&e)))?;
+        let status = response.status();
+        let text = response.text().await.map_err(|e| failed(reason(&e)))?;
+        match status == StatusCode::UNAUTHORIZED || text.starts_with("Forbidden: ") {
+            true => Err(format!(
+                "{shown}: {}. Name a file with credentials in --http.config.file",
+                text.trim_end()
+            )),
+            false => Ok((status, text)),
+        }
+    }
+}
