@@ -6,8 +6,11 @@
 //! nodes are processes on this machine and share its cores, so wall times of a cluster are those of a busy machine; CPU
 //! time is the relevant figure. CPU time is user and system time of all threads of all nodes, minus what the same nodes
 //! use when nothing is pushed. Traffic between nodes is counted by their gRPC listeners.
+//!
+//! With the argument `zones`, it compares the zone policies instead, on three nodes of which two share a zone.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use koios_cluster_tests::api::now;
@@ -21,7 +24,7 @@ const IDLE: Duration = Duration::from_secs(10);
 const BATCH: i64 = 4;
 
 /// Starts nodes that scrape nothing.
-async fn start(dir: &Path, nodes: usize, koios: &str) -> Vec<Node> {
+async fn start(dir: &Path, nodes: usize, koios: &str, flags: impl Fn(NodeSpec) -> NodeSpec) -> Vec<Node> {
     std::fs::create_dir_all(dir).expect("directory");
     let config = dir.join("nodes.yml");
     let text = format!("scrape_configs: []\nkoios: {{{koios}}}\n");
@@ -29,7 +32,7 @@ async fn start(dir: &Path, nodes: usize, koios: &str) -> Vec<Node> {
     let first = NodeSpec::new("n0", dir).config(&config);
     let rest = (1..nodes).map(|i| NodeSpec::new(&format!("n{i}"), dir).config(&config).join(&first));
     let specs: Vec<NodeSpec> = std::iter::once(first.clone()).chain(rest).collect();
-    let running: Vec<Node> = specs.into_iter().map(|s| s.without_block_checks().start()).collect();
+    let running: Vec<Node> = specs.into_iter().map(|s| flags(s).without_block_checks().start()).collect();
     for node in &running {
         let api = node.api();
         until("all nodes are ready", PATIENCE, || api.all_ready(nodes)).await;
@@ -68,7 +71,7 @@ fn number(name: &str, default: usize) -> usize {
 
 /// Pushes a batch with samples of every series `pushes` times, to the nodes in turn. Returns the CPU time in
 /// microseconds and the traffic between nodes in bytes, both per sample, and the duration in seconds.
-async fn write(nodes: &[Node], count: usize, pushes: usize) -> (f64, f64, f64) {
+async fn write(nodes: &[Node], count: usize, pushes: usize, pause: Duration) -> (f64, f64, f64) {
     let names: Vec<(String, String)> =
         (0..count).map(|i| (format!("host{}:9100", i / 50), format!("/{}/items", i % 50))).collect();
     let body = |first: i64| {
@@ -89,7 +92,7 @@ async fn write(nodes: &[Node], count: usize, pushes: usize) -> (f64, f64, f64) {
         assert_eq!(body(start).to(node.spec.http()).await.expect("an answer").status / 100, 2);
     }
     let idle = (cpu_s(nodes), Instant::now());
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(pause).await;
     let idle_per_s = (cpu_s(nodes) - idle.0) / idle.1.elapsed().as_secs_f64();
     let (cpu, bytes, begun) = (cpu_s(nodes), peer_bytes(nodes).await, Instant::now());
     for n in 0..pushes {
@@ -130,8 +133,8 @@ async fn run() {
         ("three nodes, replication 3", 3, "query: {hedging: false}"),
         ("three nodes, replication 3, hedging", 3, ""),
     ] {
-        let nodes = start(&dir.path().join(name), nodes, koios).await;
-        let (cpu, bytes, took) = write(&nodes, count, pushes).await;
+        let nodes = start(&dir.path().join(name), nodes, koios, |spec| spec).await;
+        let (cpu, bytes, took) = write(&nodes, count, pushes, IDLE).await;
         println!("{name:34} {cpu:10.3} {bytes:12.2} {took:8.1}");
         let (time, begin) = (format!("{:.0}", now() - 60.0), format!("{:.0}", now() - 960.0));
         let query = "bench_total{instance=\"host1:9100\",path=\"/7/items\"}";
@@ -146,6 +149,32 @@ async fn run() {
     }
 }
 
-fn main() {
-    tokio::runtime::Runtime::new().expect("runtime").block_on(run());
+async fn zones() {
+    let dir = scratch();
+    let (count, pushes) = (number("KOIOS_BENCH_SERIES", 5000), number("KOIOS_BENCH_PUSHES", 60));
+    let made =
+        Command::new(koios_cluster_tests::binary::koios()).args(["certs", "init"]).current_dir(&dir).output();
+    assert!(made.expect("koios runs").status.success());
+    println!("{count} series, {pushes} pushes of {BATCH} samples each, replication 3");
+    println!("{:16} {:>10} {:>12}", "between nodes", "us/sample", "bytes/sample");
+    for (name, policy) in [
+        ("no certificates", ""),
+        ("plain", "zones: {same: plain, other: plain}"),
+        ("mixed", "zones: {same: plain, other: mtls}"),
+        ("mtls", "zones: {same: mtls, other: mtls}"),
+    ] {
+        let flags = |spec: NodeSpec| {
+            let zone = if spec.name == "n2" { "--zone=b" } else { "--zone=a" };
+            let spec = spec.arg(zone).arg("--cluster.secret-file=../koios-ca/cluster-secret");
+            if policy.is_empty() { spec } else { spec.arg("--cluster.ca-dir=../koios-ca") }
+        };
+        let nodes = start(&dir.path().join(name), 3, &format!("security: {{{policy}}}"), flags).await;
+        let (cpu, bytes, _) = write(&nodes, count, pushes, IDLE / 5).await;
+        println!("{name:16} {cpu:10.3} {bytes:12.2}");
+    }
+}
+
+#[tokio::main]
+async fn main() {
+    if std::env::args().any(|arg| arg == "zones") { zones().await } else { run().await }
 }

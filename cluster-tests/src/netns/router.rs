@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tun_rs::SyncDevice;
 
-use super::packet::{Packet, Side, TCP, UDP, translate};
+use super::packet::{Packet, Side, TCP, translate};
 use super::rules::Link;
 use koios_simulator::rng::Rng;
 
@@ -53,6 +53,7 @@ struct State {
 
 struct Tap {
     to: usize,
+    protocol: u8,
     port: u16,
     room: usize,
     kept: Vec<Vec<u8>>,
@@ -137,9 +138,9 @@ impl Router {
         sum
     }
 
-    /// Captures the next `room` packets to a UDP port of a host; `tapped` returns them.
-    pub fn tap(&self, to: usize, port: u16, room: usize) {
-        locked(&self.state).taps.push(Tap { to, port, room, kept: Vec::new() });
+    /// Captures the next `room` packets to a port of a host; `tapped` returns them.
+    pub fn tap(&self, to: usize, (protocol, port): (u8, u16), room: usize) {
+        locked(&self.state).taps.push(Tap { to, protocol, port, room, kept: Vec::new() });
     }
 
     /// Packets captured so far.
@@ -239,7 +240,7 @@ impl Carrier {
         count.longest = count.longest.max(bytes.len());
         count.fragments += u64::from(packet.is_fragment);
         for tap in s.taps.iter_mut() {
-            let wanted = (tap.to, tap.port, UDP) == (to, packet.port, packet.protocol);
+            let wanted = (tap.to, tap.port, tap.protocol) == (to, packet.port, packet.protocol);
             if wanted && tap.kept.len() < tap.room {
                 tap.kept.push(bytes.to_vec());
             }

@@ -64,6 +64,7 @@ mod request_forms;
 mod resource_limits;
 mod restarts;
 mod rules;
+mod security;
 mod shared_compaction;
 mod shared_with_thanos;
 mod sidecar;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use koios_cluster_tests::netns::flood::flood;
-use koios_cluster_tests::netns::packet::{udp, udp_payload};
+use koios_cluster_tests::netns::packet::{UDP, udp, udp_payload};
 use koios_cluster_tests::netns::{Lab, Writer, lab};
 use koios_cluster_tests::{Api, Node, until};
 
@@ -68,7 +68,7 @@ async fn s34_garbage_forged_oversized_and_replayed_gossip() {
     std::fs::write(&secret, "correct horse battery staple\n").unwrap();
     let specs: Vec<_> =
         (0..3).map(|id| lab.spec(id).arg(format!("--cluster.secret-file={}", secret.display()))).collect();
-    lab.net.router.tap(0, GOSSIP, 64);
+    lab.net.router.tap(0, (UDP, GOSSIP), 64);
     let nodes = lab.cluster(&specs).await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("flooded", 20, &nodes);

@@ -2,7 +2,7 @@
 //!
 //! actix-web's own HTTP/2 depends on a version of h2 with an open advisory. So hyper speaks HTTP/2, and passes each
 //! request to actix as HTTP/1.1 through a pipe of its own in memory. Bodies are streamed, and a stream that the client
-//! resets closes its pipe, which cancels the query.
+//! resets closes its pipe, which cancels the query. Limit: h2 refuses the URLs that `koios_http::raw_urls` repairs.
 
 use std::rc::Rc;
 use std::time::Duration;

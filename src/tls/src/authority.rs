@@ -20,7 +20,7 @@ const PUBLIC_KEY_BYTES: usize = 65;
 /// # Errors
 /// If the system has no random numbers.
 pub fn generate_key() -> Result<(String, Vec<u8>), String> {
-    let key = KeyPair::generate().map_err(|e| e.to_string())?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| e.to_string())?;
     Ok((key.serialize_pem(), key.der_bytes().to_vec()))
 }
 
@@ -51,7 +51,7 @@ impl Authority {
     /// # Errors
     /// If the system has no random numbers.
     pub fn create(cluster: &str, validity: Range<i64>) -> Result<(String, String), String> {
-        let key = KeyPair::generate().map_err(|e| e.to_string())?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| e.to_string())?;
         // The random part tells the CAs of one cluster apart during a rotation.
         let mut params = parameters(&format!("Koios CA {} {cluster}", &random_token()?[..8]), validity);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -8,6 +8,7 @@ mod authority;
 mod certificate;
 mod client_verifier;
 mod node;
+mod p521;
 mod server;
 mod verifier;
 

@@ -1,18 +1,19 @@
 //! TLS settings of the HTTP and gRPC servers, from settings with the names that Go has.
 //!
-//! rustls has no TLS before 1.2, no CBC, no RSA key exchange and no P-521. These are left out with a warning, which
+//! rustls has no TLS before 1.2, no CBC and no RSA key exchange. These are left out with a warning, which
 //! only makes a server stricter. If nothing remains, that is an error.
 
 use std::sync::Arc;
 
 use koios_config::{MinTlsVersion, ServerTlsConfig};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs::{self, kx_group};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{NamedGroup, ServerConfig};
 
 use crate::certificate::Certificate;
 use crate::client_verifier::ClientVerifier;
@@ -30,12 +31,12 @@ const MISSING_SUITES: [&str; 8] = [
     "TLS_RSA_WITH_AES_128_GCM_SHA256",
     "TLS_RSA_WITH_AES_256_GCM_SHA384",
 ];
-const CURVES: [(&str, NamedGroup); 5] = [
-    ("X25519", NamedGroup::X25519),
-    ("X25519MLKEM768", NamedGroup::X25519MLKEM768),
-    ("CurveP256", NamedGroup::secp256r1),
-    ("CurveP384", NamedGroup::secp384r1),
-    ("CurveP521", NamedGroup::secp521r1),
+static CURVES: [(&str, &dyn SupportedKxGroup); 5] = [
+    ("X25519", kx_group::X25519),
+    ("X25519MLKEM768", kx_group::X25519MLKEM768),
+    ("CurveP256", kx_group::SECP256R1),
+    ("CurveP384", kx_group::SECP384R1),
+    ("CurveP521", &crate::p521::P521),
 ];
 
 /// A certificate chain with its key.
@@ -150,10 +151,7 @@ fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<Cry
     for name in &settings.curves {
         let unknown = || format!("unknown curve: {name}. Known: {}", CURVES.map(|c| c.0).join(", "));
         let (_, curve) = CURVES.iter().find(|(known, _)| known == name).ok_or_else(unknown)?;
-        match all.kx_groups.iter().find(|group| group.name() == *curve) {
-            Some(group) => chosen.kx_groups.push(*group),
-            None => missing.push(name.clone()),
-        }
+        chosen.kx_groups.push(*curve);
     }
     Ok(chosen)
 }

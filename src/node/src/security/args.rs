@@ -26,7 +26,7 @@ pub struct SecurityArgs {
     /// Cipher suites of the gRPC server for TLS 1.2, by their names in Go. Repeatable.
     #[arg(long = "grpc-server-tls-ciphers", value_name = "NAME", value_delimiter = ',')]
     grpc_tls_ciphers: Vec<String>,
-    /// Curves of the gRPC server: X25519, X25519MLKEM768, CurveP256, CurveP384. Repeatable.
+    /// Curves of the gRPC server: X25519, X25519MLKEM768, CurveP256, CurveP384, CurveP521. Repeatable.
     #[arg(long = "grpc-server-tls-curves", value_name = "NAME", value_delimiter = ',')]
     grpc_tls_curves: Vec<String>,
     /// Directory with this node's certificate for its peers, from `koios certs issue`, cert-manager or SPIFFE.

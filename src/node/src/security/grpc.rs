@@ -127,7 +127,7 @@ impl NodeSecurity {
             }
             _ => None,
         };
-        if rule == Rule::Open {
+        if rule == Rule::Open && !metadata.contains_key("authorization") {
             return Ok(Principal::default());
         }
         let sent =

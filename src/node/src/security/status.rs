@@ -55,8 +55,8 @@ pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<R
                 "security",
                 faults.first().map(|fault| Problem {
                     is_failing: false,
-                    cause: format!("{}: {fault}", gossip.view().me),
-                    advice: "see the section on security on /cluster of that node".to_owned(),
+                    cause: fault.clone(),
+                    advice: format!("see security on /cluster of {}", gossip.view().me),
                 }),
             );
             let all = [faults, security.warnings()].concat();
@@ -111,7 +111,7 @@ impl NodeSecurity {
         .collect()
     }
 
-    /// What makes the cluster count as degraded.
+    /// What makes the cluster count as degraded, the worst first.
     fn faults(&self) -> Vec<String> {
         let mut all =
             Vec::from_iter(self.web.tls.current().err().map(|why| format!("--web.config.file: {why}")));
@@ -126,7 +126,7 @@ impl NodeSecurity {
         let stricter =
             self.peers_with(|p| (p.has_logins && !own.has_logins) || (p.has_roles && !own.has_roles));
         if let Some(peer) = stricter.first().filter(|_| self.policy().is_ok()) {
-            all.push(format!("clients get the cluster's data without the logins or roles that {peer} asks for. Give every node the same --web.config.file and koios.security"));
+            all.insert(0, format!("clients get the cluster's data without the logins or roles that {peer} asks for. Give every node the same --web.config.file and koios.security"));
         }
         all
     }
