@@ -192,8 +192,7 @@ impl RunningNode {
         let (querier, peers) =
             f.queries.open_querier(s, gossip, f.queries.local_querier(s, &f.ingest, &f.blocks));
         let frontend = crate::query_frontend::start(s, f, &querier)?;
-        let hostname = hostname();
-        let now = f.runtime.clock.now_ms();
+        let (hostname, now) = (hostname(), f.runtime.clock.now_ms());
         let retention = crate::local_bucket::retention_text(&s.retention);
         let runtime =
             Arc::new(RwLock::new(RuntimeInfo { config_time_ms: now, retention, ..Default::default() }));

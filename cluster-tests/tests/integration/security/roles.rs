@@ -137,11 +137,7 @@ async fn every_route_and_method_admits_its_roles_and_no_others() {
                 Ok(answer) if answer.status() == 401 => 401,
                 // The handlers of the lifecycle API answer 403 too, because it is off.
                 Ok(answer) if answer.status() == 403 => {
-                    if answer.text().await.unwrap().contains("needs the role") {
-                        403
-                    } else {
-                        200
-                    }
+                    if answer.text().await.unwrap().contains("needs the role") { 403 } else { 200 }
                 }
                 Ok(_) => 200,
             };

@@ -24,11 +24,8 @@ async fn every_route_has_a_rule() {
     let paths = parts.iter().flat_map(|scope| parts.iter().map(move |resource| format!("{scope}{resource}")));
     let patterns = BTreeSet::from_iter(paths.filter_map(|path| router.match_pattern(&path)));
     let listed = BTreeSet::from_iter(HTTP_ROUTES.iter().map(|row| row.0.to_owned()));
-    let differing = Vec::from_iter(patterns.difference(&listed));
-    assert!(
-        patterns.len() > 50 && differing.is_empty(),
-        "src/auth/src/routes.rs and the router differ in {differing:?}"
-    );
+    let differing = Vec::from_iter(patterns.symmetric_difference(&listed));
+    assert!(differing.is_empty(), "src/auth/src/routes.rs and the router differ in {differing:?}");
     for (pattern, method) in
         patterns.iter().flat_map(|p| ["GET", "POST", "PUT", "DELETE", "PATCH"].map(|m| (p, m)))
     {
