@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tun_rs::SyncDevice;
 
-use super::packet::{Packet, Side, TCP, translate};
+use super::packet::{Packet, Side, TCP, UDP, translate};
 use super::rules::Link;
 use koios_simulator::rng::Rng;
 

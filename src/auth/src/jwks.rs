@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::authenticator::Refusal;
-use crate::watched::Watched;
+use crate::file_value::FileValue;
 
 /// Age at which keys are fetched again, and least time between two fetches. Nanoseconds.
 const MAX_AGE_NS: u64 = 300_000_000_000;
@@ -41,7 +41,7 @@ struct Fetched {
 
 pub(crate) struct ProviderKeys {
     config: OidcConfig,
-    file: Option<Watched<Vec<SigningKey>>>,
+    file: Option<FileValue<Vec<SigningKey>>>,
     client: HttpClient,
     clock: Arc<dyn Clock>,
     fetched: Mutex<Fetched>,
@@ -51,7 +51,7 @@ pub(crate) struct ProviderKeys {
 impl ProviderKeys {
     pub(crate) fn new(config: OidcConfig, clock: Arc<dyn Clock>) -> Self {
         let file = config.jwks_file.clone().map(|path| {
-            Watched::new(move |files| {
+            FileValue::new(move |files| {
                 let set = serde_json::from_str(&files.text(&path)?).unwrap_or_default();
                 parse(&set).map_err(|why| format!("{}: {why}", path.display()))
             })

@@ -4,6 +4,7 @@
 //! every route. `web_file` follows `--web.config.file`. Invariant: no message contains a credential.
 
 mod authenticator;
+pub mod file_value;
 mod jwks;
 mod oidc;
 mod passwords;
@@ -13,7 +14,6 @@ mod rate_limit;
 pub mod routes;
 #[cfg(test)]
 mod tests;
-pub mod watched;
 pub mod web_file;
 
 pub use authenticator::{Authenticator, Credentials, Refusal};

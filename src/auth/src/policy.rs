@@ -9,9 +9,9 @@ use koios_model::Clock;
 use koios_tls::Certificate;
 
 use crate::authenticator::Refusal;
+use crate::file_value::FileValue;
 use crate::oidc::{Oidc, claim_values};
 use crate::principal::{Principal, Role};
-use crate::watched::Watched;
 
 /// Tokens are checked fast, so short ones could be guessed.
 const TOKEN_CHARS_MIN: usize = 16;
@@ -21,7 +21,7 @@ pub struct AccessPolicy {
     /// As it was read.
     pub config: AccessConfig,
     /// Positions in `config.principals`, with the digests of their tokens.
-    tokens: Vec<(usize, Watched<Digest>)>,
+    tokens: Vec<(usize, FileValue<Digest>)>,
     oidc: Option<Oidc>,
 }
 
@@ -30,7 +30,7 @@ impl AccessPolicy {
     pub fn new(config: AccessConfig, clock: &Arc<dyn Clock>) -> Self {
         let tokens = config.principals.iter().enumerate().filter_map(|(at, principal)| {
             let Credential::Token(source) = principal.credential.clone() else { return None };
-            let token = Watched::new(move |files| match files.secret(&source)?.trim() {
+            let token = FileValue::new(move |files| match files.secret(&source)?.trim() {
                 token if token.len() >= TOKEN_CHARS_MIN && !token.contains('\n') => Ok(digest(&SHA256, token.as_bytes())),
                 _ => Err(format!("it must be one line of at least {TOKEN_CHARS_MIN} characters. Make one with `openssl rand -hex 32`")),
             });

@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use koios_config::{ConfigErrors, SecretSource, ServerTlsConfig, WebConfig};
 use koios_tls::{KeyedChain, ServerTls};
 
-use crate::watched::{FileReader, Watched};
+use crate::file_value::{FileReader, FileValue};
 
 /// See the module documentation.
 pub struct WebFile {
     /// For each request.
-    pub config: Watched<WebConfig>,
+    pub config: FileValue<WebConfig>,
     /// For each connection. `None` for plain HTTP.
-    pub tls: Watched<Option<Arc<ServerTls>>>,
+    pub tls: FileValue<Option<Arc<ServerTls>>>,
 }
 
 impl WebFile {
@@ -35,8 +35,8 @@ impl WebFile {
                     .join("\n")
             }),
         };
-        let (config, was_on) = (Watched::new(read.clone()), AtomicBool::new(false));
-        let tls = Watched::new(move |files| {
+        let (config, was_on) = (FileValue::new(read.clone()), AtomicBool::new(false));
+        let tls = FileValue::new(move |files| {
             let config = read(files)?;
             let protocols: &[&str] = if config.http2 { &["h2", "http/1.1"] } else { &["http/1.1"] };
             let tls = config.tls.map(|tls| server_tls(&tls, protocols, files).map(Arc::new)).transpose()?;

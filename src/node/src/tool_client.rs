@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use koios_auth::watched::FileReader;
+use koios_auth::file_value::FileReader;
 use koios_config::HttpClientConfig;
 use koios_model::SystemClock;
 use koios_scrape::HttpClient;

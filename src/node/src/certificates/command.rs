@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use koios_auth::watched::FileReader;
+use koios_auth::file_value::FileReader;
 use koios_model::SystemClock;
 use koios_model::timestamp::rfc3339;
 use koios_tls::{Authority, Certificate, NodeName, Revocations, generate_key, random_token};

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use koios_auth::watched::FileReader;
+use koios_auth::file_value::FileReader;
 use koios_cluster::KeyRing;
 use koios_cluster::key_ring::SECRET_CHARS_MIN;
 use koios_tls::{Authority, KeyedChain, NodeTls, Revocations};

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_auth::watched::Watched;
+use koios_auth::file_value::FileValue;
 use koios_cluster::{Gossip, KeyRing};
 use koios_model::Clock;
 use koios_tls::{Certificate, NodeName, NodeTls};
@@ -37,7 +37,7 @@ enum Source {
 /// See the module documentation.
 pub struct NodeCertificates {
     pub name: NodeName,
-    pub files: Watched<NodeTls>,
+    pub files: FileValue<NodeTls>,
     dir: PathBuf,
     source: Source,
     static_peers: Vec<String>,
@@ -71,7 +71,7 @@ impl NodeCertificates {
         };
         let (watched, expected) = (dir.clone(), name.clone());
         let this = Self {
-            files: Watched::new(move |reader| {
+            files: FileValue::new(move |reader| {
                 let tls = files::read_node(&watched, reader)?;
                 check_name(&tls.certificate, &expected).map(|()| tls)
             }),

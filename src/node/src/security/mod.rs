@@ -16,7 +16,7 @@ pub mod status;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use koios_auth::watched::Watched;
+use koios_auth::file_value::FileValue;
 use koios_auth::web_file::{WebFile, server_tls};
 use koios_auth::{AccessPolicy, Authenticator, RateLimiter, Refusal};
 use koios_cluster::{ConfigurationSource, Gossip, Protection};
@@ -39,7 +39,7 @@ pub struct NodeSecurity {
     pub web: WebFile,
     pub peers: Arc<PeerSecurity>,
     pub refusals: RefusalLog,
-    grpc_tls: Option<Watched<ServerTls>>,
+    grpc_tls: Option<FileValue<ServerTls>>,
     access: ArcSwapOption<AccessPolicy>,
     authenticator: Authenticator,
     rate_limiter: RateLimiter,
@@ -59,11 +59,11 @@ impl NodeSecurity {
     pub fn open(settings: &Settings, node: &str, clock: Arc<dyn Clock>) -> Result<Arc<Self>, String> {
         let args = &settings.args.security;
         let grpc_tls = args.grpc_tls().map(|tls| {
-            Watched::new(move |files| {
+            FileValue::new(move |files| {
                 server_tls(&tls, &["h2"], files).map_err(|why| format!("--grpc-server-tls-*: {why}"))
             })
         });
-        grpc_tls.as_ref().map(Watched::current).transpose()?;
+        grpc_tls.as_ref().map(FileValue::current).transpose()?;
         let certificates = NodeCertificates::open(settings, node, clock.clone())?;
         let security = Self {
             web: WebFile::open(args.web_config_file()).map_err(|why| format!("--web.config.file: {why}"))?,

@@ -77,7 +77,7 @@ impl FileReader {
 type Loader<T> = Box<dyn Fn(&mut FileReader) -> Result<T, String> + Send + Sync>;
 
 /// See the module documentation.
-pub struct Watched<T> {
+pub struct FileValue<T> {
     load: Loader<T>,
     state: Mutex<State<T>>,
 }
@@ -88,7 +88,7 @@ struct State<T> {
     last_good: Option<Arc<T>>,
 }
 
-impl<T> Watched<T> {
+impl<T> FileValue<T> {
     /// Loads the value for the first time.
     pub fn new(load: impl Fn(&mut FileReader) -> Result<T, String> + Send + Sync + 'static) -> Self {
         let mut files = FileReader::default();
