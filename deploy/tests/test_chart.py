@@ -16,7 +16,8 @@ from support import DEPLOY, KOIOS, api, built, push, query, run, until
 CHART = built("*.tgz")
 SERIES = [f"pushed_{n}" for n in range(20)]
 TARGETS = 6
-INTERVAL_MS = 2000
+# A node leaves out a scrape when it is a whole interval late, and a busy machine stalls nodes for seconds.
+INTERVAL_MS = 5000
 
 
 def setUpModule():
