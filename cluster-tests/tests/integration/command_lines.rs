@@ -18,7 +18,7 @@ const PROMETHEUS: [UsualLine; 6] = [
     (
         "image",
         "",
-        2,
+        0,
         "--config.file=p.yml --storage.tsdb.path=$DATA --web.console.libraries=console_libraries \
          --web.console.templates=consoles",
     ),
@@ -32,7 +32,7 @@ const PROMETHEUS: [UsualLine; 6] = [
     (
         "ansible",
         "",
-        1,
+        0,
         "--storage.tsdb.path=$DATA --storage.tsdb.retention.time=30d --storage.tsdb.retention.size=0 \
          --web.config.file=empty.yml --web.external-url= --config.file=p.yml",
     ),
@@ -47,7 +47,7 @@ const PROMETHEUS: [UsualLine; 6] = [
     (
         "operator",
         "",
-        4,
+        3,
         "--config.file=p.yml --web.enable-lifecycle --web.external-url=http://prometheus.monitoring:9090 \
          --web.route-prefix=/ --storage.tsdb.retention.time=10d --storage.tsdb.path=$DATA \
          --storage.tsdb.wal-compression --web.config.file=empty.yml --storage.tsdb.max-block-duration=2h \
@@ -63,7 +63,7 @@ const PROMETHEUS: [UsualLine; 6] = [
 const SIDECAR_OF_OPERATOR: UsualLine = (
     "sidecar",
     "",
-    1,
+    0,
     "sidecar --prometheus.url=http://$PEER/ --prometheus.http-client-file=client.yml --grpc-address=$GRPC \
      --http-address=$HTTP --objstore.config-file=bucket.yml --tsdb.path=tsdb --http.config=empty.yml \
      --log.level=info --log.format=logfmt",
