@@ -1,7 +1,7 @@
 //! BlockUploader: writes the head to blocks and uploads them.
 //!
 //! Message: `CutAll` (at shutdown). The actor also checks regularly whether a block range is complete. The
-//! order of steps protects the samples: reject new samples for the range, write one block per replica slot,
+//! order of steps protects the samples: reject new samples for the range, write one block per `HeadPart`,
 //! upload it with `meta.json` last, wait until the block is in the list of blocks and can be opened, wait
 //! until the peers on the bucket see it too, and only then remove the samples from the head. After a crash at
 //! any earlier point the head still has the data. The id of a block is derived from node, WAL, slot, range
@@ -26,6 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use super::catalogue::CatalogueHandle;
+use super::head_parts::HeadPart;
 use super::recently_cut::RecentlyCutBlocks;
 use super::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
@@ -231,8 +232,8 @@ impl BlockUploaderSetup {
         }
         let views = self.heads.all()?;
         let mut made = Vec::new();
-        for slot in self.heads.slots() {
-            if let Some((id, samples)) = self.cut_slot(&views, slot, mint, maxt).await? {
+        for part in HeadPart::all(&views) {
+            if let Some((id, samples)) = self.cut_part(&views, &part, mint, maxt).await? {
                 made.push(id);
                 report.samples += samples;
             }
@@ -254,22 +255,22 @@ impl BlockUploaderSetup {
         Ok(())
     }
 
-    async fn cut_slot(
+    async fn cut_part(
         &self,
         views: &[Arc<HeadView>],
-        slot: ReplicaSlot,
+        part: &HeadPart,
         mint: i64,
         maxt: i64,
     ) -> Result<Option<(BlockId, u64)>, String> {
-        let counted = views.to_vec();
-        let count = self.pool.run(move || count_samples(&counted, slot, mint, maxt)).await;
+        let (counted, series) = (views.to_vec(), part.series());
+        let count = self.pool.run(move || count_samples(&counted, series, mint, maxt)).await;
         let samples = count.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         if samples == 0 {
             return Ok(None);
         }
-        let origin = format!("{}/{samples}", self.node);
+        let origin = part.origin(&format!("{}/{samples}", self.node));
         for attempt in 0..ATTEMPTS {
-            let id = block_id(&origin, slot, (mint, maxt), attempt);
+            let id = block_id(&origin, part.slot, (mint, maxt), attempt);
             // Written before a crash. It may have been compacted since.
             if self.catalogue.view.load().contains_samples_of(id) {
                 return Ok(Some((id, 0)));
@@ -277,13 +278,14 @@ impl BlockUploaderSetup {
             let dir = self.out_dir.join(id.to_string());
             let _ = std::fs::remove_dir_all(&dir);
             std::fs::create_dir_all(&self.out_dir).map_err(|e| format!("{}: {e}", self.out_dir.display()))?;
-            let (views, out_dir) = (views.to_vec(), self.out_dir.clone());
-            let mut extras = block_meta_extras(&self.external.get(), slot);
+            let (series, views, out_dir) = (part.series(), views.to_vec(), self.out_dir.clone());
+            let mut extras = part.extras(&self.external.get());
             let cluster = self.block_pool.own_blocks().cluster().filter(|id| !id.is_empty());
             if let (Some(thanos), Some(cluster)) = (&mut extras.thanos, cluster) {
                 thanos.set_cluster(&cluster);
             }
-            let cut = self.pool.run(move || cut_block(&views, slot, mint, maxt, &out_dir, id, extras)).await;
+            let cut =
+                self.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
             let Some(meta) = cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else {
                 return Ok(None);
             };

@@ -54,6 +54,7 @@ impl LocalBucket {
             downsample: false,
             retention_ms: [0; 3],
             retention_of: Vec::new(),
+            tenant_retention: Default::default(),
             delete_delay_ms: i64::MAX,
             ..self.setup.policy.clone()
         };

@@ -7,6 +7,7 @@ pub mod block_uploader;
 pub mod catalogue;
 pub mod former_buckets;
 mod group_worker;
+pub mod head_parts;
 mod local_backend;
 pub mod local_bucket;
 pub mod local_compactor;

@@ -4,7 +4,7 @@
 //! connection to the bucket may not know that block yet. So every response of the head names the blocks of
 //! the last hour with samples of the requested time, and a coordinator that does not know one of them reads
 //! it by its id. The list is saved to disk before the head removes the samples, because the same coordinator
-//! may send a request after a restart of this node. Bound: 64 blocks.
+//! may send a request after a restart of this node. Bound: 64 blocks, or twice those of the last cut.
 
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
@@ -54,7 +54,7 @@ impl RecentlyCutBlocks {
             // Earlier versions saved no range.
             Some(CutBlock { at, id, range: ranges.get(&id).copied().unwrap_or((i64::MIN, i64::MAX)) })
         };
-        let list = text.lines().filter_map(line).take(BLOCKS_MAX).collect();
+        let list = text.lines().filter_map(line).collect();
         Self { path, clock, list: Mutex::new(list) }
     }
 
@@ -67,7 +67,7 @@ impl RecentlyCutBlocks {
         let now = self.clock.now_ms();
         list.retain(|b| now - b.at < NAMED_MS && !ids.contains(&b.id));
         list.extend(ids.iter().map(|id| CutBlock { at: now, id: *id, range }));
-        while list.len() > BLOCKS_MAX {
+        while list.len() > BLOCKS_MAX.max(2 * ids.len()) {
             list.pop_front();
         }
         let lines =

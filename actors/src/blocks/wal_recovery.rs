@@ -27,8 +27,9 @@ use koios_objstore::{Bucket, ObjstoreError, block_transfer};
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 use tokio::runtime::Handle;
 
-use super::block_uploader::{block_meta_extras, derived_block_id};
+use super::block_uploader::derived_block_id;
 use super::catalogue::{CatalogueHandle, SetRecoveredUntil};
+use super::head_parts::HeadPart;
 use super::shared_bucket::delete_series::{HeadDeletion, recorded_deletions};
 use super::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
 use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
@@ -424,7 +425,7 @@ impl WalRecoverySetup {
     }
 }
 
-/// Writes a block per slot and range and removes each range from memory, so that periods without samples cost
+/// Writes a block per part and range and removes each range from memory, so that periods without samples cost
 /// nothing.
 fn cut_all(
     mut shards: Vec<Shard>,
@@ -435,15 +436,16 @@ fn cut_all(
 ) -> Result<Vec<CutBlock>, String> {
     let (mut made, mut next) = (Vec::new(), i64::MIN);
     let views: Vec<_> = shards.iter().map(Shard::view).collect();
-    let slots: BTreeSet<_> = views.iter().flat_map(|v| v.slots_present()).collect();
+    let parts = HeadPart::all(&views);
     loop {
         let stats = views.iter().map(|v| v.stats()).filter(|s| s.min_time <= s.max_time);
         let Some(oldest) = stats.map(|s| s.min_time).min() else { return Ok(made) };
         let start = (oldest.div_euclid(range_ms) * range_ms).max(next);
         let end = start.saturating_add(range_ms);
-        for slot in &slots {
-            let id = derived_block_id(end, "adopted", &format!("{attempt}\n{slot}\n{start}"));
-            let cut = cut_block(&views, *slot, start, end, out, id, block_meta_extras(external, *slot));
+        for part in &parts {
+            let id =
+                derived_block_id(end, "adopted", &part.origin(&format!("{attempt}\n{}\n{start}", part.slot)));
+            let cut = cut_block(&views, part.series(), start, end, out, id, part.extras(external));
             if let Some(meta) = cut.map_err(|e| e.to_string())? {
                 made.push(new_cut_block(out, id, &meta));
             }

@@ -4,13 +4,13 @@
 //! query crate, so a query never uses the mailbox of a shard. While a shard is not open, reads fail instead
 //! of returning incomplete data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use koios_chunk::{SeriesChunks, Window};
 use koios_model::metadata::MetricMetadata;
-use koios_model::{Labels, Matcher, ReplicaSlot};
+use koios_model::{Labels, Matcher};
 use koios_query::HeadReader;
 use koios_query::traits::{FoundCopies, FoundSeries};
 use koios_tsdb::{self as tsdb, ExemplarStats, HeadStats, HeadView, SeriesExemplars};
@@ -130,13 +130,6 @@ impl HeadViews {
             out_of_order: a.out_of_order + b.out_of_order,
             newest: a.newest.max(b.newest),
         })
-    }
-
-    /// Replica slots that have series in any shard.
-    pub fn slots(&self) -> Vec<ReplicaSlot> {
-        let views = self.all().unwrap_or_default();
-        let slots: BTreeSet<ReplicaSlot> = views.iter().flat_map(|v| v.slots_present()).collect();
-        slots.into_iter().collect()
     }
 }
 

@@ -13,6 +13,7 @@ use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, METRIC_NAME, Matcher, ReplicaSlot};
+use koios_tenant::names::stored_labels;
 use koios_tsdb::{
     AppendBatch, AppendResult, ExemplarEntry, ExemplarRejectReason, HeadValue, RejectReason, SampleEntry,
     SeriesKey, SeriesRef,
@@ -304,9 +305,12 @@ impl ShardRouter {
                 (shard, SeriesKey::Ref(reference))
             }
             Err((slot, labels)) => {
-                let shard = match home {
-                    ShardAffinity::BySeries => self.shard_of(slot, &labels),
-                    ShardAffinity::BySource(hash) => self.shard_index(hash ^ slot_hash(slot)),
+                let (shard, labels) = match home {
+                    ShardAffinity::BySeries => (self.shard_of(slot, &labels), labels),
+                    // A target cannot choose a tenant.
+                    ShardAffinity::BySource(hash) => {
+                        (self.shard_index(hash ^ slot_hash(slot)), stored_labels(labels, None))
+                    }
                 };
                 (shard, SeriesKey::New(slot, labels))
             }

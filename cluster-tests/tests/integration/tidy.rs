@@ -19,6 +19,7 @@ const LEVELS: [(&str, u8, &[&str]); 29] = [
     ("block", 1, &["chunk"]),
     ("relabel", 1, &[]),
     ("tls", 1, &[]),
+    ("tenant", 1, &[]),
     ("template", 1, &[]),
     ("tsdb", 2, &[]),
     ("compact", 2, &[]),

@@ -13,6 +13,7 @@ use koios_block::BlockMeta;
 use koios_block::meta::DEDUPED;
 use koios_model::duration::format_duration;
 use koios_model::{BlockId, Matcher};
+use koios_tenant::{BLOCK_LABEL, TenantRetention};
 
 use crate::compaction_plan::{CompactionReason, hint_class, plan_group};
 use crate::coordination::cleanup::find_replacement;
@@ -63,6 +64,8 @@ pub struct CompactionPolicy {
     pub retention_ms: [i64; 3],
     /// The same for blocks whose external labels satisfy all matchers; the first that does counts.
     pub retention_of: Vec<(Vec<Matcher>, [i64; 3])>,
+    /// Deletes the blocks of a tenant earlier than these.
+    pub tenant_retention: TenantRetention,
     /// How long a block stays after it was marked for deletion, milliseconds.
     pub delete_delay_ms: i64,
     /// Largest index of a merged block, bytes. A larger output is split by series.
@@ -83,6 +86,7 @@ impl Default for CompactionPolicy {
             spans_ms: SPANS,
             retention_ms: [0; 3],
             retention_of: Vec::new(),
+            tenant_retention: TenantRetention::default(),
             delete_delay_ms: 48 * HOURS,
             index_bytes_max: INDEX_BYTES_MAX,
             ranges_ms: RANGES.to_vec(),
@@ -360,7 +364,10 @@ impl CompactionPolicy {
             FIVE_MINUTES => kept[1],
             _ => kept[2],
         };
-        let over = !seen.held && keep > 0 && now_ms.saturating_sub(seen.meta.max_time) > keep;
+        let (age_ms, tenant) =
+            (now_ms.saturating_sub(seen.meta.max_time), labels.get(BLOCK_LABEL).map(String::as_str));
+        let over =
+            !seen.held && ((keep > 0 && age_ms > keep) || self.tenant_retention.has_expired(tenant, age_ms));
         over.then_some(CompactionStep::Mark { block: seen.meta.ulid, why: MarkReason::Expired })
     }
 }

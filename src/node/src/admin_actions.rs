@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::blocks::block_uploader::{block_id, block_meta_extras};
+use koios_actors::blocks::block_uploader::block_id;
+use koios_actors::blocks::head_parts::HeadPart;
 use koios_actors::blocks::shared_bucket::delete_series::{self, SeriesDeletion};
 use koios_actors::blocks::{CleanTombstones, DeleteSeries, SnapshotBlocks};
 use koios_cluster::KnownDeletion;
@@ -190,14 +191,14 @@ impl AdminActions {
             let views = f.ingest.heads.all()?;
             let stats = f.ingest.heads.stats().ok_or("the head is not open yet")?;
             let (mint, maxt) = (stats.min_time, stats.max_time.saturating_add(1));
-            for slot in f.ingest.heads.slots() {
-                let id = block_id(&dir.display().to_string(), slot, (mint, maxt), 0);
+            for part in HeadPart::all(&views) {
+                let id = block_id(&part.origin(&dir.display().to_string()), part.slot, (mint, maxt), 0);
                 let (views, dir, extras) =
-                    (views.clone(), dir.to_path_buf(), block_meta_extras(&f.blocks.external.get(), slot));
+                    (views.clone(), dir.to_path_buf(), part.extras(&f.blocks.external.get()));
                 let cut = f
                     .runtime
                     .pool
-                    .run(move || koios_tsdb::cut_block(&views, slot, mint, maxt, &dir, id, extras))
+                    .run(move || koios_tsdb::cut_block(&views, part.series(), mint, maxt, &dir, id, extras))
                     .await;
                 cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
             }

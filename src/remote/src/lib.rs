@@ -29,6 +29,7 @@ pub mod receiver;
 pub mod receiver_counters;
 pub mod rejections;
 pub mod replica_messages;
+pub mod tenant_write;
 pub mod write_backend;
 pub mod write_response;
 

@@ -15,6 +15,7 @@ use crate::limits::WriteLimits;
 use crate::negotiate::{WriteFormat, WriteHeaders, WriteProtocol};
 use crate::receiver_counters::{ReceiverCounters, RequestOutcome, add};
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
+use crate::tenant_write::TenantWrite;
 use crate::write_backend::{PushOutcome, WriteBackend};
 use crate::write_response::{WriteResponse, WrittenCounts};
 use crate::{decode_v1, decode_v2, decompress};
@@ -48,6 +49,8 @@ impl IncomingWrite {
 pub struct PendingWrite {
     head: WriteFormat,
     decoded: DecodedWrite,
+    /// Size after decompression.
+    bytes: usize,
     _held: InflightReservation,
 }
 
@@ -117,9 +120,11 @@ impl Receiver {
     pub fn decode(&self, intake: IncomingWrite) -> Result<PendingWrite, WriteResponse> {
         let IncomingWrite { head, body, mut held } = intake;
         add(&self.counters.bytes, body.len() as u64);
+        let mut size = 0;
         let opened = decompress::decompress(head.encoding, &body, &self.limits, &mut held)
             .map_err(|e| WriteResponse::from_decompress_error(&head, e))
             .and_then(|bytes| {
+                size = bytes.len();
                 decode(head.message, &bytes, &self.limits)
                     .map_err(|e| WriteResponse::from_decode_error(&head, &e))
             });
@@ -136,19 +141,29 @@ impl Receiver {
             if held.reserve(bytes) { Ok(decoded) } else { Err(WriteResponse::overloaded(&head, max)) }
         });
         match opened {
-            Ok(decoded) => Ok(PendingWrite { head, decoded, _held: held }),
+            Ok(decoded) => Ok(PendingWrite { head, decoded, bytes: size, _held: held }),
             Err(answer) => Err(self.count(&head, answer)),
         }
     }
 
     /// Stores a decoded request and returns the response.
     pub async fn write(&self, opened: PendingWrite) -> WriteResponse {
-        let PendingWrite { head, decoded, _held } = opened;
-        let answer = self.push(&head, decoded).await;
+        self.write_for(opened, None).await
+    }
+
+    /// As `write`, for a tenant if the node has tenants.
+    pub async fn write_for(&self, opened: PendingWrite, tenant: Option<&TenantWrite>) -> WriteResponse {
+        let PendingWrite { head, decoded, bytes, _held } = opened;
+        let answer = self.push(&head, (decoded, bytes), tenant).await;
         self.count(&head, answer)
     }
 
-    async fn push(&self, head: &WriteFormat, decoded: DecodedWrite) -> WriteResponse {
+    async fn push(
+        &self,
+        head: &WriteFormat,
+        (decoded, bytes): (DecodedWrite, usize),
+        tenant: Option<&TenantWrite>,
+    ) -> WriteResponse {
         let c = &self.counters;
         add(&c.floats, decoded.floats);
         add(&c.histograms, decoded.histograms);
@@ -162,9 +177,12 @@ impl Receiver {
             }
         }
         let (batch, mut faults) = (Arc::new(decoded.batch), decoded.faults);
-        let pushed =
-            if batch.is_empty() { Ok(PushOutcome::default()) } else { self.port.push(batch.clone()).await };
-        let outcome = match pushed {
+        let pushed = match tenant {
+            _ if batch.is_empty() => Ok(Default::default()),
+            Some(tenant) => tenant.push(&*self.port, &batch, bytes).await,
+            None => self.port.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
+        };
+        let (outcome, limits) = match pushed {
             Ok(outcome) => outcome,
             Err(e) => return WriteResponse::from_push_error(head, e),
         };
@@ -173,13 +191,20 @@ impl Receiver {
         PushRejectReason::ALL.iter().for_each(|r| c.reject(*r, faults.count(*r)));
         let words =
             if faults.is_empty() { String::new() } else { faults.text(stored.samples + stored.histograms) };
-        WriteResponse::from_outcome(head, stored, words)
+        // First, because senders log only the start.
+        let lines = Vec::from_iter(limits.iter().map(ToString::to_string).chain([words]));
+        let answer = WriteResponse::from_outcome(head, stored, lines.join("\n"));
+        // Thanos' status for its limit. vmagent would repeat the request for ever.
+        match answer.status == 400 && limits.iter().any(|limit| limit.key == "head_series_limit") {
+            true => WriteResponse { status: 429, ..answer },
+            false => answer,
+        }
     }
 
     fn count(&self, head: &WriteFormat, answer: WriteResponse) -> WriteResponse {
         let outcome = match answer.status {
             204 => RequestOutcome::Stored,
-            400 | 409 => RequestOutcome::Refused,
+            400 | 409 | 413 => RequestOutcome::Refused,
             _ => RequestOutcome::Retry,
         };
         let n = self.counters.request(head.message, outcome);

@@ -43,6 +43,9 @@ pub enum PushError {
     /// The batch as a whole can never be stored. The sender gets 400.
     #[error("{0}")]
     Refused(String),
+    /// The batch is larger than its tenant may send. The sender gets 413, as from Thanos.
+    #[error("{0}")]
+    TooLarge(String),
     /// An internal error. The sender gets 500 and retries.
     #[error("{0}")]
     Internal(String),

@@ -54,7 +54,7 @@ impl WriteResponse {
     }
 
     fn of(head: &WriteFormat, status: u16, body: String) -> Self {
-        let status = if status == 400 && head.vmagent { 409 } else { status };
+        let status = if matches!(status, 400 | 413) && head.vmagent { 409 } else { status };
         let stored = (head.message == WriteProtocol::V2).then(WrittenCounts::default);
         Self { status, body, retry_after: None, stored }
     }
@@ -106,6 +106,7 @@ impl WriteResponse {
             PushError::Unavailable { why, retry_after } => Self::retry_later(head, 503, why, retry_after),
             PushError::RateLimited { why, retry_after } => Self::retry_later(head, 429, why, retry_after),
             PushError::Refused(why) => Self::bad_request(head, why),
+            PushError::TooLarge(why) => Self::of(head, 413, why),
             PushError::Internal(why) => Self::of(head, 500, why),
         }
     }

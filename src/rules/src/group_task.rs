@@ -26,7 +26,7 @@ pub trait RuleHost: Send + Sync + 'static {
     /// Queries and writes in the name of a group.
     fn backend(&self, group: &RuleGroup) -> Box<dyn RuleBackend>;
     /// Queues alerts for the Alertmanagers.
-    fn notify(&self, rule: &Rule, alerts: Vec<Notification>);
+    fn notify(&self, group: &RuleGroup, rule: &Rule, alerts: Vec<Notification>);
     /// Called after each evaluation, for metrics.
     fn observe(&self, status: &GroupStatus);
 }
@@ -122,7 +122,7 @@ impl GroupTask {
         let is_whole = self.runner.evaluate(&backend, t_ms).await;
         self.waits = !backend.gave_up();
         if self.queue.finish(t_ms, is_whole, clock.now_ms()) {
-            self.runner.notify(t_ms, |rule, alerts| host.notify(rule, alerts));
+            self.runner.notify(t_ms, |rule, alerts| host.notify(&group, rule, alerts));
         }
         let failed = self.runner.errors().count();
         // Only when more rules fail than before: the API and the metrics show lasting errors.

@@ -141,7 +141,11 @@ impl RuleSet {
     pub fn groups(&self, source: &str, defaults: GroupDefaults) -> Vec<Arc<LoadedGroup>> {
         let (mut all, mut repeats) = (Vec::new(), BTreeMap::new());
         for (text, groups) in self.files.values() {
-            let file_name = text.file.rsplit('/').next().unwrap_or_default();
+            let file_name = match koios_tenant::names::split_name(&text.file) {
+                // Otherwise the group of another tenant could take over its key, and with it its alerts.
+                (Some(_), _) => &text.file,
+                (None, _) => text.file.rsplit('/').next().unwrap_or_default(),
+            };
             for group in groups {
                 let name = format!("{source}\n{file_name}\n{}", group.name);
                 let repeat = *repeats.entry(name.clone()).and_modify(|n| *n += 1).or_insert(0);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use koios_block::{Block, BlockError};
 use koios_chunk::SeriesChunks;
 use koios_model::{BlockId, Labels, LabelsBuilder, Matcher, ReplicaSlot};
+use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
 use crate::index_cache::{BlockIndexCache, IndexCache};
 use crate::own_blocks::{OwnBlocks, different_labels, labels_without_slot};
@@ -173,7 +174,8 @@ impl ServedBlock {
 pub fn match_external_labels(external: &Labels, matchers: &[Matcher]) -> Option<Vec<Matcher>> {
     let mut inner = Vec::with_capacity(matchers.len());
     for m in matchers {
-        match external.get(&m.name) {
+        // The tenant of what Thanos Receive has written is in the external labels only.
+        match external.get(if m.name == STORED_LABEL { BLOCK_LABEL } else { &m.name }) {
             Some(v) if m.matches(v) => {}
             Some(_) => return None,
             None => inner.push(m.clone()),

@@ -12,9 +12,9 @@ use std::cmp::Ordering;
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
+use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter, select_postings};
 use koios_chunk::{Chunk, encode};
-use koios_model::{BlockId, Labels, ReplicaSlot, SampleColumns, cooperative};
+use koios_model::{BlockId, Labels, Matcher, ReplicaSlot, SampleColumns, cooperative};
 
 use crate::error::TsdbError;
 use crate::head::HeadView;
@@ -24,6 +24,21 @@ use crate::head::series::{ChunkRule, SeriesPage, push_clipped, range_end};
 
 /// Samples per chunk when overlapping chunks of several shards are merged.
 const MERGED_SAMPLES: usize = 120;
+
+/// The series that go into one block.
+#[derive(Clone, Debug)]
+pub struct CutSeries {
+    /// Their replica slot.
+    pub slot: ReplicaSlot,
+    /// They satisfy all of these.
+    pub matchers: Vec<Matcher>,
+}
+
+impl From<ReplicaSlot> for CutSeries {
+    fn from(slot: ReplicaSlot) -> Self {
+        Self { slot, matchers: Vec::new() }
+    }
+}
 
 /// Returns the range `[mint, maxt)` to cut next from a head with samples from `head_min` to `head_max` (both
 /// inclusive): the oldest aligned range. `None` when it is too early.
@@ -45,22 +60,24 @@ pub fn next_cut_range(
     (head_max.saturating_sub(late_window_ms) >= maxt).then_some((maxt - block_range_ms, maxt))
 }
 
-/// Number of samples of `slot` in `[mint, maxt)`, counted once for each shard that has their series. It tells
+/// Number of samples of `wanted` in `[mint, maxt)`, counted once for each shard that has their series. It tells
 /// whether a block that was cut before has all samples of this range.
 ///
 /// # Errors
 /// `TsdbError::Chunk` when a chunk of the head does not decode.
 pub fn count_samples(
     views: &[Arc<HeadView>],
-    slot: ReplicaSlot,
+    wanted: impl Into<CutSeries>,
     mint: i64,
     maxt: i64,
 ) -> Result<u64, TsdbError> {
     let (mut samples, last) = (0, maxt.saturating_sub(1));
+    let CutSeries { slot, matchers } = wanted.into();
     for view in views {
-        view.for_each_series(
-            &mut |index, ordinal| {
-                let series = &index.series[ordinal];
+        let before = samples;
+        loop {
+            let done = view.for_each_matching(&matchers, &mut |index, ordinal| {
+                let series = &index.series[ordinal as usize];
                 let Some(cell) = index.cell(series.cell).filter(|_| series.slot == slot) else {
                     return Ok(());
                 };
@@ -71,14 +88,17 @@ pub fn count_samples(
                 }
                 samples += clipped.iter().filter_map(Chunk::sample_count).sum::<usize>() as u64;
                 Ok(())
-            },
-            &mut || Ok(()),
-        )?;
+            })?;
+            match done {
+                Ok(()) => break,
+                Err(_renumbered) => samples = before,
+            }
+        }
     }
     Ok(samples)
 }
 
-/// Merges the series of `slot` of all heads into one block `id` below `out_dir` that covers `[mint, maxt)`.
+/// Merges the `wanted` series of all heads into one block `id` below `out_dir` that covers `[mint, maxt)`.
 /// Returns `None` when there is no sample. Does not change the heads: truncate them once the block is served.
 ///
 /// # Errors
@@ -86,7 +106,7 @@ pub fn count_samples(
 /// are left behind.
 pub fn cut_block(
     views: &[Arc<HeadView>],
-    slot: ReplicaSlot,
+    wanted: impl Into<CutSeries>,
     mint: i64,
     maxt: i64,
     out_dir: &Path,
@@ -94,7 +114,8 @@ pub fn cut_block(
     extras: BlockMetaExtras,
 ) -> Result<Option<BlockMeta>, TsdbError> {
     let Some(last) = maxt.checked_sub(1).filter(|last| *last >= mint) else { return Ok(None) };
-    let mut shards: Vec<SortedSeries> = views.iter().map(|v| SortedSeries::new(v, slot)).collect();
+    let wanted = wanted.into();
+    let mut shards: Vec<SortedSeries> = views.iter().map(|v| SortedSeries::new(v, &wanted)).collect();
     let mut writer: Option<BlockWriter> = None;
     while let Some(labels) = shards.iter().filter_map(|s| s.current.as_ref()).min().cloned() {
         cooperative::yield_now();
@@ -160,7 +181,7 @@ struct SeriesPosition {
 }
 
 impl SortedSeries {
-    fn new(view: &HeadView, slot: ReplicaSlot) -> Self {
+    fn new(view: &HeadView, wanted: &CutSeries) -> Self {
         let mut roster = Self {
             rule: view.rule(),
             pages: Vec::new(),
@@ -173,17 +194,33 @@ impl SortedSeries {
         {
             let index = view.index.read();
             roster.pages.clone_from(&index.pages);
-            roster.pairs = index.pairs.iter().map(|p| (p.name.clone(), p.value.clone())).collect();
-            for s in index.series.iter().filter(|s| s.slot == slot && s.cell != NO_CELL) {
+            let Ok(found) = select_postings(&*index, &wanted.matchers);
+            let found = found.iter().map(|ordinal| &index.series[*ordinal as usize]);
+            for s in found.filter(|s| s.slot == wanted.slot && s.cell != NO_CELL) {
                 let pairs = index.pairs_of(s);
                 let labels = (roster.pool.len() as u32, pairs.len() as u32);
                 roster.pool.extend_from_slice(pairs);
                 roster.series.push(SeriesPosition { id: s.id, cell: s.cell, labels });
             }
+            let pair = |p: u32| (index.pairs[p as usize].name.clone(), index.pairs[p as usize].value.clone());
+            roster.pairs = roster.needed_pairs(index.pairs.len()).into_iter().map(pair).collect();
         }
         roster.sort();
         roster.load();
         roster
+    }
+
+    /// The label pairs that `pool` refers to from now on. Few series get their own numbers, so that a small block does not
+    /// cost a sort of all `count` pairs of the head.
+    fn needed_pairs(&mut self, count: usize) -> Vec<u32> {
+        if self.pool.len() >= count {
+            return (0..count as u32).collect();
+        }
+        let mut used = self.pool.clone();
+        used.sort_unstable();
+        used.dedup();
+        self.pool.iter_mut().for_each(|p| *p = used.partition_point(|other| other < p) as u32);
+        used
     }
 
     /// Sorts by labels: label sets compare pair by pair, so comparing the ranks of the pairs gives the same

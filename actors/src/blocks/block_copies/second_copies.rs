@@ -30,7 +30,8 @@ use super::sender::{BYTES_PER_SECOND, CopyStats, send_block};
 use super::{CopyOffer, CopyTarget, file_sizes};
 use crate::actix_ext::ComputePool;
 use crate::blocks::CatalogueHandle;
-use crate::blocks::block_uploader::{block_id, block_meta_extras};
+use crate::blocks::block_uploader::block_id;
+use crate::blocks::head_parts::HeadPart;
 use crate::ingest::{HeadViews, ShardRouter};
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -198,7 +199,7 @@ impl SecondCopies {
         Ok(())
     }
 
-    /// Writes a time range of the head to blocks, one for each replica slot, and copies them.
+    /// Writes a time range of the head to blocks, one for each replica slot and tenant, and copies them.
     async fn copy_head(&mut self, part: TimeRange, nodes: &Receivers<'_>) -> Result<(), String> {
         let begun = self.setup.clock.mono_ns();
         let made = {
@@ -230,16 +231,19 @@ impl SecondCopies {
         std::fs::create_dir_all(&s.out_dir).map_err(|e| format!("{}: {e}", s.out_dir.display()))?;
         let (views, end) = (s.heads.all()?, part.until.saturating_add(1));
         let mut made = Vec::new();
-        for slot in s.heads.slots() {
+        for content in HeadPart::all(&views) {
             // A later copy of the same range may have more samples, so it must have another id.
             let origin = format!("{}/copy/{}", s.node, s.clock.now_ms());
-            let id = block_id(&origin, slot, (part.from, end), 0);
+            let id = block_id(&content.origin(&origin), content.slot, (part.from, end), 0);
             let (views, dir) = (views.clone(), s.out_dir.clone());
-            let mut extras = block_meta_extras(&s.external.get(), slot);
+            let mut extras = content.extras(&s.external.get());
             if let (Some(thanos), Some(me)) = (&mut extras.thanos, s.gossip.view().local_member()) {
                 thanos.set_copied_head(&me.head_id());
             }
-            let cut = s.pool.run(move || cut_block(&views, slot, part.from, end, &dir, id, extras)).await;
+            let cut = s
+                .pool
+                .run(move || cut_block(&views, content.series(), part.from, end, &dir, id, extras))
+                .await;
             if cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?.is_some() {
                 made.push(id);
             }

@@ -8,6 +8,7 @@ use koios_rules::alert_state::Notification;
 use koios_rules::group_task::RuleHost;
 use koios_rules::status::GroupStatus;
 use koios_rules::{Rule, RuleBackend, RuleGroup};
+use koios_tenant::names::{BLOCK_LABEL, split_name, with_label};
 
 use super::args::EXPRESSION;
 use super::query::RuleStorage;
@@ -26,11 +27,13 @@ impl RuleHost for NodeRuleHost {
         Box::new(self.storage.for_group(group))
     }
 
-    fn notify(&self, rule: &Rule, alerts: Vec<Notification>) {
+    fn notify(&self, group: &RuleGroup, rule: &Rule, alerts: Vec<Notification>) {
         let escaped: String = url::form_urlencoded::byte_serialize(rule.query.as_bytes()).collect();
         let link = self.generator_url.replace(EXPRESSION, &escaped);
+        let (tenant, _) = split_name(&group.file);
         let alert = |Notification { labels, annotations, starts_at_ms, ends_at_ms }| Alert {
-            labels,
+            // Alertmanagers are shared: this keeps equal alerts of tenants apart, and lets routes choose.
+            labels: tenant.map(|tenant| with_label(&labels, BLOCK_LABEL, tenant)).unwrap_or(labels),
             annotations,
             starts_at_ms,
             ends_at_ms,

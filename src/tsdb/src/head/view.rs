@@ -54,7 +54,7 @@ impl std::fmt::Debug for HeadView {
 }
 
 /// The index was renumbered during a select, which must start again.
-pub(super) struct Renumbered;
+pub(crate) struct Renumbered;
 
 impl HeadView {
     pub(crate) fn new(opts: &ShardOptions) -> Self {
@@ -275,7 +275,7 @@ impl HeadView {
     }
 
     /// Visits the series that satisfy the matchers. Releases the index lock now and then.
-    pub(super) fn for_each_matching(
+    pub(crate) fn for_each_matching(
         &self,
         matchers: &[Matcher],
         visit: &mut dyn FnMut(&HeadIndex, u32) -> Result<(), TsdbError>,

@@ -1,0 +1,118 @@
+//! Limits the series that each tenant has in the head of this node.
+//!
+//! As in Mimir, each node that stores copies applies its share of the limit, so a known series is accepted wherever it was
+//! sent. Bound: one hash for each series of a tenant that has a limit.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use koios_chunk::Window;
+use koios_cluster::ClusterView;
+use koios_model::Matcher;
+use koios_remote::tenant_write::push_except;
+use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
+use koios_tenant::{Resource, STORED_LABEL, Tenancy};
+use tokio::sync::{Mutex, watch};
+
+use super::{HeadViews, LocalPush};
+
+/// Nodes that store a pushed series.
+const COPIES: u64 = koios_cluster::replica_placement::FACTOR_MAX as u64;
+/// After this time without a new series, all admitted ones are in the head, and it is read again to find those that have
+/// left. Nanoseconds.
+const SETTLED_NS: u64 = 10_000_000_000;
+/// The hashes of a tenant that sends nothing are freed after this time, nanoseconds.
+const IDLE_NS: u64 = 3_600_000_000_000;
+
+#[derive(Default)]
+struct KnownSeries {
+    hashes: HashSet<u64>,
+    /// `None` before the head was read.
+    changed_ns: Option<u64>,
+}
+
+/// When a tenant last sent samples, and its series.
+type TenantEntry = (u64, Arc<Mutex<KnownSeries>>);
+
+/// Writes to the shards of this node. Each batch belongs to one tenant.
+pub struct SeriesLimitedPush {
+    local: LocalPush,
+    heads: Arc<HeadViews>,
+    tenancy: Arc<Tenancy>,
+    views: watch::Receiver<Arc<ClusterView>>,
+    known: parking_lot::Mutex<HashMap<String, TenantEntry>>,
+}
+
+impl SeriesLimitedPush {
+    /// All writers of a node must share one.
+    pub fn new(
+        local: LocalPush,
+        heads: Arc<HeadViews>,
+        tenancy: Arc<Tenancy>,
+        views: watch::Receiver<Arc<ClusterView>>,
+    ) -> Self {
+        Self { local, heads, tenancy, views, known: Default::default() }
+    }
+
+    fn known(&self, mark: &str, now_ns: u64) -> Arc<Mutex<KnownSeries>> {
+        let mut all = self.known.lock();
+        if !all.contains_key(mark) {
+            all.retain(|_, (used_ns, _)| now_ns.saturating_sub(*used_ns) < IDLE_NS);
+        }
+        let (used_ns, known) = all.entry(mark.to_owned()).or_default();
+        *used_ns = now_ns;
+        known.clone()
+    }
+
+    async fn read_head(&self, mark: &str) -> Result<HashSet<u64>, String> {
+        let (views, matchers) = (self.heads.all()?, [Matcher::equal(STORED_LABEL, mark)]);
+        let read = tokio::task::spawn_blocking(move || {
+            let mut hashes = HashSet::new();
+            for view in views {
+                let (mint, maxt) = view.time_range();
+                let found = view.find(&matchers, &Window { mint, maxt, newest_at: None });
+                hashes.extend(found.copies().iter().map(|copy| copy.hash));
+            }
+            hashes
+        });
+        read.await.map_err(|e| e.to_string())
+    }
+
+    /// For each series, whether it is refused.
+    async fn refusals(&self, batch: &PushBatch, mark: &str, limit: u64) -> Result<Vec<bool>, String> {
+        let nodes = self.views.borrow().ready_members("receive").len() as u64;
+        let share = limit.saturating_mul(COPIES).div_ceil(nodes.max(COPIES)) as usize;
+        let hashes: Vec<u64> = batch.series.iter().map(|series| series.labels.hash64()).collect();
+        let now_ns = self.tenancy.clock.mono_ns();
+        let mut known = self.known(mark, now_ns).lock_owned().await;
+        let new = hashes.iter().filter(|hash| !known.hashes.contains(hash)).count();
+        let is_full = new > 0 && known.hashes.len() + new > share;
+        if known.changed_ns.is_none_or(|ns| is_full && now_ns.saturating_sub(ns) > SETTLED_NS) {
+            *known = KnownSeries { hashes: self.read_head(mark).await?, changed_ns: Some(now_ns) };
+        }
+        let is_refused = |hash: u64| {
+            if known.hashes.len() < share && known.hashes.insert(hash) {
+                known.changed_ns = Some(now_ns);
+            }
+            !known.hashes.contains(&hash)
+        };
+        Ok(hashes.into_iter().map(is_refused).collect())
+    }
+}
+
+#[async_trait::async_trait]
+impl WriteBackend for SeriesLimitedPush {
+    async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        let Some(first) = batch.series.first() else { return self.local.push(batch).await };
+        let (mark, scope) =
+            (first.labels.value(STORED_LABEL), self.tenancy.scope(first.labels.get(STORED_LABEL)));
+        let Some(limit) = scope.limit(Resource::HeadSeries) else {
+            self.known.lock().remove(mark);
+            return self.local.push(batch).await;
+        };
+        let unavailable =
+            |why| PushError::Unavailable { why, retry_after: std::time::Duration::from_secs(5) };
+        let refused = self.refusals(&batch, mark, limit.value).await.map_err(unavailable)?;
+        push_except(&self.local, batch, &refused, PushRejectReason::SeriesLimit).await
+    }
+}

@@ -1,0 +1,20 @@
+//! Tenants: whose data a request may use, and within which limits. No I/O.
+//!
+//! `names` says how stored data is marked. `tenancy` finds the tenants of a request, and `scope` restricts selects to
+//! them. `limits` and `limit_files` have what a tenant may use, `usage` what it has used.
+//!
+//! Invariant: data of the default tenant has no mark, so it is stored as without tenants. See
+//! `docs/decisions/tenants.md`.
+
+mod limit_files;
+mod limits;
+pub mod names;
+mod scope;
+mod tenancy;
+mod usage;
+
+pub use limits::{Limit, LimitTable, Resource, TenantRetention};
+pub use names::{BLOCK_LABEL, DEFAULT_TENANT, STORED_LABEL};
+pub use scope::TenantScope;
+pub use tenancy::{Tenancy, TenantAccess, TenantError, TenantGrant};
+pub use usage::{TenantUsage, UsageTable};

@@ -1,0 +1,148 @@
+//! Reads limits as Thanos Receive has them (`write:`) and as Mimir has them (`limits:`, `overrides:`).
+
+use std::collections::BTreeSet;
+
+use koios_model::duration::parse_duration;
+use koios_model::size::parse_size;
+use serde_json::Value;
+
+use crate::limits::{LimitTable, LimitValues, Resource};
+use crate::names;
+
+/// Thanos' keys, then Mimir's, then that of Koios.
+const KEYS: [(&str, Resource); 18] = [
+    ("head_series_limit", Resource::HeadSeries),
+    ("size_bytes_limit", Resource::RequestBytes),
+    ("series_limit", Resource::RequestSeries),
+    ("samples_limit", Resource::RequestSamples),
+    ("max_global_series_per_user", Resource::HeadSeries),
+    ("ingestion_rate", Resource::SampleRate),
+    ("ingestion_burst_size", Resource::SampleBurst),
+    ("max_label_names_per_series", Resource::Labels),
+    ("max_label_name_length", Resource::LabelNameBytes),
+    ("max_label_value_length", Resource::LabelValueBytes),
+    ("max_fetched_series_per_query", Resource::QuerySeries),
+    ("max_fetched_chunk_bytes_per_query", Resource::QueryBytes),
+    ("max_query_length", Resource::QueryLength),
+    ("max_total_query_length", Resource::QueryLength),
+    ("compactor_blocks_retention_period", Resource::Retention),
+    ("ruler_max_rule_groups_per_tenant", Resource::RuleGroups),
+    ("ruler_max_rules_per_rule_group", Resource::GroupRules),
+    ("max_running_queries", Resource::RunningQueries),
+];
+
+fn entries<'a>(value: &'a Value, path: &str) -> Result<Vec<(&'a String, &'a Value)>, String> {
+    match value {
+        Value::Null => Ok(Vec::new()),
+        Value::Object(map) => Ok(map.iter().filter(|(_, value)| !value.is_null()).collect()),
+        _ => Err(format!("{path} must be a mapping. Write `key: value` lines, indented below the name")),
+    }
+}
+
+fn amount(value: &Value, resource: Resource) -> Result<u64, &'static str> {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    if resource.is_duration() {
+        return parse_duration(&text).map(i64::unsigned_abs).map_err(|_| "a duration such as 30d");
+    }
+    // Helm writes large numbers as `1e+06`.
+    let number = text.replace('_', "").parse::<f64>().ok().filter(|n| *n >= 0.0).map(|n| n.ceil() as u64);
+    let is_size = matches!(resource, Resource::RequestBytes | Resource::QueryBytes);
+    number.or(parse_size(&text).ok().filter(|_| is_size)).ok_or("a number that is not negative")
+}
+
+fn read_values(
+    section: &Value,
+    path: &str,
+    values: &mut LimitValues,
+    ignored: &mut BTreeSet<String>,
+) -> Result<(), String> {
+    for (name, value) in entries(section, path)? {
+        match KEYS.iter().find(|(key, _)| key == name) {
+            Some(&(key, resource)) => {
+                let wrong = |wanted| format!("{path}.{key} is {value}. Write {wanted}, or 0 for no limit");
+                values.insert(resource, (amount(value, resource).map_err(wrong)?, key));
+            }
+            None if name == "request" => read_values(value, &format!("{path}.request"), values, ignored)?,
+            None => drop(ignored.insert(name.clone())),
+        }
+    }
+    Ok(())
+}
+
+impl LimitTable {
+    /// Adds the limits of a file. Returns the keys without effect: Mimir has hundreds.
+    ///
+    /// # Errors
+    /// The first mistake, with its place and the fix.
+    pub fn add_yaml(&mut self, text: &str) -> Result<BTreeSet<String>, String> {
+        // The parser's own limits are reached by a few hundred tenants that share an anchor.
+        let budget = serde_saphyr::budget! { max_nodes: 5_000_000, max_events: 10_000_000, max_merge_keys: 50_000, enforce_alias_anchor_ratio: false };
+        let root: Value =
+            serde_saphyr::from_str_with_options(text, serde_saphyr::options! { budget: budget })
+                .map_err(|e| e.to_string())?;
+        let top = entries(&root, "the file")?.into_iter().map(|(key, value)| (key.clone(), value));
+        let write =
+            entries(&root["write"], "write")?.into_iter().map(|(key, value)| (format!("write.{key}"), value));
+        let mut ignored = BTreeSet::new();
+        for (path, section) in write.chain(top) {
+            match path.as_str() {
+                "write" => {}
+                "limits" | "write.default" => read_values(section, &path, &mut self.defaults, &mut ignored)?,
+                "overrides" | "write.tenants" => {
+                    for (tenant, own) in entries(section, &path)? {
+                        names::check(tenant).map_err(|why| format!("{path}: {why}"))?;
+                        let values = self.tenants.entry(tenant.clone()).or_default();
+                        read_values(own, &format!("{path}.{tenant}"), values, &mut ignored)?;
+                    }
+                }
+                _ => drop(ignored.insert(path)),
+            }
+        }
+        Ok(ignored)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_thanos_and_mimir_are_read() {
+        let mut table = LimitTable::new("Ask Ann");
+        let thanos = "write:\r\n  global: {max_concurrency: 3}\r\n  default: {request: {series_limit: 9}, head_series_limit: 7}\r\n  \
+                      tenants: {a: {request: {series_limit: 0, size_bytes_limit: 1KiB}}}\r\n";
+        assert_eq!(table.add_yaml(thanos), Ok(["write.global".to_owned()].into()));
+        let mimir = "overrides:\n  b: &small {max_global_series_per_user: 1e+06, max_query_length: 0, other: true}\n  \
+                     0123: {<<: *small, ingestion_rate: 30_000, compactor_blocks_retention_period: 1w}\n  c:\n";
+        assert_eq!(table.add_yaml(mimir), Ok(["other".to_owned()].into()));
+        assert_eq!(table.add_yaml("# nothing yet\n"), Ok(BTreeSet::new()));
+        let values = |tenant| Vec::from_iter(table.of(tenant).values().map(|limit| limit.value));
+        assert_eq!((values("a"), values("c")), (vec![7, 1024], vec![7, 9]));
+        assert_eq!(values("0123"), [1_000_000, 30_000, 300_000, 9, 604_800_000]);
+        assert_eq!(
+            table.of("c")[&Resource::HeadSeries].to_string(),
+            "tenant \"c\" exceeds its limit of 7 series in the head (head_series_limit). Ask Ann"
+        );
+    }
+
+    #[test]
+    fn a_mistake_is_named_with_its_place() {
+        for (text, place) in [
+            ("overrides: {a: {ingestion_rate: -1}}", "overrides.a.ingestion_rate is -1"),
+            ("limits: {compactor_blocks_retention_period: 30}", "such as 30d"),
+            ("write: {tenants: [a]}", "write.tenants must be a mapping"),
+            ("overrides: {a/b: {}}", "not a valid tenant"),
+        ] {
+            let error = LimitTable::default().add_yaml(text).unwrap_err();
+            assert!(error.contains(place), "{error}");
+        }
+    }
+
+    #[test]
+    fn thousands_of_tenants_may_share_an_anchor() {
+        let others: String = (0..2000).map(|n| format!("  t{n}: {{<<: *a}}\n")).collect();
+        let mut table = LimitTable::default();
+        table.add_yaml(&format!("overrides:\n  a: &a {{head_series_limit: 5}}\n{others}")).unwrap();
+        assert_eq!(table.of("t1999")[&Resource::HeadSeries].value, 5);
+    }
+}

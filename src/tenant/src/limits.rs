@@ -1,0 +1,166 @@
+//! What each tenant may use, and the text of a refusal.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use koios_model::duration::format_duration;
+
+/// What a limit applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Resource {
+    /// Series in the heads of the cluster, without copies.
+    HeadSeries,
+    /// Samples that the cluster receives each second.
+    SampleRate,
+    /// Samples that may come at once after a pause.
+    SampleBurst,
+    /// Size of a write request after decompression.
+    RequestBytes,
+    /// Series of a write request.
+    RequestSeries,
+    /// Samples of a write request.
+    RequestSamples,
+    /// Labels of a series.
+    Labels,
+    /// Length of a label name.
+    LabelNameBytes,
+    /// Length of a label value.
+    LabelValueBytes,
+    /// Series that a selector returns.
+    QuerySeries,
+    /// Size of the chunks that a selector fetches.
+    QueryBytes,
+    /// From the start to the end of a range query, milliseconds.
+    QueryLength,
+    /// Queries that run on one node.
+    RunningQueries,
+    /// Age at which blocks are deleted, milliseconds.
+    Retention,
+    /// Stored rule groups.
+    RuleGroups,
+    /// Rules of a stored group.
+    GroupRules,
+}
+
+impl Resource {
+    pub(crate) fn is_duration(self) -> bool {
+        matches!(self, Self::QueryLength | Self::Retention)
+    }
+
+    fn unit(self) -> &'static str {
+        match self {
+            Self::HeadSeries => "series in the head",
+            Self::SampleRate => "samples a second",
+            Self::SampleBurst => "samples at once",
+            Self::RequestBytes => "bytes in a request",
+            Self::RequestSeries => "series in a request",
+            Self::RequestSamples => "samples in a request",
+            Self::Labels => "labels on a series",
+            Self::LabelNameBytes => "bytes in a label name",
+            Self::LabelValueBytes => "bytes in a label value",
+            Self::QuerySeries => "series for a selector",
+            Self::QueryBytes => "fetched bytes for a selector",
+            Self::QueryLength => "for the range of a query",
+            Self::RunningQueries => "running queries",
+            Self::Retention => "of data",
+            Self::RuleGroups => "rule groups",
+            Self::GroupRules => "rules in a group",
+        }
+    }
+}
+
+/// One limit of one tenant. It is displayed as the refusal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Limit {
+    /// The greatest amount that is allowed. Never 0.
+    pub value: u64,
+    /// Its name in the file that has set it.
+    pub key: &'static str,
+    resource: Resource,
+    tenant: Arc<str>,
+    help: Arc<str>,
+}
+
+impl Limit {
+    /// In base units: seconds for durations.
+    pub fn base_value(&self) -> f64 {
+        self.value as f64 / if self.resource.is_duration() { 1000.0 } else { 1.0 }
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { value, key, resource, tenant, help } = self;
+        let value = if resource.is_duration() { format_duration(*value as i64) } else { value.to_string() };
+        write!(f, "tenant {tenant:?} exceeds its limit of {value} {} ({key}). {help}", resource.unit())
+    }
+}
+
+/// Values with the names that a file has for them. 0 is no limit.
+pub(crate) type LimitValues = BTreeMap<Resource, (u64, &'static str)>;
+
+/// Mimir's default for `ingestion_burst_size`.
+const BURST_MIN: u64 = 200_000;
+/// A higher rate gets a burst of this many seconds.
+const BURST_SECONDS: u64 = 10;
+
+/// The limits of all tenants.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LimitTable {
+    pub(crate) defaults: LimitValues,
+    pub(crate) tenants: BTreeMap<String, LimitValues>,
+    /// How to ask for more.
+    pub(crate) help: Arc<str>,
+}
+
+impl LimitTable {
+    /// No limits yet. Refusals will end with `help`.
+    pub fn new(help: &str) -> Self {
+        Self { help: help.into(), ..Self::default() }
+    }
+
+    /// The limits of a tenant, and the defaults where it has none.
+    pub fn of(&self, tenant: &str) -> BTreeMap<Resource, Limit> {
+        let mut values = self.defaults.clone();
+        values.extend(self.tenants.get(tenant).into_iter().flatten());
+        values.retain(|_, (value, _)| *value > 0);
+        if let Some(&(rate, _)) = values.get(&Resource::SampleRate) {
+            let burst = BURST_MIN.max(rate.saturating_mul(BURST_SECONDS));
+            values.entry(Resource::SampleBurst).or_insert((burst, "ingestion_burst_size"));
+        }
+        let tenant: Arc<str> = tenant.into();
+        let limit = |(resource, (value, key))| {
+            (resource, Limit { value, key, resource, tenant: tenant.clone(), help: self.help.clone() })
+        };
+        values.into_iter().map(limit).collect()
+    }
+
+    /// The tenants that have limits of their own.
+    pub fn tenants(&self) -> impl Iterator<Item = &String> {
+        self.tenants.keys()
+    }
+
+    /// Whether some tenant has such a limit.
+    pub fn has(&self, resource: Resource) -> bool {
+        self.tenants
+            .values()
+            .chain([&self.defaults])
+            .any(|values| values.get(&resource).is_some_and(|v| v.0 > 0))
+    }
+}
+
+/// The retention of each tenant as it is now. The default keeps everything.
+#[derive(Clone, Debug, Default)]
+pub struct TenantRetention {
+    pub(crate) default_tenant: String,
+    pub(crate) limits: koios_model::Reloadable<Arc<LimitTable>>,
+}
+
+impl TenantRetention {
+    /// Whether a block that ended `age_ms` ago is to be deleted. `None` is the default tenant.
+    pub fn has_expired(&self, tenant: Option<&str>, age_ms: i64) -> bool {
+        let limits = self.limits.get().of(tenant.unwrap_or(&self.default_tenant));
+        limits.get(&Resource::Retention).is_some_and(|limit| age_ms > limit.value as i64)
+    }
+}

@@ -1,0 +1,97 @@
+//! Names of tenants, and how series, blocks and other stored things are marked with them.
+
+use koios_model::{Labels, LabelsBuilder, Matcher};
+
+/// Holds the tenant of a stored series. Clients can neither set nor see it.
+pub const STORED_LABEL: &str = "__koios_tenant__";
+/// The external label of a tenant's blocks, as in Thanos.
+pub const BLOCK_LABEL: &str = "tenant_id";
+/// Shows the tenant in a query over several, as in Mimir.
+pub const FEDERATION_LABEL: &str = "__tenant_id__";
+/// The usual name of the default tenant, as in Thanos.
+pub const DEFAULT_TENANT: &str = "default-tenant";
+/// As in Mimir.
+const NAME_BYTES_MAX: usize = 150;
+
+/// Checks the name of a tenant.
+///
+/// # Errors
+/// Which names are valid.
+pub fn check(name: &str) -> Result<(), String> {
+    let is_plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
+    if is_plain && name.len() <= NAME_BYTES_MAX && !["", ".", ".."].contains(&name) && !name.starts_with("__")
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "{:?} is not a valid tenant. Use 1 to {NAME_BYTES_MAX} letters, digits, `_`, `.` and `-`; not `.` or `..`, and \
+         no `__` at the start",
+        &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
+    ))
+}
+
+/// Sets a label. `value` must not be empty.
+pub fn with_label(labels: &Labels, name: &str, value: &str) -> Labels {
+    let (before, after) =
+        (labels.iter().take_while(|l| l.0 < name), labels.iter().skip_while(|l| l.0 <= name));
+    Labels::from_sorted(before.chain([(name, value)]).chain(after))
+}
+
+/// The labels with which a series from outside is stored. `None` is the default tenant. A `STORED_LABEL` that it brings
+/// is renamed, like a scraped label that collides with one of the target.
+pub fn stored_labels(mut labels: Labels, tenant: Option<&str>) -> Labels {
+    if let Some(value) = labels.get(STORED_LABEL) {
+        let exported = format!("exported_{STORED_LABEL}");
+        labels = LabelsBuilder::from_labels(&labels).del(STORED_LABEL).set(&exported, value).build();
+    }
+    match tenant {
+        Some(tenant) => with_label(&labels, STORED_LABEL, tenant),
+        None => labels,
+    }
+}
+
+/// The name with which a metric family or a namespace of rules is stored. `None` is the default tenant.
+pub fn stored_name(name: &str, tenant: Option<&str>) -> String {
+    match tenant {
+        None if !name.starts_with(STORED_LABEL) => name.to_owned(),
+        _ => format!("{STORED_LABEL}:{}:{name}", tenant.unwrap_or_default()),
+    }
+}
+
+/// The tenant and the name that `stored_name` was given.
+pub fn split_name(stored: &str) -> (Option<&str>, &str) {
+    let parts = stored.strip_prefix(STORED_LABEL).and_then(|rest| rest.strip_prefix(':')?.split_once(':'));
+    parts.map_or((None, stored), |(tenant, name)| (Some(tenant).filter(|t| !t.is_empty()), name))
+}
+
+/// Whether a select with these matchers may read data with this value of `STORED_LABEL` or `BLOCK_LABEL`.
+pub fn selects_tenant(matchers: &[Matcher], tenant: &str) -> bool {
+    matchers.iter().all(|m| m.name != STORED_LABEL || m.matches(tenant))
+}
+
+/// The same condition on another label.
+pub fn renamed(matcher: &Matcher, name: &str) -> Matcher {
+    let mut renamed = matcher.clone();
+    name.clone_into(&mut renamed.name);
+    renamed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_or_label_changes_the_owner() {
+        for tenant in [None, Some("a")] {
+            for name in ["up", "", ":b:up", "__koios_tenant__:b:up", "__koios_tenant__::up"] {
+                assert_eq!(split_name(&stored_name(name, tenant)), (tenant, name));
+            }
+            let stored = stored_labels(Labels::from_pairs([("A", "1"), (STORED_LABEL, "b")]), tenant);
+            assert_eq!((stored.get(STORED_LABEL), stored.value("exported___koios_tenant__")), (tenant, "b"));
+        }
+        for name in ["", "..", "../a", "a:b", "a|b", "a b", "a\0", "__a", &"ä".repeat(99), &"a".repeat(151)]
+        {
+            assert!(check(name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The tenants of a node, and which of them a request may use, by its principal and its headers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use koios_model::{Clock, Reloadable};
+use parking_lot::Mutex;
+
+use crate::limits::{LimitTable, TenantRetention};
+use crate::names::{self, BLOCK_LABEL, FEDERATION_LABEL};
+use crate::scope::TenantScope;
+use crate::usage::UsageTable;
+
+/// Most tenants in a header.
+const NAMED_MAX: usize = 200;
+const THANOS_HEADER: &str = "thanos-tenant";
+const MIMIR_HEADER: &str = "x-scope-orgid";
+
+/// What a principal may do with tenants.
+#[derive(Clone, Copy, Debug)]
+pub struct TenantGrant<'a> {
+    /// The first one is used without a header. None means the default tenant.
+    pub tenants: &'a [String],
+    /// Whether it may name any tenant.
+    pub is_trusted: bool,
+    /// Whether it has the role `admin`.
+    pub is_admin: bool,
+}
+
+/// The tenants of one request.
+#[derive(Clone, Debug)]
+pub struct TenantAccess {
+    /// Whose data it uses.
+    pub scope: TenantScope,
+    /// Whether it may also use what concerns the whole cluster, and so all tenants.
+    pub is_operator: bool,
+}
+
+/// Why a request has no tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TenantError {
+    /// Its headers or its principal have an invalid name.
+    Invalid(String),
+    /// It names a tenant that its principal may not use.
+    Denied(String),
+}
+
+/// The tenants of a node that has them.
+pub struct Tenancy {
+    /// Has the scraped data, and that from before tenants were turned on.
+    pub default_tenant: String,
+    /// Headers that name tenants, beside those of Thanos and Mimir. In lower case.
+    pub headers: Vec<String>,
+    /// As the files were last read.
+    pub limits: Reloadable<Arc<LimitTable>>,
+    /// Locked once or twice for each request.
+    pub usage: Mutex<UsageTable>,
+    /// For rates.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// Returns all values of a header.
+type Headers<'a> = &'a dyn Fn(&str) -> Vec<String>;
+
+impl Tenancy {
+    /// One tenant with its limits. `None` is the default tenant.
+    pub fn scope(&self, tenant: Option<&str>) -> TenantScope {
+        self.scope_of(Some([tenant.unwrap_or(&self.default_tenant).to_owned()].into()), None)
+    }
+
+    fn scope_of(&self, names: Option<BTreeSet<String>>, shown: Option<&'static str>) -> TenantScope {
+        let (table, mut scope) = (self.limits.get(), TenantScope::new("", &self.default_tenant));
+        for (resource, limit) in names.iter().flatten().flat_map(|name| table.of(name)) {
+            if scope.limit(resource).is_none_or(|lowest| limit.value < lowest.value) {
+                scope.limits.insert(resource, limit);
+            }
+        }
+        (scope.names, scope.shown) = (names, shown);
+        scope
+    }
+
+    /// Follows the limits when they are reloaded.
+    pub fn retention(&self) -> TenantRetention {
+        TenantRetention { default_tenant: self.default_tenant.clone(), limits: self.limits.clone() }
+    }
+
+    /// The tenants of an HTTP request.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn of_http(&self, grant: TenantGrant<'_>, headers: Headers<'_>) -> Result<TenantAccess, TenantError> {
+        let (own, named) = self.own_and_named(&grant, headers)?;
+        let is_operator = named.is_none() && grant.is_operator();
+        let names = named.unwrap_or_else(|| own.iter().take(1).cloned().collect());
+        let shown = (names.len() > 1).then_some(FEDERATION_LABEL);
+        Ok(TenantAccess { scope: self.scope_of(Some(names), shown), is_operator })
+    }
+
+    /// The tenants of a request to Thanos' APIs. As from Thanos Receive, series have `tenant_id`. Without a header they
+    /// are those of all tenants that the principal may use.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn of_grpc(&self, grant: TenantGrant<'_>, headers: Headers<'_>) -> Result<TenantAccess, TenantError> {
+        // A Thanos Querier sends the default tenant when its client has named none.
+        let is_default = |value: &String| *value == self.default_tenant || value == names::DEFAULT_TENANT;
+        let chosen = |name: &str| {
+            headers(name).into_iter().filter(|value| name != THANOS_HEADER || !is_default(value)).collect()
+        };
+        let (own, named) = self.own_and_named(&grant, &chosen)?;
+        let is_operator = named.is_none() && grant.is_operator();
+        let names =
+            named.or_else(|| (!(is_operator && grant.is_trusted)).then(|| own.iter().cloned().collect()));
+        Ok(TenantAccess { scope: self.scope_of(names, Some(BLOCK_LABEL)), is_operator })
+    }
+
+    /// The tenants of the principal, and those that the headers name.
+    fn own_and_named<'a>(
+        &'a self,
+        grant: &TenantGrant<'a>,
+        headers: Headers<'_>,
+    ) -> Result<(&'a [String], Option<BTreeSet<String>>), TenantError> {
+        let own =
+            if grant.tenants.is_empty() { std::slice::from_ref(&self.default_tenant) } else { grant.tenants };
+        let all = self.headers.iter().map(String::as_str).chain([THANOS_HEADER, MIMIR_HEADER]);
+        let split = |value: String| value.split('|').map(|name| name.trim().to_owned()).collect();
+        // An empty value is invalid too: a proxy that has lost the name must not make its client an operator.
+        let mut values: BTreeSet<BTreeSet<String>> = all.flat_map(headers).map(split).collect();
+        let named = values.pop_first();
+        if !values.is_empty() {
+            return Err(TenantError::Invalid(
+                "the headers name different tenants. Send only one of them".into(),
+            ));
+        }
+        if named.as_ref().is_some_and(|names| names.len() > NAMED_MAX) {
+            return Err(TenantError::Invalid(format!(
+                "the header names more than {NAMED_MAX} tenants. Name fewer"
+            )));
+        }
+        named
+            .iter()
+            .flatten()
+            .chain(own)
+            .try_for_each(|name| names::check(name))
+            .map_err(TenantError::Invalid)?;
+        if !grant.is_trusted && named.iter().flatten().any(|name| !own.contains(name)) {
+            return Err(TenantError::Denied(format!(
+                "the header names a tenant that these credentials may not use. They may use {}; see `tenants` and \
+                 `trust_tenant_header` in koios.security.access",
+                own.join(", ")
+            )));
+        }
+        Ok((own, named))
+    }
+}
+
+impl TenantGrant<'_> {
+    fn is_operator(&self) -> bool {
+        self.tenants.is_empty() && (self.is_trusted || self.is_admin)
+    }
+
+    /// Checks a request to a node without tenants, where it would see all data.
+    ///
+    /// # Errors
+    /// `Denied` if the principal is limited to tenants.
+    pub fn check_without_tenants(&self) -> Result<(), TenantError> {
+        let why = "these credentials are limited to tenants, and this node has none. Start all nodes with --tenants.enabled";
+        if self.tenants.is_empty() { Ok(()) } else { Err(TenantError::Denied(why.to_owned())) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn principal_and_headers_decide_the_tenants() {
+        let tenancy = Tenancy {
+            default_tenant: "d".into(),
+            headers: vec!["team".into()],
+            limits: Reloadable::default(),
+            usage: UsageTable::new(1).into(),
+            clock: koios_model::SystemClock::shared(),
+        };
+        let reader = TenantGrant { tenants: &[], is_trusted: false, is_admin: false };
+        let (gateway, admin) =
+            (TenantGrant { is_trusted: true, ..reader }, TenantGrant { is_admin: true, ..reader });
+        let member = TenantGrant { tenants: &["b".into(), "a".into()], ..admin };
+        for (grant, sent, http_and_grpc) in [
+            (reader, "", ["d", "d"]),
+            (reader, "team=a", ["denied"; 2]),
+            (admin, "", ["d operator"; 2]),
+            (gateway, "", ["d operator", "* operator"]),
+            (gateway, "thanos-tenant=d", ["d", "* operator"]),
+            (gateway, "x-scope-orgid=d", ["d", "d"]),
+            (gateway, "team=c|a x-scope-orgid=a|c|a", ["a|c"; 2]),
+            (gateway, "thanos-tenant=a x-scope-orgid=b", ["invalid"; 2]),
+            (gateway, "team=a team=b", ["invalid"; 2]),
+            (gateway, "team=", ["invalid"; 2]),
+            (member, "", ["b", "a|b"]),
+            (member, "team=a|d", ["denied"; 2]),
+        ] {
+            let headers = |name: &str| {
+                sent.split(' ')
+                    .filter_map(|h| h.strip_prefix(name)?.strip_prefix('='))
+                    .map(str::to_owned)
+                    .collect()
+            };
+            let shown =
+                [tenancy.of_http(grant, &headers), tenancy.of_grpc(grant, &headers)].map(
+                    |found| match found {
+                        Ok(access) => {
+                            format!("{}{}", access.scope, if access.is_operator { " operator" } else { "" })
+                        }
+                        Err(TenantError::Denied(_)) => "denied".into(),
+                        Err(TenantError::Invalid(_)) => "invalid".into(),
+                    },
+                );
+            assert_eq!(shown, http_and_grpc, "{grant:?} {sent}");
+        }
+    }
+}
