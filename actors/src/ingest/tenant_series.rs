@@ -113,6 +113,6 @@ impl WriteBackend for SeriesLimitedPush {
         let unavailable =
             |why| PushError::Unavailable { why, retry_after: std::time::Duration::from_secs(5) };
         let refused = self.refusals(&batch, mark, limit.value).await.map_err(unavailable)?;
-        push_except(&self.local, batch, &refused, PushRejectReason::SeriesLimit).await
+        push_except(&self.local, batch, &refused, PushRejectReason::TenantSeriesLimit).await
     }
 }

@@ -74,6 +74,7 @@ mod start_timestamps;
 mod stopping;
 mod store_api;
 mod store_api_faults;
+mod tenants;
 mod thanos_bucket;
 mod tidy;
 mod troubles;

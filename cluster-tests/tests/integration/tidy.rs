@@ -10,7 +10,7 @@ const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Level of each crate, and the crates on its own level that it may use.
-const LEVELS: [(&str, u8, &[&str]); 29] = [
+const LEVELS: [(&str, u8, &[&str]); 30] = [
     ("model", 0, &[]),
     ("config", 0, &["model"]),
     ("telemetry", 0, &["model"]),

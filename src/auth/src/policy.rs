@@ -11,7 +11,7 @@ use koios_tls::Certificate;
 use crate::authenticator::Refusal;
 use crate::file_value::FileValue;
 use crate::oidc::{Oidc, claim_values};
-use crate::principal::{Principal, Role};
+use crate::principal::Principal;
 
 /// Tokens are checked fast, so short ones could be guessed.
 const TOKEN_CHARS_MIN: usize = 16;
@@ -96,8 +96,8 @@ impl AccessPolicy {
             self.find("", |c| matches!(c, Credential::OidcClaims(all) if all.iter().all(has)));
         if let Some(name) = oidc.config.tenants_claim.as_ref().filter(|_| !principal.name.is_empty()) {
             claim_values(&claims, name).iter().for_each(|tenant| principal.add_tenant(tenant));
-            // No tenants would stand for the default tenant.
-            if principal.tenants.is_empty() && !principal.has(Role::Admin) && !principal.trust_tenant_header {
+            // No tenants would stand for the default tenant, and make the admin of one tenant an operator.
+            if principal.tenants.is_empty() && !principal.trust_tenant_header {
                 return Err(Refusal::Unauthenticated("the token names no tenant"));
             }
         }

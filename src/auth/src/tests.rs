@@ -107,6 +107,7 @@ async fn tokens_of_an_identity_provider_are_checked_and_its_keys_are_followed() 
     for (name, value) in [
         ("iss", json!("x")),
         ("aud", json!("x")),
+        ("org", Value::Null),
         ("exp", json!(900)),
         ("exp", Value::Null),
         ("nbf", json!(1100)),

@@ -46,7 +46,14 @@ pub(crate) fn matrix(output: &QueryOutput) -> &[MatrixSeries] {
 impl<'a> Execution<'a> {
     pub fn new(frontend: &'a Frontend, query: &'a PreparedQuery, running: &'a RunningQuery) -> Self {
         let (steps, setup) = (Steps::of(&query.params), frontend.querier.setup(running.trace.clone()));
-        let limits = CostLimits::of_tenant(&frontend.settings.limits, &running.caller.tenant);
+        let mut limits = CostLimits::of_tenant(&frontend.settings.limits, &running.caller.tenant);
+        let of_tenant = query
+            .request
+            .terms
+            .tenants
+            .as_ref()
+            .and_then(|scope| scope.limit(koios_tenant::Resource::RunningQueries));
+        limits.concurrency = of_tenant.map(|limit| limit.value).or(limits.concurrency);
         let mut work = QueryWork::default();
         work.cache.steps = steps.count();
         Self {

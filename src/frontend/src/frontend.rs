@@ -139,7 +139,9 @@ impl Frontend {
         file: &str,
         group: &str,
     ) -> Result<QueryResponse, QueryError> {
-        let caller = Caller { rule_file: file.to_owned(), rule_group: group.to_owned(), ..Caller::default() };
+        let tenant = request.terms.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
+        let caller =
+            Caller { tenant, rule_file: file.to_owned(), rule_group: group.to_owned(), ..Caller::default() };
         Ok(self.answer(&self.querier.prepare(request)?, QueryKind::Rule, caller).await?.response)
     }
 

@@ -14,12 +14,15 @@ use koios_query::Querier;
 use koios_query::coordinator::endpoints;
 use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
+use koios_tenant::{TenantAccess, TenantScope};
 use serde_json::{Map, Value, json};
 
 use crate::api::{metadata, query_exemplars, targets, unscraped};
 use crate::api_state::NodeApi;
+use crate::codec::params::Params;
 use crate::rule_api::GroupDetail;
 use crate::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
+use crate::tenants::visible;
 
 /// Timeout of a request to an external endpoint.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -35,9 +38,20 @@ pub struct ClusterApiResources {
     pub node: Arc<dyn NodeApi>,
     /// Name of this node.
     pub me: String,
+    /// Whose rules, metadata and exemplars are shown; `None` if the node has no tenants.
+    pub access: Option<TenantAccess>,
 }
 
 impl ClusterApiResources {
+    /// The same for the tenants of a request.
+    pub(crate) fn for_request(self, params: &Params) -> Self {
+        Self { access: params.access().cloned().or(self.access), ..self }
+    }
+
+    fn tenants(&self) -> Option<&TenantScope> {
+        self.access.as_ref().map(|access| &access.scope)
+    }
+
     /// Reports of all nodes with the node names, this node first. If a node does not report, a warning names
     /// it.
     pub async fn reports(&self, kind: &str) -> (Vec<(String, Value)>, Vec<String>) {
@@ -57,6 +71,10 @@ impl ClusterApiResources {
 
     /// Responses of the external endpoints, one entry per endpoint.
     pub async fn endpoint_resources(&self, ask: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
+        // Thanos does not keep these apart by tenant.
+        if self.access.as_ref().is_some_and(|access| !access.is_operator) {
+            return WithWarnings { found: Vec::new(), warnings: Vec::new() };
+        }
         endpoints::api_resource(&self.querier.coordinator().endpoints, ask, via, PATIENCE).await
     }
 
@@ -69,7 +87,11 @@ impl ClusterApiResources {
     ) -> WithWarnings<Value> {
         let ((reports, mut warnings), outside) =
             futures::future::join(self.reports(kind), self.endpoint_resources(ask, via)).await;
-        let found = reports.into_iter().map(|(_, v)| v).chain(outside.found).collect();
+        let shown = |(_, report)| match self.tenants() {
+            Some(scope) => visible::report(scope, ask, report),
+            None => vec![report],
+        };
+        let found = reports.into_iter().flat_map(shown).chain(outside.found).collect();
         warnings.extend(outside.warnings);
         WithWarnings { found, warnings }
     }
@@ -88,6 +110,9 @@ impl ClusterApiResources {
         let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(ask.clone()));
         let (mut own, mut outside) =
             futures::future::join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
+        if let Some(scope) = self.tenants() {
+            visible::retain_groups(scope, &mut own.groups);
+        }
         if is_external {
             add_external_labels(&mut own.groups, &own.external_labels);
         }
@@ -162,14 +187,18 @@ impl ClusterApiResources {
             ApiResourceRequest::Metadata(r) => {
                 let limit = usize::try_from(r.limit).unwrap_or(metadata::FAMILIES_MAX);
                 let metric = Some(&r.metric).filter(|m| !m.is_empty());
-                let kind =
-                    metadata::report(metric.map(String::as_str), limit, metadata::METADATA_PER_FAMILY_MAX);
+                let kind = metadata::report(
+                    metric.map(String::as_str),
+                    limit,
+                    metadata::METADATA_PER_FAMILY_MAX,
+                    self.tenants(),
+                );
                 let told = self.fetch_all(&kind, &ask, &via).await;
                 one(metadata::merge(&told.found, limit, metadata::METADATA_PER_FAMILY_MAX), told.warnings)
             }
             ApiResourceRequest::Exemplars(r) => {
                 let expr = koios_promql::parse(&r.query).map_err(|e| e.to_string())?;
-                let kind = query_exemplars::report(&expr, r.start, r.end);
+                let kind = query_exemplars::report(&expr, r.start, r.end, self.tenants());
                 let told = self.fetch_all(&kind, &ask, &via).await;
                 one(query_exemplars::merge(&told.found), told.warnings)
             }

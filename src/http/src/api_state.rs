@@ -185,6 +185,10 @@ impl ApiState {
             querier: self.querier.clone(),
             node: self.node.clone(),
             me: self.facts.node.clone(),
+            access: self
+                .querier
+                .tenants_or_default(None)
+                .map(|scope| koios_tenant::TenantAccess { scope, is_operator: true }),
         }
     }
 

@@ -21,6 +21,7 @@ pub mod route_prefix;
 pub mod routes;
 pub mod rule_api;
 pub mod rule_groups;
+pub mod tenants;
 
 pub use api::remote_read::READS_MAX;
 pub use api_state::{ApiState, NodeApi, NodeInfo, Readiness};

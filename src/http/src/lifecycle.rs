@@ -1,9 +1,10 @@
 //! Management endpoints: `/-/healthy`, `/-/ready`, `/-/reload`, `/metrics`.
 
 use actix_web::http::header::ContentType;
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 
 use crate::api_state::{ApiState, Readiness};
+use crate::tenants::{self, visible};
 
 /// `/-/healthy`: always 200.
 pub async fn healthy() -> HttpResponse {
@@ -56,7 +57,11 @@ pub async fn only_post() -> HttpResponse {
         .body("Only POST or PUT requests allowed")
 }
 
-/// `/metrics`: the metrics of this node.
-pub async fn metrics(state: web::Data<ApiState>) -> HttpResponse {
-    HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(state.node.metrics())
+/// `/metrics`: the metrics of this node. The default tenant has all scraped data; the others get only their own.
+pub async fn metrics(state: web::Data<ApiState>, request: HttpRequest) -> HttpResponse {
+    let all = state.node.metrics();
+    let own = tenants::scope(&request)
+        .filter(|scope| !scope.is_default())
+        .map(|scope| visible::metrics(&scope, &all));
+    HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(own.unwrap_or(all))
 }

@@ -214,10 +214,14 @@ async fn around_api(
     let headers = response.headers_mut();
     headers.append(header::VARY, HeaderValue::from_static("Origin"));
     if let Some(origin) = origin {
+        let allowed = match state.as_ref().and_then(|s| s.querier.tenancy()) {
+            Some(_) => "Accept, Authorization, Content-Type, Origin, THANOS-TENANT, X-Scope-OrgID",
+            None => "Accept, Authorization, Content-Type, Origin",
+        };
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         for (name, value) in [
             (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, OPTIONS"),
-            (header::ACCESS_CONTROL_ALLOW_HEADERS, "Accept, Authorization, Content-Type, Origin"),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, allowed),
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, "Date"),
         ] {
             headers.insert(name, HeaderValue::from_static(value));

@@ -185,6 +185,8 @@ pub struct RunArgs {
     pub no_query_partial_response: bool,
     #[command(flatten)]
     pub frontend: crate::query_frontend::FrontendArgs,
+    #[command(flatten)]
+    pub tenants: crate::tenants::TenantArgs,
     /// gRPC address of a Thanos component or another Koios cluster to query too: HOST:PORT or dns+HOST:PORT. Repeatable.
     #[arg(long = "endpoint", alias = "store", value_name = "ADDRESS")]
     pub endpoint: Vec<String>,

@@ -71,6 +71,7 @@ pub fn http(
         let app = App::new()
             .app_data(AllowedOrigins(origins.clone()))
             .app_data(web::Data::from(security.clone()))
+            .wrap(from_fn(koios_http::tenants::separate_tenants))
             .wrap(from_fn(authorize))
             .wrap(from_fn(move |request, next| strip_prefix(prefix.clone(), request, next)))
             .wrap(from_fn(authenticate))

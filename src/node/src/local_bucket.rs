@@ -129,7 +129,10 @@ impl BlockComponents {
             pool: self.runtime.pool.clone(),
             clock: self.runtime.clock.clone(),
             memory: self.runtime.memory.clone(),
-            policy: local_policy(&settings.config, settings.retention.time_ms),
+            policy: CompactionPolicy {
+                tenant_retention: settings.tenant_retention(),
+                ..local_policy(&settings.config, settings.retention.time_ms)
+            },
             retention: self.retention.clone(),
             other_bytes: Arc::new(move || dir_bytes(&logs)),
             keep: Duration::from_millis(settings.query_timeout_ms) + KEEP_MARGIN.min(block),

@@ -68,6 +68,7 @@ mod start;
 mod static_peers;
 mod storage_metrics;
 mod tagged_stream;
+mod tenants;
 mod tool_client;
 mod tsdb_status;
 mod tsdb_tool;

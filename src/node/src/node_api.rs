@@ -68,6 +68,7 @@ impl NodeApiHandler {
 
     /// Applies the part of a configuration that belongs to the cluster.
     async fn apply_shared(&self, config: &Config) -> Result<(), String> {
+        self.args.tenants.check(config)?;
         self.components.cluster.security.apply(config);
         self.components.notifier.apply(crate::alerting::notifier_config(&self.args, config)?);
         self.apply_jobs(jobs::configured(config)).await?;
@@ -125,6 +126,10 @@ impl NodeApiHandler {
         if settings.config.file.is_some() {
             *self.config_yaml.write() = settings.config.redacted_yaml();
             self.features.apply_float_encoding(&settings.config);
+        }
+        if let Some((running, read)) = self.components.ingest.tenancy.as_ref().zip(settings.tenancy.as_ref())
+        {
+            running.limits.set(read.limits.get());
         }
         self.configuration.read_again(&settings.configuration, self.clock.now_ms());
         unsupported_config::unsupported_settings(&settings.config)

@@ -24,6 +24,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, format};
 use koios_query::NodeReports;
 use koios_store::BlockPool;
+use koios_tenant::names::split_name;
 use serde_json::{Map, Value, json};
 
 use crate::admin_actions::AdminActions;
@@ -89,6 +90,9 @@ impl NodeReports for LocalReports {
         }
         if crate::security::status::REPORTS.contains(&kind) {
             return self.admin.components.cluster.security.report(kind);
+        }
+        if kind == crate::tenants::REPORT {
+            return crate::tenants::report(self.admin.components.ingest.tenancy.as_ref()?);
         }
         if kind == "jobs" {
             return serde_json::to_string(&*self.leading.jobs.load_full()).ok();
@@ -188,8 +192,18 @@ impl LocalReports {
         let limit = ask["limit"].as_u64()? as usize;
         let per_metric = ask["per_metric"].as_u64()? as usize;
         let metric = ask["metric"].as_str();
-        let mut all = self.target_registry.metadata(metric, limit, per_metric);
-        for (name, said) in self.heads.metadata(metric).ok()? {
+        let marks = ask["tenants"].as_array();
+        let has_tenant = |mark: Option<&str>| marks.is_none_or(|all| all.iter().any(|m| m.as_str() == mark));
+        let mut all = if has_tenant(None) {
+            self.target_registry.metadata(metric, limit, per_metric)
+        } else {
+            Default::default()
+        };
+        for (name, said) in self.heads.metadata(metric.filter(|_| marks.is_none())).ok()? {
+            let (mark, family) = split_name(&name);
+            if !has_tenant(mark) || metric.is_some_and(|metric| metric != family) {
+                continue;
+            }
             if let Some(have) = all.get_mut(&name) {
                 if have.len() < per_metric {
                     have.insert(said);

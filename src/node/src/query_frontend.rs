@@ -76,7 +76,7 @@ pub struct FrontendArgs {
         value_name = "HEADER"
     )]
     user_header: String,
-    /// Header that names the tenant for limits, queue and cache. Tenants see the same data.
+    /// Header that names the tenant for limits, queue and cache. Only --tenants.enabled keeps data apart.
     #[arg(long = "query-frontend.tenant-header", default_value = "THANOS-TENANT", value_name = "HEADER")]
     frontend_tenant_header: String,
     /// Header that is looked at before that one. Repeatable.
@@ -105,6 +105,11 @@ fn go_duration(text: &str) -> Result<i64, String> {
 }
 
 impl FrontendArgs {
+    /// The headers that name the tenant.
+    pub fn tenant_headers(&self) -> Vec<String> {
+        self.org_id_headers.iter().chain([&self.frontend_tenant_header]).cloned().collect()
+    }
+
     fn cache(&self) -> Result<CacheConfig, String> {
         let (source, yaml) = match &self.response_cache_file {
             Some(file) => {
@@ -147,7 +152,7 @@ pub fn start(
         dir: settings.args.storage_path.clone(),
         cache: a.cache()?,
         limits: a.cost_limits.clone(),
-        tenant_headers: a.org_id_headers.iter().chain([&a.frontend_tenant_header]).cloned().collect(),
+        tenant_headers: a.tenant_headers(),
         default_tenant: a.frontend_default_tenant.clone(),
         user_header: a.user_header.clone(),
         split_samples: a.split_samples,
@@ -184,6 +189,9 @@ pub fn downstream(settings: &Settings) -> Result<Option<Downstream>, String> {
             "--query-frontend.downstream-url has no effect here, because this node answers queries itself"
         );
         return Ok(None);
+    }
+    if settings.tenancy.is_some() {
+        return Err("--tenants.enabled does not hold for what --query-frontend.downstream-url answers. Give it to that server".to_owned());
     }
     tracing::warn!(
         "queries are passed on to --query-frontend.downstream-url without cache, splitting and limits. For these, let \

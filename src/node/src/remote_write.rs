@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use koios_actors::cluster::membership::publish_unreplicated_now;
+use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, declare_unreplicated};
 use koios_cluster::{Gossip, UnreplicatedTracker};
 use koios_config::ReceiveSection;
@@ -23,6 +24,18 @@ pub fn is_receiver(settings: &Settings) -> bool {
     settings.args.web_enable_remote_write_receiver && settings.roles.has("receive")
 }
 
+/// Stores pushed samples in the head of this node. There is one, because it counts the series of tenants.
+fn local_push(ingest: &IngestComponents, gossip: &Gossip) -> Arc<dyn WriteBackend> {
+    let local = LocalPush::new(ingest.distributor.clone());
+    let Some(tenancy) = ingest.tenancy.clone() else { return Arc::new(local) };
+    ingest
+        .local_push
+        .get_or_init(|| {
+            Arc::new(SeriesLimitedPush::new(local, ingest.heads.clone(), tenancy, gossip.subscribe()))
+        })
+        .clone()
+}
+
 /// Stores pushed samples and results of rules on this node and its peers.
 pub fn distributor(
     ingest: &IngestComponents,
@@ -31,7 +44,7 @@ pub fn distributor(
     peers: &Arc<PeerClients>,
 ) -> Arc<dyn WriteBackend> {
     Arc::new(Distributor::new(DistributorSetup {
-        local: Arc::new(LocalPush::new(ingest.distributor.clone())),
+        local: local_push(ingest, gossip),
         peers: peers.clone(),
         views: gossip.subscribe(),
         unreplicated: cluster.unreplicated.clone(),
@@ -85,7 +98,7 @@ pub fn replica_writer(
     gossip: &Arc<Gossip>,
 ) -> Option<Arc<dyn ReplicaWriter>> {
     let copies = LocalReplicaWriter {
-        local: LocalPush::new(ingest.distributor.clone()),
+        local: local_push(ingest, gossip),
         zone_unreplicated: cluster.zone_unreplicated.clone(),
         say: publish_unreplicated_now(gossip, &cluster.unreplicated, &cluster.zone_unreplicated),
         clock: cluster.runtime.clock.clone(),
@@ -96,7 +109,7 @@ pub fn replica_writer(
 
 /// Stores copies of samples that peers received.
 struct LocalReplicaWriter {
-    local: LocalPush,
+    local: Arc<dyn WriteBackend>,
     zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     say: Arc<dyn Fn() + Send + Sync>,
     clock: Arc<dyn Clock>,

@@ -55,6 +55,8 @@ pub struct Settings {
     pub selector: BlockSelector,
     pub notifier: koios_notifier::NotifierConfig,
     pub features: Features,
+    /// `None` without tenants.
+    pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
     pub push_messages: Vec<koios_remote::WriteProtocol>,
     /// Endpoints outside the cluster that queries include.
     pub endpoints: Vec<EndpointSpec>,
@@ -107,6 +109,7 @@ impl Settings {
             duration("query.lookback-delta", &args.query_lookback_delta, k.query.lookback_delta_ms)?;
         Ok(Self {
             visibility: visibility(&args)?,
+            tenancy: args.tenants.read(&config, &args.frontend.tenant_headers())?,
             selector: BlockSelector::read(&args.blocks)?,
             notifier: crate::alerting::notifier_config(&args, &config)?,
             query_timeout_ms: timeout.max(1) as u64,
@@ -144,6 +147,11 @@ impl Settings {
     pub fn partial_response(&self) -> bool {
         let asked = self.args.query_partial_response.unwrap_or(self.config.koios.query.partial_response);
         asked && !self.args.no_query_partial_response
+    }
+
+    /// The retention of each tenant, which follows the files of limits.
+    pub fn tenant_retention(&self) -> koios_tenant::TenantRetention {
+        self.tenancy.as_ref().map(|tenancy| tenancy.retention()).unwrap_or_default()
     }
 
     /// Prefix of all HTTP paths.

@@ -67,8 +67,12 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, String> {
 }
 
 /// The compaction settings for a shared bucket.
-fn compaction_config(config: &Config) -> Result<CompactionConfig, String> {
-    let (c, own) = (&config.koios.compact, compaction_policy(config)?);
+fn compaction_config(settings: &Settings) -> Result<CompactionConfig, String> {
+    let c = &settings.config.koios.compact;
+    let own = CompactionPolicy {
+        tenant_retention: settings.tenant_retention(),
+        ..compaction_policy(&settings.config)?
+    };
     let others = c.include_thanos_blocks.then(|| CompactionPolicy {
         replica_labels: c.replica_labels.clone(),
         how: if c.replica_labels.is_empty() { DedupMode::Exact } else { DedupMode::Penalty },
@@ -123,7 +127,7 @@ impl BlockComponents {
         if settings.own_bucket || !c.enabled || !able {
             return ending;
         }
-        let wanted = match compaction_config(config) {
+        let wanted = match compaction_config(settings) {
             Ok(wanted) => wanted,
             Err(why) => {
                 tracing::error!(err = why, "compaction is off on this node");

@@ -290,6 +290,7 @@ impl RunningNode {
                     querier: state.querier.clone(),
                     own: f.blocks.external.clone(),
                     slots: s.config.koios.scrape.replicas.max(1),
+                    tenants: None,
                 }),
                 facts: Arc::new(ClusterResourceSource(state.api_resources())),
                 sidecar: f.queries.endpoints.local_sidecar(),
@@ -354,6 +355,7 @@ impl RunningNode {
         port.runtime.write().corruptions = f.ingest.open_shards(s, &f.cluster).await?;
         crate::backfill::start(s, f, &self.me.name).await;
         f.blocks.open_compactor(s);
+        crate::tenants::start(port);
         f.blocks.open_store(&f.cluster, &port.peers);
         Ok(DrainContext {
             components: f.clone(),

@@ -37,11 +37,13 @@ pub enum PushRejectReason {
     LabelLimit = 8,
     /// A version 2 series without samples and histograms.
     EmptySeries = 9,
+    /// The tenant has as many series as it may. Unlike a full node, this is no reason to retry.
+    TenantSeriesLimit = 10,
 }
 
 impl PushRejectReason {
     /// All reasons, by number.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::OutOfOrder,
         Self::Duplicate,
         Self::TooOld,
@@ -52,6 +54,7 @@ impl PushRejectReason {
         Self::InvalidLabels,
         Self::LabelLimit,
         Self::EmptySeries,
+        Self::TenantSeriesLimit,
     ];
 
     /// Value of the `reason` label of metrics, also used between nodes.
@@ -67,6 +70,7 @@ impl PushRejectReason {
             Self::InvalidLabels => "invalid_labels",
             Self::LabelLimit => "label_limit",
             Self::EmptySeries => "empty_series",
+            Self::TenantSeriesLimit => "tenant_series_limit",
         }
     }
 
@@ -88,6 +92,7 @@ impl PushRejectReason {
             Self::InvalidLabels => "invalid labels",
             Self::LabelLimit => "label limit exceeded",
             Self::EmptySeries => "series without samples and histograms",
+            Self::TenantSeriesLimit => "limit of series of the tenant reached",
         }
     }
 }

@@ -112,7 +112,8 @@ impl TenantWrite {
         }
         marked.metadata.iter_mut().for_each(|(name, _)| *name = stored_name(name, mark));
         let outcome = push_except(backend, Arc::new(marked), &refused, PushRejectReason::LabelLimit).await?;
-        let new = outcome.rejected.iter().filter(|(_, why)| *why == PushRejectReason::SeriesLimit).count();
+        let new =
+            outcome.rejected.iter().filter(|(_, why)| *why == PushRejectReason::TenantSeriesLimit).count();
         reached.extend(
             self.scope.limit(Resource::HeadSeries).filter(|_| new > 0).map(|limit| (limit.key, (limit, new))),
         );

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use koios_tenant::{Resource, TenantScope};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -42,6 +43,24 @@ impl StoredRules {
             ));
         }
         Ok(change)
+    }
+
+    /// Checks a result of `plan_put` against the limits of its tenant.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub fn check_limits(&self, change: &Self, tenant: &TenantScope) -> Result<(), String> {
+        let own = self.0.keys().filter(|namespace| tenant.visible_name(namespace).is_some());
+        let count = own.flat_map(|namespace| self.groups(namespace)).count() as u64;
+        for namespace in change.0.keys() {
+            for (name, group) in change.groups(namespace) {
+                tenant.check(Resource::GroupRules, group["rules"].as_array().map_or(0, Vec::len) as u64)?;
+                if self.groups(namespace).all(|(known, _)| known != name) {
+                    tenant.check(Resource::RuleGroups, count + 1)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The change that deletes one group of a namespace, or all. `None` if there is none.

@@ -47,6 +47,12 @@ pub struct CatalogueView {
 }
 
 impl CatalogueView {
+    /// Whether a block belongs to a tenant that these matchers do not select. It need not even be opened.
+    pub fn is_of_other_tenant(&self, id: BlockId, matchers: &[koios_model::Matcher]) -> bool {
+        let tenant = self.blocks().get(&id).and_then(|meta| crate::own_blocks::tenant_of(meta));
+        tenant.is_some_and(|tenant| !koios_tenant::names::selects_tenant(matchers, tenant))
+    }
+
     /// A view of these blocks. `damaged` gives the reason for each damaged block.
     pub fn new(blocks: BTreeMap<BlockId, Arc<BlockMeta>>, damaged: BTreeMap<BlockId, String>) -> Self {
         let superseded = superseded(&blocks, &damaged);

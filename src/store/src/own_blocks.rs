@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_model::{Labels, Reloadable, ReplicaSlot};
+use koios_tenant::BLOCK_LABEL;
 
 use crate::served_block::REPLICA_LABEL;
 
@@ -73,6 +74,11 @@ impl OwnBlocks {
         let slot = stored.get(REPLICA_LABEL).map(|slot| (REPLICA_LABEL, slot.as_str()));
         Labels::from_pairs(self.labels().iter().chain(slot))
     }
+}
+
+/// The tenant that all series of a block belong to. A block of the default tenant names none.
+pub fn tenant_of(meta: &BlockMeta) -> Option<&str> {
+    meta.thanos.as_ref()?.labels.get(BLOCK_LABEL).map(String::as_str)
 }
 
 /// External labels of a block without the replica slot.

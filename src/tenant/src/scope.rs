@@ -85,6 +85,12 @@ impl TenantScope {
     /// Changes a client's matchers so that they select only stored series of these tenants. Returns the scope for the
     /// result, which is narrower if the client has chosen among the tenants.
     pub fn restrict(&self, matchers: &mut Vec<Matcher>) -> Self {
+        // For clients, no series has the stored label.
+        if matchers.iter().any(|m| m.name == STORED_LABEL && !m.matches_empty()) {
+            matchers.push(any_of(&[]));
+            return self.clone();
+        }
+        matchers.retain(|m| m.name != STORED_LABEL);
         let mut scope = self.clone();
         scope.wanted.extend(matchers.extract_if(.., |m| Some(m.name.as_str()) == self.shown));
         let named =

@@ -23,7 +23,7 @@ pub struct TenantGrant<'a> {
     pub tenants: &'a [String],
     /// Whether it may name any tenant.
     pub is_trusted: bool,
-    /// Whether it has the role `admin`.
+    /// Whether it has the role `admin` or `cluster`.
     pub is_admin: bool,
 }
 
@@ -77,6 +77,15 @@ impl Tenancy {
         }
         (scope.names, scope.shown) = (names, shown);
         scope
+    }
+
+    /// Counts a request that reads data. Readers take no room in the table from tenants that write.
+    pub fn count_read(&self, scope: &TenantScope) {
+        for tenant in scope.names.iter().flatten() {
+            if let Some(usage) = self.usage.lock().tenants.get_mut(tenant) {
+                usage.reads += 1;
+            }
+        }
     }
 
     /// Follows the limits when they are reloaded.

@@ -25,8 +25,8 @@ pub struct TenantUsage {
     pub reads: u64,
     /// Samples that a limit has refused, by its key.
     pub refused: BTreeMap<&'static str, u64>,
-    /// Tokens that were missing from a full bucket at `updated_ns`.
-    taken: f64,
+    /// Tokens that were missing from a full bucket at its last change.
+    pub taken: f64,
     updated_ns: u64,
 }
 

@@ -49,7 +49,8 @@ impl FromStr for CostLimits {
 impl CostLimits {
     /// The limits of a tenant, and those of all tenants where it has none.
     pub(crate) fn of_tenant(all: &[Self], tenant: &str) -> Self {
-        let own = all.iter().filter(|limits| limits.tenant.as_deref() == Some(tenant));
+        let own =
+            all.iter().filter(|limits| tenant.split('|').any(|one| limits.tenant.as_deref() == Some(one)));
         all.iter().filter(|limits| limits.tenant.is_none()).chain(own).fold(Self::default(), |old, new| {
             Self {
                 tenant: new.tenant.clone(),

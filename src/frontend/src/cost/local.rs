@@ -127,7 +127,9 @@ impl CostRequest {
             cover.filter(|id| self.blocks.as_ref().is_none_or(|blocks| blocks.contains(&id.to_u128())));
         let mut metas: Vec<_> = asked.filter_map(|id| catalogue.blocks().get(&id).cloned()).collect();
         metas.retain(|meta| {
-            match_external_labels(&data.block_pool.own_blocks().visible_labels(meta), matchers).is_some()
+            !catalogue.is_of_other_tenant(meta.ulid, matchers)
+                && match_external_labels(&data.block_pool.own_blocks().visible_labels(meta), matchers)
+                    .is_some()
         });
         metas.sort_by_key(|meta| meta.min_time);
         metas

@@ -157,8 +157,7 @@ impl Frontend {
                 cost.complete = false;
                 break;
             }
-            let calls: Vec<_> =
-                selects.iter().map(|s| self.estimate_select(view, s, query.resolution_ms, left)).collect();
+            let calls: Vec<_> = selects.iter().map(|s| self.estimate_select(view, s, query, left)).collect();
             for ((size, is_complete), select) in join_all(calls).await.into_iter().zip(selects) {
                 cost.total.add(size);
                 cost.complete &= is_complete;
@@ -175,16 +174,21 @@ impl Frontend {
         &self,
         view: &ClusterView,
         select: &Select,
-        resolution_ms: i64,
+        query: &PreparedQuery,
         timeout: Duration,
     ) -> (ReadSize, bool) {
-        let (coordinator, resolution_ms) = (self.querier.coordinator(), resolution_of(select, resolution_ms));
+        let (coordinator, resolution_ms) =
+            (self.querier.coordinator(), resolution_of(select, query.resolution_ms));
         let (mint, maxt, catalogue) =
             (select.min_time_ms, select.max_time_ms, coordinator.parts.catalogue.load_full());
         let cover: Vec<BlockId> =
             catalogue.covering_block_ranges(mint, maxt, resolution_ms).into_keys().collect();
         let plan = plan_fragments(view, &catalogue, &cover, &|m| coordinator.should_avoid(m), (mint, maxt));
-        let matchers: Vec<String> = select.matchers.iter().map(Matcher::to_string).collect();
+        let mut stored = select.matchers.clone();
+        if let Some(scope) = self.querier.tenants_or_default(query.request.terms.tenants.as_ref()) {
+            scope.restrict(&mut stored);
+        }
+        let matchers: Vec<String> = stored.iter().map(Matcher::to_string).collect();
         let mut calls = Vec::new();
         for part in plan.ask {
             let request = CostRequest {

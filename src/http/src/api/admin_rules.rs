@@ -5,12 +5,14 @@
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_model::decode_text;
+use koios_tenant::names::stored_name;
 use serde_json::json;
 
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::rule_api::BackfillRequest;
+use crate::tenants::{self, visible};
 
 /// Largest group, bytes of YAML.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -35,6 +37,11 @@ fn names(request: &HttpRequest) -> [Option<String>; 2] {
     [names.next(), names.next()]
 }
 
+/// The name under which the namespace of a request is stored.
+fn stored_namespace(request: &HttpRequest, namespace: &str) -> String {
+    stored_name(namespace, tenants::scope(request).as_ref().and_then(|scope| scope.mark()))
+}
+
 fn not_found(is_group: bool) -> HttpResponse {
     let text = if is_group { "group does not exist\n" } else { "no rule groups found\n" };
     HttpResponse::NotFound().content_type("text/plain").body(text)
@@ -46,6 +53,7 @@ fn accepted() -> HttpResponse {
 
 async fn get(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
     let (all, [namespace, group]) = (state.node.rules().stored(), names(&request));
+    let all = tenants::scope(&request).map(|scope| visible::entries(&scope, &all).collect()).unwrap_or(all);
     let found = match (namespace, &group) {
         (None, _) => Some(all),
         (Some(namespace), None) => all.get(&namespace).map(|groups| json!({ namespace: groups })),
@@ -61,16 +69,18 @@ async fn get(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpRes
 async fn post(
     state: web::Data<ApiState>,
     namespace: web::Path<String>,
+    request: HttpRequest,
     body: web::Bytes,
 ) -> Result<HttpResponse, ApiError> {
+    let namespace = stored_namespace(&request, &namespace);
     let (rules, yaml) = (state.node.rules(), decode_text(body.to_vec()).map_err(ApiError::bad_data)?);
     state.run_on_network(async move { rules.put(&namespace, &yaml).await }).await.map(|()| accepted())
 }
 
 async fn delete(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
     let (rules, [namespace, group]) = (state.node.rules(), names(&request));
-    let is_group = group.is_some();
-    let deleted = async move { rules.delete(&namespace.unwrap_or_default(), group.as_deref()).await };
+    let (is_group, namespace) = (group.is_some(), stored_namespace(&request, &namespace.unwrap_or_default()));
+    let deleted = async move { rules.delete(&namespace, group.as_deref()).await };
     Ok(if state.run_on_network(deleted).await? { accepted() } else { not_found(is_group) })
 }
 

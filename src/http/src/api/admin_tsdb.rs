@@ -6,15 +6,20 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, web};
 use koios_model::{ErrorCode, Matcher};
+use koios_tenant::TenantScope;
 use serde_json::json;
 
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
-/// Selectors as PromQL text, for requests to other nodes.
-pub(super) fn selector_texts(sets: &[&[Matcher]]) -> Vec<String> {
+/// Selectors for the stored series of these tenants as PromQL text, for requests to other nodes.
+pub(super) fn selector_texts(sets: &[&[Matcher]], tenants: Option<&TenantScope>) -> Vec<String> {
     let text = |set: &&[Matcher]| {
+        let mut set = set.to_vec();
+        if let Some(scope) = tenants {
+            scope.restrict(&mut set);
+        }
         let matchers: Vec<String> = set.iter().map(ToString::to_string).collect();
         format!("{{{}}}", matchers.join(","))
     };
@@ -50,7 +55,7 @@ pub async fn delete_series(state: web::Data<ApiState>, params: Params) -> Result
     let mint = params.metadata_time("start", super::MIN_TIME_MS)?;
     let maxt = params.metadata_time("end", super::MAX_TIME_MS)?;
     let sets: Vec<&[Matcher]> = sets.iter().map(Vec::as_slice).collect();
-    let texts = selector_texts(&sets);
+    let texts = selector_texts(&sets, params.tenants());
     act(&state, json!({ "delete": { "match": texts, "mint": mint, "maxt": maxt } }).to_string()).await
 }
 

@@ -12,6 +12,7 @@ use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_model::{Labels, Matcher, SampleColumns, is_stale};
 use koios_query::{MissingRange, Querier, QueryError, ReadSelect};
+use koios_tenant::TenantScope;
 
 use crate::api_state::{ApiState, Readiness};
 use crate::codec::exposition::{ExposedSample, Exposition};
@@ -38,7 +39,7 @@ async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse,
     let (querier, external) = (state.querier.clone(), state.facts.external.get());
     let (now, timeout) = (state.clock.now_ms(), super::remote_read::request_timeout(state));
     let work = async move {
-        let newest = newest(&querier, selectors, now, partial);
+        let newest = newest(&querier, selectors, now, partial, params.tenants());
         let newest = tokio::time::timeout(timeout, newest).await;
         let (mut points, missing) = newest.map_err(|_| QueryError::Timeout)??;
         querier
@@ -63,6 +64,7 @@ async fn newest(
     selectors: Vec<Vec<Matcher>>,
     now: i64,
     partial: bool,
+    tenants: Option<&TenantScope>,
 ) -> Result<(Vec<ExposedSample>, Vec<MissingRange>), ApiError> {
     // The lookback range is open on the left: a sample that is exactly as old as the lookback delta does not
     // count.
@@ -71,8 +73,14 @@ async fn newest(
     let memory = Arc::new(querier.coordinator().parts.memory.request());
     for matchers in selectors {
         let memory = memory.clone();
-        let question =
-            ReadSelect { matchers, mint, maxt: now, bytes_max: querier.limits().fetch_bytes_max, partial };
+        let question = ReadSelect {
+            matchers,
+            mint,
+            maxt: now,
+            bytes_max: querier.limits().fetch_bytes_max,
+            partial,
+            tenants: tenants.cloned(),
+        };
         let (list, gaps) = querier.remote_read(question, &Labels::empty()).await?;
         missing.extend(gaps);
         let found = querier.run_on_pool(move || {

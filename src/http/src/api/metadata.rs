@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use actix_web::{HttpResponse, web};
 use koios_proto::thanos::MetricMetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
+use koios_tenant::TenantScope;
 use serde_json::{Map, Value, json};
 
 use crate::api_state::ApiState;
@@ -30,14 +31,37 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         limit: i32::try_from(limit).unwrap_or(-1),
         ..MetricMetadataRequest::default()
     });
-    let (reports, notes) =
-        super::api_resource_reports(&state, report(metric, limit, per_metric), ask).await?;
+    let (reports, notes) = super::api_resource_reports(
+        &state,
+        &params,
+        report(metric, limit, per_metric, params.tenants()),
+        ask,
+    )
+    .await?;
     Ok(success(&merge(&reports, limit, per_metric).to_string(), notes))
 }
 
 /// The name and parameters of the report that each node is asked for.
-pub(crate) fn report(metric: Option<&str>, limit: usize, per_metric: usize) -> String {
-    format!("metadata {}", json!({ "metric": metric, "limit": limit, "per_metric": per_metric }))
+pub(crate) fn report(
+    metric: Option<&str>,
+    limit: usize,
+    per_metric: usize,
+    tenants: Option<&TenantScope>,
+) -> String {
+    // The marks of the tenants; `null` for the default tenant.
+    let marks = tenants.map(|scope| {
+        Vec::from_iter(
+            scope
+                .names()
+                .into_iter()
+                .flatten()
+                .map(|name| Some(name).filter(|name| *name != scope.default_tenant())),
+        )
+    });
+    format!(
+        "metadata {}",
+        json!({ "metric": metric, "limit": limit, "per_metric": per_metric, "tenants": marks })
+    )
 }
 
 /// Reads a limit. As in Prometheus, a negative number means no limit; the result is then `none`.

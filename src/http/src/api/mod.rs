@@ -87,10 +87,11 @@ pub(crate) async fn reports(state: &ApiState, kind: String) -> Result<(Vec<Value
 /// `internal` if the task panicked.
 pub(crate) async fn api_resource_reports(
     state: &ApiState,
+    params: &Params,
     kind: String,
     ask: ApiResourceRequest,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
-    let facts = state.api_resources();
+    let facts = state.api_resources().for_request(params);
     let told = state
         .run_on_network(async move { Ok::<_, ApiError>(facts.fetch_all(&kind, &ask, &[]).await) })
         .await?;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use actix_web::{HttpResponse, web};
 use koios_proto::thanos::ExemplarsRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
+use koios_tenant::TenantScope;
 use serde_json::{Value, json};
 
 use super::admin_tsdb::selector_texts;
@@ -32,15 +33,24 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         return Ok(HttpResponse::NoContent().finish());
     }
     let ask = ExemplarsRequest { query: query.to_owned(), start, end, ..ExemplarsRequest::default() };
-    let (reports, notes) =
-        super::api_resource_reports(&state, report(&expr, start, end), ApiResourceRequest::Exemplars(ask))
-            .await?;
+    let (reports, notes) = super::api_resource_reports(
+        &state,
+        &params,
+        report(&expr, start, end, params.tenants()),
+        ApiResourceRequest::Exemplars(ask),
+    )
+    .await?;
     Ok(success(&merge(&reports).to_string(), notes))
 }
 
 /// The name and parameters of the report that each node is asked for.
-pub(crate) fn report(expr: &koios_promql::Expr, start: i64, end: i64) -> String {
-    let texts = selector_texts(&expr.selectors());
+pub(crate) fn report(
+    expr: &koios_promql::Expr,
+    start: i64,
+    end: i64,
+    tenants: Option<&TenantScope>,
+) -> String {
+    let texts = selector_texts(&expr.selectors(), tenants);
     format!("exemplars {}", json!({ "match": texts, "start": start, "end": end }))
 }
 

@@ -20,6 +20,7 @@ use koios_remote::read::{
     ChunkedResponseWriter, ReadError, ReadQuery, ReadRequest, ResponseType, SAMPLES_MAX,
     SampledResponseWriter, chunked_response,
 };
+use koios_tenant::TenantScope;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api_state::ApiState;
@@ -52,9 +53,9 @@ async fn answer(
     let place = acquire_permit(state).await?;
     let (querier, external) = (state.querier.clone(), state.facts.external.get());
     let (queries, kind) = (asked.queries, asked.kind);
-    let timeout = request_timeout(state);
+    let (timeout, tenants) = (request_timeout(state), crate::tenants::scope(request));
     let fetching = async move {
-        let selecting = select(&querier, queries, &external, partial);
+        let selecting = select(&querier, queries, &external, partial, tenants.as_ref());
         tokio::time::timeout(timeout, selecting).await.map_err(|_| QueryError::Timeout)?
     };
     let (found, gaps) = state.run_on_network(fetching).await?;
@@ -111,13 +112,21 @@ async fn select(
     queries: Vec<ReadQuery>,
     external: &Labels,
     partial: bool,
+    tenants: Option<&TenantScope>,
 ) -> Result<(Vec<ReadResult>, Vec<MissingRange>), ApiError> {
     let mut bytes_left = querier.limits().fetch_bytes_max;
     let (mut all, mut gaps) = (Vec::with_capacity(queries.len()), Vec::new());
     for ReadQuery { mint, maxt, matchers } in queries {
         let mut list = MergedList::default();
         if mint <= maxt {
-            let question = koios_query::ReadSelect { matchers, mint, maxt, bytes_max: bytes_left, partial };
+            let question = koios_query::ReadSelect {
+                matchers,
+                mint,
+                maxt,
+                bytes_max: bytes_left,
+                partial,
+                tenants: tenants.cloned(),
+            };
             let (found, missing) = querier.remote_read(question, external).await?;
             let bytes: usize = found.series.iter().map(MergedSeries::chunk_bytes).sum();
             bytes_left = bytes_left.saturating_sub(bytes as u64);

@@ -11,6 +11,7 @@ use actix_web::http::header::{self, HeaderMap};
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
 use koios_remote::negotiate::WriteHeaders;
+use koios_remote::tenant_write::TenantWrite;
 use koios_remote::write_response::{STORED_HEADERS, WriteResponse};
 use koios_remote::{IncomingWrite, Receiver};
 
@@ -43,6 +44,12 @@ pub async fn handle(
         Err(answer) => return Ok(reply(answer)),
     };
     let net = state.net.clone();
+    let tenant = state
+        .querier
+        .tenancy()
+        .cloned()
+        .zip(crate::tenants::scope(&request))
+        .map(|(tenancy, scope)| TenantWrite { tenancy, scope });
     let work = async move {
         let opened = if intake.bytes() > INLINE_BYTES_MAX {
             let receiver = receiver.clone();
@@ -56,7 +63,7 @@ pub async fn handle(
             receiver.decode(intake)
         };
         Ok::<_, ApiError>(match opened {
-            Ok(opened) => receiver.write(opened).await,
+            Ok(opened) => receiver.write_for(opened, tenant.as_ref()).await,
             Err(answer) => answer,
         })
     };

@@ -24,10 +24,11 @@ pub fn configure(config: &mut web::ServiceConfig) {
 
 async fn fetch(
     state: &ApiState,
+    params: &Params,
     ask: RulesRequest,
     detail: GroupDetail,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
-    let resources = state.api_resources();
+    let resources = state.api_resources().for_request(params);
     let found =
         async move { resources.rule_groups(&ask, &[], (detail, false)).await.map_err(ApiError::bad_data) };
     let found = state.run_on_network(found).await?;
@@ -58,7 +59,7 @@ pub async fn rules(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     let excludes =
         params.boolean("exclude_alerts").map_err(|why| invalid("exclude_alerts", &why))? == Some(true);
     let (mut groups, notes) =
-        fetch(&state, ask, if excludes { GroupDetail::Rules } else { GroupDetail::Alerts }).await?;
+        fetch(&state, &params, ask, if excludes { GroupDetail::Rules } else { GroupDetail::Alerts }).await?;
     groups.retain(|group| group["rules"][0].is_object());
     let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
     rules
@@ -98,9 +99,9 @@ fn page(mut groups: Vec<Value>, params: &Params) -> Result<Value, ApiError> {
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub async fn alerts(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
+pub async fn alerts(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let ask = RulesRequest { r#type: Type::Alert.into(), ..RulesRequest::default() };
-    let (mut groups, notes) = fetch(&state, ask, GroupDetail::Alerts).await?;
+    let (mut groups, notes) = fetch(&state, &params, ask, GroupDetail::Alerts).await?;
     let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
     let alerts: Value = rules.flat_map(|rule| each(&mut rule["alerts"])).map(Value::take).collect();
     Ok(success(&format!("{{\"alerts\":{alerts}}}"), notes))
@@ -110,11 +111,15 @@ pub async fn alerts(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub async fn owners(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
+pub async fn owners(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let rules = state.node.rules();
     let mut found = state
         .run_on_network(async move { Ok::<_, ApiError>(rules.groups(GroupDetail::Owner).await) })
         .await?;
+    if let Some(access) = params.access().filter(|access| !access.is_operator) {
+        crate::tenants::visible::retain_groups(&access.scope, &mut found.groups);
+        found.load_errors.clear();
+    }
     found.groups.sort_by_cached_key(group_key);
     let data = json!({ "groups": found.groups, "loadErrors": found.load_errors });
     Ok(success(&data.to_string(), ResponseNotes { warnings: found.warnings, ..ResponseNotes::default() }))

@@ -27,8 +27,9 @@ impl FromRequest for RequestCaller {
         let header =
             |name: &str| request.headers().get(name).map(|value| text(value.as_bytes())).unwrap_or_default();
         let settings = state.frontend.settings();
-        let tenant =
-            settings.tenant_headers.iter().map(|name| header(name)).find(|tenant| !tenant.is_empty());
+        let claimed =
+            || settings.tenant_headers.iter().map(|name| header(name)).find(|tenant| !tenant.is_empty());
+        let tenant = crate::tenants::scope(request).map(|scope| scope.to_string()).or_else(claimed);
         ready(Ok(Self(Caller {
             tenant: tenant.unwrap_or_else(|| settings.default_tenant.clone()),
             client: request

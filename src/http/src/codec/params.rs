@@ -13,9 +13,11 @@ use koios_model::Matcher;
 use koios_model::duration::parse_duration;
 use koios_model::format::parse_go_float;
 use koios_model::timestamp::parse_time;
+use koios_tenant::{TenantAccess, TenantScope};
 
 use super::response::ApiError;
 use crate::raw_urls::query_string;
+use crate::tenants;
 
 /// Maximum size of a form body, bytes.
 pub const BODY_BYTES_MAX: usize = 10 << 20;
@@ -26,14 +28,24 @@ pub const PAIRS_MAX: usize = 4096;
 const MIN_TIME: &str = "-292273086-05-16T16:47:06Z";
 const MAX_TIME: &str = "292277025-08-18T07:12:54.999999999Z";
 
-/// Decoded parameters, those of the body before those of the URL.
+/// Decoded parameters, those of the body before those of the URL, and the tenants of the request.
 #[derive(Clone, Debug, Default)]
-pub struct Params(Vec<(String, String)>);
+pub struct Params(Vec<(String, String)>, Option<TenantAccess>);
 
 impl Params {
     /// Creates parameters from decoded pairs.
     pub fn new(pairs: Vec<(String, String)>) -> Self {
-        Self(pairs)
+        Self(pairs, None)
+    }
+
+    /// The tenants of the request; `None` if the node has none.
+    pub(crate) fn access(&self) -> Option<&TenantAccess> {
+        self.1.as_ref()
+    }
+
+    /// The scope of `access`.
+    pub(crate) fn tenants(&self) -> Option<&TenantScope> {
+        self.access().map(|access| &access.scope)
     }
 
     /// Reads only the URL, for requests whose body is not a form.
@@ -43,7 +55,7 @@ impl Params {
     pub fn from_url(request: &HttpRequest) -> Result<Self, ApiError> {
         let mut pairs = Vec::new();
         decode_pairs(query_string(request).as_bytes(), &mut pairs)?;
-        Ok(Self(pairs))
+        Ok(Self(pairs, tenants::access(request)))
     }
 
     /// The first value of `name`. `None` if it is missing or empty.
@@ -203,7 +215,7 @@ impl FromRequest for Params {
     type Future = LocalBoxFuture<'static, Result<Self, ApiError>>;
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
-        let query = query_string(request);
+        let (query, access) = (query_string(request), tenants::access(request));
         let kind = request.headers().get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("");
         let body_kind = BodyKind::of(kind, request.method());
         let mut payload = payload.take();
@@ -224,7 +236,7 @@ impl FromRequest for Params {
                 body_kind.read(body, &query, &mut pairs).await?;
             }
             decode_pairs(query.as_bytes(), &mut pairs)?;
-            Ok(Params(pairs))
+            Ok(Params(pairs, access))
         })
     }
 }

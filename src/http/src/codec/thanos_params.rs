@@ -28,6 +28,7 @@ pub fn query_options(params: &Params) -> Result<QueryOptions, ApiError> {
         keep_replicas: params.boolean("dedup").map_err(|why| wrong("dedup", &why))? == Some(false),
         stores,
         shard: shard(params)?,
+        tenants: params.tenants().cloned(),
         named: NAMES.iter().any(|name| params.first(name).is_some()),
     })
 }

@@ -38,6 +38,15 @@ pub struct PageState {
     pub notifier: Arc<Notifier>,
 }
 
+/// Whether a route answers everybody alike. Such pages get their data from the API.
+pub(crate) fn has_no_data(route: &str) -> bool {
+    app::PATHS
+        .into_iter()
+        .chain(app::MOVED.map(|(path, _)| path))
+        .chain(["/", "/assets/{name}"])
+        .any(|path| path == route)
+}
+
 /// Registers the routes.
 pub(crate) fn configure(config: &mut web::ServiceConfig) {
     let mut add = |path: &str, route: Route| {

@@ -33,6 +33,10 @@ const TELL_PATIENCE: Duration = Duration::from_secs(5);
 pub struct IngestComponents {
     pub runtime: Arc<NodeRuntime>,
     pub heads: Arc<HeadViews>,
+    /// `None` without tenants.
+    pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
+    /// See `remote_write::local_push`.
+    pub local_push: OnceLock<Arc<dyn koios_remote::WriteBackend>>,
     /// The limit on the number of series, shared by all shards.
     pub series_limit: Arc<SeriesLimit>,
     /// The limits after the last reload, for a shard that restarts.
@@ -60,6 +64,8 @@ impl IngestComponents {
         };
         let shards = (0..cores).map(|_| Mailbox::new("shard", koios_actors::ingest::shard::BOUND)).collect();
         Self {
+            tenancy: settings.tenancy.clone(),
+            local_push: OnceLock::new(),
             heads: Arc::new(HeadViews::new(cores)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
             head_limits: head_limits(settings).into(),

@@ -191,7 +191,10 @@ impl QueryComponents {
         };
         let admission = Arc::new(TrackerAdmission(mailbox, self.metrics.clone()));
         let clock = self.runtime.clock.clone();
-        let querier = Arc::new(Querier::new(coordinator, gossip.subscribe(), admission, clock, limits));
+        let querier = Arc::new(
+            Querier::new(coordinator, gossip.subscribe(), admission, clock, limits)
+                .with_tenancy(settings.tenancy.clone()),
+        );
         if k.query.self_check_interval_ms > 0 {
             let interval = Duration::from_millis(k.query.self_check_interval_ms.unsigned_abs());
             self.runtime.net.spawn(self_check::run(querier.clone(), interval));

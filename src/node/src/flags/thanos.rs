@@ -129,8 +129,8 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (&[Query], "web.external-prefix=", Renamed("web.route-prefix")),
     (
         &[Query],
-        "query.enforce-tenancy query.tenant-certificate-field=",
-        Protects("tenants are not kept apart yet", &[]),
+        "query.tenant-certificate-field=",
+        Protects("a certificate gets its tenants from `certificate_name` in `koios.security.access`", &[]),
     ),
     (
         &[Query],
@@ -139,8 +139,8 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     ),
     (
         &[Query],
-        "query.default-tenant-id= query.tenant-header= query.tenant-label-name=",
-        NoEffect("there are no tenants yet"),
+        "query.default-tenant-id= query.enforce-tenancy query.tenant-header= query.tenant-label-name=",
+        Own,
     ),
     (
         &[Query],
@@ -260,6 +260,6 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (
         &[QueryFrontend],
         "query-frontend.tenant-certificate-field=",
-        Protects("tenants are not kept apart yet", &[]),
+        Protects("a certificate gets its tenants from `certificate_name` in `koios.security.access`", &[]),
     ),
 ];

@@ -135,7 +135,15 @@ impl RuleApi for NodeRules {
     async fn put(&self, namespace: &str, yaml: &str) -> Result<(), ApiError> {
         let now_ms = self.components.runtime.clock.now_ms();
         let (stored, namespace, yaml) = (self.stored.current(), namespace.to_owned(), yaml.to_owned());
-        let change = self.querier.run_on_pool(move || stored.plan_put(&namespace, &yaml, now_ms)).await?;
+        let tenant = self
+            .querier
+            .tenancy()
+            .map(|tenancy| tenancy.scope(koios_tenant::names::split_name(&namespace).0));
+        let plan = move || {
+            let change = stored.plan_put(&namespace, &yaml, now_ms)?;
+            tenant.map_or(Ok(()), |tenant| stored.check_limits(&change, &tenant)).map(|()| change)
+        };
+        let change = self.querier.run_on_pool(plan).await?;
         self.store(change.map_err(ApiError::bad_data)?).await.map_err(ApiError::unavailable)
     }
 

@@ -35,8 +35,10 @@ impl NodeRules {
             return Err(ApiError::bad_data(why.to_owned()));
         }
         let (importer, assigned) = (self.importer.lock().await, self.assigned.load_full());
-        let rules =
-            assigned.values().flat_map(|a| a.loaded.group.rules.iter().map(move |rule| (a, rule.clone())));
+        // The blocks belong to the default tenant.
+        let groups =
+            assigned.values().filter(|a| koios_tenant::names::split_name(&a.loaded.group.file).0.is_none());
+        let rules = groups.flat_map(|a| a.loaded.group.rules.iter().map(move |rule| (a, rule.clone())));
         let rules = Vec::from_iter(rules.filter(|(_, rule)| !rule.alert && rule.name == *name));
         if rules.is_empty() {
             return Err(ApiError::bad_data(format!(

@@ -11,6 +11,8 @@ use koios_query::{QueryError, QueryOptions, QueryRequest};
 use koios_remote::{PushBatch, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend};
 use koios_rules::backend::to_vector;
 use koios_rules::{RuleBackend, RuleFailure, RuleGroup, RuleQuery};
+use koios_tenant::names::{split_name, stored_labels};
+use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 
 use crate::components::NodeComponents;
 
@@ -25,6 +27,7 @@ pub struct RuleStorage {
     group: (String, String),
     writer: Arc<dyn WriteBackend>,
     pool: ComputePool,
+    tenancy: Option<Arc<Tenancy>>,
 }
 
 impl RuleStorage {
@@ -32,9 +35,17 @@ impl RuleStorage {
         Self {
             frontend: frontend.clone(),
             group: Default::default(),
+            tenancy: components.ingest.tenancy.clone(),
             writer,
             pool: components.runtime.pool.for_work(Work::Query),
         }
+    }
+
+    /// The tenant of the group. Any node may get the group of a tenant, also one that has no tenants itself.
+    fn tenant(&self) -> Option<TenantScope> {
+        let (mark, _) = split_name(&self.group.0);
+        let without_limits = || mark.map(|tenant| TenantScope::new(tenant, DEFAULT_TENANT));
+        self.tenancy.as_ref().map(|tenancy| tenancy.scope(mark)).or_else(without_limits)
     }
 
     /// The backend whose queries count as those of a group.
@@ -67,14 +78,16 @@ fn to_failure(e: QueryError) -> RuleFailure {
     }
 }
 
-fn to_batch(samples: &[VectorSample]) -> PushBatch {
+fn to_batch(samples: &[VectorSample], tenant: Option<&str>) -> PushBatch {
     let mut batch = PushBatch::default();
     for (sample, at) in samples.iter().zip(0..) {
         let v = match &sample.value {
             SampleValue::Float(v) => PushValue::Float(*v),
             SampleValue::Histogram(h) => PushValue::FloatHistogram(h.clone()),
         };
-        batch.series.push(PushSeries { labels: sample.labels.clone(), samples: at..at + 1 });
+        batch
+            .series
+            .push(PushSeries { labels: stored_labels(sample.labels.clone(), tenant), samples: at..at + 1 });
         batch.samples.push(PushSample { t: sample.t_ms, v, start: 0 });
     }
     batch
@@ -83,14 +96,16 @@ fn to_batch(samples: &[VectorSample]) -> PushBatch {
 #[async_trait]
 impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
-        let answer = self.frontend.rule_query(to_request(query), &self.group.0, &self.group.1).await;
+        let mut request = to_request(query);
+        request.terms.tenants = self.tenant();
+        let answer = self.frontend.rule_query(request, &self.group.0, &self.group.1).await;
         to_vector(answer.map_err(to_failure)?.output.value)
     }
 
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
         let mut refused = None;
         for part in samples.chunks(WRITE_SAMPLES_MAX) {
-            let outcome = self.writer.push(Arc::new(to_batch(part))).await;
+            let outcome = self.writer.push(Arc::new(to_batch(part, split_name(&self.group.0).0))).await;
             let outcome =
                 outcome.map_err(|e| RuleFailure::Unavailable(format!("cannot store the result: {e}")))?;
             // These two are normal when a new owner repeats an evaluation.

@@ -26,6 +26,7 @@ use super::links::Link;
 use super::{NodeSecurity, client_certificate};
 use crate::certificates::frames;
 use crate::tagged_stream::{StreamTag, TLS_HANDSHAKE, TaggedStream};
+use crate::tenants;
 
 /// What requests know of their connection.
 #[derive(Clone)]
@@ -183,10 +184,22 @@ where
                 return Ok(Status::internal("the connection of this request is not known").into_http());
             };
             let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
-            match security.admit_grpc(head.uri.path(), &metadata, &connection.client).await {
-                Ok(principal) => head.extensions.insert(Arc::new(principal)),
+            let path = head.uri.path();
+            let admitted =
+                security.admit_grpc(path, &metadata, &connection.client).await.and_then(|principal| {
+                    Ok((
+                        tenants::grpc::access(security.tenancy.as_deref(), &principal, path, &metadata)?,
+                        principal,
+                    ))
+                });
+            let (access, principal) = match admitted {
+                Ok(admitted) => admitted,
                 Err(status) => return Ok(status.into_http()),
             };
+            head.extensions.insert(Arc::new(principal));
+            if let Some(access) = access {
+                head.extensions.insert(access);
+            }
             head.extensions.insert(connection.addresses);
             head.headers = metadata.into_headers();
             inner.call(Request::from_parts(head, body)).await

@@ -45,6 +45,7 @@ pub struct NodeSecurity {
     rate_limiter: RateLimiter,
     /// In Thanos, the web configuration says nothing about gRPC.
     replaces_thanos: bool,
+    tenancy: Option<Arc<koios_tenant::Tenancy>>,
     configuration: Arc<NodeConfiguration>,
     /// Set before the servers start.
     running: OnceLock<(Arc<Gossip>, Arc<Registry>)>,
@@ -76,6 +77,7 @@ impl NodeSecurity {
             replaces_thanos: settings.args.replaces_thanos,
             configuration: settings.configuration.clone(),
             running: OnceLock::new(),
+            tenancy: settings.tenancy.clone(),
             clock,
         };
         security.check(&settings.config)?;

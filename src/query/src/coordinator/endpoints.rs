@@ -18,6 +18,7 @@ use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_store::storeapi::client::{EndpointInfo, ResponseLimits};
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
 use koios_store::{CatalogueView, ExternalLabelMode};
+use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL, renamed, selects_tenant, with_label};
 use serde_json::Value;
 
 use crate::coordinator::endpoint_copies::EndpointCopies;
@@ -65,6 +66,23 @@ fn without_shared_matchers(ask: &SeriesRequest, home: &Labels) -> Option<SeriesR
     let (hidden, left): (Vec<_>, _) = ask.matchers.into_iter().partition(|m| home.get(&m.name).is_some());
     ask.matchers = left;
     hidden.iter().all(|m| m.matches("")).then_some(ask)
+}
+
+/// Whether `tenant_id` names the tenant of the endpoint's series. For a sidecar only an external label does, as in the
+/// blocks that it uploads. Without one, all belongs to the default tenant.
+fn names_tenants(endpoint: &Endpoint) -> bool {
+    let mut sets = endpoint.info.iter().flat_map(|info| &info.label_sets);
+    endpoint.sidecar.is_none() || sets.any(|set| set.get(BLOCK_LABEL).is_some())
+}
+
+/// Says the restriction to tenants in the terms of an endpoint. Returns whether it may have data of them.
+fn translate_tenants(endpoint: &Endpoint, matchers: &mut Vec<Matcher>) -> bool {
+    let tenants = Vec::from_iter(matchers.extract_if(.., |m| m.name == STORED_LABEL));
+    if !names_tenants(endpoint) {
+        return selects_tenant(&tenants, "");
+    }
+    matchers.extend(tenants.iter().map(|m| renamed(m, BLOCK_LABEL)));
+    true
 }
 
 fn missing_range((from, until): (i64, i64), endpoint: &Endpoint, reason: String) -> MissingRange {
@@ -119,6 +137,9 @@ fn matching_endpoints(
             _ => Labels::empty(),
         };
         let Some(mut ask) = without_shared_matchers(&ask, &home) else { continue };
+        if !translate_tenants(endpoint, &mut ask.matchers) {
+            continue;
+        }
         let partly = match (&endpoint.info, select.label_mode) {
             (Some(info), ExternalLabelMode::WithoutClusterLabels) if endpoint.sidecar.is_some() => {
                 PartlySharedLabels::new(own, &info.label_sets, &mut ask.matchers)
@@ -237,6 +258,11 @@ pub(crate) async fn select_series(
             series.iter_mut().for_each(|s| s.labels = without(&s.labels, &a.home));
         }
         a.partly.hide(&mut series);
+        if select.reader.tenants.is_some() && names_tenants(&a.endpoint) {
+            for s in series.iter_mut().filter(|s| s.labels.get(BLOCK_LABEL).is_some()) {
+                s.labels = with_label(&s.labels, STORED_LABEL, s.labels.value(BLOCK_LABEL));
+            }
+        }
         answers.push(FragmentResponse { series, ..FragmentResponse::default() });
     }
     gaps.extend(missing_ranges(&absent, &answering, select, catalogue));

@@ -50,7 +50,9 @@ impl SelectParams {
     }
 
     fn block_ranges(&self, catalogue: &CatalogueView) -> BlockRanges {
-        catalogue.covering_block_ranges(self.mint, self.maxt, self.max_resolution_ms)
+        let mut cover = catalogue.covering_block_ranges(self.mint, self.maxt, self.max_resolution_ms);
+        cover.retain(|id, _| !catalogue.is_of_other_tenant(*id, &self.matchers));
+        cover
     }
 
     /// Requests for blocks. A block is read for the time ranges that `cover` lists for it; one that is not listed is

@@ -24,4 +24,5 @@ pub mod prepared_query;
 pub mod pushdown;
 pub mod querier;
 pub mod select;
+mod tenants;
 pub(crate) mod unread_bucket;

@@ -65,6 +65,10 @@ impl Querier {
     /// When the query is invalid.
     pub fn prepare(&self, request: QueryRequest) -> Result<PreparedQuery, QueryError> {
         let expr = parse(&request.query)?;
+        if let Some(scope) = &request.terms.tenants {
+            let length = request.end_ms.abs_diff(request.start_ms);
+            scope.check(koios_tenant::Resource::QueryLength, length).map_err(QueryError::BadData)?;
+        }
         let (params, resolution_ms) = (self.params(&request), self.resolution(&request));
         let plan = Arc::new(QueryPlan::new(&expr, &params)?);
         let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits().timeout_ms);

@@ -17,6 +17,7 @@ use koios_promql::{
     Select, bare_notes, parse,
 };
 use koios_store::ExternalLabelMode;
+use koios_tenant::{Tenancy, TenantScope};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -24,6 +25,7 @@ use crate::coordinator::external_labels;
 use crate::coordinator::memory_queue::MemoryQueue;
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
+use crate::coordinator::tenants::has_fetch_limits;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
@@ -136,6 +138,8 @@ pub struct ReadSelect {
     pub bytes_max: u64,
     /// Whether a partial response is accepted.
     pub partial: bool,
+    /// As `QueryOptions::tenants`.
+    pub tenants: Option<TenantScope>,
 }
 
 /// Answers queries over the whole cluster.
@@ -147,6 +151,7 @@ pub struct Querier {
     limits: QuerierLimits,
     next_id: AtomicU64,
     pub(super) memory_queue: MemoryQueue,
+    pub(super) tenancy: Option<Arc<Tenancy>>,
 }
 
 impl Querier {
@@ -159,7 +164,7 @@ impl Querier {
         limits: QuerierLimits,
     ) -> Self {
         let (next_id, memory_queue) = (AtomicU64::new(1), Default::default());
-        Self { coordinator, views, admission, clock, limits, next_id, memory_queue }
+        Self { coordinator, views, admission, clock, limits, next_id, memory_queue, tenancy: None }
     }
 
     /// The current view, as a query would use it.
@@ -349,7 +354,7 @@ impl Querier {
                 trace: run.setup.trace.clone(),
             }
         };
-        selects.iter().map(select).collect()
+        selects.iter().map(select).map(|select| self.restricted(select, run.terms.tenants.as_ref())).collect()
     }
 
     /// Has other nodes evaluate parts of the query. Not after fetched data turned out to be damaged.
@@ -365,7 +370,13 @@ impl Querier {
         }
         let here = |what: &PushdownPart| {
             let select = &wants[what.input];
-            select.max_resolution_ms == 0 && !self.coordinator.needs_endpoints(select)
+            select.max_resolution_ms == 0
+                && select
+                    .reader
+                    .tenants
+                    .as_ref()
+                    .is_none_or(|scope| scope.single().is_some() && !has_fetch_limits(scope))
+                && !self.coordinator.needs_endpoints(select)
         };
         let asks = run.plan.pushdown_parts().into_iter().filter(here).map(|what| async move {
             let select = &wants[what.input];
@@ -462,7 +473,7 @@ impl Querier {
         request: ReadSelect,
         external: &Labels,
     ) -> Result<(MergedList, Vec<MissingRange>), QueryError> {
-        let ReadSelect { matchers, mint, maxt, bytes_max, partial } = request;
+        let ReadSelect { matchers, mint, maxt, bytes_max, partial, tenants } = request;
         let (asked, shown) = external_labels::split_matchers(external, matchers);
         let select = SelectParams {
             query_id: self.query_id(),
@@ -480,7 +491,7 @@ impl Querier {
             },
             ..SelectParams::default()
         };
-        let view = self.view();
+        let (view, select) = (self.view(), self.restricted(select, tenants.as_ref()));
         let mut work = std::pin::pin!(self.coordinator.select(&view, &select, SeriesForm::Chunks));
         let worked = tokio::time::timeout(select.timeout, &mut work).await;
         let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
@@ -510,7 +521,7 @@ impl Querier {
     }
 
     fn metadata_want(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
-        SelectParams {
+        let select = SelectParams {
             query_id: self.query_id(),
             mint: request.mint,
             maxt: request.maxt,
@@ -529,7 +540,8 @@ impl Querier {
             },
             outside: request.terms.endpoint_options(),
             ..SelectParams::default()
-        }
+        };
+        self.restricted(select, request.terms.tenants.as_ref())
     }
 
     pub(super) fn query_id(&self) -> String {

@@ -74,11 +74,8 @@ impl Coordinator {
         endpoints::has_matching_endpoint(&self.endpoints, &self.parts.block_pool.own_labels(), select)
     }
 
-    /// All matching series.
-    ///
-    /// # Errors
-    /// Only for exceeded limits and failures of this node; other nodes that fail become missing ranges.
-    pub async fn select(
+    /// `select` without the limits of tenants.
+    pub(super) async fn fetch_series(
         &self,
         view: &Arc<ClusterView>,
         select: &SelectParams,
@@ -157,7 +154,8 @@ impl Coordinator {
         select: &SelectParams,
         form: SeriesForm,
     ) -> Result<(Vec<SeriesChunks>, Vec<MissingRange>), QueryError> {
-        let reader = SampleReader { plain: true, ..SampleReader::default() };
+        let reader =
+            SampleReader { plain: true, tenants: select.reader.tenants.clone(), ..SampleReader::default() };
         let form = if form == SeriesForm::Lazy { SeriesForm::Chunks } else { form };
         let SelectResult { series, gaps } =
             self.select(view, &SelectParams { reader, ..select.clone() }, form).await?;
@@ -167,11 +165,8 @@ impl Coordinator {
         Ok((list.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
     }
 
-    /// Label names (with an empty `name`) or the values of one label, sorted and unique.
-    ///
-    /// # Errors
-    /// As `select`.
-    pub async fn label_values(
+    /// `label_values` as they are stored.
+    pub(super) async fn fetch_label_values(
         &self,
         view: &Arc<ClusterView>,
         select: &SelectParams,
@@ -324,7 +319,7 @@ fn own_failure(e: QueryError) -> CallError {
 }
 
 impl SelectedSeries {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         match self {
             Self::List(list) => list.series.len(),
             Self::Lazy(picked) => picked.len(),

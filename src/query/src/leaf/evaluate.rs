@@ -26,13 +26,14 @@ impl LocalQuerier {
         let Some(select) = plan.selects().get(what.input) else { return Ok(Err("no such part".into())) };
         let scope =
             FragmentRequest { mint: select.min_time_ms, maxt: select.max_time_ms, ..request.scope.clone() };
-        let answer = self.select(&scope, select.matchers.clone(), SeriesForm::Chunks).await?;
+        let answer = self.select(&scope, request.matchers(select), SeriesForm::Chunks).await?;
         if let Some(m) = answer.missing.first() {
             return Ok(Err(format!("a block is missing: {}", m.detail)));
         }
         let (only_if_smaller, memory) = (request.only_if_smaller, Arc::new(self.memory.request()));
+        let reader = SampleReader { tenants: request.tenant.clone(), ..SampleReader::default() };
         run_cancellable(&*self.pool, move |stop| {
-            let list = merge_lists(vec![answer.series], &SampleReader::default());
+            let list = merge_lists(vec![answer.series], &reader);
             let bytes: usize = list.iter().map(|s| s.chunk_bytes()).sum();
             if only_if_smaller && list.len() as i64 * steps(&params).saturating_mul(8) >= bytes as i64 {
                 return Ok(Err("fetching the chunks needs less data than pushdown".into()));

@@ -18,7 +18,7 @@ use crate::request::error::QueryError;
 use crate::request::fragment::FragmentRequest;
 use crate::request::fragment_limits::FragmentSize;
 use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
-use crate::samples::merge::{MergedList, MergedSeries, merge_lists};
+use crate::samples::merge::{MergedList, MergedSeries, merge_lists, show_to_tenants};
 use crate::samples::sample_reader::SampleReader;
 use crate::stats::CoordinatorStats;
 use crate::traits::{FoundSeries, run_cancellable};
@@ -58,7 +58,7 @@ impl LocalQuerier {
         let plan = Arc::new(QueryPlan::new(&parse(&request.query)?, &params)?);
         let what = request.what.clone();
         let Some(select) = plan.selects().get(what.input) else { return Ok(Err("no such part".into())) };
-        let (matchers, window) = (select.matchers.clone(), window(select, params.lookback_ms));
+        let (matchers, window) = (request.matchers(select), window(select, params.lookback_ms));
         let scope = FragmentRequest { mint: window.mint, maxt: window.maxt, ..request.scope.clone() };
         let head = self.head.clone();
         let found = run_cancellable(&*self.pool, move |_| head.find(&matchers, &window)).await?;
@@ -86,7 +86,7 @@ impl LocalQuerier {
         choice: CopyChoice,
     ) -> Result<(PushdownResult, Vec<SeriesChunks>), QueryError> {
         let (limits, scope) = (self.limits.clone(), held.scope.clone());
-        let memory = Arc::new(self.memory.request());
+        let (memory, tenant) = (Arc::new(self.memory.request()), request.tenant.clone());
         let answer = run_cancellable(&*self.pool, move |stop| {
             let read = |chosen: &dyn Fn(usize) -> bool| {
                 let refused = Cell::new(None);
@@ -97,7 +97,8 @@ impl LocalQuerier {
                     refused.set(memory.add(SERIES_BYTES).err());
                     true
                 };
-                let series = held.found.read(&wanted).map_err(QueryError::Internal)?;
+                let mut series = held.found.read(&wanted).map_err(QueryError::Internal)?;
+                show_to_tenants(&mut series, tenant.as_deref());
                 refused.get().map_or(Ok(series), |e| Err(QueryError::from(e)))
             };
             let sent = read(&|at| choice.send.has(at))?;

@@ -103,7 +103,7 @@ impl LocalQuerier {
         let former = self.former_blocks(scope);
         // Not earlier: what the head has dropped by now is in a block that the catalogue shows by now.
         answer.moved = self.recently_cut_blocks(scope);
-        let (blocks, missing) = self.open_blocks(scope, former, deadline(scope, OPEN_SHARE)).await;
+        let (blocks, missing) = self.open_blocks(scope, &matchers, former, deadline(scope, OPEN_SHARE)).await;
         answer.missing.extend(missing);
         let found = (&mut answer.missing, until);
         let blocks = match self.prefetch_blocks(scope, &matchers, form, (blocks, tally), found).await {
@@ -202,7 +202,8 @@ impl LocalQuerier {
         let former = self.former_blocks(scope);
         // After the head was read, as in `select`.
         words.moved = self.recently_cut_blocks(scope);
-        let (blocks, mut missing) = self.open_blocks(scope, former, deadline(scope, OPEN_SHARE)).await;
+        let (blocks, mut missing) =
+            self.open_blocks(scope, &matchers, former, deadline(scope, OPEN_SHARE)).await;
         let label_mode = scope.label_mode;
         let question = PrefetchRequest {
             matchers: matchers.clone().into(),
@@ -269,6 +270,7 @@ impl LocalQuerier {
     async fn open_blocks(
         &self,
         scope: &FragmentRequest,
+        matchers: &[Matcher],
         former: Vec<(Arc<FormerBucket>, BlockRanges)>,
         until: Instant,
     ) -> (Vec<BlockRange>, Vec<MissingPart>) {
@@ -277,6 +279,7 @@ impl LocalQuerier {
             true => self.catalogue.load().covering_block_ranges(mint, maxt, scope.max_resolution_ms),
             false => BlockRanges::new(),
         };
+        wanted.retain(|id, _| !self.catalogue.load().is_of_other_tenant(*id, matchers));
         wanted.extend(scope.blocks.iter().map(|id| (*id, vec![(mint, maxt)])));
         let current = std::iter::once((self.block_pool.clone(), wanted));
         let pools = current.chain(former.into_iter().map(|(f, blocks)| (f.block_pool.clone(), blocks)));

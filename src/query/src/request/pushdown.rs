@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use koios_model::BlockId;
-use koios_promql::{PushdownPart, PushdownRows, QueryParams};
+use koios_model::{BlockId, Matcher};
+use koios_promql::{PushdownPart, PushdownRows, QueryParams, Select};
+use koios_tenant::TenantScope;
 
 use koios_store::CatalogueView;
 
@@ -24,9 +25,20 @@ pub struct PushdownRequest {
     pub only_if_smaller: bool,
     /// The heads that are asked (`Member::head_id`). Blocks that are copies of them have nothing else.
     pub heads: Arc<[String]>,
+    /// The one tenant whose data is read, if the asking node has tenants.
+    pub tenant: Option<Arc<TenantScope>>,
 }
 
 impl PushdownRequest {
+    /// The matchers for the stored series of a select of the query.
+    pub(crate) fn matchers(&self, select: &Select) -> Vec<Matcher> {
+        let mut matchers = select.matchers.clone();
+        if let Some(scope) = &self.tenant {
+            scope.restrict(&mut matchers);
+        }
+        matchers
+    }
+
     /// The blocks that may have samples which the heads that are asked do not have.
     pub(crate) fn blocks_beside_heads(
         &self,
@@ -104,6 +116,7 @@ mod tests {
         let ids = all.each_ref().map(|(id, _)| *id);
         let catalogue = CatalogueView::new(all.into_iter().collect(), BTreeMap::new());
         let request = |heads: &[&str]| PushdownRequest {
+            tenant: None,
             scope: scope(),
             query: "x".into(),
             params: QueryParams::instant(5),

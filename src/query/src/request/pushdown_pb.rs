@@ -2,6 +2,7 @@
 
 use koios_promql::{EngineOptions, PushdownPart, PushdownRow, PushdownRows, QueryParams, SumBounds};
 use koios_proto::peer as pb;
+use koios_tenant::TenantScope;
 
 use crate::request::fragment_pb;
 use crate::request::pushdown::{PushdownRequest, PushdownResult};
@@ -9,12 +10,23 @@ use crate::request::pushdown::{PushdownRequest, PushdownResult};
 /// Maximum length of a query from a peer, bytes.
 const QUERY_BYTES_MAX: usize = 1 << 20;
 
+/// For a tenant, the text of the query begins with this, the tenant, and the default tenant, each followed by a space. An
+/// older node would ignore a new field and read all tenants; this it cannot parse, so it declines.
+const FOR_TENANT: &str = "!tenant ";
+
+/// The tenant and the PromQL in the text of a request.
+fn split_tenant(text: &str) -> Option<(TenantScope, &str)> {
+    let mut words = text.strip_prefix(FOR_TENANT)?.splitn(3, ' ');
+    Some((TenantScope::new(words.next()?, words.next()?), words.next()?))
+}
+
 /// Encodes a request.
 pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::EvaluateRequest {
     let p = &part.params;
+    let prefix = part.tenant.as_ref().map(|scope| format!("{FOR_TENANT}{scope} {} ", scope.default_tenant()));
     pb::EvaluateRequest {
         scope: Some(scope),
-        query: part.query.clone(),
+        query: prefix.unwrap_or_default() + part.query.as_str(),
         start: p.start_ms,
         end: p.end_ms,
         step: p.step_ms,
@@ -60,7 +72,17 @@ pub(crate) fn request_from_pb(
     let (input, place) = (r.input as usize, (r.line, r.column));
     let what = PushdownPart { input, place, partial: r.partial, mean: false };
     let heads = r.heads.into();
-    Ok(PushdownRequest { scope, query: r.query, params, what, only_if_smaller: r.only_if_smaller, heads })
+    let (tenant, query) =
+        split_tenant(&r.query).map_or((None, &*r.query), |(scope, query)| (Some(scope.into()), query));
+    Ok(PushdownRequest {
+        scope,
+        tenant,
+        query: query.to_owned(),
+        params,
+        what,
+        only_if_smaller: r.only_if_smaller,
+        heads,
+    })
 }
 
 /// Encodes a row.
@@ -133,6 +155,7 @@ mod tests {
     #[test]
     fn requests_and_rows_survive_the_wire() {
         let part = PushdownRequest {
+            tenant: None,
             scope: scope(),
             query: "sum(x)".into(),
             params: QueryParams { lookback_ms: 7, ..QueryParams::range(1, 9, 2) },

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
+use koios_tenant::TenantScope;
 
 use koios_store::SeriesShard;
 
@@ -60,6 +61,8 @@ pub struct QueryOptions {
     pub shard: Option<SeriesShard>,
     /// Some of these were given by the request, so annotations have Thanos' form, without positions.
     pub named: bool,
+    /// Whose data is read. `None` is the default tenant on a node with tenants, and all data on others.
+    pub tenants: Option<TenantScope>,
 }
 
 impl QueryOptions {

@@ -13,6 +13,7 @@ use koios_chunk::{Chunk, ChunkError, Encoding, SeriesChunks};
 use koios_model::histogram::{CounterReset, FloatHistogram};
 use koios_model::{Labels, ReplicaSlot, SampleColumns, cooperative, is_stale};
 use koios_promql::{SeriesReader, SeriesSet};
+use koios_tenant::TenantScope;
 
 use crate::samples::sample_reader::SampleReader;
 
@@ -319,11 +320,21 @@ fn is_preferred(a: (ReplicaSlot, f64), b: (ReplicaSlot, f64), healthiest: bool) 
     if a.0 != b.0 { a.0 < b.0 } else { a.1.to_bits() > b.1.to_bits() }
 }
 
+/// Replaces stored labels by those that these tenants see, and drops any series of other tenants.
+pub(crate) fn show_to_tenants(series: &mut Vec<SeriesChunks>, tenants: Option<&TenantScope>) {
+    let Some(scope) = tenants else { return };
+    series.retain_mut(|s| {
+        cooperative::yield_now();
+        scope.visible_labels(&s.labels, s.slot.is_foreign()).map(|labels| s.labels = labels).is_some()
+    });
+}
+
 /// Merges series with equal labels. Lists are usually sorted, so this is a merge of sorted runs.
 pub(crate) fn merge_lists(lists: Vec<Vec<SeriesChunks>>, reader: &SampleReader) -> Vec<MergedSeries> {
     let mut lists = lists.into_iter();
     let mut all: Vec<SeriesChunks> = lists.next().unwrap_or_default();
     lists.for_each(|list| all.extend(list));
+    show_to_tenants(&mut all, reader.tenants.as_deref());
     for s in all.iter_mut().filter(|s| reader.changes_labels(s.slot)) {
         s.labels = reader.visible_labels(s.slot, std::mem::take(&mut s.labels));
     }

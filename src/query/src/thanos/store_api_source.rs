@@ -4,12 +4,15 @@
 //! cluster itself, once for each replica slot. The messages are the store crate's.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_chunk::SeriesChunks;
 use koios_model::{Labels, Reloadable, ReplicaSlot};
 use koios_store::ExternalLabelMode;
+use koios_store::own_blocks::tenant_of;
 use koios_store::storeapi::{ClusterSource, SeriesRequest, TsdbInfo, WithWarnings, add_replica_label};
+use koios_tenant::{BLOCK_LABEL, TenantScope};
 use tonic::Status;
 
 use crate::coordinator::querier::Querier;
@@ -21,19 +24,22 @@ use crate::request::query_options::EndpointOptions;
 use crate::request::select_params::SelectParams;
 
 /// Serves the cluster's series.
+#[derive(Clone)]
 pub struct StoreApiSource {
     /// Runs the queries.
-    pub querier: std::sync::Arc<Querier>,
+    pub querier: Arc<Querier>,
     /// External labels of the cluster's own data, without the replica slot.
     pub own: Reloadable<Labels>,
     /// Number of replica slots that own data may have.
     pub slots: u8,
+    /// As `QueryOptions::tenants`.
+    pub tenants: Option<TenantScope>,
 }
 
 impl StoreApiSource {
     fn select_params(&self, ask: SeriesRequest) -> SelectParams {
         let limits = self.querier.limits();
-        SelectParams {
+        let select = SelectParams {
             query_id: "storeapi".to_owned(),
             mint: ask.mint,
             maxt: ask.maxt,
@@ -46,7 +52,8 @@ impl StoreApiSource {
             label_mode: ExternalLabelMode::All,
             outside: EndpointOptions { via: ask.via, ..EndpointOptions::default() },
             ..SelectParams::default()
-        }
+        };
+        self.querier.restricted(select, self.tenants.as_ref())
     }
 }
 
@@ -70,7 +77,13 @@ impl ClusterSource for StoreApiSource {
         with_warnings(self.querier.unmerged_label_values(&select, name).await)
     }
 
+    fn of_tenants(&self, scope: &TenantScope) -> Option<Arc<dyn ClusterSource>> {
+        Some(Arc::new(Self { tenants: Some(scope.clone()), ..self.clone() }))
+    }
+
     fn tsdb_infos(&self) -> Vec<TsdbInfo> {
+        let scope = self.querier.tenants_or_default(self.tenants.as_ref());
+        let is_visible = |tenant: Option<&str>| scope.as_ref().is_none_or(|scope| scope.contains(tenant));
         let catalogue = self.querier.coordinator().parts.catalogue.load_full();
         let mut streams: BTreeMap<Labels, (i64, i64)> = BTreeMap::new();
         let mut add = |labels: Labels, (mint, maxt): (i64, i64)| {
@@ -78,7 +91,10 @@ impl ClusterSource for StoreApiSource {
             *range = (range.0.min(mint), range.1.max(maxt));
         };
         let own = self.querier.coordinator().parts.block_pool.own_blocks();
-        for meta in catalogue.active_blocks() {
+        for meta in catalogue
+            .active_blocks()
+            .filter(|meta| is_visible(tenant_of(meta)) || (tenant_of(meta).is_none() && own.contains(meta)))
+        {
             let labels = own.labels_of_producer(meta);
             add(labels, (meta.min_time, meta.max_time.saturating_sub(1)));
         }
@@ -90,7 +106,14 @@ impl ClusterSource for StoreApiSource {
         }
         for endpoint in self.querier.coordinator().endpoints.view().values() {
             let info = endpoint.info.iter().filter(|i| i.has_store);
-            info.for_each(|i| i.label_sets.iter().for_each(|set| add(set.clone(), (i.mint, i.maxt))));
+            for (set, i) in info.flat_map(|i| i.label_sets.iter().map(move |set| (set, i))) {
+                match set.get(BLOCK_LABEL) {
+                    tenant if is_visible(tenant) => add(set.clone(), (i.mint, i.maxt)),
+                    // Its series may still name the tenant.
+                    None => add(Labels::empty(), (i.mint, i.maxt)),
+                    Some(_) => {}
+                }
+            }
         }
         streams.into_iter().map(|(labels, (mint, maxt))| TsdbInfo { labels, mint, maxt }).collect()
     }

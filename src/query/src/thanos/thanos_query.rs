@@ -17,6 +17,7 @@ use koios_proto::thanos as pb;
 use koios_proto::thanos::query_server::{Query, QueryServer};
 use koios_store::storeapi::matchers_from_pb;
 use koios_store::storeapi::server::shard_from_pb;
+use koios_tenant::{TenantAccess, TenantScope};
 use tonic::{Request, Response, Status};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse};
@@ -46,6 +47,10 @@ impl QueryService {
     pub fn into_server(self) -> QueryServer<Self> {
         QueryServer::new(self).max_encoding_message_size(usize::MAX)
     }
+}
+
+fn tenants<T>(request: &Request<T>) -> Option<TenantScope> {
+    request.extensions().get::<TenantAccess>().map(|access| access.scope.clone())
 }
 
 fn ms(seconds: i64, what: &str) -> Result<i64, Status> {
@@ -95,7 +100,11 @@ struct QueryRequestFields {
 }
 
 impl QueryRequestFields {
-    fn request(self, (start_ms, end_ms, step_ms): (i64, i64, i64)) -> Result<QueryRequest, Status> {
+    fn request(
+        self,
+        (start_ms, end_ms, step_ms): (i64, i64, i64),
+        tenants: Option<TenantScope>,
+    ) -> Result<QueryRequest, Status> {
         let stores: Result<Vec<_>, Status> =
             self.store_matchers.iter().map(|m| matchers_from_pb(&m.label_matchers)).collect();
         let lookback_ms = ms(self.lookback_delta_seconds, "lookback_delta_seconds")?;
@@ -118,6 +127,7 @@ impl QueryRequestFields {
                 stores: stores?,
                 shard: shard_from_pb(self.shard_info)?,
                 named: true,
+                tenants,
             },
         })
     }
@@ -224,10 +234,11 @@ impl Query for QueryService {
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<Self::QueryStream>, Status> {
         use pb::query_response::Result as Out;
-        let r = request.into_inner();
+        let (tenants, r) = (tenants(&request), request.into_inner());
         let time = ms(r.time_seconds, "time_seconds")?;
         let common = common!(r);
-        let answer = self.querier.query(common.request((time, time, 0))?).await.map_err(|e| status(&e))?;
+        let answer =
+            self.querier.query(common.request((time, time, 0), tenants)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryResponse { result: Some(as_result!(part, Out)) });
         Ok(Response::new(Box::pin(stream::iter(
             encode_response(answer, r.response_batch_size)?.into_iter().map(out),
@@ -239,7 +250,7 @@ impl Query for QueryService {
         request: Request<pb::QueryRangeRequest>,
     ) -> Result<Response<Self::QueryRangeStream>, Status> {
         use pb::query_range_response::Result as Out;
-        let r = request.into_inner();
+        let (tenants, r) = (tenants(&request), request.into_inner());
         let (start, end) =
             (ms(r.start_time_seconds, "start_time_seconds")?, ms(r.end_time_seconds, "end_time_seconds")?);
         let step = ms(r.interval_seconds, "interval_seconds")?;
@@ -249,7 +260,8 @@ impl Query for QueryService {
             return Err(Status::invalid_argument(want));
         }
         let common = common!(r);
-        let answer = self.querier.query(common.request((start, end, step))?).await.map_err(|e| status(&e))?;
+        let answer =
+            self.querier.query(common.request((start, end, step), tenants)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryRangeResponse { result: Some(as_result!(part, Out)) });
         Ok(Response::new(Box::pin(stream::iter(
             encode_response(answer, r.response_batch_size)?.into_iter().map(out),

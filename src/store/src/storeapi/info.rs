@@ -121,7 +121,8 @@ impl Info for InfoService {
             ..ipb::InfoResponse::default()
         };
         let range = (0, i64::MAX);
-        let mut response = Response::new(with_offers(info, &facts.available(), range));
+        let offers = if super::is_for_tenant(&request) { Vec::new() } else { facts.available() };
+        let mut response = Response::new(with_offers(info, &offers, range));
         response.metadata_mut().insert(KOIOS_HEADER, MetadataValue::from_static("1"));
         Ok(response)
     }

@@ -25,6 +25,7 @@ use async_trait::async_trait;
 use koios_chunk::SeriesChunks;
 use koios_model::{Labels, LabelsBuilder, MatchType, Matcher, ReplicaSlot};
 use koios_proto::thanos as pb;
+use koios_tenant::{TenantAccess, TenantScope};
 use tonic::Request;
 /// Error type of all requests, also for sources that answer without gRPC.
 use tonic::Status;
@@ -110,6 +111,11 @@ pub trait ClusterSource: Send + Sync + 'static {
 
     /// External labels and time range of each producer.
     fn tsdb_infos(&self) -> Vec<TsdbInfo>;
+
+    /// The same source with only the data of these tenants; `None` if it cannot keep tenants apart.
+    fn of_tenants(&self, _scope: &TenantScope) -> Option<Arc<dyn ClusterSource>> {
+        None
+    }
 }
 
 /// A Prometheus whose sidecar is one node. Other nodes reach it through that node.
@@ -159,12 +165,24 @@ impl ApiSource {
 impl ApiSources {
     /// Selects the source for a request.
     fn of<T>(&self, request: &Request<T>) -> Result<ApiSource, Status> {
+        let denied = || Status::permission_denied("this source does not keep tenants apart");
+        let access = request.extensions().get::<TenantAccess>();
         match (request.metadata().contains_key(SIDECAR_HEADER), &self.sidecar) {
-            (false, _) => Ok(ApiSource::Cluster(self.cluster.clone(), self.facts.clone())),
+            (false, _) => {
+                let cluster =
+                    access.map_or(Some(self.cluster.clone()), |a| self.cluster.of_tenants(&a.scope));
+                Ok(ApiSource::Cluster(cluster.ok_or_else(denied)?, self.facts.clone()))
+            }
+            (true, _) if is_for_tenant(request) => Err(denied()),
             (true, Some(sidecar)) => Ok(ApiSource::Sidecar(sidecar.clone())),
             (true, None) => Err(Status::failed_precondition("this node is not a sidecar")),
         }
     }
+}
+
+/// Whether a request may use only what keeps tenants apart.
+fn is_for_tenant<T>(request: &Request<T>) -> bool {
+    request.extensions().get::<TenantAccess>().is_some_and(|access| !access.is_operator)
 }
 
 /// The Koios clusters through which a request came.

@@ -51,7 +51,8 @@ pub async fn handle(
         state.run_on_network(async move { frontend.label_values(request, &label, caller.0).await }).await?;
     let mut warnings = ResponseNotes::default().with_missing_ranges(&gaps).warnings;
     let found = rank(words, &options).await;
-    let described = if with_metadata { all_metadata(&state, &mut warnings).await? } else { Value::Null };
+    let described =
+        if with_metadata { all_metadata(&state, &params, &mut warnings).await? } else { Value::Null };
     let result = |(word, score): &(String, f64)| {
         let mut result = json!({ field: word });
         if options.with_score {
@@ -101,10 +102,19 @@ async fn rank(mut words: Vec<String>, options: &SearchOptions) -> Vec<(String, f
     found
 }
 
-async fn all_metadata(state: &ApiState, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
+async fn all_metadata(
+    state: &ApiState,
+    params: &Params,
+    warnings: &mut Vec<String>,
+) -> Result<Value, ApiError> {
     let ask = ApiResourceRequest::Metadata(MetricMetadataRequest { limit: -1, ..Default::default() });
-    let (reports, notes) =
-        super::api_resource_reports(state, metadata::report(None, metadata::FAMILIES_MAX, 1), ask).await?;
+    let (reports, notes) = super::api_resource_reports(
+        state,
+        params,
+        metadata::report(None, metadata::FAMILIES_MAX, 1, params.tenants()),
+        ask,
+    )
+    .await?;
     warnings.extend(notes.warnings);
     Ok(metadata::merge(&reports, metadata::FAMILIES_MAX, 1))
 }

@@ -45,6 +45,12 @@ fn may_be_smaller(params: &QueryParams, range: (i64, i64)) -> bool {
     steps(params).saturating_mul(8) < samples.saturating_mul(SAMPLE_BYTES).max(CHUNK_BYTES)
 }
 
+fn covering_blocks(catalogue: &CatalogueView, select: &SelectParams) -> Vec<BlockId> {
+    let mut cover = catalogue.covering_blocks(select.mint, select.maxt);
+    cover.retain(|id| !catalogue.is_of_other_tenant(*id, &select.matchers));
+    cover
+}
+
 /// The nodes that evaluate a part; none if anything but blocks of the shared bucket may be relevant.
 fn pushdown_nodes(
     view: &ClusterView,
@@ -100,7 +106,7 @@ impl Coordinator {
         select: &SelectParams,
     ) -> Option<Option<Vec<PushdownRows>>> {
         let catalogue = self.parts.catalogue.load_full();
-        let cover = catalogue.covering_blocks(select.mint, select.maxt);
+        let cover = covering_blocks(&catalogue, select);
         let fits = what.partial || may_be_smaller(params, (select.mint, select.maxt));
         if select.exclude_local || !catalogue.was_read() || !fits {
             return None;
@@ -111,6 +117,7 @@ impl Coordinator {
             params: params.clone(),
             what: what.clone(),
             only_if_smaller: !what.partial,
+            tenant: select.reader.tenants.clone(),
             heads: view.members.values().filter(|m| m.serves_own_data()).map(|m| m.head_id()).collect(),
         };
         match request.blocks_beside_heads(&catalogue, (select.mint, select.maxt)).is_empty() {
@@ -160,7 +167,7 @@ impl Coordinator {
         });
         let rows: Option<Vec<PushdownRows>> = join_all(asks).await.into_iter().collect();
         // A new block may have samples that a head dropped meanwhile.
-        let same = self.parts.catalogue.load().covering_blocks(select.mint, select.maxt) == cover;
+        let same = covering_blocks(&self.parts.catalogue.load(), select) == cover;
         Some(rows.filter(|_| same))
     }
 

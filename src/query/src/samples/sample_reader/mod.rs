@@ -17,6 +17,7 @@ use koios_model::{Labels, LabelsBuilder, ReplicaSlot, SampleColumns};
 use koios_promql::Select;
 use koios_store::SeriesShard;
 use koios_store::storeapi;
+use koios_tenant::TenantScope;
 
 use penalty::deduplicate;
 
@@ -64,8 +65,10 @@ pub struct SampleReader {
     pub keep_replicas: bool,
     /// Only one shard of the series.
     pub shard: Option<SeriesShard>,
-    /// Labels are not changed.
+    /// Replica labels are not changed.
     pub plain: bool,
+    /// The tenants to which the select was restricted.
+    pub tenants: Option<Arc<TenantScope>>,
 }
 
 /// The coarsest resolution that is good enough for a select, if the query allows `max_ms`.

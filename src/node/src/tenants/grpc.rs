@@ -1,0 +1,40 @@
+//! Finds the tenants of each gRPC call. A service that is not listed here is for operators.
+
+use koios_auth::Principal;
+use koios_http::tenants::{ONLY_OPERATORS, grant};
+use koios_tenant::{Tenancy, TenantAccess, TenantError};
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+/// Health and reflection show no data. Only nodes may call peers, and their requests are restricted already.
+const WITHOUT_TENANTS: [&str; 2] = ["/grpc.", "/koios.peer."];
+/// Services that keep tenants apart.
+const FOR_TENANTS: [&str; 3] = ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/"];
+
+/// The tenants of a call; `None` if it has none.
+///
+/// # Errors
+/// Why it is refused.
+pub fn access(
+    tenancy: Option<&Tenancy>,
+    principal: &Principal,
+    path: &str,
+    metadata: &MetadataMap,
+) -> Result<Option<TenantAccess>, Status> {
+    let is_in = |services: &[&str]| services.iter().any(|service| path.starts_with(service));
+    let headers =
+        |name: &str| metadata.get_all(name).iter().map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
+    let found = match tenancy {
+        _ if is_in(&WITHOUT_TENANTS) => Ok(None),
+        Some(tenancy) => tenancy.of_grpc(grant(principal), &headers).map(Some),
+        None => grant(principal).check_without_tenants().map(|()| None),
+    };
+    match found {
+        Ok(Some(access)) if !access.is_operator && !is_in(&FOR_TENANTS) => {
+            Err(Status::permission_denied(ONLY_OPERATORS))
+        }
+        Ok(access) => Ok(access),
+        Err(TenantError::Invalid(why)) => Err(Status::invalid_argument(why)),
+        Err(TenantError::Denied(why)) => Err(Status::permission_denied(why)),
+    }
+}

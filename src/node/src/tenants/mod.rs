@@ -1,0 +1,150 @@
+//! Tenants on this node: their flags and files of limits. `usage` shares and exports what they use, and `grpc` finds the
+//! tenants of a call.
+
+pub mod grpc;
+mod usage;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::{NodeProblems, Problem};
+use koios_config::Config;
+use koios_model::{SystemClock, decode_text};
+use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT, LimitTable, Tenancy, UsageTable, names};
+
+use crate::node_api::NodeApiHandler;
+pub use usage::{REPORT, report};
+
+/// Time between two reads of the files of limits.
+const LOOK: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct TenantArgs {
+    /// Keep the data, rules and limits of tenants apart. Give it to every node.
+    #[arg(long = "tenants.enabled", alias = "query.enforce-tenancy")]
+    tenants_enabled: bool,
+    /// Header that names tenants, beside THANOS-TENANT and X-Scope-OrgID. Repeatable.
+    #[arg(long = "tenants.header", aliases = ["query.tenant-header", "receive.tenant-header"], value_name = "HEADER")]
+    tenant_headers: Vec<String>,
+    /// Tenant of scraped and earlier data, and of requests that have no other.
+    #[arg(long = "tenants.default", aliases = ["query.default-tenant-id", "receive.default-tenant-id"], default_value = DEFAULT_TENANT, value_name = "TENANT")]
+    default_tenant: String,
+    /// Limits of tenants, as Thanos Receive or Mimir has them. Read again when it changes. Repeatable.
+    #[arg(long = "tenants.limits-file", aliases = ["receive.limits-config-file", "runtime-config.file"], value_name = "FILE", requires = "tenants_enabled")]
+    tenant_limit_files: Vec<PathBuf>,
+    /// Tells a tenant that has reached a limit how to ask for more.
+    #[arg(
+        long = "tenants.limits-help",
+        value_name = "TEXT",
+        default_value = "Ask the operator to raise it in the file of --tenants.limits-file"
+    )]
+    tenant_limits_help: String,
+    /// Most tenants from which this node takes samples.
+    #[arg(long = "tenants.max", default_value = "10000", value_name = "N")]
+    tenants_max: usize,
+    /// With tenants it must be tenant_id.
+    #[arg(long = "query.tenant-label-name", alias = "receive.tenant-label-name", default_value = BLOCK_LABEL, hide = true)]
+    tenant_label: String,
+}
+
+/// The content of each file of limits, or why it cannot be read.
+type LimitTexts = Vec<Result<String, String>>;
+
+impl TenantArgs {
+    /// The tenants, if they are enabled.
+    ///
+    /// # Errors
+    /// The flag, the cause and the fix.
+    pub fn read(&self, config: &Config, more_headers: &[String]) -> Result<Option<Arc<Tenancy>>, String> {
+        if !self.tenants_enabled {
+            return Ok(None);
+        }
+        names::check(&self.default_tenant).map_err(|why| format!("--tenants.default: {why}"))?;
+        if self.tenant_label != BLOCK_LABEL {
+            return Err(format!(
+                "--query.tenant-label-name: tenants are told apart by {BLOCK_LABEL} only. Let a proxy enforce another label"
+            ));
+        }
+        self.check(config)?;
+        let header = |name: &String| match name.parse::<actix_web::http::header::HeaderName>() {
+            Ok(name) => Ok(name.to_string()),
+            Err(_) => Err(format!("--tenants.header: {name:?} is no name of a header. Write e.g. X-Team")),
+        };
+        Ok(Some(Arc::new(Tenancy {
+            default_tenant: self.default_tenant.clone(),
+            headers: self.tenant_headers.iter().chain(more_headers).map(header).collect::<Result<_, _>>()?,
+            limits: self.limits(&self.texts())?.into(),
+            usage: UsageTable::new(self.tenants_max).into(),
+            clock: SystemClock::shared(),
+        })))
+    }
+
+    /// Refuses a configuration that would give the data of all tenants to one.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        if config.koios.compact.replica_labels.iter().any(|label| label == BLOCK_LABEL)
+            && self.tenants_enabled
+        {
+            return Err(format!(
+                "koios.compact.replica_labels: {BLOCK_LABEL} would merge tenants. Remove it"
+            ));
+        }
+        match config.external_labels().get(BLOCK_LABEL).filter(|_| self.tenants_enabled) {
+            Some(tenant) => Err(format!(
+                "global.external_labels: {BLOCK_LABEL} names the tenant of a block. Remove it, and keep the blocks that \
+                 have it with --tenants.default={tenant}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn texts(&self) -> LimitTexts {
+        let read =
+            |file| std::fs::read(file).map_err(|e| format!("{e}. Check the path")).and_then(decode_text);
+        self.tenant_limit_files.iter().map(read).collect()
+    }
+
+    fn limits(&self, texts: &LimitTexts) -> Result<Arc<LimitTable>, String> {
+        let mut table = LimitTable::new(&self.tenant_limits_help);
+        for (file, text) in self.tenant_limit_files.iter().zip(texts) {
+            let ignored = text.clone().and_then(|text| table.add_yaml(&text));
+            let ignored =
+                ignored.map_err(|why| format!("--tenants.limits-file={}: {why}", file.display()))?;
+            if !ignored.is_empty() {
+                let keys = Vec::from_iter(ignored).join(",");
+                tracing::warn!(file = %file.display(), keys, "these keys in the limits of tenants have no effect");
+            }
+        }
+        Ok(Arc::new(table))
+    }
+
+    /// Applies the files when two reads agree: half a file could give a tenant a shorter retention.
+    async fn watch(self, tenancy: Arc<Tenancy>, problems: Arc<NodeProblems>) {
+        let (mut last, mut is_applied) = (LimitTexts::new(), true);
+        while !self.tenant_limit_files.is_empty() {
+            let texts = tokio::task::block_in_place(|| self.texts());
+            if texts != last {
+                (last, is_applied) = (texts, false);
+            } else if !std::mem::replace(&mut is_applied, true) {
+                let error = tokio::task::block_in_place(|| self.limits(&texts))
+                    .map(|table| tenancy.limits.set(table))
+                    .err();
+                let advice = "correct the file. Until then the limits stay as they were".to_owned();
+                error.iter().for_each(|err| tracing::error!(err, "{advice}"));
+                problems
+                    .set("tenant limits", error.map(|cause| Problem { is_failing: false, cause, advice }));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+}
+
+/// Starts to follow the files of limits and the usage on other nodes.
+pub fn start(node: &Arc<NodeApiHandler>) {
+    let Some(tenancy) = node.components.ingest.tenancy.clone() else { return };
+    let (net, problems) = (&node.components.runtime.net, node.components.queries.problems.clone());
+    net.spawn(node.args.tenants.clone().watch(tenancy.clone(), problems));
+    net.spawn(usage::follow_peers(tenancy.clone(), node.clone()));
+    let heads = node.heads.clone();
+    node.registry.collector(move |e| usage::export(e, &tenancy, &heads));
+}

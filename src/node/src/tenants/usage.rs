@@ -1,0 +1,125 @@
+//! Tells peers how many samples of each tenant this node has admitted, and exports usage and limits as metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_actors::ingest::HeadViews;
+use koios_cluster::Problem;
+use koios_telemetry::MetricWriter;
+use koios_tenant::{Resource, STORED_LABEL, Tenancy};
+
+use crate::node_api::NodeApiHandler;
+
+/// The report with the admitted samples of each tenant. A node without tenants has none.
+pub const REPORT: &str = "tenant_samples";
+const INTERVAL: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Without limits on rates, peers are asked in one of this many rounds, to find those without tenants.
+const QUIET_ROUNDS: u64 = 10;
+
+type SampleCounts = BTreeMap<String, u64>;
+
+/// Answers `REPORT`.
+pub fn report(tenancy: &Tenancy) -> Option<String> {
+    let table = tenancy.usage.lock();
+    serde_json::to_string(&BTreeMap::from_iter(
+        table.tenants.iter().map(|(name, usage)| (name, usage.samples)),
+    ))
+    .ok()
+}
+
+fn add_increase(tenancy: &Tenancy, before: &SampleCounts, now: &SampleCounts) {
+    for (tenant, samples) in now {
+        let new = samples.saturating_sub(before.get(tenant).copied().unwrap_or(0));
+        if new > 0 {
+            let (scope, now_ns) = (tenancy.scope(Some(tenant)), tenancy.clock.mono_ns());
+            if let Some(usage) = tenancy.usage.lock().entry(tenant, now_ns) {
+                usage.add_from_peers(&scope, new, now_ns);
+            }
+        }
+    }
+}
+
+/// Counts what peers admit against the rates on this node, and reports peers without tenants.
+pub(super) async fn follow_peers(tenancy: Arc<Tenancy>, node: Arc<NodeApiHandler>) {
+    let mut last: BTreeMap<String, SampleCounts> = BTreeMap::new();
+    for round in 0.. {
+        tokio::time::sleep(INTERVAL).await;
+        if !tenancy.limits.get().has(Resource::SampleRate) {
+            last.clear();
+            if round % QUIET_ROUNDS != 0 {
+                continue;
+            }
+        }
+        let (view, before, mut without) = (node.gossip.view(), std::mem::take(&mut last), Vec::new());
+        let peers = Vec::from_iter(view.members.values().filter(|m| m.name != view.me && m.can_answer()));
+        let asks = Vec::from_iter(peers.iter().map(|peer| node.peers.report(peer, REPORT, PATIENCE)));
+        for (answer, peer) in futures::future::join_all(asks).await.into_iter().zip(peers) {
+            match answer.map(|json| serde_json::from_slice::<SampleCounts>(&json)) {
+                Ok(Ok(counts)) => {
+                    add_increase(&tenancy, before.get(&peer.name).unwrap_or(&counts), &counts);
+                    last.insert(peer.name.clone(), counts);
+                }
+                Err(e) if e.message().contains("no report") => without.push(peer.name.as_str()),
+                _ => {}
+            }
+        }
+        let problem = (!without.is_empty()).then(|| Problem {
+            is_failing: false,
+            cause: format!("clients and rules of {} see the data of all tenants", without.join(", ")),
+            advice: "start every node with --tenants.enabled".to_owned(),
+        });
+        node.components.queries.problems.set("nodes without tenants", problem);
+    }
+}
+
+/// Writes the metrics. A tenant may read those that begin with `koios_tenant_` and have its name.
+pub(super) fn export(e: &mut MetricWriter, tenancy: &Tenancy, heads: &HeadViews) {
+    let mut series = BTreeMap::<String, u64>::new();
+    for view in heads.all().unwrap_or_default() {
+        let marked = view.series_by_value(STORED_LABEL, usize::MAX);
+        let others = view.stats().series.saturating_sub(marked.iter().map(|(_, count)| count).sum());
+        for (tenant, count) in marked.into_iter().chain([(tenancy.default_tenant.clone(), others)]) {
+            *series.entry(tenant).or_default() += count;
+        }
+    }
+    let (usages, limits) = (tenancy.usage.lock().tenants.clone(), tenancy.limits.get());
+    for tenant in BTreeSet::from_iter(series.keys().chain(usages.keys()).chain(limits.tenants())) {
+        let (label, mut usage) =
+            (("tenant", tenant.as_str()), usages.get(tenant).cloned().unwrap_or_default());
+        let count = series.get(tenant).copied().unwrap_or(0);
+        e.gauge(
+            "koios_tenant_head_series",
+            "Series of a tenant in the head of this node.",
+            &[label],
+            count as f64,
+        );
+        for (name, help, count) in [
+            ("koios_tenant_received_samples_total", "Samples in admitted write requests.", usage.samples),
+            (
+                "koios_tenant_received_bytes_total",
+                "Uncompressed size of admitted write requests.",
+                usage.bytes,
+            ),
+            ("koios_tenant_read_requests_total", "HTTP requests that read data of a tenant.", usage.reads),
+        ] {
+            e.counter(name, help, &[label], count as f64);
+        }
+        usage.add_from_peers(&tenancy.scope(Some(tenant)), 0, tenancy.clock.mono_ns());
+        e.gauge(
+            "koios_tenant_burst_used_samples",
+            "Used part of ingestion_burst_size, for the whole cluster.",
+            &[label],
+            usage.taken,
+        );
+        for (key, count) in usage.refused {
+            let help = "Samples that a limit of their tenant has refused.";
+            e.counter("koios_tenant_refused_samples_total", help, &[("limit", key), label], count as f64);
+        }
+        for limit in limits.of(tenant).values() {
+            let help = "Limits of a tenant. Durations are seconds.";
+            e.gauge("koios_tenant_limit", help, &[("limit", limit.key), label], limit.base_value());
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Restricts selects to the tenants of their request, and applies the limits of these.
+//!
+//! Every select of the querier passes `restricted`. One that names no tenant gets the default tenant, never all data.
+
+use std::sync::Arc;
+
+use koios_cluster::ClusterView;
+use koios_tenant::{Resource, STORED_LABEL, Tenancy, TenantScope};
+
+use crate::coordinator::querier::Querier;
+use crate::coordinator::select::{Coordinator, SelectResult};
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::missing_range::MissingRange;
+use crate::request::select_params::SelectParams;
+
+/// Whether series have to be counted where they are merged, which rules out pushdown.
+pub(super) fn has_fetch_limits(scope: &TenantScope) -> bool {
+    scope.limit(Resource::QuerySeries).or(scope.limit(Resource::QueryBytes)).is_some()
+}
+
+impl Querier {
+    /// Keeps these tenants apart.
+    #[must_use]
+    pub fn with_tenancy(mut self, tenancy: Option<Arc<Tenancy>>) -> Self {
+        self.tenancy = tenancy;
+        self
+    }
+
+    /// `None` if the node has no tenants.
+    pub fn tenancy(&self) -> Option<&Arc<Tenancy>> {
+        self.tenancy.as_ref()
+    }
+
+    /// The tenants of a request that names these.
+    pub fn tenants_or_default(&self, named: Option<&TenantScope>) -> Option<TenantScope> {
+        named.cloned().or_else(|| Some(self.tenancy()?.scope(None)))
+    }
+
+    pub(crate) fn restricted(&self, mut select: SelectParams, named: Option<&TenantScope>) -> SelectParams {
+        select.reader.tenants =
+            self.tenants_or_default(named).map(|scope| Arc::new(scope.restrict(&mut select.matchers)));
+        select
+    }
+}
+
+impl Coordinator {
+    /// All matching series.
+    ///
+    /// # Errors
+    /// Only for exceeded limits and failures of this node; other nodes that fail become missing ranges.
+    pub async fn select(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        form: SeriesForm,
+    ) -> Result<SelectResult, QueryError> {
+        match &select.reader.tenants {
+            Some(scope) => Box::pin(self.select_of_tenants(view, select, form, scope)).await,
+            None => self.fetch_series(view, select, form).await,
+        }
+    }
+
+    async fn select_of_tenants(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        form: SeriesForm,
+        scope: &TenantScope,
+    ) -> Result<SelectResult, QueryError> {
+        // Series that stay in their block keep their stored labels.
+        let needs_list = !scope.is_default() || has_fetch_limits(scope);
+        let form = if form == SeriesForm::Lazy && needs_list { SeriesForm::Chunks } else { form };
+        let bytes = scope.limit(Resource::QueryBytes).filter(|limit| limit.value < select.bytes_max);
+        let select =
+            SelectParams { bytes_max: bytes.map_or(select.bytes_max, |limit| limit.value), ..select.clone() };
+        let found = self.fetch_series(view, &select, form).await.map_err(|e| match (e, bytes) {
+            // Peers know only the number, and name the usual setting.
+            (QueryError::Limit(text), Some(limit)) if text.contains("query.max_bytes") => {
+                QueryError::Limit(limit.to_string())
+            }
+            (e, _) => e,
+        })?;
+        scope.check(Resource::QuerySeries, found.series.len() as u64).map_err(QueryError::Limit)?;
+        Ok(found)
+    }
+
+    /// Label names (with an empty `name`) or the values of one label, sorted and unique.
+    ///
+    /// # Errors
+    /// As `select`.
+    pub async fn label_values(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+        name: &str,
+    ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
+        let (mut words, mut gaps) = self.fetch_label_values(view, select, name).await?;
+        let Some(scope) = &select.reader.tenants else { return Ok((words, gaps)) };
+        if name == STORED_LABEL {
+            words.clear();
+        } else if name.is_empty() && !words.is_empty() {
+            words.retain(|word| word != STORED_LABEL);
+            words.extend(scope.shown_label().map(str::to_owned));
+        } else if Some(name) == scope.shown_label() {
+            let (marks, more) = match scope.names() {
+                Some(names) => (names.iter().cloned().collect(), Vec::new()),
+                None => self.fetch_label_values(view, select, STORED_LABEL).await?,
+            };
+            words.extend(marks.into_iter().chain([scope.default_tenant().to_owned()]));
+            words.retain(|tenant| scope.contains(Some(tenant)));
+            gaps.extend(more);
+        }
+        words.sort_unstable();
+        words.dedup();
+        Ok((words, gaps))
+    }
+}
