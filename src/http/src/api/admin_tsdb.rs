@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn selectors_come_back_from_their_text() {
         let set = koios_promql::parse_selector("{__name__=\"a\",\"b c\"=~\"x\\\"|y\"}").unwrap();
-        let text = selector_texts(&[&set]).remove(0);
+        let text = selector_texts(&[&set], None).remove(0);
         assert_eq!(koios_promql::parse_selector(&text).unwrap(), set, "{text}");
     }
 }
