@@ -6,7 +6,7 @@ global:
   external_labels:
     cluster: eu-1
 
-# Not evaluated yet.
+# Each group is evaluated by one node of the cluster.
 rule_files:
   - 'rules/*.yml'
 
