@@ -120,6 +120,8 @@ impl IngestComponents {
                 truncated_bytes = report.torn_bytes,
                 "WAL replay completed"
             );
+            // The node may be ready before the thread of the actor has run.
+            self.heads.publish(number, shard.view());
             let first = Arc::new(Mutex::new(Some(shard)));
             let (heads, clock, options) =
                 (self.heads.clone(), self.runtime.clock.clone(), self.live_shard_options(settings, number));
