@@ -19,6 +19,8 @@ use crate::steps::{Steps, memory_bytes};
 use crate::version::VersionRequest;
 
 const HOUR_MS: i64 = 3_600_000;
+/// A head is usually cut before its oldest sample has this age.
+const HEAD_MS: i64 = 4 * HOUR_MS;
 /// With fewer blocks in the middle, three requests cost more than the cache saves.
 const BLOCKS_MIN: usize = 4;
 /// The label that holds a name or a value.
@@ -92,7 +94,9 @@ impl Frontend {
     /// The part of the range that is worth caching.
     fn middle(&self, request: &MetadataRequest) -> Option<(i64, i64)> {
         let (view, data) = (self.querier.view(), &self.querier.coordinator().parts);
-        let heads = view.members.values().filter_map(|m| m.record.head.min_time);
+        // A node with a bucket of its own publishes the oldest time of that. `read_split` checks the real heads.
+        let usual_ms = self.clock.now_ms() - HEAD_MS;
+        let heads = view.members.values().filter_map(|m| Some(m.record.head.min_time?.max(usual_ms)));
         let end = heads.chain([data.head.time_range().0, self.clock.now_ms(), request.maxt]).min()?;
         let by_length =
             if end.saturating_sub(request.mint) > 96 * HOUR_MS { 24 * HOUR_MS } else { 2 * HOUR_MS };
