@@ -110,6 +110,8 @@ mod tests {
         clock.advance_ms(1);
         assert_eq!(all(&again), [id(3)]);
         again.add(&(10..200).map(id).collect::<Vec<_>>(), (20, 30)).unwrap();
+        assert_eq!(again.recent(20, 29).len(), 190, "a cut has a block for each tenant, and all are named");
+        again.add(&[id(200)], (30, 40)).unwrap();
         assert_eq!(all(&again).len(), BLOCKS_MAX);
         std::fs::write(&path, "rubbish\n1 x\n").unwrap();
         assert!(all(&RecentlyCutBlocks::open(path.clone(), clock.clone())).is_empty());
