@@ -65,21 +65,18 @@ const OPERATORS: [&str; 35] = [
     ">/",
 ];
 
-/// Category, the features that every node has, and those that none has.
-const FIXED: [(&str, &str, &str); 8] = [
+/// Category, and the features that every node has. Those that none can have are left out.
+const FIXED: [(&str, &str); 6] = [
     (
         "api",
         "exclude_alerts label_values_match openapi_3.1 openapi_3.2 query_stats query_warnings search \
          search_fuzz_alg_jarowinkler search_fuzz_alg_subsequence time_range_labels time_range_series",
-        "otlp_write_receiver",
     ),
-    ("otlp_receiver", "", "delta_conversion native_delta_ingestion"),
-    ("prometheus", "server_mode", "agent_mode auto_reload_config"),
-    ("promql", "", "per_step_stats"),
-    ("rules", "keep_firing_for query_offset", ""),
-    ("scrape", "extra_scrape_metrics", "start_timestamp_zero_ingestion type_and_unit_labels"),
-    ("tsdb", "exemplar_storage native_histograms xor2_encoding", "delayed_compaction use_uncached_io"),
-    ("ui", "ui_v3", "ui_v2"),
+    ("prometheus", "server_mode"),
+    ("rules", "keep_firing_for query_offset"),
+    ("scrape", "extra_scrape_metrics"),
+    ("tsdb", "exemplar_storage native_histograms xor2_encoding"),
+    ("ui", "ui_v3"),
 ];
 
 fn enabled<'a>(names: impl IntoIterator<Item = &'a str>) -> Value {
@@ -95,9 +92,8 @@ pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
         "promql_functions": enabled(FUNCTIONS.iter().map(|f| f.name)),
         "promql_operators": enabled(OPERATORS),
     });
-    for (category, present, absent) in FIXED {
+    for (category, present) in FIXED {
         present.split_whitespace().for_each(|name| data[category][name] = true.into());
-        absent.split_whitespace().for_each(|name| data[category][name] = false.into());
     }
     for &(category, name, is_on) in &state.pages.features {
         data[category][name] = is_on.into();
