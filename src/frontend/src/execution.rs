@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::cost::QueryCost;
 use crate::cost::limits::CostLimits;
 use crate::frontend::{Frontend, PEER_TIMEOUT};
+use crate::light_load::LightQuery;
 use crate::records::QueryWork;
 use crate::records::running::{QueryKind, RunningQuery};
 use crate::steps::Steps;
@@ -36,6 +37,7 @@ pub(crate) struct Execution<'a> {
     limits: CostLimits,
     permit: Option<QueryPermit>,
     is_heavy: bool,
+    light: Option<LightQuery<'a>>,
 }
 
 /// The series of the result of a range query.
@@ -67,6 +69,7 @@ impl<'a> Execution<'a> {
             limits,
             permit: None,
             is_heavy: false,
+            light: None,
         }
     }
 
@@ -126,7 +129,7 @@ impl<'a> Execution<'a> {
 
     /// Waits for a slot for this share of the query's work, and decides how many processors it gets.
     pub async fn admit(&mut self, share: f64) -> Result<(), QueryError> {
-        let Frontend { querier, clock, settings, recent, .. } = self.frontend;
+        let Frontend { querier, clock, settings, recent, light, .. } = self.frontend;
         let worth_estimate = HEAVY_WORK.min(settings.split_samples as f64);
         let work = match self.frontend.work_at_most(&self.setup.view, self.query) * share >= worth_estimate {
             true => self.estimate().await.work * share,
@@ -152,6 +155,8 @@ impl<'a> Execution<'a> {
             self.permit = Some(querier.admission().admit(class, self.time_left().as_millis() as u64).await?);
         }
         self.work.timings.queue_ns += clock.mono_ns().saturating_sub(asked_ns);
+        self.light = (!self.is_heavy).then(|| light.begin(pool.threads() / 2, clock.mono_ns()));
+        self.setup.pause = (!self.setup.is_parallel).then(|| light.pause_hook(clock));
         self.running.is_waiting.store(false, Ordering::Relaxed);
         if self.setup.is_parallel && !caller.no_store && !caller.wants_stats {
             let by_cost = if pool.is_idle() { ((work / HEAVY_WORK) as usize).min(pool.threads()) } else { 1 };

@@ -30,7 +30,7 @@ pub struct PreparedQuery {
 }
 
 /// How a prepared query is evaluated.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct EvaluationSetup {
     /// The nodes that are asked.
     pub view: Arc<ClusterView>,
@@ -40,6 +40,8 @@ pub struct EvaluationSetup {
     pub is_parallel: bool,
     /// Into how many shards an aggregation is divided where it can be.
     pub shards: usize,
+    /// Called often while the query computes. It may wait, to leave the processor to others.
+    pub pause: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 /// One evaluation of a query.
@@ -78,7 +80,7 @@ impl Querier {
 
     /// The usual setup, with the current view.
     pub fn setup(&self, trace: QueryTrace) -> EvaluationSetup {
-        EvaluationSetup { view: self.view(), trace, is_parallel: true, shards: 1 }
+        EvaluationSetup { view: self.view(), trace, is_parallel: true, shards: 1, pause: None }
     }
 
     /// Fetches and evaluates the steps from `start_ms` to `end_ms`, without waiting for a permit.
