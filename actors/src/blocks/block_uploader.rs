@@ -5,7 +5,7 @@
 //! upload it with `meta.json` last, wait until the block is in the list of blocks and can be opened, wait
 //! until the peers on the bucket see it too, and only then remove the samples from the head. After a crash at
 //! any earlier point the head still has the data. The id of a block is derived from node, WAL, slot, range
-//! and number of samples, so a second attempt writes the same block and no duplicate, and samples that came
+//! and a digest of the samples, so a second attempt writes the same block and no duplicate, and samples that came
 //! late for a range make another block. Bound: 4 messages. After a panic the supervisor starts the actor
 //! again, and the next check continues.
 
@@ -264,11 +264,11 @@ impl BlockUploaderSetup {
     ) -> Result<Option<(BlockId, u64)>, String> {
         let (counted, series) = (views.to_vec(), part.series());
         let count = self.pool.run(move || count_samples(&counted, series, mint, maxt)).await;
-        let samples = count.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        let (samples, digest) = count.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         if samples == 0 {
             return Ok(None);
         }
-        let origin = part.origin(&format!("{}/{samples}", self.node));
+        let origin = part.origin(&format!("{}/{samples}/{digest}", self.node));
         for attempt in 0..ATTEMPTS {
             let id = block_id(&origin, part.slot, (mint, maxt), attempt);
             // Written before a crash. It may have been compacted since.

@@ -54,6 +54,24 @@ async fn late_samples_are_taken_after_each_stop() {
     }
 }
 
+/// Each stop cuts the same range with one sample.
+#[tokio::test]
+async fn equally_many_late_samples_make_another_block() {
+    let dir = scratch();
+    let file = config(dir.path(), "storage: {tsdb: {out_of_order_time_window: 4h}}\n");
+    let (spec, late) = (NodeSpec::new("n", dir.path()).config(&file), ms() - 3 * 3_600_000);
+    for (round, (name, t)) in
+        [("a", late), ("a", late + 1), ("b", late + 1), ("c", late)].into_iter().enumerate()
+    {
+        let node = spec.start();
+        node.ready().await;
+        assert_eq!((push(&node, "new", ms()).await, push(&node, name, t).await), (204, 204));
+        let all = node.api().query("{__name__=~'a|b|c'}[4h]", now()).await.expect("samples");
+        assert_eq!(all.to_string().matches("\"1\"]").count(), round + 1, "{all}");
+        stop(node);
+    }
+}
+
 /// An operator removes a block that was just cut. Its time has no samples any more, and everything else is
 /// answered without a warning, as after a removal by the retention or a deletion.
 #[tokio::test]

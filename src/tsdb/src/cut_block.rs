@@ -15,6 +15,7 @@ use std::sync::Arc;
 use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter, select_postings};
 use koios_chunk::{Chunk, encode};
 use koios_model::{BlockId, Labels, Matcher, ReplicaSlot, SampleColumns, cooperative};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::TsdbError;
 use crate::head::HeadView;
@@ -60,8 +61,9 @@ pub fn next_cut_range(
     (head_max.saturating_sub(late_window_ms) >= maxt).then_some((maxt - block_range_ms, maxt))
 }
 
-/// Number of samples of `wanted` in `[mint, maxt)`, counted once for each shard that has their series. It tells
-/// whether a block that was cut before has all samples of this range.
+/// Number of samples of `wanted` in `[mint, maxt)`, counted once for each shard that has their series, and a digest of
+/// their labels, times and values. It tells whether a block that was cut before has these samples. The digest does
+/// not depend on the order of series or on the chunks, which a replay may change.
 ///
 /// # Errors
 /// `TsdbError::Chunk` when a chunk of the head does not decode.
@@ -70,32 +72,42 @@ pub fn count_samples(
     wanted: impl Into<CutSeries>,
     mint: i64,
     maxt: i64,
-) -> Result<u64, TsdbError> {
-    let (mut samples, last) = (0, maxt.saturating_sub(1));
+) -> Result<(u64, u64), TsdbError> {
+    let (mut samples, mut digest, last) = (0, 0u64, maxt.saturating_sub(1));
+    let mut columns = SampleColumns::default();
     let CutSeries { slot, matchers } = wanted.into();
     for view in views {
-        let before = samples;
+        let before = (samples, digest);
         loop {
             let done = view.for_each_matching(&matchers, &mut |index, ordinal| {
                 let series = &index.series[ordinal as usize];
                 let Some(cell) = index.cell(series.cell).filter(|_| series.slot == slot) else {
                     return Ok(());
                 };
-                let (mut found, mut clipped) = (Vec::new(), Vec::new());
+                let mut found = Vec::new();
                 cell.lock().read(mint, last, VisibleBatches::ALL, view.rule(), &mut found)?;
+                columns.clear();
                 for chunk in found {
-                    push_clipped(chunk, mint, last, &mut clipped)?;
+                    chunk.read(mint, last, &mut columns)?;
                 }
-                samples += clipped.iter().filter_map(Chunk::sample_count).sum::<usize>() as u64;
+                let pairs = index.pairs_of(series).iter().map(|pair| &index.pairs[*pair as usize]);
+                let seed = pairs
+                    .flat_map(|p| [&p.name, &p.value])
+                    .fold(0, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
+                for (t, v) in columns.times.iter().zip(&columns.values) {
+                    let sample = [t.to_le_bytes(), v.to_le_bytes()];
+                    digest = digest.wrapping_add(xxh3_64_with_seed(sample.as_flattened(), seed));
+                }
+                samples += columns.len() as u64;
                 Ok(())
             })?;
             match done {
                 Ok(()) => break,
-                Err(_renumbered) => samples = before,
+                Err(_renumbered) => (samples, digest) = before,
             }
         }
     }
-    Ok(samples)
+    Ok((samples, digest))
 }
 
 /// Merges the `wanted` series of all heads into one block `id` below `out_dir` that covers `[mint, maxt)`.
