@@ -47,6 +47,8 @@ async fn s36_a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_nod
     let said = tokio::spawn(async move {
         until("it says that it is not ready", PATIENCE, || async {
             match watched.ready().await {
+                // It may have started before its seed.
+                Err(why) if why.contains("waits for its seed") => Err(why),
                 Err(why) if why.starts_with("503: Service Unavailable: ") => Ok(why),
                 other => Err(format!("{other:?}")),
             }
