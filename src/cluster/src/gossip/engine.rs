@@ -37,7 +37,8 @@ pub fn listen(
     for (id, state) in c.node_states() {
         pulses.record_counter(id, state.heartbeat().into(), now_ns);
         let version = state.max_version();
-        if heard.get(id).is_none_or(|h| h.version != version) {
+        // A restarted engine learns of an identity before it gets its keys. Until then the last record holds.
+        if heard.get(id).is_none_or(|h| h.version < version || (h.version > version && !keeps_all)) {
             let process = state.get(PROCESS).and_then(parse_process).unwrap_or(id.generation_id);
             let record = NodeRecord::decode(|k| state.get(k));
             heard.insert(id.clone(), IdentityState { version, record, process, live: false });
