@@ -142,7 +142,9 @@ async fn a_node_that_was_away_deletes_what_it_missed() {
     drop(n1);
 
     let (n0, n1) = (first.start(), second.start());
-    until("two ready nodes again", PATIENCE, || async { n0.api().all_ready(2).await }).await;
+    for node in [&n0, &n1] {
+        until("two ready nodes again", PATIENCE, || async { node.api().all_ready(2).await }).await;
+    }
     for api in [n0.api(), n1.api()] {
         assert_eq!((count(&api, "secret").await, count(&api, "kept").await), (Ok(0.0), Ok(2.0)));
     }
