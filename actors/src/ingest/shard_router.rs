@@ -147,6 +147,10 @@ impl ShardRouter {
         self.closed.store(true, Ordering::Release);
     }
 
+    fn check_open(&self) -> Result<(), IngestError> {
+        if self.closed.load(Ordering::Acquire) { Err(IngestError::Draining) } else { Ok(()) }
+    }
+
     /// Waits until all samples of writes that have begun are in the head. `oldest_since_settled` covers all others. One
     /// caller at a time.
     ///
@@ -182,9 +186,7 @@ impl ShardRouter {
         writes: Vec<SampleWrite>,
         home: ShardAffinity,
     ) -> Result<WriteResult, IngestError> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(IngestError::Draining);
-        }
+        self.check_open()?;
         let (oldest, newest) = writes.iter().fold((i64::MAX, i64::MIN), |(a, b), w| (a.min(w.t), b.max(w.t)));
         if matches!(home, ShardAffinity::BySource(_)) {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
@@ -215,6 +217,9 @@ impl ShardRouter {
             }
             merge_result(&mut written, shard, &positions, answer??);
         }
+        // The last cut may have overtaken the batch. Its samples were then refused as too old, which makes senders drop
+        // them, or they are missing from the last block.
+        self.check_open()?;
         Ok(written)
     }
 
@@ -228,9 +233,7 @@ impl ShardRouter {
         writes: Vec<ExemplarWrite>,
         home: ShardAffinity,
     ) -> Result<ExemplarWriteResult, IngestError> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(IngestError::Draining);
-        }
+        self.check_open()?;
         let mut written = ExemplarWriteResult::default();
         let mut parts: Vec<(Vec<ExemplarEntry>, Vec<usize>)> = vec![Default::default(); self.shards.len()];
         for (at, w) in writes.into_iter().enumerate() {
@@ -261,9 +264,7 @@ impl ShardRouter {
     /// # Errors
     /// When a shard could not store its part. It is safe to send all of it again.
     pub async fn write_metadata(&self, said: Vec<(String, MetricMetadata)>) -> Result<usize, IngestError> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(IngestError::Draining);
-        }
+        self.check_open()?;
         let mut parts: Vec<Vec<(String, MetricMetadata)>> = vec![Vec::new(); self.shards.len()];
         for (name, m) in said {
             let shard = self.shard_of(ReplicaSlot(0), &Labels::from_pairs([(METRIC_NAME, name.as_str())]));
@@ -337,4 +338,20 @@ fn merge_result(written: &mut WriteResult, shard: usize, positions: &[usize], ap
         written.ids[*at] = (reference != SeriesRef::NONE).then(|| SeriesId::new(shard, reference));
     }
     written.rejected.extend(appended.rejected.into_iter().map(|(i, why)| (positions[i], why)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_write_that_the_shutdown_overtakes_is_to_be_sent_again() {
+        let router = ShardRouter::new(Vec::new());
+        let sample = SampleWrite { series: Ok(SeriesId(1)), t: 1, v: HeadValue::Float(1.0) };
+        let mut write =
+            std::pin::pin!(router.write(vec![sample; ROUTED_UNYIELDING], ShardAffinity::BySeries));
+        assert!(futures::poll!(&mut write).is_pending());
+        router.close();
+        assert!(matches!(write.await, Err(IngestError::Draining)));
+    }
 }
