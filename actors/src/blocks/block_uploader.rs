@@ -21,7 +21,7 @@ use koios_model::{BlockId, Clock, Labels, Reloadable, ReplicaSlot};
 use koios_objstore::{Bucket, block_transfer};
 use koios_store::served_block::REPLICA_LABEL;
 use koios_store::{BlockPool, BucketIssue, BucketNotice};
-use koios_tsdb::{HeadView, count_samples, cut_block, next_cut_range};
+use koios_tsdb::{HeadView, cut_block, next_cut_range, sample_count_and_digest};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
@@ -263,7 +263,7 @@ impl BlockUploaderSetup {
         maxt: i64,
     ) -> Result<Option<(BlockId, u64)>, String> {
         let (counted, series) = (views.to_vec(), part.series());
-        let count = self.pool.run(move || count_samples(&counted, series, mint, maxt)).await;
+        let count = self.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt)).await;
         let (samples, digest) = count.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         if samples == 0 {
             return Ok(None);

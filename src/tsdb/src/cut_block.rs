@@ -67,7 +67,7 @@ pub fn next_cut_range(
 ///
 /// # Errors
 /// `TsdbError::Chunk` when a chunk of the head does not decode.
-pub fn count_samples(
+pub fn sample_count_and_digest(
     views: &[Arc<HeadView>],
     wanted: impl Into<CutSeries>,
     mint: i64,

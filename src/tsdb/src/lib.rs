@@ -29,7 +29,7 @@ mod shard;
 mod types;
 mod wal;
 
-pub use cut_block::{CutSeries, count_samples, cut_block, next_cut_range};
+pub use cut_block::{CutSeries, cut_block, next_cut_range, sample_count_and_digest};
 pub use disk::{Disk, DiskFile, OsDisk};
 pub use encodings::HeadEncodings;
 pub use error::TsdbError;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use common::{batch, everything, far_clock, labels, new_entry};
 use koios_chunk::IntHistogram;
 use koios_model::{ManualClock, ReplicaSlot};
-use koios_tsdb::{HeadValue, SampleEntry, SeriesKey, Shard, ShardOptions, count_samples};
+use koios_tsdb::{HeadValue, SampleEntry, SeriesKey, Shard, ShardOptions, sample_count_and_digest};
 
 const NEWEST: i64 = 190_000;
 
@@ -134,6 +134,7 @@ fn samples_are_counted_as_a_block_would_have_them() {
     for t in [50_000, 99_999, 100_000, 60_000] {
         shard.append(&batch([new_entry(0, t, 1.0), new_entry(1, t, 1.0)])).unwrap();
     }
-    let count = |slot, mint, maxt| count_samples(&[shard.view()], ReplicaSlot(slot), mint, maxt).unwrap().0;
+    let count =
+        |slot, mint, maxt| sample_count_and_digest(&[shard.view()], ReplicaSlot(slot), mint, maxt).unwrap().0;
     assert_eq!((count(0, 0, 100_000), count(1, 0, 100_001), count(0, 60_001, 99_999)), (3, 4, 0));
 }
