@@ -2,6 +2,7 @@
 //!
 //! The test in `seeded` gives all targets one minute of seeded changes to their seeds. `fuzz/run` uses libFuzzer.
 
+mod http_request;
 mod messages;
 #[cfg(test)]
 mod seeded;
@@ -19,7 +20,8 @@ pub struct FuzzTarget {
 }
 
 /// All targets.
-pub static TARGETS: [FuzzTarget; 10] = [
+pub static TARGETS: [FuzzTarget; 11] = [
+    FuzzTarget { name: "http_request", seeds: http_request::seeds, run: http_request::run },
     FuzzTarget { name: "gossip", seeds: messages::gossip_seeds, run: messages::gossip },
     FuzzTarget { name: "protobuf", seeds: messages::protobuf_seeds, run: messages::protobuf },
     FuzzTarget { name: "remote_write", seeds: messages::write_seeds, run: messages::remote_write },
