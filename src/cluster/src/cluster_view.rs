@@ -94,6 +94,11 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// Whether the cluster may have data of tenants. Nodes that are down count, because others have copies of theirs.
+    pub fn has_tenants(&self) -> bool {
+        self.members.values().any(|member| member.record.protection.has_tenants)
+    }
+
     /// This node itself.
     pub fn local_member(&self) -> Option<&Arc<Member>> {
         self.members.get(&self.me)

@@ -55,7 +55,7 @@ pub enum JoinProblem {
     /// The seed requires a secret and this node has none.
     #[error(
         "cluster {cluster:?} at {addr} needs a secret and this node has none. Set --cluster.secret-file \
-         to the file that the other nodes use"
+         to the same file on every node"
     )]
     SecretMissing {
         /// Address tried.

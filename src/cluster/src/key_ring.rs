@@ -38,6 +38,7 @@ pub(crate) struct ClusterKey {
 pub struct KeyRing {
     cluster: String,
     secret: bool,
+    is_random: bool,
     keys: ArcSwap<Vec<Arc<ClusterKey>>>,
     membership: ArcSwap<Membership>,
 }
@@ -61,9 +62,22 @@ impl KeyRing {
         Self {
             cluster: cluster.to_owned(),
             secret: !secrets.is_empty(),
+            is_random: false,
             keys: ArcSwap::from_pointee(keys),
             membership: ArcSwap::default(),
         }
+    }
+
+    /// A ring with a secret that only this process knows, so that nobody else can act as a node.
+    pub fn random(cluster: &str) -> Self {
+        let mut secret = [0; 32];
+        aws_lc_rs::rand::fill(&mut secret).expect("BUG: AWS-LC aborts if it has no random numbers");
+        Self { is_random: true, ..Self::new(cluster, &[hex(&secret)]) }
+    }
+
+    /// Whether it was made by `random`.
+    pub fn is_random(&self) -> bool {
+        self.is_random
     }
 
     /// Reads a secret file: one secret a line, `#` starts a comment line.
@@ -80,7 +94,7 @@ impl KeyRing {
     /// Those of `from_file`, and when the ring was created without a secret: its listen addresses were chosen for that.
     pub fn reload(&self, path: &Path) -> Result<KeyRotation, ClusterError> {
         let secrets = read_secrets(path)?;
-        if !self.secret {
+        if !self.secret || self.is_random {
             let detail =
                 "this node was started without a cluster secret. It has to be started again to get one"
                     .to_owned();

@@ -13,6 +13,8 @@ pub struct Protection {
     pub requires_certificates: bool,
     /// It has the key of the cluster's CA.
     pub issues_certificates: bool,
+    /// It keeps tenants apart.
+    pub has_tenants: bool,
 }
 
 impl Protection {
@@ -24,13 +26,14 @@ impl Protection {
             self.has_roles,
             self.requires_certificates,
             self.issues_certificates,
+            self.has_tenants,
         ];
-        "hlrci".chars().zip(all).filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect()
+        "hlrcit".chars().zip(all).filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect()
     }
 
     pub(crate) fn from_field(text: &str) -> Self {
-        let [has_https, has_logins, has_roles, requires_certificates, issues_certificates] =
-            ['h', 'l', 'r', 'c', 'i'].map(|letter| text.contains(letter));
-        Self { has_https, has_logins, has_roles, requires_certificates, issues_certificates }
+        let [has_https, has_logins, has_roles, requires_certificates, issues_certificates, has_tenants] =
+            ['h', 'l', 'r', 'c', 'i', 't'].map(|letter| text.contains(letter));
+        Self { has_https, has_logins, has_roles, requires_certificates, issues_certificates, has_tenants }
     }
 }

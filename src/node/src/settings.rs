@@ -85,7 +85,6 @@ impl Settings {
                 "--roles: unknown role {word:?}. Use all, or some of scrape,receive,store,query,compact,rules"
             )
         })?;
-        let (ring, secret) = key_ring(&args, &config)?;
         let join = if args.join.is_empty() { k.cluster.join.clone() } else { args.join.clone() };
         let peers = static_peers(&args, &config)?;
         let bucket_file =
@@ -102,6 +101,7 @@ impl Settings {
             WalSync::Os => SyncMode::Os,
         };
         let joins = !join.is_empty() || !peers.is_empty();
+        let (ring, secret) = key_ring(&args, &config, joins)?;
         let ring = Arc::new(ring);
         let configuration = NodeConfiguration::new(found, &args.storage_path, ring.clone(), joins);
         let timeout = duration("query.timeout", &args.query_timeout, k.query.timeout_ms)?;
@@ -238,7 +238,7 @@ impl Settings {
         .into_iter()
         .chain(a.alerting.shown().into_iter().chain(a.rules.shown()).chain(a.operator.shown()))
         .chain(a.pages.flags())
-        .chain(a.security.shown())
+        .chain(a.security.shown().into_iter().chain(a.tenants.shown()))
         .map(|(n, v)| (n.to_owned(), v))
         .collect()
     }
@@ -273,14 +273,14 @@ fn visibility(args: &RunArgs) -> Result<VisibilityDelays, String> {
 }
 
 /// The cluster name with its secrets, and the file of the secrets.
-fn key_ring(args: &RunArgs, config: &Config) -> Result<(KeyRing, Option<PathBuf>), String> {
+fn key_ring(args: &RunArgs, config: &Config, joins: bool) -> Result<(KeyRing, Option<PathBuf>), String> {
     let k = &config.koios.cluster;
     let cluster = args.cluster_name.clone().unwrap_or_else(|| k.name.clone());
     check_name("cluster name", &cluster).map_err(|e| e.to_string())?;
     let secret = args.cluster_secret_file.clone().or_else(|| k.secret_file.clone());
     let ring = match &secret {
         Some(path) => KeyRing::from_file(&cluster, path).map_err(|e| e.to_string())?,
-        None => KeyRing::new(&cluster, &[]),
+        None => crate::security::ring_without_secret_file(args, &cluster, joins)?,
     };
     Ok((ring, secret))
 }

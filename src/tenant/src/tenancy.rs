@@ -43,6 +43,8 @@ pub enum TenantError {
     Invalid(String),
     /// It names a tenant that its principal may not use.
     Denied(String),
+    /// It names a tenant, and only other nodes have tenants.
+    Unavailable(String),
 }
 
 /// The tenants of a node that has them.
@@ -168,7 +170,20 @@ impl TenantGrant<'_> {
         self.tenants.is_empty() && (self.is_trusted || self.is_admin)
     }
 
-    /// Checks a request to a node without tenants, where it would see all data.
+    /// The access at a node without tenants whose peers have them: the default tenant only.
+    ///
+    /// # Errors
+    /// `Unavailable` if a header names another tenant, so that senders try again.
+    pub fn default_access(&self, headers: Headers<'_>) -> Result<TenantAccess, TenantError> {
+        let default = names::DEFAULT_TENANT;
+        if [THANOS_HEADER, MIMIR_HEADER].into_iter().flat_map(headers).any(|name| name != default) {
+            let why = "the cluster has tenants, and this node serves only the default one. Start it with --tenants.enabled";
+            return Err(TenantError::Unavailable(why.to_owned()));
+        }
+        Ok(TenantAccess { scope: TenantScope::new(default, default), is_operator: self.is_operator() })
+    }
+
+    /// Checks a request to a node without tenants.
     ///
     /// # Errors
     /// `Denied` if the principal is limited to tenants.
@@ -223,6 +238,7 @@ mod tests {
                         }
                         Err(TenantError::Denied(_)) => "denied".into(),
                         Err(TenantError::Invalid(_)) => "invalid".into(),
+                        Err(TenantError::Unavailable(why)) => why,
                     },
                 );
             assert_eq!(shown, http_and_grpc, "{grant:?} {sent}");

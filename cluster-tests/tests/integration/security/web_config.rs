@@ -163,3 +163,22 @@ async fn each_connection_gets_the_tls_settings_of_the_moment() {
     std::fs::copy(dir.join("guest.key"), dir.join("ours.key")).unwrap();
     assert_eq!(ports("--cacert guest-ca.pem"), [true; 2]);
 }
+
+#[tokio::test]
+async fn logins_cannot_be_avoided_by_joining_as_a_node() {
+    let dir = scratch();
+    let dir = dir.path();
+    authority(dir, "ours");
+    let tls = format!("tls_server_config: {{{SERVER}}}");
+    write(dir, "web.yml", &tls);
+    let mut node = start_https(NodeSpec::new("n0", dir), "").await;
+    write(dir, "web.yml", &format!("{tls}\nbasic_auth_users: {{ann: {HASH}}}"));
+    until_contains("logins were added", async || curl(&node, "/cluster", "-u ann:secret")).await;
+
+    node.kill();
+    node = node.spec.start();
+    until_equal(200, async || Ok(status(&node, "/-/ready", "-u ann:secret"))).await;
+    let other = NodeSpec::new("n1", dir).join(&node.spec);
+    assert_refused(&other, "needs a secret");
+    assert_refused(&other.arg("--web.config.file=web.yml"), "has logins, but without a cluster secret");
+}

@@ -169,6 +169,14 @@ async fn rules_use_the_data_of_their_tenant_also_on_a_node_without_tenants() {
         assert_eq!(vector(&nodes[0], tenant, "{__name__=~'.+'}").await, Ok(Vec::new()));
         assert!(get(&nodes[0], tenant, "/api/v1/rules", &[]).await.1.contains("\"groups\":[]"));
     }
+    for path in ["/api/v1/series", "/api/v1/query", "/api/v1/metadata", "/api/v1/rules", "/federate"] {
+        let params = [("query", "load"), ("match[]", "load")];
+        let (status, body) = plain.api().get(path, &params).await.expect("an answer");
+        assert!(status == 200 && !body.contains("violet"), "{path}: {status} {body}");
+        assert_eq!(get(&plain, "violet", path, &params).await.0, 503, "{path}");
+    }
+    assert_eq!(send(&plain, "violet", Push::v1(vec![named("x", &[(ms(), 1.0)])])).await.status, 503);
+    assert_eq!(call(&plain, "/thanos.Store/LabelNames", &[], (HEADER, "violet")).await.0, "14");
     let (status, body) =
         plain.api().request("GET", "/api/v1/labels", &[], &[OCHRE]).await.expect("an answer");
     assert!(status == 403 && body.contains("--tenants.enabled"), "{status} {body}");

@@ -72,7 +72,7 @@ pub fn grant(principal: &Principal) -> TenantGrant<'_> {
     }
 }
 
-/// The tenants of a request; `None` if the node has none.
+/// The tenants of a request; `None` if the cluster has none.
 pub(crate) fn access(request: &HttpRequest) -> Option<TenantAccess> {
     request.extensions().get().cloned()
 }
@@ -86,6 +86,7 @@ impl From<TenantError> for ApiError {
     fn from(e: TenantError) -> Self {
         match e {
             TenantError::Invalid(message) => Self::bad_data(message),
+            TenantError::Unavailable(message) => Self::unavailable(message),
             TenantError::Denied(message) => Self { code: ErrorCode::Denied, message },
         }
     }
@@ -96,9 +97,13 @@ fn admit(request: &ServiceRequest) -> Result<(), ApiError> {
     let (Some(state), Some(principal)) = (request.app_data::<web::Data<ApiState>>(), principal) else {
         return Err(ApiError::internal("the request has no principal"));
     };
-    let Some(tenancy) = state.querier.tenancy() else {
-        return Ok(grant(&principal).check_without_tenants()?);
-    };
+    let (tenancy, grant) = (state.querier.tenancy(), grant(&principal));
+    if tenancy.is_none() {
+        grant.check_without_tenants()?;
+        if !state.querier.view().has_tenants() {
+            return Ok(());
+        }
+    }
     // The path as the router sees it, with its escapes decoded.
     let route = request.resource_map().match_pattern(request.match_info().as_str()).unwrap_or_default();
     if WITHOUT_DATA.contains(&&*route) || crate::pages::has_no_data(&route) {
@@ -106,9 +111,12 @@ fn admit(request: &ServiceRequest) -> Result<(), ApiError> {
     }
     let headers =
         |name: &str| request.headers().get_all(name).map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
-    let access = tenancy.of_http(grant(&principal), &headers)?;
+    let access = match tenancy {
+        Some(tenancy) => tenancy.of_http(grant, &headers)?,
+        None => grant.default_access(&headers)?,
+    };
     match &*route {
-        route if READS.contains(&route) => tenancy.count_read(&access.scope),
+        route if READS.contains(&route) => tenancy.iter().for_each(|t| t.count_read(&access.scope)),
         route if OF_ONE.contains(&route) && access.scope.single().is_none() => {
             return Err(ApiError::bad_data("this is for one tenant. Name only one in the header".to_owned()));
         }

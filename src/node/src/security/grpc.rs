@@ -187,10 +187,8 @@ where
             let path = head.uri.path();
             let admitted =
                 security.admit_grpc(path, &metadata, &connection.client).await.and_then(|principal| {
-                    Ok((
-                        tenants::grpc::access(security.tenancy.as_deref(), &principal, path, &metadata)?,
-                        principal,
-                    ))
+                    let (tenancy, view) = (security.tenancy.as_deref(), security.view());
+                    Ok((tenants::grpc::access(tenancy, &view, &principal, path, &metadata)?, principal))
                 });
             let (access, principal) = match admitted {
                 Ok(admitted) => admitted,

@@ -19,18 +19,21 @@ use arc_swap::ArcSwapOption;
 use koios_auth::file_value::FileValue;
 use koios_auth::web_file::{WebFile, server_tls};
 use koios_auth::{AccessPolicy, Authenticator, RateLimiter, Refusal};
-use koios_cluster::{ConfigurationSource, Gossip, Protection};
+use koios_cluster::{ClusterView, ConfigurationSource, Gossip, KeyRing, Protection};
 use koios_config::{Config, SecuritySection};
 use koios_model::Clock;
 use koios_telemetry::Registry;
 use koios_tls::{Certificate, ServerTls};
 
 use crate::certificates::NodeCertificates;
+use crate::cli::RunArgs;
 use crate::configuration::NodeConfiguration;
 use crate::settings::Settings;
 use peers::PeerSecurity;
 use refusals::RefusalLog;
 
+const LOGINS_BYPASSED: &str =
+    "without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login";
 const SET_SECRET: &str =
     "Write one with `openssl rand -hex 32 > secret`, and start every node with --cluster.secret-file=secret";
 
@@ -133,9 +136,13 @@ impl NodeSecurity {
         Ok(policy)
     }
 
+    fn view(&self) -> Arc<ClusterView> {
+        self.running.get().map(|(gossip, _)| gossip.view()).unwrap_or_default()
+    }
+
     /// Names of live peers.
     fn peers_with(&self, has: impl Fn(Protection) -> bool) -> Vec<String> {
-        let view = self.running.get().map(|(gossip, _)| gossip.view()).unwrap_or_default();
+        let view = self.view();
         let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
         peers.filter(|m| has(m.record.protection)).map(|m| m.name.clone()).collect()
     }
@@ -147,9 +154,24 @@ impl NodeSecurity {
             has_https: self.web.server_tls().is_some(),
             has_logins: has_roles || web.is_some_and(|web| web.requires_login()),
             has_roles,
+            has_tenants: self.tenancy.is_some(),
             requires_certificates: self.peers.requires_certificates(),
             issues_certificates: self.peers.certificates.as_ref().is_some_and(|c| c.has_authority()),
         }
+    }
+}
+
+/// The keys of a node without a cluster secret. Nodes need no login, so one with logins admits no others.
+///
+/// # Errors
+/// If it has logins and `joins` a cluster.
+pub fn ring_without_secret_file(args: &RunArgs, cluster: &str, joins: bool) -> Result<KeyRing, String> {
+    // `NodeSecurity::open` reports a file with mistakes.
+    let web = WebFile::open(args.security.web_config_file()).ok().and_then(|web| web.config.last_good());
+    match !args.replaces_thanos && web.is_some_and(|web| web.requires_login()) {
+        false => Ok(KeyRing::new(cluster, &[])),
+        true if joins => Err(format!("--web.config.file has logins, but {LOGINS_BYPASSED}. {SET_SECRET}")),
+        true => Ok(KeyRing::random(cluster)),
     }
 }
 

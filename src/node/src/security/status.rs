@@ -13,7 +13,7 @@ use koios_telemetry::Registry;
 use koios_tls::Certificate;
 use serde_json::{Value, json};
 
-use super::{NodeSecurity, SET_SECRET, own_scrape, peers};
+use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, own_scrape, peers};
 use crate::cli::RunArgs;
 use crate::components::NodeComponents;
 
@@ -75,8 +75,12 @@ impl NodeSecurity {
         if let Some(address) = args.web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
             all.push(format!("HTTP on {address} has no authentication, so all who reach it can use the API: set --web.config.file"));
         }
-        if has_logins && !self.peers.ring.has_secret() {
-            all.push(format!("without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login. {SET_SECRET}"));
+        if self.peers.ring.is_random() {
+            all.push(format!(
+                "no node can join, because this one has logins and no cluster secret. {SET_SECRET}"
+            ));
+        } else if has_logins && !self.peers.ring.has_secret() {
+            all.push(format!("{LOGINS_BYPASSED}. {SET_SECRET}"));
         }
         if args.security.has_unused_grpc_options() {
             all.push(
@@ -123,6 +127,9 @@ impl NodeSecurity {
         }
         all.extend(self.expiring(["node", "ca"], "Replace it with `koios certs rotate`"));
         let own = self.protection();
+        if own.has_logins && !self.peers.ring.has_secret() && !self.replaces_thanos {
+            all.push(format!("logins were added since the start, but {LOGINS_BYPASSED}. {SET_SECRET}"));
+        }
         let stricter =
             self.peers_with(|p| (p.has_logins && !own.has_logins) || (p.has_roles && !own.has_roles));
         if let Some(peer) = stricter.first().filter(|_| self.policy().is_ok()) {

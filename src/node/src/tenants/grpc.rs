@@ -1,6 +1,7 @@
 //! Finds the tenants of each gRPC call. A service that is not listed here is for operators.
 
 use koios_auth::Principal;
+use koios_cluster::ClusterView;
 use koios_http::tenants::{ONLY_OPERATORS, grant};
 use koios_tenant::{Tenancy, TenantAccess, TenantError};
 use tonic::Status;
@@ -17,6 +18,7 @@ const FOR_TENANTS: [&str; 3] = ["/thanos.Store/", "/thanos.info.Info/", "/thanos
 /// Why it is refused.
 pub fn access(
     tenancy: Option<&Tenancy>,
+    view: &ClusterView,
     principal: &Principal,
     path: &str,
     metadata: &MetadataMap,
@@ -27,7 +29,9 @@ pub fn access(
     let found = match tenancy {
         _ if is_in(&WITHOUT_TENANTS) => Ok(None),
         Some(tenancy) => tenancy.of_grpc(grant(principal), &headers).map(Some),
-        None => grant(principal).check_without_tenants().map(|()| None),
+        None => grant(principal)
+            .check_without_tenants()
+            .and_then(|()| view.has_tenants().then(|| grant(principal).default_access(&headers)).transpose()),
     };
     match found {
         Ok(Some(access)) if !access.is_operator && !is_in(&FOR_TENANTS) => {
@@ -35,6 +39,7 @@ pub fn access(
         }
         Ok(access) => Ok(access),
         Err(TenantError::Invalid(why)) => Err(Status::invalid_argument(why)),
+        Err(TenantError::Unavailable(why)) => Err(Status::unavailable(why)),
         Err(TenantError::Denied(why)) => Err(Status::permission_denied(why)),
     }
 }

@@ -15,8 +15,6 @@ use crate::node_api::NodeApiHandler;
 pub const REPORT: &str = "tenant_samples";
 const INTERVAL: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Without limits on rates, peers are asked in one of this many rounds, to find those without tenants.
-const QUIET_ROUNDS: u64 = 10;
 
 type SampleCounts = BTreeMap<String, u64>;
 
@@ -44,33 +42,28 @@ fn add_increase(tenancy: &Tenancy, before: &SampleCounts, now: &SampleCounts) {
 /// Counts what peers admit against the rates on this node, and reports peers without tenants.
 pub(super) async fn follow_peers(tenancy: Arc<Tenancy>, node: Arc<NodeApiHandler>) {
     let mut last: BTreeMap<String, SampleCounts> = BTreeMap::new();
-    for round in 0.. {
+    loop {
         tokio::time::sleep(INTERVAL).await;
-        if !tenancy.limits.get().has(Resource::SampleRate) {
-            last.clear();
-            if round % QUIET_ROUNDS != 0 {
-                continue;
-            }
-        }
-        let (view, before, mut without) = (node.gossip.view(), std::mem::take(&mut last), Vec::new());
-        let peers = Vec::from_iter(view.members.values().filter(|m| m.name != view.me && m.can_answer()));
-        let asks = Vec::from_iter(peers.iter().map(|peer| node.peers.report(peer, REPORT, PATIENCE)));
-        for (answer, peer) in futures::future::join_all(asks).await.into_iter().zip(peers) {
-            match answer.map(|json| serde_json::from_slice::<SampleCounts>(&json)) {
-                Ok(Ok(counts)) => {
-                    add_increase(&tenancy, before.get(&peer.name).unwrap_or(&counts), &counts);
-                    last.insert(peer.name.clone(), counts);
-                }
-                Err(e) if e.message().contains("no report") => without.push(peer.name.as_str()),
-                _ => {}
-            }
-        }
+        let (view, before) = (node.gossip.view(), std::mem::take(&mut last));
+        let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
+        let (peers, without): (Vec<_>, Vec<_>) = peers.partition(|m| m.record.protection.has_tenants);
+        let without = Vec::from_iter(without.iter().map(|m| m.name.as_str())).join(", ");
         let problem = (!without.is_empty()).then(|| Problem {
             is_failing: false,
-            cause: format!("clients and rules of {} see the data of all tenants", without.join(", ")),
+            cause: format!("tenants are not enabled on {without}"),
             advice: "start every node with --tenants.enabled".to_owned(),
         });
         node.components.queries.problems.set("nodes without tenants", problem);
+        if !tenancy.limits.get().has(Resource::SampleRate) {
+            continue;
+        }
+        let asks = Vec::from_iter(peers.iter().map(|peer| node.peers.report(peer, REPORT, PATIENCE)));
+        for (answer, peer) in futures::future::join_all(asks).await.into_iter().zip(peers) {
+            if let Ok(Ok(counts)) = answer.map(|json| serde_json::from_slice::<SampleCounts>(&json)) {
+                add_increase(&tenancy, before.get(&peer.name).unwrap_or(&counts), &counts);
+                last.insert(peer.name.clone(), counts);
+            }
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
-use koios_tenant::{Resource, STORED_LABEL, Tenancy, TenantScope};
+use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Tenancy, TenantScope};
 
 use crate::coordinator::querier::Querier;
 use crate::coordinator::select::{Coordinator, SelectResult};
@@ -32,9 +32,12 @@ impl Querier {
         self.tenancy.as_ref()
     }
 
-    /// The tenants of a request that names these.
+    /// The tenants of a request that names these. `None` if no node has tenants.
     pub fn tenants_or_default(&self, named: Option<&TenantScope>) -> Option<TenantScope> {
-        named.cloned().or_else(|| Some(self.tenancy()?.scope(None)))
+        named.cloned().or_else(|| match self.tenancy() {
+            Some(tenancy) => Some(tenancy.scope(None)),
+            None => self.view().has_tenants().then(|| TenantScope::new(DEFAULT_TENANT, DEFAULT_TENANT)),
+        })
     }
 
     pub(crate) fn restricted(&self, mut select: SelectParams, named: Option<&TenantScope>) -> SelectParams {
