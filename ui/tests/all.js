@@ -4,4 +4,5 @@ import "./routes.js";
 import "./query.js";
 import "./graph.js";
 import "./pages.js";
+import "./tenants.js";
 import "./failures.js";

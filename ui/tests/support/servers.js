@@ -116,7 +116,7 @@ export async function startAll() {
     .on("connection", (socket) => socket.unref())
     .listen(app.split(":")[1], "127.0.0.1")
     .unref();
-  const [alertmanager, prometheus, single, archive] = await Promise.all([
+  const [alertmanager, prometheus, single, archive, tenants] = await Promise.all([
     start("alertmanager", "prometheus-alertmanager", [
       "--config.file=alertmanager.yml",
       "--storage.path=alertmanager",
@@ -125,6 +125,7 @@ export async function startAll() {
     start("prometheus", "prometheus", ["--config.file=prometheus-empty.yml", "--storage.tsdb.path=prometheus"]),
     startNode("single", ["--config.file=single.yml", "--cluster.name=other", `--web.page-title=${MARKUP}`]),
     startNode("archive", ["--config.file=single.yml", "--web.enable-admin-api"]),
+    startNode("tenants", ["--config.file=single.yml", "--web.enable-admin-api", "--tenants.enabled"]),
   ]);
   const addresses = { app, closed: await freeAddress(), alertmanager: alertmanager.address };
   write("cluster.yml", config(addresses));
@@ -141,5 +142,5 @@ export async function startAll() {
   await until(async () =>
     (await first.data("targets")).activeTargets.every((t) => t.health !== "unknown" && t.scrapers.length === 2),
   );
-  return { first, second, single, archive, alertmanager, prometheus, addresses };
+  return { first, second, single, archive, tenants, alertmanager, prometheus, addresses };
 }
