@@ -130,6 +130,45 @@ async fn tokens_of_an_identity_provider_are_checked_and_its_keys_are_followed() 
     assert_eq!(policy.check_files().len(), 1);
 }
 
+#[tokio::test]
+async fn each_kind_of_key_verifies_its_tokens_only() {
+    use aws_lc_rs::signature::{self, Ed25519KeyPair, RsaKeyPair};
+    let random = aws_lc_rs::rand::SystemRandom::new();
+    let rsa = RsaKeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap();
+    let curve = EcdsaKeyPair::generate(&signature::ECDSA_P384_SHA384_FIXED_SIGNING).unwrap();
+    let edwards = Ed25519KeyPair::generate().unwrap();
+    let (x, y) = curve.public_key().as_ref()[1..].split_at(48);
+    let modulus = B64.encode(rsa.public_key().modulus().big_endian_without_leading_zero());
+    let keys = json!({"keys": [
+        {"kty": "RSA", "use": "sig", "n": modulus, "e": "AQAB"},
+        {"kty": "EC", "crv": "P-384", "x": B64.encode(x), "y": B64.encode(y)},
+        {"kty": "OKP", "crv": "Ed25519", "x": B64.encode(edwards.public_key())},
+    ]});
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, keys.to_string()).unwrap();
+    let oidc = format!("{{oidc: {{issuer: 'https://i', audience: koios, jwks_file: {:?}}}}}", file.path());
+    let policy = policy(&oidc, ManualClock::at(0));
+    for algorithm in ["RS256", "PS256", "ES384", "EdDSA"] {
+        let [signed, other] = ["ann", "bob"].map(|name| {
+            let claims = json!({"iss": "https://i", "aud": "koios", "exp": 9, "sub": name});
+            [json!({"alg": algorithm}), claims].map(|part| B64.encode(part.to_string())).join(".")
+        });
+        let with_rsa = |padding| {
+            let mut bytes = [0; 256];
+            rsa.sign(padding, &random, signed.as_bytes(), &mut bytes).unwrap();
+            B64.encode(bytes)
+        };
+        let signature = match algorithm {
+            "RS256" => with_rsa(&signature::RSA_PKCS1_SHA256),
+            "PS256" => with_rsa(&signature::RSA_PSS_SHA256),
+            "ES384" => B64.encode(curve.sign(&random, signed.as_bytes()).unwrap()),
+            _ => B64.encode(edwards.sign(signed.as_bytes())),
+        };
+        assert_eq!(policy.of_token(&format!("{signed}.{signature}")).await.expect(algorithm).name, "ann");
+        assert!(policy.of_token(&format!("{other}.{signature}")).await.is_err(), "{algorithm}");
+    }
+}
+
 #[test]
 fn the_rate_limit_allows_a_burst_and_then_one_request_in_each_interval() {
     let limit = WebConfig::parse("rate_limit: {interval: 0.5s, burst: 3}", "w").unwrap().rate_limit.unwrap();
