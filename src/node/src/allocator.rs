@@ -111,12 +111,13 @@ pub fn start() {
     configure();
     restore_reserve();
     let run = || {
-        let mut schedule = TrimSchedule::default();
+        let (mut schedule, mut load) = (TrimSchedule::default(), RecentLoad::default());
         loop {
             std::thread::sleep(LOOK);
             restore_reserve();
             let used = crate::free_memory::used_bytes();
-            if schedule.is_due(used, WANTED.swap(false, Ordering::Relaxed)) {
+            let has_finished = load.has_ended(cpu_time());
+            if schedule.is_due(used, WANTED.swap(false, Ordering::Relaxed) || has_finished) {
                 trim();
                 schedule.record(used, crate::free_memory::used_bytes());
             }
@@ -163,6 +164,30 @@ fn configure() {}
 
 #[cfg(not(target_env = "gnu"))]
 fn trim() {}
+
+/// Processor time of the process.
+fn cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer is valid for writing during the call.
+    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Notices the end of long work, such as a query that was stopped. Much may be free then, and few wait for a heap.
+#[derive(Default)]
+struct RecentLoad {
+    /// Processor time at the last look, and at the last one that found the process idle.
+    last: Duration,
+    last_idle: Duration,
+}
+
+impl RecentLoad {
+    /// Called once for each look.
+    fn has_ended(&mut self, cpu_time: Duration) -> bool {
+        let is_idle = std::mem::replace(&mut self.last, cpu_time) + LOOK / 4 > cpu_time;
+        is_idle && std::mem::replace(&mut self.last_idle, cpu_time) + Duration::from_secs(1) < cpu_time
+    }
+}
 
 /// Decides when to return free memory. That takes a lock of each heap, so it is done less and less often
 /// while it gains nothing.
@@ -226,6 +251,14 @@ mod tests {
         assert!(!granted.is_null() && is_short() && RESERVED.load(Ordering::Relaxed).is_null());
         restore_reserve();
         assert!(!is_short());
+    }
+
+    #[test]
+    fn the_end_of_long_work_is_noticed_once() {
+        let mut load = RecentLoad::default();
+        let looks = [5, 200, 205, 700, 1200, 1700, 1800, 1805, 1810].into_iter();
+        assert_eq!(Vec::from_iter(looks.filter(|ms| load.has_ended(Duration::from_millis(*ms)))), [1805]);
+        assert!(cpu_time() > Duration::ZERO);
     }
 
     #[test]
