@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use koios_model::{Clock, cooperative};
+use koios_query::pause_hook::PauseHook;
 
 /// Time to send an answer and to get the next panel's request, nanoseconds.
 const BUSY_NS: u64 = 3_000_000;
@@ -46,7 +47,7 @@ impl LightLoad {
     }
 
     /// The function that a heavy query calls while it computes.
-    pub fn pause_hook(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> Arc<dyn Fn() + Send + Sync> {
+    pub fn pause_hook(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> PauseHook {
         let (load, start_ns, clock, paused_ns) =
             (self.clone(), clock.mono_ns(), clock.clone(), AtomicU64::new(0));
         Arc::new(move || {

@@ -12,6 +12,7 @@
 pub mod cluster_status;
 pub mod coordinator;
 pub mod leaf;
+pub mod pause_hook;
 pub mod request;
 pub mod samples;
 pub mod stats;

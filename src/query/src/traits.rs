@@ -167,6 +167,7 @@ pub async fn run_on_pool<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, QueryError> {
     let (tx, rx) = tokio::sync::oneshot::channel();
+    let job = crate::pause_hook::with_pause_hook(job);
     pool.run(Box::new(move || {
         let _ = tx.send(job());
     }))

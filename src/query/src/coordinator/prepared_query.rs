@@ -6,6 +6,7 @@ use koios_cluster::ClusterView;
 use koios_promql::{Expr, QueryParams, QueryPlan, parse};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
+use crate::pause_hook::{PAUSE_HOOK, PauseHook};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::pending_requests::PendingRequests;
@@ -40,8 +41,8 @@ pub struct EvaluationSetup {
     pub is_parallel: bool,
     /// Into how many shards an aggregation is divided where it can be.
     pub shards: usize,
-    /// Called often while the query computes. It may wait, to leave the processor to others.
-    pub pause: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// For a query that gives way to others.
+    pub pause: Option<PauseHook>,
 }
 
 /// One evaluation of a query.
@@ -115,7 +116,7 @@ impl Querier {
             setup: setup.clone(),
         };
         let form = if run.terms.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
-        let executed = self.execute_with_memory(&run, form).await;
+        let executed = PAUSE_HOOK.scope(setup.pause.clone(), self.execute_with_memory(&run, form)).await;
         let is_late = self.clock.mono_ns() >= run.deadline_ns;
         let (output, gaps, fetched_ns) =
             executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;

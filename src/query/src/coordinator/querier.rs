@@ -303,11 +303,7 @@ impl Querier {
     ) -> Result<QueryOutput, QueryError> {
         let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
         let memory = Arc::new(self.coordinator.parts.memory.request());
-        let pause = run.setup.pause.clone();
-        let is_late = move || {
-            pause.iter().for_each(|pause| pause());
-            clock.mono_ns() > deadline_ns
-        };
+        let is_late = move || clock.mono_ns() > deadline_ns;
         let control = QueryControl::with_deadline(is_late).with_memory(memory);
         let _stop = CancelQueryOnDrop(control.clone());
         let pool = self.coordinator.parts.pool.clone();

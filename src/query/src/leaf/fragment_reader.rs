@@ -18,9 +18,6 @@ use crate::request::fragment::{DataPart, FragmentRequest, FragmentResponse, Miss
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, memory_bytes};
 use crate::traits::{CancelFlag, HeadReader};
 
-/// Series read between two checks of the cancel flag, where other work may come first: some hundred microseconds.
-const UNCHECKED: usize = 64;
-
 /// Why reading ended early.
 pub(crate) enum StopReason {
     /// A limit is exceeded.
@@ -153,11 +150,10 @@ impl FragmentReader<'_> {
         }
         let (from, mut cursor) = (out.len(), inner.cursor(None));
         for (i, number) in numbers.iter().enumerate() {
-            if i % UNCHECKED == 0 {
-                cooperative::yield_now();
-                if self.stop.is_set() {
-                    return Err(FragmentReadError::Halt(StopReason::Cancelled));
-                }
+            // For each series, because one of a long block has thousands of chunks.
+            cooperative::yield_now();
+            if self.stop.is_set() {
+                return Err(FragmentReadError::Halt(StopReason::Cancelled));
             }
             cursor.seek(*number, *mint, *maxt)?;
             if !cursor.has_chunks() || (self.labels_only && cursor.is_deleted()) {
