@@ -85,8 +85,15 @@ pub struct WalArchiveStats {
     pub removed: AtomicU64,
     /// Failed attempts.
     pub failures: AtomicU64,
-    /// Milliseconds since all durable data was in the bucket; 0 while nothing is archived.
-    pub lag_ms: AtomicU64,
+    /// When all durable data was last in the bucket, monotonic nanoseconds; `None` while nothing is archived.
+    current_ns: parking_lot::Mutex<Option<u64>>,
+}
+
+impl WalArchiveStats {
+    /// Time since all durable data was in the bucket. It grows also while an upload hangs.
+    pub fn lag(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos(self.current_ns.lock().map_or(0, |at| now_ns.saturating_sub(at)))
+    }
 }
 
 /// State between checks.
@@ -96,8 +103,6 @@ struct ArchiverState {
     /// When the last decision in the chain was last found to be this process' own.
     checked_ns: Option<u64>,
     shipped_ns: Option<u64>,
-    /// When everything was last in the bucket.
-    current_ns: Option<u64>,
     /// When samples last had only one copy, wall-clock milliseconds.
     one_copy_ms: Option<i64>,
     written: Vec<u64>,
@@ -203,17 +208,13 @@ impl WalArchiverSetup {
         }
         self.ledger(memory);
         if !self.has_unreplicated_samples(memory) {
-            self.stats.lag_ms.store(0, Relaxed);
+            *self.stats.current_ns.lock() = None;
             return self.remove_archive(memory).await;
         }
         let now = self.clock.mono_ns();
-        let since = *memory.current_ns.get_or_insert(now);
+        self.stats.current_ns.lock().get_or_insert(now);
         let syncers = self.syncers().await?;
-        let done =
-            if self.is_due(memory, &syncers, now) { self.archive(memory, &syncers).await } else { Ok(()) };
-        let lag = self.clock.mono_ns().saturating_sub(memory.current_ns.unwrap_or(since));
-        self.stats.lag_ms.store(lag / 1_000_000, Relaxed);
-        done
+        if self.is_due(memory, &syncers, now) { self.archive(memory, &syncers).await } else { Ok(()) }
     }
 
     async fn finish(&self, memory: &mut ArchiverState) -> Result<(), String> {
@@ -271,7 +272,7 @@ impl WalArchiverSetup {
                 parts.iter().map(|(_, own)| own.len() as u64).sum::<u64>() == ledger.pending(&files);
             self.upload(ledger, parts, is_last.then_some(settled)).await?;
         }
-        memory.current_ns = Some(begun);
+        *self.stats.current_ns.lock() = Some(begun);
         let unnecessary = self.ledger(memory).obsolete_objects();
         if unnecessary.is_empty() { Ok(()) } else { self.remove(memory, unnecessary).await }
     }

@@ -67,7 +67,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
         if let Some(receiver) = &s.receiver {
             crate::remote_write::export(e, receiver);
         }
-        crate::wal_archive::export(e, &s.shipping);
+        crate::wal_archive::export(e, &s.shipping, s.clock.mono_ns());
         crate::shared_bucket::export(e, &s.leading);
         cluster(e, &s.gossip);
         s.targets.export(e);

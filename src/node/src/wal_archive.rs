@@ -141,7 +141,7 @@ fn silence_ns() -> u64 {
 }
 
 /// Exports the metrics of both.
-pub fn export(e: &mut MetricWriter, stats: &WalArchivingStats) {
+pub fn export(e: &mut MetricWriter, stats: &WalArchivingStats, now_ns: u64) {
     let (s, a) = (&stats.shipper, &stats.adopter);
     for (name, help, counter) in [
         ("koios_wal_archived_bytes_total", "Total bytes of WAL uploaded to the bucket.", &s.bytes),
@@ -174,6 +174,6 @@ pub fn export(e: &mut MetricWriter, stats: &WalArchivingStats) {
     ] {
         e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
     }
-    let lag = s.lag_ms.load(Ordering::Relaxed) as f64 / 1000.0;
+    let lag = s.lag(now_ns).as_secs_f64();
     e.gauge("koios_wal_archive_lag_seconds", "Time since the whole WAL was uploaded.", &[], lag);
 }

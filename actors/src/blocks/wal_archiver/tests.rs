@@ -123,6 +123,11 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     world.append(99);
     world.ship(&shipper, &mut memory).await;
     world.append(50);
+    assert_eq!(
+        shipper.stats.lag(world.clock.mono_ns()).as_secs(),
+        50,
+        "it grows without an upload that ends"
+    );
     world.ship(&shipper, &mut memory).await;
     assert_eq!(world.objects().await, 2);
     let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
