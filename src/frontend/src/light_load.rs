@@ -10,7 +10,9 @@ use koios_model::{Clock, cooperative};
 use koios_query::pause_hook::PauseHook;
 
 /// Time to send an answer and to get the next panel's request, nanoseconds.
-const BUSY_NS: u64 = 3_000_000;
+const BUSY_NS: u64 = 4_000_000;
+/// Pauses of a heavy query that has only just begun: about the time of the smallest one, nanoseconds.
+const FIRST_PAUSES_NS: u64 = 50_000_000;
 
 /// The light queries of a node.
 #[derive(Default)]
@@ -39,7 +41,7 @@ impl LightLoad {
 
     /// How long a heavy query pauses now. Its pauses take at most about half of its time.
     fn pause_ns(&self, now_ns: u64, age_ns: u64, paused_ns: u64) -> u64 {
-        if paused_ns > age_ns / 2 + BUSY_NS {
+        if paused_ns > age_ns / 2 + FIRST_PAUSES_NS {
             0
         } else {
             self.busy_until_ns.load(Relaxed).saturating_sub(now_ns)
@@ -51,12 +53,18 @@ impl LightLoad {
         let (load, start_ns, clock, paused_ns) =
             (self.clone(), clock.mono_ns(), clock.clone(), AtomicU64::new(0));
         Arc::new(move || {
-            let now_ns = clock.mono_ns();
-            let pause_ns = load.pause_ns(now_ns, now_ns - start_ns, paused_ns.load(Relaxed));
-            if pause_ns > 0 {
-                cooperative::blocking(|| std::thread::sleep(Duration::from_nanos(pause_ns)));
-                paused_ns.fetch_add(clock.mono_ns() - now_ns, Relaxed);
+            let pause_at = |now_ns| load.pause_ns(now_ns, now_ns - start_ns, paused_ns.load(Relaxed));
+            let mut now_ns = clock.mono_ns();
+            if pause_at(now_ns) == 0 {
+                return;
             }
+            cooperative::blocking(|| {
+                while let pause_ns @ 1.. = pause_at(now_ns) {
+                    std::thread::sleep(Duration::from_nanos(pause_ns));
+                    let before_ns = std::mem::replace(&mut now_ns, clock.mono_ns());
+                    paused_ns.fetch_add(pause_ns.max(now_ns - before_ns), Relaxed);
+                }
+            });
         })
     }
 }
@@ -73,6 +81,6 @@ mod tests {
         assert_eq!(load.pause_ns(0, 0, 0), 0);
         let _second = load.begin(2, 0);
         assert_eq!([0, BUSY_NS].map(|now| load.pause_ns(now, 0, 0)), [BUSY_NS, 0]);
-        assert_eq!(load.pause_ns(0, 100 * BUSY_NS, 60 * BUSY_NS), 0);
+        assert_eq!(load.pause_ns(0, 100 * BUSY_NS, 70 * BUSY_NS), 0);
     }
 }
