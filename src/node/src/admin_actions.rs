@@ -24,6 +24,9 @@ use crate::missed_deletions::MissedDeletions;
 
 /// Timeout for one action of the head or the compactor.
 const PATIENCE: Duration = Duration::from_secs(120);
+/// The action that follows a deletion. A node that deleted early has not seen the tombstones that the others wrote for
+/// the blocks that they were cutting.
+pub const RELOAD_TOMBSTONES: &str = r#"{"reload_tombstones":{}}"#;
 
 /// Runs the admin actions on the storage of this node.
 pub struct AdminActions {
@@ -50,6 +53,9 @@ impl AdminActions {
         let ask: Value = serde_json::from_slice(body).map_err(|e| format!("invalid request: {e}"))?;
         if let Some(delete) = ask.get("delete") {
             return self.delete(delete).await;
+        }
+        if body == RELOAD_TOMBSTONES.as_bytes() {
+            return self.reload_tombstones().await;
         }
         match ask.get("clean_tombstones") {
             Some(_) => self.clean().await,
@@ -130,13 +136,22 @@ impl AdminActions {
                 let touched =
                     delete_series::delete_series(&f.blocks.bucket, &f.blocks.block_pool, leases, &deletion)
                         .await?;
-                f.blocks.catalogue.refresh_flag.store(true, Ordering::Release);
-                f.blocks.catalogue.refresh().await?;
+                self.reload_tombstones().await?;
                 touched
             }
             (None, None) => return Err("this node is still starting. Try again later".to_owned()),
         };
         tracing::info!(series, in_blocks, from = rfc3339(mint), until = rfc3339(maxt), "series deleted");
+        Ok(())
+    }
+
+    /// Reads the tombstones of a shared bucket now, and not at the next regular time.
+    async fn reload_tombstones(&self) -> Result<(), String> {
+        let blocks = &self.components.blocks;
+        if blocks.compactor.get().is_none() {
+            blocks.catalogue.refresh_flag.store(true, Ordering::Release);
+            blocks.catalogue.refresh().await?;
+        }
         Ok(())
     }
 

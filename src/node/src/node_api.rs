@@ -235,7 +235,7 @@ impl NodeApi for NodeApiHandler {
         self.reports.run_admin_action(body.as_bytes()).await?;
         let view = self.gossip.view();
         let others = view.members.values().filter(|m| m.name != view.me);
-        let asks = others.map(|m| async move {
+        let asks = others.clone().map(|m| async move {
             let done = match m.can_answer() {
                 true => match self.peers.run_admin_action(m, body, ACT_PATIENCE).await {
                     Err(CallError::Unreachable(_)) if is_deletion => Ok(()),
@@ -248,6 +248,14 @@ impl NodeApi for NodeApiHandler {
         });
         let faults: Vec<String> =
             futures::future::join_all(asks).await.into_iter().filter_map(Result::err).collect();
+        if is_deletion && view.members.len() > 1 {
+            let reload = crate::admin_actions::RELOAD_TOMBSTONES;
+            // Earlier versions refuse it. They read the tombstones within five minutes.
+            let asks = others
+                .filter(|m| m.can_answer())
+                .map(|m| self.peers.run_admin_action(m, reload, ACT_PATIENCE));
+            tokio::join!(self.reports.admin.run(reload.as_bytes()), futures::future::join_all(asks)).0?;
+        }
         match faults.is_empty() {
             true => Ok(()),
             false => Err(format!(

@@ -3,6 +3,7 @@
 use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::push::ms;
 use koios_cluster_tests::test_blocks::{samples, write_foreign_block};
+use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Api, free_ports, peers, scratch};
 
 use super::*;
@@ -179,4 +180,37 @@ async fn a_cache_without_versions_misses_a_late_sample() {
         .await;
         assert_eq!(theirs("0").await.unwrap().contains(value), is_seen);
     }
+}
+
+#[tokio::test]
+async fn a_deletion_holds_for_a_block_that_only_the_last_node_found() {
+    let dir = scratch();
+    write_block(dir.path(), 0);
+    let store = std::fs::read_dir(dir.path().join("store")).unwrap();
+    let meta = store.map(|entry| entry.unwrap().path().join("meta.json")).find(|path| path.exists()).unwrap();
+    let a = started(&over_blocks("a", dir.path())).await;
+    let b = started(&over_blocks("b", dir.path()).arg("--roles=receive").join(&a.spec)).await;
+    // On a busy machine the second node may count as away, and is left out.
+    for host in 0..5 {
+        all_ready(&[&a, &b]).await;
+        OVER_BLOCKS.until_cached(&a).await;
+        let (selector, logged) = (format!("m{{host='0{host}'}}"), [&a, &b].map(|node| node.log().len()));
+        // While the first node deletes, the block looks like one that the second is still uploading.
+        std::fs::rename(&meta, dir.path().join("meta")).unwrap();
+        b.signal("-STOP");
+        let upload = async {
+            until_equal(true, async || Ok(a.log()[logged[0]..].contains("series deleted"))).await;
+            std::fs::rename(dir.path().join("meta"), &meta).unwrap();
+            b.signal("-CONT");
+        };
+        let has_taken_part = async {
+            delete(&a, &selector, (START_MS, START_MS + 2 * HOUR)).await;
+            b.log()[logged[1]..].contains("in_blocks=1")
+        };
+        if tokio::join!(has_taken_part, upload).0 {
+            let answer = Panel(&selector, START_MS, START_MS + HOUR, HOUR).ask(&a, &[]).await;
+            return assert_eq!(answer["data"]["result"], serde_json::json!([]));
+        }
+    }
+    panic!("the second node never took part");
 }
