@@ -44,13 +44,14 @@ const LEVELS: [(&str, u8, &[&str]); 30] = [
 ];
 
 /// Modules of the query crate, lowest first, each with the other modules that it may use.
-const QUERY_MODULES: [(&str, &[&str]); 8] = [
+const QUERY_MODULES: [(&str, &[&str]); 9] = [
+    ("pause_hook", &[]),
     ("samples", &[]),
     ("request", &["samples"]),
-    ("traits", &["request"]),
+    ("traits", &["pause_hook", "request"]),
     ("stats", &["request"]),
     ("leaf", &["samples", "request", "traits", "stats"]),
-    ("coordinator", &["samples", "request", "traits", "stats", "leaf"]),
+    ("coordinator", &["pause_hook", "samples", "request", "traits", "stats", "leaf"]),
     ("cluster_status", &["request", "coordinator"]),
     ("thanos", &["request", "coordinator"]),
 ];
