@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use koios_block::{BlockEntry, remove_block, remove_leftovers};
+use koios_block::{BlockEntry, remove_block};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::retention::Retention;
 use koios_model::{BlockId, Clock, Reloadable, RequestMemory};
@@ -90,7 +90,7 @@ pub struct LocalBucket {
     leaving: Mutex<BTreeMap<BlockId, RetiredBlock>>,
     /// Blocks that a merge could not process since the start of the process.
     pub(super) failed: Mutex<BTreeSet<BlockId>>,
-    cleaned: AtomicBool,
+    checked: AtomicBool,
 }
 
 impl LocalBucket {
@@ -104,7 +104,7 @@ impl LocalBucket {
             stopped: AtomicBool::new(false),
             leaving: Mutex::default(),
             failed: Mutex::default(),
-            cleaned: AtomicBool::new(false),
+            checked: AtomicBool::new(false),
         })
     }
 
@@ -123,22 +123,15 @@ impl LocalBucket {
         self.setup.catalogue.refresh().await
     }
 
-    /// Runs once: deletes the remains of interrupted writes and deletions, and opens every block to detect
-    /// corruption.
-    pub(super) async fn check_on_start(&self, view: &CatalogueView) -> Result<(), String> {
-        if self.cleaned.swap(true, Ordering::AcqRel) {
-            return Ok(());
-        }
-        let root = self.setup.root.clone();
-        let removed = self.run_on_pool(move || remove_leftovers(&root).map_err(|e| e.to_string())).await??;
-        if removed > 0 {
-            tracing::info!(directories = removed, "deleted unfinished blocks of the last run");
+    /// Runs once: opens every block to detect corruption.
+    pub(super) async fn check_on_start(&self, view: &CatalogueView) {
+        if self.checked.swap(true, Ordering::AcqRel) {
+            return;
         }
         for id in view.blocks().keys() {
             // The block pool records errors.
             let _ = self.setup.block_pool.get(*id).await;
         }
-        Ok(())
     }
 
     pub(super) async fn run_on_pool<T: Send + 'static>(

@@ -24,7 +24,7 @@ pub const BOUND: usize = 8;
 /// Longest time between rounds. With short blocks there are four rounds per block range.
 const LOOK_MAX: Duration = Duration::from_secs(60);
 const LOOK_MIN: Duration = Duration::from_millis(250);
-/// The first round starts soon, because it deletes the remains of a crash.
+/// The first round starts soon, because it finds damaged blocks.
 const FIRST_LOOK: Duration = Duration::from_secs(5);
 
 /// Result of a round.
@@ -88,7 +88,7 @@ impl LocalBucket {
     pub(super) async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, String> {
         let _turn = self.change_lock.lock().await;
         let view = self.refresh_view().await?;
-        self.check_on_start(&view).await?;
+        self.check_on_start(&view).await;
         // Reads the list again, because opening the blocks may have found corrupted ones.
         let mut view = self.refresh_view().await?;
         let mut report = CompactionReport::default();

@@ -205,3 +205,14 @@ async fn an_object_store_that_is_away_at_the_start_comes_later() {
     node.ready().await;
     has(&node, &["early"]).await;
 }
+
+#[tokio::test]
+async fn unfinished_blocks_are_removed_before_anything_is_copied_into_the_bucket() {
+    let root = scratch();
+    let spec = spec(root.path());
+    let unfinished = spec.dir.join("bucket/01MAPAX7T2RCHE8VCRVN2ZHTPS.tmp-for-creation");
+    std::fs::create_dir_all(unfinished.join("chunks")).expect("a directory");
+    let node = spec.start();
+    node.ready().await;
+    assert!(!unfinished.exists());
+}

@@ -108,6 +108,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let security = NodeSecurity::open(&settings, &me.name, clock.clone())?;
     let listeners = Listeners::open(&settings.args)?;
     let opened = Arc::new(bucket::open(&settings, &*clock, &net).await?);
+    crate::local_bucket::remove_unfinished_blocks(&settings, &opened.bucket);
     let components =
         Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone(), security));
     // The handshake server starts before this node calls others. Otherwise nodes that start together would

@@ -161,7 +161,7 @@ fn five_blocks() -> tempfile::TempDir {
     for n in 0..5 {
         write(&root, n as u64, n * RANGE, (n + 1) * RANGE);
     }
-    // Also the remains of an interrupted write.
+    // Also a block that is being copied into the bucket.
     std::fs::create_dir_all(root.join(format!("{}.tmp-for-creation/chunks", id(50)))).unwrap();
     dir
 }
@@ -182,7 +182,7 @@ async fn a_round_merges_and_old_questions_stay_complete_until_the_sources_go() {
     assert_eq!(bench.ask(CompactNow).await.unwrap().removed, 3);
     assert_eq!(bench.on_disk(), [id(3), id(4), report.made[0]]);
     bench.assert_each_once(&bench.view(), 0, 5 * RANGE).await;
-    assert!(!bench.root().join(format!("{}.tmp-for-creation", id(50))).exists());
+    assert!(bench.root().join(format!("{}.tmp-for-creation/chunks", id(50))).exists());
     assert_eq!(bench.ask(CompactNow).await.unwrap(), CompactionReport::default(), "nothing more to do");
     bench.close();
 }
