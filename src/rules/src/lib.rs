@@ -14,6 +14,7 @@ pub mod backfill;
 pub mod group_runner;
 pub mod group_task;
 pub mod lint;
+pub mod partial_response;
 mod recording;
 mod retrying_backend;
 pub mod rule;
@@ -27,6 +28,7 @@ pub mod unit_test;
 mod yaml;
 
 pub use backend::{RuleBackend, RuleFailure, RuleOptions, RuleQuery};
+pub use partial_response::PartialStrategy;
 pub use rule::{Rule, RuleGroup};
 pub use rule_file::{RuleError, read_rule_file, read_rules};
 pub use rule_set::{LoadedGroup, RuleSet, RuleText};
