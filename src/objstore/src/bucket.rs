@@ -29,7 +29,7 @@ pub const KOIOS_FOLDER: &str = "_koios";
 /// Object with the bucket's identity, below `KOIOS_FOLDER`.
 pub(crate) const IDENTITY: &str = "bucket-id";
 /// Object with the name of the cluster that owns the bucket, below `KOIOS_FOLDER`.
-const CLUSTER: &str = "cluster";
+pub(crate) const CLUSTER: &str = "cluster";
 /// Maximum number of characters shown of that name.
 const CLUSTER_NAME_MAX: usize = 200;
 /// Attempts for a create that a store refuses although there is no such object.
@@ -109,21 +109,6 @@ impl Bucket {
     /// Whether exactly one of several concurrent creates of an object succeeds. `true` until it was tested.
     pub fn is_conditional(&self) -> bool {
         self.state.conditional().unwrap_or(true)
-    }
-
-    /// Checks that the directory of a local bucket is still the same. If it is missing, or replaced by another one (a
-    /// volume that is not mounted), it would look like an empty bucket and take writes that would be lost later.
-    fn check_mounted(&self) -> Result<(), ObjstoreError> {
-        let open = self.state.opened()?;
-        let Some(root) = self.local_root.as_ref().filter(|_| open.has_identity()) else { return Ok(()) };
-        let file = root.join(KOIOS_FOLDER).join(IDENTITY);
-        match std::fs::read_to_string(&file) {
-            Ok(id) if id.trim() == open.id => Ok(()),
-            Ok(id) => {
-                Err(ObjstoreError::Replaced { path: root.display().to_string(), found: id.trim().to_owned() })
-            }
-            Err(e) => Err(ObjstoreError::local("cannot read the identity of the bucket", &file, e)),
-        }
     }
 
     /// Identity of the bucket, the same for all nodes that open it. Before it is open, the one that it must have; empty

@@ -21,6 +21,7 @@ use crate::bucket::{Bucket, IDENTITY, KOIOS_FOLDER};
 use crate::config::{BucketConfig, Provider};
 use crate::error::ObjstoreError;
 use crate::hedged_store;
+use crate::identity::DirectoryId;
 
 /// What can be done with a bucket now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +59,10 @@ pub(crate) struct BucketState {
     problem: Mutex<String>,
     /// Whether the reason is that the known bucket is not at its place.
     is_elsewhere: AtomicBool,
+    /// Some blocks that were in the bucket.
+    pub known_blocks: Mutex<Vec<BlockId>>,
+    /// The directory in which the identity was found.
+    pub directory: OnceLock<DirectoryId>,
 }
 
 /// The store of an open bucket.
@@ -98,6 +103,8 @@ impl BucketState {
             access: watch::Sender::new(BucketAccess::Closed),
             problem: Mutex::new("it was not opened yet".to_owned()),
             is_elsewhere: AtomicBool::new(false),
+            known_blocks: Mutex::default(),
+            directory: OnceLock::new(),
         })
     }
 
@@ -183,13 +190,18 @@ impl Bucket {
         let known = &self.state.known_id;
         let (id, identified) = match draft.get(&identity_path()).await {
             Ok(found) => (String::from_utf8_lossy(&found).trim().to_owned(), true),
-            Err(ObjstoreError::NotFound(_)) if !known.is_empty() || !how.may_create => {
-                return Err(self.missing());
+            Err(ObjstoreError::NotFound(_)) if !known.is_empty() => {
+                if !self.shares_blocks_with(&draft).await? && draft.list(KOIOS_FOLDER).await?.is_empty() {
+                    return Err(self.missing());
+                }
+                // Only the identity was deleted. The test for writing creates it again.
+                (known.clone(), false)
             }
+            Err(ObjstoreError::NotFound(_)) if !how.may_create => return Err(self.missing()),
             Err(ObjstoreError::NotFound(_)) => self.create_identity(&draft, how.fresh_id).await?,
             Err(e) => return Err(e),
         };
-        if !known.is_empty() && id != *known {
+        if !known.is_empty() && id != *known && !self.shares_blocks_with(&draft).await? {
             return Err(ObjstoreError::Replaced { path: self.place(), found: id });
         }
         if let Some(cluster) = &how.cluster {
@@ -234,7 +246,10 @@ impl Bucket {
             if !open.has_identity() {
                 match create().await {
                     Ok(()) => open.identified.store(true, Ordering::Release),
-                    Err(ObjstoreError::Exists(_)) => {}
+                    Err(ObjstoreError::Exists(_)) => {
+                        let is_same = self.get(&identity_path()).await?.trim_ascii() == open.id.as_bytes();
+                        open.identified.store(is_same, Ordering::Release);
+                    }
                     Err(e) => return Err(e),
                 }
             }

@@ -18,6 +18,7 @@ pub mod error;
 pub mod faulty_store;
 mod gcs;
 mod hedged_store;
+pub mod identity;
 mod listing_filter;
 mod multipart;
 mod open_store;

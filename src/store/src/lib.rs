@@ -38,7 +38,7 @@ pub use block_visibility::{BlockMarks, VisibilityDelays};
 pub use bucket_status::{BucketIssue, BucketNotice, BucketStatus, FormerBucket};
 pub use catalogue::{Catalogue, CatalogueView};
 pub use error::StoreError;
-pub use meta_cache::bucket_of_cache_file;
+pub use meta_cache::{bucket_of_cache_file, recall_blocks};
 pub use own_blocks::OwnBlocks;
 pub use prefetch::{PrefetchDepth, PrefetchRequest, PrefetchResult};
 pub use series_shard::SeriesShard;

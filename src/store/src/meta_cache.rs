@@ -88,6 +88,10 @@ impl MetaCache {
         now_ns: u64,
     ) -> Result<BucketListing, StoreError> {
         let mut ids = bucket.list_blocks().await?;
+        if self.entries.len() <= SMALL {
+            // Deleting the files of a block leaves its directory in the listing.
+            self.forget(|id| bucket.local_block_dir(id).is_some_and(|dir| is_emptied(&dir)));
+        }
         let listed: BTreeSet<BlockId> = ids.iter().copied().collect();
         if ids.len() > BLOCKS_MAX {
             tracing::error!(
@@ -110,8 +114,16 @@ impl MetaCache {
         if let Some(first) = ids.first().filter(|_| listed.len() > BLOCKS_MAX) {
             self.entries = self.entries.split_off(first);
         }
+        bucket.set_known_blocks(self.entries.keys().rev().copied());
         self.save(bucket, now_ns).await;
         Ok((self.blocks(), damaged))
+    }
+
+    /// Drops the blocks whose `meta.json` is gone although other objects keep them in the listing.
+    pub(crate) fn forget(&mut self, is_gone: impl Fn(BlockId) -> bool) {
+        let before = self.entries.len();
+        self.entries.retain(|id, _| !is_gone(*id));
+        self.unsaved += before - self.entries.len();
     }
 
     /// Reads these blocks. Returns the damaged ones, and those without `meta.json`, which are being uploaded or
@@ -193,6 +205,11 @@ async fn read(bucket: &Bucket, id: BlockId) -> Result<MetaReadResult, ObjstoreEr
     })
 }
 
+/// Whether a directory exists and has no `meta.json`.
+fn is_emptied(dir: &Path) -> bool {
+    dir.join(META).try_exists().is_ok_and(|exists| !exists) && dir.exists()
+}
+
 /// Digest of the time and size of a block's `meta.json`; 0 when there is none.
 fn stamp(dir: &Path) -> u64 {
     let Ok(file) = std::fs::metadata(dir.join(META)) else { return 0 };
@@ -220,6 +237,19 @@ fn read_file(file: &Path) -> Option<(String, Vec<u8>)> {
 /// file.
 pub fn bucket_of_cache_file(file: &Path) -> Option<String> {
     read_file(file).map(|(id, _)| id)
+}
+
+/// Tells `bucket` the newest blocks in the file of `Catalogue::with_cache_file`, so that it can be recognized by them.
+pub fn recall_blocks(file: &Path, bucket: &Bucket) {
+    let Some((_, entries)) = read_file(file).filter(|(id, _)| id == bucket.id()) else { return };
+    let mut rest = &entries[..];
+    let next = || {
+        rest = rest.split_first_chunk::<8>()?.1;
+        pull(&mut rest)
+    };
+    let metas: Vec<&[u8]> = std::iter::from_fn(next).collect();
+    bucket
+        .set_known_blocks(metas.into_iter().rev().filter_map(|json| Some(BlockMeta::parse(json).ok()?.ulid)));
 }
 
 /// Reads the entries of the file; `None` when it is missing, damaged or from another bucket.

@@ -14,7 +14,7 @@ use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_cluster::{Gossip, Member, owners};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};
-use koios_store::{BlockPool, Catalogue, CatalogueView, FormerBucket, bucket_of_cache_file};
+use koios_store::{BlockPool, Catalogue, CatalogueView, FormerBucket, bucket_of_cache_file, recall_blocks};
 
 use super::KNOWN_BLOCKS;
 use super::memory::{BucketChoice, BucketMemory, KnownBucket};
@@ -141,6 +141,7 @@ impl BlockComponents {
         let (storage, clock) = (&settings.args.storage_path, self.runtime.clock.clone());
         let dir = notes(storage, &known.id);
         let bucket = Bucket::closed(config(storage, known), &known.id);
+        recall_blocks(&dir.join(KNOWN_BLOCKS), &bucket);
         let own = match known.private {
             true => koios_store::OwnBlocks::of_cluster(self.external.clone(), Arc::new(String::new)),
             false => self.block_pool.own_blocks().clone(),

@@ -16,7 +16,7 @@ use koios_actors::blocks::CatalogueHandle;
 use koios_cluster::Gossip;
 use koios_model::{BlockId, Clock};
 use koios_objstore::{Bucket, BucketAccess, ConnectOptions, ObjstoreError};
-use koios_store::{BucketIssue, BucketNotice, bucket_of_cache_file};
+use koios_store::{BucketIssue, BucketNotice, bucket_of_cache_file, recall_blocks};
 use tokio::runtime::Handle;
 
 use self::memory::{BucketChoice, BucketMemory, KnownBucket};
@@ -28,6 +28,11 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(4);
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Time between checks that the identity is still in the bucket. In a directory a check costs nothing.
+const IDENTITY_INTERVAL: Duration = Duration::from_secs(30);
+const LOCAL_IDENTITY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between renewals of the identity. Lifecycle rules count in days.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 /// File with the list of known blocks, below the storage path.
 pub const KNOWN_BLOCKS: &str = "known-blocks";
 
@@ -58,6 +63,7 @@ pub async fn open(settings: &Settings, clock: &dyn Clock, net: &Handle) -> Resul
     let cluster = (!settings.own_bucket).then(|| settings.ring.cluster().to_owned());
     let how = ConnectOptions { fresh_id, may_create: choice.may_create, cluster };
     let bucket = Bucket::closed(settings.bucket.clone(), &choice.known_id);
+    recall_blocks(&storage.join(KNOWN_BLOCKS), &bucket);
     let (opening, options) = (bucket.clone(), how.clone());
     let attempt = async move { tokio::time::timeout(FIRST_PATIENCE, opening.connect(&options)).await };
     match net.spawn(attempt).await.map_err(|e| e.to_string())? {
@@ -134,7 +140,7 @@ impl NodeBucket {
         memory::set_acceptance(storage, None)
     }
 
-    /// Opens the bucket in the background, if that has not worked yet.
+    /// Opens the bucket in the background, if that has not worked yet, and keeps its identity in it.
     pub fn follow(
         self: Arc<Self>,
         storage: &Path,
@@ -142,6 +148,7 @@ impl NodeBucket {
         catalogue: &CatalogueHandle,
         net: &Handle,
     ) {
+        net.spawn(self.clone().keep_identity());
         if self.bucket.access() == BucketAccess::Writable {
             return;
         }
@@ -169,6 +176,20 @@ impl NodeBucket {
             }
             catalogue.view.load().status().set(BucketIssue::Write, None);
         });
+    }
+
+    async fn keep_identity(self: Arc<Self>) {
+        let interval = self.bucket.local_root().map_or(IDENTITY_INTERVAL, |_| LOCAL_IDENTITY_INTERVAL);
+        let mut age = Duration::ZERO;
+        loop {
+            tokio::time::sleep(interval).await;
+            age += interval;
+            let renew = age >= RENEWAL_INTERVAL;
+            // The catalogue and the uploader report a bucket that is away.
+            if self.bucket.keep_identity(self.how.cluster.as_deref(), renew).await.is_ok() && renew {
+                age = Duration::ZERO;
+            }
+        }
     }
 
     /// Reports a bucket that can be read but not written. The catalogue reports one that cannot be read.
