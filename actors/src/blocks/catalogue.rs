@@ -1,6 +1,6 @@
 //! CatalogueActor: owns the list of blocks in the bucket.
 //!
-//! Messages: `Refresh`, `WithdrawBlocks` and `SetRecoveredUntil`. It also refreshes the list every 10 s. It
+//! Messages: `Refresh`, `WithdrawBlocks` and `SetArchiveCoverage`. It also refreshes the list every 10 s. It
 //! publishes a `CatalogueView` (an `ArcSwap` that queries read) and closes open blocks that are no longer in
 //! the bucket. Bound: 16 messages. After a panic the last published list stays in use until the actor has
 //! read the bucket again.
@@ -14,6 +14,7 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, AtomicResponse, Context, Handler, Message, WrapFuture};
 use arc_swap::ArcSwap;
 use koios_block::BlockMeta;
+use koios_cluster::archived_wals::ArchiveCoverage;
 use koios_model::{BlockId, Clock};
 use koios_objstore::Bucket;
 use koios_store::{BlockPool, BucketIssue, BucketNotice, Catalogue, CatalogueView, VisibilityDelays};
@@ -70,7 +71,6 @@ pub struct CatalogueActor {
     block_pool: Arc<BlockPool>,
     /// Blocks that are about to be deleted. They are removed from the list before their files.
     withdrawn: BTreeSet<BlockId>,
-    settled: Arc<BTreeMap<String, i64>>,
     clock: Arc<dyn Clock>,
     visibility: VisibilityDelays,
     filter: BlockFilter,
@@ -91,14 +91,12 @@ impl CatalogueActor {
         exit_guard: ExitGuard,
     ) -> Self {
         let catalogue = Some(Catalogue::new(bucket.clone(), clock.clone(), visibility));
-        let (withdrawn, settled) = (BTreeSet::new(), Arc::default());
         Self {
             bucket,
             catalogue,
             view,
             block_pool,
-            withdrawn,
-            settled,
+            withdrawn: BTreeSet::new(),
             clock,
             visibility,
             filter: Arc::new(|_, _| true),
@@ -175,7 +173,8 @@ impl CatalogueActor {
             remembered.or_else(|| is_empty.then(|| CatalogueView::new(BTreeMap::new(), BTreeMap::new())));
         if let Some(view) = remembered.filter(|_| !last.was_read()) {
             let view = view.without_blocks(&self.hidden(&view), BTreeMap::new());
-            self.view.store(Arc::new(view.with_status(last.status().clone())));
+            let archives = if is_empty { Arc::default() } else { last.archives().clone() };
+            self.view.store(Arc::new(view.with_archives(archives).with_status(last.status().clone())));
         }
     }
 
@@ -195,7 +194,7 @@ impl CatalogueActor {
         self.block_pool.retain(|id| read.blocks().contains_key(&id));
         let view = read
             .without_blocks(&self.hidden(&read), self.block_pool.damaged())
-            .with_recovered_wals(self.settled.clone())
+            .with_archives(self.view.load().archives().clone())
             .with_status(status);
         for (id, why) in view.damaged_blocks() {
             if !self.view.load().damaged_blocks().contains_key(id) {
@@ -302,19 +301,17 @@ impl Handler<BoundedMessage<WithdrawBlocks>> for CatalogueActor {
     }
 }
 
-/// For each dead node, the time until which its recovered blocks have all acknowledged samples, milliseconds.
-/// The sender must refresh the list first, so that it contains these blocks.
-pub struct SetRecoveredUntil(pub Arc<BTreeMap<String, i64>>);
+/// Says which archived WALs are in blocks. The sender must refresh the list first, so that it contains these.
+pub struct SetArchiveCoverage(pub Arc<ArchiveCoverage>);
 
-impl Message for SetRecoveredUntil {
+impl Message for SetArchiveCoverage {
     type Result = ();
 }
 
-impl Handler<BoundedMessage<SetRecoveredUntil>> for CatalogueActor {
+impl Handler<BoundedMessage<SetArchiveCoverage>> for CatalogueActor {
     type Result = ();
 
-    fn handle(&mut self, m: BoundedMessage<SetRecoveredUntil>, _: &mut Context<Self>) {
-        self.settled = m.body.0;
-        self.view.store(Arc::new(self.view.load().with_recovered_wals(self.settled.clone())));
+    fn handle(&mut self, m: BoundedMessage<SetArchiveCoverage>, _: &mut Context<Self>) {
+        self.view.store(Arc::new(self.view.load().with_archives(m.body.0)));
     }
 }

@@ -291,7 +291,12 @@ impl FormerBuckets {
             };
             id = match s.bucket.local_root().filter(|_| !s.shared) {
                 Some(root) => copier.copy_to_dir(meta, root).await?,
-                None => copier.publish(s.described(meta, source.private), &s.node).await?,
+                None => {
+                    // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it
+                    // joined.
+                    let cluster = if source.private { (s.cluster)() } else { String::new() };
+                    copier.publish(for_shared_bucket(meta, &s.external.get(), &cluster), &s.node).await?
+                }
             };
             let view = s.catalogue.refresh().await?;
             if !has_block(&view, meta) && !view.blocks().contains_key(&id) {
@@ -312,23 +317,19 @@ impl FormerBuckets {
     }
 }
 
-impl FormerBucketsSetup {
-    /// The `meta.json` for a shared bucket. A block without external labels gets those of this node.
-    fn described(&self, meta: &BlockMeta, private: bool) -> BlockMeta {
-        let mut meta = meta.clone();
-        if meta.external_labels().is_empty() {
-            let own = block_meta_extras(&self.external.get(), ReplicaSlot(0)).thanos.unwrap_or_default();
-            let thanos = meta.thanos.get_or_insert_default();
-            (thanos.labels, thanos.source) = (own.labels, own.source);
-        }
-        let cluster = (self.cluster)();
-        // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it
-        // joined.
-        if private && meta.is_from_koios() && !cluster.is_empty() {
-            meta.thanos.get_or_insert_default().set_cluster(&cluster);
-        }
-        meta
+/// The `meta.json` for a shared bucket. A block without external labels gets `external`. A block of Koios becomes
+/// one of `cluster`, unless that is empty.
+pub(super) fn for_shared_bucket(meta: &BlockMeta, external: &Labels, cluster: &str) -> BlockMeta {
+    let mut meta = meta.clone();
+    if meta.external_labels().is_empty() {
+        let own = block_meta_extras(external, ReplicaSlot(0)).thanos.unwrap_or_default();
+        let thanos = meta.thanos.get_or_insert_default();
+        (thanos.labels, thanos.source) = (own.labels, own.source);
     }
+    if meta.is_from_koios() && !cluster.is_empty() {
+        meta.thanos.get_or_insert_default().set_cluster(cluster);
+    }
+    meta
 }
 
 /// Whether the current bucket has the samples of a block.

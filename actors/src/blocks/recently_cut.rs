@@ -70,6 +70,20 @@ impl RecentlyCutBlocks {
         while list.len() > BLOCKS_MAX.max(2 * ids.len()) {
             list.pop_front();
         }
+        self.save(&list)
+    }
+
+    /// No longer names blocks that leave the bucket without a replacement.
+    ///
+    /// # Errors
+    /// When the list cannot be saved.
+    pub fn remove(&self, ids: &[BlockId]) -> Result<(), String> {
+        let mut list = self.list.lock();
+        list.retain(|b| !ids.contains(&b.id));
+        self.save(&list)
+    }
+
+    fn save(&self, list: &VecDeque<CutBlock>) -> Result<(), String> {
         let lines =
             |b: &CutBlock| format!("{} {}\n{RANGE} {} {} {}\n", b.at, b.id, b.id, b.range.0, b.range.1);
         let text: String = list.iter().map(lines).collect();

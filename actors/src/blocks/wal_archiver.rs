@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_block::crc32c;
+use koios_cluster::ClusterId;
 use koios_cluster::gossip_keys::{HeadSummary, SKEW_MS};
 use koios_cluster::wal_recovery::{RecoveryDecision, RecoveryVerdict, ResumeAction, WalId, resume_action};
 use koios_config::WalArchiveMode;
@@ -56,6 +57,8 @@ pub struct WalArchiverSetup {
     pub node: String,
     /// Generation of this process: the number of the node's start.
     pub generation: u64,
+    /// Generation of the first process on this disk. Other nodes take WALs with lower numbers for lost ones.
+    pub born: u64,
     /// External labels of this node.
     pub external: Reloadable<Labels>,
     /// Directory of the WALs. The state of the archive is saved there.
@@ -66,8 +69,8 @@ pub struct WalArchiverSetup {
     pub interval_ms: i64,
     /// Whether this node is ready, so that its member list can be trusted.
     pub ready: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether new samples have only one copy.
-    pub one_copy: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Identity of this node's cluster, once it has one.
+    pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
     /// Counters and status.
     pub stats: Arc<WalArchiveStats>,
 }
@@ -103,8 +106,6 @@ struct ArchiverState {
     /// When the last decision in the chain was last found to be this process' own.
     checked_ns: Option<u64>,
     shipped_ns: Option<u64>,
-    /// When samples last had only one copy, wall-clock milliseconds.
-    one_copy_ms: Option<i64>,
     written: Vec<u64>,
 }
 
@@ -175,30 +176,22 @@ impl WalArchiverSetup {
     /// The saved state of the archive, or that of a new one.
     fn ledger<'a>(&self, memory: &'a mut ArchiverState) -> &'a mut ArchiveState {
         if memory.ledger.is_none() {
-            let ledger = ArchiveState::load(&self.dir).unwrap_or_else(|| ArchiveState::new(self.generation));
-            if !ledger.is_empty() {
-                // It is unknown how long the samples have had a second copy.
-                memory.one_copy_ms = Some(self.clock.now_ms());
-            }
+            let ledger = ArchiveState::load(&self.dir).filter(|ledger| ledger.log >= self.born);
+            let ledger = ledger.unwrap_or_else(|| ArchiveState::new(self.generation));
             self.stats.log.store(ledger.log, Relaxed);
             memory.ledger = Some(ledger);
         }
         memory.ledger.as_mut().expect("BUG: the state was set above")
     }
 
-    /// Whether the head has samples without a copy on another node.
-    fn has_unreplicated_samples(&self, memory: &mut ArchiverState) -> bool {
+    /// Whether the WAL belongs into the bucket now. One without samples would only look like missing data to others.
+    fn is_enabled(&self) -> bool {
         match self.mode {
+            _ if self.heads.stats().is_some_and(|s| s.min_time > s.max_time) => false,
             WalArchiveMode::Always => true,
             WalArchiveMode::Never => false,
-            WalArchiveMode::Auto if (self.one_copy)() => {
-                memory.one_copy_ms = Some(self.clock.now_ms());
-                true
-            }
-            WalArchiveMode::Auto => {
-                let oldest = self.heads.stats().map_or(i64::MIN, |s| s.min_time);
-                memory.one_copy_ms.is_some_and(|last| oldest <= last)
-            }
+            // No node could recover the archive.
+            WalArchiveMode::Auto => self.bucket.is_conditional(),
         }
     }
 
@@ -207,7 +200,7 @@ impl WalArchiverSetup {
             return Ok(());
         }
         self.ledger(memory);
-        if !self.has_unreplicated_samples(memory) {
+        if !self.is_enabled() {
             *self.stats.current_ns.lock() = None;
             return self.remove_archive(memory).await;
         }
@@ -219,9 +212,7 @@ impl WalArchiverSetup {
 
     async fn finish(&self, memory: &mut ArchiverState) -> Result<(), String> {
         self.ledger(memory);
-        if !self.has_unreplicated_samples(memory)
-            || self.heads.stats().is_some_and(|s| s.min_time > s.max_time)
-        {
+        if !self.is_enabled() {
             return self.remove_archive(memory).await;
         }
         let syncers = self.syncers().await?;
@@ -273,8 +264,7 @@ impl WalArchiverSetup {
             self.upload(ledger, parts, is_last.then_some(settled)).await?;
         }
         *self.stats.current_ns.lock() = Some(begun);
-        let unnecessary = self.ledger(memory).obsolete_objects();
-        if unnecessary.is_empty() { Ok(()) } else { self.remove(memory, unnecessary).await }
+        self.remove(memory, ArchiveState::obsolete_objects).await
     }
 
     async fn files(&self, syncers: &[WalSyncer]) -> Result<Vec<(u16, WalFile)>, String> {
@@ -341,7 +331,7 @@ impl WalArchiverSetup {
     }
 
     /// Makes sure that the last decision in the chain is this process' own. Starts a new archive if a peer
-    /// recovered this one.
+    /// recovered this one, and from the beginning if objects of it are gone.
     async fn confirm_ownership(&self, memory: &mut ArchiverState, fresh_ns: u64) -> Result<(), String> {
         let now = self.clock.mono_ns();
         if memory.checked_ns.is_some_and(|at| now.saturating_sub(at) < fresh_ns) {
@@ -368,6 +358,14 @@ impl WalArchiverSetup {
                 self.resume(&new, seen.next_term()).await?;
             }
         }
+        let ledger = self.ledger(memory);
+        if !ledger.is_empty() {
+            let present = decisions::list_object_numbers(&self.bucket, &self.log(ledger)).await?;
+            if ledger.compare_with_bucket(&present) {
+                tracing::warn!("another program deleted objects of the archived WAL; uploading it again");
+                ledger.save(&self.dir)?;
+            }
+        }
         memory.checked_ns = Some(now);
         Ok(())
     }
@@ -377,6 +375,7 @@ impl WalArchiverSetup {
             verdict: RecoveryVerdict::Resumed,
             by: self.node.clone(),
             generation: self.generation,
+            cluster: (self.cluster)(),
         };
         if decisions::create_decision(&self.bucket, log, term, &mine).await? {
             Ok(())
@@ -386,18 +385,21 @@ impl WalArchiverSetup {
     }
 
     async fn remove_archive(&self, memory: &mut ArchiverState) -> Result<(), String> {
-        let all = self.ledger(memory).object_numbers();
-        if all.is_empty() { Ok(()) } else { self.remove(memory, all).await }
+        self.remove(memory, ArchiveState::object_numbers).await
     }
 
-    /// Deletes objects, unless a peer recovered the WAL: then that peer deletes them.
-    async fn remove(&self, memory: &mut ArchiverState, numbers: Vec<u64>) -> Result<(), String> {
-        let log = self.log(self.ledger(memory));
-        self.confirm_ownership(memory, 0).await?;
-        if self.log(self.ledger(memory)) != log {
+    /// Deletes the objects that `select` names, unless a peer recovered the WAL: then that peer deletes them.
+    async fn remove(
+        &self,
+        memory: &mut ArchiverState,
+        select: fn(&ArchiveState) -> Vec<u64>,
+    ) -> Result<(), String> {
+        if select(self.ledger(memory)).is_empty() {
             return Ok(());
         }
-        for number in numbers {
+        self.confirm_ownership(memory, 0).await?;
+        let log = self.log(self.ledger(memory));
+        for number in select(self.ledger(memory)) {
             self.bucket.delete(&log.segment_key(number)).await.map_err(|e| e.to_string())?;
             self.ledger(memory).record_removed(number);
             self.stats.removed.fetch_add(1, Relaxed);

@@ -1,6 +1,7 @@
 //! WalRecovery: turns archived WALs of dead nodes into blocks.
 //!
-//! Takes no messages; it checks the bucket regularly. If the node of an archived WAL shows no sign of life,
+//! Takes no messages; it checks the bucket regularly, and tells queries which WALs have samples that they lack
+//! (`koios_cluster::archived_wals`). If the node of an archived WAL shows no sign of life,
 //! another node takes over the WAL by a record in its chain of decisions (`koios_cluster::wal_recovery`
 //! decides when). It restores the files in a temporary directory, replays them, writes one block per replica
 //! slot and block range, and uploads them with new ids. If two nodes do this, the commit record decides whose
@@ -18,17 +19,19 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use arc_swap::ArcSwap;
 use koios_block::BlockMeta;
+use koios_cluster::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_cluster::wal_recovery::{
-    ArchivedWalState, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict, RecoveryWatcher,
-    WalId,
+    ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
+    RecoveryWatcher, WalId,
 };
+use koios_cluster::{ClusterId, ClusterView, ranked};
 use koios_model::{BlockId, Clock, Labels};
 use koios_objstore::{Bucket, ObjstoreError, block_transfer};
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 use tokio::runtime::Handle;
 
 use super::block_uploader::derived_block_id;
-use super::catalogue::{CatalogueHandle, SetRecoveredUntil};
+use super::catalogue::{CatalogueHandle, SetArchiveCoverage};
 use super::head_parts::HeadPart;
 use super::shared_bucket::delete_series::{HeadDeletion, recorded_deletions};
 use super::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
@@ -39,12 +42,13 @@ use crate::actix_ext::{ComputePool, ExitGuard};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 1;
-const LOOK_MAX: Duration = Duration::from_secs(60);
-const LOOK_MIN: Duration = Duration::from_millis(100);
+/// Time between checks whether the bucket should be listed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Longest time between listings while a WAL is urgent or the last listing failed, nanoseconds.
+const URGENT_INTERVAL_NS: u64 = 3_000_000_000;
+/// The shards of a WAL are replayed in this many batches, so that a recovery needs a part of a head's memory.
+const BATCHES: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Position of this node among those that could recover a WAL; 0 is first.
-pub type RecoveryRank = Arc<dyn Fn(&WalId) -> u64 + Send + Sync>;
 
 /// Dependencies of the WAL recovery.
 pub struct WalRecoverySetup {
@@ -68,12 +72,14 @@ pub struct WalRecoverySetup {
     pub shard: ShardOptions,
     /// Time without a sign of life after which a WAL is recovered, nanoseconds.
     pub silence_ns: u64,
+    /// The same for a WAL that is needed soon.
+    pub urgent_silence_ns: u64,
     /// Whether this node is ready, so that its member list can be trusted.
     pub ready: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether a node is alive.
-    pub alive: Arc<dyn Fn(&str) -> bool + Send + Sync>,
-    /// Returns the position of this node for a WAL.
-    pub rank: RecoveryRank,
+    /// The nodes of the cluster.
+    pub view: Arc<dyn Fn() -> Arc<ClusterView> + Send + Sync>,
+    /// Identity of this node's cluster, once it has one.
+    pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
     /// The number of this node's current WAL.
     pub shipper: Arc<WalArchiveStats>,
     /// Counters and results.
@@ -89,15 +95,20 @@ pub struct WalRecoveryStats {
     pub blocks: AtomicU64,
     /// Number of failed checks.
     pub failures: AtomicU64,
-    /// For each dead node, the time until which the recovered blocks have all acknowledged samples,
-    /// milliseconds, as last sent to the catalogue.
-    pub settled: ArcSwap<BTreeMap<String, i64>>,
+    /// What was last sent to the catalogue.
+    pub coverage: ArcSwap<ArchiveCoverage>,
 }
 
 /// State between checks.
 pub(super) struct RecoveryState {
     watch: RecoveryWatcher,
-    own: RecoveryWatcher,
+    origins: WalOrigins,
+    /// When the bucket was last listed, monotonic nanoseconds.
+    listed_ns: Option<u64>,
+    /// Whether the last listing was acted on. It is not before this node is ready, or after an error.
+    has_acted: bool,
+    /// Whether the last listing had a WAL with a commit record.
+    has_recoveries: bool,
     /// Cached decisions; a decision never changes.
     decisions: BTreeMap<(WalId, u64), RecoveryDecision>,
     /// WALs that had a commit record and still had objects at the last check.
@@ -123,9 +134,16 @@ impl WalRecovery {
 
 impl RecoveryState {
     pub(super) fn new(silence_ns: u64) -> Self {
-        let (watch, own) = (RecoveryWatcher::new(silence_ns), RecoveryWatcher::new(0));
-        let (decisions, unfinished, done) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Self { watch, own, decisions, unfinished, done }
+        Self {
+            watch: RecoveryWatcher::new(silence_ns),
+            origins: WalOrigins::default(),
+            listed_ns: None,
+            has_acted: false,
+            has_recoveries: false,
+            decisions: BTreeMap::new(),
+            unfinished: BTreeSet::new(),
+            done: BTreeMap::new(),
+        }
     }
 }
 
@@ -133,13 +151,15 @@ impl Actor for WalRecovery {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        schedule_scan(self, ctx);
+        schedule_scan(ctx, Duration::ZERO);
     }
 }
 
-fn schedule_scan(me: &WalRecovery, ctx: &mut Context<WalRecovery>) {
-    let every = Duration::from_nanos(me.setup.silence_ns / 10).clamp(LOOK_MIN, LOOK_MAX);
-    ctx.run_later(every, |me, ctx| {
+fn schedule_scan(ctx: &mut Context<WalRecovery>, after: Duration) {
+    ctx.run_later(after, |me, ctx| {
+        if me.memory.as_ref().is_some_and(|memory| !me.setup.is_due(memory)) {
+            return schedule_scan(ctx, CHECK_INTERVAL);
+        }
         let (setup, silence_ns) = (me.setup.clone(), me.setup.silence_ns);
         let mut memory = me.memory.take().unwrap_or_else(|| RecoveryState::new(silence_ns));
         let work = me.setup.net.spawn(async move {
@@ -158,7 +178,7 @@ fn schedule_scan(me: &WalRecovery, ctx: &mut Context<WalRecovery>) {
                 me.setup.stats.failures.fetch_add(1, Relaxed);
                 tracing::warn!(err = why, "could not check for archived WALs of dead nodes, will retry");
             }
-            schedule_scan(me, ctx);
+            schedule_scan(ctx, CHECK_INTERVAL);
         }));
     });
 }
@@ -167,49 +187,97 @@ fn schedule_scan(me: &WalRecovery, ctx: &mut Context<WalRecovery>) {
 type CutBlock = (PathBuf, BlockId, String);
 
 impl WalRecoverySetup {
+    fn is_due(&self, memory: &RecoveryState) -> bool {
+        let Some(listed_ns) = memory.listed_ns else { return true };
+        let age_ns = self.clock.mono_ns().saturating_sub(listed_ns);
+        let is_urgent = || !memory.has_acted || memory.origins.has_urgent(&(self.view)());
+        age_ns >= self.silence_ns / 10 || age_ns >= URGENT_INTERVAL_NS && is_urgent()
+    }
+
     pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), String> {
-        let current = self.shipper.log.load(Relaxed);
-        if !(self.ready)() || current == 0 {
-            return Ok(());
-        }
+        (memory.listed_ns, memory.has_acted) = (Some(self.clock.mono_ns()), false);
         let decided = decisions::list_decisions(&self.bucket).await?;
         let shipped = decisions::list_archived_objects(&self.bucket).await?;
         let known = |log: &WalId| shipped.contains_key(log) || decided.contains_key(log);
+        memory.has_recoveries = decided.values().any(|d| d.committed);
         memory.watch.retain(known);
-        memory.own.retain(known);
         memory.decisions.retain(|(log, _), _| known(log));
-        let mut outcome = Ok(());
-        let logs: BTreeSet<&WalId> = shipped.keys().chain(decided.keys()).collect();
-        for log in logs {
-            if log.node == self.node && log.log == current {
-                continue;
-            }
-            let numbers = shipped.get(log).map_or(&[][..], Vec::as_slice);
-            let done = self.check_wal(memory, log, numbers, decided.get(log)).await;
-            outcome = outcome.and(done.map_err(|e| format!("archived WAL {} of {}: {e}", log.log, log.node)));
-        }
         memory.done.retain(|log, _| known(log));
-        outcome.and(self.publish_recovered_until(memory).await)
+        let failed = |log: &WalId, e| format!("archived WAL {} of {}: {e}", log.log, log.node);
+        let (mut states, mut listed, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+        for log in shipped.keys().chain(decided.keys()).collect::<BTreeSet<_>>() {
+            let objects = shipped.get(log).cloned().unwrap_or_default();
+            let read = self.read_wal_state(memory, log, &objects.numbers, decided.get(log)).await;
+            if let Some(&last_segment) = objects.numbers.last() {
+                let cluster = read.as_ref().ok().and_then(|seen| seen.last.as_ref()?.1.cluster);
+                listed.push(ListedWal {
+                    log: log.clone(),
+                    last_segment,
+                    written_ms: objects.written_ms,
+                    cluster,
+                });
+            }
+            match read {
+                Ok(seen) => states.push((log, objects.numbers, seen)),
+                Err(e) => outcome = outcome.and(Err(failed(log, e))),
+            }
+        }
+        let unknown = memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.clock.now_ms());
+        // Before the recoveries, which take long.
+        self.publish_coverage(memory, &unknown).await?;
+        let current = self.shipper.log.load(Relaxed);
+        if !(self.ready)() || current == 0 {
+            return outcome;
+        }
+        memory.has_acted = true;
+        // Without conditional writes, two nodes could recover the same WAL.
+        if self.bucket.check_writable().is_err() || !self.bucket.is_conditional() {
+            return outcome;
+        }
+        for (log, numbers, seen) in states {
+            if log.node != self.node || log.log != current {
+                let done = self.check_wal(memory, log, &numbers, seen).await;
+                outcome = outcome.and(done.map_err(|e| failed(log, e)));
+            }
+        }
+        outcome.and(self.publish_coverage(memory, &unknown).await)
     }
 
     /// Publishes the result after a refresh of the list of blocks, so that whoever reads it sees the blocks
     /// too.
-    async fn publish_recovered_until(&self, memory: &RecoveryState) -> Result<(), String> {
-        let mut settled: BTreeMap<String, i64> = BTreeMap::new();
+    async fn publish_coverage(
+        &self,
+        memory: &RecoveryState,
+        unknown: &BTreeMap<WalId, i64>,
+    ) -> Result<(), String> {
+        let mut coverage = ArchiveCoverage::default();
+        if self.bucket.is_conditional() {
+            coverage.unknown.clone_from(unknown);
+        }
         for (log, until) in memory.done.iter().filter_map(|(log, until)| Some((log, (*until)?))) {
-            let of_node = settled.entry(log.node.clone()).or_insert(until);
+            let of_node = coverage.recovered_until.entry(log.node.clone()).or_insert(until);
             *of_node = until.max(*of_node);
         }
-        if **self.stats.settled.load() != settled {
-            let settled = Arc::new(settled);
-            if let Some(catalogue) = &self.catalogue {
+        let coverage = Arc::new(coverage);
+        if let Some(catalogue) = self.catalogue.as_ref().filter(|c| *c.view.load().archives() != coverage) {
+            // Only a recovery makes blocks that the list may lack.
+            if memory.has_recoveries || !catalogue.view.load().archives().unknown.is_empty() {
                 catalogue.refresh().await?;
-                let told = catalogue.mailbox.ask(SetRecoveredUntil(settled.clone()), PATIENCE).await;
-                told.map_err(|e| e.to_string())?;
             }
-            self.stats.settled.store(settled);
+            let told = catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), PATIENCE).await;
+            told.map_err(|e| e.to_string())?;
         }
+        self.stats.coverage.store(coverage);
         Ok(())
+    }
+
+    /// How long this node waits for a sign of life before it recovers the WAL of another one, nanoseconds.
+    fn wait_ns(&self, memory: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
+        let ready: Vec<_> = view.members.values().filter(|m| m.is_ready()).cloned().collect();
+        let key = Labels::from_pairs([("log", log.folder().as_str())]).hash64();
+        let rank = ranked(&ready, key).iter().position(|m| m.name == self.node).unwrap_or(ready.len());
+        let is_urgent = memory.origins.is_urgent(view, log);
+        rank as u64 * RANK_NS + if is_urgent { self.urgent_silence_ns } else { self.silence_ns }
     }
 
     async fn check_wal(
@@ -217,23 +285,26 @@ impl WalRecoverySetup {
         memory: &mut RecoveryState,
         log: &WalId,
         numbers: &[u64],
-        decided: Option<&WalDecisions>,
+        seen: ArchivedWalState,
     ) -> Result<(), String> {
-        let seen = self.read_wal_state(memory, log, numbers, decided).await?;
         if seen.commit.is_some() {
             return self.finish(memory, log, numbers).await;
         }
-        let author = match &seen.last {
-            Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { .. }, by, .. })) => by.as_str(),
-            _ => log.node.as_str(),
+        let view = (self.view)();
+        let (author, process) = match &seen.last {
+            Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { .. }, by, .. })) => {
+                (by, view.members.get(by).map(|m| &**m))
+            }
+            _ => (&log.node, writer(&view, log)),
         };
-        let own = author == self.node;
-        let (watch, rank) = if own { (&mut memory.own, 0) } else { (&mut memory.watch, (self.rank)(log)) };
-        let alive = !own && (self.alive)(author);
-        match watch.update(self.clock.mono_ns(), log, seen, alive, rank) {
+        let own = *author == self.node;
+        let alive = !own && process.is_some_and(|m| m.is_alive());
+        let wait_ns = if own { 0 } else { self.wait_ns(memory, &view, log) };
+        match memory.watch.update_with_wait(self.clock.mono_ns(), log, seen, alive, wait_ns) {
             Some(RecoveryAction::Adopt { term, through }) => {
                 let verdict = RecoveryVerdict::Adopted { through };
-                let mine = RecoveryDecision { verdict, by: self.node.clone(), generation: self.generation };
+                let (by, generation) = (self.node.clone(), self.generation);
+                let mine = RecoveryDecision { verdict, by, generation, cluster: None };
                 if decisions::create_decision(&self.bucket, log, term, &mine).await? {
                     tracing::info!(
                         node = log.node,
@@ -269,7 +340,9 @@ impl WalRecoverySetup {
             }
             seen.last = memory.decisions.get(&key).map(|d| (term, d.clone()));
         }
-        if decided.committed {
+        if decided.committed && numbers.is_empty() && memory.done.contains_key(log) {
+            seen.commit = Some(RecoveredBlocks::new(Vec::new(), "", None).first);
+        } else if decided.committed {
             seen.commit = decisions::read_recovered_blocks(&self.bucket, log).await?.map(|c| c.first);
         }
         Ok(seen)
@@ -305,7 +378,7 @@ impl WalRecoverySetup {
 
     /// Turns the objects up to `through` into blocks, unless another node has done so.
     pub(super) async fn adopt(&self, log: &WalId, through: u64) -> Result<(), String> {
-        let numbers = decisions::list_archived_objects(&self.bucket).await?.remove(log).unwrap_or_default();
+        let numbers = decisions::list_object_numbers(&self.bucket, log).await?;
         let (mut assembly, mut damaged) = (ArchiveRestorer::new(&self.scratch)?, false);
         for number in numbers.iter().filter(|n| **n <= through) {
             match self.bucket.get(&log.segment_key(*number)).await {
@@ -389,10 +462,21 @@ impl WalRecoverySetup {
                 }
                 Ok((shard, !report.lost_data()))
             };
-            let opened = shards.into_iter().map(open).collect::<Result<Vec<(Shard, bool)>, String>>()?;
-            let (shards, complete): (Vec<Shard>, Vec<bool>) = opened.into_iter().unzip();
-            let made = cut_all(shards, options.block_range_ms, &out, &external, &attempt)?;
-            Ok((made, complete.into_iter().all(|w| w)))
+            let (mut made, mut is_complete) = (Vec::new(), true);
+            for (n, batch) in shards.chunks(shards.len().div_ceil(BATCHES).max(1)).enumerate() {
+                let opened =
+                    batch.iter().cloned().map(&open).collect::<Result<Vec<(Shard, bool)>, String>>()?;
+                is_complete &= opened.iter().all(|(_, complete)| *complete);
+                let shards = opened.into_iter().map(|(shard, _)| shard).collect();
+                made.extend(cut_all(
+                    shards,
+                    options.block_range_ms,
+                    &out,
+                    &external,
+                    &format!("{attempt}\n{n}"),
+                )?);
+            }
+            Ok((made, is_complete))
         };
         self.pool.run(work).await.map_err(|e| e.to_string())?
     }

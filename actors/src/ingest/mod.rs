@@ -15,6 +15,7 @@ pub mod local_push;
 mod send_permits;
 pub mod shard;
 pub mod shard_router;
+pub mod stranger_guard;
 pub mod tenant_series;
 
 pub use distributor::{Distributor, DistributorSetup, ReplicaClient, declare_unreplicated};

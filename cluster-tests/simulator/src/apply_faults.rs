@@ -7,6 +7,8 @@ use super::world::{Event, World};
 
 /// How long a crash waits for an acknowledgement.
 const ARMED_MS: Ms = 15_000;
+/// Time between the end of a drained process and the start of the next.
+const RESTART_MS: Ms = 2_000;
 
 impl World {
     /// Starts a fault.
@@ -17,6 +19,7 @@ impl World {
             | Fault::PowerLoss { .. }
             | Fault::DiskLoss { .. }
             | Fault::ZoneDown { .. } => self.strike(i),
+            Fault::Restart { node } => self.machines[node].process.iter_mut().for_each(|p| p.drain()),
             Fault::Pause { node } => {
                 let m = &mut self.machines[node];
                 m.paused_until = m.paused_until.max(self.plan[i].ends);
@@ -96,6 +99,10 @@ impl World {
                         self.start(n);
                     }
                 }
+            }
+            Fault::Restart { node } => {
+                self.kill(node);
+                self.after(RESTART_MS, Event::Start(node));
             }
             Fault::Pause { .. } => {}
             other => self.set(other, false),

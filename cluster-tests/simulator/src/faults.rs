@@ -12,6 +12,8 @@ use super::types::Ms;
 pub enum Fault {
     /// A process is killed; with `on_ack` right after the next acknowledgement.
     Crash { node: usize, on_ack: bool },
+    /// A process drains, and is replaced by a new one at the end.
+    Restart { node: usize },
     /// All processes are killed at once.
     PowerLoss { on_ack: bool },
     /// A process and its disk are lost.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use koios_cluster::gossip_keys::HeadSummary;
 use koios_cluster::replica_placement;
+use koios_cluster::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState, TimeRange};
 
 use super::ingest::WINDOW_MS;
@@ -24,8 +25,6 @@ const LISTEN_MS: Ms = 5_000;
 const SKEW_MS: Ms = 15_000;
 /// How long a node waits for peers to report what it has lost.
 const RECALL_MS: Ms = 20_000;
-/// Maximum time that the new owner of a slot needs to take over. Used for the unreplicated ranges.
-const LINGER_MS: Ms = 25_000;
 
 /// What this node knows of a peer.
 #[derive(Clone, Debug)]
@@ -160,6 +159,7 @@ impl Process {
         // joining node publishes this too, because behind a partition it may become ready without others noticing.
         let min_time = Some(HeadSummary::min_time_bound(oldest, self.wall - SKEW_MS, WINDOW_MS, 10_000));
         let state = self.next_state();
+        let min_time = if self.draining.is_some() { oldest } else { min_time };
         // When it becomes ready, and periodically after that.
         if state == NodeState::Ready && (!self.is_ready() || self.ticks.is_multiple_of(2)) {
             let ring = replica_placement::write_ring(&self.view, self.wall);
@@ -169,10 +169,10 @@ impl Process {
             let others = ready.iter().filter(|m| m.name != self.name()).count();
             let lone = self.view.known.lone();
             let near = if is_pair || lone.node { 0 } else { others };
-            self.unreplicated.update_peers(self.wall, near, LINGER_MS);
+            self.unreplicated.update_peers(self.wall, near, TAKEOVER_MS);
             let far = ready.iter().filter(|m| m.record.zone != self.common.zones[self.me]).count();
             let far = if replica_placement::survives_zone_loss(&ring) && !lone.zone { far } else { 0 };
-            self.zone_unreplicated.update_peers(self.wall, far, LINGER_MS);
+            self.zone_unreplicated.update_peers(self.wall, far, TAKEOVER_MS);
         }
         let head = HeadSummary {
             min_time,
@@ -197,13 +197,17 @@ impl Process {
     /// the bucket once. With a new disk, its peers must also have reported what it has lost, and more than half of them
     /// must know it.
     fn next_state(&mut self) -> NodeState {
+        if self.draining.is_some() {
+            return if self.head.is_empty() { NodeState::Leaving } else { NodeState::Draining };
+        }
         if self.is_ready() {
             return NodeState::Ready;
         }
         let alone = self.common.first == 1;
         let heard = alone || self.known.iter().flatten().any(|k| k.liveness == Liveness::Alive);
         let listened = self.mono - self.started >= LISTEN_MS;
-        let looked = self.catalogue_at.is_some() || self.mono - self.started >= 20_000;
+        let is_listed = self.catalogue_at.is_some() && self.catalogue.archives().unlisted_until.is_none();
+        let looked = is_listed || self.mono - self.started >= 20_000;
         let ring = replica_placement::write_ring(&self.view, self.wall);
         let knows = |m: &Member| self.known_by[self.index_of(&m.name)];
         let known = !self.new || replica_placement::is_known_by_majority(&ring, self.name(), &knows);

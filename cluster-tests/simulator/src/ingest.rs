@@ -49,7 +49,7 @@ impl Process {
 
     /// Handles a write of a client.
     pub fn client_write(&mut self, client: u64, items: Vec<SimSample>) {
-        if !self.is_ready() {
+        if !self.is_ready() || self.catalogue.archives().older_stranger(&self.view).is_some() {
             self.out.push(Effect::Wrote(client, None));
             return;
         }
@@ -250,7 +250,7 @@ impl Process {
         let series = self.series_of(target);
         let key = (series, slot);
         let known = self.head.get(&key).and_then(|c| c.keys().last()).copied();
-        if due >= self.disk.refuse_before && known.is_none_or(|k| k < due) {
+        if self.draining.is_none() && due >= self.disk.refuse_before && known.is_none_or(|k| k < due) {
             let v = value(series, due);
             if self.disk.append(SimSample { key, t: due, v }).is_some() {
                 self.head_insert(key, due, v);

@@ -7,6 +7,7 @@
 
 mod apply_faults;
 mod bucket;
+mod copies;
 mod disk;
 mod faults;
 mod gossip;
@@ -60,6 +61,8 @@ pub struct Counts {
     pub blocks: u64,
     /// Number of WALs of lost nodes that were recovered into blocks.
     pub adopted: u64,
+    /// Number of time ranges that got a second copy in the bucket.
+    pub copied: u64,
 }
 
 impl Counts {
@@ -72,6 +75,7 @@ impl Counts {
         self.unloads += other.unloads;
         self.blocks += other.blocks;
         self.adopted += other.adopted;
+        self.copied += other.copied;
     }
 }
 
@@ -87,7 +91,7 @@ pub fn without_a_zone(seed: u64, nodes: usize, cut: bool) -> Outcome {
     let plan = vec![Planned { at: 200_000, ends: 320_000, fault }];
     let mut world = World::drawn(seed, Shape { first: nodes, nodes, zones: 3 }, plan);
     let but = if cut { (0..nodes).step_by(3).collect() } else { Vec::new() };
-    world.oracle.demand = Some(Demand { asked: 150_000..320_000, since: 90_000, but });
+    world.oracle.demand = Some(Demand { asked: 150_000..320_000, since: 90_000, but, is_for_rules: false });
     finish(seed, world)
 }
 
@@ -101,6 +105,40 @@ pub fn asleep_for_five_minutes(seed: u64, nodes: usize, crash: bool) -> Outcome 
         plan.push(Planned { at: 380_000, ends: 410_000, fault });
     }
     finish(seed, World::drawn(seed, Shape { first: nodes, nodes, zones: nodes.min(3) }, plan))
+}
+
+/// Simulates nodes that are restarted in order, one after the other. A minute later one of them is killed. No query
+/// result may be reported as incomplete because of that.
+pub fn killed_after_rolling_restart(seed: u64, nodes: usize, bug: Bug) -> Outcome {
+    let start = |node: usize| 60_000 + node as i64 * 35_000;
+    let restart =
+        |node| Planned { at: start(node), ends: start(node) + 20_000, fault: Fault::Restart { node } };
+    let mut plan: Vec<Planned> = (0..nodes).map(restart).collect();
+    let at = start(nodes) + 60_000;
+    plan.push(Planned {
+        at,
+        ends: at + 100_000,
+        fault: Fault::Crash { node: seed as usize % nodes, on_ack: false },
+    });
+    let shape = Shape { first: nodes, nodes, zones: 1 + seed as usize % 3 };
+    let mut world = World::made(seed, rng::Rng::new(seed), shape, plan, bug);
+    world.oracle.demand =
+        Some(Demand { asked: at..at + 95_000, since: 0, but: Vec::new(), is_for_rules: false });
+    finish(seed, world)
+}
+
+/// Simulates three nodes, of which one is killed while another restarts, so that some of its samples have no second
+/// copy. Results may lack these, but a minute later rules must be evaluated again.
+pub fn killed_during_restart(seed: u64) -> Outcome {
+    let node = seed as usize % 3;
+    let plan = vec![
+        Planned { at: 100_000, ends: 120_000, fault: Fault::Restart { node } },
+        Planned { at: 110_000, ends: 400_000, fault: Fault::Crash { node: (node + 1) % 3, on_ack: false } },
+    ];
+    let mut world = World::drawn(seed, Shape { first: 3, nodes: 3, zones: 1 }, plan);
+    world.oracle.demand =
+        Some(Demand { asked: 170_000..395_000, since: 0, but: Vec::new(), is_for_rules: true });
+    finish(seed, world)
 }
 
 fn finish(seed: u64, mut world: World) -> Outcome {

@@ -1,7 +1,7 @@
 //! A simulated node: a process made of the production logic, and a disk that survives the process.
 //!
 //! The process is a state machine: it gets events with the node's own clock times and returns effects. Real code:
-//! replica placement, quorum, scrape handover, ownership freeze, unloading, WAL recovery, the query plan and its
+//! replica placement, quorum, scrape handover, ownership freeze, unloading, WAL recovery, second copies, the query plan and its
 //! rounds, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
 //! (`disk`), gossip (each node sends everything it knows to two peers), and the message types. The models follow the
 //! rules of the engine, see `docs/decisions/simulator.md`.
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use koios_cluster::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_cluster::known_targets::TargetLearner;
 use koios_cluster::peer_book::PeerBook;
 use koios_cluster::scrape_handover::HandoverTarget;
@@ -22,6 +23,7 @@ use koios_cluster::{
 use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot};
 use koios_store::CatalogueView;
 
+use super::copies::Copying;
 use super::disk::SimDisk;
 use super::gossip::Known;
 use super::ingest::{Batch, Waiting};
@@ -45,6 +47,8 @@ pub enum Bug {
     NoPartialAnswers,
     /// The WAL is not archived.
     NoArchive,
+    /// What only one node holds is not copied.
+    NoSecondCopies,
 }
 
 /// Immutable data that all nodes of a simulation share.
@@ -151,10 +155,13 @@ pub struct Process {
     pub(super) loading: LoadingBlocks,
     pub(super) unload: BlockUnload,
     pub(super) cutting: Option<CutState>,
+    pub(super) copying: Copying,
+    /// When it was told to stop.
+    pub(super) draining: Option<Ms>,
+    pub(super) origins: WalOrigins,
     pub(super) shipping: bool,
     pub(super) shipped_at: Ms,
     pub(super) watch: RecoveryWatcher,
-    pub(super) own_watch: RecoveryWatcher,
     pub(super) adopting: Option<RecoveryProgress>,
     pub(super) deciding: bool,
     pub(super) finishing: BTreeSet<BlockId>,
@@ -169,7 +176,7 @@ pub(super) fn ns(ms: Ms) -> u64 {
 
 /// Time without a sign of life before a WAL is recovered in the simulation. The production value of ten minutes would
 /// be the whole run.
-const SILENCE_MS: Ms = 90_000;
+pub(super) const SILENCE_MS: Ms = 90_000;
 
 impl Process {
     /// Starts a process with `generation` on a disk. On an empty disk it starts a new WAL.
@@ -182,13 +189,12 @@ impl Process {
         wall: Ms,
         mono: Ms,
     ) -> Self {
-        let fresh = disk.begin(generation);
-        let clock = ManualClock::at(wall);
+        let (fresh, clock) = (disk.begin(generation), ManualClock::at(wall));
         let record = Arc::new(NodeRecord { born: disk.born, ..first_record(&common, me, wall) });
         let book = disk.book.take().unwrap_or_else(|| PeerBook::open(Path::new("no-such-place")));
         let tracker =
             |ranges: &mut _| UnreplicatedTracker::from_ranges(PathBuf::new(), std::mem::take(ranges));
-        let mut p = Self {
+        Self {
             known: (0..common.names.len()).map(|_| None).collect(),
             record,
             beat: 0,
@@ -221,10 +227,12 @@ impl Process {
             loading: LoadingBlocks::default(),
             unload: BlockUnload::default(),
             cutting: None,
+            copying: Copying::default(),
+            draining: None,
+            origins: WalOrigins::default(),
             shipping: false,
             shipped_at: mono,
             watch: RecoveryWatcher::new(ns(SILENCE_MS)),
-            own_watch: RecoveryWatcher::new(0),
             adopting: None,
             deciding: false,
             finishing: BTreeSet::new(),
@@ -239,15 +247,17 @@ impl Process {
             out: Vec::new(),
             ticks: 0,
             started: mono,
-        };
-        p.begin();
-        p
+        }
+        .begin()
     }
 
-    fn begin(&mut self) {
+    fn begin(mut self) -> Self {
+        let unlisted = ArchiveCoverage { unlisted_until: Some(self.wall), ..ArchiveCoverage::default() };
+        self.catalogue = Arc::new(self.catalogue.with_archives(Arc::new(unlisted)));
         self.replay();
         self.learn_peers();
         self.out.push(Effect::Timer(1, Timer::Tick));
+        self
     }
 
     /// Sets the clocks for the current event.
@@ -272,6 +282,11 @@ impl Process {
         self.disk.zone_unreplicated = self.zone_unreplicated.ranges().to_vec();
         self.disk.crash(rng);
         self.disk
+    }
+
+    /// Tells the process to stop: it takes no more samples and writes its head to blocks.
+    pub fn drain(&mut self) {
+        self.draining = Some(self.mono);
     }
 
     /// How long the process has run, milliseconds.
@@ -437,6 +452,7 @@ impl Process {
     }
 
     pub(super) fn head_insert(&mut self, key: Key, t: Ms, v: f64) {
+        self.copying.oldest_since = Some(self.copying.oldest_since.map_or(t, |oldest| oldest.min(t)));
         self.head.entry(key).or_default().insert(t, v);
     }
 }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use koios_cluster::TimeRange;
 use koios_model::{BlockId, ReplicaSlot};
+use koios_rules::partial_response::PartialStrategy;
 
 use super::Counts;
 use super::bucket::SimBucket;
@@ -83,6 +84,14 @@ pub struct Demand {
     pub since: Ms,
     /// Nodes that are exempt.
     pub but: Vec<usize>,
+    /// Whether it is enough that a rule without a `partial_response_strategy` is evaluated over the result.
+    pub is_for_rules: bool,
+}
+
+/// Whether a rule that reads `range` up to the present would fail on this result.
+fn stops_rule(asked: Asked, range: (Ms, Ms), a: &ReadAnswer) -> bool {
+    let is_present = range.1 >= EPOCH + asked.at;
+    is_present && a.gaps.iter().any(|(_, until)| !PartialStrategy::default().evaluates(*until, range.1))
 }
 
 /// Value of a conflicting sample. Its bits are smaller than those of any correct value.
@@ -156,6 +165,12 @@ impl Oracle {
                     self.broken(format!("P7: node {node} forgot {s:?}, which is in no block"));
                 }
             }
+            NodeObservation::Copied(samples) => {
+                self.counts.copied += 1;
+                if let Some(s) = samples.iter().find(|s| !bucket.holds(s)) {
+                    self.broken(format!("P9: node {node} counts {s:?} as copied, which is in no block"));
+                }
+            }
             NodeObservation::Loads(id) => {
                 self.served.entry(id).or_default().insert(node, Ms::MAX);
             }
@@ -221,6 +236,7 @@ impl Oracle {
             && d.asked.contains(&asked.at)
             && !d.but.contains(&node)
             && let Some(gap) = a.gaps.iter().find(|g| g.1 >= EPOCH + d.since)
+            && (!d.is_for_rules || stops_rule(asked, range, a))
         {
             self.broken(format!("P2: node {node} flags {gap:?} for nothing, asked at {}", asked.at));
         }

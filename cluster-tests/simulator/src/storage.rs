@@ -11,18 +11,19 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_block::meta::Compaction;
-use koios_cluster::Member;
+use koios_cluster::archived_wals::{ArchiveCoverage, ListedWal};
 use koios_cluster::block_unload::UnloadAction;
 use koios_cluster::wal_recovery::{
-    ArchivedWalState, CreateResult, DecisionOutcome, RecoveryAction, RecoveryCommit, RecoveryDecision,
-    RecoveryVerdict, ResumeAction, WalId, decide_outcome, resume_action,
+    ArchivedWalState, CreateResult, DecisionOutcome, RANK_NS, RecoveryAction, RecoveryCommit,
+    RecoveryDecision, RecoveryVerdict, ResumeAction, URGENT_SILENCE_NS, WalId, decide_outcome, resume_action,
 };
+use koios_cluster::{ClusterId, Member};
 use koios_model::BlockId;
 use koios_query::coordinator::fragment_plan::block_owners;
 use koios_store::CatalogueView;
 
 use super::ingest::WINDOW_MS;
-use super::node::{Bug, Process, ns};
+use super::node::{Bug, Process, SILENCE_MS, ns};
 use super::types::{BlockData, Done, Effect, Ms, Msg, NodeObservation, Op, SimSample, Tag, WalRecord};
 
 /// Time range of a block.
@@ -71,7 +72,7 @@ pub struct LoadingBlocks {
 }
 
 /// The `meta.json` of a block.
-fn meta_of(id: BlockId, data: &BlockData) -> Option<BlockMeta> {
+pub(super) fn meta_of(id: BlockId, data: &BlockData) -> Option<BlockMeta> {
     let min_time = data.values().filter_map(|c| c.keys().next()).min()?;
     let max_time = data.values().filter_map(|c| c.keys().last()).max()? + 1;
     Some(BlockMeta {
@@ -98,10 +99,13 @@ impl Process {
         if self.ticks % 7 == 2 {
             self.out.push(Effect::Bucket(Op::Logs, Tag::Logs));
         }
+        if self.is_ready() || self.draining.is_some() {
+            self.follow_cut();
+        }
         if !self.is_ready() {
             return;
         }
-        self.follow_cut();
+        self.follow_copies();
         self.follow_adoption();
         if self.ticks.is_multiple_of(2) {
             self.follow_blocks();
@@ -113,7 +117,7 @@ impl Process {
     }
 
     fn follow_cut(&mut self) {
-        if self.cutting.is_none() && self.ticks.is_multiple_of(3) {
+        if self.cutting.is_none() && (self.ticks.is_multiple_of(3) || self.draining.is_some()) {
             self.begin_cut();
         }
         let seen = self.cutting.is_some() && self.peers_see();
@@ -141,10 +145,12 @@ impl Process {
         let min = self.head.values().filter_map(|c| c.keys().next()).min();
         let Some(start) = min.map(|t| t.div_euclid(RANGE_MS) * RANGE_MS) else { return };
         let end = start + RANGE_MS;
-        if self.wall < end + WINDOW_MS {
+        let is_complete = self.wall >= end + WINDOW_MS;
+        if is_complete {
+            self.disk.refuse_before = self.disk.refuse_before.max(end);
+        } else if self.draining.is_none() {
             return;
         }
-        self.disk.refuse_before = self.disk.refuse_before.max(end);
         let mut data = BlockData::new();
         for (key, samples) in &self.head {
             let part: BTreeMap<Ms, f64> = samples.range(start..end).map(|(t, v)| (*t, *v)).collect();
@@ -154,7 +160,8 @@ impl Process {
         }
         // The id depends on the WAL number. A node that lost its disk cuts the same range again, with other samples.
         let random = u128::from(self.disk.log) << 40 | u128::from(start as u64 & 0xff_ffff_ffff);
-        let id = BlockId::from_parts(end as u64, random);
+        // The rest of a range that a drain has cut becomes another block.
+        let id = BlockId::from_parts(if is_complete { end } else { self.wall } as u64, random);
         if let Some(meta) = meta_of(id, &data) {
             let (meta, data) = (Arc::new(meta), Rc::new(data));
             self.cutting = Some(CutState { meta, data, step: CutStep::Data, busy: false });
@@ -162,7 +169,7 @@ impl Process {
     }
 
     /// Whether all reachable peers report the same blocks in the bucket.
-    fn peers_see(&self) -> bool {
+    pub(super) fn peers_see(&self) -> bool {
         let mine = self.catalogue.digest();
         self.view.members.values().all(|m| !m.can_answer() || m.record.catalogue == mine)
     }
@@ -289,6 +296,7 @@ impl Process {
                     (step, _) => step,
                 };
             }
+            (Tag::Copy, done) => self.copy_stored(&done),
             (Tag::Ship, done) => {
                 self.shipping = false;
                 // After a lost response the bucket has the segment of the first attempt, with fewer records.
@@ -317,11 +325,36 @@ impl Process {
             && metas.iter().all(|m| self.catalogue.blocks().contains_key(&m.ulid));
         if !same {
             let blocks = metas.iter().map(|m| (m.ulid, m.clone())).collect();
-            self.catalogue = Arc::new(CatalogueView::new(blocks, BTreeMap::new()));
+            let view = CatalogueView::new(blocks, BTreeMap::new());
+            self.catalogue = Arc::new(view.with_archives(self.catalogue.archives().clone()));
+        }
+    }
+
+    /// Tells queries which archived WALs have samples that they lack.
+    fn see_unknown_logs(&mut self, logs: &[(WalId, ArchivedWalState)]) {
+        let is_recovered = |seen: &ArchivedWalState| {
+            let block = seen.commit.as_ref().and_then(RecoveryCommit::block_id);
+            block.is_some_and(|id| self.catalogue.blocks().contains_key(&id))
+        };
+        let cluster = Some(ClusterId::of_older_versions("sim"));
+        let listed = logs.iter().filter(|(_, seen)| !is_recovered(seen)).filter_map(|(log, seen)| {
+            Some(ListedWal {
+                log: log.clone(),
+                last_segment: seen.last_segment?,
+                written_ms: self.wall,
+                cluster,
+            })
+        });
+        let listed: Vec<ListedWal> = listed.collect();
+        let unknown = self.origins.update(&self.view, cluster, &listed, self.wall);
+        let coverage = ArchiveCoverage { unknown, ..ArchiveCoverage::default() };
+        if **self.catalogue.archives() != coverage {
+            self.catalogue = Arc::new(self.catalogue.with_archives(Arc::new(coverage)));
         }
     }
 
     fn see_logs(&mut self, logs: &[(WalId, ArchivedWalState)]) {
+        self.see_unknown_logs(logs);
         let me = self.name().to_owned();
         for (log, seen) in logs {
             if log.node == me && log.log == self.disk.log {
@@ -370,8 +403,10 @@ impl Process {
         let rank = ((self.me + count - lost - 1) % count) as u64;
         // No other node can continue a WAL of this node that is not on its disk.
         let own = mine || adopter_is_me;
-        let watch = if own { &mut self.own_watch } else { &mut self.watch };
-        match watch.update(ns(self.mono), log, seen.clone(), alive, if own { 0 } else { rank % 2 }) {
+        let silence_ns =
+            if self.origins.is_urgent(&self.view, log) { URGENT_SILENCE_NS } else { ns(SILENCE_MS) };
+        let wait_ns = if own { 0 } else { silence_ns + rank % 2 * RANK_NS };
+        match self.watch.update_with_wait(ns(self.mono), log, seen.clone(), alive, wait_ns) {
             Some(RecoveryAction::Adopt { term, through }) => {
                 self.decide(log, term, RecoveryVerdict::Adopted { through })
             }
@@ -381,7 +416,12 @@ impl Process {
     }
 
     fn decide(&mut self, log: &WalId, term: u64, verdict: RecoveryVerdict) {
-        let mine = RecoveryDecision { verdict, by: self.name().to_owned(), generation: self.generation };
+        let mine = RecoveryDecision {
+            verdict,
+            by: self.name().to_owned(),
+            generation: self.generation,
+            cluster: None,
+        };
         self.deciding = true;
         self.out.push(Effect::Bucket(
             Op::Decide(log.clone(), term, mine.clone()),

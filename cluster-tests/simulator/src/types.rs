@@ -170,6 +170,8 @@ pub enum Tag {
     Read(u64, u32, BlockId),
     /// The current cut of the head.
     Cut,
+    /// The current second copy.
+    Copy,
     /// Archiving the next segment of the WAL.
     Ship,
     /// Listing the WALs of all nodes.
@@ -217,6 +219,8 @@ pub enum NodeObservation {
     Scraped(Key, Ms, f64),
     /// The head has dropped these samples.
     Forgets(Vec<SimSample>),
+    /// The node no longer declares that only it has these samples.
+    Copied(Vec<SimSample>),
     /// The node serves this block from now on.
     Loads(BlockId),
     /// The node no longer serves this block.

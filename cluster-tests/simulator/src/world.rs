@@ -116,7 +116,8 @@ impl World {
         Self::made(seed, Rng::new(seed), shape, plan, Bug::None)
     }
 
-    fn made(seed: u64, mut rng: Rng, shape: Shape, plan: Vec<Planned>, bug: Bug) -> Self {
+    /// The same with a planted bug, and the source of chance.
+    pub fn made(seed: u64, mut rng: Rng, shape: Shape, plan: Vec<Planned>, bug: Bug) -> Self {
         let Shape { first, nodes, zones } = shape;
         let targets =
             (0..2).map(|_| HandoverTarget { key: rng.next_number(), interval_ms: 15_000 }).collect();

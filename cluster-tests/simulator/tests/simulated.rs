@@ -5,7 +5,10 @@
 
 use std::io::Write as _;
 
-use koios_simulator::{Bug, Counts, Outcome, asleep_for_five_minutes, run, without_a_zone};
+use koios_simulator::{
+    Bug, Counts, Outcome, asleep_for_five_minutes, killed_after_rolling_restart, killed_during_restart, run,
+    without_a_zone,
+};
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -82,7 +85,7 @@ fn promises_hold_under_faults() {
         counts.acked > 100 * seeds && counts.answers > 50 * seeds && counts.blocks > 5 * seeds,
         "{counts:?}"
     );
-    let seldom = [counts.gaps, counts.refused, counts.unloads, counts.adopted];
+    let seldom = [counts.gaps, counts.refused, counts.unloads, counts.adopted, counts.copied];
     assert!(seeds < 100 || seldom.iter().all(|n| *n > seeds / 20), "{counts:?}");
     assert!(counts.gaps < counts.answers / 4, "{counts:?}");
 }
@@ -109,6 +112,30 @@ fn s46_a_node_sleeps_for_five_minutes() {
         }
     }
     assert!(all.acked > 5 * sweep_seeds() * 100 && all.gaps > 0, "{all:?}");
+}
+
+#[test]
+fn a_node_that_is_killed_after_a_rolling_restart_needs_no_warning() {
+    for nodes in 3..=5 {
+        for seed in 1..=sweep_seeds() {
+            let o = killed_after_rolling_restart(seed, nodes, Bug::None);
+            assert!(o.violations.is_empty(), "{nodes} nodes\n{}", tell(&o));
+            assert!(o.counts.answers > 50 && o.counts.copied > 0, "{:?}", o.counts);
+        }
+    }
+    let without_copies = killed_after_rolling_restart(1, 3, Bug::NoSecondCopies);
+    assert!(without_copies.violations.iter().any(|v| v.contains("for nothing")), "{}", tell(&without_copies));
+}
+
+#[test]
+fn rules_are_evaluated_while_only_the_past_may_be_missing() {
+    let mut all = Counts::default();
+    for seed in 1..=sweep_seeds() {
+        let o = killed_during_restart(seed);
+        assert!(o.violations.is_empty(), "{}", tell(&o));
+        all.add(o.counts);
+    }
+    assert!(all.gaps > 10 * sweep_seeds(), "{all:?}");
 }
 
 #[test]
@@ -157,11 +184,12 @@ fn samples_that_stay_with_one_copy_are_found() {
 }
 
 /// A WAL segment whose response was lost; disks that are lost before peers hear the end of an unreplicated range;
-/// requests that reach a new process with an empty disk.
+/// requests that reach a new process with an empty disk; two new nodes that are cut off before they hear of the others.
 #[test]
 fn rare_seeds_hold() {
-    for outcome in [4283, 7234, 7244, 19268, 26715, 39706, 41472, 44431, 48775, 53623, 82851, 89634, 95868]
-        .map(|seed| run(seed, Bug::None))
+    for outcome in
+        [4283, 7234, 7244, 19268, 26715, 39706, 41472, 44431, 48775, 53623, 82851, 85953, 89634, 95868]
+            .map(|seed| run(seed, Bug::None))
     {
         assert!(outcome.violations.is_empty(), "{}", tell(&outcome));
     }

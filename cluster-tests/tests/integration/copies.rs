@@ -1,4 +1,4 @@
-//! Nodes with their own buckets restore second copies by themselves: of what the first node of a cluster stored alone, of
+//! Nodes restore second copies by themselves, with and without a bucket: of what the first node of a cluster stored alone, of
 //! what a lost disk had, and of what a node had that never comes back. Afterwards any node can be lost with its disk.
 
 use std::collections::BTreeMap;
@@ -44,6 +44,9 @@ impl Cluster {
             list.join(", ")
         );
         std::fs::write(&config, text).expect("configuration");
+        let bucket =
+            format!("{{type: FILESYSTEM, config: {{directory: {}}}}}", dir.path().join("shared").display());
+        std::fs::write(dir.path().join("bucket.yml"), bucket).expect("bucket file");
         let root = dir.path().to_owned();
         let spec = |name: &str| NodeSpec::new(name, &root).config(&config).arg("--web.enable-lifecycle");
         let first = spec(names[0]);
@@ -161,8 +164,19 @@ async fn a_lost_disk_gets_its_second_copies_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_forgotten_by_itself_and_another_can_be_lost() {
-    let short = "koios: {cluster: {dead_node_retention: 10s}}";
-    let mut c = Cluster::start(&["n1", "n2", "n3"], short, Duration::from_secs(1)).await;
+    lose_two_nodes("koios: {cluster: {dead_node_retention: 10s}}").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_node_is_forgotten_by_itself_with_a_bucket_too() {
+    lose_two_nodes(
+        "koios: {cluster: {dead_node_retention: 10s}, storage: {objstore_config_file: bucket.yml}}",
+    )
+    .await;
+}
+
+async fn lose_two_nodes(koios: &str) {
+    let mut c = Cluster::start(&["n1", "n2", "n3"], koios, Duration::from_secs(1)).await;
     c.has_two_copies(ALONE_MAX).await;
     c.scrape_for(Duration::from_secs(10)).await;
     c.lose("n3");

@@ -81,12 +81,13 @@ async fn head_range(api: &Api) -> (i64, i64) {
     (at("minTime"), at("maxTime"))
 }
 
-/// Time ranges `[min, max)` of all complete blocks.
+/// Time ranges `[min, max)` of all complete blocks, except second copies of samples that stay in a head.
 fn block_ranges(bucket: &Path) -> Vec<(i64, i64)> {
     let entries = std::fs::read_dir(bucket).into_iter().flatten().flatten();
     let read = |e: std::fs::DirEntry| {
         let meta: Value = serde_json::from_slice(&std::fs::read(e.path().join("meta.json")).ok()?).ok()?;
-        Some((meta["minTime"].as_i64()?, meta["maxTime"].as_i64()?))
+        let is_copy = meta["thanos"]["extensions"]["koios_head_copy"].is_string();
+        Some((meta["minTime"].as_i64()?, meta["maxTime"].as_i64()?)).filter(|_| !is_copy)
     };
     entries.filter_map(read).collect()
 }

@@ -225,12 +225,13 @@ async fn points(api: &Api, selector: &str, at: f64) -> Result<BTreeMap<String, V
 }
 
 /// Number of samples in all blocks that were cut from heads. Compacted blocks do not count, because they are not moved
-/// by growing.
-fn uploaded(bucket: &Path) -> u64 {
+/// by growing. `copies` selects the second copies of heads instead.
+fn uploaded(bucket: &Path, copies: bool) -> u64 {
     let entries = std::fs::read_dir(bucket).into_iter().flatten().flatten();
     let read = |e: std::fs::DirEntry| {
         let meta: Value = serde_json::from_slice(&std::fs::read(e.path().join("meta.json")).ok()?).ok()?;
-        meta["stats"]["numSamples"].as_u64().filter(|_| meta["compaction"]["level"] == 1)
+        let is_copy = meta["thanos"]["extensions"]["koios_head_copy"].is_string();
+        meta["stats"]["numSamples"].as_u64().filter(|_| meta["compaction"]["level"] == 1 && is_copy == copies)
     };
     entries.filter_map(read).sum()
 }
@@ -267,7 +268,8 @@ async fn s40_three_nine_three_under_load() {
         .await;
     let (end, scrapes) = (ms(), all_scrapes() - before);
 
-    let mut moved = uploaded(&lab.dir.path().join("shared"));
+    let bucket = lab.dir.path().join("shared");
+    let mut moved = uploaded(&bucket, false);
     for node in &cluster.nodes {
         moved += appended(&node.api()).await;
     }
@@ -279,6 +281,9 @@ async fn s40_three_nine_three_under_load() {
         "{seconds} s; against the least: {by_scrape:.3} scrapes, {by_sample:.3} samples appended or uploaded"
     );
     assert!(by_scrape <= MOVED_MAX && by_sample <= MOVED_MAX, "{by_scrape} {by_sample}");
+    // The nodes that stay copy the samples of the time in which others leave, some of them twice.
+    let copied = uploaded(&bucket, true);
+    assert!(copied <= 2 * least, "{copied} samples were copied, {least} stored");
 }
 
 #[tokio::test]

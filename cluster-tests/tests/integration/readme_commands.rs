@@ -12,10 +12,10 @@ use koios_cluster_tests::{Api, until};
 const PATIENCE: Duration = Duration::from_secs(50);
 const TARGETS: usize = 100;
 
-/// The commands in the code blocks of a section, except those that build the binary.
-fn printed(section: &str) -> Vec<Vec<String>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
-    let text = std::fs::read_to_string(path).expect("README.md");
+/// The commands in the code blocks of a section of a page, except those that build the binary.
+pub fn printed(page: &str, section: &str) -> Vec<Vec<String>> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
+    let text = std::fs::read_to_string(path).expect(page);
     let (_, rest) = text.split_once(&format!("\n## {section}\n")).expect("the section");
     let section = rest.split("\n## ").next().unwrap_or(rest);
     let blocks = section.split("```").skip(1).step_by(2);
@@ -61,7 +61,7 @@ async fn each_scraped_by_two(api: &Api) -> Result<(), String> {
 
 async fn three_machines(network: Network) {
     let Some(machines) = Machines::start(3, network) else { return };
-    let blocks = printed("Three nodes");
+    let blocks = printed("README.md", "Three nodes");
     let [node, look] = &blocks[0][..] else {
         panic!("a command for each machine, and one to look: {blocks:?}")
     };
@@ -110,7 +110,7 @@ async fn on_machines_with_ipv6_only() {
 async fn on_one_machine() {
     let Some(machines) = Machines::start(1, Network::NoWayOut) else { return };
     let machine = &machines.all[0];
-    let blocks = printed("Three nodes");
+    let blocks = printed("README.md", "Three nodes");
     let (look, nodes) = blocks[1].split_last().expect("commands");
     assert_eq!(nodes.len(), 3, "{blocks:?}");
     let _running: Vec<Running> = nodes.iter().map(|node| machine.run(node)).collect();

@@ -305,3 +305,25 @@ async fn s15_a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
     let (_, text) = api.get("/api/v1/query", &params).await.expect("an answer");
     assert!(text.contains("\"2\""), "what is new is there");
 }
+
+/// No node is left that knows `a`. Only its archive tells the new node that samples are missing.
+#[tokio::test]
+async fn a_new_cluster_on_the_old_bucket_warns_until_it_has_everything() {
+    let dir = scratch();
+    let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
+    pair.push(&a, 60_000, 20).await;
+    pair.shipped(&a).await;
+    lose_disk(&mut a);
+    lose_disk(&mut pair.b);
+    let mut spec = NodeSpec::new("new", dir.path());
+    spec.args = pair.b.spec.args.iter().filter(|arg| !arg.starts_with("--roles")).cloned().collect();
+    let new = spec.start_with(&[("KOIOS_ADOPT_AFTER_MS", "5000".to_owned())]);
+    new.ready().await;
+    let api = new.api();
+    let found = until("a result without a warning", PATIENCE, || async {
+        api.number("sum(count_over_time(kept[1h])) or vector(0)", now()).await.inspect_err(|warning| {
+            assert!(warning.contains("the archived WAL of a is not recovered yet"), "{warning}");
+        })
+    });
+    assert_eq!(found.await, (SERIES * 20) as f64);
+}

@@ -46,6 +46,11 @@ impl Member {
         format!("{}/{}", self.name, self.generation)
     }
 
+    /// Whether another node reads the same bucket.
+    pub fn shares_bucket_with(&self, other: &Self) -> bool {
+        other.name != self.name && !self.record.bucket.is_empty() && other.record.bucket == self.record.bucket
+    }
+
     /// Whether the node is alive.
     pub fn is_alive(&self) -> bool {
         self.liveness == Liveness::Alive

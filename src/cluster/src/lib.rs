@@ -19,6 +19,7 @@
 //! Invariants: a published `ClusterView` never changes; a node writes its own gossip state again every round; a node
 //! gossips at most 16 keys and 2 KB; no frame on the network exceeds 1,200 bytes.
 
+pub mod archived_wals;
 pub mod block_unload;
 pub mod block_warmup;
 pub mod cluster_id;

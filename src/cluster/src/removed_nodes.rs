@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use koios_model::BlockId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
@@ -61,6 +62,15 @@ impl CopyBacklog {
     }
 }
 
+/// Second copies that a node has uploaded to its shared bucket. They count only for nodes that see them there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UploadedCopies {
+    /// The block that was uploaded last.
+    pub last: BlockId,
+    /// Covers the times of all of them.
+    pub range: TimeRange,
+}
+
 /// What a node publishes about data with one copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyRecord {
@@ -68,6 +78,8 @@ pub struct CopyRecord {
     pub removed: Vec<RemovedNode>,
     /// What it copies now; `None` when it copies nothing.
     pub backlog: Option<CopyBacklog>,
+    /// What this process has copied to its shared bucket.
+    pub uploaded: Option<UploadedCopies>,
 }
 
 fn name_key(name: &str) -> u64 {
@@ -140,7 +152,15 @@ impl CopyRecord {
         };
         let removed: Vec<String> = self.removed.iter().take(REMOVED_MAX).map(node).collect();
         let backlog = self.backlog.map_or_else(String::new, |b| format!("{}.{}", b.bytes, b.seconds));
-        format!("1|{}|{backlog}", removed.join(","))
+        let uploaded = self.uploaded.map(|u| format!("|{}.{:x}.{:x}", u.last, u.range.from, u.range.until));
+        format!("1|{}|{backlog}{}", removed.join(","), uploaded.unwrap_or_default())
+    }
+
+    /// Records that `block` is in the shared bucket as a copy of `range`.
+    pub fn add_upload(&mut self, block: BlockId, range: TimeRange) {
+        let before = self.uploaded.map_or(range, |u| u.range);
+        let range = TimeRange { from: before.from.min(range.from), until: before.until.max(range.until) };
+        self.uploaded = Some(UploadedCopies { last: block, range });
     }
 
     /// Parses the fields after the version. Ignores entries that it does not understand.
@@ -156,7 +176,14 @@ impl CopyRecord {
         let backlog = fields.get(1).and_then(|f| f.split_once('.')).and_then(|(bytes, seconds)| {
             Some(CopyBacklog { bytes: bytes.parse().ok()?, seconds: seconds.parse().ok()? })
         });
-        Self { removed: removed.take(REMOVED_MAX).collect(), backlog }
+        let uploaded = fields.get(2).and_then(|f| {
+            let mut parts = f.split('.');
+            let last = parts.next()?.parse().ok()?;
+            // Negative times are written in two's complement.
+            let mut time = || u64::from_str_radix(parts.next()?, 16).ok().map(|t| t as i64);
+            Some(UploadedCopies { last, range: TimeRange { from: time()?, until: time()? } })
+        });
+        Self { removed: removed.take(REMOVED_MAX).collect(), backlog, uploaded }
     }
 
     fn lists(&self, removed: &RemovedNode) -> bool {

@@ -23,7 +23,12 @@ pub const RING_GRACE_MS: i64 = 600_000;
 
 /// Hash of a series and its tenant, for placement.
 pub fn series_key(tenant: &str, labels: &Labels) -> u64 {
-    xxh64(tenant.as_bytes(), labels.hash64())
+    series_key_of_hash(tenant, labels.hash64())
+}
+
+/// The same from the hash of the labels.
+pub fn series_key_of_hash(tenant: &str, hash: u64) -> u64 {
+    xxh64(tenant.as_bytes(), hash)
 }
 
 /// Replication factor on a ring of `nodes` nodes.

@@ -18,6 +18,9 @@ use crate::identity::replace_file;
 pub const RANGES_MAX: usize = 64;
 /// How long it may take to detect that a peer is lost, milliseconds.
 pub const FAILURE_DETECTION_MS: i64 = 20_000;
+/// Longest time until a new owner scrapes the targets of a lost peer, milliseconds. It does not grow with their
+/// interval: the owner makes every scrape that is due after it has detected the loss.
+pub const TAKEOVER_MS: i64 = FAILURE_DETECTION_MS + 5_000;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct StoredRange {
@@ -96,6 +99,11 @@ impl UnreplicatedTracker {
     /// Removes ranges that end before `min_time`, the time of the oldest data.
     pub fn prune(&mut self, min_time: i64) {
         self.ranges.retain(|r| r.until >= min_time);
+    }
+
+    /// Removes all ranges, also one that still grows.
+    pub fn clear(&mut self) {
+        self.ranges.clear();
     }
 
     /// The ranges in time order.

@@ -6,7 +6,7 @@
 //!   * `adopted`: a peer recovers the segments up to `through` into a block. This decision ends the chain.
 //!
 //! A peer may decide to recover a WAL only after it has seen no sign of life (segments, decisions, gossip) for
-//! `SILENCE_NS` of its own monotonic clock. It decides under the number after the last one it saw, so a node that came
+//! `SILENCE_NS` of its own monotonic clock, or `URGENT_SILENCE_NS` if answers lack the samples. It decides under the number after the last one it saw, so a node that came
 //! back in between has won. A node that finds its WAL recovered accepts this: it does not upload the range up to
 //! `through` again, keeps that range readable locally until it sees the block, and writes newer samples to a new WAL.
 //!
@@ -18,8 +18,12 @@ use std::collections::BTreeMap;
 use koios_model::BlockId;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_id::ClusterId;
+
 /// Time without a sign of life after which a peer recovers a WAL, nanoseconds: ten minutes.
 pub const SILENCE_NS: u64 = 600_000_000_000;
+/// The same for a WAL that is needed soon (`archived_wals`): three missed uploads.
+pub const URGENT_SILENCE_NS: u64 = 45_000_000_000;
 /// Additional wait per rank among the candidates, nanoseconds. It only avoids duplicate work.
 pub const RANK_NS: u64 = 30_000_000_000;
 
@@ -81,6 +85,9 @@ pub struct RecoveryDecision {
     pub by: String,
     /// Generation of that node.
     pub generation: u64,
+    /// The cluster of the node that writes the WAL. Only in `resumed`, and not from earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterId>,
 }
 
 /// The block of a recovered range, as stored under `commit_key`.
@@ -230,13 +237,25 @@ impl RecoveryWatcher {
         alive: bool,
         rank: u64,
     ) -> Option<RecoveryAction> {
+        self.update_with_wait(now_ns, log, seen, alive, self.silence_ns + rank * RANK_NS)
+    }
+
+    /// Like `update`, for a WAL that is recovered after `wait_ns` without a sign of life.
+    pub fn update_with_wait(
+        &mut self,
+        now_ns: u64,
+        log: &WalId,
+        seen: ArchivedWalState,
+        alive: bool,
+        wait_ns: u64,
+    ) -> Option<RecoveryAction> {
         let fresh = WatchedWal { seen: seen.clone(), since_ns: now_ns };
         let w = self.logs.entry(log.clone()).or_insert(fresh);
         if w.seen != seen || alive {
             *w = WatchedWal { seen, since_ns: now_ns };
             return None;
         }
-        if now_ns.saturating_sub(w.since_ns) < self.silence_ns + rank * RANK_NS {
+        if now_ns.saturating_sub(w.since_ns) < wait_ns {
             return None;
         }
         match (&w.seen.last, &w.seen.commit, w.seen.last_segment) {

@@ -24,6 +24,7 @@ mod merge;
 pub mod merge_budget;
 pub mod resumable_merge;
 pub mod retention;
+pub mod series_holdings;
 mod series_iterator;
 mod series_merge;
 mod symbol_merge;

@@ -82,13 +82,12 @@ pub enum WalSync {
 /// Whether the WAL is uploaded to the bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WalArchiveMode {
-    /// Only while no other node has a copy of the samples, and only if the bucket is not a directory of this
-    /// node.
+    /// If the bucket is not a directory of this node and supports conditional writes, which a recovery needs.
     #[default]
     Auto,
     /// Always, unless the bucket is a directory of this node.
     Always,
-    /// No WAL is archived, even if its samples have one copy.
+    /// No WAL is archived.
     Never,
 }
 

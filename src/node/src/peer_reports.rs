@@ -133,6 +133,10 @@ impl NodeReports for LocalReports {
         Some(report.to_string())
     }
 
+    async fn slow_report(&self, kind: &str) -> Option<Result<Vec<u8>, String>> {
+        self.departure.report_holdings(kind).await
+    }
+
     async fn answer_frontend(&self, request: &str) -> Result<Vec<u8>, String> {
         self.admin.components.queries.frontend.get().ok_or("it is starting")?.answer_peer(request).await
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use koios_actors::cluster::membership::publish_unreplicated_now;
+use koios_actors::ingest::stranger_guard::StrangerGuard;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, declare_unreplicated};
 use koios_cluster::{Gossip, UnreplicatedTracker};
@@ -16,7 +17,7 @@ use koios_remote::{PushRejectReason, Receiver, WriteBackend, WriteLimits, WriteP
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
 
-use crate::components::{ClusterComponents, IngestComponents};
+use crate::components::{ClusterComponents, IngestComponents, NodeComponents};
 use crate::settings::Settings;
 
 /// Whether flag and role enable remote write on this node.
@@ -58,11 +59,14 @@ pub fn distributor(
 /// The remote write receiver.
 pub fn receiver(
     settings: &Settings,
-    ingest: &IngestComponents,
+    node: &NodeComponents,
+    gossip: &Arc<Gossip>,
     writer: Arc<dyn WriteBackend>,
 ) -> Option<Arc<Receiver>> {
     let bounds = &settings.config.koios.receive;
-    let memory = ingest.runtime.memory.clone();
+    let memory = node.runtime.memory.clone();
+    let writer =
+        Arc::new(StrangerGuard { writer, catalogue: node.blocks.catalogue.clone(), gossip: gossip.clone() });
     is_receiver(settings)
         .then(|| Arc::new(Receiver::new(writer, limits(bounds), settings.push_messages.clone(), memory)))
 }

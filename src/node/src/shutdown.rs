@@ -73,11 +73,11 @@ impl DrainContext {
             distributor.close();
             Ok(())
         });
-        let uploader = self.uploader.clone();
+        let (uploader, departure) = (self.uploader.clone(), self.departure.clone());
         drain.step("write the head to a block and upload it", CUT, async move {
             let report = uploader.ask(CutAll, CUT).await.map_err(|e| e.to_string())??;
             tracing::info!(blocks = report.blocks.len(), samples = report.samples, "head uploaded");
-            Ok(())
+            departure.end_single_copies()
         });
         if let Some(shipper) = self.shipper.clone() {
             drain.step("finish the WAL archive", STEP, async move {

@@ -201,7 +201,7 @@ impl RunningNode {
         security::status::start(f, gossip, &registry);
         let events = EventLog::new(f.runtime.clock.clone());
         let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
-        let receiver = crate::remote_write::receiver(s, &f.ingest, writer.clone());
+        let receiver = crate::remote_write::receiver(s, f, gossip, writer.clone());
         let rules = NodeRules::start(s, f, gossip, (&frontend, writer), &registry);
         runtime.write().reload_ok = rules.sources.file_errors().is_ok();
         let sources = f.ingest.sources(s, gossip, &peers);
@@ -356,6 +356,7 @@ impl RunningNode {
         port.runtime.write().corruptions = f.ingest.open_shards(s, &f.cluster).await?;
         crate::backfill::start(s, f, &self.me.name).await;
         f.blocks.open_compactor(s);
+        port.reports.departure.start_surplus_removal();
         crate::tenants::start(port);
         f.blocks.open_store(&f.cluster, &port.peers);
         Ok(DrainContext {
@@ -567,12 +568,12 @@ fn revision() -> String {
 /// Longest wait for the first read of the bucket. After that, query results carry a warning.
 const BUCKET_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Waits until the bucket was read once, unless it is not available.
+/// Waits until the blocks and the archived WALs in the bucket were listed once, unless it is not available.
 async fn bucket_read(bucket: &Bucket, catalogue: &CatalogueHandle) {
     let read = async {
         while bucket.access() != BucketAccess::Closed
-            && !catalogue.view.load().was_read()
-            && catalogue.refresh().await.is_err()
+            && (!catalogue.view.load().was_read() && catalogue.refresh().await.is_err()
+                || catalogue.view.load().archives().unlisted_until.is_some())
         {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

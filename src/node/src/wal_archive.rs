@@ -10,8 +10,8 @@ use koios_actors::blocks::{
     WalArchiveStats, WalArchiver, WalArchiverSetup, WalRecovery, WalRecoverySetup, WalRecoveryStats,
     wal_archiver, wal_recovery,
 };
-use koios_cluster::wal_recovery::SILENCE_NS;
-use koios_cluster::{ClusterView, Gossip, WalId, ranked};
+use koios_cluster::wal_recovery::{SILENCE_NS, URGENT_SILENCE_NS};
+use koios_cluster::{ClusterId, Gossip};
 use koios_http::Readiness;
 use koios_objstore::BucketAccess;
 use koios_telemetry::MetricWriter;
@@ -42,8 +42,7 @@ pub fn open(
     let ready: Arc<dyn Fn() -> bool + Send + Sync> =
         Arc::new(move || readiness.load(Ordering::Acquire) == Readiness::Ready as u8);
     open_recovery(blocks, settings, me, gossip, &ready);
-    let (views, replicas) = (gossip.clone(), usize::from(settings.config.koios.scrape.replicas));
-    let (k, clock) = (&settings.config.koios.storage, blocks.runtime.clock.clone());
+    let k = &settings.config.koios.storage;
     let setup = Arc::new(WalArchiverSetup {
         distributor: ingest.distributor.clone(),
         heads: ingest.heads.clone(),
@@ -53,12 +52,13 @@ pub fn open(
         clock: blocks.runtime.clock.clone(),
         node: me.name.clone(),
         generation: me.generation.value,
+        born: me.generation.born,
         external: blocks.external.clone(),
         dir: settings.args.storage_path.join("head"),
         mode: k.wal_archive,
         interval_ms: k.wal_archive_interval_ms,
         ready,
-        one_copy: Arc::new(move || has_one_copy(&views.view(), replicas, clock.now_ms())),
+        cluster: cluster_identity(settings),
         stats: blocks.shipping.shipper.clone(),
     });
     let mailbox = Mailbox::new("shipper", wal_archiver::BOUND);
@@ -78,7 +78,8 @@ fn open_recovery(
     gossip: &Arc<Gossip>,
     ready: &Arc<dyn Fn() -> bool + Send + Sync>,
 ) {
-    let (heard, candidates) = (gossip.clone(), gossip.clone());
+    let gossip = gossip.clone();
+    let interval_ns = settings.config.koios.storage.wal_archive_interval_ms.unsigned_abs() * 1_000_000;
     let setup = Arc::new(WalRecoverySetup {
         bucket: blocks.bucket.clone(),
         catalogue: Some(blocks.catalogue.clone()),
@@ -91,18 +92,15 @@ fn open_recovery(
         shard: shard_options(settings, 0),
         silence_ns: silence_ns(),
         ready: ready.clone(),
-        alive: Arc::new(move |node| heard.view().members.get(node).is_some_and(|m| m.is_alive())),
-        rank: Arc::new(move |log| rank(&candidates.view(), log)),
+        urgent_silence_ns: URGENT_SILENCE_NS.max(interval_ns.saturating_mul(3)).min(silence_ns()),
+        view: Arc::new(move || gossip.view()),
+        cluster: cluster_identity(settings),
         shipper: blocks.shipping.shipper.clone(),
         stats: blocks.shipping.adopter.clone(),
     });
     let (bucket, runtime) = (blocks.bucket.clone(), blocks.runtime.clone());
     actix::spawn(async move {
-        bucket.wait_for_access(BucketAccess::Writable).await;
-        if !bucket.is_conditional() {
-            // Without conditional writes, two nodes could recover the same WAL.
-            return;
-        }
+        bucket.wait_for_access(BucketAccess::Readable).await;
         let mailbox: Mailbox<WalRecovery> = Mailbox::new("adopter", wal_recovery::BOUND);
         let supervisor =
             Supervisor::start(mailbox.clone(), runtime.arbiters.arbiter("background"), move |exit_guard| {
@@ -112,22 +110,9 @@ fn open_recovery(
     });
 }
 
-/// Whether new samples are stored on one node only.
-fn has_one_copy(view: &ClusterView, replicas: usize, now_ms: i64) -> bool {
-    let with = |role: &str| view.ready_members(role).len();
-    let mine = |role: &str| view.local_member().is_some_and(|m| m.record.roles.has(role));
-    // After a peer was lost, and while no other node knows one of the targets.
-    let is_declared =
-        view.local_member().is_some_and(|m| m.record.head.unreplicated.iter().any(|r| r.until >= now_ms));
-    (mine("receive") && with("receive") <= 1)
-        || (mine("scrape") && (is_declared || with("scrape").min(replicas) <= 1))
-}
-
-/// Rank of this node among the ready nodes for the recovery of a WAL.
-fn rank(view: &ClusterView, log: &WalId) -> u64 {
-    let ready: Vec<_> = view.members.values().filter(|m| m.is_ready()).cloned().collect();
-    let key = koios_model::Labels::from_pairs([("log", log.folder().as_str())]).hash64();
-    ranked(&ready, key).iter().position(|m| m.name == view.me).unwrap_or(ready.len()) as u64
+fn cluster_identity(settings: &Settings) -> Arc<dyn Fn() -> Option<ClusterId> + Send + Sync> {
+    let ring = settings.ring.clone();
+    Arc::new(move || ring.membership().cluster())
 }
 
 /// The WAL of a node is recovered after this time without uploads. The variable exists for tests, which

@@ -291,6 +291,11 @@ pub trait NodeReports: Send + Sync + 'static {
     /// The report called `kind`; `None` when there is no such report.
     fn report(&self, kind: &str) -> Option<String>;
 
+    /// A report that takes long to make, or why it cannot be made; `None` when `kind` is no such report.
+    async fn slow_report(&self, _kind: &str) -> Option<Result<Vec<u8>, String>> {
+        None
+    }
+
     /// The answer of this node's query frontend to that of a peer.
     ///
     /// # Errors

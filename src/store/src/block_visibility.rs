@@ -24,8 +24,9 @@ pub const HOLD_MARK: &str = "hold-mark.json";
 pub const TOMBSTONES: &str = "tombstones";
 /// Size of a tombstones file without tombstones, in bytes.
 const NO_TOMBSTONES_BYTES: u64 = 9;
-/// File names of the marks and of the tombstones.
-pub(crate) const MARKS: [&str; 4] = [DELETION_MARK, NO_COMPACT_MARK, NO_DOWNSAMPLE_MARK, TOMBSTONES];
+/// File names of the marks, of the tombstones, and of the file without which a block does not exist.
+pub(crate) const MARKS: [&str; 5] =
+    [DELETION_MARK, NO_COMPACT_MARK, NO_DOWNSAMPLE_MARK, TOMBSTONES, koios_block::meta::META_FILE];
 
 /// Whether a tombstones file of this size contains tombstones.
 pub fn has_tombstones(bytes: u64) -> bool {

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_block::BlockMeta;
+use koios_cluster::archived_wals::ArchiveCoverage;
 use koios_model::{BlockId, Clock};
+use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
 
 use crate::block_ranges::BlockRanges;
@@ -35,7 +37,7 @@ pub struct CatalogueView {
     damaged_blocks: BTreeMap<BlockId, String>,
     /// Blocks whose samples are all in other, undamaged blocks.
     superseded: BTreeSet<BlockId>,
-    recovered_until: Arc<BTreeMap<String, i64>>,
+    archives: Arc<ArchiveCoverage>,
     marks: Arc<BTreeMap<BlockId, BlockMarks>>,
     /// Blocks for which the object store does not answer, with the reason.
     silent: BTreeMap<BlockId, String>,
@@ -56,12 +58,12 @@ impl CatalogueView {
     /// A view of these blocks. `damaged` gives the reason for each damaged block.
     pub fn new(blocks: BTreeMap<BlockId, Arc<BlockMeta>>, damaged: BTreeMap<BlockId, String>) -> Self {
         let superseded = superseded(&blocks, &damaged);
-        let (settled, marks) = Default::default();
+        let (archives, marks) = Default::default();
         Self {
             blocks,
             damaged_blocks: damaged,
             superseded,
-            recovered_until: settled,
+            archives,
             marks,
             silent: BTreeMap::new(),
             read: true,
@@ -119,16 +121,15 @@ impl CatalogueView {
         self.read_ms
     }
 
-    /// The same view with the nodes whose WALs were recovered into blocks of this view.
+    /// The same view with the state of the archived WALs.
     #[must_use]
-    pub fn with_recovered_wals(&self, settled: Arc<BTreeMap<String, i64>>) -> Self {
-        Self { recovered_until: settled, ..self.clone() }
+    pub fn with_archives(&self, archives: Arc<ArchiveCoverage>) -> Self {
+        Self { archives, ..self.clone() }
     }
 
-    /// Wall-clock time before which these blocks contain everything that a node acknowledged, because its WAL was
-    /// recovered, milliseconds; `None` when unknown.
-    pub fn recovered_until(&self, node: &str) -> Option<i64> {
-        self.recovered_until.get(node).copied()
+    /// Which archived WALs are in these blocks, and which are not yet.
+    pub fn archives(&self) -> &Arc<ArchiveCoverage> {
+        &self.archives
     }
 
     /// Blocks with a readable meta.json.
@@ -309,8 +310,14 @@ impl Catalogue {
             return Ok(());
         }
         let found = self.bucket.blocks_with_files(&MARKS).await?;
+        // A clean-up by age leaves the younger files of a block. The next refresh reads these blocks again.
+        self.known.forget(|id| found.get(&id).is_some_and(|files| files.iter().all(|f| f.0 != META)));
         let mut marks = BTreeMap::new();
-        for (id, files) in found.into_iter().filter(|(id, _)| known.contains_key(id)) {
+        for (id, mut files) in found.into_iter().filter(|(id, _)| known.contains_key(id)) {
+            files.retain(|f| f.0 != META);
+            if files.is_empty() {
+                continue;
+            }
             let before = self.marks.get(&id).cloned().unwrap_or_default();
             let mut now = BlockMarks::default();
             for (file, bytes, changed_ms) in files {

@@ -17,6 +17,9 @@ pub const AGE_MS: i64 = 15_000;
 /// The same while no other node scrapes what this one scrapes, so that the range has no end in sight.
 pub const OPEN_AGE_MS: i64 = 300_000;
 
+/// Most time ranges into which a part of the head is split.
+const RANGES_MAX: usize = 4;
+
 /// The next action.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CopyStep {
@@ -60,6 +63,21 @@ pub fn due_ranges(ranges: &[TimeRange], now_ms: i64, late_ms: i64, shares: bool)
     };
     let until_now = |r: &TimeRange| TimeRange { until: r.until.min(now_ms), ..*r };
     ranges.iter().filter(is_due).map(until_now).collect()
+}
+
+/// Splits a part of the head where blocks end, so that its copies merge with one block each. What is older than
+/// `RANGES_MAX` blocks stays together.
+pub fn block_ranges(part: TimeRange, block_range_ms: i64) -> Vec<TimeRange> {
+    let (mut ranges, mut rest) = (Vec::new(), part);
+    loop {
+        let start = rest.until - rest.until.rem_euclid(block_range_ms);
+        if start <= rest.from || ranges.len() + 1 == RANGES_MAX {
+            ranges.push(rest);
+            return ranges;
+        }
+        ranges.push(TimeRange { from: start, until: rest.until });
+        rest.until = start - 1;
+    }
 }
 
 /// The next action for the latest of the `due` ranges. `head` is the time range of the samples in the head, `blocks`
@@ -117,6 +135,13 @@ mod tests {
         assert_eq!(due(range(0, i64::MAX), 299_999), []);
         assert_eq!(due(range(i64::MIN, i64::MAX), 1), [range(i64::MIN, 1)]);
         assert_eq!(due_ranges(&[range(0, i64::MAX)], 900_000, 0, false), [], "one copy is wanted");
+    }
+
+    #[test]
+    fn a_part_of_the_head_is_split_where_blocks_end() {
+        assert_eq!(block_ranges(range(100, 199), 100), [range(100, 199)]);
+        assert_eq!(block_ranges(range(90, 200), 100), [range(200, 200), range(100, 199), range(90, 99)]);
+        assert_eq!(block_ranges(range(-5, 950), 100).last(), Some(&range(-5, 699)));
     }
 
     /// Carries out all steps. Returns the copied parts of the head and the blocks in order.

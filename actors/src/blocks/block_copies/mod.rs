@@ -1,17 +1,20 @@
-//! Copies of finished blocks on other nodes, for nodes that have their own bucket directory.
+//! Copies of blocks for other nodes: in their own bucket directories, or in the bucket that they share.
 //!
 //! This module owns what both sides share: the files of a block, the messages, and the record of how much was
 //! received. A copy keeps the id of its block. A node that already has the block, or a block compacted from
 //! it, receives nothing. `sender` reads and sends, `receiver` writes, verifies and puts the block into the
-//! bucket, `placement` selects the nodes that receive the blocks of a node that leaves, and `second_copies` copies what
-//! only this node holds (`copy_plan` decides the order). `koios-node` transports the messages and implements
-//! `CopyTarget`.
+//! bucket, `holdings` finds the nodes that have a series, `placement` sends what has too few, and `surplus` removes
+//! what has too many. `second_copies` copies what only this node holds (`copy_plan` decides the order), to other nodes
+//! or to the shared bucket (`shared_copies`). `koios-node` transports the messages and implements `CopyTarget`.
 
 pub mod copy_plan;
+pub mod holdings;
 pub mod placement;
 pub mod receiver;
 pub mod second_copies;
 pub mod sender;
+pub mod shared_copies;
+pub mod surplus;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,10 +23,13 @@ use async_trait::async_trait;
 use koios_model::BlockId;
 use serde::{Deserialize, Serialize};
 
-pub use placement::{Connect, CopyPlacement, PlacementReport};
-pub use receiver::CopyReceiver;
+pub use holdings::{Holdings, HoldingsRequest};
+pub use placement::{Connect, CopyPlacement, PlacementReport, PlacementSetup};
+pub use receiver::{CopyDestination, CopyReceiver};
 pub use second_copies::{SecondCopies, SecondCopiesSetup};
 pub use sender::CopyStats;
+pub use shared_copies::SharedCopies;
+pub use surplus::SurplusCopies;
 
 /// Most bytes of a file in one message.
 pub const PART_BYTES: usize = 4 << 20;
@@ -95,6 +101,11 @@ pub trait CopyTarget: Send + Sync {
     /// # Errors
     /// Why there is no response.
     async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, String>;
+    /// Asks which of some series the node holds.
+    ///
+    /// # Errors
+    /// Why there is no response. Nodes of earlier versions and those with a shared bucket give none.
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, String>;
     /// Sends a part of a file.
     ///
     /// # Errors

@@ -12,24 +12,35 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_block::{Block, BlockEntry, link_block};
+use koios_block::{Block, BlockEntry, BlockMeta, link_block};
+use koios_cluster::UnreplicatedTracker;
 use koios_compact::disk_usage::has_room_for;
 use koios_model::{BlockId, Clock};
 use koios_store::{BlockPool, BucketIssue};
+use parking_lot::Mutex;
 
-use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, file_sizes, is_block_file};
+use super::holdings::{self, Holdings, HoldingsRequest};
+use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, SharedCopies, file_sizes, is_block_file};
 use crate::actix_ext::ComputePool;
 use crate::blocks::CatalogueHandle;
 
 const UNFINISHED_MAX: usize = 32;
 const ABANDONED_MS: i64 = 3_600_000;
 
-/// Receives copies into the node's own bucket. One instance per process.
+/// Where a node puts the copies that it receives.
+pub enum CopyDestination {
+    /// The directory of its own bucket.
+    Directory(PathBuf),
+    /// The bucket that it shares, for senders that do not use this bucket.
+    Shared(SharedCopies),
+}
+
+/// Receives copies into the node's bucket. One instance per process.
 pub struct CopyReceiver {
     /// Directory of unfinished copies.
     pub dir: PathBuf,
-    /// Directory of the bucket.
-    pub root: PathBuf,
+    /// The bucket.
+    pub destination: CopyDestination,
     /// The list of blocks in the bucket.
     pub catalogue: CatalogueHandle,
     /// The open blocks.
@@ -40,6 +51,8 @@ pub struct CopyReceiver {
     pub clock: Arc<dyn Clock>,
     /// Set when this node is shutting down and accepts no more copies.
     pub stops: Arc<AtomicBool>,
+    /// Gets the time ranges of the copies, which may be surplus.
+    pub unchecked: Arc<Mutex<UnreplicatedTracker>>,
 }
 
 impl CopyReceiver {
@@ -57,6 +70,17 @@ impl CopyReceiver {
         }
     }
 
+    /// Returns which of some series this node holds.
+    ///
+    /// # Errors
+    /// When its bucket is shared or cannot be read.
+    pub async fn holdings(&self, request: HoldingsRequest) -> Result<Holdings, String> {
+        let CopyDestination::Directory(root) = &self.destination else {
+            return Err("it uses a shared bucket".to_owned());
+        };
+        holdings::answer(&self.pool, root, &self.catalogue.view.load_full(), request).await
+    }
+
     fn check_space(&self, offer: &CopyOffer) -> Result<(), String> {
         if self.stops.load(Ordering::Acquire) {
             return Err("it is shutting down".to_owned());
@@ -65,7 +89,14 @@ impl CopyReceiver {
         if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
             return Err("it cannot read its bucket".to_owned());
         }
-        if !has_room_for(&self.root, offer.bytes).map_err(|e| e.to_string())? {
+        let disk = match &self.destination {
+            CopyDestination::Directory(root) => root,
+            CopyDestination::Shared(shared) => {
+                shared.bucket.check_writable().map_err(|e| format!("it cannot write to its bucket: {e}"))?;
+                self.dir.parent().unwrap_or(&self.dir)
+            }
+        };
+        if !has_room_for(disk, offer.bytes).map_err(|e| e.to_string())? {
             return Err(format!("its disk has no room for another {} bytes", offer.bytes));
         }
         let unfinished = self.unfinished();
@@ -115,24 +146,42 @@ impl CopyReceiver {
     pub async fn end(&self, end: CopyEnd) -> Result<(), String> {
         let (id, dir) = (end.block, self.dir.join(end.block.to_string()));
         if !self.catalogue.view.load().contains_samples_of(id) {
-            let (from, root) = (dir.clone(), self.root.clone());
-            let checked = self.pool.run(move || publish(&from, &end.files, id, &root)).await;
+            let from = dir.clone();
+            let checked = self.pool.run(move || verify(&from, &end.files, id)).await;
             let checked = checked.map_err(|e| e.to_string())?;
             if checked.is_err() {
                 let _ = fs::remove_dir_all(&dir);
             }
             checked?;
+            match &self.destination {
+                CopyDestination::Shared(shared) => shared.upload(&dir).await?,
+                CopyDestination::Directory(root) => {
+                    let (block, root) = (BlockEntry { id, path: dir.clone() }, root.clone());
+                    let linked = self.pool.run(move || link_block(&block, &root)).await;
+                    linked.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                }
+            }
             let view = self.catalogue.refresh().await?;
             if !view.contains_samples_of(id) {
                 return Err(format!("block {id} is not in the bucket"));
             }
-            if view.blocks().contains_key(&id) {
+            if let Some(meta) = view.blocks().get(&id) {
+                self.note_unchecked(meta);
                 self.block_pool.get(id).await.map_err(|e| format!("block {id} cannot be opened: {e}"))?;
             }
             tracing::info!(block = %id, "received a copy of a block");
         }
         let _ = fs::remove_dir_all(&dir);
         Ok(())
+    }
+
+    fn note_unchecked(&self, meta: &BlockMeta) {
+        let mut unchecked = self.unchecked.lock();
+        if unchecked.add_range(meta.min_time, meta.max_time - 1)
+            && let Err(e) = unchecked.save()
+        {
+            tracing::warn!(err = %e, "could not note a copy; it is not removed if it is surplus");
+        }
     }
 }
 
@@ -150,7 +199,8 @@ fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), String> {
     file.write_all(data).map_err(failed)
 }
 
-fn publish(dir: &Path, files: &FileSizes, id: BlockId, root: &Path) -> Result<(), String> {
+/// Checks the files of a block and syncs them.
+fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), String> {
     let came = file_sizes(dir)?;
     if came != *files {
         return Err(format!(
@@ -166,6 +216,5 @@ fn publish(dir: &Path, files: &FileSizes, id: BlockId, root: &Path) -> Result<()
         let path = dir.join(name);
         File::open(&path).and_then(|f| f.sync_all()).map_err(|e| format!("sync {}: {e}", path.display()))?;
     }
-    link_block(&BlockEntry { id, path: dir.to_owned() }, root).map_err(|e| e.to_string())?;
     Ok(())
 }

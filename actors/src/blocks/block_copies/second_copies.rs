@@ -1,16 +1,16 @@
-//! Gives data that only this node holds a second copy on another node.
+//! Gives data that only this node holds a second copy, for which another node can answer.
 //!
 //! Works on the time ranges of `UnreplicatedTracker`: the first minutes of a cluster, the moments after a node was lost,
 //! and the time of nodes that were removed for good. `copy_plan` decides what is next. The part that is in the head is
-//! written to a temporary block without removing anything from the head. When a range has its second copy, it is removed
-//! from the tracker on disk, then in gossip, so peers no longer count it as missing when this node is down.
+//! written to a temporary block without removing anything from the head. The copy goes to the bucket if another node
+//! reads that, otherwise to another node. When a range has its second copy, it is removed from the tracker on disk,
+//! then in gossip, so peers no longer count it as missing when this node is down.
 //!
 //! Safety: a range is only removed up to the first sample that may have come too late for the copy, and only when the
-//! receiving node has published that it holds data of that time.
+//! receiving node has published that it holds data of that time, or this node which block in the bucket has it.
 //!
-//! Bounds: one block at a time, at the rate limit of `sender`; copying the head takes at most a fifth of the time.
+//! Bounds: one block at a time, at the rate limit of `sender`; writing the head takes at most a fifth of the time.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,17 +18,18 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::removed_nodes::CopyBacklog;
-use koios_cluster::{ClusterView, Gossip, Member, TimeRange, UnreplicatedTracker, owners};
-use koios_model::{BlockId, Clock, Labels, Reloadable};
-use koios_query::coordinator::fragment_plan::block_key;
+use koios_cluster::{ClusterView, Gossip, Member, TimeRange, UnreplicatedTracker};
+use koios_model::{Labels, Reloadable};
+use koios_objstore::Bucket;
+use koios_objstore::block_transfer::fetch_block;
+use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;
 use parking_lot::Mutex;
 
-use super::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
-use super::placement::Connect;
-use super::sender::{BYTES_PER_SECOND, CopyStats, send_block};
-use super::{CopyOffer, CopyTarget, file_sizes};
-use crate::actix_ext::ComputePool;
+use super::copy_plan::{CopyPass, CopyStep, block_ranges, due_ranges, next_step};
+use super::placement::{CopyPlacement, PlacementSetup};
+use super::sender::BYTES_PER_SECOND;
+use super::{SharedCopies, file_sizes};
 use crate::blocks::CatalogueHandle;
 use crate::blocks::block_uploader::block_id;
 use crate::blocks::head_parts::HeadPart;
@@ -37,21 +38,26 @@ use crate::ingest::{HeadViews, ShardRouter};
 const LOOK: Duration = Duration::from_secs(1);
 /// Pause after an error.
 const RETRY: Duration = Duration::from_secs(10);
-/// After the head was copied, the pause is this many times as long as the copy took.
+/// After the head was copied, the pause is this many times as long as writing its blocks took.
 const REST_SHARE: u32 = 4;
 /// Longest pause while samples come that are too late for each copy.
 const LATE_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How long a node may take to publish that it holds a copy.
+/// How long a node may take to publish that it holds a copy, or sees it in the bucket.
 const PUBLISHED: Duration = Duration::from_secs(10);
+/// Of a shared bucket that no other node reads, only blocks this young go to other nodes, milliseconds. That is
+/// enough to change the bucket node by node, and does not fill their disks with its history.
+const LONE_BUCKET_AGE_MS: i64 = 6 * 3_600_000;
 
 /// Dependencies.
 pub struct SecondCopiesSetup {
-    /// Directory of the bucket.
-    pub root: PathBuf,
-    /// Directory for blocks that are made for a copy.
-    pub out_dir: PathBuf,
-    /// Name of this node.
-    pub node: String,
+    /// The bucket of this node.
+    pub bucket: Bucket,
+    /// Uploads copies; `None` if the bucket belongs to this node alone.
+    pub shared: Option<SharedCopies>,
+    /// Sends copies to other nodes.
+    pub placement: PlacementSetup,
+    /// Length of a block, milliseconds.
+    pub block_range_ms: i64,
     /// External labels of this cluster.
     pub external: Reloadable<Labels>,
     /// Read-only views of all shards.
@@ -70,14 +76,6 @@ pub struct SecondCopiesSetup {
     pub publish: Arc<dyn Fn() + Send + Sync>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
-    /// Connects to a node.
-    pub connect: Connect,
-    /// Runs the writing of blocks.
-    pub pool: ComputePool,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
-    /// Counters.
-    pub stats: Arc<CopyStats>,
     /// How long after its timestamp a scraped sample may be stored, milliseconds: the longest scrape timeout.
     pub late_ms: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// Whether each target is meant to be scraped by several nodes.
@@ -90,17 +88,21 @@ pub struct SecondCopies {
     pass: CopyPass,
     /// When the samples were settled (`ShardRouter::settle`) that the current pass copies, wall-clock milliseconds.
     settled_ms: Option<i64>,
-    /// Time spent on copying the head in this pass.
+    /// Time spent on writing the head to blocks in this pass.
     spent: Duration,
     /// Pause after a pass whose copy covered nothing.
     late_pause: Duration,
     is_zone_safe: bool,
+    /// Whether the current pass copies to the bucket.
+    is_to_bucket: bool,
 }
 
-/// Nodes that accept copies, and a connection for each name.
-struct Receivers<'a> {
-    members: &'a [Arc<Member>],
-    targets: BTreeMap<String, Arc<dyn CopyTarget>>,
+/// Where copies go.
+enum Destination {
+    /// To the shared bucket, which another node reads.
+    Bucket(SharedCopies),
+    /// To other nodes.
+    Nodes(CopyPlacement),
 }
 
 /// Nodes that accept copies.
@@ -119,12 +121,13 @@ impl SecondCopies {
             spent: Duration::ZERO,
             late_pause: LOOK,
             is_zone_safe: true,
+            is_to_bucket: false,
         }
     }
 
     /// Runs until the task is aborted.
     pub async fn run(mut self) {
-        let _ = std::fs::remove_dir_all(&self.setup.out_dir);
+        let _ = std::fs::remove_dir_all(&self.setup.placement.out_dir);
         loop {
             let pause = self.round().await;
             tokio::time::sleep(pause).await;
@@ -133,19 +136,26 @@ impl SecondCopies {
 
     async fn round(&mut self) -> Duration {
         let s = &self.setup;
-        let (view, now) = (s.gossip.view(), s.clock.now_ms());
-        let due = due_ranges(s.unreplicated.lock().ranges(), now, self.late_ms(), s.shares);
-        let nodes = receivers(&view);
-        let is_ready = view.local_member().is_some_and(|m| m.is_ready());
-        if due.is_empty() || nodes.is_empty() || !is_ready {
+        let (view, now) = (s.gossip.view(), s.placement.clock.now_ms());
+        let mut due = due_ranges(s.unreplicated.lock().ranges(), now, self.late_ms(), s.shares);
+        let me = view.local_member().filter(|m| m.is_ready() && !due.is_empty());
+        let destination = me.and_then(|me| self.destination(&view, me));
+        let is_to_bucket = matches!(destination, Some(Destination::Bucket(_)));
+        if s.shared.is_some() && !is_to_bucket {
+            due.iter_mut().for_each(|r| r.from = r.from.max(now - LONE_BUCKET_AGE_MS));
+            due.retain(|r| r.from <= r.until);
+        }
+        if std::mem::replace(&mut self.is_to_bucket, is_to_bucket) != is_to_bucket {
+            self.start_pass();
+        }
+        let Some((me, to)) = me.zip(destination).filter(|_| !due.is_empty()) else {
             self.start_pass();
             self.pass.blocks.clear();
             self.is_zone_safe = true;
             self.publish_backlog(None);
             return LOOK;
-        }
-        let targets = nodes.iter().map(|m| (m.name.clone(), (s.connect)(m))).collect();
-        match self.step(&due, &Receivers { members: &nodes, targets }).await {
+        };
+        match self.step(&due, me, &to).await {
             Ok(pause) => pause,
             Err(why) => {
                 tracing::warn!(err = why, "data of this node has no second copy yet, will retry");
@@ -153,6 +163,16 @@ impl SecondCopies {
                 RETRY
             }
         }
+    }
+
+    fn destination(&self, view: &ClusterView, me: &Member) -> Option<Destination> {
+        let has_reader = view.members.values().any(|m| m.is_ready() && me.shares_bucket_with(m));
+        if let Some(shared) = self.setup.shared.as_ref().filter(|_| has_reader) {
+            return Some(Destination::Bucket(shared.clone()));
+        }
+        let nodes = receivers(view);
+        (!nodes.is_empty())
+            .then(|| Destination::Nodes(CopyPlacement::new(self.setup.placement.clone(), nodes)))
     }
 
     fn start_pass(&mut self) {
@@ -165,7 +185,7 @@ impl SecondCopies {
         (self.setup.late_ms)() + self.setup.router.scrape_lag().min(window)
     }
 
-    async fn step(&mut self, due: &[TimeRange], nodes: &Receivers<'_>) -> Result<Duration, String> {
+    async fn step(&mut self, due: &[TimeRange], me: &Member, to: &Destination) -> Result<Duration, String> {
         if self.settled_ms.is_none() {
             self.settle().await?;
         }
@@ -177,112 +197,137 @@ impl SecondCopies {
             return Ok(LOOK);
         }
         let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
-        let blocks: Vec<Arc<BlockMeta>> = catalogue.active_blocks().filter(sound).cloned().collect();
+        // The copy of a head is a second copy already, for as long as that head exists.
+        let heads: Vec<String> = receivers(&self.setup.gossip.view()).iter().map(|m| m.head_id()).collect();
+        let is_single =
+            |m: &&Arc<BlockMeta>| m.copied_head().is_none_or(|head| !heads.iter().any(|h| h == head));
+        let blocks: Vec<Arc<BlockMeta>> = match to {
+            Destination::Bucket(_) => Vec::new(),
+            Destination::Nodes(_) => {
+                catalogue.active_blocks().filter(sound).filter(is_single).cloned().collect()
+            }
+        };
         match next_step(due, Some(held).filter(|h| h.from <= h.until), &blocks, &self.pass) {
             CopyStep::Wait => return Ok(LOOK),
-            CopyStep::Head(part) => self.copy_head(part, nodes).await?,
+            CopyStep::Head(part) => self.copy_head(part, me, to).await?,
             CopyStep::Block(m) => {
                 self.publish_backlog(Some(self.backlog(due, &blocks)));
-                let dir = self.setup.root.join(m.ulid.to_string());
-                self.place(&dir, m.ulid, m.min_time, nodes).await?;
+                if let Destination::Nodes(placement) = to {
+                    self.copy_block(&m, me, placement).await?;
+                }
                 self.pass.blocks.insert(m.ulid);
             }
+            // Blocks that are on their way from a former bucket are not in this list yet.
+            CopyStep::Covered(range) if is_moving(&catalogue, range) => return Ok(LOOK),
             CopyStep::Covered(range) => return self.finish(range),
         }
         Ok(Duration::ZERO)
     }
 
     async fn settle(&mut self) -> Result<(), String> {
-        let now = self.setup.clock.now_ms();
+        let now = self.setup.placement.clock.now_ms();
         self.setup.router.settle().await?;
         self.settled_ms = Some(now);
         Ok(())
     }
 
     /// Writes a time range of the head to blocks, one for each replica slot and tenant, and copies them.
-    async fn copy_head(&mut self, part: TimeRange, nodes: &Receivers<'_>) -> Result<(), String> {
-        let begun = self.setup.clock.mono_ns();
-        let made = {
-            // Otherwise the head could be truncated while it is read.
-            let lock = self.setup.change_lock.clone();
-            let _nothing_is_cut = lock.lock().await;
-            self.settle().await?;
-            self.cut(part).await?
-        };
+    async fn copy_head(&mut self, part: TimeRange, me: &Member, to: &Destination) -> Result<(), String> {
+        let (clock, out_dir) = (self.setup.placement.clock.clone(), self.setup.placement.out_dir.clone());
+        if let Destination::Bucket(shared) = to {
+            shared.bucket.check_writable().map_err(|e| e.to_string())?;
+        }
+        // Otherwise the head could be truncated while it is read.
+        let nothing_is_cut = self.setup.change_lock.clone().lock_owned().await;
+        self.settle().await?;
+        let begun = clock.mono_ns();
+        let made = self.cut(part, me).await?;
+        self.spent += Duration::from_nanos(clock.mono_ns().saturating_sub(begun));
         tracing::info!(
             from = part.from,
             until = part.until,
             blocks = made.len(),
             "copying a part of the head"
         );
-        for id in made {
-            let dir = self.setup.out_dir.join(id.to_string());
-            self.place(&dir, id, part.from, nodes).await?;
-            let _ = std::fs::remove_dir_all(&dir);
+        match to {
+            Destination::Bucket(shared) => {
+                // Deletions of series wait for the lock too, and then find the blocks in the bucket.
+                for meta in &made {
+                    shared.upload(&out_dir.join(meta.ulid.to_string())).await?;
+                    self.setup.placement.stats.copies.fetch_add(1, Ordering::Relaxed);
+                }
+                drop(nothing_is_cut);
+            }
+            Destination::Nodes(placement) => {
+                drop(nothing_is_cut);
+                for meta in &made {
+                    self.place(&out_dir.join(meta.ulid.to_string()), meta, me, placement).await?;
+                }
+            }
+        }
+        let _ = std::fs::remove_dir_all(&out_dir);
+        if let (Destination::Bucket(shared), Some(last)) = (to, made.last()) {
+            self.setup.catalogue.refresh().await?;
+            shared.wait_for_peers(PUBLISHED).await;
+            self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().add_upload(last.ulid, part));
         }
         self.pass.head = Some(part);
-        self.spent += Duration::from_nanos(self.setup.clock.mono_ns().saturating_sub(begun));
         Ok(())
     }
 
-    async fn cut(&self, part: TimeRange) -> Result<Vec<BlockId>, String> {
-        let s = &self.setup;
-        let _ = std::fs::remove_dir_all(&s.out_dir);
-        std::fs::create_dir_all(&s.out_dir).map_err(|e| format!("{}: {e}", s.out_dir.display()))?;
-        let (views, end) = (s.heads.all()?, part.until.saturating_add(1));
-        let mut made = Vec::new();
+    async fn cut(&self, part: TimeRange, me: &Member) -> Result<Vec<BlockMeta>, String> {
+        let (s, out_dir) = (&self.setup, &self.setup.placement.out_dir);
+        let _ = std::fs::remove_dir_all(out_dir);
+        std::fs::create_dir_all(out_dir).map_err(|e| format!("{}: {e}", out_dir.display()))?;
+        let (views, mut made) = (s.heads.all()?, Vec::new());
+        // A later copy of the same range may have more samples, so it must have another id.
+        let origin = format!("{}/copy/{}", me.name, s.placement.clock.now_ms());
         for content in HeadPart::all(&views) {
-            // A later copy of the same range may have more samples, so it must have another id.
-            let origin = format!("{}/copy/{}", s.node, s.clock.now_ms());
-            let id = block_id(&content.origin(&origin), content.slot, (part.from, end), 0);
-            let (views, dir) = (views.clone(), s.out_dir.clone());
-            let mut extras = content.extras(&s.external.get());
-            if let (Some(thanos), Some(me)) = (&mut extras.thanos, s.gossip.view().local_member()) {
-                thanos.set_copied_head(&me.head_id());
-            }
-            let cut = s
-                .pool
-                .run(move || cut_block(&views, content.series(), part.from, end, &dir, id, extras))
-                .await;
-            if cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?.is_some() {
-                made.push(id);
+            for range in block_ranges(part, s.block_range_ms) {
+                let (from, end) = (range.from, range.until.saturating_add(1));
+                let id = block_id(&content.origin(&origin), content.slot, (from, end), 0);
+                let (views, series, dir) = (views.clone(), content.series(), out_dir.clone());
+                let mut extras = content.extras(&s.external.get());
+                if let Some(thanos) = &mut extras.thanos {
+                    thanos.set_copied_head(&me.head_id());
+                }
+                let cut =
+                    s.placement.pool.run(move || cut_block(&views, series, from, end, &dir, id, extras));
+                made.extend(cut.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?);
             }
         }
         Ok(made)
     }
 
-    /// Makes sure that another node has a block: one that has it already, else one of another zone, else any.
+    /// Copies a block of the bucket to other nodes.
+    async fn copy_block(&mut self, meta: &BlockMeta, me: &Member, to: &CopyPlacement) -> Result<(), String> {
+        if let Some(dir) = self.setup.bucket.local_block_dir(meta.ulid) {
+            return self.place(&dir, meta, me, to).await;
+        }
+        let fetched = fetch_block(&self.setup.bucket, &self.setup.placement.out_dir, meta.ulid).await;
+        let dir: PathBuf = fetched.map_err(|e| e.to_string())?;
+        let placed = self.place(&dir, meta, me, to).await;
+        let _ = std::fs::remove_dir_all(&dir);
+        placed
+    }
+
+    /// Makes sure that another node has each series of a block.
     async fn place(
         &mut self,
         dir: &Path,
-        id: BlockId,
-        from: i64,
-        nodes: &Receivers<'_>,
+        meta: &BlockMeta,
+        me: &Member,
+        to: &CopyPlacement,
     ) -> Result<(), String> {
-        let s = &self.setup;
-        let zone = s.gossip.record().zone;
-        let offer = CopyOffer { block: id, bytes: file_sizes(dir)?.values().sum() };
-        let asked = owners(nodes.members, block_key(id), nodes.members.len()).into_iter().map(|m| {
-            let (target, offer) = (&nodes.targets[&m.name], &offer);
-            async move { (target.offer(offer).await.is_ok_and(|state| state.held), m) }
-        });
-        let mut order = futures::future::join_all(asked).await;
-        order.sort_by_key(|(held, m)| (!held, m.record.zone == zone));
-        let mut faults = Vec::new();
-        for (_, m) in order {
-            match send_block(dir, id, &*nodes.targets[&m.name], &*s.clock, &s.stats).await {
-                Ok(()) => {
-                    s.stats.copies.fetch_add(1, Ordering::Relaxed);
-                    self.is_zone_safe &= m.record.zone != zone;
-                    return wait_until_published(&s.gossip, &m.name, from).await;
-                }
-                Err(why) => {
-                    s.stats.failed.fetch_add(1, Ordering::Relaxed);
-                    faults.push(format!("{}: {why}", m.name));
-                }
-            }
+        let placed = to.place(dir, meta, Some(me)).await;
+        if placed.copies == 0 {
+            return Err(format!("block {}: {}", meta.ulid, placed.faults.join("; ")));
         }
-        Err(format!("no node accepted a copy of block {id}: {}", faults.join("; ")))
+        self.is_zone_safe &= placed.is_zone_safe;
+        for node in &placed.receivers {
+            wait_until_published(&self.setup.gossip, node, meta.min_time).await?;
+        }
+        Ok(())
     }
 
     /// Records that a time range has a second copy.
@@ -292,6 +337,13 @@ impl SecondCopies {
         let safe =
             settled.saturating_sub(self.late_ms()).min(s.router.oldest_since_settled().saturating_sub(1));
         let until = range.until.min(safe);
+        if let Some(copied) =
+            self.pass.head.as_mut().filter(|c| (c.from..c.until.min(range.from)).contains(&safe))
+        {
+            // Only the end of the copy came too early. The rest is used before the head is copied again.
+            copied.until = safe;
+            return Ok(Duration::ZERO);
+        }
         let pause =
             (self.spent * REST_SHARE).max(if self.pass.head.is_some() { LOOK } else { Duration::ZERO });
         self.spent = Duration::ZERO;
@@ -306,9 +358,10 @@ impl SecondCopies {
         self.late_pause = LOOK;
         {
             let mut zone = self.setup.zone_unreplicated.lock();
-            let changed = match self.is_zone_safe {
-                true => zone.remove_range(range.from, until),
-                false => zone.add_range(range.from, until),
+            let changed = if self.is_zone_safe || self.is_to_bucket {
+                zone.remove_range(range.from, until)
+            } else {
+                zone.add_range(range.from, until)
             };
             if changed {
                 zone.save().map_err(|e| e.to_string())?;
@@ -327,7 +380,7 @@ impl SecondCopies {
     fn backlog(&self, due: &[TimeRange], blocks: &[Arc<BlockMeta>]) -> CopyBacklog {
         let overlaps = |m: &&Arc<BlockMeta>| due.iter().any(|r| m.min_time <= r.until && m.max_time > r.from);
         let left = blocks.iter().filter(overlaps).filter(|m| !self.pass.has(m));
-        let size = |m: &Arc<BlockMeta>| file_sizes(&self.setup.root.join(m.ulid.to_string())).ok();
+        let size = |m: &Arc<BlockMeta>| file_sizes(&self.setup.bucket.local_block_dir(m.ulid)?).ok();
         let bytes: u64 = left.filter_map(size).flat_map(|files| files.into_values()).sum();
         CopyBacklog::estimate(bytes, BYTES_PER_SECOND)
     }
@@ -337,12 +390,22 @@ impl SecondCopies {
     }
 }
 
+fn is_moving(catalogue: &CatalogueView, range: TimeRange) -> bool {
+    let status = catalogue.status();
+    status.notices().contains_key(&BucketIssue::Moving)
+        && !status.former_ranges(range.from, range.until, 0).is_empty()
+}
+
 /// Waits until this node sees that `node` may hold data since `from`. Before that, a query that lacks both nodes would
 /// not count the copy as missing.
 async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), String> {
     let mut views = gossip.subscribe();
     let holds = |v: &Arc<ClusterView>| {
-        v.members.get(node).and_then(|m| m.record.may_hold_from()).is_some_and(|first| first <= from)
+        // A copy in a bucket that other nodes read does not depend on its receiver.
+        let is_shared = |m: &Member| v.members.values().any(|other| m.shares_bucket_with(other));
+        v.members
+            .get(node)
+            .is_some_and(|m| is_shared(m) || m.record.may_hold_from().is_some_and(|t| t <= from))
     };
     match tokio::time::timeout(PUBLISHED, views.wait_for(holds)).await {
         Ok(_) => Ok(()),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
 use koios_chunk::encode_xor;
-use koios_cluster::{Liveness, Member, NodeRecord, NodeState};
+use koios_cluster::{Liveness, Member, NodeRecord, NodeState, UnreplicatedTracker};
 use koios_model::{Labels, SampleColumns, SystemClock};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_store::{BlockPool, VisibilityDelays};
@@ -23,13 +23,17 @@ fn id(n: u64) -> BlockId {
 }
 
 fn write(root: &Path, n: u64) -> Arc<BlockMeta> {
+    write_series(root, n, &["a", "b"], BlockMetaExtras::default())
+}
+
+fn write_series(root: &Path, n: u64, names: &[&str], extras: BlockMetaExtras) -> Arc<BlockMeta> {
     let mut w = BlockWriter::create(root, id(n)).unwrap();
-    for name in ["a", "b"] {
+    for &name in names {
         let mut c = SampleColumns::default();
         (0..500).for_each(|t| c.push(t * 100, t as f64));
         w.add_series(&Labels::from_pairs([("__name__", name)]), &encode_xor(&c, 120)).unwrap();
     }
-    w.finish(0, 50_000, BlockMetaExtras::default()).unwrap();
+    w.finish(0, 50_000, extras).unwrap();
     Arc::new(BlockMeta::read(&root.join(id(n).to_string())).unwrap())
 }
 
@@ -74,12 +78,13 @@ impl Taker {
         catalogue.refresh().await.unwrap();
         let receiver = CopyReceiver {
             dir: dir.path().join("copies"),
-            root,
+            destination: CopyDestination::Directory(root),
             catalogue,
             block_pool,
             pool: ComputePool::new(1, 16),
             clock: SystemClock::shared(),
             stops: Arc::default(),
+            unchecked: Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path()))),
         };
         let (parts, damages, alone) = (AtomicUsize::new(usize::MAX), AtomicBool::default(), Mutex::default());
         Arc::new(Self { dir, receiver, parts, damages, alone, _warden: supervisor, _plan: arbiters })
@@ -94,6 +99,10 @@ impl Taker {
 impl CopyTarget for Taker {
     async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, String> {
         Ok(self.receiver.offer(offer))
+    }
+
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, String> {
+        self.receiver.holdings(request.clone()).await
     }
 
     async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), String> {
@@ -167,11 +176,47 @@ async fn parts_belong_into_their_block() {
     assert!(taker.receiver.offer(&CopyOffer { bytes: 1, ..offer }).refused.contains("shutting down"));
 }
 
-fn member(name: &str, zone: &str) -> Arc<Member> {
+pub(super) fn member(name: &str, zone: &str) -> Arc<Member> {
     let any = ([127, 0, 0, 1], 1).into();
     let record = NodeRecord { state: NodeState::Ready, ..NodeRecord::new(zone, any, any) };
     let liveness = Liveness::Alive;
     Arc::new(Member { name: name.into(), generation: 1, gossip: any, liveness, record })
+}
+
+/// A placement on the `takers`, of which each node has its number as its name.
+fn placement(takers: &[Arc<Taker>], nodes: Vec<Arc<Member>>, source: &Path) -> CopyPlacement {
+    let takers = takers.to_vec();
+    let setup = PlacementSetup {
+        out_dir: source.join("parts"),
+        connect: Arc::new(move |m| takers[m.name.parse::<usize>().unwrap()].clone() as Arc<dyn CopyTarget>),
+        pool: ComputePool::new(1, 16),
+        clock: SystemClock::shared(),
+        stats: Arc::default(),
+    };
+    CopyPlacement::new(setup, nodes)
+}
+
+#[actix::test]
+async fn only_series_with_too_few_holders_are_sent() {
+    let (source, takers) = (tempfile::tempdir().unwrap(), [Taker::open().await, Taker::open().await]);
+    let extras = || crate::blocks::block_uploader::block_meta_extras(&Labels::empty(), Default::default());
+    let own = write_series(source.path(), 1, &["a", "b", "c"], extras());
+    for (taker, names) in takers.iter().zip([&["a", "b"][..], &["a"]]) {
+        write_series(&taker.dir.path().join("bucket"), 2, names, extras());
+        taker.receiver.catalogue.refresh().await.unwrap();
+    }
+    let series = || -> u64 {
+        let views = takers.iter().map(|t| t.receiver.catalogue.view.load_full());
+        views.map(|v| v.active_blocks().map(|m| m.stats.num_series).sum::<u64>()).sum()
+    };
+    let placement = placement(&takers, vec![member("0", "x"), member("1", "x")], source.path());
+    let (dir, me) = (source.path().join(id(1).to_string()), member("me", "x"));
+    for _ in 0..2 {
+        let placed = placement.place(&dir, &own, Some(&me)).await;
+        assert_eq!((placed.copies, series()), (1, 4), "only c had no second holder");
+    }
+    let placed = placement.place(&dir, &own, None).await;
+    assert_eq!((placed.copies, series()), (2, 6), "for a node that leaves, both have all");
 }
 
 #[actix::test]
@@ -179,23 +224,12 @@ async fn each_block_has_two_copies_or_its_holder_says_that_it_has_one() {
     let source = tempfile::tempdir().unwrap();
     let blocks: Vec<Arc<BlockMeta>> = (1..5).map(|n| write(source.path(), n)).collect();
     let takers = [Taker::open().await, Taker::open().await, Taker::open().await];
-    let spread = |nodes: Vec<Arc<Member>>| {
-        let takers = takers.clone();
-        CopyPlacement {
-            root: source.path().to_path_buf(),
-            nodes,
-            connect: Arc::new(move |m| {
-                takers[m.name.parse::<usize>().unwrap()].clone() as Arc<dyn CopyTarget>
-            }),
-            clock: SystemClock::shared(),
-            stats: Arc::default(),
-        }
-    };
+    let spread = |nodes: Vec<Arc<Member>>| placement(&takers, nodes, source.path());
     let copies = |n: u64| takers.iter().filter(|t| t.on_disk().contains(&id(n))).count();
     let all = vec![member("0", "x"), member("1", "x"), member("2", "y")];
 
     takers[2].receiver.stops.store(true, Ordering::Relaxed);
-    let report = spread(all.clone()).run(blocks.clone(), Arc::new(|_| {})).await;
+    let report = spread(all.clone()).run(source.path(), blocks.clone(), Arc::new(|_| {})).await;
     assert_eq!((report.done, report.failed.len()), (4, 0), "{report:?}");
     assert!((1..5).all(|n| copies(n) == 2));
     assert!(
@@ -203,13 +237,13 @@ async fn each_block_has_two_copies_or_its_holder_says_that_it_has_one() {
         "both copies are in one zone, and one is not alone"
     );
 
-    let report = spread(all[2..].to_vec()).run(blocks.clone(), Arc::new(|_| {})).await;
+    let report = spread(all[2..].to_vec()).run(source.path(), blocks.clone(), Arc::new(|_| {})).await;
     assert_eq!((report.done, report.failed.len()), (0, 4), "{report:?}");
     takers[2].receiver.stops.store(false, Ordering::Relaxed);
     let done = Arc::new(AtomicUsize::new(0));
     let told = done.clone();
     let report = spread(all[2..].to_vec())
-        .run(blocks, Arc::new(move |n| told.store(n as usize, Ordering::Relaxed)))
+        .run(source.path(), blocks, Arc::new(move |n| told.store(n as usize, Ordering::Relaxed)))
         .await;
     assert_eq!((report.done, done.load(Ordering::Relaxed)), (4, 4), "{report:?}");
     assert_eq!(*takers[2].alone.lock(), [CopyAlone { from: 0, until: 50_000, zone: false }]);

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use koios_block::BlockMeta;
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_model::{BlockId, Clock};
@@ -17,6 +18,20 @@ use koios_store::write_marks::BlockMark;
 use koios_store::{Catalogue, VisibilityDelays};
 
 use super::delete_series::read_tombstones;
+
+/// Longest time for which the copy of a head waits for that head, milliseconds.
+const HEAD_COPY_WAIT_MS: i64 = 86_400_000;
+
+/// Whether a block is the copy of a head, and no block of that time was cut yet. A merge would be repeated with each
+/// further copy, and queries could no longer tell that its samples are in a head.
+fn waits_for_head(meta: &BlockMeta, all: &BTreeMap<BlockId, Arc<BlockMeta>>, now_ms: i64) -> bool {
+    let is_cut = |m: &Arc<BlockMeta>| {
+        m.is_from_koios() && m.copied_head().is_none() && m.overlaps(meta.min_time, meta.max_time - 1)
+    };
+    meta.copied_head().is_some()
+        && now_ms.saturating_sub(meta.max_time) < HEAD_COPY_WAIT_MS
+        && !all.values().any(is_cut)
+}
 
 /// Scans a bucket repeatedly.
 pub struct BucketScanner {
@@ -70,7 +85,7 @@ impl BucketScanner {
         for (id, meta) in view.blocks() {
             let Some(lies) = lying.get(id) else { continue };
             let files = lies.check_files(Some(meta));
-            if !files.meta {
+            if !files.meta || waits_for_head(meta, view.blocks(), newest_ms) {
                 continue;
             }
             let mut seen = BlockState::unmarked(meta.clone());

@@ -153,6 +153,20 @@ impl ArchiveState {
         newest
     }
 
+    /// Takes the numbers of the objects that are in the bucket, ascending. If another program has deleted one that is
+    /// needed, all files count as not archived, because later parts are useless without it. Returns whether so.
+    pub fn compare_with_bucket(&mut self, present: &[u64]) -> bool {
+        let obsolete = self.obsolete_objects();
+        let is_lost =
+            |o: &ArchivedObject| present.binary_search(&o.number).is_err() && !obsolete.contains(&o.number);
+        let has_lost = self.objects.iter().any(is_lost);
+        if has_lost {
+            self.objects.retain(|o| present.binary_search(&o.number).is_ok());
+            self.files.clear();
+        }
+        has_lost
+    }
+
     /// Records that an object was deleted from the bucket.
     pub fn record_removed(&mut self, number: u64) {
         self.objects.retain(|o| o.number != number);

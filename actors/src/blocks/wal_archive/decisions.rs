@@ -142,21 +142,44 @@ fn parse_path(path: &str, root: &str) -> Option<(WalId, String)> {
     Some((WalId { node: node.to_owned(), log }, name.to_owned()))
 }
 
-/// The numbers of all archived objects, by WAL.
-///
-/// # Errors
-/// When the object store does not respond.
-pub async fn list_archived_objects(bucket: &Bucket) -> Result<BTreeMap<WalId, Vec<u64>>, String> {
-    let mut logs: BTreeMap<WalId, Vec<u64>> = BTreeMap::new();
-    for (path, _) in bucket.list(WAL_FOLDER).await.map_err(|e| text(&e))? {
+/// The objects of one archived WAL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchivedObjects {
+    /// Their numbers, ascending.
+    pub numbers: Vec<u64>,
+    /// When the newest was written, milliseconds by the clock of the store.
+    pub written_ms: i64,
+}
+
+async fn list_objects(bucket: &Bucket, folder: &str) -> Result<BTreeMap<WalId, ArchivedObjects>, String> {
+    let mut logs: BTreeMap<WalId, ArchivedObjects> = BTreeMap::new();
+    for (path, _, written_ms) in bucket.objects(folder).await.map_err(|e| text(&e))? {
         if let Some((log, name)) = parse_path(&path, WAL_FOLDER)
             && let Ok(number) = name.parse()
         {
-            logs.entry(log).or_default().push(number);
+            let objects = logs.entry(log).or_default();
+            objects.numbers.push(number);
+            objects.written_ms = objects.written_ms.max(written_ms);
         }
     }
-    logs.values_mut().for_each(|n| n.sort_unstable());
+    logs.values_mut().for_each(|objects| objects.numbers.sort_unstable());
     Ok(logs)
+}
+
+/// All archived objects, by WAL.
+///
+/// # Errors
+/// When the object store does not respond.
+pub async fn list_archived_objects(bucket: &Bucket) -> Result<BTreeMap<WalId, ArchivedObjects>, String> {
+    list_objects(bucket, WAL_FOLDER).await
+}
+
+/// The numbers of the objects of one WAL, ascending.
+///
+/// # Errors
+/// When the object store does not respond.
+pub async fn list_object_numbers(bucket: &Bucket, log: &WalId) -> Result<Vec<u64>, String> {
+    Ok(list_objects(bucket, &log.folder()).await?.remove(log).unwrap_or_default().numbers)
 }
 
 /// Decisions about a WAL, as far as a listing of the bucket shows them.

@@ -40,12 +40,13 @@ impl World {
             clock: self.clock.clone(),
             node: "a".to_owned(),
             generation,
+            born: 7,
             external: Labels::from_pairs([("site", "x")]).into(),
             dir: self.dir.path().join("head"),
             mode: WalArchiveMode::Always,
             interval_ms: 15_000,
             ready: Arc::new(|| true),
-            one_copy: Arc::new(|| true),
+            cluster: Arc::new(|| None),
             stats: Arc::default(),
         }
     }
@@ -65,8 +66,9 @@ impl World {
             shard: ShardOptions::new("", 0),
             silence_ns: SILENCE_NS,
             ready: Arc::new(|| true),
-            alive: Arc::new(|_| false),
-            rank: Arc::new(|_| 0),
+            urgent_silence_ns: SILENCE_NS,
+            view: Arc::new(Arc::default),
+            cluster: Arc::new(|| None),
             shipper: Arc::new(shipper),
             stats: Arc::new(WalRecoveryStats::default()),
         }
@@ -144,6 +146,7 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
         verdict: RecoveryVerdict::Adopted { through: 1 },
         by: "b".to_owned(),
         generation: 5,
+        cluster: None,
     };
     assert!(decisions::create_decision(&world.bucket, &log, 1, &adopted).await.unwrap());
     c.scan_archives(&mut of_c).await.unwrap();
@@ -153,7 +156,7 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     assert_eq!(world.objects().await, 0);
     for (node, memory) in [(&c, &mut of_c), (&b, &mut of_b)] {
         node.scan_archives(memory).await.unwrap();
-        assert_eq!(**node.stats.settled.load(), settled, "every node finds out");
+        assert_eq!(node.stats.coverage.load().recovered_until, settled, "every node finds out");
     }
     // `b` was only paused and does the recovery too. The committed blocks stay, and it leaves none of its
     // own.
@@ -174,6 +177,7 @@ async fn a_node_whose_log_was_adopted_begins_another() {
         verdict: RecoveryVerdict::Adopted { through: 0 },
         by: "b".to_owned(),
         generation: 5,
+        cluster: None,
     };
     assert!(decisions::create_decision(&world.bucket, &log, 1, &adopted).await.unwrap());
     // Paused for longer than the interval at which the chain of decisions must be read.
@@ -181,7 +185,7 @@ async fn a_node_whose_log_was_adopted_begins_another() {
     world.ship(&shipper, &mut memory).await;
     assert_eq!(memory.ledger.as_ref().unwrap().log, 8);
     let shipped = decisions::list_archived_objects(&world.bucket).await.unwrap();
-    assert_eq!(shipped.into_values().collect::<Vec<_>>(), [vec![0], vec![0]]);
+    assert_eq!(shipped.into_values().map(|o| o.numbers).collect::<Vec<_>>(), [vec![0], vec![0]]);
     // The second archive has everything. The recovered one is left to the node that recovered it.
     let second = WalId { log: 8, ..log };
     let seen = decisions::read_wal_state(&world.bucket, &second).await.unwrap();
@@ -215,4 +219,20 @@ async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
     let log = WalId { node: "a".to_owned(), log: 7 };
     world.adopter("b").adopt(&log, 3).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 31));
+}
+
+#[tokio::test]
+async fn an_archive_that_another_program_deleted_is_uploaded_again() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    let log = WalId { node: "a".to_owned(), log: 7 };
+    for _ in 0..2 {
+        world.append(10);
+        world.ship(&shipper, &mut memory).await;
+    }
+    world.bucket.delete(&log.segment_key(0)).await.unwrap();
+    world.append(60);
+    world.ship(&shipper, &mut memory).await;
+    world.adopter("b").adopt(&log, 2).await.unwrap();
+    assert_eq!(world.in_blocks().await, (1, 80));
 }

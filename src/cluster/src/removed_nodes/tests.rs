@@ -23,7 +23,7 @@ fn dead(name: &str, since: i64) -> Member {
 
 fn listing(name: &str, removed: &[RemovedNode]) -> Member {
     let mut m = node(name);
-    m.record.copies = Some(CopyRecord { removed: removed.to_vec(), backlog: None });
+    m.record.copies = Some(CopyRecord { removed: removed.to_vec(), ..CopyRecord::default() });
     m
 }
 
@@ -35,8 +35,9 @@ fn records_round_trip_and_the_longest_fits() {
         add(&mut list, RemovedNode::from_dead(&m, NOW + i), NOW);
     }
     assert_eq!(list.len(), REMOVED_MAX);
-    let record =
-        CopyRecord { removed: list, backlog: Some(CopyBacklog { bytes: u64::MAX, seconds: u64::MAX }) };
+    let backlog = Some(CopyBacklog { bytes: u64::MAX, seconds: u64::MAX });
+    let mut record = CopyRecord { removed: list, backlog, uploaded: None };
+    record.add_upload(BlockId::from_parts(1, 2), TimeRange { from: i64::MIN, until: NOW });
     let text = record.to_text();
     assert!(text.len() <= crate::gossip_keys::VALUE_BYTES_MAX, "{}", text.len());
     let fields: Vec<&str> = text.split('|').skip(1).collect();

@@ -10,7 +10,7 @@ fn log() -> WalId {
 }
 
 fn decision(verdict: RecoveryVerdict, by: &str, generation: u64) -> RecoveryDecision {
-    RecoveryDecision { verdict, by: by.into(), generation }
+    RecoveryDecision { verdict, by: by.into(), generation, cluster: None }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use koios_actors::blocks::{
 };
 use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_cluster::Gossip;
+use koios_cluster::archived_wals::ArchiveCoverage;
 use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::Retention;
 use koios_model::{Labels, Reloadable};
@@ -87,6 +88,9 @@ impl BlockComponents {
         let view: Arc<ArcSwap<CatalogueView>> = Arc::default();
         if !settings.own_bucket {
             view.load().status().set_shared();
+            let unlisted =
+                ArchiveCoverage { unlisted_until: Some(runtime.clock.now_ms()), ..Default::default() };
+            view.store(Arc::new(view.load().with_archives(Arc::new(unlisted))));
         }
         let moved = RecentlyCutBlocks::open(storage.join("cluster").join("moved"), runtime.clock.clone());
         Self {

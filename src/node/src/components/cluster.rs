@@ -6,6 +6,7 @@ use std::sync::Arc;
 use koios_actors::actix_ext::{Mailbox, Supervisor};
 use koios_actors::cluster::membership::{self, Membership, MembershipSetup};
 use koios_cluster::scrape_handover::overlap_ms;
+use koios_cluster::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, LostRanges, UnreplicatedTracker};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -74,7 +75,7 @@ impl ClusterComponents {
             linger_ms: Arc::new(move || {
                 let jobs = applied.lock();
                 let longest = jobs.configured.iter().chain(&jobs.own).map(|j| j.scrape_interval_ms).max();
-                overlap_ms(longest.unwrap_or(60_000))
+                longest.map_or(TAKEOVER_MS, overlap_ms).min(TAKEOVER_MS)
             }),
             load: {
                 let scrape_load = ingest.scrape_load.clone();

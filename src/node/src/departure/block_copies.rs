@@ -27,7 +27,7 @@ const UNANNOUNCED: Duration = Duration::from_secs(10);
 impl NodeDeparture {
     /// Whether this node copies its blocks when it stops.
     pub fn copies_blocks(&self) -> bool {
-        self.receiver.is_some() && !self.returns.load(Ordering::Acquire)
+        self.shared_copies().is_none() && !self.returns.load(Ordering::Acquire)
     }
 
     /// Time limit for copying at shutdown.
@@ -62,18 +62,14 @@ impl NodeDeparture {
             }
             self.publish(Departure::Copies { done: 0, total });
             let me = self.clone();
-            let spread = CopyPlacement {
-                root: root.to_path_buf(),
-                nodes,
-                connect: self.connector(),
-                clock: f.runtime.clock.clone(),
-                stats: self.copied.clone(),
-            };
+            let setup = self.placement("leaving-copies");
+            let _ = std::fs::remove_dir_all(&setup.out_dir);
+            let spread = CopyPlacement::new(setup, nodes);
             let told = Arc::new(move |done| {
                 tracing::info!(done, total, "blocks copied to the remaining nodes");
                 me.publish(Departure::Copies { done, total });
             });
-            let report = spread.run(blocks, told).await;
+            let report = spread.run(root, blocks, told).await;
             if report.failed.is_empty() {
                 return Ok(total);
             }

@@ -1,6 +1,6 @@
 //! Messages that copy blocks between nodes, as reports and actions of the RPC between nodes.
 //!
-//! The report `copy` asks how much of a block a node already has. All other messages are actions: a line of
+//! The report `copy` asks how much of a block a node already has, and `holdings` which series. All other messages are actions: a line of
 //! JSON, followed by the bytes of one part. Older versions reject both. A message contains at most one part.
 
 use std::collections::BTreeSet;
@@ -9,21 +9,24 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_actors::blocks::block_copies::{
-    Connect, CopyAlone, CopyEnd, CopyOffer, CopyPart, CopyState, CopyTarget,
+    Connect, CopyAlone, CopyEnd, CopyOffer, CopyPart, CopyState, CopyTarget, Holdings, HoldingsRequest,
 };
 use koios_actors::cluster::membership::publish_unreplicated_now;
 use koios_cluster::Member;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::NodeDeparture;
 
 /// Name of the report that tells how much of a block this node already has.
 pub const REPORT: &str = "copy";
+/// Begins the report that tells which of some series this node holds.
+const HOLDINGS: &str = "holdings ";
 /// Common prefix of all copy actions.
 const BEGINNING: &[u8] = b"{\"copy_";
 const ASK: Duration = Duration::from_secs(5);
 const SEND: Duration = Duration::from_secs(60);
-/// The receiver reads the whole block to verify it.
+/// The receiver reads a whole block, to verify it or to compare its series.
 const VERIFY: Duration = Duration::from_secs(1800);
 
 #[derive(Serialize, Deserialize)]
@@ -49,20 +52,43 @@ impl NodeDeparture {
         }
         let end = body.iter().position(|b| *b == b'\n').unwrap_or(body.len());
         let (line, data) = (&body[..end], body.get(end + 1..).unwrap_or_default());
-        let Some(receiver) = &self.receiver else {
-            return Some(Err(
-                "this node uses a shared bucket, so it does not accept copies of blocks".to_owned()
-            ));
-        };
         Some(match serde_json::from_slice(line) {
-            Ok(CopyAct::Part(part)) => receiver.part(part, data.to_vec()).await,
-            Ok(CopyAct::End { end, deletions }) => match (receiver.end(end).await, deletions) {
-                (Ok(()), Some(applied)) => self.admin.missed.apply_to_copy(&applied, &self.admin).await,
-                (result, _) => result,
-            },
+            Ok(CopyAct::Part(part)) => self.receiver.part(part, data.to_vec()).await,
+            Ok(CopyAct::End { end, deletions }) => self.end_copy(end, deletions).await,
             Ok(CopyAct::Alone(alone)) => self.declare(alone),
             Err(e) => Err(format!("invalid request: {e}")),
         })
+    }
+
+    /// Answers a peer's request for the series that this node holds. `None` if it is another kind of report.
+    pub async fn report_holdings(&self, kind: &str) -> Option<Result<Vec<u8>, String>> {
+        let is_in_head = |request: &HoldingsRequest| {
+            let head = self.components.ingest.heads.stats();
+            request.after_cut
+                && head.is_none_or(|h| request.batch.overlaps(h.min_time, h.max_time.saturating_add(1)))
+        };
+        let holdings = match serde_json::from_str(kind.strip_prefix(HOLDINGS)?) {
+            Ok(request) if is_in_head(&request) => Err("its head still has samples of that time".to_owned()),
+            Ok(request) => self.receiver.holdings(request).await,
+            Err(e) => Err(format!("invalid request: {e}")),
+        };
+        Some(holdings.and_then(|h| serde_json::to_vec(&h).map_err(|e| e.to_string())))
+    }
+
+    /// Puts a received block into the bucket. `applied` are the deletions that its sender had applied.
+    async fn end_copy(&self, end: CopyEnd, applied: Option<BTreeSet<String>>) -> Result<(), String> {
+        let missed = &self.admin.missed;
+        let Some(applied) = applied else { return self.receiver.end(end).await };
+        if self.shared_copies().is_none() {
+            self.receiver.end(end).await?;
+            return missed.apply_to_copy(&applied, &self.admin).await;
+        }
+        // Other nodes read the block at once, so it must not have deleted series. Later deletions find it.
+        let _turn = missed.turn.lock().await;
+        if !missed.applied().is_subset(&applied) {
+            return Err("series were deleted since the block was read".to_owned());
+        }
+        self.receiver.end(end).await
     }
 
     /// Connects to peers that accept copies.
@@ -97,6 +123,18 @@ struct PeerCopies {
 }
 
 impl PeerCopies {
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        report: &str,
+        request: &impl Serialize,
+        timeout: Duration,
+    ) -> Result<T, String> {
+        let kind = format!("{report}{}", serde_json::to_string(request).map_err(|e| e.to_string())?);
+        let reply = self.departure.peers.report(&self.member, &kind, timeout).await;
+        let body = reply.map_err(|e| e.message().to_owned())?;
+        serde_json::from_slice(&body).map_err(|e| format!("{}: {e}", self.member.name))
+    }
+
     async fn send(&self, act: &CopyAct, data: &[u8], timeout: Duration) -> Result<(), String> {
         let mut body = serde_json::to_vec(act).map_err(|e| e.to_string())?;
         body.push(b'\n');
@@ -112,10 +150,11 @@ impl PeerCopies {
 #[async_trait]
 impl CopyTarget for PeerCopies {
     async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, String> {
-        let kind = format!("{REPORT} {}", serde_json::to_string(offer).map_err(|e| e.to_string())?);
-        let reply = self.departure.peers.report(&self.member, &kind, ASK).await;
-        let body = reply.map_err(|e| e.message().to_owned())?;
-        serde_json::from_slice(&body).map_err(|e| format!("{}: {e}", self.member.name))
+        self.ask(&format!("{REPORT} "), offer, ASK).await
+    }
+
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, String> {
+        self.ask(HOLDINGS, request, VERIFY).await
     }
 
     async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), String> {

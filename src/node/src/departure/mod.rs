@@ -14,10 +14,12 @@ pub mod second_copies;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use koios_actors::blocks::block_copies::{CopyDestination, SharedCopies};
 use koios_actors::blocks::{CopyReceiver, CopyStats};
-use koios_cluster::Gossip;
+use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_cluster::departure::Departure;
 use koios_cluster::stop_permission::{self, Vote, VoteRequest, Voter};
+use koios_cluster::{Gossip, UnreplicatedTracker};
 use koios_query::PeerClients;
 use koios_telemetry::Registry;
 use parking_lot::Mutex;
@@ -46,10 +48,20 @@ pub struct NodeDeparture {
     /// Whether an operator requested the permission to stop, and not for a restart: the node leaves
     /// permanently.
     leaves: AtomicBool,
-    /// Receives copies of blocks, if the bucket belongs to this node alone.
-    receiver: Option<CopyReceiver>,
+    /// Receives copies of blocks.
+    receiver: CopyReceiver,
     /// Statistics of copies to other nodes.
     pub copied: Arc<CopyStats>,
+}
+
+/// The times of copies that may be surplus. Earlier versions noted none, so without the file all times count.
+fn unchecked_copies(s: &Settings, now_ms: i64) -> UnreplicatedTracker {
+    let path = s.args.storage_path.join("cluster").join("received.json");
+    let mut unchecked = UnreplicatedTracker::open_until(&path, now_ms);
+    if !path.exists() {
+        unchecked.add_range(i64::MIN, now_ms);
+    }
+    unchecked
 }
 
 impl NodeDeparture {
@@ -57,19 +69,27 @@ impl NodeDeparture {
     pub fn open(admin: &Arc<AdminActions>, s: &Settings, generation: u64, gossip: &Arc<Gossip>) -> Arc<Self> {
         let f = &admin.components;
         let told = Arc::new(AtomicBool::new(false));
-        let own = f.blocks.bucket.local_root().filter(|_| s.own_bucket);
-        let receiver = own.map(|root| CopyReceiver {
+        let destination = match f.blocks.bucket.local_root().filter(|_| s.own_bucket) {
+            Some(root) => CopyDestination::Directory(root.to_path_buf()),
+            None => CopyDestination::Shared(SharedCopies {
+                bucket: f.blocks.bucket.clone(),
+                node: admin.node.clone(),
+                external: f.blocks.external.clone(),
+                own_blocks: f.blocks.block_pool.own_blocks().clone(),
+                peers_see: peers_have_catalogue_now(gossip, &f.blocks.catalogue.view),
+            }),
+        };
+        let receiver = CopyReceiver {
             dir: s.args.storage_path.join("copies"),
-            root: root.to_path_buf(),
+            destination,
             catalogue: f.blocks.catalogue.clone(),
             block_pool: f.blocks.block_pool.clone(),
             pool: f.runtime.pool.clone(),
             clock: f.runtime.clock.clone(),
             stops: told.clone(),
-        });
-        if receiver.is_some() {
-            gossip.update_record(|r| r.departure = Departure::Stays);
-        }
+            unchecked: Arc::new(Mutex::new(unchecked_copies(s, f.runtime.clock.now_ms()))),
+        };
+        gossip.update_record(|r| r.departure = Departure::Stays);
         Arc::new(Self {
             components: f.clone(),
             admin: admin.clone(),
@@ -83,6 +103,14 @@ impl NodeDeparture {
             receiver,
             copied: Arc::default(),
         })
+    }
+
+    /// The shared bucket; `None` if the bucket belongs to this node alone.
+    fn shared_copies(&self) -> Option<&SharedCopies> {
+        match &self.receiver.destination {
+            CopyDestination::Shared(shared) => Some(shared),
+            CopyDestination::Directory(_) => None,
+        }
     }
 
     /// This node's vote on a request of a peer or of itself.
@@ -104,7 +132,7 @@ impl NodeDeparture {
             }
             copy_messages::REPORT => {
                 let offer = serde_json::from_value(ask.clone()).ok()?;
-                serde_json::to_value(self.receiver.as_ref()?.offer(&offer)).ok()
+                serde_json::to_value(self.receiver.offer(&offer)).ok()
             }
             _ => None,
         }

@@ -153,9 +153,7 @@ impl NodeDeparture {
                     at_most_s = limit.as_secs(),
                     "waiting for the permission to stop; scraping and queries continue"
                 );
-                if self.receiver.is_some() {
-                    self.publish(Departure::Waits);
-                }
+                self.publish(Departure::Waits);
                 last = Some(answer);
             }
             tokio::time::sleep(ASK_AGAIN).await;

@@ -58,7 +58,8 @@ fn reasons_to_wait(facts: &StatusInput<'_>, returns: bool) -> Vec<String> {
         ));
     }
     let copies = |m: &Member| m.record.departure != Departure::Unsupported;
-    if returns || !copies(me) || !others.iter().any(|m| copies(m)) {
+    // A node with a shared bucket accepts copies, but sends none when it stops.
+    if returns || facts.catalogue.status().is_shared() || !copies(me) || !others.iter().any(|m| copies(m)) {
         out.extend(newly_missing(facts, me, &others));
     }
     out

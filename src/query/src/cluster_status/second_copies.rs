@@ -13,7 +13,8 @@ pub fn outlook(facts: &StatusInput<'_>, m: &Member) -> String {
     if m.record.departure == Departure::Unsupported || m.record.copies.is_none() {
         return String::new();
     }
-    let takes = |o: &Member| o.name != m.name && o.is_ready() && o.record.departure.takes_copies();
+    let helps = |o: &Member| o.record.departure.takes_copies() || m.shares_bucket_with(o);
+    let takes = |o: &Member| o.name != m.name && o.is_ready() && helps(o);
     let backlog = m.record.copies.as_ref().and_then(|c| c.backlog);
     match backlog {
         _ if !facts.view.members.values().any(|o| takes(o)) => {
@@ -50,7 +51,7 @@ mod tests {
             let node = |name: &str| {
                 let mut m = member(name, name);
                 m.record.departure = departure;
-                m.record.copies = Some(CopyRecord { removed: Vec::new(), backlog });
+                m.record.copies = Some(CopyRecord { backlog, ..CopyRecord::default() });
                 m
             };
             let a = node("a");

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use koios_cluster::archived_wals::is_known;
 use koios_cluster::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
 use koios_cluster::{ClusterView, Liveness, Member, NodeState, TimeRange};
 use koios_store::CatalogueView;
@@ -50,7 +51,44 @@ fn to_pairs(ranges: &[TimeRange]) -> Vec<(i64, i64)> {
     ranges.iter().map(|r| (r.from, r.until)).collect()
 }
 
+/// The time of the second copies that a member has uploaded, while this node has not found them in the bucket.
+fn unseen_copies(view: &ClusterView, m: &Member, catalogue: &CatalogueView) -> Option<TimeRange> {
+    let uploaded = m.record.copies.as_ref()?.uploaded?;
+    let is_reader = view.local_member()?.shares_bucket_with(m);
+    (is_reader && !catalogue.contains_samples_of(uploaded.last)).then_some(uploaded.range)
+}
+
 impl AbsentNode {
+    /// The archived WALs of nodes that this cluster does not know, as one absent node that held everything alone.
+    pub fn from_archives(view: &ClusterView, catalogue: &CatalogueView) -> Option<Self> {
+        let archives = catalogue.archives();
+        let unknown = || archives.unknown.iter().filter(|(log, _)| !is_known(view, log));
+        let (name, reason, until) = match unknown().map(|(_, until)| *until).max() {
+            Some(until) => {
+                let nodes: BTreeSet<&str> = unknown().map(|(log, _)| log.node.as_str()).collect();
+                let first = nodes.first().copied().unwrap_or_default();
+                let more =
+                    if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
+                (format!("the archived WAL of {first}{more}"), "is not recovered yet", until)
+            }
+            // A bucket that was not read at all has a warning of its own.
+            None => {
+                let until = archives.unlisted_until.filter(|_| catalogue.was_read())?;
+                ("the WAL archive".to_owned(), "is not read yet", until)
+            }
+        };
+        Some(Self {
+            name,
+            from: Some(i64::MIN),
+            until,
+            unreplicated: vec![(i64::MIN, until)],
+            zone: None,
+            zone_unreplicated: Vec::new(),
+            reason: reason.to_owned(),
+            remedy: Remedy::RecoverWal,
+        })
+    }
+
     /// From what a member publishes, or published last, without what the bucket has from its recovered WAL.
     pub fn from_member(view: &ClusterView, m: &Member, reason: &str, catalogue: &CatalogueView) -> Self {
         let until = match m.liveness {
@@ -65,11 +103,16 @@ impl AbsentNode {
             (Liveness::Alive, NodeState::Ready) => Remedy::CheckNode,
             (Liveness::Alive, _) => Remedy::Wait,
         };
+        let mut unreplicated = m.record.head.unreplicated.clone();
+        if let Some(unseen) = unseen_copies(view, m, catalogue) {
+            unreplicated.push(unseen);
+            unreplicated = TimeRange::merged(unreplicated);
+        }
         Self {
             name: m.name.clone(),
             from: m.record.may_hold_from(),
             until,
-            unreplicated: to_pairs(&m.record.head.unreplicated),
+            unreplicated: to_pairs(&unreplicated),
             zone: spread_zone(view, m),
             zone_unreplicated: to_pairs(&m.record.head.zone_unreplicated),
             reason: reason.to_owned(),
@@ -79,8 +122,9 @@ impl AbsentNode {
     }
 
     fn without_recovered(mut self, catalogue: &CatalogueView) -> Self {
-        if let (Some(from), Some(settled)) = (self.from, catalogue.recovered_until(&self.name)) {
-            self.from = Some(from.max(settled));
+        if let (Some(from), Some(settled)) = (self.from, catalogue.archives().recovered_until.get(&self.name))
+        {
+            self.from = Some(from.max(*settled));
         }
         self
     }
@@ -159,6 +203,8 @@ pub fn missing_ranges(absent: &[AbsentNode], mint: i64, maxt: i64) -> Vec<Missin
 
 #[cfg(test)]
 mod tests {
+    use koios_cluster::archived_wals::ArchiveCoverage;
+
     use super::*;
 
     fn absent(name: &str, from: i64, until: i64, unreplicated: &[(i64, i64)]) -> AbsentNode {
@@ -237,8 +283,9 @@ mod tests {
 
     #[test]
     fn an_adopted_log_leaves_only_its_tail_missing() {
-        let adopted = std::sync::Arc::new([("a".to_owned(), 700)].into());
-        let catalogue = CatalogueView::default().with_recovered_wals(adopted);
+        let recovered_until = [("a".to_owned(), 700)].into();
+        let archives = ArchiveCoverage { recovered_until, ..ArchiveCoverage::default() };
+        let catalogue = CatalogueView::default().with_archives(archives.into());
         let lost = |name: &str| absent(name, 0, 1000, &[(0, 1000)]).without_recovered(&catalogue);
         assert_eq!(missing_ranges(&[lost("a")], 0, 699), []);
         assert_eq!(
@@ -247,6 +294,35 @@ mod tests {
         );
         let nothing = AbsentNode { from: None, ..absent("a", 0, 9, &[]) };
         assert_eq!(nothing.without_recovered(&catalogue).from, None);
+    }
+
+    #[test]
+    fn wals_of_unknown_nodes_are_missing() {
+        use crate::testing::{member, view};
+        let unknown = ["b", "c"].map(|node| (koios_cluster::WalId { node: node.into(), log: 7 }, 500)).into();
+        let archives = ArchiveCoverage { unknown, ..ArchiveCoverage::default() };
+        let catalogue = CatalogueView::default().with_archives(archives.into());
+        let missing = |names: &[&str]| {
+            let v = view("a", names.iter().map(|name| member(name, "B")).collect());
+            missing_ranges(AbsentNode::from_archives(&v, &catalogue).as_slice(), 0, 900)
+        };
+        let gap = &missing(&["a"])[0];
+        assert_eq!((gap.from, gap.until), (0, 500));
+        assert_eq!(gap.reason_text(), "the archived WAL of b and 1 more is not recovered yet");
+        assert_eq!(missing(&["a", "b", "c"]), [], "they have joined");
+    }
+
+    #[test]
+    fn a_copy_in_the_bucket_counts_when_it_is_seen() {
+        use crate::testing::{member, view};
+        let (mut b, id) = (member("b", "B"), koios_model::BlockId::from_parts(1, 1));
+        b.record.copies.get_or_insert_default().add_upload(id, TimeRange { from: 5, until: 9 });
+        let v = view("a", vec![member("a", "B"), b.clone()]);
+        let alone = |catalogue| AbsentNode::from_member(&v, &b, "is dead", &catalogue).unreplicated;
+        let json = format!(r#"{{"ulid":"{id}","minTime":5,"maxTime":10,"version":1}}"#);
+        let meta = koios_block::BlockMeta::parse(json.as_bytes()).unwrap();
+        assert_eq!(alone(CatalogueView::default()), [(5, 9)]);
+        assert_eq!(alone(CatalogueView::new([(id, meta.into())].into(), Default::default())), []);
     }
 
     #[test]

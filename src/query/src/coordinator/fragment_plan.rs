@@ -49,7 +49,7 @@ pub fn plan_fragments(
     range: (i64, i64),
 ) -> FragmentPlan {
     let mut parts: BTreeMap<String, NodeFragment> = BTreeMap::new();
-    let mut absent = Vec::new();
+    let mut absent = Vec::from_iter(AbsentNode::from_archives(view, catalogue));
     let my_bucket = view.local_member().map(|m| m.record.bucket.clone()).unwrap_or_default();
     for m in view.members.values() {
         absent

@@ -223,6 +223,9 @@ impl Peer for PeerService {
             let body = self.reports.answer_frontend(request).await.map_err(Status::failed_precondition)?;
             return Ok(Response::new(pb::ReportReply { body }));
         }
+        if let Some(body) = self.reports.slow_report(&kind).await {
+            return Ok(Response::new(pb::ReportReply { body: body.map_err(Status::failed_precondition)? }));
+        }
         let body =
             self.reports.report(&kind).ok_or_else(|| Status::not_found(format!("no report {kind:?}")))?;
         Ok(Response::new(pb::ReportReply { body: body.into_bytes() }))

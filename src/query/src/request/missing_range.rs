@@ -14,6 +14,8 @@ pub enum Remedy {
     /// It ends by itself.
     #[default]
     Wait,
+    /// An archived WAL has to be turned into blocks.
+    RecoverWal,
     /// A node has more requests than it can serve.
     ReduceLoad,
     /// An endpoint outside the cluster or a Prometheus has to be started or reached again.
@@ -83,6 +85,11 @@ impl MissingRange {
         let any = self.holders.join(" or ");
         match self.remedy {
             Remedy::Wait => "wait and try again".to_owned(),
+            Remedy::RecoverWal => {
+                "wait two minutes. If the message stays, check that this node can write to the bucket, and whether \
+                 that node runs without a connection to this one"
+                    .to_owned()
+            }
             Remedy::ReduceLoad => REDUCE_LOAD.to_owned(),
             Remedy::CheckEndpoint => format!("start {any} again, or check the network to it"),
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),

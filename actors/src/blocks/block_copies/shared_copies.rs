@@ -1,0 +1,59 @@
+//! Puts copies of blocks into a shared bucket, where every node on that bucket reads them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_block::BlockMeta;
+use koios_model::{Labels, Reloadable};
+use koios_objstore::Bucket;
+use koios_store::OwnBlocks;
+
+use crate::blocks::former_buckets::for_shared_bucket;
+use crate::blocks::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The shared bucket as the place for copies.
+#[derive(Clone)]
+pub struct SharedCopies {
+    /// The shared bucket.
+    pub bucket: Bucket,
+    /// Name of this node.
+    pub node: String,
+    /// External labels for blocks without any.
+    pub external: Reloadable<Labels>,
+    /// Has the identity of this cluster.
+    pub own_blocks: OwnBlocks,
+    /// Whether all peers on the bucket see the same blocks as this node.
+    pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl SharedCopies {
+    /// Waits until the peers see the blocks that this node sees, at most for `timeout`.
+    pub async fn wait_for_peers(&self, timeout: Duration) {
+        let seen = async {
+            while !(self.peers_see)() {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(timeout, seen).await;
+    }
+
+    /// Uploads the block in `dir` as data of this cluster. Queries see it after the next refresh of the catalogue.
+    ///
+    /// # Errors
+    /// The error of the disk or the object store. It is safe to repeat the call.
+    pub async fn upload(&self, dir: &Path) -> Result<(), String> {
+        let meta = BlockMeta::read(dir).map_err(|e| e.to_string())?;
+        let meta =
+            for_shared_bucket(&meta, &self.external.get(), &self.own_blocks.cluster().unwrap_or_default());
+        let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
+        match publish(&self.bucket, dir, &meta, &origin).await?.0 {
+            PublishOutcome::Published => Ok(()),
+            PublishOutcome::IdTaken => {
+                Err(format!("the upload of block {} was aborted from outside", meta.ulid))
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Refuses remote write while this node may be cut off from a cluster that does not know it
+//! (`koios_cluster::archived_wals::ArchiveCoverage::older_stranger`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::Gossip;
+use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
+
+use crate::blocks::CatalogueHandle;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// See the module documentation.
+pub struct StrangerGuard {
+    /// Stores the samples that are accepted.
+    pub writer: Arc<dyn WriteBackend>,
+    /// Has the archived WALs of unknown nodes.
+    pub catalogue: CatalogueHandle,
+    /// The gossip service.
+    pub gossip: Arc<Gossip>,
+}
+
+#[async_trait::async_trait]
+impl WriteBackend for StrangerGuard {
+    async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        let archives = self.catalogue.view.load().archives().clone();
+        let Some(log) = archives.older_stranger(&self.gossip.view()) else {
+            return self.writer.push(batch).await;
+        };
+        let why = format!(
+            "the bucket has the WAL of node {}, which has the same seeds and may still run, but is not known here. \
+             If it is gone, this ends within two minutes. Otherwise restore the network to it",
+            log.node
+        );
+        Err(PushError::Unavailable { why, retry_after: RETRY_INTERVAL })
+    }
+}
