@@ -8,7 +8,7 @@ global:
 
 # Each group is evaluated by one node of the cluster.
 rule_files:
-  - 'rules/*.yml'
+  # - 'rules/*.yml'
 
 alerting:
   alertmanagers:

@@ -10,9 +10,9 @@ global:
     cluster: home
     region: ${REGION}        # environment variables are expanded here, and only here
 
-# Recording and alerting rules. Wildcards are allowed in the last path element.
+# Recording and alerting rules. /cluster reports a pattern that matches no file.
 rule_files:
-  - 'rules/*.yml'
+  # - 'rules/*.yml'
 
 # Alertmanagers that receive the alerts.
 alerting:

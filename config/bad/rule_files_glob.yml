@@ -1,3 +1,3 @@
-# expect: 3:5 wildcards are only allowed in the last path element | list the directories
+# expect: 3:5 `*` is only allowed in the last path element | list the directories
 rule_files:
   - 'rules/*/a.yml'

@@ -5,7 +5,7 @@ global:
 
 rule_files:
   - /usr/share/koios/rules/*.yml   # alerts for Koios itself
-  - rules/*.yml
+  # - rules/*.yml                  # your own; /cluster reports a pattern that matches no file
 
 # alerting:
 #   alertmanagers:

@@ -4,6 +4,7 @@
 pub mod block_copies;
 pub mod block_loader;
 pub mod block_uploader;
+pub mod bucket_mirror;
 pub mod catalogue;
 pub mod former_buckets;
 mod group_worker;

@@ -202,7 +202,7 @@ pub(crate) fn resolve(node: &mut YamlNode, paths: &[(YamlSpan, PathBuf)]) {
 }
 
 impl ScrapeConfig {
-    /// Every file that the job names. The last path element may be a pattern.
+    /// Every file that the job names. Each may be a pattern.
     pub fn paths(&self) -> Vec<PathBuf> {
         let mut found = Vec::new();
         self.clone().replace_paths(&mut |path| {

@@ -211,7 +211,7 @@ fn patterns(s: &mut Section<'_>, name: &'static str) -> Vec<PathBuf> {
                 "write a path, or remove the `-`",
             );
         } else if glob_outside_name(&text.text) {
-            let cause = format!("{:?}: wildcards are only allowed in the last path element", text.text);
+            let cause = format!("{:?}: `*` is only allowed in the last path element", text.text);
             s.ctx.error(1312, text.span, cause, "list the directories one by one");
         } else {
             out.push(s.ctx.resolve(&text));

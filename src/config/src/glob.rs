@@ -1,5 +1,5 @@
 //! File name patterns of `rule_files`, `scrape_config_files` and `file_sd_configs`. `*`, `?` and `[a-z]` are
-//! allowed in the last path element. A pattern matches at most `FILES_MAX` files.
+//! expanded in every path element. A pattern matches at most `FILES_MAX` files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,29 +12,36 @@ const FILES_MAX: usize = 10_000;
 /// Lists the files that match the patterns, sorted within each pattern. A path without wildcards is returned
 /// as it is, even if there is no such file.
 pub fn expand_globs(patterns: &[PathBuf]) -> Vec<PathBuf> {
-    let mut out = Vec::new();
-    for pattern in patterns {
-        let name = pattern.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
-        let Some(matcher) = matcher(&name) else {
-            out.push(pattern.clone());
-            continue;
-        };
-        let dir = pattern.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut found: Vec<PathBuf> = fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(|e| matcher.is_match(e.file_name()))
-            .map(|e| e.path())
-            .take(FILES_MAX)
-            .collect();
-        found.sort();
-        out.extend(found);
-    }
-    out
+    patterns.iter().flat_map(|pattern| expand(pattern)).collect()
 }
 
-/// Compiles the last element of a path. `None` if it is a plain name or not a valid pattern.
+fn expand(pattern: &Path) -> Vec<PathBuf> {
+    let matchers = Vec::from_iter(pattern.iter().map(|name| (name, matcher(&name.to_string_lossy()))));
+    if matchers.iter().all(|(_, matcher)| matcher.is_none()) {
+        return vec![pattern.to_owned()];
+    }
+    let mut found = vec![PathBuf::new()];
+    for (at, (name, matcher)) in matchers.iter().enumerate() {
+        // A directory whose own name has such characters, like that of the configuration file, means itself.
+        let is_last = at + 1 == matchers.len();
+        let step = |dir: &PathBuf| match matcher.as_ref().filter(|_| is_last || !dir.join(name).is_dir()) {
+            Some(matcher) => matching_entries(dir, matcher),
+            None => vec![dir.join(name)],
+        };
+        found = found.iter().flat_map(step).take(FILES_MAX).collect();
+    }
+    found.retain(|path| path.symlink_metadata().is_ok());
+    found.sort();
+    found
+}
+
+fn matching_entries(dir: &Path, matcher: &GlobMatcher) -> Vec<PathBuf> {
+    let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|e| matcher.is_match(e.file_name())).map(|e| e.path()).take(FILES_MAX).collect()
+}
+
+/// Compiles an element of a path. `None` if it is a plain name or not a valid pattern.
 fn matcher(name: &str) -> Option<GlobMatcher> {
     if !name.contains(['*', '?', '[']) {
         return None;
@@ -47,6 +54,28 @@ fn matcher(name: &str) -> Option<GlobMatcher> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wildcards_in_directories() {
+        let root = tempfile::tempdir().unwrap();
+        for file in ["db/a.yml", "eu/a.yml", "eu/b.txt", "mail/a.yml", "[x]/a.yml", "top.yml"] {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, "")).unwrap();
+        }
+        for (pattern, want) in [
+            ("*/*.yml", "[x]/a.yml db/a.yml eu/a.yml mail/a.yml"),
+            ("??/*.yml", "db/a.yml eu/a.yml"),
+            ("[a-e]*/b.txt", "eu/b.txt"),
+            ("[x]/*", "[x]/a.yml"),
+            ("*/none.yml", ""),
+            ("none.yml", "none.yml"),
+        ] {
+            let found = expand_globs(&[root.path().join(pattern)]);
+            let found =
+                Vec::from_iter(found.iter().map(|p| p.strip_prefix(root.path()).unwrap().to_str().unwrap()));
+            assert_eq!(found.join(" "), want, "{pattern}");
+        }
+    }
 
     #[test]
     fn globs() {

@@ -116,7 +116,7 @@ pub(crate) fn file_sd(mut s: Section<'_>) -> FileSd {
                 format!("{:?} is not a target file: the name must end in .json, .yml or .yaml", file.text);
             s.ctx.error(1312, file.span, cause, "rename the file, or end the pattern with `.json` or `.yml`");
         } else if glob_outside_name(&file.text) {
-            let cause = format!("{:?}: wildcards are only allowed in the last path element", file.text);
+            let cause = format!("{:?}: `*` is only allowed in the last path element", file.text);
             s.ctx.error(1312, file.span, cause, "list the directories one by one");
         }
         files.push(s.ctx.resolve(&file));
@@ -129,9 +129,9 @@ pub(crate) fn file_sd(mut s: Section<'_>) -> FileSd {
     FileSd { files, refresh_ms, origins: BTreeMap::new() }
 }
 
-/// Whether a pattern has a wildcard before its last path element.
+/// Whether a pattern has a `*` before its last path element, which Prometheus refuses.
 pub(crate) fn glob_outside_name(path: &str) -> bool {
-    path.rsplit_once('/').is_some_and(|(dir, _)| dir.contains(['*', '?', '[']))
+    path.rsplit_once('/').is_some_and(|(dir, _)| dir.contains('*'))
 }
 
 /// Reads a YAML target file: a list of `targets` with `labels`.

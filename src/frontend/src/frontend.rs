@@ -147,14 +147,14 @@ impl Frontend {
     /// Those of the querier, and `Canceled` if somebody stopped it.
     pub async fn rule_query(
         &self,
-        request: QueryRequest,
+        query: &PreparedQuery,
         file: &str,
         group: &str,
     ) -> Result<QueryResponse, QueryError> {
-        let tenant = request.terms.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
+        let tenant = query.request.terms.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
         let caller =
             Caller { tenant, rule_file: file.to_owned(), rule_group: group.to_owned(), ..Caller::default() };
-        Ok(self.answer(&self.querier.prepare(request)?, QueryKind::Rule, caller).await?.response)
+        Ok(self.answer(query, QueryKind::Rule, caller).await?.response)
     }
 
     async fn answer(

@@ -30,7 +30,8 @@ cases! {
     histogram_without_buckets honored_empty_label http_sd_empty_list https_to_a_plain_port
     legacy_names_asked_for oauth2_client_by_basic page_that_ends_in_nul query_in_a_multipart_form
     relabel_regex_without_value relabel_rules_with_defaults retention_in_file rule_file_with_empty_annotation
-    scrape_on_closed_connection self_metrics target_limit tls_self_signed_ca_file usual_command_lines
+    rule_files_in_wildcard_directories scrape_on_closed_connection self_metrics stored_rules_in_the_backup
+    target_limit tls_self_signed_ca_file usual_command_lines
 }
 
 fn free_port() -> String {

@@ -7,6 +7,7 @@
 //! were sent, and delays no other one. Nothing that is added to an alert depends on the node.
 
 mod alert;
+mod delivery;
 mod metrics;
 mod notifier;
 mod queue;
@@ -15,6 +16,7 @@ mod silence;
 mod urls;
 
 pub use alert::Alert;
+pub use delivery::Undeliverable;
 pub use notifier::{Notifier, NotifierConfig, QueueOptions};
 pub use silence::{Recipients, Silence};
 pub use urls::AlertmanagerUrls;

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::DropGuard;
 
 use crate::alert::Alert;
+use crate::delivery::{self, SetDelivery, Undeliverable};
 use crate::metrics::DeliveryMetrics;
 use crate::queue::{AlertQueue, QueuedAlert};
 use crate::sender::{AlertClient, AlertSender};
@@ -51,7 +52,12 @@ impl NotifierConfig {
     }
 }
 
+/// How long service discovery may take to find the first Alertmanager of a set, nanoseconds.
+const DISCOVERY_TIMEOUT_NS: u64 = 5_000_000_000;
+
 struct AlertmanagerSet {
+    /// When it was configured, monotonic nanoseconds.
+    since_ns: u64,
     config: Arc<AlertmanagerConfig>,
     client: Arc<AlertClient>,
     urls: AlertmanagerUrls,
@@ -98,6 +104,7 @@ impl Notifier {
         for config in &config.sets {
             let unchanged = old.iter().position(|set| set.config == *config).map(|i| old.swap_remove(i));
             state.sets.push(unchanged.unwrap_or_else(|| AlertmanagerSet {
+                since_ns: self.clock.mono_ns(),
                 config: config.clone(),
                 client: Arc::new(AlertClient::new(config, &self.clock)),
                 urls: AlertmanagerUrls::default(),
@@ -133,6 +140,8 @@ impl Notifier {
                 url: url.clone(),
                 queue: Mutex::new(AlertQueue::new(self.options.capacity)),
                 metrics: metrics.entry(url.clone()).or_insert_with(|| DeliveryMetrics::new().into()).clone(),
+                last_request: Mutex::default(),
+                wants_probe: Default::default(),
                 pushed: Default::default(),
                 closed: Default::default(),
             });
@@ -180,6 +189,26 @@ impl Notifier {
             })
         };
         state.sets.iter().filter(|set| !set.urls.active.is_empty()).filter_map(of_set).collect()
+    }
+
+    /// Whether an alert would arrive, by the last request to each Alertmanager. While this is called regularly, those
+    /// that get no alerts get an empty list now and then.
+    ///
+    /// # Errors
+    /// Why it would not.
+    pub fn check_delivery(&self) -> Result<(), Undeliverable> {
+        let (state, now_ns) = (self.state.lock(), self.clock.mono_ns());
+        let of_set = |set: &AlertmanagerSet| {
+            let states = Vec::from_iter(set.senders.values().map(|(sender, _)| sender.check(now_ns)));
+            let is_new = now_ns.saturating_sub(set.since_ns) < DISCOVERY_TIMEOUT_NS;
+            let without_any = if is_new { Ok(()) } else { Err(Undeliverable::NotDiscovered) };
+            let state = states.into_iter().reduce(|first, next| first.or_else(|why| next.map_err(|_| why)));
+            SetDelivery {
+                gets_all: set.config.alert_relabel_configs.is_empty(),
+                state: state.unwrap_or(without_any),
+            }
+        };
+        delivery::check(state.sets.iter().map(of_set).collect())
     }
 
     /// The Alertmanagers of all sets.

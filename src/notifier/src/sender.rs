@@ -1,9 +1,10 @@
 //! The task that empties the queue of one Alertmanager, one request at a time.
 //!
 //! A request without an answer, or with status 408, 429 or 5xx, is repeated after a growing pause. A closed sender
-//! goes on until its queue is empty or a request fails.
+//! goes on until its queue is empty or a request fails. An idle one sends an empty list when `check` asks for it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use koios_config::AlertmanagerConfig;
@@ -18,11 +19,14 @@ use reqwest::header::{CONTENT_TYPE, USER_AGENT};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::delivery::Undeliverable;
 use crate::metrics::DeliveryMetrics;
 use crate::queue::{AlertQueue, QueuedAlert};
 
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Time without a request after which `check` has one sent, nanoseconds.
+const PROBE_INTERVAL_NS: u64 = 10_000_000_000;
 /// Maximum size of a response that is shown in the log, bytes.
 const RESPONSE_MAX: u64 = 2048;
 
@@ -83,11 +87,20 @@ impl AlertClient {
     }
 }
 
+/// The end of a request.
+pub(crate) struct LastRequest {
+    /// Monotonic nanoseconds.
+    at_ns: u64,
+    error: Option<String>,
+}
+
 /// What the notifier shares with the task.
 pub(crate) struct AlertSender {
     pub url: String,
     pub queue: Mutex<AlertQueue>,
     pub metrics: Arc<DeliveryMetrics>,
+    pub last_request: Mutex<Option<LastRequest>>,
+    pub wants_probe: AtomicBool,
     pub pushed: Notify,
     pub closed: CancellationToken,
 }
@@ -97,6 +110,31 @@ impl AlertSender {
         let dropped = self.queue.lock().push(alerts);
         self.count_dropped(dropped, "the queue is full; see --alertmanager.notification-queue-capacity");
         self.pushed.notify_one();
+    }
+
+    /// The result of the last request, and success before the first. Has an empty one sent if that was long ago.
+    pub fn check(&self, now_ns: u64) -> Result<(), Undeliverable> {
+        let last = self.last_request.lock();
+        if last.as_ref().is_none_or(|last| now_ns.saturating_sub(last.at_ns) >= PROBE_INTERVAL_NS) {
+            self.wants_probe.store(true, Ordering::Release);
+            self.pushed.notify_one();
+        }
+        let error = last.as_ref().and_then(|last| last.error.clone());
+        error.map_or(Ok(()), |error| Err(Undeliverable::Failing { url: self.url.clone(), error }))
+    }
+
+    async fn send(
+        &self,
+        client: &AlertClient,
+        batch: &[QueuedAlert],
+        clock: &dyn Clock,
+    ) -> Result<(), SendError> {
+        let result = client.send(&self.url, batch).await;
+        let error =
+            result.as_ref().err().map(|(SendError::Temporary(why) | SendError::Rejected(why))| why.clone());
+        *self.last_request.lock() = Some(LastRequest { at_ns: clock.mono_ns(), error });
+        self.wants_probe.store(false, Ordering::Release);
+        result
     }
 
     fn count_dropped(&self, count: usize, err: &str) {
@@ -117,11 +155,15 @@ impl AlertSender {
                 if was_closed {
                     return;
                 }
-                self.closed.run_until_cancelled(self.pushed.notified()).await;
+                if self.wants_probe.load(Ordering::Acquire) {
+                    self.closed.run_until_cancelled(self.send(&client, &[], &*clock)).await;
+                } else {
+                    self.closed.run_until_cancelled(self.pushed.notified()).await;
+                }
                 continue;
             }
             let (start_ns, count) = (clock.mono_ns(), batch.len());
-            let Err(error) = client.send(&self.url, &batch).await else {
+            let Err(error) = self.send(&client, &batch, &*clock).await else {
                 self.metrics.record_latency((clock.mono_ns() - start_ns) as f64 / 1e9);
                 self.metrics.sent.inc_by(count as u64);
                 pause = PAUSE_MIN;

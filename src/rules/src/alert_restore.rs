@@ -24,16 +24,16 @@ pub(crate) async fn read(
 ) -> Result<BTreeMap<Labels, StoredAlert>, RuleFailure> {
     let lookback_ms = Some(e.options.outage_tolerance_ms.max(e.schedule.interval_ms));
     // Partial, because a lost range of the last hour must not stop an alert whose own data is whole.
-    let query = |expr| RuleQuery { expr, t_ms: e.sample_ms() - 1, lookback_ms, partial: true };
+    let query = |expr| RuleQuery { lookback_ms, ..RuleQuery::partial(expr, e.sample_ms() - 1) };
     let selector = format!("{ALERTS_FOR_STATE}{{{ALERT_NAME}={}}}", go_quote(&rule.name));
     let timestamps = format!("timestamp({selector})");
-    let values = e.backend.query(query(&selector)).await?;
+    let values = e.backend.query(query(&selector)).await?.samples;
     if values.is_empty() {
         return Ok(BTreeMap::new());
     }
     // Within the range of 32 bits of seconds, so that arithmetic is safe whatever was stored.
     let millis = |seconds: f64| (seconds.clamp(0.0, f64::from(u32::MAX)) * 1000.0).round() as i64;
-    let times = e.backend.query(query(&timestamps)).await?;
+    let times = e.backend.query(query(&timestamps)).await?.samples;
     let times: BTreeMap<_, _> = times.iter().map(|s| (&s.labels, millis(float_value(s)))).collect();
     let stored = values.iter().filter(|s| rule.may_produce(&s.labels)).filter_map(|sample| {
         let labels = sample.labels.drop_metric_name();

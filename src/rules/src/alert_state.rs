@@ -121,12 +121,18 @@ impl AlertSet {
         self.active().flat_map(both).collect()
     }
 
-    /// The alerts that are to be sent at `t_ms`. They count as sent.
-    pub fn take_due(&mut self, t_ms: i64, resend_ms: i64, interval_ms: i64) -> Vec<Notification> {
+    /// The alerts that are to be sent at `t_ms`. They count as sent. Resolved ones only `with_resolved`.
+    pub fn take_due(
+        &mut self,
+        t_ms: i64,
+        resend_ms: i64,
+        interval_ms: i64,
+        with_resolved: bool,
+    ) -> Vec<Notification> {
         // Three notifications in a row may be lost before an Alertmanager ends the alert.
         let valid_until = t_ms.saturating_add(resend_ms.max(interval_ms).saturating_mul(4));
         let due = |(labels, alert): (&Labels, &mut Alert)| {
-            let starts_at_ms = alert.fired_at?;
+            let starts_at_ms = alert.fired_at.filter(|_| with_resolved || alert.resolved_at.is_none())?;
             if alert.resolved_at <= alert.sent_at
                 && alert.sent_at.is_some_and(|sent| t_ms - sent <= resend_ms)
             {

@@ -53,7 +53,7 @@ pub(crate) async fn expand(
                 rounds < ROUNDS_MAX && work.answers.len() < QUERIES_MAX && samples < QUERY_SAMPLES_MAX;
             if work.may_query {
                 let answer =
-                    e.backend.query(RuleQuery { partial: true, ..RuleQuery::whole(&expr, e.t_ms) }).await;
+                    e.backend.query(RuleQuery::partial(&expr, e.t_ms)).await.map(|answer| answer.samples);
                 samples += answer.as_ref().map_or(0, Vec::len);
                 work.answers.insert(expr, answer);
             }

@@ -1,7 +1,8 @@
 //! One evaluation of an alerting rule.
 //!
 //! If the evaluation before was not made here, the state is first taken from the storage. That one mechanism serves a
-//! restart, a takeover from another node, and the end of a partition.
+//! restart, a takeover from another node, and the end of a partition. A rule that lacks data takes the firing alerts
+//! from there too, so that they are still sent.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use koios_promql::VectorSample;
 use crate::alert_restore::{self, StoredAlert};
 use crate::alert_state::{Alert, AlertResult, AlertSet};
 use crate::alert_templates;
-use crate::backend::RuleFailure;
+use crate::backend::{RuleFailure, RuleQuery};
 use crate::group_runner::Evaluation;
 use crate::rule::Rule;
 
@@ -25,6 +26,8 @@ pub(crate) struct AlertingState {
     pub alerts: AlertSet,
     /// Time of the last successful evaluation.
     pub evaluated_at: Option<i64>,
+    /// While the rule lacks data: the time of the last successful evaluation on any node.
+    held_since: Option<i64>,
     /// Whether the result of that evaluation was written.
     pub is_stored: bool,
     /// Alerts from before an outage. They may return one evaluation later, when there are new samples.
@@ -33,8 +36,16 @@ pub(crate) struct AlertingState {
     pub restore_ns: u64,
 }
 
-async fn current_alerts(e: Evaluation<'_>, rule: &Arc<Rule>) -> Result<AlertResult, RuleFailure> {
-    let result = e.query(rule).await?;
+/// The alerts of an evaluation that was made before. Its data may be incomplete by now.
+async fn earlier_alerts(e: Evaluation<'_>, rule: &Arc<Rule>) -> Result<AlertResult, RuleFailure> {
+    to_alerts(e, rule, e.backend.query(RuleQuery::partial(&rule.expr, e.sample_ms())).await?.samples).await
+}
+
+async fn to_alerts(
+    e: Evaluation<'_>,
+    rule: &Arc<Rule>,
+    result: Vec<VectorSample>,
+) -> Result<AlertResult, RuleFailure> {
     check_alerts(result.len(), e.options.alerts_max)?;
     alert_templates::expand(e, rule, result).await
 }
@@ -50,14 +61,16 @@ fn check_alerts(alerts: usize, max: usize) -> Result<(), RuleFailure> {
 }
 
 impl AlertingState {
-    /// Returns the samples to write. Series that another node has written for this rule are added to `series`.
+    /// Takes the result of the query, and returns the samples to write. Series that another node has written for this
+    /// rule are added to `series`.
     pub(crate) async fn evaluate(
         &mut self,
         e: Evaluation<'_>,
         rule: &Arc<Rule>,
+        result: Vec<VectorSample>,
         series: &mut HashSet<Labels>,
     ) -> Result<Vec<VectorSample>, RuleFailure> {
-        let result = current_alerts(e, rule).await?;
+        let result = to_alerts(e, rule, result).await?;
         let restores = self.evaluated_at != Some(e.previous().t_ms);
         if restores {
             let start_ns = e.clock.mono_ns();
@@ -73,7 +86,7 @@ impl AlertingState {
         }
         self.alerts.trim(e.options.alerts_max);
         self.alerts.advance(rule, result, e.t_ms);
-        (self.evaluated_at, self.is_stored) = (Some(e.t_ms), false);
+        (self.evaluated_at, self.held_since, self.is_stored) = (Some(e.t_ms), None, false);
         let (active, limit) = (self.alerts.active().count(), e.loaded.group.limit);
         let checked = match limit > 0 && active as u64 > limit {
             true => Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {active} alerts"))),
@@ -83,6 +96,30 @@ impl AlertingState {
         Ok(self.alerts.samples(e.sample_ms()))
     }
 
+    /// The rule lacks data. Finds the alerts that were firing when it was last evaluated, here or on another node.
+    pub(crate) async fn hold(&mut self, e: Evaluation<'_>, rule: &Arc<Rule>) {
+        if self.held_since.is_some() || !e.loaded.group.partial.keeps_sending(e.t_ms, e.t_ms) {
+            return;
+        }
+        let Ok(stored) = alert_restore::read(e, rule).await else { return };
+        let newest = stored.values().map(|alert| alert.seen_at).max();
+        self.held_since = newest.max(self.evaluated_at);
+        let Some(t_ms) = newest.filter(|t| Some(*t) > self.evaluated_at) else { return };
+        let mut contents = earlier_alerts(Evaluation { t_ms, ..e }, rule).await.unwrap_or_default();
+        let firing = stored.into_iter().map(|(labels, stored)| (labels, stored.to_alert(e, rule)));
+        let firing = firing.filter(|(_, alert)| alert.fired_at.is_some()).take(e.options.alerts_max);
+        let with_content = |(labels, alert)| {
+            let content = contents.remove(&labels).unwrap_or_default();
+            (labels, Alert { content, ..alert })
+        };
+        self.alerts.0 = firing.map(with_content).collect();
+    }
+
+    /// The time of the evaluation that gave the alerts.
+    pub(crate) fn known_at(&self) -> Option<i64> {
+        self.held_since.or(self.evaluated_at)
+    }
+
     async fn restore(
         &mut self,
         e: Evaluation<'_>,
@@ -90,7 +127,7 @@ impl AlertingState {
         result: &AlertResult,
     ) -> Result<(), RuleFailure> {
         let stored = alert_restore::read(e, rule).await?;
-        if self.is_stored {
+        if self.is_stored && self.held_since.is_none() {
             // Another node has resolved and sent these.
             self.alerts.0.retain(|labels, alert| {
                 alert.resolved_at.is_some() || stored.contains_key(labels) || result.contains_key(labels)
@@ -124,7 +161,7 @@ impl AlertingState {
             if absent.is_empty() {
                 return;
             }
-            let Ok(earlier) = current_alerts(later.previous(), rule).await else { break };
+            let Ok(earlier) = earlier_alerts(later.previous(), rule).await else { break };
             for (labels, content) in earlier {
                 if let Some(alert) = absent.remove(&labels) {
                     self.alerts

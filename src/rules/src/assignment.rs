@@ -2,8 +2,11 @@
 //!
 //! Nodes tell each other which groups they know and how far they have evaluated theirs. A group belongs to the first
 //! node in rendezvous order among those that have its newest version.
+//!
+//! Groups of two nodes are the same if their keys are. Otherwise their short keys count: for a node of an earlier
+//! version, which has no others, and for equal rules that two nodes keep in different directories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_cluster::ownership::owners;
@@ -27,8 +30,39 @@ pub struct Progress {
     pub schedule_hash: u64,
 }
 
-/// Time of the last change of the file and digest of the group, by the key of the group.
+/// Time of the last change of the file and digest of the group, by the short key of the group.
 pub type GroupVersions = BTreeMap<u64, (i64, u64)>;
+
+/// What a node tells of its groups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct GroupsReport {
+    /// Changes with its list of groups.
+    pub revision: u64,
+    /// `None` if the node that asks has this revision.
+    pub versions: Option<GroupVersions>,
+    /// The short key for each key. Comes with `versions`, except from earlier versions.
+    #[serde(default)]
+    pub short_keys: Option<BTreeMap<u64, u64>>,
+    /// By short key.
+    pub progress: BTreeMap<u64, Progress>,
+}
+
+impl GroupsReport {
+    /// The report of `groups`, whose `progress` is by key. It lists them only `with_versions`.
+    pub fn new(
+        revision: u64,
+        groups: &[Arc<LoadedGroup>],
+        progress: &BTreeMap<u64, Progress>,
+        with_versions: bool,
+    ) -> Self {
+        Self {
+            revision,
+            versions: with_versions.then(|| groups.iter().map(|g| (g.short_key, g.version())).collect()),
+            short_keys: with_versions.then(|| groups.iter().map(|g| (g.key, g.short_key)).collect()),
+            progress: groups.iter().filter_map(|g| Some((g.short_key, *progress.get(&g.key)?))).collect(),
+        }
+    }
+}
 
 /// A group that this node knows, with its owner.
 #[derive(Clone, Debug)]
@@ -41,6 +75,8 @@ pub struct GroupAssignment {
     pub is_outdated: bool,
     /// The last evaluation by any node.
     pub progress: Option<Progress>,
+    /// The peers that know the group only by its short key.
+    pub by_short_key: BTreeSet<String>,
 }
 
 impl GroupAssignment {
@@ -52,9 +88,33 @@ impl GroupAssignment {
 
 struct PeerGroups {
     generation: u64,
-    revision: u64,
-    versions: GroupVersions,
+    /// The last one, with the last `versions`. Its progress is taken out when it is used.
+    report: GroupsReport,
     answered_ns: u64,
+}
+
+/// One of this node's groups on a peer.
+struct PeerGroup {
+    short_key: u64,
+    version: (i64, u64),
+    has_same_key: bool,
+}
+
+impl PeerGroups {
+    /// Those of `groups` that the peer has, by their keys.
+    fn matching(&self, groups: &[Arc<LoadedGroup>]) -> BTreeMap<u64, PeerGroup> {
+        let short_keys = self.report.short_keys.as_ref();
+        let by_key = |g: &LoadedGroup| short_keys?.get(&g.key).copied();
+        let taken: BTreeSet<u64> = groups.iter().filter_map(|g| by_key(g)).collect();
+        let find = |g: &Arc<LoadedGroup>| {
+            let (short_key, has_same_key) = by_key(g).map_or((g.short_key, false), |key| (key, true));
+            let version = *self.report.versions.as_ref()?.get(&short_key)?;
+            let is_same =
+                has_same_key || short_keys.is_none() || version.1 == g.digest && !taken.contains(&short_key);
+            is_same.then_some((g.key, PeerGroup { short_key, version, has_same_key }))
+        };
+        groups.iter().filter_map(find).collect()
+    }
 }
 
 /// What this node knows of the rule groups of all nodes.
@@ -71,24 +131,21 @@ impl ClusterGroups {
 
     /// The revision of the list that this node has of a peer.
     pub fn revision_of(&self, node: &Member) -> Option<u64> {
-        self.peer(node).map(|p| p.revision)
+        self.peer(node).map(|p| p.report.revision)
     }
 
-    /// Takes the answer of a peer. It has `versions` only if they have changed.
-    pub fn record_answer(
-        &mut self,
-        node: &Member,
-        revision: u64,
-        versions: Option<GroupVersions>,
-        now_ns: u64,
-    ) {
-        let versions =
-            versions.or_else(|| self.peers.remove(&node.name).map(|p| p.versions)).unwrap_or_default();
-        let groups = PeerGroups { generation: node.generation, revision, versions, answered_ns: now_ns };
-        self.peers.insert(node.name.clone(), groups);
+    /// Takes the answer of a peer.
+    pub fn record_answer(&mut self, node: &Member, mut report: GroupsReport, now_ns: u64) {
+        if let Some(last) = self.peers.remove(&node.name).filter(|_| report.versions.is_none()) {
+            (report.versions, report.short_keys) = (last.report.versions, last.report.short_keys);
+        }
+        self.peers.insert(
+            node.name.clone(),
+            PeerGroups { generation: node.generation, report, answered_ns: now_ns },
+        );
     }
 
-    /// Takes the progress of groups on any node. A time in the future is from a wrong clock, and would hide later ones.
+    /// Takes the progress of groups, by key. A time in the future is from a wrong clock, and would hide later ones.
     pub fn record_progress(&mut self, progress: BTreeMap<u64, Progress>, now_ms: i64) {
         for (key, new) in progress {
             let new = Progress { t_ms: new.t_ms.clamp(0, now_ms.max(0)), ..new };
@@ -104,25 +161,40 @@ impl ClusterGroups {
         (now_ms, now_ns): (i64, u64),
     ) -> Vec<GroupAssignment> {
         self.peers.retain(|name, _| view.members.contains_key(name));
+        let mut on_peers = BTreeMap::new();
+        for node in view.members.values() {
+            let Some(peer) = self.peers.get_mut(&node.name).filter(|p| p.generation == node.generation)
+            else {
+                continue;
+            };
+            let (found, progress) = (peer.matching(groups), std::mem::take(&mut peer.report.progress));
+            let progress =
+                found.iter().filter_map(|(key, g)| Some((*key, *progress.get(&g.short_key)?))).collect();
+            if now_ns.saturating_sub(peer.answered_ns) < SILENCE_NS {
+                on_peers.insert(&node.name, found);
+            }
+            self.record_progress(progress, now_ms);
+        }
         let ready = view.ready_members("rules");
         let assign = |loaded: &Arc<LoadedGroup>| {
-            let version_on = |node: &Member| match node.name == view.me {
-                true => Some(loaded.version()),
-                false => {
-                    let peer =
-                        self.peer(node).filter(|p| now_ns.saturating_sub(p.answered_ns) < SILENCE_NS)?;
-                    peer.versions.get(&loaded.key).copied()
-                }
+            let on = |node: &Member| on_peers.get(&node.name)?.get(&loaded.key);
+            let version_on = |node: &Member| {
+                if node.name == view.me { Some(loaded.version()) } else { on(node).map(|g| g.version) }
             };
+            let by_short_key = ready.iter().filter(|node| on(node).is_some_and(|g| !g.has_same_key));
+            let by_short_key: BTreeSet<String> = by_short_key.map(|node| node.name.clone()).collect();
+            // All nodes that have the group must rank its candidates by the same number.
+            let shared_key = if by_short_key.is_empty() { loaded.key } else { loaded.short_key };
             let newest = ready.iter().filter_map(|node| version_on(node)).max().map(|(_, digest)| digest);
             let has_newest = |node: &&Arc<Member>| version_on(node).is_some_and(|(_, d)| Some(d) == newest);
             let candidates: Vec<_> = ready.iter().filter(has_newest).cloned().collect();
             let is_recent = |p: &Progress| now_ms - p.t_ms < MISSED_KEPT_MS + loaded.interval_ms;
             GroupAssignment {
                 loaded: loaded.clone(),
-                owner: owners(&candidates, loaded.key, 1).first().map(|node| node.name.clone()),
+                owner: owners(&candidates, shared_key, 1).first().map(|node| node.name.clone()),
                 is_outdated: newest.is_some_and(|digest| digest != loaded.digest),
                 progress: self.progress.get(&loaded.key).copied().filter(is_recent),
+                by_short_key,
             }
         };
         let assigned: Vec<_> = groups.iter().map(assign).collect();

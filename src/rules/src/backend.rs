@@ -4,6 +4,8 @@ use async_trait::async_trait;
 use koios_model::{Labels, Reloadable, stale_nan};
 use koios_promql::{QueryValue, SampleValue, VectorSample};
 
+use crate::partial_response::PartialStrategy;
+
 /// Why a rule was not evaluated or not stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleFailure {
@@ -24,22 +26,36 @@ pub struct RuleQuery<'a> {
     pub t_ms: i64,
     /// Lookback if not the default, milliseconds.
     pub lookback_ms: Option<i64>,
-    /// Whether a partial response is accepted.
-    pub partial: bool,
+    /// Which partial responses are accepted.
+    pub partial: PartialStrategy,
 }
 
 impl<'a> RuleQuery<'a> {
     /// A query that needs all data.
     pub fn whole(expr: &'a str, t_ms: i64) -> Self {
-        Self { expr, t_ms, lookback_ms: None, partial: false }
+        Self { expr, t_ms, lookback_ms: None, partial: PartialStrategy::Abort }
     }
+
+    /// A query that takes whatever data there is.
+    pub fn partial(expr: &'a str, t_ms: i64) -> Self {
+        Self { partial: PartialStrategy::Warn, ..Self::whole(expr, t_ms) }
+    }
+}
+
+/// The result of a query.
+#[derive(Clone, Debug, Default)]
+pub struct RuleAnswer {
+    /// The vector.
+    pub samples: Vec<VectorSample>,
+    /// What may be missing in it.
+    pub warning: Option<String>,
 }
 
 /// The storage that a rule group reads and writes.
 #[async_trait]
 pub trait RuleBackend: Send + Sync {
     /// Evaluates a query as a vector.
-    async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure>;
+    async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure>;
 
     /// Stores samples. One for a time at which its series has a value is ignored.
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure>;

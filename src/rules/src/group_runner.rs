@@ -14,6 +14,7 @@ use crate::recording;
 use crate::rule::Rule;
 use crate::rule_set::LoadedGroup;
 use crate::schedule::Schedule;
+use crate::shared_series::SharedSeries;
 use crate::status::{RuleOutcome, RuleStatus};
 
 /// Results wait for those of further rules until they have this many samples, or are this old.
@@ -40,10 +41,6 @@ impl Evaluation<'_> {
     pub(crate) fn previous(self) -> Self {
         Self { t_ms: self.t_ms - self.schedule.interval_ms, ..self }
     }
-
-    pub(crate) async fn query(&self, rule: &Rule) -> Result<Vec<VectorSample>, RuleFailure> {
-        self.backend.query(RuleQuery::whole(&rule.expr, self.sample_ms())).await
-    }
 }
 
 struct RuleRunner {
@@ -58,15 +55,24 @@ impl RuleRunner {
     /// Returns the samples and staleness markers to write. A rule that fails has none.
     async fn evaluate(&mut self, e: Evaluation<'_>) -> Vec<VectorSample> {
         let (started_ms, start_ns) = (e.clock.now_ms(), e.clock.mono_ns());
-        let result = match self.rule.alert {
-            true => self.alerting.evaluate(e, &self.rule, &mut self.series).await,
-            false => recording::evaluate(e, &self.rule).await,
+        let mut answer = e.backend.query(RuleQuery::whole(&self.rule.expr, e.sample_ms())).await;
+        let warning = answer.as_mut().ok().and_then(|answer| answer.warning.take());
+        let result = match answer {
+            Ok(a) if self.rule.alert => {
+                self.alerting.evaluate(e, &self.rule, a.samples, &mut self.series).await
+            }
+            Ok(a) => recording::evaluate(e, &self.rule, a.samples).await,
+            Err(why) => Err(why),
         };
+        if self.rule.alert && matches!(result, Err(RuleFailure::Unavailable(_))) {
+            self.alerting.hold(e, &self.rule).await;
+        }
         self.outcome = Some(RuleOutcome {
             started_ms,
             seconds: (e.clock.mono_ns() - start_ns) as f64 / 1e9,
             samples: result.as_ref().map_or(0, Vec::len),
             error: result.as_ref().err().cloned(),
+            warning,
         });
         let Ok(mut samples) = result else { return Vec::new() };
         let before = std::mem::replace(&mut self.series, samples.iter().map(|s| s.labels.clone()).collect());
@@ -147,10 +153,11 @@ impl GroupRunner {
             backend,
             clock: &*self.clock,
         };
+        let mut shared = SharedSeries::new(&self.loaded.group);
         for stage in &self.stages {
             let mut next = stage.start;
             while next < stage.end {
-                next += evaluate_batch(e, &mut self.rules[next..stage.end]).await;
+                next += evaluate_batch(e, &mut self.rules[next..stage.end], &mut shared).await;
             }
         }
         self.removed.retain(|labels| !self.rules.iter().any(|r| r.series.contains(labels)));
@@ -168,9 +175,18 @@ impl GroupRunner {
 
     /// Passes the alerts that are due after the evaluation for `t_ms` to `send`, rule by rule.
     pub fn notify(&mut self, t_ms: i64, mut send: impl FnMut(&Rule, Vec<Notification>)) {
-        // A rule whose query failed sends nothing: this node may be cut off, and its alerts resolved long ago.
-        for r in self.rules.iter_mut().filter(|r| r.alerting.evaluated_at == Some(t_ms)) {
-            let due = r.alerting.alerts.take_due(t_ms, self.options.resend_ms, self.loaded.interval_ms);
+        for r in &mut self.rules {
+            let is_current = r.alerting.evaluated_at == Some(t_ms);
+            let lacks_data =
+                r.outcome.as_ref().is_some_and(|o| matches!(o.error, Some(RuleFailure::Unavailable(_))));
+            let is_held =
+                r.alerting.known_at().is_some_and(|at| self.loaded.group.partial.keeps_sending(at, t_ms));
+            if !(is_current || lacks_data && is_held) {
+                continue;
+            }
+            // A rule without data resolves nothing: this node may be cut off, and the alert firing again elsewhere.
+            let due =
+                r.alerting.alerts.take_due(t_ms, self.options.resend_ms, self.loaded.interval_ms, is_current);
             if !due.is_empty() {
                 send(&r.rule, due);
             }
@@ -199,7 +215,7 @@ impl GroupRunner {
 }
 
 /// Evaluates the first of some independent rules and stores their results in one write. Returns their number.
-async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner]) -> usize {
+async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner], shared: &mut SharedSeries<'_>) -> usize {
     let (mut batch, mut parts, start_ns) = (Vec::new(), Vec::new(), e.clock.mono_ns());
     for concurrent in rules.chunks_mut(e.options.concurrency.max(1)) {
         for samples in futures::future::join_all(concurrent.iter_mut().map(|r| r.evaluate(e))).await {
@@ -212,6 +228,10 @@ async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner]) -> usize {
     }
     let result = if batch.is_empty() { Ok(()) } else { e.backend.write(&batch).await };
     for (rule, part) in rules.iter_mut().zip(&parts) {
+        if let (Some(why), Some(outcome)) = (shared.add(&rule.rule, &batch[part.clone()]), &mut rule.outcome)
+        {
+            outcome.error = Some(why);
+        }
         rule.record_write(&batch[part.clone()], &result, e.options.series_max);
     }
     parts.len()

@@ -98,7 +98,7 @@ impl GroupTask {
     fn apply(&mut self, assigned: &GroupAssignment, now_ms: i64) {
         let loaded = &assigned.loaded;
         if loaded.digest != self.runner.loaded().digest
-            || loaded.group.file != self.runner.loaded().group.file
+            || loaded.group.partial != self.runner.loaded().group.partial
         {
             self.runner.update(loaded.clone());
             self.late_runner = None;
@@ -118,7 +118,7 @@ impl GroupTask {
         let (started_ms, start_ns, group) =
             (clock.now_ms(), clock.mono_ns(), self.runner.loaded().group.clone());
         let failed_before = self.runner.errors().count();
-        let backend = RetryingBackend::new(&*self.backend, &**clock, group.accepts_partial, self.waits);
+        let backend = RetryingBackend::new(&*self.backend, &**clock, group.partial, self.waits);
         let is_whole = self.runner.evaluate(&backend, t_ms).await;
         self.waits = !backend.gave_up();
         if self.queue.finish(t_ms, is_whole, clock.now_ms()) {
@@ -147,7 +147,9 @@ impl GroupTask {
         let new = || {
             GroupRunner::new(Arc::new(self.runner.loaded().without_alerts()), options.clone(), clock.clone())
         };
-        self.late_runner.get_or_insert_with(new).evaluate(&*self.backend, t_ms).await;
+        let backend =
+            RetryingBackend::new(&*self.backend, &**clock, self.runner.loaded().group.partial, false);
+        self.late_runner.get_or_insert_with(new).evaluate(&backend, t_ms).await;
     }
 
     async fn end_series(self) {

@@ -21,13 +21,14 @@ pub mod rule;
 pub mod rule_file;
 pub mod rule_set;
 pub mod schedule;
+mod shared_series;
 mod stale_series;
 pub mod status;
 pub mod stored_rules;
 pub mod unit_test;
 mod yaml;
 
-pub use backend::{RuleBackend, RuleFailure, RuleOptions, RuleQuery};
+pub use backend::{RuleAnswer, RuleBackend, RuleFailure, RuleOptions, RuleQuery};
 pub use partial_response::PartialStrategy;
 pub use rule::{Rule, RuleGroup};
 pub use rule_file::{RuleError, read_rule_file, read_rules};

@@ -18,9 +18,12 @@ const INLINE_SERIES_MAX: usize = 1_000;
 pub(crate) const SAME_LABELS: &str =
     "vector contains metrics with the same labelset after applying rule labels";
 
-/// The samples that `rule` records.
-pub(crate) async fn evaluate(e: Evaluation<'_>, rule: &Arc<Rule>) -> Result<Vec<VectorSample>, RuleFailure> {
-    let result = e.query(rule).await?;
+/// The samples that `rule` records for the result of its query.
+pub(crate) async fn evaluate(
+    e: Evaluation<'_>,
+    rule: &Arc<Rule>,
+    result: Vec<VectorSample>,
+) -> Result<Vec<VectorSample>, RuleFailure> {
     let (series, limit) = (result.len(), e.loaded.group.limit);
     if limit > 0 && series as u64 > limit {
         return Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {series} series")));

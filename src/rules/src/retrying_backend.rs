@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use koios_model::Clock;
 use koios_promql::VectorSample;
 
-use crate::backend::{RuleBackend, RuleFailure, RuleQuery};
+use crate::backend::{RuleAnswer, RuleBackend, RuleFailure, RuleQuery};
+use crate::partial_response::PartialStrategy;
 
 /// Twice the time for which answers can be incomplete after a node died, nanoseconds.
 const WAIT_NS: u64 = 20_000_000_000;
@@ -18,7 +19,7 @@ const RETRY: Duration = Duration::from_millis(500);
 pub(crate) struct RetryingBackend<'a> {
     inner: &'a dyn RuleBackend,
     clock: &'a dyn Clock,
-    accepts_partial: bool,
+    partial: PartialStrategy,
     /// End of the wait, from the first failure. All rules share it.
     deadline_ns: OnceLock<u64>,
     gave_up: AtomicBool,
@@ -29,11 +30,11 @@ impl<'a> RetryingBackend<'a> {
     pub(crate) fn new(
         inner: &'a dyn RuleBackend,
         clock: &'a dyn Clock,
-        accepts_partial: bool,
+        partial: PartialStrategy,
         waits: bool,
     ) -> Self {
         let deadline_ns = if waits { OnceLock::new() } else { OnceLock::from(0) };
-        Self { inner, clock, accepts_partial, deadline_ns, gave_up: AtomicBool::new(false) }
+        Self { inner, clock, partial, deadline_ns, gave_up: AtomicBool::new(false) }
     }
 
     /// Whether something was still unavailable at the end of the wait.
@@ -41,20 +42,26 @@ impl<'a> RetryingBackend<'a> {
         self.gave_up.load(Ordering::Relaxed)
     }
 
-    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuleFailure>
+    /// Repeats `attempt` until it gives a result that `is_whole`, or the wait is over.
+    async fn retry<T, F>(
+        &self,
+        attempt: impl Fn() -> F,
+        is_whole: impl Fn(&T) -> bool,
+    ) -> Result<T, RuleFailure>
     where
         F: Future<Output = Result<T, RuleFailure>>,
     {
         loop {
-            let why = match attempt().await {
-                Err(why @ RuleFailure::Unavailable(_)) => why,
-                result => return result,
-            };
+            let result = attempt().await;
+            if result.as_ref().map_or_else(|why| matches!(why, RuleFailure::Invalid(_)), &is_whole) {
+                return result;
+            }
             let now_ns = self.clock.mono_ns();
             if now_ns >= *self.deadline_ns.get_or_init(|| now_ns + WAIT_NS) {
                 self.gave_up.store(true, Ordering::Relaxed);
-                return Err(why);
+                return result;
             }
+            drop(result);
             tokio::time::sleep(RETRY).await;
         }
     }
@@ -62,17 +69,14 @@ impl<'a> RetryingBackend<'a> {
 
 #[async_trait]
 impl RuleBackend for RetryingBackend<'_> {
-    async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
-        match self.retry(|| self.inner.query(query)).await {
-            Err(RuleFailure::Unavailable(_)) if self.accepts_partial && !query.partial => {
-                self.inner.query(RuleQuery { partial: true, ..query }).await
-            }
-            result => result,
-        }
+    async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
+        let takes_any = query.partial == PartialStrategy::Warn;
+        let query = if takes_any { query } else { RuleQuery { partial: self.partial, ..query } };
+        self.retry(|| self.inner.query(query), |answer| takes_any || answer.warning.is_none()).await
     }
 
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
-        self.retry(|| self.inner.write(samples)).await
+        self.retry(|| self.inner.write(samples), |()| true).await
     }
 
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {

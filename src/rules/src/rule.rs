@@ -8,6 +8,8 @@ use koios_model::format::go_quote;
 use koios_model::{Labels, Matcher};
 use koios_template::Template;
 
+use crate::partial_response::PartialStrategy;
+
 /// The metric that has one series for each pending or firing alert.
 pub const ALERTS: &str = "ALERTS";
 /// The metric that says since when an alert is active, in Unix seconds.
@@ -28,8 +30,8 @@ pub struct RuleGroup {
     pub offset_ms: Option<i64>,
     /// Maximum number of series or alerts per rule. 0 means no limit.
     pub limit: u64,
-    /// Thanos' `partial_response_strategy` is `warn`.
-    pub accepts_partial: bool,
+    /// Thanos' `partial_response_strategy`.
+    pub partial: PartialStrategy,
     /// The rules in evaluation order.
     pub rules: Vec<Arc<Rule>>,
 }

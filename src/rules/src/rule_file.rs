@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
 
+use crate::partial_response::PartialStrategy;
 use crate::rule::{Rule, RuleGroup};
 use crate::rule_set::RuleText;
 use crate::yaml::{YamlDuration, from_yaml, or_default, texts};
@@ -117,12 +118,17 @@ fn check_groups(file: &str, raw: Vec<RawGroup>) -> Result<Vec<RuleGroup>, String
                 "line {line}: groupname: {name:?} is repeated in the same file. Rename one group"
             ));
         }
-        let strategy = g.partial_response_strategy.unwrap_or_default().to_lowercase();
-        if !["", "abort", "warn"].contains(&strategy.as_str()) {
-            errors.push(format!(
-                "line {line}: group {name:?}: partial_response_strategy must be abort or warn"
-            ));
-        }
+        let partial = match g.partial_response_strategy.unwrap_or_default().to_lowercase().as_str() {
+            "" => PartialStrategy::CompletePresent,
+            "abort" => PartialStrategy::Abort,
+            "warn" => PartialStrategy::Warn,
+            _ => {
+                errors.push(format!(
+                    "line {line}: group {name:?}: partial_response_strategy must be abort or warn"
+                ));
+                PartialStrategy::default()
+            }
+        };
         let mut rules = Vec::new();
         for raw in g.rules {
             let line = raw.expr.referenced.line();
@@ -137,7 +143,7 @@ fn check_groups(file: &str, raw: Vec<RawGroup>) -> Result<Vec<RuleGroup>, String
             interval_ms: g.interval.map(|i| i.0).filter(|ms| *ms > 0),
             offset_ms: g.query_offset.map(|o| o.0),
             limit: g.limit,
-            accepts_partial: strategy == "warn",
+            partial,
             rules,
         });
     }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use xxhash_rust::xxh64::xxh64;
 
+use crate::partial_response::PartialStrategy;
 use crate::rule::RuleGroup;
 use crate::rule_file::{RuleError, read_rules};
 
@@ -61,8 +62,11 @@ pub struct GroupDefaults {
 pub struct LoadedGroup {
     /// The group as written.
     pub group: Arc<RuleGroup>,
-    /// The same for this group on all nodes.
+    /// Its identity: a hash of its source, the whole name of its file and its own name.
     pub key: u64,
+    /// Its number in messages between nodes, and its identity in earlier versions: the same without the directory,
+    /// and with the position among the groups that this makes equal. It may change with each load.
+    pub short_key: u64,
     /// Changes with everything that changes its results.
     pub digest: u64,
     /// Time of the last change of its file, Unix milliseconds.
@@ -78,13 +82,13 @@ impl LoadedGroup {
     pub fn new(group: Arc<RuleGroup>, defaults: GroupDefaults) -> Self {
         let interval_ms = group.interval_ms.unwrap_or(defaults.interval_ms).max(1);
         let offset_ms = group.offset_ms.unwrap_or(defaults.offset_ms);
-        let head = json!([interval_ms, offset_ms, group.limit, group.accepts_partial]);
+        let head = json!([interval_ms, offset_ms, group.limit, group.partial == PartialStrategy::Warn]);
         let rules = group
             .rules
             .iter()
             .map(|r| json!([r.alert, r.name, r.expr, r.labels, r.annotations, r.for_ms, r.keep_firing_ms]));
         let digest = rules.chain([head]).fold(0, |seed, part| xxh64(part.to_string().as_bytes(), seed));
-        Self { group, key: 0, digest, modified_ms: 0, interval_ms, offset_ms }
+        Self { group, key: 0, short_key: 0, digest, modified_ms: 0, interval_ms, offset_ms }
     }
 
     /// Of two versions of a group, the greater one is evaluated.
@@ -136,8 +140,7 @@ impl RuleSet {
         self.files.values().map(|(text, _)| text.clone()).collect()
     }
 
-    /// All groups. Their keys come from `source`, the name of the file and the name of the group. The directory is left
-    /// out, because nodes may keep the same files in different places.
+    /// All groups, with the keys that they have in this `source`.
     pub fn groups(&self, source: &str, defaults: GroupDefaults) -> Vec<Arc<LoadedGroup>> {
         let (mut all, mut repeats) = (Vec::new(), BTreeMap::new());
         for (text, groups) in self.files.values() {
@@ -149,10 +152,10 @@ impl RuleSet {
             for group in groups {
                 let name = format!("{source}\n{file_name}\n{}", group.name);
                 let repeat = *repeats.entry(name.clone()).and_modify(|n| *n += 1).or_insert(0);
-                let (key, modified_ms) = (xxh64(name.as_bytes(), repeat), text.modified_ms);
                 all.push(Arc::new(LoadedGroup {
-                    key,
-                    modified_ms,
+                    key: xxh64(format!("{source}\n{}\n{}", text.file, group.name).as_bytes(), 0),
+                    short_key: xxh64(name.as_bytes(), repeat),
+                    modified_ms: text.modified_ms,
                     ..LoadedGroup::new(group.clone(), defaults)
                 }));
             }

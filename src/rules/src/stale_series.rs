@@ -21,7 +21,7 @@ pub(crate) async fn mark_ended(
     }
     for (name, ended) in by_name {
         let expr = format!("last_over_time({}[{}ms])", metric_selector(name), (now_ms - ended_ms).max(1));
-        let continued = backend.query(RuleQuery::whole(&expr, now_ms)).await?;
+        let continued = backend.query(RuleQuery::whole(&expr, now_ms)).await?.samples;
         let continued: HashSet<&Labels> = continued.iter().map(|s| &s.labels).collect();
         let markers: Vec<_> =
             ended.difference(&continued).map(|labels| stale_marker(labels, ended_ms)).collect();

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::alert_state::Alert;
 use crate::assignment::Progress;
 use crate::backend::RuleFailure;
+use crate::partial_response::PartialStrategy;
 use crate::rule::Rule;
 use crate::rule_set::LoadedGroup;
 
@@ -24,6 +25,8 @@ pub struct RuleOutcome {
     pub samples: usize,
     /// Why it failed.
     pub error: Option<RuleFailure>,
+    /// What may have been missing in its data.
+    pub warning: Option<String>,
 }
 
 /// The state of a rule.
@@ -93,7 +96,7 @@ impl GroupStatus {
             "limit": group.limit, "evaluationTime": self.seconds, "lastEvaluation": time(self.started_ms),
         });
         json["rules"] = rules.collect();
-        if group.accepts_partial {
+        if group.partial == PartialStrategy::Warn {
             json["partialResponseStrategy"] = "WARN".into();
         }
         json
@@ -112,6 +115,9 @@ fn rule_json(rule: &Rule, status: &RuleStatus, with_alerts: bool) -> Value {
     });
     if let Some(why) = outcome.and_then(|o| o.error.as_ref()) {
         json["lastError"] = why.to_string().into();
+    }
+    if let Some(warning) = outcome.and_then(|o| o.warning.as_deref()) {
+        json["lastWarning"] = warning.into();
     }
     if rule.alert || !rule.labels.is_empty() {
         json["labels"] = json!(rule.labels);

@@ -69,6 +69,7 @@ export type Rule = {
   query: string;
   health: string;
   lastError?: string;
+  lastWarning?: string;
   lastEvaluation: string;
   evaluationTime: number;
   labels?: Labels;

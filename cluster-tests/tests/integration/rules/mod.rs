@@ -4,6 +4,7 @@ mod api;
 mod bad_input;
 mod beside_prometheus;
 mod failover;
+mod health;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -21,7 +21,11 @@ const PAGE_ITEMS: usize = 2_000;
 
 #[derive(Serialize, Deserialize)]
 struct ReportedGroup {
-    key: u64,
+    #[serde(rename = "key")]
+    short_key: u64,
+    /// Earlier versions have none.
+    #[serde(default, rename = "id")]
+    key: Option<u64>,
     /// While a group moves, two nodes report it. The later evaluation counts, then the owner.
     rank: (Option<i64>, bool),
     json: Value,
@@ -58,7 +62,8 @@ impl NodeRules {
             items += status.rules.iter().map(|r| 1 + r.alerts.len()).sum::<usize>();
             let rank = (status.started_ms, group.stopped_ns.is_none());
             page.groups.push(ReportedGroup {
-                key: *key,
+                short_key: assigned.loaded.short_key,
+                key: Some(*key),
                 rank,
                 json: group_json(&status, detail, assigned.owner.as_ref()),
             });
@@ -100,11 +105,18 @@ impl RuleApi for NodeRules {
             .members
             .values()
             .filter(|m| m.name == view.me || (m.can_answer() && m.record.roles.has("rules")));
+        let assigned = self.assigned.load_full();
+        let by_short_key: BTreeMap<_, _> = assigned.values().map(|a| (a.loaded.short_key, a)).collect();
         let asks = nodes.map(|node| async move { (&node.name, self.status_of(node, detail).await) });
         for (node, status) in futures::future::join_all(Vec::from_iter(asks)).await {
             match status {
                 Ok(page) => {
-                    reported.extend(page.groups);
+                    reported.extend(page.groups.into_iter().map(|g| {
+                        let own = by_short_key
+                            .get(&g.short_key)
+                            .filter(|a| g.key.is_none() || a.by_short_key.contains(node));
+                        (own.map(|a| a.loaded.key).or(g.key).unwrap_or(g.short_key), g)
+                    }));
                     found
                         .load_errors
                         .extend(page.errors.iter().map(|error| json!({ "node": node, "error": error })));
@@ -114,9 +126,9 @@ impl RuleApi for NodeRules {
                 Err(why) => found.warnings.push(format!("no rules from node {node}: {why}")),
             }
         }
-        reported.sort_by_key(|group| group.rank);
-        let mut groups: BTreeMap<u64, Value> = reported.into_iter().map(|g| (g.key, g.json)).collect();
-        for (key, a) in self.assigned.load().iter() {
+        reported.sort_by_key(|(_, group)| group.rank);
+        let mut groups: BTreeMap<u64, Value> = reported.into_iter().map(|(key, g)| (key, g.json)).collect();
+        for (key, a) in assigned.iter() {
             groups
                 .entry(*key)
                 .or_insert_with(|| group_json(&GroupStatus::new(a.loaded.clone()), detail, a.owner.as_ref()));

@@ -8,28 +8,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_actors::rules::RunGroups;
-use koios_cluster::{Member, Problem};
-use koios_rules::assignment::{GroupVersions, Progress};
+use koios_cluster::Member;
+use koios_rules::assignment::{GroupsReport, Progress};
 use koios_rules::stored_rules::StoredRules;
-use koios_rules::{RuleFailure, RuleGroup};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::NodeRules;
 
 /// `rule_groups {"have": revision}`.
 pub const REPORT: &str = "rule_groups";
+/// The field of the report with the stored rules. It comes with the list of groups.
+const STORED: &str = "stored";
 const INTERVAL: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
-
-#[derive(Serialize, Deserialize)]
-struct GroupsReport {
-    revision: u64,
-    versions: Option<GroupVersions>,
-    stored: Option<StoredRules>,
-    progress: BTreeMap<u64, Progress>,
-}
 
 impl NodeRules {
     pub(super) async fn exchange_forever(self: Arc<Self>) {
@@ -50,17 +43,17 @@ impl NodeRules {
         let peers = view.members.values().filter(|m| takes_part && m.name != view.me && m.can_answer());
         let asks = peers.map(|peer| {
             let ask = json!({ "have": cluster.revision_of(peer) });
-            async move { (peer, self.ask::<GroupsReport>(peer, (REPORT, ask), PATIENCE).await) }
+            async move { (peer, self.ask::<Value>(peer, (REPORT, ask), PATIENCE).await) }
         });
         for (peer, report) in futures::future::join_all(Vec::from_iter(asks)).await {
-            let Ok(report) = report else { continue };
-            if let Some(stored) = report.stored.filter(|_| self.admin)
-                && let Err(why) = self.merge_stored(stored).await
+            let Ok(answer) = report else { continue };
+            let Ok(report) = GroupsReport::deserialize(&answer) else { continue };
+            if let Some(stored) = StoredRules::deserialize(&answer[STORED]).ok().filter(|_| self.admin)
+                && let Err(why) = self.stored.merge(stored, false).await
             {
-                tracing::warn!(node = peer.name, err = why, "cannot save the stored rules of a peer");
+                tracing::warn!(node = peer.name, err = why, "cannot take the stored rules of a peer");
             }
-            cluster.record_answer(peer, report.revision, report.versions, clock.mono_ns());
-            cluster.record_progress(report.progress, clock.now_ms());
+            cluster.record_answer(peer, report, clock.mono_ns());
         }
         cluster.record_progress(self.progress(), clock.now_ms());
         let assigned = cluster.assign(&self.sources.known().groups, &view, (clock.now_ms(), clock.mono_ns()));
@@ -92,41 +85,8 @@ impl NodeRules {
             progress.extend(self.assigned.load().iter().filter_map(|(key, a)| Some((*key, a.progress?))));
         }
         progress.extend(self.progress());
-        let versions = is_new.then(|| known.groups.iter().map(|g| (g.key, g.version())).collect());
-        let stored = is_new.then(|| StoredRules::clone(&self.stored.current()));
-        serde_json::to_string(&GroupsReport { revision: known.revision, versions, stored, progress }).ok()
-    }
-
-    /// Tells `/cluster` what keeps rules from being evaluated as they are written.
-    fn publish_problems(&self, is_ready: bool) {
-        let set = |subject, cause: Option<String>, advice: &str| {
-            let problem = cause.map(|cause| Problem { is_failing: false, cause, advice: advice.to_owned() });
-            self.components.queries.problems.set(subject, problem);
-        };
-        let named =
-            |group: &RuleGroup, what: &str| format!("rule group {:?} of {} {what}", group.name, group.file);
-        let invalid =
-            self.sources.known().errors.first().map(|e| format!("rule file {} cannot be loaded", e.file));
-        set("rule files", invalid, "see the rules page, correct the file and reload");
-        let assigned = self.assigned.load();
-        let unowned = assigned.values().find(|a| is_ready && a.owner.is_none());
-        set(
-            "rule owners",
-            unowned.map(|a| named(&a.loaded.group, "is not evaluated")),
-            "give the file to a node with the role rules",
-        );
-        let outdated = assigned.values().find(|a| a.is_outdated);
-        let what = "differs between nodes, and the version of another node is evaluated";
-        set(
-            "rule versions",
-            outdated.map(|a| named(&a.loaded.group, what)),
-            "give all nodes the same file and reload them",
-        );
-        let unavailable = self.running.load().values().filter(|g| g.stopped_ns.is_none()).find_map(|g| {
-            let status = g.status.borrow();
-            let fails = status.outcomes().any(|o| matches!(o.error, Some(RuleFailure::Unavailable(_))));
-            fails.then(|| named(&status.loaded.group, "cannot read or write all its data"))
-        });
-        set("rule data", unavailable, "the rules page says what is missing");
+        let mut report = json!(GroupsReport::new(known.revision, &known.groups, &progress, is_new));
+        report[STORED] = json!(is_new.then(|| self.stored.current()).as_deref());
+        Some(report.to_string())
     }
 }

@@ -1,7 +1,8 @@
 //! Rules on this node.
 //!
 //! `sources` has the groups that the node knows. `exchange` learns those of the peers and decides which ones it
-//! evaluates. `query` and `host` connect them to storage and Alertmanagers. `api`, `stored` and `backfill` answer HTTP
+//! evaluates. `query` and `host` connect them to storage and Alertmanagers, and `problems` tells `/cluster` what
+//! fails. `api`, `stored` and `backfill` answer HTTP
 //! requests; `file_commands` and `backfill_command` are subcommands.
 
 mod api;
@@ -11,6 +12,7 @@ pub mod backfill_command;
 mod exchange;
 pub mod file_commands;
 mod host;
+mod problems;
 mod query;
 pub mod sources;
 mod stored;
@@ -20,6 +22,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use koios_actors::actix_ext::{Mailbox, Supervisor};
+use koios_actors::blocks::bucket_mirror::BucketMirror;
 use koios_actors::rules::{RuleManager, RuleMetrics, RunningGroups, manager};
 use koios_cluster::Gossip;
 use koios_config::Config;
@@ -37,6 +40,7 @@ use crate::components::NodeComponents;
 use crate::configuration::NodeConfiguration;
 use crate::settings::Settings;
 use sources::RuleSources;
+pub use stored::STORED_FILE;
 
 /// The reports that `NodeRules::report` answers.
 pub const REPORTS: [&str; 2] = [exchange::REPORT, api::REPORT];
@@ -50,6 +54,8 @@ pub struct NodeRules {
     configuration: Arc<NodeConfiguration>,
     options: Arc<RuleOptions>,
     stored: Arc<stored::RuleStore>,
+    /// The stored rules in a shared bucket.
+    mirror: Option<Arc<BucketMirror>>,
     /// Whether the admin API is enabled, and with it changes of stored rules.
     admin: bool,
     manager: Mailbox<RuleManager>,
@@ -91,8 +97,11 @@ impl NodeRules {
             });
         runtime.register_actor(&manager, supervisor);
         let sources = RuleSources::new(settings, runtime.clock.clone(), registry);
+        let stored =
+            stored::RuleStore::open(&settings.args.storage_path, sources.clone(), runtime.clock.clone());
         let rules = Arc::new(Self {
-            stored: stored::RuleStore::open(&settings.args.storage_path, sources.clone()),
+            mirror: (!settings.own_bucket).then(|| stored.start_mirror(components)),
+            stored,
             sources,
             components: components.clone(),
             gossip: gossip.clone(),

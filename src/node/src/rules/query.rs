@@ -10,7 +10,7 @@ use koios_promql::{SampleValue, VectorSample};
 use koios_query::{QueryError, QueryOptions, QueryRequest};
 use koios_remote::{PushBatch, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend};
 use koios_rules::backend::to_vector;
-use koios_rules::{RuleBackend, RuleFailure, RuleGroup, RuleQuery};
+use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 
@@ -62,7 +62,7 @@ pub fn to_request(query: RuleQuery<'_>) -> QueryRequest {
         step_ms: 0,
         lookback_ms: query.lookback_ms,
         timeout_ms: None,
-        partial: Some(query.partial),
+        partial: Some(query.partial != PartialStrategy::Abort),
         terms: QueryOptions::default(),
     }
 }
@@ -95,11 +95,23 @@ fn to_batch(samples: &[VectorSample], tenant: Option<&str>) -> PushBatch {
 
 #[async_trait]
 impl RuleBackend for RuleStorage {
-    async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
+    async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let mut request = to_request(query);
         request.terms.tenants = self.tenant();
-        let answer = self.frontend.rule_query(request, &self.group.0, &self.group.1).await;
-        to_vector(answer.map_err(to_failure)?.output.value)
+        let prepared = self.frontend.querier().prepare(request).map_err(to_failure)?;
+        let answer =
+            self.frontend.rule_query(&prepared, &self.group.0, &self.group.1).await.map_err(to_failure)?;
+        let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
+        let newest_gap = answer.gaps.into_iter().max_by_key(|gap| gap.until);
+        match newest_gap {
+            Some(gap) if !query.partial.evaluates(gap.until, read_ms.unwrap_or(i64::MAX).min(query.t_ms)) => {
+                Err(to_failure(QueryError::Incomplete(vec![gap])))
+            }
+            gap => Ok(RuleAnswer {
+                samples: to_vector(answer.output.value)?,
+                warning: gap.map(|g| g.to_warning()),
+            }),
+        }
     }
 
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {

@@ -3,6 +3,7 @@
 //! The functions that load block while they parse. Readers get a published list and never wait.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -38,6 +39,7 @@ pub struct RuleSources {
     defaults: Mutex<GroupDefaults>,
     sets: Mutex<BTreeMap<&'static str, RuleSet>>,
     known: ArcSwap<KnownRules>,
+    unmatched: Mutex<Option<PathBuf>>,
     invalid: Gauge,
 }
 
@@ -55,6 +57,7 @@ impl RuleSources {
             defaults: defaults(&settings.args.rules, &settings.config).into(),
             sets: Mutex::default(),
             known: ArcSwap::default(),
+            unmatched: Mutex::default(),
             invalid: registry
                 .gauge("koios_rule_files_invalid", "Number of rule files that could not be loaded."),
         })
@@ -70,15 +73,27 @@ impl RuleSources {
     pub(super) fn load_files(&self, config: &Config, followed: Vec<RuleText>) -> Vec<RuleText> {
         *self.defaults.lock() = defaults(&self.args, config);
         let configured = if config.file.is_some() { &config.rule_files[..] } else { &[] };
-        let mut paths = BTreeSet::from_iter(expand_globs(&[configured, &self.args.rule_files].concat()));
-        // No error, as in Prometheus: charts name files that exist only when they have rules.
-        for missing in paths.extract_if(.., |path| path.try_exists().is_ok_and(|exists| !exists)) {
-            tracing::warn!(file = %missing.display(), "there is no such rule file");
+        let (mut paths, mut unmatched) = (BTreeSet::new(), None);
+        for pattern in configured.iter().chain(&self.args.rule_files) {
+            let mut found = expand_globs(std::slice::from_ref(pattern));
+            // Directories match patterns too, such as `..data` in a mounted ConfigMap.
+            found.retain(|path| path.try_exists().unwrap_or(true) && !path.is_dir());
+            if found.is_empty() {
+                // No error, as in Prometheus: charts name files that exist only when they have rules.
+                tracing::warn!(file = %pattern.display(), "there is no such rule file");
+                unmatched.get_or_insert_with(|| pattern.clone());
+            }
+            paths.extend(found);
         }
-        // Directories match patterns too, such as `..data` in a mounted ConfigMap.
-        let read = paths.iter().filter(|path| !path.is_dir()).map(|path| RuleText::read(path));
+        *self.unmatched.lock() = unmatched;
+        let read = paths.iter().map(|path| RuleText::read(path));
         self.load(FILES, followed.into_iter().map(Ok).chain(read));
         self.sets.lock()[FILES].texts()
+    }
+
+    /// The first path or pattern for which the last load found no file.
+    pub(super) fn unmatched(&self) -> Option<PathBuf> {
+        self.unmatched.lock().clone()
     }
 
     /// Why rule files were refused at the last load.

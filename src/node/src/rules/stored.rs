@@ -1,4 +1,4 @@
-//! Keeps the rules that came through the API in `cluster/rules.json`, and sends changes to the peers.
+//! Keeps the rules that came through the API in `cluster/rules.json` and in a shared bucket, and sends changes to the peers.
 //!
 //! A change is acknowledged when a second node has it, if there is one. Nodes that miss it get it by `exchange`.
 
@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use async_trait::async_trait;
+use koios_actors::blocks::bucket_mirror::{BucketMirror, MirroredContent};
 use koios_cluster::identity::replace_file;
+use koios_model::Clock;
 use koios_query::coordinator::peer_client::CallError;
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
@@ -17,7 +20,10 @@ use serde_json::{Value, json};
 
 use super::NodeRules;
 use super::sources::RuleSources;
+use crate::components::NodeComponents;
 
+/// Name of the file, and of the object in the bucket.
+pub const STORED_FILE: &str = "rules.json";
 /// The key of the action by which a node sends a change.
 const ACTION: &str = "stored_rules";
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -28,12 +34,13 @@ pub struct RuleStore {
     path: Mutex<PathBuf>,
     rules: ArcSwap<StoredRules>,
     sources: Arc<RuleSources>,
+    clock: Arc<dyn Clock>,
 }
 
 impl RuleStore {
     /// Reads the file. A damaged one is kept under another name, and the rules come back from the peers.
-    pub fn open(storage: &Path, sources: Arc<RuleSources>) -> Arc<Self> {
-        let (path, mut error) = (storage.join("cluster").join("rules.json"), None);
+    pub fn open(storage: &Path, sources: Arc<RuleSources>, clock: Arc<dyn Clock>) -> Arc<Self> {
+        let (path, mut error) = (storage.join("cluster").join(STORED_FILE), None);
         let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<StoredRules>(&text)?));
         if let Some(why) = read.as_ref().err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
             let _ = std::fs::copy(&path, path.with_extension("damaged"));
@@ -42,41 +49,78 @@ impl RuleStore {
         }
         let rules = read.unwrap_or_default();
         sources.set_stored(rules.texts().into_iter().map(Ok).chain(error));
-        Arc::new(Self { path: path.into(), rules: ArcSwap::from_pointee(rules), sources })
+        Arc::new(Self { path: path.into(), rules: ArcSwap::from_pointee(rules), sources, clock })
+    }
+
+    /// Keeps the rules in the shared bucket, and takes those that are there.
+    pub(super) fn start_mirror(self: &Arc<Self>, components: &NodeComponents) -> Arc<BucketMirror> {
+        let (bucket, content) = (components.blocks.bucket.clone(), Arc::new(MirroredRules(self.clone())));
+        let mirror = BucketMirror::new(bucket, STORED_FILE, content, self.clock.clone());
+        components.runtime.net.spawn(mirror.clone().run());
+        mirror
     }
 
     pub fn current(&self) -> Arc<StoredRules> {
         self.rules.load_full()
     }
 
-    fn merge(&self, other: StoredRules, now_ms: i64) -> Result<(), String> {
-        let path = self.path.lock();
-        let mut merged = StoredRules::clone(&self.current());
-        merged.merge(other, now_ms);
-        if merged != *self.current() {
-            replace_file(&path, &merged.to_json()).map_err(|e| e.to_string())?;
-            self.rules.store(Arc::new(merged));
-            self.sources.set_stored(self.current().texts().into_iter().map(Ok));
-        }
-        Ok(())
+    /// Takes what is newer in `other`. A change that this node is to acknowledge `must_save`; others are used also if
+    /// the disk is full, and come again after a restart.
+    pub(super) async fn merge(self: &Arc<Self>, other: StoredRules, must_save: bool) -> Result<(), String> {
+        let store = self.clone();
+        let merge = move || {
+            let (path, mut merged) = (store.path.lock(), StoredRules::clone(&store.current()));
+            merged.merge(other, store.clock.now_ms());
+            if merged != *store.current() {
+                match replace_file(&path, &merged.to_json()) {
+                    Err(e) if must_save => return Err(e.to_string()),
+                    Err(e) => tracing::warn!(err = %e, "cannot save the stored rules; they are evaluated"),
+                    Ok(()) => {}
+                }
+                store.rules.store(Arc::new(merged));
+                store.sources.set_stored(store.current().texts().into_iter().map(Ok));
+            }
+            Ok(())
+        };
+        tokio::task::spawn_blocking(merge).await.map_err(|e| e.to_string())?
+    }
+}
+
+/// The stored rules as an object of the bucket.
+struct MirroredRules(Arc<RuleStore>);
+
+#[async_trait]
+impl MirroredContent for MirroredRules {
+    fn revision(&self) -> u64 {
+        self.0.sources.known().revision
+    }
+
+    async fn merge(&self, object: &[u8]) -> Result<bool, String> {
+        let mirrored: StoredRules = serde_json::from_slice(object).unwrap_or_default();
+        self.0.merge(mirrored.clone(), false).await?;
+        Ok(mirrored == *self.0.current())
+    }
+
+    fn encode(&self) -> Option<String> {
+        let rules = self.0.current();
+        (*rules != StoredRules::default()).then(|| rules.to_json())
     }
 }
 
 impl NodeRules {
-    pub(super) async fn merge_stored(&self, other: StoredRules) -> Result<(), String> {
-        let (store, now_ms) = (self.stored.clone(), self.components.runtime.clock.now_ms());
-        tokio::task::spawn_blocking(move || store.merge(other, now_ms)).await.map_err(|e| e.to_string())?
-    }
-
     /// Stores a change here and on the peers.
     pub(super) async fn store(&self, change: StoredRules) -> Result<(), String> {
         let body = json!({ ACTION: change }).to_string();
-        self.merge_stored(change).await?;
+        self.stored.merge(change, true).await?;
         let (view, clients) = (self.gossip.view(), &self.querier.coordinator().peers);
         let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
         let sends = peers.map(|peer| clients.run_admin_action(peer, body.as_str(), PATIENCE));
         let results: Vec<Result<(), CallError>> = futures::future::join_all(Vec::from_iter(sends)).await;
         self.exchange().await;
+        if let Some(mirror) = &self.mirror {
+            // A failure is made up for in the background.
+            let _ = mirror.sync(PATIENCE).await;
+        }
         match results.first() {
             Some(Err(e)) if results.iter().all(Result::is_err) => Err(format!(
                 "only {} has the change: {}. It is safe to repeat the request",
@@ -91,7 +135,7 @@ impl NodeRules {
     pub async fn act(&self, action: &Value) -> Option<Result<(), String>> {
         Some(match StoredRules::deserialize(action.get(ACTION)?) {
             _ if !self.admin => Err("other nodes need --web.enable-admin-api too".to_owned()),
-            Ok(change) => self.merge_stored(change).await,
+            Ok(change) => self.stored.merge(change, true).await,
             Err(e) => Err(e.to_string()),
         })
     }

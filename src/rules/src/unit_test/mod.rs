@@ -137,8 +137,9 @@ fn run_test(
     store.until_ms = start + last;
     for e in &test.promql_expr_test {
         let got = block_on(store.query(RuleQuery::whole(&e.expr, start + e.eval_time.0)));
-        let compared =
-            got.map_err(|e| format!("  {e}")).and_then(|got| compare::samples(&e.exp_samples, got, fuzzy));
+        let compared = got
+            .map_err(|e| format!("  {e}"))
+            .and_then(|got| compare::samples(&e.exp_samples, got.samples, fuzzy));
         outcomes.push(
             compared
                 .map_err(|why| format!("expr {:?} at {}:\n{why}", e.expr, format_duration(e.eval_time.0))),

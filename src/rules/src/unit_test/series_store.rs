@@ -14,7 +14,7 @@ use koios_promql::{
 };
 use parking_lot::Mutex;
 
-use crate::backend::{RuleBackend, RuleFailure, RuleQuery, to_vector};
+use crate::backend::{RuleAnswer, RuleBackend, RuleFailure, RuleQuery, to_vector};
 
 /// Series by their labels.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl SeriesStore {
 
 #[async_trait]
 impl RuleBackend for SeriesStore {
-    async fn query(&self, query: RuleQuery<'_>) -> Result<Vec<VectorSample>, RuleFailure> {
+    async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let invalid = |e: &dyn ToString| RuleFailure::Invalid(e.to_string());
         let mut params = QueryParams::instant(query.t_ms);
         params.default_subquery_step_ms = self.subquery_step_ms;
@@ -50,7 +50,8 @@ impl RuleBackend for SeriesStore {
         let expr = parse(query.expr).map_err(|e| invalid(&e))?;
         let plan = QueryPlan::new(&expr, &params).map_err(|e| invalid(&e))?;
         let inputs = plan.selects().iter().map(|s| self.select(s)).collect();
-        to_vector(plan.evaluate(inputs, &QueryControl::new()).map_err(|e| invalid(&e))?.value)
+        let samples = to_vector(plan.evaluate(inputs, &QueryControl::new()).map_err(|e| invalid(&e))?.value)?;
+        Ok(RuleAnswer { samples, warning: None })
     }
 
     /// A sample that is not newer than the last one of its series is ignored.

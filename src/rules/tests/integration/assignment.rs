@@ -1,28 +1,48 @@
 //! Owners of groups, as each node computes them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState};
-use koios_rules::assignment::ClusterGroups;
+use koios_rules::assignment::{ClusterGroups, GroupAssignment, GroupsReport, Progress};
 use koios_rules::rule_set::GroupDefaults;
 use koios_rules::{LoadedGroup, RuleSet, RuleText};
 
-fn groups(dir: &str, expr: &str, modified_ms: i64) -> Vec<Arc<LoadedGroup>> {
-    let list: String =
-        (0..300).map(|n| format!("- {{name: g{n}, rules: [{{record: r, expr: {expr}}}]}}\n")).collect();
+type Groups = Vec<Arc<LoadedGroup>>;
+
+/// A file `rules.yml` in each directory, with this expression in groups that have the same names in all files.
+fn groups(files: &[[&str; 2]], modified_ms: i64) -> Groups {
+    let text = |[dir, expr]: &[&str; 2]| {
+        let list: String =
+            (0..300).map(|n| format!("- {{name: g{n}, rules: [{{record: r, expr: {expr}}}]}}\n")).collect();
+        Ok(RuleText { file: format!("{dir}/rules.yml"), text: format!("groups:\n{list}"), modified_ms })
+    };
     let mut set = RuleSet::default();
-    set.load([Ok(RuleText {
-        file: format!("{dir}/rules.yml"),
-        text: format!("groups:\n{list}"),
-        modified_ms,
-    })]);
+    set.load(files.iter().map(text));
     set.groups("files", GroupDefaults { interval_ms: 1000, offset_ms: 0 })
 }
 
+/// The report of a node that has evaluated each group, with its key as the hash of the schedule.
+fn report(groups: &Groups) -> GroupsReport {
+    let progress =
+        BTreeMap::from_iter(groups.iter().map(|g| (g.key, Progress { t_ms: 0, schedule_hash: g.key })));
+    GroupsReport::new(1, groups, &progress, true)
+}
+
 /// The number of groups that each node takes, `now_ns` after all nodes have answered.
-fn owned(known: [Vec<Arc<LoadedGroup>>; 3], now_ns: u64) -> [usize; 3] {
+fn owned(known: [Groups; 3], now_ns: u64) -> [usize; 3] {
+    let reports = known.each_ref().map(report);
+    std::array::from_fn(|me| {
+        let is_own = |a: &GroupAssignment| a.owner.as_deref() == Some(NODES[me]);
+        assign(me, &known[me], &reports, now_ns).into_iter().filter(is_own).count()
+    })
+}
+
+const NODES: [&str; 3] = ["a", "b", "c"];
+
+fn assign(me: usize, own: &Groups, reports: &[GroupsReport; 3], now_ns: u64) -> Vec<GroupAssignment> {
     let address = ([127, 0, 0, 1], 1).into();
-    let nodes = ["a", "b", "c"].map(|name| {
+    let nodes = NODES.map(|name| {
         let record = NodeRecord { state: NodeState::Ready, ..NodeRecord::new("z", address, address) };
         Arc::new(Member {
             name: name.into(),
@@ -32,26 +52,48 @@ fn owned(known: [Vec<Arc<LoadedGroup>>; 3], now_ns: u64) -> [usize; 3] {
             record,
         })
     });
-    std::array::from_fn(|me| {
-        let members = nodes.iter().map(|m| (m.name.clone(), m.clone())).collect();
-        let view = ClusterView { me: nodes[me].name.clone(), members, ..ClusterView::default() };
-        let mut cluster = ClusterGroups::default();
-        for (node, groups) in nodes.iter().zip(&known) {
-            cluster.record_answer(node, 1, Some(groups.iter().map(|g| (g.key, g.version())).collect()), 0);
-        }
-        cluster
-            .assign(&known[me], &view, (0, now_ns))
-            .iter()
-            .filter(|a| a.owner.as_ref() == Some(&view.me))
-            .count()
-    })
+    let members = nodes.iter().map(|m| (m.name.clone(), m.clone())).collect();
+    let view = ClusterView { me: NODES[me].to_owned(), members, ..ClusterView::default() };
+    let mut cluster = ClusterGroups::default();
+    for (node, report) in nodes.iter().zip(reports).filter(|(node, _)| node.name != view.me) {
+        cluster.record_answer(node, report.clone(), 0);
+    }
+    cluster.assign(own, &view, (0, now_ns))
 }
 
 #[test]
 fn a_group_has_one_owner_among_the_nodes_with_its_newest_version() {
-    let same = || [groups("/a", "up", 1), groups("/b", "up", 2), groups("c", "up", 3)];
+    let same = || [groups(&[["/a", "up"]], 1), groups(&[["/b", "up"]], 2), groups(&[["/a", "up"]], 3)];
     let shares = owned(same(), 0);
     assert!(shares.iter().sum::<usize>() == 300 && shares.iter().all(|n| *n > 70), "{shares:?}");
-    assert_eq!(owned([groups("/a", "old", 1), groups("/a", "new", 2), Vec::new()], 0), [0, 300, 0]);
+    assert_eq!(owned([groups(&[["/a", "old"]], 1), groups(&[["/a", "new"]], 2), Vec::new()], 0), [0, 300, 0]);
     assert_eq!(owned(same(), 11_000_000_000), [300; 3], "a node that gets no answers relies on nobody");
+}
+
+#[test]
+fn files_with_one_name_in_several_directories_stay_apart() {
+    let (billing, mail, shop) = (["billing", "b"], ["mail", "m"], ["shop", "s"]);
+    assert_eq!(owned([groups(&[mail], 1), groups(&[shop], 2), Vec::new()], 0), [300, 300, 0]);
+    // Only the first node was reloaded so far.
+    let known = [groups(&[billing, mail, shop], 1), groups(&[mail, shop], 1), groups(&[mail, shop], 1)];
+    for a in assign(0, &known[0], &known.each_ref().map(report), 0) {
+        let is_new = a.loaded.group.file.starts_with("billing");
+        assert_eq!(a.progress.map(|p| p.schedule_hash), (!is_new).then_some(a.loaded.key));
+        assert!(!a.is_outdated);
+    }
+    assert_eq!(owned(known, 0).iter().sum::<usize>(), 900);
+}
+
+#[test]
+fn groups_are_shared_with_an_earlier_version_and_taken_over_from_it() {
+    let known = groups(&[["mail", "m"], ["shop", "s"]], 1);
+    let earlier = GroupsReport { short_keys: None, ..report(&known) };
+    let assigned = assign(0, &known, &[report(&known), earlier.clone(), earlier], 0);
+    assert!(assigned.iter().all(|a| a.progress.map(|p| p.schedule_hash) == Some(a.loaded.key)));
+    // That version ranks the nodes by the short key.
+    let as_earlier =
+        known.iter().map(|g| Arc::new(LoadedGroup { key: g.short_key, ..LoadedGroup::clone(g) }));
+    let as_earlier: Groups = as_earlier.collect();
+    let there = assign(1, &as_earlier, &[(); 3].map(|()| report(&as_earlier)), 0);
+    assert!(assigned.iter().zip(&there).all(|(a, b)| a.owner == b.owner));
 }

@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures::executor::block_on;
 use koios_model::ManualClock;
+use koios_promql::VectorSample;
 use koios_promql::promqltest::read_series;
 use koios_rules::group_runner::GroupRunner;
 use koios_rules::rule_set::GroupDefaults;
 use koios_rules::unit_test::series_store::SeriesStore;
-use koios_rules::{LoadedGroup, RuleOptions, read_rules};
+use koios_rules::{
+    LoadedGroup, PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleOptions, RuleQuery, read_rules,
+};
 use xxhash_rust::xxh64::xxh64;
 
 const MINUTE: i64 = 60_000;
@@ -94,6 +98,77 @@ fn a_node_that_was_cut_off_takes_the_state_of_the_other_side() {
     assert_eq!(
         Vec::from_iter(sent.iter().map(|a| (a.labels.value("i"), a.starts_at_ms))),
         [("1", START + 4 * MINUTE)]
+    );
+}
+
+/// A storage that lacks the present: it answers only queries that take any data, and takes no writes.
+struct WithoutPresent<'a>(&'a SeriesStore);
+
+#[async_trait]
+impl RuleBackend for WithoutPresent<'_> {
+    async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
+        if query.partial != PartialStrategy::Warn {
+            return Err(RuleFailure::Unavailable("two nodes are dead".to_owned()));
+        }
+        self.0.query(query).await
+    }
+
+    async fn write(&self, _: &[VectorSample]) -> Result<(), RuleFailure> {
+        Err(RuleFailure::Unavailable("no quorum".to_owned()))
+    }
+
+    async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
+        self.0.compute(job).await
+    }
+}
+
+#[test]
+fn firing_alerts_are_sent_for_an_hour_without_data_also_by_the_next_owner() {
+    for (strategy, moves, last_minute) in
+        [("''", false, Some(64)), ("''", true, Some(65)), ("abort", false, None)]
+    {
+        let store = store(&["7x20 0x99".into(), "1 1 0x99".into()]);
+        let rule = "{alert: A, expr: x > 0, annotations: {v: '{{ $value }}'}}";
+        let rules = format!("partial_response_strategy: {strategy}, rules: [{rule}]");
+        let (mut group, mut sent) = (runner(&rules), Vec::new());
+        for t in (0..=5).map(|minute| START + minute * MINUTE) {
+            assert!(block_on(group.evaluate(&store, t)));
+            group.notify(t, |_, _| {});
+        }
+        if moves {
+            group = runner(&rules);
+        }
+        // Alerts are due every second minute.
+        for (minute, t) in (6 + i64::from(moves)..80).map(|minute| (minute, START + minute * MINUTE)) {
+            assert!(!block_on(group.evaluate(&WithoutPresent(&store), t)));
+            group.notify(t, |_, alerts| {
+                let [alert] = &alerts[..] else { panic!("{alerts:?}") };
+                assert!(
+                    alert.annotations.value("v") == "7"
+                        && alert.starts_at_ms == START
+                        && alert.ends_at_ms > t
+                );
+                sent.push(minute);
+            });
+        }
+        assert_eq!(
+            (sent.last().copied(), sent.len()),
+            (last_minute, last_minute.map_or(0, |_| 30)),
+            "{strategy} {moves}"
+        );
+    }
+}
+
+#[test]
+fn the_second_value_for_one_series_is_an_error_of_its_rule() {
+    let rules = "rules: [{record: r, expr: vector(1)}, {record: r, expr: vector(1)}, {record: s, expr: r},
+        {record: r, expr: vector(2), labels: {i: other}}, {record: r, expr: s + 1}]";
+    let mut group = runner(rules);
+    block_on(group.evaluate(&store(&[]), START));
+    let errors = Vec::from_iter(group.errors().map(|(rule, why)| format!("{}: {why}", rule.expr)));
+    assert!(
+        errors.len() == 1 && errors[0].starts_with("s + 1: duplicate sample for timestamp"),
+        "{errors:?}"
     );
 }
 

@@ -62,6 +62,11 @@ export function RuleDefinition({ rule }: { rule: Rule }) {
           {rule.lastError}
         </Notice>
       )}
+      {rule.lastWarning && (
+        <Notice tone="warn" title="The last evaluation may have lacked data">
+          {rule.lastWarning}
+        </Notice>
+      )}
       <Properties
         of={{
           Expression: <Expr text={rule.query} />,

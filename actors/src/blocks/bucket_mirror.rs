@@ -1,0 +1,115 @@
+//! Keeps what users stored through the API, such as rules, as one object in a shared bucket.
+//!
+//! Every node has the whole content, and contents can be merged in any order. So each node reads the object, takes what
+//! it lacks, and writes the object if that lacks something. A write that another node overwrites, or that a clean-up of
+//! the bucket removes, is made again by the next synchronization.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use koios_model::Clock;
+use koios_objstore::{Bucket, ObjstoreError};
+
+/// Folder of the objects.
+const FOLDER: &str = "_koios/stored";
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two synchronizations while nothing changes on this node, nanoseconds.
+const SYNC_INTERVAL_NS: u64 = 30_000_000_000;
+/// The object is written this often, so that it stays younger than any clean-up by age. Nanoseconds.
+const REWRITE_INTERVAL_NS: u64 = 6 * 3_600_000_000_000;
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The content of the object on this node.
+#[async_trait]
+pub trait MirroredContent: Send + Sync {
+    /// Changes whenever the content does.
+    fn revision(&self) -> u64;
+
+    /// Takes what is new in the object, which is empty if there is none. Returns whether the object has everything that
+    /// this node has. A damaged object has nothing.
+    async fn merge(&self, object: &[u8]) -> Result<bool, String>;
+
+    /// The content as an object; `None` if there is nothing to keep.
+    fn encode(&self) -> Option<String>;
+}
+
+#[derive(Default)]
+struct MirrorState {
+    /// Revision of the content at the last synchronization, and its time in monotonic nanoseconds.
+    synced: Option<(u64, u64)>,
+    written_ns: Option<u64>,
+}
+
+/// One object; see the module documentation.
+pub struct BucketMirror {
+    bucket: Bucket,
+    key: String,
+    content: Arc<dyn MirroredContent>,
+    clock: Arc<dyn Clock>,
+    /// Locked for a whole synchronization.
+    state: tokio::sync::Mutex<MirrorState>,
+}
+
+impl BucketMirror {
+    /// The mirror for the object with this file name.
+    pub fn new(
+        bucket: Bucket,
+        name: &str,
+        content: Arc<dyn MirroredContent>,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
+        Arc::new(Self { bucket, key: format!("{FOLDER}/{name}"), content, clock, state: Default::default() })
+    }
+
+    /// Synchronizes after each change and at intervals, until the runtime ends.
+    pub async fn run(self: Arc<Self>) {
+        let mut was_failing = false;
+        loop {
+            let result = self.sync(SYNC_TIMEOUT).await;
+            if let Some(why) =
+                result.as_ref().err().filter(|_| !was_failing && self.bucket.check_writable().is_ok())
+            {
+                tracing::warn!(
+                    object = self.key,
+                    err = why,
+                    "cannot synchronize with the bucket, will retry"
+                );
+            }
+            was_failing = result.is_err();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Synchronizes now, unless that was done lately and the content is the same.
+    ///
+    /// # Errors
+    /// The error of the object store or of the content.
+    pub async fn sync(&self, timeout: Duration) -> Result<(), String> {
+        let synced = tokio::time::timeout(timeout, self.sync_if_due()).await;
+        synced.unwrap_or_else(|_| Err(format!("the object store did not respond within {timeout:?}")))
+    }
+
+    async fn sync_if_due(&self) -> Result<(), String> {
+        let mut state = self.state.lock().await;
+        let (revision, now_ns) = (self.content.revision(), self.clock.mono_ns());
+        if state.synced.is_some_and(|(known, at_ns)| known == revision && now_ns - at_ns < SYNC_INTERVAL_NS) {
+            return Ok(());
+        }
+        let object = match self.bucket.get(&self.key).await {
+            Err(ObjstoreError::NotFound(_)) => Default::default(),
+            read => read.map_err(|e| e.to_string())?,
+        };
+        let is_complete = self.content.merge(&object).await?;
+        let is_young = state.written_ns.is_some_and(|at_ns| now_ns - at_ns < REWRITE_INTERVAL_NS);
+        if !(is_complete && is_young)
+            && let Some(text) = self.content.encode()
+        {
+            self.bucket.check_writable().map_err(|e| e.to_string())?;
+            self.bucket.put(&self.key, text).await.map_err(|e| e.to_string())?;
+            state.written_ns = Some(now_ns);
+        }
+        state.synced = Some((revision, now_ns));
+        Ok(())
+    }
+}

@@ -1,0 +1,59 @@
+//! Tells `/cluster` what keeps rules from being evaluated as they are written, or their alerts from arriving.
+
+use koios_cluster::Problem;
+use koios_rules::{RuleFailure, RuleGroup};
+
+use super::NodeRules;
+
+/// Longest error of a rule on `/cluster`, characters.
+const ERROR_CHARS_MAX: usize = 200;
+
+fn named(group: &RuleGroup, what: &str) -> String {
+    format!("rule group {:?} of {} {what}", group.name, group.file)
+}
+
+impl NodeRules {
+    pub(super) fn publish_problems(&self, is_ready: bool) {
+        let set = |subject, cause: Option<String>, advice: &str| {
+            let problem = cause.map(|cause| Problem { is_failing: false, cause, advice: advice.to_owned() });
+            self.components.queries.problems.set(subject, problem);
+        };
+        let (known, assigned) = (self.sources.known(), self.assigned.load());
+        let invalid = known.errors.first().map(|e| format!("rule file {} cannot be loaded", e.file));
+        set("rule files", invalid, "see the rules page, correct the file and reload");
+        let unmatched =
+            self.sources.unmatched().map(|path| format!("no rule file matches {}", path.display()));
+        set("rule patterns", unmatched, "add the file, or correct rule_files or --rule-file, and reload");
+        let unowned = assigned.values().find(|a| is_ready && a.owner.is_none());
+        let advice = "give the file to a node with the role rules";
+        set("rule owners", unowned.map(|a| named(&a.loaded.group, "is not evaluated")), advice);
+        let outdated = assigned.values().find(|a| a.is_outdated);
+        let what = "differs between nodes, and the version of another node is evaluated";
+        let advice = "give all nodes the same file and reload them";
+        set("rule versions", outdated.map(|a| named(&a.loaded.group, what)), advice);
+        set("rule evaluation", self.failing_rule(), "the rules page has the errors");
+
+        // Every node that may get an alerting rule checks, also while another one evaluates it.
+        let may_own =
+            is_ready && self.gossip.view().local_member().is_some_and(|me| me.record.roles.has("rules"));
+        let alerts = may_own && known.groups.iter().any(|g| g.group.rules.iter().any(|rule| rule.alert));
+        let undelivered = alerts.then(|| self.components.notifier.check_delivery().err()).flatten();
+        let advice = undelivered.as_ref().map_or("", |why| why.advice());
+        set("sending alerts", undelivered.as_ref().map(ToString::to_string), advice);
+    }
+
+    /// The first rule that fails on this node.
+    fn failing_rule(&self) -> Option<String> {
+        self.running.load().values().filter(|g| g.stopped_ns.is_none()).find_map(|g| {
+            let status = g.status.borrow();
+            let mut rules = status.loaded.group.rules.iter().zip(&status.rules);
+            let (rule, why) =
+                rules.find_map(|(rule, s)| Some((rule, s.outcome.as_ref()?.error.as_ref()?)))?;
+            let why: String = match why {
+                RuleFailure::Unavailable(_) => "it cannot read or write all its data".to_owned(),
+                RuleFailure::Invalid(why) => why.chars().take(ERROR_CHARS_MAX).collect(),
+            };
+            Some(named(&status.loaded.group, &format!("fails in rule {}: {why}", rule.name)))
+        })
+    }
+}
