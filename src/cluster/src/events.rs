@@ -160,6 +160,17 @@ impl EventReader {
     }
 }
 
+/// The view `new` as far as events may speak of it. A process of a peer counts as dead until its first heartbeats
+/// arrive, and so do the peers that a node remembers at its start. They keep what the `old` result says of them.
+pub fn observed(old: &ClusterView, new: &ClusterView) -> ClusterView {
+    let known = |(name, m): (&String, &Arc<Member>)| {
+        let before = old.members.get(name);
+        let is_observed = m.is_alive() || before.is_some_and(|b| b.generation == m.generation);
+        Some((name.clone(), if is_observed { m } else { before? }.clone()))
+    };
+    ClusterView { members: new.members.iter().filter_map(known).collect(), ..new.clone() }
+}
+
 /// The events between two views of the same node, ordered by node name.
 pub fn diff(old: &ClusterView, new: &ClusterView) -> Vec<EventDetails> {
     let mut out = Vec::new();
@@ -258,6 +269,19 @@ mod tests {
         let back = said(vec![dead], vec![again.clone()]);
         assert_eq!(back, ["a started again and is ready", "a lost a part of what it had stored"]);
         assert!(said(vec![again.clone()], vec![again]).is_empty());
+    }
+
+    #[test]
+    fn a_peer_is_not_called_dead_before_it_was_seen_alive() {
+        let state = |generation, liveness| Member { generation, liveness, ..member("a", "z1", 1) };
+        let (alive, dead) = (Liveness::Alive, Liveness::Dead { since: 1 });
+        let (mut told, mut said) = (view(vec![]), Vec::new());
+        for next in [state(1, dead), state(1, alive), state(1, dead), state(2, dead), state(2, alive)] {
+            let next = observed(&told, &view(vec![next]));
+            said.extend(diff(&told, &next).into_iter().map(|n| n.what));
+            told = next;
+        }
+        assert_eq!(said, ["a is new and ready", "a ready → dead", "a started again and is ready"]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::blocks::{LocalBucket, LocalCompactor};
 use koios_actors::scrape::TargetRegistry;
-use koios_cluster::events::{EventDetails, EventKind, EventLog, diff};
+use koios_cluster::events::{EventDetails, EventKind, EventLog, diff, observed};
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
 use koios_query::PeerClients;
@@ -46,6 +46,8 @@ pub struct EventWatcher {
 #[derive(Default)]
 struct LastObservation {
     view: Arc<ClusterView>,
+    /// The members as the events have told of them.
+    members: ClusterView,
     ejected: BTreeSet<String>,
     damaged: BTreeSet<BlockId>,
     merges_failed: u64,
@@ -96,8 +98,9 @@ impl EventWatcher {
                             return;
                         }
                         let view = views.borrow_and_update().clone();
-                        diff(&seen.view, &view).into_iter().for_each(|details| self.events.push(details));
-                        seen.view = view;
+                        let members = observed(&seen.members, &view);
+                        diff(&seen.members, &members).into_iter().for_each(|details| self.events.push(details));
+                        (seen.view, seen.members) = (view, members);
                     }
                     _ = ticker.tick() => self.observe(&mut seen),
                 }

@@ -102,14 +102,14 @@ impl NodeSecurity {
         all.into_iter().filter_map(|(usage, certificate)| Some((usage, certificate?))).collect()
     }
 
-    fn expiring(&self, usages: [&str; 2], fix: &str) -> Vec<String> {
+    /// Certificates of these usages that end soon, and have either ended or not.
+    fn expiring(&self, usages: [&str; 2], has_expired: bool, fix: &str) -> Vec<String> {
         let now_s = self.clock.now_ms() / 1000;
-        let soon = self
-            .certificates()
-            .into_iter()
-            .filter(|(usage, c)| usages.contains(usage) && c.expires_soon(now_s));
+        let soon = self.certificates().into_iter().filter(|(usage, c)| {
+            usages.contains(usage) && c.expires_soon(now_s) && (c.not_after < now_s) == has_expired
+        });
         soon.map(|(usage, c)| {
-            let verb = if c.not_after < now_s { "expired" } else { "expires" };
+            let verb = if has_expired { "expired" } else { "expires" };
             format!("the {usage} certificate {verb} at {}. {fix}", rfc3339(c.not_after * 1000))
         })
         .collect()
@@ -125,7 +125,11 @@ impl NodeSecurity {
             Some(certificates) => all.extend(certificates.problem()),
             None => all.extend(self.peers.requires_certificates().then(|| peers::NO_CERTIFICATE.to_owned())),
         }
-        all.extend(self.expiring(["node", "ca"], "Replace it with `koios certs rotate`"));
+        all.extend(self.expiring(["http", "grpc"], true, "Replace its files"));
+        for has_expired in [true, false] {
+            all.extend(self.expiring(["node", "ca"], has_expired, "Replace it with `koios certs rotate`"));
+        }
+        all.extend(self.refused_certificate());
         let own = self.protection();
         if own.has_logins && !self.peers.ring.has_secret() && !self.replaces_thanos {
             all.push(format!("logins were added since the start, but {LOGINS_BYPASSED}. {SET_SECRET}"));
@@ -138,9 +142,19 @@ impl NodeSecurity {
         all
     }
 
+    /// A living peer whose last handshake with this node failed because of a certificate, such as a revoked one.
+    fn refused_certificate(&self) -> Option<String> {
+        let (view, failures) = (self.running.get()?.0.view(), self.peers.failures.lock());
+        view.members.values().filter(|m| m.is_alive()).find_map(|m| {
+            let why = failures.get(&m.record.rpc).filter(|why| why.contains("certificate"))?;
+            Some(format!("the handshake with {} fails: {why}", m.name))
+        })
+    }
+
     /// What is only logged and shown.
     fn warnings(&self) -> Vec<String> {
-        let mut all = [self.web.warnings(), self.expiring(["http", "grpc"], "Replace its files")].concat();
+        let mut all =
+            [self.web.warnings(), self.expiring(["http", "grpc"], false, "Replace its files")].concat();
         all.extend(
             self.grpc_tls.iter().filter_map(|tls| tls.last_good()).flat_map(|tls| tls.warnings.clone()),
         );

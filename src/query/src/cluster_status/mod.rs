@@ -14,6 +14,7 @@ pub mod health;
 pub mod safe_to_stop;
 pub mod second_copies;
 pub mod self_check;
+mod storage_check;
 #[cfg(test)]
 mod tests;
 

@@ -2,6 +2,7 @@
 //!
 //! All other parts of the status are computed from what the node knows. This one finds failures that it does not know
 //! of, so that `/cluster` does not say "healthy" while queries fail. Limits: one query at a time, which reads no series.
+//! The same task reports what `storage_check` finds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use koios_cluster::Problem;
 use koios_model::{ErrorCode, HasErrorCode};
 
 use super::health;
+use super::storage_check::{SingleCopyWatch, other_bucket};
 use crate::coordinator::querier::{Querier, QueryRequest};
 use crate::request::error::QueryError;
 use crate::request::missing_range::REDUCE_LOAD;
@@ -23,12 +25,18 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Checks until the runtime ends.
 pub async fn run(querier: Arc<Querier>, interval: Duration) {
-    let mut has_failed = false;
+    let (mut has_failed, mut single_copy) = (false, SingleCopyWatch::default());
     loop {
         tokio::time::sleep(if has_failed { AGAIN.min(interval) } else { interval }).await;
+        let (view, parts) = (querier.view(), &querier.coordinator.parts);
+        parts.problems.set("single copy", single_copy.update(&view, querier.clock.now_ms()));
+        parts.problems.set(
+            "shared bucket",
+            other_bucket(&view).filter(|_| parts.catalogue.load().status().is_shared()),
+        );
         let problem = check(&querier).await;
         let is_repeated = std::mem::replace(&mut has_failed, problem.is_some());
-        querier.coordinator.parts.problems.set("self check", problem.filter(|_| is_repeated));
+        parts.problems.set("self check", problem.filter(|_| is_repeated));
     }
 }
 
@@ -47,7 +55,8 @@ async fn check(querier: &Querier) -> Option<Problem> {
         start_ms: now_ms,
         end_ms: now_ms,
         step_ms: 0,
-        lookback_ms: None,
+        // Earlier times are in the coverage. A replica that has just started would seem to lack them.
+        lookback_ms: Some(1),
         timeout_ms: Some(TIMEOUT_MS),
         partial: Some(true),
         terms: QueryOptions::default(),
