@@ -45,6 +45,8 @@ pub struct NodeSpec {
     pub checks_blocks: bool,
     /// Size of a file system in memory for its storage, bytes. It ends with the process.
     pub disk_bytes: Option<u64>,
+    /// Whether that file system starts with the files of `dir`, and a file `filler` that takes all other space.
+    pub starts_full: bool,
 }
 
 impl NodeSpec {
@@ -56,7 +58,17 @@ impl NodeSpec {
     /// A node with these ports and its own storage below `root`.
     pub fn at(name: &str, root: &Path, ip: IpAddr, ports: [u16; 3]) -> Self {
         let (name, dir) = (name.to_owned(), root.join(name));
-        Self { name, ip, ports, space: None, dir, args: Vec::new(), checks_blocks: true, disk_bytes: None }
+        Self {
+            name,
+            ip,
+            ports,
+            space: None,
+            dir,
+            args: Vec::new(),
+            checks_blocks: true,
+            disk_bytes: None,
+            starts_full: false,
+        }
     }
 
     /// Runs the node in another network namespace.
@@ -101,7 +113,11 @@ impl NodeSpec {
     pub fn command(&self) -> Command {
         let mut c = Command::new(koios());
         if let Some(bytes) = self.disk_bytes {
-            let script = format!("mount -t tmpfs -o size={bytes} koios \"$0\" && exec \"$@\"");
+            // The working directory still shows the files that the new file system hides.
+            let fill =
+                if self.starts_full { "cp -a ./. \"$0\" && ! cat /dev/zero >\"$0/filler\"" } else { "true" };
+            let mount = format!("mount -t tmpfs -o size={bytes} koios \"$0\"");
+            let script = format!("cd \"$0\" && {mount} && {fill} && cd .. && exec \"$@\"");
             c = Command::new("unshare");
             c.args(["--mount", "--propagation", "private", "sh", "-c", &script]).arg(&self.dir).arg(koios());
         }

@@ -17,6 +17,7 @@ use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::retention::Retention;
 use koios_model::{BlockId, Clock, Reloadable, RequestMemory};
 use koios_objstore::Bucket;
+use koios_store::disk_room::FileSystemRoom;
 use koios_store::{BlockPool, CatalogueView};
 use parking_lot::Mutex;
 
@@ -173,7 +174,10 @@ impl LocalBucket {
 
     /// Deletes the files of blocks that were retired long enough ago. Returns their number.
     pub(super) async fn remove_retired_files(&self, view: &CatalogueView) -> Result<usize, String> {
-        let (now, keep) = (self.setup.clock.mono_ns(), self.setup.keep.as_nanos() as u64);
+        // On a full disk new samples matter more than a running query, which keeps the blocks that it has opened.
+        let is_full = FileSystemRoom::of(&self.setup.root).is_ok_and(|room| room.is_full());
+        let (now, keep) =
+            (self.setup.clock.mono_ns(), if is_full { 0 } else { self.setup.keep.as_nanos() as u64 });
         let due: Vec<BlockId> = {
             let mut leaving = self.leaving.lock();
             // The replacement of a block may have turned out to be corrupted meanwhile.
@@ -184,6 +188,8 @@ impl LocalBucket {
         for id in &due {
             let (root, id) = (self.setup.root.clone(), *id);
             self.run_on_pool(move || remove_block(&root, id).map_err(|e| e.to_string())).await??;
+            // The space of a file is free only when it is no longer mapped.
+            self.setup.block_pool.close_for_reload(id);
             self.leaving.lock().remove(&id);
             self.stats.removed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(block = %id, "block deleted");

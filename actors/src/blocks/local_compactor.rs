@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use koios_compact::DeletionScope;
 use koios_model::{BlockId, Matcher};
 use tokio::runtime::Handle;
 
@@ -125,6 +126,8 @@ pub struct DeleteSeries {
     pub mint: i64,
     /// Last deleted timestamp, milliseconds.
     pub maxt: i64,
+    /// The blocks to delete from; `None` for all.
+    pub scope: Option<DeletionScope>,
 }
 
 impl Message for DeleteSeries {
@@ -165,7 +168,7 @@ macro_rules! answers {
 }
 
 answers!(CompactNow, |blocks, _| blocks.run_round());
-answers!(DeleteSeries, |blocks, m| blocks.delete(m.sets, m.mint, m.maxt));
+answers!(DeleteSeries, |blocks, m| blocks.delete(m));
 answers!(CleanTombstones, |blocks, _| blocks.clean_tombstones());
 answers!(SnapshotBlocks, |blocks, m| blocks.snapshot(m.0));
 

@@ -7,21 +7,22 @@ use koios_compact::delete_from_block;
 use koios_model::{BlockId, Matcher};
 
 use super::local_bucket::{LocalBucket, PendingChange};
+use super::local_compactor::DeleteSeries;
 
 impl LocalBucket {
-    /// Deletes series in every block. A corrupted block is skipped and named in the error at the end.
-    pub(super) async fn delete(
-        self: &Arc<Self>,
-        sets: Vec<Vec<Matcher>>,
-        mint: i64,
-        maxt: i64,
-    ) -> Result<u64, String> {
+    /// Deletes series in the blocks of the scope. A corrupted block is skipped and named in the error at the end.
+    pub(super) async fn delete(self: &Arc<Self>, deletion: DeleteSeries) -> Result<u64, String> {
+        let DeleteSeries { sets, mint, maxt, scope } = deletion;
         let announced = PendingChange::announce(self);
         let _turn = self.change_lock.lock().await;
         drop(announced);
         let view = self.refresh_view().await?;
         let (mut touched, mut refused) = (0, Vec::new());
-        for meta in view.blocks().values().filter(|m| m.overlaps(mint, maxt)) {
+        for meta in view
+            .blocks()
+            .values()
+            .filter(|m| m.overlaps(mint, maxt) && scope.as_ref().is_none_or(|s| s.contains(m)))
+        {
             let id = meta.ulid;
             // Opened again, because the block in the block pool may be older than the last deletion.
             self.setup.block_pool.close_for_reload(id);

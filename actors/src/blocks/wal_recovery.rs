@@ -33,7 +33,7 @@ use tokio::runtime::Handle;
 use super::block_uploader::derived_block_id;
 use super::catalogue::{CatalogueHandle, SetArchiveCoverage};
 use super::head_parts::HeadPart;
-use super::shared_bucket::delete_series::{HeadDeletion, recorded_deletions};
+use super::shared_bucket::delete_series::recorded_deletions;
 use super::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
 use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
 use super::wal_archive::restore::ArchiveRestorer;
@@ -451,8 +451,8 @@ impl WalRecoverySetup {
             let open = |(shard, dir)| {
                 let options = ShardOptions { dir, shard, ..options.clone() };
                 let (mut shard, report) = Shard::open(options, clock.clone()).map_err(|e| e.to_string())?;
-                for HeadDeletion { sets, range } in &deletions {
-                    shard.delete(sets, range.0, range.1).map_err(|e| e.to_string())?;
+                for deletion in &deletions {
+                    shard.apply_deletion(deletion).map_err(|e| e.to_string())?;
                 }
                 if report.lost_data() {
                     tracing::error!(

@@ -33,6 +33,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::pending_copies::PendingCopies;
 use super::send_permits::SendPermits;
 
 /// Timeout of a request to a node. A sender waits 30 s, so there is time to try another node.
@@ -80,6 +81,8 @@ pub struct DistributorSetup {
     pub local: Arc<dyn WriteBackend>,
     /// The other nodes.
     pub peers: Arc<dyn ReplicaClient>,
+    /// The requests that have not ended.
+    pub pending: Arc<PendingCopies>,
     /// The member list.
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// Time ranges of which only this node has a copy.
@@ -176,7 +179,9 @@ impl Distributor {
     ) -> JoinHandle<ReplicaResponse> {
         let (batch, permits, is_me) = (batch.clone(), self.permits.clone(), node.name == me);
         let (local, peers) = (self.setup.local.clone(), self.setup.peers.clone());
+        let pending = self.setup.pending.begin();
         self.setup.net.spawn(async move {
+            let _pending = pending;
             let said = match permits.acquire(&node.name, || batch.memory_bytes(), PATIENCE / 2).await {
                 Ok(_permit) if is_me => to_local(&*local, &batch, &samples, &bare).await,
                 Ok(_permit) => to_peer(&*peers, &node, &batch, (&samples, &bare), one_zone).await,

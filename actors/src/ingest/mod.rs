@@ -12,6 +12,7 @@ pub mod head_metrics;
 pub mod head_views;
 mod large_append;
 pub mod local_push;
+mod pending_copies;
 mod send_permits;
 pub mod shard;
 pub mod shard_router;
@@ -23,6 +24,7 @@ pub use error::IngestError;
 pub use group_commit::GroupCommitter;
 pub use head_views::HeadViews;
 pub use local_push::LocalPush;
+pub use pending_copies::PendingCopies;
 pub use shard::{
     Append, AppendExemplars, AppendMetadata, Checkpoint, DeleteSamples, GetWalSyncer, RefuseBefore,
     SetHeadLimits, ShardActor, SyncWal, Truncate,

@@ -12,12 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
-use koios_model::Matcher;
 use koios_model::metadata::MetricMetadata;
 use koios_telemetry::Summary;
 use koios_tsdb::{
-    AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, Shard, SyncMode,
-    TruncateReport, WalSyncer,
+    AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, HeadDeletion, Shard,
+    SyncMode, TruncateReport, WalSyncer,
 };
 
 use super::error::IngestError;
@@ -242,14 +241,7 @@ impl Handler<BoundedMessage<AppendMetadata>> for ShardActor {
 }
 
 /// Deletes samples from the head. Responds with the number of affected series, once the deletion is durable.
-pub struct DeleteSamples {
-    /// A series must match all matchers of at least one set.
-    pub sets: Arc<[Vec<Matcher>]>,
-    /// First deleted timestamp, milliseconds.
-    pub mint: i64,
-    /// Last deleted timestamp, milliseconds.
-    pub maxt: i64,
-}
+pub struct DeleteSamples(pub Arc<HeadDeletion>);
 
 impl Message for DeleteSamples {
     type Result = Result<u64, IngestError>;
@@ -260,7 +252,7 @@ impl Handler<BoundedMessage<DeleteSamples>> for ShardActor {
 
     fn handle(&mut self, m: BoundedMessage<DeleteSamples>, _: &mut Context<Self>) -> Self::Result {
         let deleted = self.open_shard().and_then(|(shard, journal)| {
-            let done = shard.delete(&m.body.sets, m.body.mint, m.body.maxt)?;
+            let done = shard.apply_deletion(&m.body.0)?;
             Ok((done, journal.clone()))
         });
         Box::pin(async move {

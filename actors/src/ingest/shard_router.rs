@@ -12,11 +12,11 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use koios_model::metadata::MetricMetadata;
-use koios_model::{Exemplar, Labels, METRIC_NAME, Matcher, ReplicaSlot};
+use koios_model::{Exemplar, Labels, METRIC_NAME, ReplicaSlot};
 use koios_tenant::names::stored_labels;
 use koios_tsdb::{
-    AppendBatch, AppendResult, ExemplarEntry, ExemplarRejectReason, HeadValue, RejectReason, SampleEntry,
-    SeriesKey, SeriesRef,
+    AppendBatch, AppendResult, ExemplarEntry, ExemplarRejectReason, HeadDeletion, HeadValue, RejectReason,
+    SampleEntry, SeriesKey, SeriesRef,
 };
 
 use super::append_epochs::AppendEpochs;
@@ -279,14 +279,12 @@ impl ShardRouter {
         Ok(changed)
     }
 
-    /// Deletes the samples with `mint <= t <= maxt` of all series that match all matchers of at least one
-    /// set. Returns the number of series that had such samples, once the deletion is durable.
+    /// Deletes samples. Returns the number of series that had such samples, once the deletion is durable.
     ///
     /// # Errors
     /// When a shard could not delete its part. It is safe to repeat the call.
-    pub async fn delete(&self, sets: Arc<[Vec<Matcher>]>, mint: i64, maxt: i64) -> Result<u64, IngestError> {
-        let asks =
-            self.shards.iter().map(|s| s.ask(DeleteSamples { sets: sets.clone(), mint, maxt }, PATIENCE));
+    pub async fn delete(&self, deletion: Arc<HeadDeletion>) -> Result<u64, IngestError> {
+        let asks = self.shards.iter().map(|s| s.ask(DeleteSamples(deletion.clone()), PATIENCE));
         let mut series = 0;
         for answer in join_all(asks).await {
             series += answer??;

@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
+use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::node::may_mount;
 use koios_cluster_tests::peers::{self, S3_SECRET, s3_yaml};
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::recorded::on_object_store;
+use koios_cluster_tests::test_blocks::{samples, write_block, write_block_at};
 use koios_cluster_tests::{Api, Exporter, NodeSpec, binary, scratch, until};
+use koios_model::{Labels, SampleColumns};
 
 use crate::slow_store::{SAMPLES, end, upload};
 
@@ -93,6 +96,58 @@ async fn a_full_disk_stops_writes_and_nothing_else_until_there_is_room() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn a_node_starts_on_a_full_disk_answers_alerts_and_frees_it_by_retention() {
+    if !may_mount() {
+        return;
+    }
+    let (dir, alertmanager) = (scratch(), HttpRecorder::start(200, "{}").await);
+    let (config, rules) = (dir.path().join("prometheus.yml"), dir.path().join("rules.yml"));
+    let text = format!(
+        "global: {{evaluation_interval: 1s}}\nscrape_configs: []\nrule_files: ['rule?.yml']\n\
+         alerting: {{alertmanagers: [{{static_configs: [{{targets: ['{}']}}]}}]}}\n",
+        alertmanager.addr
+    );
+    std::fs::write(&config, text).expect("the configuration");
+    let spec = NodeSpec::new("n", dir.path()).config(&config).without_block_checks();
+    let push = |name: &'static str| {
+        let http = spec.http();
+        async move {
+            let reply = Push::v1(vec![named(name, &[(ms(), 1.0)])]).to(http).await?;
+            if reply.status == 204 { Ok(()) } else { Err(format!("{reply:?}")) }
+        }
+    };
+    let mut node = spec.start();
+    node.ready().await;
+    push("before").await.expect("a sample");
+    node.kill();
+
+    let group = "groups: [{name: g, rules: [{alert: StillThere, expr: 'last_over_time(before[1h])'}]}]";
+    std::fs::write(rules, group).expect("the rules");
+    let old = (0..300).map(|n| {
+        (Labels::from_pairs([("n", format!("{n:03}").as_str())]), samples(400, |k| (k as f64).sqrt()))
+    });
+    write_block(&spec.dir.join("bucket"), old);
+    // The retention counts from the newest block.
+    let (t, mut young) = (ms() - 86_400_000, SampleColumns::default());
+    young.push(t, 1.0);
+    write_block_at(&spec.dir.join("bucket"), (t, t + 1), [(Labels::from_pairs([("n", "young")]), young)]);
+    let node = NodeSpec { starts_full: true, ..spec.clone().on_disk_of(8 << 20) }.start();
+    node.ready().await;
+    assert_eq!(node.api().number("count_over_time(before[1h])", now()).await, Ok(1.0));
+    until("the retention has made room", Duration::from_secs(90), || push("after")).await;
+    assert!(node.log().contains("block deleted"), "{}", node.log());
+    until("the alert arrives", Duration::from_secs(90), || async {
+        let is_sent = alertmanager
+            .requests
+            .lock()
+            .iter()
+            .any(|(_, r)| String::from_utf8_lossy(&r.body).contains("StillThere"));
+        if is_sent { Ok(()) } else { Err(node.log()) }
+    })
+    .await;
 }
 
 /// Series of each block in the object store, and number of blocks: together more than the disk has.

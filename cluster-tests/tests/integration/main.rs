@@ -16,6 +16,7 @@ mod copies;
 mod crash;
 mod crash_points;
 mod damaged_chunk;
+mod deletions;
 mod differential;
 mod discovery;
 mod drain;

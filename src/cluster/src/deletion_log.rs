@@ -1,9 +1,8 @@
-//! Deletions of series that a node knows, so that they reach nodes that were away.
+//! Deletions of series that a node knows, and how far it has come with each.
 //!
-//! Each node keeps the deletions that it was told of, and nodes exchange their lists. One that returns
-//! applies what it missed before it answers for its data. Pure except for loading and saving. Bounds: 30
-//! days, 1,000 deletions, 1 MiB; the oldest are forgotten first. A node that is away for longer brings
-//! deleted series back.
+//! Nodes exchange their lists, so that one that was away applies what it missed. Pure except for loading and saving.
+//! Bounds: 30 days, 1,000 deletions, 1 MiB. To make room, only deletions that every node has applied are forgotten;
+//! otherwise the new one is refused. A node that is away for more than 30 days brings deleted series back.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,17 +16,21 @@ use crate::identity::replace_file;
 const KEPT_MS: i64 = 30 * 86_400_000;
 /// No copy of a block takes longer, milliseconds.
 const COPY_MS: i64 = 86_400_000;
-const DELETIONS_MAX: usize = 1000;
-/// Maximum size of all selectors together, bytes.
-const BYTES_MAX: usize = 1 << 20;
-const FILE: &str = "deletions.json";
+/// Maximum number of deletions.
+pub const DELETIONS_MAX: usize = 1000;
+/// Maximum size of all selectors together, bytes. A single deletion may be larger.
+pub const BYTES_MAX: usize = 1 << 20;
+/// Name of the file.
+pub const FILE: &str = "deletion-log.json";
+/// The file of earlier versions, which is only read.
+const EARLIER_FILE: &str = "deletions.json";
 
 /// A deletion, as all nodes know it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDeletion {
     /// The same on all nodes.
     pub id: String,
-    /// When it was requested, milliseconds. A node that applies it later keeps samples that are newer.
+    /// When it was requested, milliseconds.
     pub at: i64,
     /// Selectors of the series; one must match.
     #[serde(rename = "match")]
@@ -39,171 +42,230 @@ pub struct KnownDeletion {
 }
 
 impl KnownDeletion {
-    fn bytes(&self) -> usize {
+    /// Size of the selectors.
+    pub fn bytes(&self) -> usize {
         self.selectors.iter().map(String::len).sum()
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Entry {
+/// A deletion on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletionEntry {
+    /// What is deleted.
     #[serde(flatten)]
-    deletion: KnownDeletion,
+    pub deletion: KnownDeletion,
     /// Whether this node has applied it.
-    done: bool,
+    pub done: bool,
+    /// When the request reached this node, by its own clock in milliseconds. `None` if it missed the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_ms: Option<i64>,
+    /// Set when the head is done: the source blocks from which the samples are still to be deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocks: Option<BTreeSet<String>>,
+    /// Whether it was added by this process.
+    #[serde(skip)]
+    is_recent: bool,
+}
+
+impl DeletionEntry {
+    /// A deletion that this node has not begun.
+    pub fn new(deletion: KnownDeletion, received_ms: Option<i64>) -> Self {
+        Self { deletion, done: false, received_ms, blocks: None, is_recent: true }
+    }
+
+    /// Last deleted time on this node, milliseconds. If it begins late, samples with a newer timestamp than the request
+    /// stay, because a block does not tell when they arrived.
+    pub fn maxt(&self) -> i64 {
+        let is_on_time = self.received_ms.is_some() && (self.is_recent || self.blocks.is_some());
+        self.deletion.maxt.min(if is_on_time { i64::MAX } else { self.deletion.at })
+    }
+}
+
+/// The deletions that a node has applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedDeletions {
+    /// Those that it still knows.
+    pub ids: BTreeSet<String>,
+    /// And all that were requested until this time, milliseconds.
+    pub until_ms: i64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct LogContent {
+    /// Deletions until this time were applied by all nodes, and are not taken from their lists again. Milliseconds.
+    forgotten_until_ms: i64,
+    /// By time of the request.
+    entries: Vec<DeletionEntry>,
+}
+
+impl LogContent {
+    fn insert(&mut self, entry: DeletionEntry) {
+        let order = |e: &DeletionEntry| (e.deletion.at, e.deletion.id.clone());
+        match self.entries.binary_search_by_key(&order(&entry), order) {
+            // The list of a peer was faster than the request, which still has to reach a shared bucket.
+            Ok(at) if entry.received_ms.is_some() && self.entries[at].received_ms.is_none() => {
+                self.entries[at] = entry
+            }
+            Ok(_) => {}
+            Err(at) => self.entries.insert(at, entry),
+        }
+    }
+
+    /// Forgets the oldest deletions up to `settled_until_ms` while `new` does not fit. Returns whether it fits.
+    fn make_room(&mut self, new: &KnownDeletion, settled_until_ms: i64) -> bool {
+        self.entries.retain(|e| !e.done || new.at - e.deletion.at < KEPT_MS);
+        let mut bytes = new.bytes() + self.entries.iter().map(|e| e.deletion.bytes()).sum::<usize>();
+        while !self.entries.is_empty() && (self.entries.len() >= DELETIONS_MAX || bytes > BYTES_MAX) {
+            if !self.entries[0].done || self.entries[0].deletion.at > settled_until_ms {
+                return false;
+            }
+            let oldest = self.entries.remove(0).deletion;
+            (bytes, self.forgotten_until_ms) =
+                (bytes - oldest.bytes(), self.forgotten_until_ms.max(oldest.at));
+        }
+        true
+    }
 }
 
 /// The known deletions of a node and their file.
 #[derive(Debug)]
 pub struct DeletionLog {
     path: PathBuf,
-    /// By time of the request.
-    entries: Vec<Entry>,
+    content: LogContent,
+    /// Deletions from before this time find no data here, milliseconds.
+    born_ms: i64,
+    revision: u64,
 }
 
 impl DeletionLog {
-    /// Reads the file in `dir`. A damaged one counts as empty; the peers know the deletions too.
-    pub fn open(dir: &Path) -> Self {
+    /// Reads the file in `dir`. A damaged one counts as empty; the peers know the deletions too. `born_ms`: when the
+    /// storage of the node was first used.
+    pub fn open(dir: &Path, born_ms: i64) -> Self {
         let path = dir.join(FILE);
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let entries = serde_json::from_str(&text).unwrap_or_else(|e| {
-            if !text.is_empty() {
+        let content = match std::fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|e| {
                 tracing::warn!(file = %path.display(), err = %e, "the list of deletions is damaged; asking the peers for theirs");
+                LogContent::default()
+            }),
+            Err(_) => {
+                let text = std::fs::read(dir.join(EARLIER_FILE)).unwrap_or_default();
+                let mut entries: Vec<DeletionEntry> = serde_json::from_slice(&text).unwrap_or_default();
+                // Earlier versions also kept refused deletions. One that was accepted comes again from a peer.
+                entries.retain(|e| e.done);
+                LogContent { entries, forgotten_until_ms: 0 }
             }
-            Vec::new()
-        });
-        Self { path, entries }
+        };
+        Self { path, content, born_ms, revision: 0 }
     }
 
-    /// Adds deletions that are not known yet. They are on disk when this returns. `now_ms` is the current
-    /// time.
+    /// The time until which this node and all `peers` have applied every deletion, milliseconds.
+    pub fn settled_until(&self, peers: &[AppliedDeletions]) -> i64 {
+        let is_settled = |e: &&DeletionEntry| {
+            e.done && peers.iter().all(|p| e.deletion.at <= p.until_ms || p.ids.contains(&e.deletion.id))
+        };
+        let open = self.content.entries.iter().find(|e| !is_settled(e));
+        open.map_or(self.all().last().map_or(0, |d| d.at), |e| e.deletion.at - 1)
+    }
+
+    /// Whether a new deletion can be remembered without forgetting one that a node still needs.
+    pub fn has_room(&self, new: &KnownDeletion, settled_until_ms: i64) -> bool {
+        self.content.clone().make_room(new, settled_until_ms)
+    }
+
+    /// Adds a deletion that was just requested. The node that accepted it has checked `has_room`.
+    ///
+    /// # Errors
+    /// When the file cannot be written. Nothing is changed then.
+    pub fn begin(&mut self, entry: DeletionEntry, settled_until_ms: i64) -> Result<(), ClusterError> {
+        let mut content = self.content.clone();
+        content.make_room(&entry.deletion, settled_until_ms);
+        content.insert(entry);
+        replace_file(&self.path, &serde_json::to_string(&content).unwrap_or_default())?;
+        (self.content, self.revision) = (content, self.revision + 1);
+        Ok(())
+    }
+
+    /// Adds the deletions of another list that are not known yet. `now_ms` is the current time.
     ///
     /// # Errors
     /// When the file cannot be written; the deletions are then known to this process only.
-    pub fn add(&mut self, deletions: Vec<KnownDeletion>, now_ms: i64) -> Result<(), ClusterError> {
-        let known: BTreeSet<String> = self.entries.iter().map(|e| e.deletion.id.clone()).collect();
-        let before = known.len();
-        let is_new = |d: &KnownDeletion| !known.contains(&d.id) && now_ms - d.at < KEPT_MS;
-        let new = deletions.into_iter().filter(is_new);
-        self.entries.extend(new.map(|deletion| Entry { deletion, done: false }));
-        if self.entries.len() == before {
-            return Ok(());
-        }
-        self.entries.sort_by(|a, b| (a.deletion.at, &a.deletion.id).cmp(&(b.deletion.at, &b.deletion.id)));
-        self.entries.dedup_by(|a, b| a.deletion.id == b.deletion.id);
-        self.entries.retain(|e| now_ms - e.deletion.at < KEPT_MS);
-        let mut bytes: usize = self.entries.iter().map(|e| e.deletion.bytes()).sum();
-        let mut forgotten = 0;
-        while self.entries.len() - forgotten > DELETIONS_MAX || bytes > BYTES_MAX {
-            bytes -= self.entries[forgotten].deletion.bytes();
-            forgotten += 1;
-        }
-        self.entries.drain(..forgotten);
-        self.save()
+    pub fn learn(&mut self, deletions: Vec<KnownDeletion>, now_ms: i64) -> Result<(), ClusterError> {
+        let (born_ms, oldest_ms) = (self.born_ms, self.content.forgotten_until_ms.max(now_ms - KEPT_MS));
+        self.change(|content| {
+            for deletion in deletions.into_iter().filter(|d| d.at > oldest_ms) {
+                content.insert(DeletionEntry {
+                    done: deletion.at < born_ms,
+                    ..DeletionEntry::new(deletion, None)
+                });
+            }
+        })
     }
 
-    /// Notes that this node has applied the deletions that `is_done` says.
+    /// Notes that the head is done, and which source blocks remain.
     ///
     /// # Errors
-    /// When the file cannot be written. The next start then applies them again.
-    pub fn finish(&mut self, is_done: impl Fn(&KnownDeletion) -> bool) -> Result<(), ClusterError> {
-        self.mark(true, is_done)
+    /// When the file cannot be written; only this process knows it then.
+    pub fn set_blocks(&mut self, id: &str, blocks: BTreeSet<String>) -> Result<(), ClusterError> {
+        self.change_entry(id, |entry| entry.blocks = Some(blocks))
     }
 
-    fn mark(&mut self, done: bool, is_meant: impl Fn(&KnownDeletion) -> bool) -> Result<(), ClusterError> {
-        let mut changed = false;
-        for entry in self.entries.iter_mut().filter(|e| e.done != done && is_meant(&e.deletion)) {
-            (entry.done, changed) = (done, true);
-        }
-        if changed { self.save() } else { Ok(()) }
-    }
-
-    /// Ids of the deletions that this node has applied.
-    pub fn applied(&self) -> BTreeSet<String> {
-        self.entries.iter().filter(|e| e.done).map(|e| e.deletion.id.clone()).collect()
-    }
-
-    /// Notes that a block has arrived whose sender had applied only these deletions when it read the block. The others
-    /// have to be applied again, unless they are so old that the sender may have forgotten them.
+    /// Notes that this node has applied a deletion.
     ///
     /// # Errors
-    /// When the file cannot be written.
-    pub fn reopen_except(&mut self, applied: &BTreeSet<String>, now_ms: i64) -> Result<(), ClusterError> {
-        self.mark(false, |d| !applied.contains(&d.id) && now_ms - d.at < COPY_MS)
+    /// When the file cannot be written. The next start then applies it again, to the same samples.
+    pub fn finish(&mut self, id: &str) -> Result<(), ClusterError> {
+        self.change_entry(id, |entry| (entry.done, entry.blocks) = (true, None))
+    }
+
+    /// The deletions that a block lacks whose sender had `applied` only some when it read the block. Those that the sender
+    /// may have forgotten by their age are left out.
+    pub fn missed_by_copy(&self, applied: &BTreeSet<String>, now_ms: i64) -> Vec<KnownDeletion> {
+        self.all().filter(|d| !applied.contains(&d.id) && now_ms - d.at < COPY_MS).cloned().collect()
+    }
+
+    /// The deletions that this node has applied.
+    pub fn applied(&self) -> AppliedDeletions {
+        let ids = self.content.entries.iter().filter(|e| e.done).map(|e| e.deletion.id.clone()).collect();
+        AppliedDeletions { ids, until_ms: self.content.forgotten_until_ms }
     }
 
     /// Deletions that this node has not applied yet, oldest first.
-    pub fn unfinished(&self) -> Vec<KnownDeletion> {
-        self.entries.iter().filter(|e| !e.done).map(|e| e.deletion.clone()).collect()
+    pub fn unfinished(&self) -> Vec<DeletionEntry> {
+        self.content.entries.iter().filter(|e| !e.done).cloned().collect()
     }
 
-    /// All deletions, for peers.
+    /// All deletions, oldest first.
     pub fn all(&self) -> impl Iterator<Item = &KnownDeletion> {
-        self.entries.iter().map(|e| &e.deletion)
+        self.content.entries.iter().map(|e| &e.deletion)
     }
 
-    fn save(&self) -> Result<(), ClusterError> {
-        replace_file(&self.path, &serde_json::to_string(&self.entries).unwrap_or_default())
+    /// Grows with each change in this process.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn change_entry(
+        &mut self,
+        id: &str,
+        change: impl FnOnce(&mut DeletionEntry),
+    ) -> Result<(), ClusterError> {
+        self.change(|content| {
+            if let Some(entry) = content.entries.iter_mut().find(|e| e.deletion.id == id) {
+                change(entry);
+            }
+        })
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut LogContent)) -> Result<(), ClusterError> {
+        let before = self.content.clone();
+        change(&mut self.content);
+        if self.content == before {
+            return Ok(());
+        }
+        self.revision += 1;
+        replace_file(&self.path, &serde_json::to_string(&self.content).unwrap_or_default())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn deletion(n: i64) -> KnownDeletion {
-        KnownDeletion {
-            id: format!("d{n}"),
-            at: n,
-            selectors: vec!["{a=\"b\"}".into()],
-            mint: 0,
-            maxt: i64::MAX,
-        }
-    }
-
-    fn ids(list: &[KnownDeletion]) -> Vec<&str> {
-        list.iter().map(|d| d.id.as_str()).collect()
-    }
-
-    #[test]
-    fn what_was_missed_is_applied_once_over_restarts() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut log = DeletionLog::open(dir.path());
-        log.add(vec![deletion(2), deletion(1)], 10).unwrap();
-        assert_eq!(ids(&log.unfinished()), ["d1", "d2"]);
-        log.finish(|d| d.id == "d1").unwrap();
-        let mut log = DeletionLog::open(dir.path());
-        assert_eq!(ids(&log.unfinished()), ["d2"]);
-        log.finish(|d| d.id == "d2").unwrap();
-        log.add(vec![deletion(1), deletion(2)], 10).unwrap();
-        assert!(DeletionLog::open(dir.path()).unfinished().is_empty(), "the peers' list names them again");
-        assert_eq!(log.all().count(), 2);
-        std::fs::write(dir.path().join(FILE), "{").unwrap();
-        assert_eq!(DeletionLog::open(dir.path()).all().count(), 0);
-    }
-
-    #[test]
-    fn a_deletion_during_a_copy_is_applied_again() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut log = DeletionLog::open(dir.path());
-        log.add(vec![deletion(5)], 10).unwrap();
-        log.finish(|_| true).unwrap();
-        log.add(vec![deletion(1), deletion(6)], 10).unwrap();
-        let of_sender = log.applied();
-        log.finish(|_| true).unwrap();
-        log.reopen_except(&of_sender, COPY_MS + 2).unwrap();
-        assert_eq!(ids(&DeletionLog::open(dir.path()).unfinished()), ["d6"]);
-    }
-
-    #[test]
-    fn the_oldest_are_forgotten() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut log = DeletionLog::open(dir.path());
-        log.add((0..1500).map(deletion).collect(), 2000).unwrap();
-        assert_eq!((log.all().count(), log.all().next().map(|d| d.at)), (DELETIONS_MAX, Some(500)));
-        let long = |n| KnownDeletion { selectors: vec!["x".repeat(BYTES_MAX / 3)], ..deletion(n) };
-        log.add((3000..3010).map(long).collect(), 4000).unwrap();
-        assert_eq!(log.all().map(|d| d.at).collect::<Vec<_>>(), [3007, 3008, 3009]);
-        log.add(vec![deletion(5000), deletion(3008 + KEPT_MS)], 3008 + KEPT_MS).unwrap();
-        assert_eq!(log.all().map(|d| d.at).collect::<Vec<_>>(), [3009, 5000, 3008 + KEPT_MS]);
-    }
-}
+mod tests;

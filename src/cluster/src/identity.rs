@@ -2,7 +2,8 @@
 //!
 //! The generation must grow with every start, even when the wall clock went back; otherwise peers would mix up the
 //! state of the old and the new process. So it is `max(last + 1, now in ns)`, synced to disk before the node joins.
-//! Owns the two small files that store both. If they cannot be written, the node does not start with a guess.
+//! Owns the two small files that store both. If they cannot be written, the node does not start with a guess,
+//! except on a full disk: there the clock has to do.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -74,7 +75,15 @@ pub fn next_generation(dir: &Path, clock: &dyn Clock) -> Result<Generation, Clus
     if last.is_none() {
         replace_file(&birth, &born.to_string())?;
     }
-    replace_file(&path, &value.to_string())?;
+    match write_atomically(&path, &value.to_string()) {
+        Err(e) if is_disk_full(&e) && last.is_some() => {
+            // The number keeps its length, so it needs no new space on most file systems.
+            let file = fs::OpenOptions::new().write(true).open(&path);
+            let _ =
+                file.and_then(|mut f| f.write_all(value.to_string().as_bytes()).and_then(|()| f.sync_all()));
+        }
+        written => written.map_err(|e| state_error(&path, &e.to_string()))?,
+    }
     Ok(Generation { value, restarted: last.is_some(), born })
 }
 
@@ -84,17 +93,26 @@ pub fn next_generation(dir: &Path, clock: &dyn Clock) -> Result<Generation, Clus
 /// # Errors
 /// When it cannot be written.
 pub fn replace_file(path: &Path, text: &str) -> Result<(), ClusterError> {
-    let write = || -> std::io::Result<()> {
-        let dir = path.parent().unwrap_or(Path::new("."));
-        fs::create_dir_all(dir)?;
-        let tmp = path.with_extension("tmp");
-        let mut f = File::create(&tmp)?;
-        f.write_all(text.as_bytes())?;
-        f.sync_all()?;
-        fs::rename(&tmp, path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(|e| state_error(path, &e.to_string()))
+    let is_there = || fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes());
+    match write_atomically(path, text) {
+        Err(e) if is_disk_full(&e) && is_there() => Ok(()),
+        written => written.map_err(|e| state_error(path, &e.to_string())),
+    }
+}
+
+fn write_atomically(path: &Path, text: &str) -> std::io::Result<()> {
+    let dir = path.parent().unwrap_or(Path::new("."));
+    fs::create_dir_all(dir)?;
+    let tmp = path.with_extension("tmp");
+    let mut f = File::create(&tmp)?;
+    f.write_all(text.as_bytes())?;
+    f.sync_all()?;
+    fs::rename(&tmp, path)?;
+    File::open(dir)?.sync_all()
+}
+
+fn is_disk_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 
 pub(crate) fn read_trimmed(path: &Path) -> Result<Option<String>, ClusterError> {

@@ -13,6 +13,7 @@ mod compaction_plan;
 pub mod coordination;
 mod dedup;
 mod delete;
+mod deletion_scope;
 pub mod disk_usage;
 pub mod downsample;
 mod downsample_histograms;
@@ -31,5 +32,6 @@ mod symbol_merge;
 
 pub use compaction_plan::{CompactionReason, level_ranges};
 pub use delete::{add_deletions, delete_from_block};
+pub use deletion_scope::DeletionScope;
 pub use error::CompactError;
 pub use merge::{DedupMode, MergeOptions, downsample_block, merge_blocks};

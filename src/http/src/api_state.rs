@@ -76,6 +76,11 @@ pub trait NodeApi: Send + Sync + 'static {
     fn report(&self, kind: &str) -> Option<String>;
     /// The report `kind` of each other node, as node name and JSON.
     async fn peer_reports(&self, kind: &str) -> Vec<(String, Result<String, String>)>;
+    /// Deletes series on all nodes. A deletion that has begun is finished, also if this call is dropped.
+    ///
+    /// # Errors
+    /// `unavailable` if it is refused and nothing is deleted, `internal` if a node has not finished it yet.
+    async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError>;
     /// Runs an admin action on all nodes, on this node first.
     ///
     /// # Errors
@@ -167,6 +172,17 @@ pub struct ApiState {
     pub receiver: Option<Arc<Receiver>>,
     /// Permits for concurrent remote reads, `READS_MAX` in total.
     pub reads: Arc<Semaphore>,
+}
+
+/// The samples that a user wants deleted.
+#[derive(Clone, Debug)]
+pub struct DeletionRequest {
+    /// Selectors of the stored series as PromQL; one must match.
+    pub selectors: Vec<String>,
+    /// First deleted time, milliseconds.
+    pub mint: i64,
+    /// Last deleted time, milliseconds.
+    pub maxt: i64,
 }
 
 impl ApiState {

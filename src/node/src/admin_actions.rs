@@ -1,9 +1,6 @@
-//! Admin actions on the storage of this node: delete series, clean tombstones, create snapshots.
+//! Admin actions on the storage of this node: clean tombstones, create snapshots.
 //!
-//! No block is cut during a deletion. Otherwise a block could contain samples that were read before the
-//! deletion, and the deleted series would appear again. All actions fail without `--web.enable-admin-api`,
-//! also when a peer requests them. In a shared bucket the nodes delete one after the other. A node that is
-//! away deletes when it returns (`missed_deletions`).
+//! All actions fail without `--web.enable-admin-api`, also when a peer requests them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,21 +9,17 @@ use std::time::Duration;
 
 use koios_actors::blocks::block_uploader::block_id;
 use koios_actors::blocks::head_parts::HeadPart;
-use koios_actors::blocks::shared_bucket::delete_series::{self, SeriesDeletion};
-use koios_actors::blocks::{CleanTombstones, DeleteSeries, SnapshotBlocks};
-use koios_cluster::KnownDeletion;
+use koios_actors::blocks::{CleanTombstones, SnapshotBlocks};
 use koios_model::timestamp::rfc3339;
-use koios_model::{BlockId, Matcher};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::components::NodeComponents;
-use crate::missed_deletions::MissedDeletions;
+use crate::deletions::Deletions;
 
 /// Timeout for one action of the head or the compactor.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The action that follows a deletion. A node that deleted early has not seen the tombstones that the others wrote for
-/// the blocks that they were cutting.
-pub const RELOAD_TOMBSTONES: &str = r#"{"reload_tombstones":{}}"#;
+/// The files in the directory `cluster` with what users stored through the API.
+const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_cluster::deletion_log::FILE];
 
 /// Runs the admin actions on the storage of this node.
 pub struct AdminActions {
@@ -35,7 +28,7 @@ pub struct AdminActions {
     pub storage: PathBuf,
     pub components: Arc<NodeComponents>,
     /// The deletions of this cluster.
-    pub missed: Arc<MissedDeletions>,
+    pub deletions: Arc<Deletions>,
 }
 
 impl AdminActions {
@@ -51,118 +44,10 @@ impl AdminActions {
             ));
         }
         let ask: Value = serde_json::from_slice(body).map_err(|e| format!("invalid request: {e}"))?;
-        if let Some(delete) = ask.get("delete") {
-            return self.delete(delete).await;
-        }
-        if body == RELOAD_TOMBSTONES.as_bytes() {
-            return self.reload_tombstones().await;
-        }
         match ask.get("clean_tombstones") {
             Some(_) => self.clean().await,
             None => Err(format!(
                 "node {} runs another version that does not support this request: {ask}",
-                self.node
-            )),
-        }
-    }
-
-    /// Gives a deletion that an operator requests an id and a time, by which all nodes know it. Returns
-    /// `None` for other actions.
-    pub fn name_deletion(&self, body: &str) -> Option<String> {
-        let mut ask: Value = serde_json::from_str(body).ok()?;
-        let clock = &self.components.runtime.clock;
-        let (now, unique) =
-            (clock.now_ms(), u128::from(clock.mono_ns()) << 16 | u128::from(std::process::id()));
-        let delete = ask.get_mut("delete")?.as_object_mut()?;
-        delete.insert("id".to_owned(), json!(BlockId::from_parts(now.max(0) as u64, unique).to_string()));
-        delete.insert("at".to_owned(), json!(now));
-        Some(ask.to_string())
-    }
-
-    async fn delete(&self, ask: &Value) -> Result<(), String> {
-        let sets: Vec<Vec<Matcher>> = crate::peer_reports::matcher_sets(ask)?;
-        let time = |key: &str| ask[key].as_i64().ok_or_else(|| format!("{key} is missing"));
-        let (mint, maxt) = (time("mint")?, time("maxt")?);
-        let _turn = self.missed.turn.lock().await;
-        // Nodes of earlier versions send none that can be remembered.
-        let known: Option<KnownDeletion> = serde_json::from_value(ask.clone()).ok();
-        if let Some(deletion) = &known {
-            self.missed.begin(deletion)?;
-        }
-        self.delete_samples(sets, mint, maxt, true).await?;
-        known.iter().for_each(|deletion| self.missed.finish(&deletion.id));
-        Ok(())
-    }
-
-    /// Applies a deletion that this node has missed. Newer samples than the deletion stay.
-    ///
-    /// # Errors
-    /// An error message for the log.
-    pub async fn delete_missed(&self, deletion: &KnownDeletion) -> Result<(), String> {
-        let sets = crate::peer_reports::matcher_sets(&json!(deletion))?;
-        let _turn = self.missed.turn.lock().await;
-        // It was just being applied, on request.
-        if self.missed.is_open(&deletion.id) {
-            self.delete_samples(sets, deletion.mint, deletion.maxt.min(deletion.at), false).await?;
-            self.missed.finish(&deletion.id);
-        }
-        Ok(())
-    }
-
-    /// Deletes samples from the head and from the blocks of the node's own bucket. `in_shared_bucket`: also
-    /// from those of a shared one.
-    async fn delete_samples(
-        &self,
-        sets: Vec<Vec<Matcher>>,
-        mint: i64,
-        maxt: i64,
-        in_shared_bucket: bool,
-    ) -> Result<(), String> {
-        let f = &self.components;
-        self.check_former_buckets((mint, maxt))?;
-        let _nothing_is_cut = f.blocks.cutting.lock().await;
-        let series =
-            f.ingest.distributor.delete(sets.clone().into(), mint, maxt).await.map_err(|e| e.to_string())?;
-        let in_blocks = match (f.blocks.compactor.get(), f.blocks.leases.get()) {
-            (Some((compactor, _)), _) => {
-                let blocks = DeleteSeries { sets, mint, maxt };
-                compactor.ask(blocks, PATIENCE).await.map_err(|e| e.to_string())??
-            }
-            (None, Some(_)) if !in_shared_bucket => 0,
-            // Each node deletes from the bucket after it has deleted from its own head. By then, the blocks
-            // that it has cut since another node went through the bucket are in the bucket.
-            (None, Some(leases)) => {
-                let deletion = SeriesDeletion::new(&sets, (mint, maxt), f.blocks.block_pool.own_blocks());
-                let touched =
-                    delete_series::delete_series(&f.blocks.bucket, &f.blocks.block_pool, leases, &deletion)
-                        .await?;
-                self.reload_tombstones().await?;
-                touched
-            }
-            (None, None) => return Err("this node is still starting. Try again later".to_owned()),
-        };
-        tracing::info!(series, in_blocks, from = rfc3339(mint), until = rfc3339(maxt), "series deleted");
-        Ok(())
-    }
-
-    /// Reads the tombstones of a shared bucket now, and not at the next regular time.
-    async fn reload_tombstones(&self) -> Result<(), String> {
-        let blocks = &self.components.blocks;
-        if blocks.compactor.get().is_none() {
-            blocks.catalogue.refresh_flag.store(true, Ordering::Release);
-            blocks.catalogue.refresh().await?;
-        }
-        Ok(())
-    }
-
-    /// Series cannot be deleted from blocks in a former bucket, so they would come back with them.
-    fn check_former_buckets(&self, (mint, maxt): (i64, i64)) -> Result<(), String> {
-        let status = self.components.blocks.catalogue.view.load().status().clone();
-        match status.former_ranges(mint, maxt, 0).is_empty() {
-            true => Ok(()),
-            false => Err(format!(
-                "blocks of node {} are still being copied from its former bucket. Delete the series when /cluster \
-                 no longer says so",
                 self.node
             )),
         }
@@ -181,7 +66,7 @@ impl AdminActions {
     }
 
     /// Creates a snapshot in a new directory below `snapshots` and returns its name. It contains hard links
-    /// to all blocks of the node's own bucket. With `head`, it also contains the samples of the head as
+    /// to all blocks of the node's own bucket, and the stored rules and deletions. With `head`, it also contains the samples of the head as
     /// blocks.
     ///
     /// # Errors
@@ -199,9 +84,15 @@ impl AdminActions {
         done.map(|()| name)
     }
 
-    /// Writes the head first: samples that it removes meanwhile are in a block that is linked afterwards.
     async fn write_snapshot(&self, dir: &Path, head: bool) -> Result<(), String> {
-        let f = &self.components;
+        let (f, _no_deletion) = (&self.components, self.deletions.pause().await?);
+        for name in STORED_FILES {
+            let (from, to) = (self.storage.join("cluster").join(name), dir.join("cluster"));
+            if from.exists() {
+                let copied = std::fs::create_dir_all(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
+                copied.map_err(|e| format!("cannot copy {}: {e}", from.display()))?;
+            }
+        }
         if head {
             let views = f.ingest.heads.all()?;
             let stats = f.ingest.heads.stats().ok_or("the head is not open yet")?;

@@ -15,9 +15,9 @@ use koios_cluster::key_ring::KeyRotation;
 use koios_cluster::{Gossip, KeyRing};
 use koios_config::Config;
 use koios_http::NodeApi;
-use koios_http::api_state::{Refusal, RuntimeInfo};
+use koios_http::api_state::{DeletionRequest, Refusal, RuntimeInfo};
+use koios_http::codec::response::ApiError;
 use koios_model::Clock;
-use koios_query::coordinator::peer_client::CallError;
 use koios_query::{NodeReports, PeerClients};
 use koios_telemetry::Registry;
 use parking_lot::RwLock;
@@ -227,35 +227,24 @@ impl NodeApi for NodeApiHandler {
         self.reports.report(kind)
     }
 
-    /// Runs the action on this node first. If it fails here, no other node has changed anything. A node that
-    /// is away or cannot be reached deletes series as soon as it hears of it (`missed_deletions`).
+    async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError> {
+        self.reports.admin.deletions.request(request).await
+    }
+
+    /// Runs the action on this node first. If it fails here, no other node has changed anything.
     async fn run_admin_action(&self, body: &str) -> Result<(), String> {
-        let deletion = self.reports.admin.name_deletion(body);
-        let (body, is_deletion) = (deletion.as_deref().unwrap_or(body), deletion.is_some());
         self.reports.run_admin_action(body.as_bytes()).await?;
         let view = self.gossip.view();
-        let others = view.members.values().filter(|m| m.name != view.me);
-        let asks = others.clone().map(|m| async move {
-            let done = match m.can_answer() {
-                true => match self.peers.run_admin_action(m, body, ACT_PATIENCE).await {
-                    Err(CallError::Unreachable(_)) if is_deletion => Ok(()),
-                    done => done.map_err(|e| e.message().to_owned()),
-                },
-                false if is_deletion => Ok(()),
-                false => Err(format!("is {}", m.shown_state())),
+        let asks = view.members.values().filter(|m| m.name != view.me).map(|m| async move {
+            let done = if m.can_answer() {
+                self.peers.run_admin_action(m, body, ACT_PATIENCE).await.map_err(|e| e.message().to_owned())
+            } else {
+                Err(format!("is {}", m.shown_state()))
             };
             done.map_err(|why| format!("{}: {why}", m.name))
         });
         let faults: Vec<String> =
             futures::future::join_all(asks).await.into_iter().filter_map(Result::err).collect();
-        if is_deletion && view.members.len() > 1 {
-            let reload = crate::admin_actions::RELOAD_TOMBSTONES;
-            // Earlier versions refuse it. They read the tombstones within five minutes.
-            let asks = others
-                .filter(|m| m.can_answer())
-                .map(|m| self.peers.run_admin_action(m, reload, ACT_PATIENCE));
-            tokio::join!(self.reports.admin.run(reload.as_bytes()), futures::future::join_all(asks)).0?;
-        }
         match faults.is_empty() {
             true => Ok(()),
             false => Err(format!(

@@ -4,8 +4,8 @@
 //! `alertmanagers`, `jobs`, `members`, `record`, `slots`, `security`, `metrics`,
 //! `lost {…}`, `configuration {…}`, `configuration_state`,
 //! `configurations`, `exemplars {…}`, `metadata {…}`, `target_metadata {…}`, `tsdb {…}`, `source {…}`,
-//! `kubernetes {…}`, `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`. An invalid
-//! request gets no report.
+//! `kubernetes {…}`, `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`,
+//! `deletion_check {…}`. An invalid request gets no report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use serde_json::{Map, Value, json};
 
 use crate::admin_actions::AdminActions;
 use crate::configuration::{self, NodeConfiguration};
+use crate::deletions;
 use crate::departure::{self, NodeDeparture};
 use crate::join::LostRangesReport;
-use crate::missed_deletions;
 use crate::rules::{self, NodeRules};
 use crate::shared_bucket::SharedCompactionStats;
 
@@ -124,7 +124,7 @@ impl NodeReports for LocalReports {
             // Targets that this node knows, no matter which node scrapes them.
             "known" => self.target_registry.known_json(&TargetKeys::parse(ask["keys"].as_str()?).ok()?),
             target_knowledge::REPORT => self.admin.components.ingest.knowledge.get()?.report(&ask)?,
-            missed_deletions::REPORT => self.admin.missed.report(&ask),
+            _ if deletions::REPORTS.contains(&word) => self.admin.deletions.report(word, &ask)?,
             polled_sources::SOURCE_REPORT => self.sources.polled.report(&ask)?,
             KUBERNETES_REPORT => return self.sources.kubernetes.report(arguments),
             departure::VOTE | departure::copy_messages::REPORT => self.departure.report(word, &ask)?,
@@ -150,6 +150,9 @@ impl NodeReports for LocalReports {
         if let Some(done) = self.rules.act(&ask).await {
             return done;
         }
+        if let Some(done) = self.admin.deletions.act(&ask).await {
+            return done;
+        }
         match (ask.get("covered"), ask.get("offered"), ask.get("taken")) {
             (Some(covered), ..) => self.handover_notices.receive(covered),
             (_, Some(offered), _) => self.scrape_load.handle_offer(offered, &self.gossip.view(), &self.tell),
@@ -163,7 +166,7 @@ impl NodeReports for LocalReports {
 ///
 /// # Errors
 /// If a selector is invalid.
-pub fn matcher_sets(ask: &Value) -> Result<Vec<Vec<Matcher>>, String> {
+fn matcher_sets(ask: &Value) -> Result<Vec<Vec<Matcher>>, String> {
     let texts = ask["match"].as_array().ok_or("match is missing")?;
     let read = |text: &Value| koios_promql::parse_selector(text.as_str().unwrap_or_default());
     texts.iter().map(|t| read(t).map_err(|e| e.to_string())).collect()

@@ -47,6 +47,7 @@ pub fn distributor(
     Arc::new(Distributor::new(DistributorSetup {
         local: local_push(ingest, gossip),
         peers: peers.clone(),
+        pending: ingest.pending_copies.clone(),
         views: gossip.subscribe(),
         unreplicated: cluster.unreplicated.clone(),
         zone_unreplicated: cluster.zone_unreplicated.clone(),

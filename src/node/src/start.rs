@@ -42,6 +42,7 @@ use crate::bucket::{self, NodeBucket};
 use crate::cli::RunArgs;
 use crate::components::NodeComponents;
 use crate::configuration;
+use crate::deletions::Deletions;
 use crate::departure::NodeDeparture;
 use crate::event_watcher::EventWatcher;
 use crate::gossip::{self, GossipStart};
@@ -54,7 +55,6 @@ use crate::limit_watcher;
 use crate::listeners::Listeners;
 use crate::local_membership::LocalMembership;
 use crate::metrics::{self, MetricSources};
-use crate::missed_deletions::MissedDeletions;
 use crate::node_api::NodeApiHandler;
 use crate::peer_checks::{self, PeerChecks};
 use crate::peer_reports::LocalReports;
@@ -273,7 +273,7 @@ impl RunningNode {
             ring: s.ring.clone(),
             clock: f.runtime.clock.clone(),
             parts: f.queries.local_querier(s, &f.ingest, &f.blocks),
-            caught_up: reports.admin.missed.caught_up(),
+            caught_up: reports.admin.deletions.caught_up(),
             reports,
             replica_writer: crate::remote_write::replica_writer(
                 s,
@@ -318,12 +318,13 @@ impl RunningNode {
             node: self.me.name.clone(),
             storage: s.args.storage_path.clone(),
             components: f.clone(),
-            missed: Arc::new(MissedDeletions::open(
-                &s.args.storage_path.join("cluster"),
-                s.args.web_enable_admin_api,
+            deletions: Deletions::open(
+                s,
+                f,
+                &self.gossiping.gossip,
+                peers,
                 (self.me.generation.born / 1_000_000) as i64,
-                f.runtime.clock.clone(),
-            )),
+            ),
         });
         Arc::new(LocalReports {
             gossip: self.gossiping.gossip.clone(),
@@ -354,7 +355,6 @@ impl RunningNode {
         f.blocks.open_catalogue(s);
         self.opened.clone().follow(&s.args.storage_path, gossip, &f.blocks.catalogue, &f.runtime.net);
         port.runtime.write().corruptions = f.ingest.open_shards(s, &f.cluster).await?;
-        crate::backfill::start(s, f, &self.me.name).await;
         f.blocks.open_compactor(s);
         port.reports.departure.start_surplus_removal();
         crate::tenants::start(port);
@@ -382,13 +382,9 @@ impl RunningNode {
     /// Starts to delete what the other nodes delete while this one is away. `had_peers`: whether the node has met
     /// any.
     fn follow_deletions(&self, port: &Arc<NodeApiHandler>, had_peers: bool) {
-        let (gossip, peers, admin) = (port.gossip.clone(), port.peers.clone(), port.reports.admin.clone());
         let may_have = had_peers || !self.settings.join.is_empty() || !self.settings.peers.is_empty();
         let waits = self.me.generation.restarted && may_have;
-        self.components.runtime.net.spawn(async move {
-            admin.missed.catch_up(&gossip, &peers, &admin, waits).await;
-            admin.missed.follow(&gossip, &peers, &admin).await;
-        });
+        self.components.runtime.net.spawn(port.reports.admin.deletions.clone().follow(waits));
     }
 
     /// Joins the cluster and becomes ready. Returns `None` if a signal came first.
@@ -410,7 +406,7 @@ impl RunningNode {
         let state_dir = self.settings.args.storage_path.join("cluster");
         let had_peers = !PeerBook::open(&state_dir).seeds().is_empty();
         self.follow_deletions(port, had_peers);
-        let missed = port.reports.admin.missed.clone();
+        let deletions = port.reports.admin.deletions.clone();
         let losses = self.components.cluster.losses.clone();
         let (endpoints, configuration) =
             (self.components.queries.endpoints.clone(), self.settings.configuration.clone());
@@ -427,7 +423,7 @@ impl RunningNode {
                 peer_checks::start_peer_checks(&net, meetings, &gossip);
             }
             if joined == Ok(JoinResult::Alone) && !had_peers {
-                missed.is_alone.notify_one();
+                deletions.is_alone.notify_one();
             }
             configuration::follower::wait_for_decision(&configuration, joined == Ok(JoinResult::Met)).await;
             bucket_read(&bucket, &catalogue).await;
@@ -438,7 +434,7 @@ impl RunningNode {
                 join::fetch_lost_ranges(&gossip, &peers, &losses, &state_dir).await;
                 crate::endpoints::wait_for_sidecars(&endpoints, &gossip).await;
                 configuration::restart::restart_if_needed(&configuration);
-                let _ = missed.caught_up().wait_for(|done| *done).await;
+                let _ = deletions.caught_up().wait_for(|done| *done).await;
             }
             joined.map_err(|problem| problem.to_string())
         };
@@ -447,6 +443,8 @@ impl RunningNode {
             why = rival => Err(why),
             joined = self.components.runtime.net.spawn(work) => {
                 let joined = joined.map_err(|e| e.to_string())?.map_err(|problem| format!("cannot join: {problem}"))?;
+                // After the deletions that the node has missed, which are not meant for these blocks.
+                crate::backfill::start(&self.settings, &self.components, &self.me.name).await;
                 set(NodeState::Ready).await.map_err(|e| e.to_string())?;
                 self.components.runtime.readiness.store(Readiness::Ready as u8, Ordering::Release);
                 Ok(Some(joined))

@@ -18,6 +18,9 @@ const RESERVE_MAX: u64 = 8 << 30;
 /// write.
 const STEP_SHARE: u64 = 16;
 
+/// A large file system with less than this is full, in bytes.
+const FULL_BYTES: u64 = 16 << 20;
+
 /// The state of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystemRoom {
@@ -51,6 +54,11 @@ impl FileSystemRoom {
     /// Whether the reserve is in use, so that a cache has to give way.
     pub fn is_short(&self) -> bool {
         self.free_bytes < self.reserve_bytes
+    }
+
+    /// Whether so little is free that small files may fail to be written.
+    pub fn is_full(&self) -> bool {
+        self.free_bytes < (self.reserve_bytes / STEP_SHARE).min(FULL_BYTES)
     }
 
     /// Whether a cache that makes room has freed enough.

@@ -59,16 +59,20 @@ impl TsdbError {
         let path = path.to_path_buf();
         move |source| Self::Io { what, path, source }
     }
+
+    /// Whether the operation lacked only space on the disk.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Unavailable { source, .. } | Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+    }
 }
 
 impl HasErrorCode for TsdbError {
     fn code(&self) -> ErrorCode {
         match self {
             Self::Unavailable { .. } | Self::Poisoned(_) | Self::Overtaken => ErrorCode::Unavailable,
-            Self::Io { source, .. } => match source.kind() {
-                std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => ErrorCode::Unavailable,
-                _ => ErrorCode::Internal,
-            },
+            Self::Io { .. } if self.is_disk_full() => ErrorCode::Unavailable,
+            Self::Io { .. } => ErrorCode::Internal,
             Self::Options(_) | Self::BatchTooLarge(_) | Self::Foreign(_) => ErrorCode::BadData,
             Self::Block(e) => e.code(),
             Self::Chunk(e) => e.code(),

@@ -37,7 +37,8 @@ pub use head::{Cardinality, FoundSeries, HeadStats, HeadTotals, HeadView};
 pub use options::{ShardOptions, SyncMode, WalOptions};
 pub use series_limit::SeriesLimit;
 pub use shard::{
-    CheckpointJob, CheckpointReport, DeleteReport, OpenBatch, ReplayReport, Shard, TruncateReport, WalDamage,
+    CheckpointJob, CheckpointReport, DeleteReport, HeadDeletion, OpenBatch, ReplayReport, Shard,
+    TruncateReport, WalDamage,
 };
 pub use types::{
     AppendBatch, AppendResult, ExemplarAppendResult, ExemplarEntry, ExemplarRejectReason, ExemplarStats,

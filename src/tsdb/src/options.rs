@@ -65,6 +65,8 @@ pub struct ShardOptions {
     pub spill: bool,
     /// Optional chunk encodings and start timestamps.
     pub encodings: HeadEncodings,
+    /// Whether the WAL records when samples arrived, so that a deletion can spare later ones.
+    pub records_arrivals: bool,
     /// Options of the WAL.
     pub wal: WalOptions,
 }
@@ -84,6 +86,7 @@ impl ShardOptions {
             exemplars_max: 100_000,
             spill: true,
             encodings: HeadEncodings::default(),
+            records_arrivals: false,
             wal: WalOptions::default(),
         }
     }

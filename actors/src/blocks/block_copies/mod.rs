@@ -9,6 +9,7 @@
 
 pub mod copy_plan;
 pub mod holdings;
+mod missed_deletions;
 pub mod placement;
 pub mod receiver;
 pub mod second_copies;

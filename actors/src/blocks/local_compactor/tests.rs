@@ -296,8 +296,10 @@ async fn coarse_blocks_outlive_raw_ones_by_the_retention_of_resolutions() {
 async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     let bench = Bench::open(five_blocks(), Retention::default(), Duration::ZERO).await;
     let sets = vec![vec![Matcher::equal("__name__", "a"), Matcher::equal("replica", "")]];
-    let touched =
-        bench.ask(DeleteSeries { sets, mint: RANGE / 2, maxt: 3 * RANGE / 2 - STEP }).await.unwrap();
+    let touched = bench
+        .ask(DeleteSeries { sets, mint: RANGE / 2, maxt: 3 * RANGE / 2 - STEP, scope: None })
+        .await
+        .unwrap();
     assert_eq!(touched, 2, "one series in two blocks");
     let left = |counted: &BTreeMap<String, BTreeMap<i64, usize>>| (counted["a"].len(), counted["b"].len());
     let all = (5 * RANGE / STEP) as usize;
@@ -315,7 +317,7 @@ async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     let kept = list_blocks(&snapshot).unwrap();
     assert_eq!(kept.iter().map(tombstones).sum::<usize>(), 2, "the snapshot is as it was");
     assert!(bench.ask(CleanTombstones).await.unwrap().is_empty());
-    let everything = DeleteSeries { sets: vec![vec![]], mint: i64::MIN, maxt: i64::MAX };
+    let everything = DeleteSeries { sets: vec![vec![]], mint: i64::MIN, maxt: i64::MAX, scope: None };
     assert_eq!(bench.ask(everything).await.unwrap(), 10);
     assert_eq!(bench.ask(CleanTombstones).await.unwrap().len(), 5);
     assert!(bench.counted(&bench.local.refresh_view().await.unwrap()).await.is_empty());
@@ -343,7 +345,7 @@ async fn questions_during_rounds_count_each_sample_once() {
     for _ in 0..4 {
         // Rewritten, although none of the counted samples is deleted.
         let sets = vec![vec![Matcher::equal("__name__", "a")]];
-        bench.ask(DeleteSeries { sets, mint: 1, maxt: STEP - 1 }).await.unwrap();
+        bench.ask(DeleteSeries { sets, mint: 1, maxt: STEP - 1, scope: None }).await.unwrap();
         bench.ask(CompactNow).await.unwrap();
         bench.ask(CleanTombstones).await.unwrap();
         bench.clock.advance_ms(60_000);

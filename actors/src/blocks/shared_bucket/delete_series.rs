@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::{BlockMeta, Tombstones};
-use koios_compact::add_deletions;
 use koios_compact::coordination::lease::LeaseWatcher;
+use koios_compact::{DeletionScope, add_deletions};
 use koios_model::matcher::MatchType;
 use koios_model::{BlockId, Labels, Matcher};
 use koios_objstore::block_transfer::META;
@@ -21,6 +21,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use koios_store::block_visibility::TOMBSTONES;
 use koios_store::served_block::{ExternalLabelMode, match_external_labels};
 use koios_store::{BlockPool, OwnBlocks, PrefetchDepth, PrefetchRequest};
+use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
 
 use super::leases::{LeaseGuard, LeaseManager};
@@ -43,7 +44,13 @@ pub struct SeriesDeletion {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster: Option<String>,
     /// First and last deleted timestamp, milliseconds.
-    pub(super) range: (i64, i64),
+    pub(crate) range: (i64, i64),
+    /// When it was requested, milliseconds. Without it, the time in the name of the record counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_ms: Option<i64>,
+    /// The blocks to delete from; `None` for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<DeletionScope>,
 }
 
 impl SeriesDeletion {
@@ -53,7 +60,7 @@ impl SeriesDeletion {
         let one = |m: &Matcher| (m.kind.as_str().to_owned(), m.name.clone(), m.value.clone());
         let sets = sets.iter().map(|set| set.iter().map(one).collect()).collect();
         let labels = own.labels().iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
-        Self { sets, own: labels, cluster: own.cluster(), range }
+        Self { sets, own: labels, cluster: own.cluster(), range, requested_ms: None, scope: None }
     }
 
     fn matchers(&self) -> Result<Vec<Vec<Matcher>>, String> {
@@ -69,7 +76,10 @@ impl SeriesDeletion {
 
     /// The matchers for the series in a block. Sets that cannot match because of its external labels are left
     /// out.
-    pub(super) fn inside(&self, meta: &BlockMeta) -> Result<Vec<Vec<Matcher>>, String> {
+    pub(crate) fn inside(&self, meta: &BlockMeta) -> Result<Vec<Vec<Matcher>>, String> {
+        if self.scope.as_ref().is_some_and(|scope| !scope.contains(meta)) {
+            return Ok(Vec::new());
+        }
         let labels = Labels::from_pairs(self.own.iter().map(|(n, v)| (n.as_str(), v.as_str())));
         let own = match self.cluster.clone() {
             Some(cluster) => OwnBlocks::of_cluster(labels, Arc::new(move || cluster.clone())),
@@ -78,14 +88,6 @@ impl SeriesDeletion {
         let home = own.visible_labels(meta);
         Ok(self.matchers()?.iter().filter_map(|set| match_external_labels(&home, set)).collect())
     }
-}
-
-/// A deletion for samples that are in no block yet.
-pub struct HeadDeletion {
-    /// A series must match all matchers of at least one set.
-    pub sets: Vec<Vec<Matcher>>,
-    /// First and last deleted timestamp, milliseconds. Samples that are newer than the deletion stay.
-    pub range: (i64, i64),
 }
 
 /// The recorded deletions, for samples that were not in the bucket when they happened.
@@ -103,8 +105,9 @@ pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, St
             Err(e) => return Err(e.to_string()),
         };
         let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| format!("{path}: {e}"))?;
-        let (mint, maxt) = deletion.range;
-        all.push(HeadDeletion { sets: deletion.matchers()?, range: (mint, maxt.min(at)) });
+        let ((mint, maxt), at) = (deletion.range, deletion.requested_ms.unwrap_or(at));
+        // The limit on timestamps is for a WAL without arrival times.
+        all.push(HeadDeletion { sets: deletion.matchers()?, mint, maxt: maxt.min(at), arrived_until_ms: at });
     }
     Ok(all)
 }
@@ -136,7 +139,7 @@ pub(super) async fn write_tombstones(
     bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await.map_err(|e| e.to_string())
 }
 
-/// Deletes series from every block of the bucket. Returns the number of affected series, counted per block: a
+/// Deletes series from the blocks of the bucket that are in its scope. Returns the number of affected series, counted per block: a
 /// series in three blocks counts as three.
 ///
 /// # Errors
@@ -148,26 +151,53 @@ pub async fn delete_series(
     deletion: &SeriesDeletion,
 ) -> Result<u64, String> {
     let grip = acquire_deletion_lease(leases).await?;
-    let name = BlockId::from_parts(leases.clock.now_ms().max(0) as u64, u128::from(leases.clock.mono_ns()));
-    let record = serde_json::to_vec(deletion).map_err(|e| e.to_string())?;
-    bucket.put(&format!("{FOLDER}/{name}"), record).await.map_err(|e| e.to_string())?;
-    let (mut done, mut touched, mut refused) = (BTreeSet::new(), 0, Vec::new());
-    loop {
-        // Repeats until no new block appears. A process that publishes a block later finds the record.
-        let listed = bucket.list_blocks().await.map_err(|e| e.to_string())?;
-        let fresh: Vec<BlockId> = listed.into_iter().filter(|id| done.insert(*id)).collect();
-        if fresh.is_empty() {
+    let mut pass = DeletionPass::default();
+    // The first record is for the recovery of WALs, should this process stop. A merge that sees it may still read
+    // the old tombstones of its sources, so a second one follows when they are written.
+    for _ in 0..2 {
+        let name =
+            BlockId::from_parts(leases.clock.now_ms().max(0) as u64, u128::from(leases.clock.mono_ns()));
+        let record = serde_json::to_vec(deletion).map_err(|e| e.to_string())?;
+        bucket.put(&format!("{FOLDER}/{name}"), record).await.map_err(|e| e.to_string())?;
+        pass.delete_in_new_blocks(bucket, block_pool, deletion).await?;
+        if pass.touched == 0 {
             break;
-        }
-        for id in fresh {
-            match delete_in(bucket, block_pool, id, deletion).await {
-                Ok(series) => touched += series,
-                Err(why) => refused.push(format!("block {id}: {why}")),
-            }
         }
     }
     grip.release().await;
-    if refused.is_empty() { Ok(touched) } else { Err(refused.join("; ")) }
+    if pass.refused.is_empty() { Ok(pass.touched) } else { Err(pass.refused.join("; ")) }
+}
+
+/// How far a deletion has come through the bucket.
+#[derive(Default)]
+struct DeletionPass {
+    done: BTreeSet<BlockId>,
+    touched: u64,
+    refused: Vec<String>,
+}
+
+impl DeletionPass {
+    /// Repeats until no new block appears. A process that publishes a block later finds the record.
+    async fn delete_in_new_blocks(
+        &mut self,
+        bucket: &Bucket,
+        block_pool: &BlockPool,
+        deletion: &SeriesDeletion,
+    ) -> Result<(), String> {
+        loop {
+            let listed = bucket.list_blocks().await.map_err(|e| e.to_string())?;
+            let fresh: Vec<BlockId> = listed.into_iter().filter(|id| self.done.insert(*id)).collect();
+            if fresh.is_empty() {
+                return Ok(());
+            }
+            for id in fresh {
+                match delete_in(bucket, block_pool, id, deletion).await {
+                    Ok(series) => self.touched += series,
+                    Err(why) => self.refused.push(format!("block {id}: {why}")),
+                }
+            }
+        }
+    }
 }
 
 /// Waits until no other deletion is running and takes the deletion lease.

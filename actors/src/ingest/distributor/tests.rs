@@ -110,6 +110,7 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
     let zone_unreplicated = Arc::new(Mutex::new(UnreplicatedTracker::open_for_zone(dir.path(), false, 0)));
     let said = Arc::new(Mutex::new(Vec::new()));
     let setup = DistributorSetup {
+        pending: Arc::default(),
         say: {
             let (said, cast) = (said.clone(), cast.clone());
             Arc::new(move || said.lock().push(cast.got.lock().get("n0").copied().unwrap_or(0)))

@@ -1,7 +1,7 @@
 //! `/api/v1/admin/tsdb/*`: deletes series, cleans tombstones, and makes snapshots. Disabled by default.
 //!
-//! Every node of the cluster deletes and cleans. If a node fails, the error names it, and it is safe to
-//! repeat the request. A snapshot contains only the data of the node that received the request.
+//! Every node of the cluster deletes and cleans. If a node fails, the error names it.
+//! A snapshot contains only the data of the node that received the request.
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, web};
@@ -9,7 +9,7 @@ use koios_model::{ErrorCode, Matcher};
 use koios_tenant::TenantScope;
 use serde_json::json;
 
-use crate::api_state::ApiState;
+use crate::api_state::{ApiState, DeletionRequest};
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
@@ -43,7 +43,7 @@ async fn act(state: &ApiState, body: String) -> Result<HttpResponse, ApiError> {
 /// Deletes the samples of the matching series in a time range.
 ///
 /// # Errors
-/// `bad_data` as in Prometheus; `unavailable` if a node failed.
+/// `bad_data` as in Prometheus; otherwise as `NodeApi::delete_series`.
 pub async fn delete_series(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     if !state.admin {
         return Ok(disabled());
@@ -55,8 +55,9 @@ pub async fn delete_series(state: web::Data<ApiState>, params: Params) -> Result
     let mint = params.metadata_time("start", super::MIN_TIME_MS)?;
     let maxt = params.metadata_time("end", super::MAX_TIME_MS)?;
     let sets: Vec<&[Matcher]> = sets.iter().map(Vec::as_slice).collect();
-    let texts = selector_texts(&sets, params.tenants());
-    act(&state, json!({ "delete": { "match": texts, "mint": mint, "maxt": maxt } }).to_string()).await
+    let selectors = selector_texts(&sets, params.tenants());
+    state.node.delete_series(DeletionRequest { selectors, mint, maxt }).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 /// Rewrites blocks that have tombstones without the deleted samples.

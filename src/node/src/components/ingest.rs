@@ -35,6 +35,7 @@ pub struct IngestComponents {
     pub heads: Arc<HeadViews>,
     /// `None` without tenants.
     pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
+    pub pending_copies: Arc<koios_actors::ingest::PendingCopies>,
     /// See `remote_write::local_push`.
     pub local_push: OnceLock<Arc<dyn koios_remote::WriteBackend>>,
     /// The limit on the number of series, shared by all shards.
@@ -65,6 +66,7 @@ impl IngestComponents {
         let shards = (0..cores).map(|_| Mailbox::new("shard", koios_actors::ingest::shard::BOUND)).collect();
         Self {
             tenancy: settings.tenancy.clone(),
+            pending_copies: Arc::default(),
             local_push: OnceLock::new(),
             heads: Arc::new(HeadViews::new(cores)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
@@ -285,6 +287,7 @@ pub fn shard_options(settings: &Settings, number: usize) -> ShardOptions {
         wal: WalOptions { sync: settings.wal_sync, ..WalOptions::default() },
         exemplars_max: of_a_shard(settings.config.storage.max_exemplars),
         encodings: settings.features.encodings.clone(),
+        records_arrivals: settings.args.web_enable_admin_api,
         ..defaults
     }
 }

@@ -77,25 +77,18 @@ impl NodeDeparture {
 
     /// Puts a received block into the bucket. `applied` are the deletions that its sender had applied.
     async fn end_copy(&self, end: CopyEnd, applied: Option<BTreeSet<String>>) -> Result<(), String> {
-        let missed = &self.admin.missed;
-        let Some(applied) = applied else { return self.receiver.end(end).await };
-        if self.shared_copies().is_none() {
-            self.receiver.end(end).await?;
-            return missed.apply_to_copy(&applied, &self.admin).await;
-        }
-        // Other nodes read the block at once, so it must not have deleted series. Later deletions find it.
-        let _turn = missed.turn.lock().await;
-        if !missed.applied().is_subset(&applied) {
-            return Err("series were deleted since the block was read".to_owned());
-        }
-        self.receiver.end(end).await
+        let Some(applied) = applied.filter(|_| self.admin.enabled) else {
+            return self.receiver.end(end).await;
+        };
+        let (_no_deletion, missed) = self.admin.deletions.missed_by_copy(&applied).await?;
+        self.receiver.end(self.receiver.apply_deletions(end, missed).await?).await
     }
 
     /// Connects to peers that accept copies.
     pub fn connector(self: &Arc<Self>) -> Connect {
         let departure = self.clone();
         Arc::new(move |member| {
-            let deletions = departure.admin.enabled.then(|| departure.admin.missed.applied());
+            let deletions = departure.admin.enabled.then(|| departure.admin.deletions.applied());
             Arc::new(PeerCopies { departure: departure.clone(), member: member.clone(), deletions })
         })
     }

@@ -313,6 +313,8 @@ impl Shard {
     fn write_staged(&mut self) -> Result<crate::types::Lsn, TsdbError> {
         self.frames.clear();
         self.frames.shrink_to(KEEP_FRAMES);
+        let arrival = self.encode_arrival();
+        let prefix = self.frames.len();
         if !self.staged.pending.is_empty() {
             let hot = &self.table.hot;
             let series = self.staged.pending.iter().map(|p| (hot[p.cell as usize].id, p.slot, &p.labels));
@@ -326,7 +328,10 @@ impl Shard {
             put_frame(&mut self.frames, |out| self.columns.encode(out));
         }
         self.encode_out_of_order();
-        if self.frames.is_empty() { Ok(self.wal.lsn()) } else { self.wal.write(&self.frames) }
+        if self.frames.len() == prefix {
+            return Ok(self.wal.lsn());
+        }
+        self.wal.write(&self.frames).inspect(|_| self.last_arrival = arrival)
     }
 
     fn undo_staged(&mut self) {

@@ -5,6 +5,7 @@
 //! begins a new segment, because values are encoded relative to earlier ones of the same segment. Invariant: no
 //! checkpoint spans a deletion. One that is being written at that time is abandoned (`CheckpointJob::run`).
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use koios_block::select_postings;
@@ -17,6 +18,19 @@ use crate::head::series::PAGE;
 use crate::types::{HeadValue, Lsn};
 use crate::wal::segment::put_frame;
 use crate::wal::tombstones::{self, Tombstone};
+
+/// The samples that a deletion removes from the head.
+#[derive(Clone, Debug)]
+pub struct HeadDeletion {
+    /// A series must match all matchers of at least one set.
+    pub sets: Vec<Vec<Matcher>>,
+    /// First deleted timestamp, milliseconds.
+    pub mint: i64,
+    /// Last deleted timestamp, milliseconds.
+    pub maxt: i64,
+    /// Samples that arrived later stay (`arrivals`). Wall clock, milliseconds.
+    pub arrived_until_ms: i64,
+}
 
 /// Result of a deletion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +49,15 @@ impl Shard {
     /// `TsdbError::Unavailable`, `Poisoned`: nothing was deleted. `Chunk` when a chunk of the head does not decode;
     /// its samples stay.
     pub fn delete(&mut self, sets: &[Vec<Matcher>], mint: i64, maxt: i64) -> Result<DeleteReport, TsdbError> {
+        self.apply_deletion(&HeadDeletion { sets: sets.to_vec(), mint, maxt, arrived_until_ms: i64::MAX })
+    }
+
+    /// Like `delete`, but spares the samples that arrived after the deletion. So it may be applied late, or twice.
+    ///
+    /// # Errors
+    /// Like `delete`.
+    pub fn apply_deletion(&mut self, deletion: &HeadDeletion) -> Result<DeleteReport, TsdbError> {
+        let HeadDeletion { ref sets, mint, maxt, .. } = *deletion;
         let mut ids = Vec::new();
         {
             let index = self.view.index.read();
@@ -50,24 +73,41 @@ impl Shard {
         }
         ids.sort_unstable();
         ids.dedup();
-        if ids.is_empty() {
+        let stones = if ids.is_empty() { Vec::new() } else { self.plan_tombstones(&ids, deletion)? };
+        if stones.is_empty() {
             return Ok(DeleteReport { lsn: self.wal.lsn(), series: 0 });
         }
         self.ensure_writable()?;
         self.wal.rotate()?;
-        let stone = Tombstone::new(mint, maxt, &ids);
         self.frames.clear();
-        put_frame(&mut self.frames, |out| tombstones::encode(out, &stone));
+        for stone in &stones {
+            put_frame(&mut self.frames, |out| tombstones::encode(out, stone));
+        }
         let lsn = self.wal.write(&self.frames)?;
         self.view.deletions.fetch_add(1, SeqCst);
         let (oldest, newest) = self.sample_times();
-        let applied = self.apply_tombstone(&stone);
+        let applied: Vec<_> = stones.iter().map(|stone| self.apply_tombstone(stone)).collect();
+        self.update_counters();
         self.view.changes.lock().record(mint.max(oldest), maxt.min(newest));
-        applied?;
+        applied.into_iter().collect::<Result<(), _>>()?;
         Ok(DeleteReport { lsn, series: ids.len() as u64 })
     }
 
-    /// Removes the samples from memory.
+    /// One tombstone for each time range. Without samples that arrived after the deletion there is one range.
+    fn plan_tombstones(&self, ids: &[u64], deletion: &HeadDeletion) -> Result<Vec<Tombstone>, TsdbError> {
+        let mut later = self.samples_after(deletion.arrived_until_ms, ids)?;
+        let mut by_range: BTreeMap<(i64, i64), Vec<u64>> = BTreeMap::new();
+        for (id, cell) in ids.iter().filter_map(|id| Some((*id, self.table.cell_of(*id)?))) {
+            let series = self.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
+            let ranges = later.remove(&cell).unwrap_or_default().ranges_between(deletion.mint, deletion.maxt);
+            for range in ranges.into_iter().filter(|(mint, maxt)| series.has_between(*mint, *maxt)) {
+                by_range.entry(range).or_default().push(id);
+            }
+        }
+        Ok(by_range.into_iter().map(|((mint, maxt), ids)| Tombstone::new(mint, maxt, &ids)).collect())
+    }
+
+    /// Removes the samples from memory. `update_counters` must follow.
     pub(super) fn apply_tombstone(&mut self, stone: &Tombstone) -> Result<(), TsdbError> {
         let (mut outcome, mut shortened) = (Ok(()), Vec::new());
         for &(first, last) in &stone.runs {
@@ -83,7 +123,6 @@ impl Shard {
             }
         }
         self.spill_cells(&mut shortened);
-        self.update_counters();
         outcome
     }
 

@@ -4,6 +4,7 @@
 //! after the WAL has the record of the change.
 
 mod append;
+mod arrivals;
 mod checkpoint;
 mod checkpoint_restore;
 mod delete;
@@ -24,7 +25,7 @@ mod wal_repair;
 
 pub use append::OpenBatch;
 pub use checkpoint::{CheckpointJob, CheckpointReport};
-pub use delete::DeleteReport;
+pub use delete::{DeleteReport, HeadDeletion};
 pub use replay::ReplayReport;
 pub use truncate::TruncateReport;
 pub use wal_damage::WalDamage;
@@ -65,6 +66,8 @@ pub struct Shard {
     max_time: i64,
     /// Some series may have a newest sample that only a block has (`newest_samples`).
     knows_newest: bool,
+    /// Time in the newest arrival record of the WAL, milliseconds; `i64::MIN` without one.
+    last_arrival: i64,
     columns: WalSampleColumns,
     staged: StagedBatch,
     frames: Vec<u8>,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use koios_model::{Clock, Exemplar};
 
+use super::arrivals::decode_arrival;
 use super::checkpoint::{CHECKPOINT_TMP, remove_replaced};
 use super::quarantine::move_to_quarantine;
 use super::replay_floats::ReplayFloats;
@@ -108,6 +109,7 @@ pub(super) fn open(
         refused_before: i64::MIN,
         max_time: i64::MIN,
         knows_newest: false,
+        last_arrival: i64::MIN,
         columns: Default::default(),
         staged: Default::default(),
         frames: Vec::new(),
@@ -163,6 +165,7 @@ pub(super) struct WalReplay {
     pub(super) report: ReplayReport,
     /// A series occurs twice in the WAL. Its second reference leads to the cell of the first.
     doubled: bool,
+    has_deletions: bool,
     /// The newest truncation in the WAL.
     before: Option<i64>,
     /// Up to where the WAL was synced.
@@ -192,6 +195,7 @@ impl WalReplay {
             shard,
             report: ReplayReport::default(),
             doubled: false,
+            has_deletions: false,
             before: None,
             quarantine: Vec::new(),
             floats: ReplayFloats::default(),
@@ -357,10 +361,12 @@ impl WalReplay {
             record::EXEMPLARS => {
                 exemplars::decode(body)?.into_iter().for_each(|(id, e)| self.exemplar(id, e))
             }
+            record::ARRIVAL => self.shard.last_arrival = decode_arrival(body)?,
             record::METADATA => self.metadata(body)?,
             record::TOMBSTONES => {
                 let stone = tombstones::decode(body)?;
                 self.apply_floats();
+                self.has_deletions = true;
                 self.shard.apply_tombstone(&stone).map_err(|_| BadRecord("chunk does not decode"))?;
             }
             record::TRUNCATE => match record::decode_truncate(body)? {
@@ -497,7 +503,7 @@ impl WalReplay {
         let Self { mut shard, mut report, doubled, before, gc_before, quarantine, bounds, .. } = self;
         report.lost = self.lost.finish(shard.clock.now_ms());
         shard.note_samples(bounds.0, bounds.1, 0, self.chunks);
-        if shard.knows_newest {
+        if shard.knows_newest || self.has_deletions {
             shard.update_counters();
         }
         // Also removes series without samples, because theirs were lost or never written.
@@ -507,8 +513,11 @@ impl WalReplay {
         report.series = shard.table.len() as u64;
         shard.view.counters.set_series(report.series);
         if doubled || report.lost_data() {
-            move_to_quarantine(dir, &quarantine)?;
-            shard.begin_checkpoint()?.run()?;
+            match move_to_quarantine(dir, &quarantine).and_then(|()| shard.begin_checkpoint()?.run()) {
+                // The shard can be read, and the repair writes the checkpoint when there is room.
+                Err(e) if e.is_disk_full() => shard.sealed = true,
+                written => drop(written?),
+            }
         }
         Ok((shard, report))
     }

@@ -11,6 +11,7 @@
 //! | 7 | metadata of families (`metadata`) | WAL, checkpoint |
 //! | 9 | deletion (`tombstones`) | WAL |
 //! | 10 | start timestamps of the samples in the next record (`start_timestamps`) | WAL |
+//! | 11 | wall-clock time at which the next records were written, or earlier | WAL |
 //! | 16 | head: next reference, oldest valid time, newest sample | checkpoint, first |
 //! | 17 | chunks of one series | checkpoint |
 //! | 18 | end: number of series before it | checkpoint, last |
@@ -36,6 +37,7 @@ pub(crate) const METADATA: u8 = 7;
 pub(crate) const LATE: u8 = 8;
 pub(crate) const TOMBSTONES: u8 = 9;
 pub(crate) const START_TIMESTAMPS: u8 = 10;
+pub(crate) const ARRIVAL: u8 = 11;
 pub(crate) const HEAD: u8 = 16;
 pub(crate) const CHUNKS: u8 = 17;
 pub(crate) const END: u8 = 18;

@@ -14,7 +14,8 @@ pub(crate) struct Wal {
     shard: u16,
     dir: PathBuf,
     shared: Arc<SyncState>,
-    file: Arc<dyn DiskFile>,
+    /// `None` while the disk has no room for the first segment.
+    file: Option<Arc<dyn DiskFile>>,
     segment: u64,
     offset: u64,
     segment_bytes: u64,
@@ -23,7 +24,8 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
-    /// Starts a WAL with segment `segment`, whose file must not exist.
+    /// Starts a WAL with segment `segment`, whose file must not exist. On a full disk the first write that finds room
+    /// creates it, so that the shard can be read meanwhile.
     ///
     /// # Errors
     /// `TsdbError::Unavailable`.
@@ -35,23 +37,18 @@ impl Wal {
         segment_bytes: u64,
     ) -> Result<Self, TsdbError> {
         let shared = Arc::new(SyncState::new(dir.to_path_buf(), disk));
-        let file = create(shard, &shared, dir, segment)?;
-        let wal = Self {
-            shard,
-            dir: dir.to_path_buf(),
-            shared,
-            file,
-            segment,
-            offset: HEADER_BYTES as u64,
-            segment_bytes,
-            leftovers: false,
-        };
-        wal.shared.set_written(wal.lsn());
-        Ok(wal)
+        let (dir, offset) = (dir.to_path_buf(), HEADER_BYTES as u64);
+        let mut wal =
+            Self { shard, dir, shared, file: None, segment, offset, segment_bytes, leftovers: false };
+        match wal.writable_file() {
+            Err(e) if !e.is_disk_full() => Err(e),
+            _ => Ok(wal),
+        }
     }
 
+    /// The position up to which it is written. Without a segment that is the lowest one, which is durable.
     pub(crate) fn lsn(&self) -> Lsn {
-        Lsn::new(self.segment, self.offset)
+        if self.file.is_some() { Lsn::new(self.segment, self.offset) } else { Lsn::default() }
     }
 
     pub(crate) fn segment(&self) -> u64 {
@@ -68,8 +65,7 @@ impl Wal {
     /// # Errors
     /// `TsdbError::Unavailable`, `Poisoned`.
     pub(crate) fn prepare(&mut self) -> Result<(), TsdbError> {
-        self.shared.check()?;
-        self.truncate_failed_write()?;
+        self.writable_file()?;
         if self.offset < self.segment_bytes { Ok(()) } else { self.rotate() }
     }
 
@@ -78,21 +74,33 @@ impl Wal {
     /// # Errors
     /// `TsdbError::Unavailable`, `Poisoned`; the old segment then stays the current one.
     pub(crate) fn rotate(&mut self) -> Result<(), TsdbError> {
-        self.shared.check()?;
-        self.truncate_failed_write()?;
+        self.writable_file()?;
         let next = self.segment + 1;
-        self.file = create(self.shard, &self.shared, &self.dir, next)?;
+        self.file = Some(create(self.shard, &self.shared, &self.dir, next)?);
         self.segment = next;
         self.offset = HEADER_BYTES as u64;
         self.shared.set_written(self.lsn());
         Ok(())
     }
 
+    /// The current segment, ready for the next write.
+    fn writable_file(&mut self) -> Result<Arc<dyn DiskFile>, TsdbError> {
+        self.shared.check()?;
+        self.truncate_failed_write()?;
+        if let Some(file) = &self.file {
+            return Ok(file.clone());
+        }
+        let file = create(self.shard, &self.shared, &self.dir, self.segment)?;
+        self.file = Some(file.clone());
+        self.shared.set_written(self.lsn());
+        Ok(file)
+    }
+
     /// Removes the bytes of a failed write. Repeated before every later write until it succeeds: on a file system
     /// that became read-only, that is when it can be written again.
     fn truncate_failed_write(&mut self) -> Result<(), TsdbError> {
-        if self.leftovers {
-            let cut = self.file.set_len(self.offset);
+        if let Some(file) = self.file.as_ref().filter(|_| self.leftovers) {
+            let cut = file.set_len(self.offset);
             cut.map_err(|source| TsdbError::Unavailable { shard: self.shard, source })?;
             self.leftovers = false;
         }
@@ -106,7 +114,9 @@ impl Wal {
     /// `TsdbError::Unavailable`; nothing was changed then.
     pub(crate) fn restart(&self) -> Result<Self, TsdbError> {
         let disk = self.shared.disk.clone();
-        let wal = Self::start(self.shard, &self.dir, disk, self.segment + 1, self.segment_bytes)?;
+        let next = self.segment + u64::from(self.file.is_some());
+        let mut wal = Self::start(self.shard, &self.dir, disk, next, self.segment_bytes)?;
+        wal.writable_file()?;
         wal.shared.set_oldest(self.shared.oldest());
         Ok(wal)
     }
@@ -116,9 +126,7 @@ impl Wal {
     /// # Errors
     /// `TsdbError::Unavailable` when nothing was written, `Poisoned` after a failed sync.
     pub(crate) fn write(&mut self, frames: &[u8]) -> Result<Lsn, TsdbError> {
-        self.shared.check()?;
-        self.truncate_failed_write()?;
-        if let Err(source) = self.file.write_at(frames, self.offset) {
+        if let Err(source) = self.writable_file()?.write_at(frames, self.offset) {
             self.leftovers = true;
             if let Err(e) = self.truncate_failed_write() {
                 tracing::warn!(shard = self.shard, err = %e, "could not remove the remains of a failed write from the WAL, will retry");

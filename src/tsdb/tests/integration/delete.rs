@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use common::{FaultyDisk, batch, everything, far_clock, new_entry, open, options};
 use koios_block::{Block, BlockMetaExtras};
-use koios_model::{BlockId, Matcher, ReplicaSlot};
-use koios_tsdb::{SampleEntry, SeriesKey, Shard, TsdbError, cut_block};
+use koios_model::{BlockId, ManualClock, Matcher, ReplicaSlot};
+use koios_tsdb::{HeadDeletion, SampleEntry, SeriesKey, Shard, ShardOptions, TsdbError, cut_block};
 
 fn fill(shard: &mut Shard) {
     for t in 0..50i64 {
@@ -71,6 +71,63 @@ fn blocks_do_not_have_it_and_truncation_forgets_the_series() {
     assert_eq!(shard.view().label_values("instance", &[]).len(), 4);
     shard.truncate(100).unwrap();
     assert_eq!(shard.view().label_values("instance", &[]), ["i001", "i002", "i003"]);
+}
+
+#[test]
+fn samples_that_arrived_after_a_deletion_stay_however_late_it_is_applied() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), ManualClock::at(10_000));
+    let late = ShardOptions { out_of_order_window_ms: 50_000, records_arrivals: true, ..options(dir.path()) };
+    let reopen = || Shard::open(late.clone(), clock.clone()).unwrap().0;
+    let times = |shard: &Shard| -> Vec<Vec<i64>> {
+        let samples = everything(&shard.view()).into_values();
+        samples.map(|s| s.into_keys().collect()).collect()
+    };
+    let mut shard = reopen();
+    for t in [100, 300, 500] {
+        shard.append(&batch([0, 2].map(|n| new_entry(n, t, 1.0)))).unwrap();
+    }
+    let deletion = HeadDeletion { sets: vec![vec![]], mint: 200, maxt: i64::MAX, arrived_until_ms: 10_500 };
+    for t in [400, 700, 250, 600] {
+        clock.advance_ms(1000);
+        shard.append(&batch([new_entry(0, t, 2.0)])).unwrap();
+        drop(shard);
+        shard = reopen();
+    }
+    for _ in 0..2 {
+        shard.apply_deletion(&deletion).unwrap();
+        assert_eq!(times(&shard), [vec![100, 250, 400, 600, 700], vec![100]]);
+        drop(shard);
+        shard = reopen();
+        assert_eq!(times(&shard), [vec![100, 250, 400, 600, 700], vec![100]]);
+    }
+}
+
+#[test]
+fn a_shard_opens_on_a_full_disk_and_goes_on_when_there_is_room() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(&mut open(dir.path()).0);
+    let (before, disk) = (everything(&open(dir.path()).0.view()), FaultyDisk::default());
+    disk.fill_after(0);
+    let open_full = || {
+        let (mut shard, report) =
+            Shard::open_on(options(dir.path()), far_clock(), Arc::new(disk.clone())).unwrap();
+        assert_eq!((everything(&shard.view()), report.damaged), (before.clone(), Vec::new()));
+        assert!(matches!(
+            shard.append(&batch([new_entry(0, 9000, 1.0)])),
+            Err(TsdbError::Unavailable { .. })
+        ));
+        assert!(shard.syncer().sync().unwrap() >= shard.lsn());
+        shard
+    };
+    drop(open_full());
+    let mut shard = open_full();
+    disk.free();
+    let lsn = shard.append(&batch([new_entry(0, 9000, 1.0)])).unwrap().lsn;
+    assert!(shard.syncer().sync().unwrap() >= lsn);
+    let after = everything(&shard.view());
+    drop(shard);
+    let (shard, report) = open(dir.path());
+    assert!(after != before && everything(&shard.view()) == after && !report.lost_data());
 }
 
 #[test]

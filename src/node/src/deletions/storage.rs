@@ -1,0 +1,225 @@
+//! Applies recorded deletions to the head and the blocks of this node.
+//!
+//! The head comes first, and spares the samples that arrived after the deletion. Then the blocks that exist are noted,
+//! and only they get tombstones, however often and late that is tried. No block is cut meanwhile: it could have samples
+//! that were read before the deletion. In a shared bucket each node goes through the blocks after its own head, because
+//! only then are the blocks there that it was cutting.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use koios_actors::blocks::DeleteSeries;
+use koios_actors::blocks::shared_bucket::delete_series::{SeriesDeletion, delete_series};
+use koios_cluster::deletion_log::DeletionEntry;
+use koios_cluster::{KnownDeletion, Problem};
+use koios_compact::DeletionScope;
+use koios_model::Matcher;
+use koios_model::timestamp::rfc3339;
+use koios_store::disk_room::FileSystemRoom;
+use koios_store::{BucketIssue, CatalogueView};
+use koios_tsdb::HeadDeletion;
+use tokio::sync::MutexGuard;
+
+use super::{DeletionRefusal, Deletions};
+
+/// Timeout for a deletion in the node's own bucket.
+const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The lock under which no block is cut.
+type NoCut<'a> = MutexGuard<'a, ()>;
+
+fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, String> {
+    deletion
+        .selectors
+        .iter()
+        .map(|text| koios_promql::parse_selector(text).map_err(|e| e.to_string()))
+        .collect()
+}
+
+impl Deletions {
+    /// Whether this node could apply a deletion now.
+    pub(super) fn check(&self, deletion: &KnownDeletion) -> Result<(), DeletionRefusal> {
+        let blocks = &self.components.blocks;
+        let view = blocks.catalogue.view.load();
+        if !self.enabled {
+            return Err(DeletionRefusal::Disabled);
+        }
+        if FileSystemRoom::of(&self.storage).is_ok_and(|room| room.is_full()) {
+            return Err(DeletionRefusal::DiskFull);
+        }
+        if !view.status().former_ranges(deletion.mint, deletion.maxt, 0).is_empty() {
+            return Err(DeletionRefusal::FormerBucket);
+        }
+        blocks.bucket.check_writable().map_err(|e| DeletionRefusal::Bucket(e.to_string()))?;
+        let mut notices = view.status().notices();
+        if let Some(notice) = notices.remove(&BucketIssue::Write) {
+            return Err(DeletionRefusal::Bucket(notice.cause));
+        }
+        let mut in_range = view.active_blocks().filter(|m| m.overlaps(deletion.mint, deletion.maxt));
+        if let Some(damaged) = in_range.find(|m| view.damaged_blocks().contains_key(&m.ulid)) {
+            return Err(DeletionRefusal::DamagedBlock(damaged.ulid));
+        }
+        Ok(())
+    }
+
+    /// Applies a deletion that was just recorded.
+    pub(super) async fn apply_now(&self, id: &str) -> Result<(), String> {
+        let no_cut = self.components.blocks.cutting.lock().await;
+        let entry = self.log.lock().unfinished().into_iter().find(|e| e.deletion.id == id);
+        // Without one, the task in the background was faster.
+        let Some(entry) = entry else { return Ok(()) };
+        self.apply(&entry, &no_cut).await
+    }
+
+    /// Applies all deletions that are not finished, and tells `/cluster` if one fails. Returns the first error.
+    pub(super) async fn apply_unfinished(&self, no_cut: &NoCut<'_>) -> Result<(), String> {
+        let (unfinished, mut result) = (self.log.lock().unfinished(), Ok(()));
+        for entry in unfinished {
+            result = result.and(self.apply(&entry, no_cut).await);
+        }
+        let problem = result.as_ref().err().map(|why| {
+            tracing::warn!(err = why, "could not finish a deletion of series, will retry");
+            Problem {
+                is_failing: false,
+                cause: format!("{} has not finished a deletion of series ({why})", self.gossip.view().me),
+                advice: "remove that cause. The node goes on trying".to_owned(),
+            }
+        });
+        self.components.queries.problems.set("unfinished deletion", problem);
+        result
+    }
+
+    /// The deletions that a copied block has missed: all but those that its sender had `applied`. The block must be in the
+    /// bucket before the lock is dropped, so that later deletions find it.
+    ///
+    /// # Errors
+    /// When a selector is invalid.
+    pub async fn missed_by_copy(
+        &self,
+        applied: &BTreeSet<String>,
+    ) -> Result<(NoCut<'_>, Vec<SeriesDeletion>), String> {
+        let (blocks, no_cut) = (&self.components.blocks, self.components.blocks.cutting.lock().await);
+        let missed = self.log.lock().missed_by_copy(applied, self.components.runtime.clock.now_ms());
+        let in_block = |d: &KnownDeletion| {
+            Ok(SeriesDeletion::new(
+                &matcher_sets(d)?,
+                (d.mint, d.maxt.min(d.at)),
+                blocks.block_pool.own_blocks(),
+            ))
+        };
+        Ok((no_cut, missed.iter().map(in_block).collect::<Result<_, String>>()?))
+    }
+
+    /// Finishes all deletions, and keeps new ones waiting while the result is held.
+    ///
+    /// # Errors
+    /// Why one cannot be finished.
+    pub async fn pause(&self) -> Result<NoCut<'_>, String> {
+        let no_cut = self.components.blocks.cutting.lock().await;
+        self.apply_unfinished(&no_cut)
+            .await
+            .map_err(|why| format!("a deletion of series is not finished: {why}"))?;
+        Ok(no_cut)
+    }
+
+    async fn apply(&self, entry: &DeletionEntry, _: &NoCut<'_>) -> Result<(), String> {
+        let (deletion, f) = (&entry.deletion, &self.components);
+        let sets = matcher_sets(deletion)?;
+        let (mint, maxt, mut series) = (deletion.mint, entry.maxt(), 0);
+        let scope = if let Some(blocks) = &entry.blocks {
+            DeletionScope(blocks.clone())
+        } else {
+            let arrived_until_ms = entry.received_ms.unwrap_or(deletion.at);
+            let in_head = Arc::new(HeadDeletion { sets: sets.clone(), mint, maxt, arrived_until_ms });
+            series = f.ingest.distributor.delete(in_head).await.map_err(|e| e.to_string())?;
+            let scope = self.current_blocks(entry).await;
+            self.log.lock().set_blocks(&deletion.id, scope.0.clone()).map_err(|e| e.to_string())?;
+            scope
+        };
+        let in_blocks = self.delete_in_blocks(entry, sets, scope).await?;
+        let when = if entry.received_ms.is_some() { "" } else { " while this node was away" };
+        tracing::info!(
+            series,
+            in_blocks,
+            from = rfc3339(mint),
+            until = rfc3339(maxt),
+            "series deleted{when}"
+        );
+        if let Err(e) = self.log.lock().finish(&deletion.id) {
+            tracing::warn!(err = %e, "could not save that a deletion is finished; the next start repeats it");
+        }
+        Ok(())
+    }
+
+    /// The blocks from which this node has to delete. If it missed the request, the others have done a shared bucket,
+    /// except for what this node has cut since.
+    async fn current_blocks(&self, entry: &DeletionEntry) -> DeletionScope {
+        let (catalogue, mut scope) = (&self.components.blocks.catalogue, DeletionScope::default());
+        let mut add = |view: &CatalogueView| {
+            view.blocks()
+                .values()
+                .filter(|m| m.overlaps(entry.deletion.mint, entry.maxt()))
+                .for_each(|m| scope.add(m));
+        };
+        // First, because blocks move from there to the current bucket.
+        catalogue.view.load().status().former().iter().for_each(|former| add(&former.left()));
+        if self.own_bucket || entry.received_ms.is_some() {
+            // The last list has all that this node has cut. A later one could have samples that were written afterwards.
+            add(&catalogue.refresh().await.unwrap_or_else(|_| catalogue.view.load_full()));
+        }
+        if !self.own_bucket && entry.received_ms.is_some() {
+            // Blocks that this node does not show, for example because of a consistency delay.
+            let (listed, view) =
+                (self.components.blocks.bucket.list_blocks().await, catalogue.view.load_full());
+            let hidden = listed.into_iter().flatten().filter(|id| !view.blocks().contains_key(id));
+            scope.0.extend(hidden.map(|id| id.to_string()));
+        } else if !self.own_bucket && *self.caught_up.borrow() {
+            let cut = self.components.blocks.moved.recent(entry.deletion.mint, entry.maxt());
+            scope.0.extend(cut.iter().map(ToString::to_string));
+        }
+        scope
+    }
+
+    async fn delete_in_blocks(
+        &self,
+        entry: &DeletionEntry,
+        sets: Vec<Vec<Matcher>>,
+        scope: DeletionScope,
+    ) -> Result<u64, String> {
+        let (blocks, mint, maxt) = (&self.components.blocks, entry.deletion.mint, entry.maxt());
+        let former = blocks.catalogue.view.load().status().former();
+        let is_moving = former.iter().any(|f| f.left().active_blocks().any(|m| scope.contains(m)));
+        let touched = match (blocks.compactor.get(), blocks.leases.get()) {
+            _ if scope.0.is_empty() && entry.received_ms.is_none() => 0,
+            (Some((compactor, _)), _) => {
+                let deletion = DeleteSeries { sets, mint, maxt, scope: Some(scope) };
+                compactor.ask(deletion, BLOCKS_TIMEOUT).await.map_err(|e| e.to_string())??
+            }
+            (None, Some(leases)) => {
+                let mut deletion = SeriesDeletion::new(&sets, (mint, maxt), blocks.block_pool.own_blocks());
+                (deletion.requested_ms, deletion.scope) = (Some(entry.deletion.at), Some(scope));
+                let touched = delete_series(&blocks.bucket, &blocks.block_pool, leases, &deletion).await?;
+                self.reload_tombstones().await?;
+                touched
+            }
+            (None, None) => return Err(DeletionRefusal::Starting.to_string()),
+        };
+        if is_moving {
+            Err("blocks are still being copied from its former bucket".to_owned())
+        } else {
+            Ok(touched)
+        }
+    }
+
+    /// Reads the tombstones of a shared bucket now, and not at the next regular time.
+    pub(super) async fn reload_tombstones(&self) -> Result<(), String> {
+        if !self.own_bucket {
+            let catalogue = &self.components.blocks.catalogue;
+            catalogue.refresh_flag.store(true, Ordering::Release);
+            catalogue.refresh().await?;
+        }
+        Ok(())
+    }
+}
