@@ -75,4 +75,6 @@ class Mixin(unittest.TestCase):
         with start_node(9090, config), start_node(9190, {}, bucket):
             until("series", all_have_series, seconds=90, pause=2)
             alerts = {series["metric"]["alertname"] for series in query(LOCAL, "ALERTS")}
-            self.assertLessEqual(alerts, {"KoiosDiscoveryFailing", "KoiosRuleEvaluationsMissed"})
+            # The Alertmanager cannot be reached, so the nodes are degraded.
+            expected = {"KoiosDiscoveryFailing", "KoiosRuleEvaluationsMissed", "KoiosClusterDegraded"}
+            self.assertLessEqual(alerts, expected)

@@ -165,8 +165,11 @@ async fn a_prometheus_rule_fires_with_the_same_labels_from_either_node() {
             .arg("--rules.alert.resend-delay=1s")
     });
     let mut nodes = [second.join(&first), first].map(|spec| spec.start_with(&[("POD", spec.name.clone())]));
-    let has_sent =
-        |name: &str| alertmanager.requests.lock().iter().any(|(_, r)| r.head.contains(&format!(" /{name}")));
+    // An empty list only checks the Alertmanager.
+    let has_sent = |name: &str| {
+        let requests = alertmanager.requests.lock();
+        requests.iter().any(|(_, r)| r.body != b"[]" && r.head.contains(&format!(" /{name}")))
+    };
     for node in &nodes {
         node.ready().await;
     }
@@ -174,7 +177,7 @@ async fn a_prometheus_rule_fires_with_the_same_labels_from_either_node() {
     nodes.sort_by_cached_key(|node| has_sent(&node.spec.name));
     nodes[1].terminate();
     until_equal(true, async || Ok(has_sent(&nodes[0].spec.name))).await;
-    for (_, request) in alertmanager.requests.lock().iter() {
+    for (_, request) in alertmanager.requests.lock().iter().filter(|(_, r)| r.body != b"[]") {
         let alerts: Value = serde_json::from_slice(&request.body).unwrap();
         assert_eq!(alerts[0]["labels"], json!({ "alertname": "Always", "at": "x", "site": "eu" }));
     }
