@@ -154,7 +154,7 @@ impl Deletions {
     }
 
     /// The blocks from which this node has to delete. If it missed the request, the others have done a shared bucket,
-    /// except for what this node has cut since.
+    /// except for what this node has cut or copied there since.
     async fn current_blocks(&self, entry: &DeletionEntry) -> DeletionScope {
         let (catalogue, mut scope) = (&self.components.blocks.catalogue, DeletionScope::default());
         let mut add = |view: &CatalogueView| {
@@ -177,7 +177,11 @@ impl Deletions {
             scope.0.extend(hidden.map(|id| id.to_string()));
         } else if !self.own_bucket && *self.caught_up.borrow() {
             let cut = self.components.blocks.moved.recent(entry.deletion.mint, entry.maxt());
-            scope.0.extend(cut.iter().map(ToString::to_string));
+            let (view, head) =
+                (catalogue.view.load_full(), self.gossip.view().local_member().map(|me| me.head_id()));
+            let copies =
+                view.blocks().values().filter(|m| head.is_some() && m.copied_head() == head.as_deref());
+            scope.0.extend(cut.into_iter().chain(copies.map(|m| m.ulid)).map(|id| id.to_string()));
         }
         scope
     }
