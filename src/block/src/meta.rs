@@ -16,7 +16,7 @@ use crate::error::BlockError;
 
 /// File name in a block directory.
 pub const META_FILE: &str = "meta.json";
-/// The external label with the replica slot of a Koios block.
+/// The external label with the replica slot of a Koios block, unless the block names another.
 pub const REPLICA_LABEL: &str = "replica";
 /// Value of `source` in blocks of Koios.
 pub const KOIOS_SOURCE: &str = "koios";
@@ -28,6 +28,10 @@ const PART: &str = "koios_part";
 const CLUSTER: &str = "koios_cluster";
 /// Key in `extensions` for the head that a block is a copy of.
 const HEAD_COPY: &str = "koios_head_copy";
+/// Key in `extensions` for the name of the slot label.
+const SLOT_LABEL: &str = "koios_slot_label";
+/// In the value of the slot label: separates the slot from the name of a writer.
+const WRITER_MARK: &str = "-koios-";
 /// Values of `source` in blocks that no component of Thanos wrote. `test` is a value of Thanos itself.
 const OURS: [&str; 3] = ["", "test", KOIOS_SOURCE];
 /// Maximum size of a `meta.json`. That of a very large compaction with thousands of sources is below 1 MiB.
@@ -212,6 +216,30 @@ impl ThanosMeta {
         self.extend(HEAD_COPY, head.into());
     }
 
+    /// Name of the external label with the replica slot.
+    pub fn slot_label(&self) -> &str {
+        self.extensions.as_ref().and_then(|all| all.get(SLOT_LABEL)?.as_str()).unwrap_or(REPLICA_LABEL)
+    }
+
+    /// The replica slot in the slot label, or 0 without that label. `None` if its value is no slot.
+    pub fn slot(&self) -> Option<ReplicaSlot> {
+        let Some(value) = self.labels.get(self.slot_label()) else { return Some(ReplicaSlot(0)) };
+        let number = value.split(WRITER_MARK).next()?.parse().ok()?;
+        (number < ReplicaSlot::MAX).then_some(ReplicaSlot(number))
+    }
+
+    /// Replaces the slot label. With a `writer`, the block is in no compaction group of Thanos with the blocks of other
+    /// writers.
+    pub fn set_slot_label(&mut self, name: &str, slot: ReplicaSlot, writer: Option<&str>) {
+        let former = self.slot_label().to_owned();
+        self.labels.remove(&former);
+        let value = writer.map_or_else(|| slot.to_string(), |writer| format!("{slot}{WRITER_MARK}{writer}"));
+        self.labels.insert(name.to_owned(), value);
+        if name != former {
+            self.extend(SLOT_LABEL, name.into());
+        }
+    }
+
     fn extend(&mut self, key: &str, value: Value) {
         let extensions = self.extensions.get_or_insert_with(|| Value::Object(Map::new()));
         if let Some(all) = extensions.as_object_mut() {
@@ -281,23 +309,26 @@ impl BlockMeta {
         crate::block_dir::sync_dir(dir)
     }
 
-    /// The replica slot in the external label `replica`, or 0 without that label. `ReplicaSlot::FOREIGN` for a
-    /// block of another producer.
+    /// See `ThanosMeta::slot_label`.
+    pub fn slot_label(&self) -> &str {
+        self.thanos.as_ref().map_or(REPLICA_LABEL, ThanosMeta::slot_label)
+    }
+
+    /// The replica slot in the slot label, or 0 without that label. `ReplicaSlot::FOREIGN` for a block of another
+    /// producer.
     pub fn slot(&self) -> ReplicaSlot {
-        let replica = self.thanos.as_ref().and_then(|t| t.labels.get(REPLICA_LABEL));
-        match self.is_foreign() {
-            true => ReplicaSlot::FOREIGN,
-            false => ReplicaSlot(replica.and_then(|r| r.parse().ok()).unwrap_or(0)),
+        if self.is_foreign() {
+            return ReplicaSlot::FOREIGN;
         }
+        self.thanos.as_ref().and_then(ThanosMeta::slot).unwrap_or(ReplicaSlot(0))
     }
 
     /// Whether a Prometheus or a component of Thanos wrote the block. That is so if it has external labels, and its
-    /// `source` is not Koios or its label `replica` is no slot number. Blocks that Prometheus wrote without
-    /// external labels count as those of Koios.
+    /// `source` is not Koios or its slot label has no slot. Blocks that Prometheus wrote without external labels count
+    /// as those of Koios.
     pub fn is_foreign(&self) -> bool {
-        let slot = |r: &String| r.parse::<u8>().is_ok_and(|n| n < ReplicaSlot::MAX);
         self.thanos.as_ref().is_some_and(|t| {
-            let ours = OURS.contains(&t.source.as_str()) && t.labels.get(REPLICA_LABEL).is_none_or(slot);
+            let ours = OURS.contains(&t.source.as_str()) && t.slot().is_some();
             !ours && !t.labels.is_empty()
         })
     }
@@ -342,7 +373,7 @@ impl BlockMeta {
         let (mine, theirs) = (self.external_labels(), other.external_labels());
         let ours = !self.is_foreign() && !other.is_foreign();
         let may_be = |name: &str, value: &str, v: &str| {
-            v == value || value == DEDUPED || (ours && name == REPLICA_LABEL && value == "0")
+            v == value || value == DEDUPED || (ours && name == other.slot_label() && value == "0")
         };
         mine.iter().all(|(name, value)| theirs.get(name).is_some_and(|v| may_be(name, value, v)))
     }

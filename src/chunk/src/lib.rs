@@ -1,9 +1,9 @@
 //! Chunks: compressed runs of consecutive samples of one series, in Prometheus' format.
 //!
 //! Owns the encodings (XOR and XOR2 floats, native histograms), the `Chunk` type that query replies contain, `SeriesChunks`
-//! as the result of selects in head and blocks, and the varints of all storage formats. Does not know files or how
-//! series are identified. Overlapping chunks are merged elsewhere, except for the deduplication of replicas
-//! (`penalty_dedup`), which storage and queries share.
+//! as the result of selects in head and blocks, and the varints of all storage formats. Also owns how the copies
+//! and replicas of a series become one (`replicas`), which storage and queries share. Does not know files or how series
+//! are identified.
 //!
 //! Invariants: an encoding gives the same bytes as Prometheus for the same samples; no input causes a panic, or
 //! makes a reader allocate more than a small multiple of its length.
@@ -16,7 +16,7 @@ mod chunk;
 mod copies;
 mod encode_columns;
 mod histogram;
-pub mod penalty_dedup;
+pub mod replicas;
 mod start_timestamps;
 mod typed_samples;
 mod varbit;

@@ -243,14 +243,13 @@ impl CompactionPolicy {
     pub(crate) fn group_labels(&self, meta: &BlockMeta) -> BTreeMap<String, String> {
         let mut labels = meta.external_labels();
         let had = labels.len();
-        labels.retain(|name, _| !self.replica_labels.contains(name));
-        if labels.is_empty()
-            && had > 0
-            && let Some(first) = self.replica_labels.first()
-        {
+        let Some(first) = self.replica_labels.first() else { return labels };
+        let slot_label = (!meta.is_foreign()).then(|| meta.slot_label());
+        labels.retain(|name, _| !self.replica_labels.contains(name) && Some(name.as_str()) != slot_label);
+        if labels.is_empty() && had > 0 {
             // A block needs a label. A slot number marks it as Koios' own, any other value as that of another producer.
-            let value = if meta.is_foreign() { DEDUPED } else { "0" };
-            labels.insert(first.clone(), value.to_owned());
+            let (name, value) = slot_label.map_or((first.as_str(), DEDUPED), |name| (name, "0"));
+            labels.insert(name.to_owned(), value.to_owned());
         }
         labels
     }

@@ -1,11 +1,11 @@
 //! Deduplicates the replicas of one series with Thanos' penalty algorithm.
 //!
 //! Chunks that overlap no other are copied unchanged. Overlapping chunks count as replicas in the order of their times
-//! (`koios_chunk::penalty_dedup`), and the result is encoded with 120 samples per chunk. Counters are not adjusted, so
+//! (`koios_chunk::replicas::penalty`), and the result is encoded with 120 samples per chunk. Counters are not adjusted, so
 //! stored values are scraped values. Identical chunks count once. Floats are processed as columns (`float_merge`).
 //! Memory: the samples of one run of overlapping chunks.
 
-use koios_chunk::penalty_dedup::{ChunkDedupIterator, ReplicaIterator};
+use koios_chunk::replicas::penalty::{ChunkDedupIterator, ReplicaIterator};
 use koios_chunk::{Chunk, ChunkError, ChunkPacker, Encoding, StoredSample};
 
 use crate::float_merge::{FloatMerger, verify_encoded};

@@ -8,16 +8,15 @@
 
 use std::sync::Arc;
 
+use koios_chunk::replicas::{CounterTotals, window_end};
 use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding, XorAppender, XorEncoder};
 use koios_model::histogram::FloatHistogram;
 use koios_model::{STALE_NAN_BITS, SampleColumns};
 
 use crate::downsample_histograms::{self, HistogramSamples};
 
-/// The first downsampled resolution, milliseconds.
-pub const FIVE_MINUTES: i64 = 300_000;
-/// The second downsampled resolution, milliseconds.
-pub const HOUR: i64 = 3_600_000;
+pub use koios_chunk::replicas::{FIVE_MINUTES, HOUR};
+
 /// Assumed interval of raw samples for choosing the number of chunks, milliseconds.
 const RAW_RESOLUTION: i64 = 60_000;
 /// Windows of a chunk on average.
@@ -133,7 +132,8 @@ impl Downsampler {
             });
             b.cover(which);
         }
-        let (counter, last_raw) = counters(chunks)?;
+        let totals = CounterTotals::of(&Vec::from_iter(chunks))?;
+        let (counter, last_raw) = (&totals.samples, totals.last_float().unwrap_or_default());
         if let (Some(&t), Some(&v)) = (counter.times.first(), counter.values.first()) {
             let end =
                 windows(&counter.times, &counter.values, to, |t, w| b.push(Aggregate::Counter, t, w.counter));
@@ -160,11 +160,6 @@ pub(crate) fn chunk_count(mint: i64, maxt: i64, from: i64, to: i64, samples: usi
     let windows = ((span / to) as f64 * fullness) as i64 + 1;
     // The least n with windows / n <= WINDOWS_MAX, divided as whole numbers.
     (windows / (WINDOWS_MAX + 1) + 1) as usize
-}
-
-/// The last millisecond of the window that has `t`.
-pub(crate) fn window_end(t: i64, resolution: i64) -> i64 {
-    t.div_euclid(resolution).saturating_mul(resolution).saturating_add(resolution - 1)
 }
 
 /// Lengths of the batches that samples at `times` are cut into: no window is in two.
@@ -286,33 +281,6 @@ impl AggregateChunkBuilder {
         let Some(chunk) = self.finish() else { unreachable!("BUG: a batch has a window") };
         chunk
     }
-}
-
-/// The counters of chunks as one without resets, and the last raw value.
-fn counters(chunks: &[Chunk]) -> Result<(SampleColumns, f64), ChunkError> {
-    let (mut out, mut one) = (SampleColumns::default(), SampleColumns::default());
-    let (mut last, mut total) = (None::<f64>, 0.0);
-    for chunk in chunks {
-        one.clear();
-        chunk.read_counter(&mut one)?;
-        for (&t, &v) in one.times.iter().zip(&one.values).filter(|(_, v)| !v.is_nan()) {
-            let before = out.times.last().copied();
-            match last {
-                None => total = v,
-                Some(l) if before.is_none_or(|b| b < t) => total += if v < l { v } else { v - l },
-                Some(_) => {
-                    // The repeated timestamp has the last raw value, with which the next chunk is compared.
-                    if before == Some(t) {
-                        last = Some(v);
-                    }
-                    continue;
-                }
-            }
-            last = Some(v);
-            out.push(t, total);
-        }
-    }
-    Ok((out, last.unwrap_or_default()))
 }
 
 /// Encodes samples as an XOR chunk.

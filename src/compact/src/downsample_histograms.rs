@@ -4,11 +4,12 @@
 //! custom bounds), so that each aggregate is one chunk. Sums are gauges. Exponential and custom buckets never share a
 //! batch. Thanos does not define the result for custom bounds.
 
+use koios_chunk::replicas::{CounterTotals, window_end};
 use koios_chunk::{Aggregate, Chunk, ChunkError, Coder, FloatCoder, HistogramAppender};
 use koios_model::SampleColumns;
 use koios_model::histogram::{Buckets, CounterReset, FloatHistogram};
 
-use crate::downsample::{SharedHistogram, batches, window_end, xor_of};
+use crate::downsample::{SharedHistogram, batches, xor_of};
 
 /// Assumed interval of raw samples, as for floats.
 const RAW_RESOLUTION: i64 = 60_000;
@@ -55,20 +56,18 @@ pub(crate) fn downsample_raw(all: &HistogramSamples, to: i64, out: &mut Vec<Chun
 /// One chunk out of several finer ones; more where the kind of buckets changes.
 pub(crate) fn downsample_further(chunks: &[Chunk], to: i64, out: &mut Vec<Chunk>) -> Result<(), ChunkError> {
     let (mut counts, mut sums) = (SampleColumns::default(), SampleColumns::default());
-    let mut counters: Vec<HistogramSamples> = Vec::new();
     for chunk in chunks {
         for (which, into) in [(Aggregate::Count, &mut counts), (Aggregate::Sum, &mut sums)] {
             if let Some(part) = chunk.aggregate(which)? {
                 part.read(i64::MIN, i64::MAX, into)?;
             }
         }
-        let mut one = SampleColumns::default();
-        chunk.read_counter(&mut one)?;
-        counters.push(HistogramSamples::of(&one));
     }
+    let totals = CounterTotals::of(&Vec::from_iter(chunks))?;
+    let counter = HistogramSamples::of(&totals.samples);
     let sums = HistogramSamples::of(&sums);
     let (Some(first), Some(last)) = (sums.times.first(), sums.times.last()) else { return Ok(()) };
-    let mixed = sums.values.iter().chain(counters.iter().flat_map(|c| &c.values));
+    let mixed = sums.values.iter().chain(&counter.values);
     let custom = sums.values[0].uses_custom_buckets();
     if mixed.into_iter().any(|h| h.uses_custom_buckets() != custom) && chunks.len() > 1 {
         return chunks.iter().try_for_each(|c| downsample_further(std::slice::from_ref(c), to, out));
@@ -87,37 +86,27 @@ pub(crate) fn downsample_further(chunks: &[Chunk], to: i64, out: &mut Vec<Chunk>
             None => count.push((end, n)),
         }
     }
-    let counter = join_counters(&counters, bounds.1, to);
+    let counter = coarser_counter(counter, totals.last_histogram(), bounds.1, to);
     let ends = (count.first().map_or(bounds.0, |c| c.0), bounds.1);
     out.push(Chunk::of_aggregates(ends, &[xor_of(&count), packed(&sum.gauges()), None, None, counter]));
     Ok(())
 }
 
-/// Counters of chunks one after the other, by their first and last raw values.
-fn join_counters(counters: &[HistogramSamples], maxt: i64, to: i64) -> Option<Chunk> {
-    let flat: Vec<SharedHistogram> = counters.iter().flat_map(|c| c.values.iter().cloned()).collect();
-    let same = to_common_layout(&flat);
-    let mut same = same.iter();
-    let (mut all, mut total, mut last) =
-        (HistogramWindows::default(), None::<FloatHistogram>, None::<&FloatHistogram>);
-    let mut first = None;
-    for chunk in counters {
-        let mut before = None;
-        for (&t, h) in chunk.times.iter().zip(&mut same) {
-            first.get_or_insert((t, h.clone()));
-            let raw_again = before == Some(t);
-            before = Some(t);
-            if !raw_again {
-                total = Some(grown(total, last, h));
-                let end = window_end(t, to).min(maxt);
-                all.set(end, total.clone().unwrap_or_default());
-            }
-            last = Some(h);
-        }
-    }
-    let mut samples = vec![first?];
-    samples.extend(all.values);
-    packed_counter(samples, last.cloned())
+/// The first of these totals, the last one of each window, and the last raw value if it is known.
+fn coarser_counter(
+    mut totals: HistogramSamples,
+    last_raw: Option<SharedHistogram>,
+    maxt: i64,
+    to: i64,
+) -> Option<Chunk> {
+    totals.values.extend(last_raw);
+    let mut values = to_common_layout(&totals.values);
+    let last_raw = values.split_off(totals.times.len()).pop();
+    let mut samples = vec![(*totals.times.first()?, values.first()?.clone())];
+    let mut windows = HistogramWindows::default();
+    totals.times.iter().zip(values).for_each(|(t, h)| windows.set(window_end(*t, to).min(maxt), h));
+    samples.extend(windows.values);
+    packed_counter(samples, last_raw)
 }
 
 /// The counter's total after `h`, which follows `last`.

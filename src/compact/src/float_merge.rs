@@ -4,11 +4,12 @@
 //! verifying the block need not decode them. A source chunk that has exactly the resulting samples is reused. Memory:
 //! the samples of one group of overlapping chunks, for each run and for the result.
 
-use koios_chunk::penalty_dedup::{self, ChunkDedupIterator, ReplicaIterator};
+use koios_chunk::replicas::is_preferred;
+use koios_chunk::replicas::penalty::{self, ChunkDedupIterator, ReplicaIterator};
 use koios_chunk::{Chunk, ChunkError, Encoding, XorEncoder, decode_xor};
 use koios_model::SampleColumns;
 
-use crate::series_merge::{SAMPLES_PER_CHUNK, is_preferred};
+use crate::series_merge::SAMPLES_PER_CHUNK;
 
 /// Merges runs, and reuses its buffers.
 #[derive(Default)]
@@ -87,7 +88,7 @@ impl FloatMerger {
                 kept.values.extend_from_slice(&from.values[run.clone()]);
             };
             let (mut of_first, mut run) = (true, 0..0);
-            penalty_dedup::dedup_two(&a.samples.times, &b.samples.times, |first, i| {
+            penalty::dedup_two(&a.samples.times, &b.samples.times, |first, i| {
                 if first != of_first || i != run.end {
                     take(of_first, &run);
                     (of_first, run) = (first, i..i);

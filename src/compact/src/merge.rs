@@ -13,7 +13,7 @@ use koios_block::revisions::revision_id;
 use koios_block::{
     Block, BlockError, BlockMeta, BlockMetaExtras, MergeBlockWriter, SegmentSink, UnpublishedBlock,
 };
-use koios_chunk::Chunk;
+use koios_chunk::{Chunk, ChunkError};
 use koios_model::{BlockId, cooperative};
 
 use crate::dedup::dedup_series;
@@ -54,7 +54,7 @@ pub enum DedupMode {
     /// Keep every timestamp once: for one producer, and for replicas with equal timestamps.
     #[default]
     Exact,
-    /// Follow one replica until it has a gap: for replicas with different timestamps. See `koios_chunk::penalty_dedup`.
+    /// Follow one replica until it has a gap: for replicas with different timestamps. See `koios_chunk::replicas::penalty`.
     Penalty,
 }
 
@@ -219,7 +219,7 @@ pub(crate) fn merged_chunks(
     let parts = walk.blocks_with_series().map(BlockCursor::chunks).collect::<Result<Vec<_>, _>>()?;
     let merged = match how {
         DedupMode::Exact => merge_series(parts, walk.is_up(), floats),
-        DedupMode::Penalty => dedup_series(parts, floats),
+        DedupMode::Penalty => unite_copies(walk, parts, floats).and_then(|parts| dedup_series(parts, floats)),
     };
     merged.map_err(|(part, source)| {
         let Some(head) = walk.blocks_with_series().nth(part) else {
@@ -228,6 +228,26 @@ pub(crate) fn merged_chunks(
         // The reference is lost in the merge; the block is what matters.
         head.source_error()(BlockError::Chunk { reference: 0, source })
     })
+}
+
+/// Moves the chunks of all blocks with equal external labels into the first of them, each timestamp once. They are
+/// copies of one replica, so a hole in one is filled by another before a replica is chosen.
+fn unite_copies(
+    walk: &SeriesIterator<'_>,
+    mut parts: Vec<Vec<Chunk>>,
+    floats: &mut FloatMerger,
+) -> Result<Vec<Vec<Chunk>>, (usize, ChunkError)> {
+    let labels = Vec::from_iter(
+        walk.blocks_with_series().map(|b| b.block().meta().thanos.as_ref().map(|t| &t.labels)),
+    );
+    for first in (0..parts.len()).filter(|at| !labels[..*at].contains(&labels[*at])) {
+        let same = Vec::from_iter((first..parts.len()).filter(|at| labels[*at] == labels[first]));
+        if same.len() > 1 {
+            let copies = same.iter().map(|at| std::mem::take(&mut parts[*at])).collect();
+            parts[first] = merge_series(copies, walk.is_up(), floats).map_err(|(at, e)| (same[at], e))?;
+        }
+    }
+    Ok(parts)
 }
 
 fn check_same_labels(blocks: &[&Block], relabelled: bool) -> Result<(), CompactError> {

@@ -7,8 +7,8 @@
 
 use std::collections::VecDeque;
 
+use koios_chunk::replicas::is_preferred;
 use koios_chunk::{Chunk, ChunkError, ChunkPacker, Encoding, StoredSample};
-use koios_model::is_stale;
 
 use crate::float_merge::{FloatMerger, verify_encoded};
 
@@ -162,14 +162,6 @@ fn merge_samples(
     verify_encoded(&made).map_err(|e| (lanes[group[0].0].part, e))?;
     out.extend(made);
     Ok(())
-}
-
-/// Whether value `a` is kept where `b` would be otherwise.
-pub(crate) fn is_preferred(a: f64, b: f64, up: bool) -> bool {
-    if is_stale(a) != is_stale(b) {
-        return is_stale(b);
-    }
-    if up && a != b { a > b } else { a.to_bits() > b.to_bits() }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Samples, the staleness marker, and columns of decoded samples.
 //!
-//! Invariant: `SampleColumns::times` is strictly ascending, and every column that is present has the same length.
+//! Invariant: `SampleColumns::times` is strictly ascending, and every column that is present has the same length,
+//! except `weights`.
 
 use std::sync::Arc;
 
@@ -53,6 +54,9 @@ pub struct SampleColumns {
     pub histograms: Option<Vec<Option<Arc<FloatHistogram>>>>,
     /// Start timestamps, parallel to `times`, 0 when unknown. `None` as long as none was added.
     pub starts: Option<Vec<i64>>,
+    /// For how many raw samples each of the first samples stands: a window of downsampled data stands for several.
+    /// Samples after the end of this column stand for one.
+    pub weights: Vec<f64>,
 }
 
 impl SampleColumns {
@@ -121,12 +125,18 @@ impl SampleColumns {
         self.starts.as_ref().and_then(|s| s.get(i)).copied().unwrap_or(0)
     }
 
+    /// For how many raw samples the sample at position `i` stands.
+    pub fn weight(&self, i: usize) -> f64 {
+        self.weights.get(i).copied().unwrap_or(1.0)
+    }
+
     /// Removes all samples but keeps the memory.
     pub fn clear(&mut self) {
         self.times.clear();
         self.values.clear();
         self.histograms = None;
         self.starts = None;
+        self.weights.clear();
     }
 
     /// Samples in order; a histogram appears as its sum.

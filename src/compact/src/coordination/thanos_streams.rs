@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use koios_block::BlockMeta;
-use koios_block::meta::REPLICA_LABEL;
 use koios_model::BlockId;
 
 use crate::merge::COMPACTOR;
@@ -20,7 +19,7 @@ pub struct ThanosStreams {
 
 fn stream(meta: &BlockMeta) -> BTreeMap<String, String> {
     let mut labels = meta.external_labels();
-    labels.remove(REPLICA_LABEL);
+    labels.remove(meta.slot_label());
     labels
 }
 

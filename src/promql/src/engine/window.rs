@@ -24,6 +24,8 @@ pub(crate) struct SeriesSamples {
     pub values: Vec<f64>,
     pub hists: Option<Vec<Option<Arc<FloatHistogram>>>>,
     pub starts: Option<Vec<i64>>,
+    /// For how many raw samples each sample stands. Empty unless some are windows of downsampled data.
+    pub weights: Vec<f64>,
     /// Number of histograms before each position. Empty without histograms.
     hist_counts: Vec<u32>,
     /// Positions of floats that are smaller than the previous one.
@@ -32,10 +34,14 @@ pub(crate) struct SeriesSamples {
 
 impl SeriesSamples {
     fn from_columns(c: &mut SampleColumns) -> Self {
+        if !c.weights.is_empty() {
+            c.weights.resize(c.len(), 1.0);
+        }
         if c.values.iter().any(|v| is_stale(*v)) {
             let keep: Vec<bool> = c.values.iter().map(|v| !is_stale(*v)).collect();
             retain(&mut c.times, &keep);
             retain(&mut c.values, &keep);
+            retain(&mut c.weights, &keep);
             if let Some(h) = &mut c.histograms {
                 retain(h, &keep);
             }
@@ -48,6 +54,7 @@ impl SeriesSamples {
             values: std::mem::take(&mut c.values),
             hists: c.histograms.take(),
             starts: c.starts.take(),
+            weights: std::mem::take(&mut c.weights),
             ..Self::default()
         };
         out.index();
@@ -153,6 +160,11 @@ pub(crate) struct Window<'a> {
 impl<'a> Window<'a> {
     pub fn len(&self) -> usize {
         self.to - self.from
+    }
+
+    /// For how many raw samples each sample stands. `None` if each stands for one.
+    pub fn weights(&self) -> Option<&'a [f64]> {
+        self.samples.weights.get(self.from..self.to).filter(|weights| weights.iter().any(|w| *w != 1.0))
     }
 
     pub fn float_count(&self) -> usize {

@@ -136,7 +136,7 @@ impl RangeFunction {
             RangeFunction::Extrapolated { counter, per_second } => anchored::rate(w, cx, counter, per_second),
             RangeFunction::LastTwo { rate } => rate::last_two(w, cx, rate),
             RangeFunction::Sum { mean } => sums::sum(w, cx, mean),
-            RangeFunction::Count => Some((w.len() as f64).into()),
+            RangeFunction::Count => Some(w.weights().map_or(w.len() as f64, sums::float_sum).into()),
             RangeFunction::Present => Some(1.0.into()),
             RangeFunction::First => w.samples.cell(w.from).to_point(),
             RangeFunction::Last => w.samples.cell(w.to - 1).to_point(),

@@ -30,7 +30,7 @@ pub(super) enum SlidingWindow {
 impl SlidingWindow {
     /// Creates the state for a function. `None` when each window must be evaluated separately.
     pub fn new(kernel: RangeFunction, s: &SeriesSamples, steps: usize) -> Option<Self> {
-        if s.hists.is_some() || steps < 2 {
+        if s.hists.is_some() || !s.weights.is_empty() || steps < 2 {
             return None;
         }
         match kernel {

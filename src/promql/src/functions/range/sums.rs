@@ -1,8 +1,8 @@
 //! `sum_over_time` and `avg_over_time`.
 
-use koios_model::CounterReset;
 use koios_model::histogram::HistogramSum;
 use koios_model::kahan::kahan_inc;
+use koios_model::{CounterReset, FloatHistogram};
 
 use crate::aggregates::{add_to_sum, finish_sum};
 use crate::engine::{CellValue, HistogramOperation, Window};
@@ -15,10 +15,35 @@ pub(super) fn sum(w: &Window<'_>, cx: &RangeContext<'_>, mean: bool) -> Option<C
         cx.notes.mixed_floats_histograms(cx.span, cx.metric);
         return None;
     }
+    if let Some(weights) = w.weights().filter(|_| mean) {
+        return weighted_mean(w, weights, cx);
+    }
     if w.hist_count > 0 {
         return histograms(w, cx, mean);
     }
     Some(if mean { float_mean(w.values()) } else { float_sum(w.values()) }.into())
+}
+
+/// The mean of the raw samples, where some samples are the means of several.
+fn weighted_mean(w: &Window<'_>, weights: &[f64], cx: &RangeContext<'_>) -> Option<CellValue> {
+    let total = float_sum(weights);
+    let shares = weights.iter().map(|weight| weight / total);
+    if w.hist_count == 0 {
+        return Some(
+            float_sum(&Vec::from_iter(w.values().iter().zip(shares).map(|(v, share)| v * share))).into(),
+        );
+    }
+    let mut parts = w.hists().into_iter().zip(shares).map(|(h, share)| {
+        let mut part = FloatHistogram { reset_hint: CounterReset::Gauge, ..(**h).clone() };
+        part.mul(share);
+        part
+    });
+    let mut mean = parts.next()?;
+    if parts.any(|part| mean.add(&part).is_err()) {
+        cx.notes.mixed_exponential_custom(cx.span, cx.metric);
+        return None;
+    }
+    Some(mean.into())
 }
 
 pub(super) fn float_sum(values: &[f64]) -> f64 {

@@ -1,0 +1,151 @@
+//! Removes the resets of a counter, over raw and downsampled chunks alike.
+//!
+//! The counter aggregate of a downsampled chunk begins with the first raw value, goes on with the total of each window,
+//! and repeats the last timestamp with the last raw value. A chunk of histograms cannot hold that last value after a
+//! reset. Then the step to the next chunk is unknown and counts as no increase.
+
+use std::sync::Arc;
+
+use koios_model::SampleColumns;
+use koios_model::histogram::{CounterReset, FloatHistogram};
+
+use crate::{Chunk, ChunkError, Encoding};
+
+/// A float or a histogram.
+#[derive(Clone, Debug)]
+pub(super) enum Value {
+    Float(f64),
+    Histogram(Arc<FloatHistogram>),
+}
+
+impl Value {
+    pub(super) fn at(samples: &SampleColumns, i: usize) -> Self {
+        samples.histogram(i).map_or(Self::Float(samples.values[i]), |h| Self::Histogram(h.clone()))
+    }
+
+    pub(super) fn push_to(&self, t: i64, out: &mut SampleColumns) {
+        match self {
+            Self::Float(v) => out.push(t, *v),
+            Self::Histogram(h) => out.push_histogram(t, h.clone()),
+        }
+    }
+
+    /// Whether downsampling and counters leave the value out: NaN, and staleness markers.
+    pub(super) fn is_absent(&self) -> bool {
+        match self {
+            Self::Float(v) => v.is_nan(),
+            Self::Histogram(h) => h.is_stale(),
+        }
+    }
+
+    pub(super) fn is_below(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::Float(v), Self::Float(earlier)) => v < earlier,
+            (Self::Histogram(h), Self::Histogram(earlier)) => {
+                h.reset_hint != CounterReset::Gauge && h.detect_reset(earlier)
+            }
+            _ => false,
+        }
+    }
+
+    /// This total plus the increase from `from` to `to`. Where the values have different kinds, the total starts anew.
+    pub(super) fn grown(&self, from: &Self, to: &Self) -> Self {
+        let has_reset = to.is_below(from);
+        match (self, from, to) {
+            (Self::Float(total), Self::Float(from), Self::Float(to)) => {
+                Self::Float(total + if has_reset { *to } else { to - from })
+            }
+            (Self::Histogram(total), Self::Histogram(from), Self::Histogram(h)) => {
+                let mut step = (**h).clone();
+                let mut total = (**total).clone();
+                if (!has_reset && step.sub(from).is_err()) || total.add(&step).is_err() {
+                    return to.clone();
+                }
+                let is_gauge = h.reset_hint == CounterReset::Gauge;
+                total.reset_hint = if is_gauge { CounterReset::Gauge } else { CounterReset::Unknown };
+                Self::Histogram(Arc::new(total))
+            }
+            _ => to.clone(),
+        }
+    }
+}
+
+/// A counter without its resets.
+#[derive(Debug, Default)]
+pub struct CounterTotals {
+    /// Each value is the increase since the first sample, on top of the first value.
+    pub samples: SampleColumns,
+    /// The value from which the next increase is measured.
+    last: Option<Value>,
+    /// Whether `last` is a total in the place of the last raw value.
+    lacks_raw: bool,
+}
+
+impl CounterTotals {
+    /// Reads chunks in time order. Histograms stay as they are if all chunks are raw: the engine finds their resets.
+    ///
+    /// # Errors
+    /// When a chunk is damaged.
+    pub fn of(chunks: &[&Chunk]) -> Result<Self, ChunkError> {
+        let is_raw = chunks.iter().all(|chunk| chunk.encoding != Encoding::Aggregate);
+        let mut totals = Self::default();
+        let mut one = SampleColumns::default();
+        for chunk in chunks {
+            one.clear();
+            if chunk.encoding == Encoding::Aggregate {
+                chunk.read_counter(&mut one)?;
+            } else {
+                chunk.read(i64::MIN, i64::MAX, &mut one)?;
+            }
+            for (i, &t) in one.times.iter().enumerate() {
+                if !is_raw || one.histogram(i).is_none() {
+                    totals.add(t, Value::at(&one, i));
+                } else if totals.samples.times.last().is_none_or(|last| *last < t) {
+                    totals.samples.push_from(&one, i);
+                }
+            }
+            let ends_with_raw = matches!(one.times[..], [.., a, b] if a == b);
+            totals.lacks_raw =
+                chunk.encoding == Encoding::Aggregate && one.histograms.is_some() && !ends_with_raw;
+        }
+        Ok(totals)
+    }
+
+    fn add(&mut self, t: i64, value: Value) {
+        let before = self.samples.len().checked_sub(1);
+        let last_time = before.map(|i| self.samples.times[i]);
+        if value.is_absent() || last_time.is_some_and(|last| t < last) {
+            return;
+        }
+        if last_time != Some(t) {
+            let lacks_raw = std::mem::take(&mut self.lacks_raw);
+            let total = match before.map(|i| Value::at(&self.samples, i)).zip(self.last.as_ref()) {
+                Some((total, last)) if lacks_raw && value.is_below(last) => total,
+                Some((total, last)) => total.grown(last, &value),
+                None => value.clone(),
+            };
+            total.push_to(t, &mut self.samples);
+        }
+        self.last = Some(value);
+    }
+
+    pub(super) fn last_raw(&self) -> Option<Value> {
+        self.last.clone().filter(|_| !self.lacks_raw)
+    }
+
+    /// The last raw value, if it is a float.
+    pub fn last_float(&self) -> Option<f64> {
+        match self.last_raw()? {
+            Value::Float(v) => Some(v),
+            Value::Histogram(_) => None,
+        }
+    }
+
+    /// The last raw value, if it is a histogram and known.
+    pub fn last_histogram(&self) -> Option<Arc<FloatHistogram>> {
+        match self.last_raw()? {
+            Value::Float(_) => None,
+            Value::Histogram(h) => Some(h),
+        }
+    }
+}
