@@ -70,7 +70,8 @@ koios:
     delete_delay: 48h          # replaced blocks are deleted after this time
     retention_raw: 0           # 0: keep for ever. retention_5m and retention_1h are the same for downsampled blocks
   query:
-    replica_labels: [replica]  # external labels that distinguish replicas in blocks from Prometheus and Thanos. Koios' own blocks need none
+    # replica_labels: [prometheus_replica]   # labels in which the two Prometheus of an HA pair differ. Koios' own replicas need none
+    slot_label: replica        # shows Koios' own replicas to Thanos
     auto_downsampling: false   # range queries may read downsampled blocks with a resolution of up to step/5
     partial_response: true     # if some data may be missing, return the rest with a warning, not an error
     self_check_interval: 5s    # how often the node runs a small query, whose failure /cluster shows; 0s: never

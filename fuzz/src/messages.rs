@@ -92,7 +92,12 @@ pub fn remote_write(input: &[u8]) -> bool {
 /// A request and both kinds of response, without compression and frames.
 pub fn read_seeds() -> Vec<Vec<u8>> {
     let unpack = |packed: Vec<u8>| snap::raw::Decoder::new().decompress_vec(&packed).expect("snappy");
-    let query = ReadQuery { mint: -5, maxt: 7000, matchers: vec![Matcher::equal("a", "b|c+")] };
+    let query = ReadQuery {
+        mint: -5,
+        maxt: 7000,
+        matchers: vec![Matcher::equal("a", "b|c+")],
+        ..ReadQuery::default()
+    };
     let mut sampled = SampledResponseWriter::new(100, 1 << 20);
     sampled.push(&labels("b"), &samples(7, 0)).expect("room");
     sampled.end_query();

@@ -280,10 +280,10 @@ impl BlockUploaderSetup {
             std::fs::create_dir_all(&self.out_dir).map_err(|e| format!("{}: {e}", self.out_dir.display()))?;
             let (series, views, out_dir) = (part.series(), views.to_vec(), self.out_dir.clone());
             let mut extras = part.extras(&self.external.get());
-            let cluster = self.block_pool.own_blocks().cluster().filter(|id| !id.is_empty());
-            if let (Some(thanos), Some(cluster)) = (&mut extras.thanos, cluster) {
-                thanos.set_cluster(&cluster);
-            }
+            let (own, writer) =
+                (self.block_pool.own_blocks(), self.node.split('/').next().unwrap_or_default());
+            let thanos = extras.thanos.get_or_insert_default();
+            own.describe(thanos, (mint, maxt), writer, self.catalogue.view.load().blocks());
             let cut =
                 self.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
             let Some(meta) = cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else {

@@ -51,7 +51,7 @@ const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// Sends writes to other nodes.
 #[async_trait]
-pub trait ReplicaClient: Send + Sync + 'static {
+pub trait ReplicaClient: Send + Sync {
     /// Sends an encoded batch to a node and returns its response. `one_zone`: all copies of the batch may be
     /// in one zone.
     ///
@@ -218,7 +218,7 @@ async fn to_local(
     Ok((results(samples, &outcome), outcome.exemplars_rejected))
 }
 
-async fn to_peer(
+pub(super) async fn to_peer(
     peers: &dyn ReplicaClient,
     node: &Member,
     batch: &PushBatch,
@@ -251,7 +251,7 @@ fn results(numbers: &[u32], outcome: &PushOutcome) -> Vec<(u32, ReplicaResult<Pu
     all
 }
 
-fn unavailable(why: String) -> PushError {
+pub(super) fn unavailable(why: String) -> PushError {
     PushError::Unavailable { why, retry_after: RETRY }
 }
 

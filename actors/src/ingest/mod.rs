@@ -8,6 +8,8 @@ pub mod append_epochs;
 pub mod distributor;
 pub mod error;
 pub mod group_commit;
+pub mod ha_routing;
+pub mod ha_tracker;
 pub mod head_metrics;
 pub mod head_views;
 mod large_append;

@@ -5,7 +5,7 @@
 //! Thanos. Deleted samples are ignored. Memory: one series of all blocks.
 
 use koios_block::{Block, BlockError};
-use koios_chunk::penalty_dedup::{ChunkDedupIterator, ReplicaIterator};
+use koios_chunk::replicas::penalty::{ChunkDedupIterator, ReplicaIterator};
 use koios_chunk::{Chunk, ChunkError};
 use koios_model::{Labels, SampleColumns, is_stale};
 

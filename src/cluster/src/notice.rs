@@ -30,6 +30,21 @@ pub struct Problem {
     pub advice: String,
 }
 
+/// Start of the cause of a note.
+const NOTE: &str = "note: ";
+
+impl Problem {
+    /// Something that may be intended. It is shown, and does not change the health of the cluster.
+    pub fn note(cause: &str, advice: String) -> Self {
+        Self { is_failing: false, cause: format!("{NOTE}{cause}"), advice }
+    }
+
+    /// Whether it is a `note`.
+    pub fn is_note(&self) -> bool {
+        self.cause.starts_with(NOTE)
+    }
+}
+
 /// The current problems of this node, at most one for each subject.
 #[derive(Debug, Default)]
 pub struct NodeProblems(Mutex<BTreeMap<&'static str, Problem>>);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use koios_model::ReplicaSlot;
 
 use crate::compaction::CompactSection;
+use crate::name_schemes::NameScheme;
 use crate::section_reader::Section;
 use crate::security::SecuritySection;
 
@@ -178,8 +179,10 @@ pub struct QuerySection {
     pub push_down: bool,
     /// Lookback delta of instant selectors, milliseconds.
     pub lookback_delta_ms: i64,
-    /// External labels that distinguish replicas in data from Prometheus and Thanos.
+    /// Labels that distinguish replicas. The default applies only to data from Prometheus and Thanos.
     pub replica_labels: Vec<String>,
+    /// Name of the label that shows the replica slot to Thanos, and where replicas are not merged.
+    pub slot_label: String,
     /// Whether range queries may read downsampled blocks with a resolution of up to a fifth of their step.
     pub auto_downsampling: bool,
     /// Whether a query that may lack some data returns the rest with a warning.
@@ -206,6 +209,7 @@ impl Default for QuerySection {
             push_down: true,
             lookback_delta_ms: 300_000,
             replica_labels: vec!["replica".into()],
+            slot_label: "replica".into(),
             auto_downsampling: false,
             partial_response: true,
             self_check_interval_ms: 5000,
@@ -224,6 +228,14 @@ pub struct ReceiveSection {
     pub label_value_length_limit: u64,
     /// Maximum size of a request body after decompression, bytes. At most 32 MiB.
     pub body_size_limit: u64,
+    /// Whether only the samples of one sender of each HA pair are stored.
+    pub accept_ha_samples: bool,
+    /// The label that names the pair.
+    pub ha_cluster_label: String,
+    /// The label that names the sender within its pair.
+    pub ha_replica_label: String,
+    /// After this time without samples of the elected sender, another one is elected, milliseconds.
+    pub ha_failover_timeout_ms: i64,
 }
 
 /// Largest value of `body_size_limit`, bytes.
@@ -236,6 +248,10 @@ impl Default for ReceiveSection {
             label_name_length_limit: 1024,
             label_value_length_limit: 16 << 10,
             body_size_limit: BODY_SIZE_MAX,
+            accept_ha_samples: false,
+            ha_cluster_label: "cluster".into(),
+            ha_replica_label: "__replica__".into(),
+            ha_failover_timeout_ms: 30_000,
         }
     }
 }
@@ -412,6 +428,18 @@ pub(crate) fn at_least_one(s: &mut Section<'_>, name: &'static str, default: u64
     s.integer_in(name, 1..=u64::MAX).unwrap_or(default)
 }
 
+fn label_name(s: &mut Section<'_>, key: &'static str) -> Option<String> {
+    s.parsed(key, 1207, |name| {
+        if name != koios_model::METRIC_NAME && NameScheme::Legacy.label_ok(name) {
+            return Ok(name.to_owned());
+        }
+        Err((
+            format!("{name:?} cannot be the name of this label"),
+            "use letters, digits and `_`, such as `ha_replica`".into(),
+        ))
+    })
+}
+
 fn query(mut s: Section<'_>) -> QuerySection {
     let d = QuerySection::default();
     let replica_labels =
@@ -433,6 +461,7 @@ fn query(mut s: Section<'_>) -> QuerySection {
         push_down: s.boolean("push_down").unwrap_or(d.push_down),
         lookback_delta_ms: positive(&mut s, "lookback_delta", d.lookback_delta_ms),
         replica_labels,
+        slot_label: label_name(&mut s, "slot_label").unwrap_or(d.slot_label),
         auto_downsampling: s.boolean("auto_downsampling").unwrap_or(d.auto_downsampling),
         partial_response: s.boolean("partial_response").unwrap_or(d.partial_response),
         self_check_interval_ms: s.duration("self_check_interval").unwrap_or(d.self_check_interval_ms),
@@ -448,6 +477,10 @@ fn receive(mut s: Section<'_>) -> ReceiveSection {
         label_name_length_limit: s.integer("label_name_length_limit").unwrap_or(d.label_name_length_limit),
         label_value_length_limit: s.integer("label_value_length_limit").unwrap_or(d.label_value_length_limit),
         body_size_limit: s.size("body_size_limit").unwrap_or(d.body_size_limit),
+        accept_ha_samples: s.boolean_or("accept_ha_samples", d.accept_ha_samples),
+        ha_cluster_label: label_name(&mut s, "ha_cluster_label").unwrap_or(d.ha_cluster_label),
+        ha_replica_label: label_name(&mut s, "ha_replica_label").unwrap_or(d.ha_replica_label),
+        ha_failover_timeout_ms: positive(&mut s, "ha_failover_timeout", d.ha_failover_timeout_ms),
     };
     s.finish();
     out

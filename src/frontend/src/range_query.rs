@@ -159,10 +159,15 @@ impl Execution<'_> {
         };
         let mut notes = Annotations::default();
         evaluated.iter().zip(&responses).for_each(|(run, r)| notes.add(&r.output, self.steps.times(run)));
-        if notes.infos.keys().any(|note| summarizes_steps(note)) {
+        if self.depends_on_range(&notes) {
             return Ok(None);
         }
         self.join_parts(cached, parts.into_iter().zip(responses).collect(), notes).await
+    }
+
+    /// Whether what was evaluated so far would be different for some step as part of another range.
+    fn depends_on_range(&self, notes: &Annotations) -> bool {
+        self.running.trace.has_replica_choice() || notes.infos.keys().any(|note| summarizes_steps(note))
     }
 
     /// `None` if it is not known whether an annotation of the cached result belongs to the steps that are taken.
@@ -230,7 +235,7 @@ impl Execution<'_> {
         let Ok(after) = self.version(&plan.request).await else { return };
         let agreed = |(before, after): (&u64, &u64)| if before == after { *before } else { 0 };
         let mut versions: Vec<u64> = plan.version.steps.iter().zip(&after.steps).map(agreed).collect();
-        if notes.infos.keys().any(|note| summarizes_steps(note)) {
+        if self.depends_on_range(&notes) {
             versions.clear();
         }
         let used = &self.work.cache;

@@ -14,7 +14,7 @@ use koios_model::Matcher;
 use koios_query::coordinator::completeness::missing_ranges;
 use koios_query::coordinator::fragment_plan::plan_fragments;
 use koios_query::{LocalQuerier, SelectParams};
-use koios_store::BucketIssue;
+use koios_store::{BucketIssue, PREFER_RAW};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -108,7 +108,7 @@ impl VersionRequest {
         if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
             return Err("it cannot read its bucket".to_owned());
         }
-        if !catalogue.status().former_ranges(mint, maxt, self.resolution_ms).is_empty() {
+        if !catalogue.status().former_ranges(mint, maxt, PREFER_RAW).is_empty() {
             return Err("its blocks are moving to another bucket".to_owned());
         }
         // These decide which external labels the series of a block show.
@@ -116,10 +116,10 @@ impl VersionRequest {
         let seed =
             xxh3_64_with_seed(labels.cluster().unwrap_or_default().as_bytes(), labels.labels().hash64());
         let (mut bucket, mut is_plain) = (Vec::new(), true);
-        for meta in catalogue
-            .active_blocks()
-            .filter(|m| m.overlaps(mint, maxt) && m.resolution() <= self.resolution_ms)
-        {
+        let finest = catalogue.covering_block_ranges(mint, maxt, PREFER_RAW);
+        for meta in catalogue.active_blocks().filter(|m| {
+            m.overlaps(mint, maxt) && (m.resolution() <= self.resolution_ms || finest.contains_key(&m.ulid))
+        }) {
             let (id, until) = (meta.ulid, meta.max_time);
             if catalogue.damaged_blocks().contains_key(&id) || catalogue.silent_blocks().contains_key(&id) {
                 return Err(format!("it cannot read block {id}"));

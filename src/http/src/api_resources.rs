@@ -1,19 +1,20 @@
 //! Rules, targets, metadata, exemplars and head statistics of the whole cluster and of external StoreAPI
 //! endpoints.
 //!
-//! Collects the reports of all nodes and the responses of `koios_query::coordinator::endpoints`, and merges
+//! Collects the reports of all nodes and the responses of `koios_query::coordinator::endpoint_resources`, and merges
 //! them. The HTTP API and the gRPC services both use this module. Invariant: if a node or an endpoint does
 //! not respond, a warning names it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use koios_proto::thanos::RulesRequest;
 use koios_query::Querier;
-use koios_query::coordinator::endpoints;
+use koios_query::coordinator::endpoint_resources::{
+    ResourceQuery, change_label_sets, put_external_labels, without_external_matchers,
+};
 use koios_store::storeapi::WithWarnings;
-use koios_store::storeapi::api_resources::ApiResourceRequest;
+use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use koios_tenant::{TenantAccess, TenantScope};
 use serde_json::{Map, Value, json};
 
@@ -24,8 +25,6 @@ use crate::rule_api::GroupDetail;
 use crate::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 use crate::tenants::visible;
 
-/// Timeout of a request to an external endpoint.
-const PATIENCE: Duration = Duration::from_secs(10);
 /// Number of entries in each list of head statistics if the request has no limit.
 const TOP: i32 = 10;
 
@@ -40,6 +39,8 @@ pub struct ClusterApiResources {
     pub me: String,
     /// Whose rules, metadata and exemplars are shown; `None` if the node has no tenants.
     pub access: Option<TenantAccess>,
+    /// Whether the client is outside the cluster: it sees all external labels, as the StoreAPI announces them.
+    pub is_external: bool,
 }
 
 impl ClusterApiResources {
@@ -75,7 +76,24 @@ impl ClusterApiResources {
         if self.access.as_ref().is_some_and(|access| !access.is_operator) {
             return WithWarnings { found: Vec::new(), warnings: Vec::new() };
         }
-        endpoints::api_resource(&self.querier.coordinator().endpoints, ask, via, PATIENCE).await
+        let replica_labels = &self.querier.limits().replica_labels;
+        let query = ResourceQuery { ask, via, replica_labels, keeps_replica_labels: self.is_external };
+        query.send(&self.querier.coordinator().endpoints).await
+    }
+
+    /// Gives a report of one of the cluster's nodes the labels that the client sees.
+    fn with_visible_labels(&self, resource: ApiResource, mut report: Value) -> Value {
+        if self.is_external {
+            put_external_labels(
+                resource,
+                &mut report,
+                &self.querier.coordinator().parts.block_pool.own_labels(),
+            );
+        } else if resource == ApiResource::Exemplars {
+            let names = self.querier.limits().replica_labels.of_own_series();
+            change_label_sets(resource, &mut report, |labels| labels.retain(|name, _| !names.contains(name)));
+        }
+        report
     }
 
     /// Reports of the given kind and responses of the external endpoints to `ask`, without names.
@@ -91,13 +109,16 @@ impl ClusterApiResources {
             Some(scope) => visible::report(scope, ask, report),
             None => vec![report],
         };
-        let found = reports.into_iter().flat_map(shown).chain(outside.found).collect();
+        let own = reports
+            .into_iter()
+            .flat_map(shown)
+            .map(|report| self.with_visible_labels(ask.resource(), report));
+        let found = own.chain(outside.found).collect();
         warnings.extend(outside.warnings);
         WithWarnings { found, warnings }
     }
 
-    /// The matching rule groups of all nodes and external endpoints. `is_external`: the cluster's own rules get its
-    /// external labels.
+    /// The matching rule groups of all nodes and external endpoints.
     ///
     /// # Errors
     /// A selector that does not parse.
@@ -105,7 +126,7 @@ impl ClusterApiResources {
         &self,
         ask: &RulesRequest,
         via: &[String],
-        (detail, is_external): (GroupDetail, bool),
+        detail: GroupDetail,
     ) -> Result<WithWarnings<Value>, String> {
         let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(ask.clone()));
         let (mut own, mut outside) =
@@ -113,12 +134,12 @@ impl ClusterApiResources {
         if let Some(scope) = self.tenants() {
             visible::retain_groups(scope, &mut own.groups);
         }
-        if is_external {
+        if self.is_external {
             add_external_labels(&mut own.groups, &own.external_labels);
         }
         outside.found.insert(0, Value::Array(own.groups));
         let mut picked =
-            pick_groups(merged_groups(outside.found, &self.querier.limits().replica_labels), ask)?;
+            pick_groups(merged_groups(outside.found, &self.querier.limits().replica_labels.names), ask)?;
         Ok(WithWarnings {
             found: each(&mut picked).map(Value::take).collect(),
             warnings: [own.warnings, outside.warnings].concat(),
@@ -149,6 +170,9 @@ impl ClusterApiResources {
         warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
         let (known, unscraped) = unscraped::report(self, &found).await;
         found.push((String::new(), known));
+        for (_, report) in &mut found {
+            *report = self.with_visible_labels(ApiResource::Targets, report.take());
+        }
         found.extend(outside.found.into_iter().map(|v| (String::new(), v)));
         warnings.extend(unscraped.into_iter().chain(outside.warnings));
         WithWarnings { found, warnings }
@@ -160,7 +184,11 @@ impl ClusterApiResources {
             futures::future::join(self.reports(&kind), self.endpoint_resources(ask, via)).await;
         let own = reports.into_iter().map(|(node, sizes)| (format!("node {node}"), sizes));
         let mut all: Map<String, Value> = own.collect();
-        outside.found.into_iter().filter_map(|v| v.as_object().cloned()).for_each(|heads| all.extend(heads));
+        for (name, head) in outside.found.iter().filter_map(Value::as_object).flatten() {
+            // Every sidecar of Thanos has the same name for its head.
+            let name = if all.contains_key(name) { format!("{name} ({})", all.len()) } else { name.clone() };
+            all.insert(name, head.clone());
+        }
         warnings.extend(outside.warnings);
         WithWarnings { found: vec![Value::Object(all)], warnings }
     }
@@ -180,7 +208,7 @@ impl ClusterApiResources {
         let one = |found, warnings| WithWarnings { found: vec![found], warnings };
         Ok(match &ask {
             ApiResourceRequest::Rules(r) => {
-                let told = self.rule_groups(r, &via, (GroupDetail::Alerts, true)).await?;
+                let told = self.rule_groups(r, &via, GroupDetail::Alerts).await?;
                 one(Value::Array(told.found), told.warnings)
             }
             ApiResourceRequest::Targets(_) => self.targets(&ask, &via).await,
@@ -197,9 +225,15 @@ impl ClusterApiResources {
                 one(metadata::merge(&told.found, limit, metadata::METADATA_PER_FAMILY_MAX), told.warnings)
             }
             ApiResourceRequest::Exemplars(r) => {
-                let expr = koios_promql::parse(&r.query).map_err(|e| e.to_string())?;
-                let kind = query_exemplars::report(&expr, r.start, r.end, self.tenants());
-                let told = self.fetch_all(&kind, &ask, &via).await;
+                let external = self.querier.coordinator().parts.block_pool.own_labels();
+                let told = match without_external_matchers(&r.query, &external)? {
+                    Some(query) => {
+                        let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;
+                        let kind = query_exemplars::report(&expr, r.start, r.end, self.tenants());
+                        self.fetch_all(&kind, &ask, &via).await
+                    }
+                    None => self.endpoint_resources(&ask, &via).await,
+                };
                 one(query_exemplars::merge(&told.found), told.warnings)
             }
             ApiResourceRequest::Status(r) => {

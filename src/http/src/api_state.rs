@@ -201,6 +201,7 @@ impl ApiState {
             querier: self.querier.clone(),
             node: self.node.clone(),
             me: self.facts.node.clone(),
+            is_external: false,
             access: self
                 .querier
                 .tenants_or_default(None)

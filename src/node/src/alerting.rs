@@ -14,11 +14,6 @@ use koios_notifier::{NotifierConfig, QueueOptions};
 
 use crate::cli::RunArgs;
 
-/// The usual names of replica labels in Thanos, the Prometheus operator and Mimir. Alerts get no such external label,
-/// because Alertmanager would not deduplicate those of two nodes.
-const REPLICA_LABELS: [&str; 5] =
-    ["replica", "prometheus_replica", "rule_replica", "thanos_ruler_replica", "__replica__"];
-
 /// Flags for sending alerts.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AlertingArgs {
@@ -122,7 +117,8 @@ pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig
     }
     let relabel =
         read_yaml("--alert.relabel-config", &a.alert_relabel, &a.alert_relabel_file, parse_relabel_list)?;
-    let external = config.external_labels().without(&REPLICA_LABELS);
+    // Alertmanager would not deduplicate the alerts of two nodes with different replica labels.
+    let external = config.external_labels().without(&koios_query::samples::replica_labels::USUAL_NAMES);
     Ok(NotifierConfig {
         external_labels: external
             .without(&args.query_replica_label)

@@ -15,7 +15,8 @@ pub struct ClusterResourceSource(pub ClusterApiResources);
 #[async_trait]
 impl ApiResourceSource for ClusterResourceSource {
     async fn fetch(&self, ask: ApiResourceRequest, via: Vec<String>) -> Result<WithWarnings<Value>, Status> {
-        self.0.fetch(ask, via).await.map_err(Status::invalid_argument)
+        let resources = ClusterApiResources { is_external: true, ..self.0.clone() };
+        resources.fetch(ask, via).await.map_err(Status::invalid_argument)
     }
 
     fn available(&self) -> Vec<ApiResource> {

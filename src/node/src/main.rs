@@ -34,6 +34,7 @@ mod free_memory;
 mod gossip;
 mod grpc_server;
 mod grpc_snappy;
+mod ha_pairs;
 mod handshake_server;
 mod http2;
 mod http_connection;

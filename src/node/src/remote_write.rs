@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use koios_actors::cluster::membership::publish_unreplicated_now;
+use koios_actors::ingest::ha_tracker::HaElections;
 use koios_actors::ingest::stranger_guard::StrangerGuard;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, declare_unreplicated};
@@ -12,6 +13,7 @@ use koios_config::ReceiveSection;
 use koios_model::{Clock, RequestMemory};
 use koios_query::PeerClients;
 use koios_query::traits::ReplicaWriter;
+use koios_remote::ha_pairs::Sender;
 use koios_remote::receiver_counters::RequestOutcome;
 use koios_remote::{PushRejectReason, Receiver, WriteBackend, WriteLimits, WriteProtocol, replica_messages};
 use koios_telemetry::MetricWriter;
@@ -104,6 +106,7 @@ pub fn replica_writer(
 ) -> Option<Arc<dyn ReplicaWriter>> {
     let copies = LocalReplicaWriter {
         local: local_push(ingest, gossip),
+        elections: ingest.ha_elections.get().cloned(),
         zone_unreplicated: cluster.zone_unreplicated.clone(),
         say: publish_unreplicated_now(gossip, &cluster.unreplicated, &cluster.zone_unreplicated),
         clock: cluster.runtime.clock.clone(),
@@ -112,9 +115,10 @@ pub fn replica_writer(
     settings.roles.has("receive").then(|| Arc::new(copies) as Arc<dyn ReplicaWriter>)
 }
 
-/// Stores copies of samples that peers received.
+/// Stores copies of samples that peers received, and the samples of the HA pairs that this node owns.
 struct LocalReplicaWriter {
     local: Arc<dyn WriteBackend>,
+    elections: Option<Arc<HaElections>>,
     zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     say: Arc<dyn Fn() + Send + Sync>,
     clock: Arc<dyn Clock>,
@@ -128,6 +132,11 @@ const DECODED: u64 = 4;
 impl ReplicaWriter for LocalReplicaWriter {
     async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
         self.memory.request().add(DECODED * batch.len() as u64).map_err(|e| e.to_string())?;
+        if let Some(((sender, batch), elections)) = Sender::read_header(&batch).zip(self.elections.as_ref()) {
+            let batch = Arc::new(replica_messages::read_batch(batch, &replica_limits())?);
+            let outcome = elections.push(&sender, batch).await.map_err(|e| e.to_string())?;
+            return Ok(replica_messages::write_outcome(&outcome));
+        }
         let batch = replica_messages::read_batch(&batch, &replica_limits())?;
         if one_zone && declare_unreplicated(&self.zone_unreplicated, &batch, self.clock.now_ms())? {
             (self.say)();

@@ -14,8 +14,10 @@ use koios_config::{Config, WalSync};
 use koios_http::route_prefix::RoutePrefix;
 use koios_model::duration::parse_duration;
 use koios_objstore::BucketConfig;
+use koios_query::ReplicaLabels;
 use koios_store::VisibilityDelays;
 use koios_store::endpoints::spec::EndpointSpec;
+use koios_store::served_block::REPLICA_LABEL;
 use koios_tsdb::SyncMode;
 
 use crate::block_selector::BlockSelector;
@@ -170,10 +172,17 @@ impl Settings {
         url.trim_end_matches('/').to_owned()
     }
 
-    /// Replica labels of Thanos data.
-    pub fn replica_labels(&self) -> &[String] {
-        let asked = &self.args.query_replica_label;
-        if asked.is_empty() { &self.config.koios.query.replica_labels } else { asked }
+    /// The labels that distinguish replicas. A slot label that was set is one of them: the blocks that a Thanos
+    /// compactor makes from those of Koios have it.
+    pub fn replica_labels(&self) -> ReplicaLabels {
+        let (flags, query) = (&self.args.query_replica_label, &self.config.koios.query);
+        let mut names = if flags.is_empty() { query.replica_labels.clone() } else { flags.clone() };
+        // Many files repeat the default, because the example has it.
+        let is_named = !flags.is_empty() || names != [REPLICA_LABEL];
+        if query.slot_label != REPLICA_LABEL && !names.contains(&query.slot_label) {
+            names.push(query.slot_label.clone());
+        }
+        ReplicaLabels { names: names.into(), is_named, slot_label: query.slot_label.as_str().into() }
     }
 
     /// All flags and their values for `/api/v1/status/flags`.
@@ -213,7 +222,7 @@ impl Settings {
             ("query.max-concurrency", self.query_concurrency.to_string()),
             ("query.max-samples", self.query_samples_max.to_string()),
             ("query.partial-response", self.partial_response().to_string()),
-            ("query.replica-label", self.replica_labels().join(",")),
+            ("query.replica-label", self.replica_labels().names.join(",")),
             ("query.timeout", duration(self.query_timeout_ms as i64)),
             ("roles", self.roles.names().join(",")),
             ("storage.path", a.storage_path.display().to_string()),

@@ -21,6 +21,7 @@ use koios_config::Config;
 use koios_model::Labels;
 use koios_objstore::BucketAccess;
 use koios_store::served_block::REPLICA_LABEL;
+use koios_store::slot_naming::{SlotNaming, ThanosCompactor};
 use koios_telemetry::MetricWriter;
 
 use crate::components::{BlockComponents, NodeRuntime};
@@ -64,6 +65,18 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, String> {
     };
     policy.validate()?;
     Ok(policy)
+}
+
+/// The slot label of the blocks of this node. Only Koios reads the bucket of a single node.
+pub fn slot_naming(settings: &Settings) -> SlotNaming {
+    let koios = &settings.config.koios;
+    let compactor = match (koios.compact.enabled, koios.compact.include_thanos_blocks) {
+        _ if settings.own_bucket => return SlotNaming::default(),
+        (false, _) => ThanosCompactor::Always,
+        (true, false) => ThanosCompactor::IfSeen,
+        (true, true) => ThanosCompactor::Never,
+    };
+    SlotNaming { label: koios.query.slot_label.clone(), compactor }
 }
 
 /// The compaction settings for a shared bucket.

@@ -201,7 +201,7 @@ impl RunningNode {
         security::status::start(f, gossip, &registry);
         let events = EventLog::new(f.runtime.clock.clone());
         let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
-        let receiver = crate::remote_write::receiver(s, f, gossip, writer.clone());
+        let receiver = crate::remote_write::receiver(s, f, gossip, writer.clone(), &peers, &registry);
         let rules = NodeRules::start(s, f, gossip, (&frontend, writer), &registry);
         runtime.write().reload_ok = rules.sources.file_errors().is_ok();
         let sources = f.ingest.sources(s, gossip, &peers);

@@ -26,8 +26,9 @@ pub use coordinator::hedge::Hedger;
 pub use coordinator::peer_client::PeerClients;
 pub use coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
 pub use coordinator::querier::{
-    MetadataRequest, Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings, ReadSelect,
+    MetadataRequest, Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings,
 };
+pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
 pub use koios_store::SeriesShard;
 pub use leaf::local_querier::LocalQuerier;
@@ -39,6 +40,7 @@ pub use request::missing_range::MissingRange;
 pub use request::query_options::{EndpointOptions, MaxResolution, QueryOptions};
 pub use request::query_trace::{QueryTrace, SourceCost};
 pub use request::select_params::SelectParams;
+pub use samples::replica_labels::ReplicaLabels;
 pub use samples::sample_reader::SampleReader;
 pub use stats::{CoordinatorStats, ServedStats};
 pub use traits::{CpuPool, HeadReader, NodeReports, QueryAdmission, QueryPermit};

@@ -19,6 +19,7 @@ pub mod decode_v1;
 pub mod decode_v2;
 pub mod decompress;
 pub mod encode_v2;
+pub mod ha_pairs;
 mod histogram;
 mod inflight_memory;
 mod labels;

@@ -1,9 +1,9 @@
-//! Selects the blocks that a query reads when downsampled ones are allowed.
+//! Selects the blocks that a query reads where there are several resolutions.
 //!
-//! Pure. Blocks with equal external labels form a group, and groups are independent. Within a group the coarsest
-//! allowed blocks come first. Time that none of them covers is read from finer ones, and only that time, as a Thanos
-//! store gateway fills gaps. Invariants: no time of a group is read at two resolutions, and none is left out that an
-//! allowed block of the group covers.
+//! Pure. A request names a resolution in milliseconds between samples. The coarsest blocks that it allows come first,
+//! then finer ones, as a Thanos store gateway fills gaps. Time that these do not cover is read from the finest of the
+//! other blocks. A block hides only blocks with the same history: data that arrived after downsampling is still read.
+//! Invariants: no samples are read at two resolutions, and no time is left out that a block covers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,42 +11,69 @@ use std::sync::Arc;
 use koios_block::BlockMeta;
 use koios_model::BlockId;
 
+/// The resolution of a request for raw samples that takes downsampled ones where no raw ones are left. A request with 0
+/// gets raw samples only: its sender may be unable to read others.
+pub const PREFER_RAW: i64 = 1;
+
 /// Blocks, each with the inclusive time ranges to read.
 pub type BlockRanges = BTreeMap<BlockId, Vec<(i64, i64)>>;
 
-/// Covers the inclusive `range` with `blocks` up to this resolution. No block may supersede another one.
+/// Covers the inclusive `range` with `blocks`, of which none may supersede another. Those that are `is_last_resort` are
+/// taken only for time that no other one covers.
 pub fn select_block_ranges<'a>(
     blocks: impl Iterator<Item = &'a Arc<BlockMeta>>,
     range: (i64, i64),
     resolution_max: i64,
+    is_last_resort: impl Fn(&BlockMeta) -> bool,
 ) -> BlockRanges {
-    let mut groups: BTreeMap<_, BTreeMap<i64, Vec<&BlockMeta>>> = BTreeMap::new();
-    for m in blocks.filter(|m| m.resolution() <= resolution_max && m.overlaps(range.0, range.1)) {
-        let group = groups.entry(m.external_labels()).or_default();
-        group.entry(m.resolution()).or_default().push(m);
+    let mut levels: BTreeMap<_, Vec<&BlockMeta>> = BTreeMap::new();
+    for m in blocks.filter(|m| m.overlaps(range.0, range.1) && (resolution_max > 0 || m.resolution() == 0)) {
+        let is_coarser = m.resolution() > resolution_max;
+        let order = if is_coarser { m.resolution() } else { -m.resolution() };
+        levels.entry((is_last_resort(m), is_coarser, order)).or_default().push(m);
     }
     let mut cover = BlockRanges::new();
-    for mut levels in groups.into_values() {
-        levels.values_mut().for_each(|l| l.sort_by_key(|m| (m.min_time, m.max_time, m.ulid)));
-        let levels: Vec<Vec<&BlockMeta>> = levels.into_values().rev().collect();
-        fill(&levels, range, &mut cover);
+    let mut better: Vec<&BlockMeta> = Vec::new();
+    for ((_, is_coarser, _), level) in levels {
+        for m in &level {
+            let mut open = vec![range];
+            for other in better.iter().filter(|other| has_samples_of(other, m, is_coarser)) {
+                subtract(&mut open, (other.min_time, other.max_time.saturating_sub(1)));
+            }
+            open.retain(|(from, until)| m.overlaps(*from, *until));
+            // A chunk begins with the end of its first window, and an instant selector needs the window that it is in.
+            if let Some(last) = open.last_mut().filter(|last| is_coarser && last.1 == range.1) {
+                last.1 = last.1.saturating_add(m.resolution());
+            }
+            cover.extend((!open.is_empty()).then_some((m.ulid, open)));
+        }
+        better.extend(level);
     }
     cover
 }
 
-/// Takes the blocks of the first level, and those of the other levels for the gaps between them.
-fn fill(levels: &[Vec<&BlockMeta>], (mint, maxt): (i64, i64), cover: &mut BlockRanges) {
-    let Some((first, finer)) = levels.split_first() else { return };
-    if mint > maxt {
-        return;
+/// Whether `a` has the samples of `b` for the time that they share. `any_labels`: also if it has other external labels,
+/// as after the deduplication of replicas.
+fn has_samples_of(a: &BlockMeta, b: &BlockMeta, any_labels: bool) -> bool {
+    if !a.overlaps(b.min_time, b.max_time.saturating_sub(1)) {
+        return false;
     }
-    let mut from = mint;
-    for m in first.iter().filter(|m| m.overlaps(mint, maxt)) {
-        fill(finer, (from, maxt.min(m.min_time.saturating_sub(1))), cover);
-        cover.entry(m.ulid).or_default().push((mint, maxt));
-        from = from.max(m.max_time);
-    }
-    fill(finer, (from, maxt), cover);
+    let has_same_labels = a.thanos.as_ref().map(|t| &t.labels) == b.thanos.as_ref().map(|t| &t.labels);
+    let (ours, theirs) = (&a.compaction.sources, &b.compaction.sources);
+    let Some((our_first, their_first)) = ours.first().zip(theirs.first()) else { return has_same_labels };
+    (has_same_labels || any_labels)
+        && a.part().is_none_or(|part| b.part() == Some(part))
+        && (ours.contains(their_first) || (has_same_labels && theirs.contains(our_first)))
+}
+
+/// Removes the inclusive range `covered` from inclusive ranges.
+pub fn subtract(open: &mut Vec<(i64, i64)>, covered: (i64, i64)) {
+    let parts = std::mem::take(open).into_iter().flat_map(|(from, until)| {
+        let before = covered.0.checked_sub(1).map(|end| (from, until.min(end)));
+        let after = covered.1.checked_add(1).map(|start| (from.max(start), until));
+        [before, after]
+    });
+    *open = parts.flatten().filter(|(from, until)| from <= until).collect();
 }
 
 #[cfg(test)]
@@ -68,7 +95,7 @@ mod tests {
     }
 
     fn covered(blocks: &[Arc<BlockMeta>], range: (i64, i64), max: i64) -> Vec<(u64, Vec<(i64, i64)>)> {
-        let cover = select_block_ranges(blocks.iter(), range, max);
+        let cover = select_block_ranges(blocks.iter(), range, max, |_| false);
         cover.into_iter().map(|(id, ranges)| (id.timestamp_ms(), ranges)).collect()
     }
 
@@ -92,8 +119,36 @@ mod tests {
         assert_eq!(covered(&around, (0, 99), 300_000), [(1, vec![(0, 39), (60, 99)]), (2, vec![(0, 99)])]);
     }
 
+    #[test]
+    fn coarser_blocks_answer_where_no_others_are_left() {
+        let blocks = [
+            block(1, (100, 200), 0, "a"),
+            block(2, (50, 200), 300_000, "a"),
+            block(3, (0, 200), 3_600_000, "a"),
+        ];
+        let found = [(1, vec![(0, 199)]), (2, vec![(0, 99)]), (3, vec![(0, 49)])];
+        assert_eq!(covered(&blocks, (0, 199), PREFER_RAW), found);
+        assert_eq!(covered(&blocks, (0, 199), 0), found[..1]);
+        assert_eq!(covered(&blocks, (60, 70), PREFER_RAW), [(2, vec![(60, 300_070)])]);
+    }
+
+    #[test]
+    fn a_block_hides_only_blocks_with_its_history() {
+        let of = |n, resolution, replica, sources: &[u64]| {
+            let mut meta = (*block(n, (0, 100), resolution, replica)).clone();
+            meta.compaction.sources = sources.iter().map(|n| BlockId::from_parts(*n, 0)).collect();
+            Arc::new(meta)
+        };
+        let ids =
+            |blocks: &[_], max| Vec::from_iter(covered(blocks, (0, 99), max).into_iter().map(|(id, _)| id));
+        let late = [of(1, 0, "a", &[1]), of(2, 300_000, "a", &[1]), of(3, 0, "a", &[3])];
+        assert_eq!((ids(&late, 300_000), ids(&late[1..], PREFER_RAW)), (vec![2, 3], vec![2, 3]));
+        let deduplicated = [of(3, 0, "deduped", &[1, 2]), of(4, 300_000, "a", &[1])];
+        assert_eq!(ids(&deduplicated, PREFER_RAW), [3]);
+    }
+
     proptest! {
-        /// All time that an allowed block covers is read, at exactly one resolution.
+        /// All time that a block covers is read, at exactly one resolution.
         #[test]
         fn nothing_twice_and_no_gap(
             made in proptest::collection::vec((0i64..40, 1i64..20, 0usize..3), 1..12),
@@ -105,14 +160,15 @@ mod tests {
             let blocks: Vec<_> = made.iter().zip(1..)
                 .map(|((from, len, r), n)| block(n, (*from, from + len), resolutions[*r], "a"))
                 .collect();
-            let cover = select_block_ranges(blocks.iter(), range, resolutions[max]);
+            let cover = select_block_ranges(blocks.iter(), range, resolutions[max].max(PREFER_RAW), |_| false);
             for t in range.0..=range.1 {
-                let holding = |m: &&Arc<BlockMeta>| m.resolution() <= resolutions[max] && m.overlaps(t, t);
+                let holding = |m: &&Arc<BlockMeta>| m.overlaps(t, t);
                 let reads = |m: &&Arc<BlockMeta>| {
                     let ranges = cover.get(&m.ulid).into_iter().flatten();
                     ranges.filter(|r| r.0 <= t && t <= r.1).count()
                 };
-                let best = blocks.iter().filter(holding).map(|m| m.resolution()).max();
+                let held = || blocks.iter().filter(holding).map(|m| m.resolution());
+                let best = held().filter(|r| *r <= resolutions[max]).max().or(held().min());
                 for m in blocks.iter().filter(holding) {
                     let expected = usize::from(Some(m.resolution()) == best);
                     prop_assert_eq!(reads(&m), expected, "at {} of {}", t, m.ulid);

@@ -16,7 +16,7 @@ use koios_model::{BlockId, Clock};
 use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
 
-use crate::block_ranges::BlockRanges;
+use crate::block_ranges::{BlockRanges, PREFER_RAW, select_block_ranges};
 use crate::block_visibility::{
     BlockMarks, DELETION_MARK, MARKS, NO_COMPACT_MARK, TOMBSTONES, VisibilityDelays, deletion_mark_time,
     has_tombstones, mark_reason,
@@ -163,25 +163,17 @@ impl CatalogueView {
         next
     }
 
-    /// The raw blocks to read for samples in `[mint, maxt]`: those that overlap, without those that another one
-    /// supersedes (`BlockMeta::supersedes`). Ascending by id.
+    /// The blocks with the finest samples in `[mint, maxt]`, without those that another one supersedes
+    /// (`BlockMeta::supersedes`). Ascending by id.
     pub fn covering_blocks(&self, mint: i64, maxt: i64) -> Vec<BlockId> {
-        self.active_blocks()
-            .filter(|m| m.resolution() == 0 && m.overlaps(mint, maxt))
-            .map(|m| m.ulid)
-            .collect()
+        self.covering_block_ranges(mint, maxt, PREFER_RAW).into_keys().collect()
     }
 
-    /// The blocks to read when downsampled ones are allowed, up to a resolution of `resolution_max` milliseconds, with
-    /// the time ranges to read of each; see `crate::block_ranges`.
+    /// The blocks to read for a request with this resolution, with the time ranges to read of each; see
+    /// `crate::block_ranges`.
     pub fn covering_block_ranges(&self, mint: i64, maxt: i64, resolution_max: i64) -> BlockRanges {
-        if resolution_max <= 0 {
-            return self.covering_blocks(mint, maxt).into_iter().map(|id| (id, vec![(mint, maxt)])).collect();
-        }
-        let of_use = self
-            .active_blocks()
-            .filter(|m| m.resolution() == 0 || !self.damaged_blocks.contains_key(&m.ulid));
-        crate::block_ranges::select_block_ranges(of_use, (mint, maxt), resolution_max)
+        let is_damaged = |m: &BlockMeta| m.resolution() > 0 && self.damaged_blocks.contains_key(&m.ulid);
+        select_block_ranges(self.active_blocks(), (mint, maxt), resolution_max, is_damaged)
     }
 
     /// Blocks that no other one supersedes, ascending by id.

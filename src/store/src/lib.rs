@@ -27,13 +27,14 @@ mod range_fetcher;
 pub mod series_shard;
 pub mod served_block;
 mod silent_blocks;
+pub mod slot_naming;
 mod sparse_block;
 pub mod storeapi;
 mod streaming_block_reader;
 pub mod write_marks;
 
 pub use block_pool::BlockPool;
-pub use block_ranges::BlockRanges;
+pub use block_ranges::{BlockRanges, PREFER_RAW};
 pub use block_visibility::{BlockMarks, VisibilityDelays};
 pub use bucket_status::{BucketIssue, BucketNotice, BucketStatus, FormerBucket};
 pub use catalogue::{Catalogue, CatalogueView};

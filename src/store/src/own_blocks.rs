@@ -5,13 +5,15 @@
 //! from a head and it does not name another cluster. Blocks of older versions name none, and a bucket belongs to one
 //! cluster. All other blocks show the labels in which they differ from this cluster. Pure.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_model::{Labels, Reloadable, ReplicaSlot};
+use koios_block::meta::ThanosMeta;
+use koios_model::{BlockId, Labels, Reloadable, ReplicaSlot};
 use koios_tenant::BLOCK_LABEL;
 
-use crate::served_block::REPLICA_LABEL;
+use crate::slot_naming::SlotNaming;
 
 /// Returns the identity of this cluster; empty while it has none, or where it is not needed.
 pub type ClusterIdentity = Arc<dyn Fn() -> String + Send + Sync>;
@@ -21,6 +23,7 @@ pub type ClusterIdentity = Arc<dyn Fn() -> String + Send + Sync>;
 pub struct OwnBlocks {
     labels: Reloadable<Labels>,
     cluster: Option<ClusterIdentity>,
+    naming: SlotNaming,
 }
 
 impl std::fmt::Debug for OwnBlocks {
@@ -32,12 +35,32 @@ impl std::fmt::Debug for OwnBlocks {
 impl OwnBlocks {
     /// No block is own data; only external labels that equal `labels` are hidden. For tools, which have no cluster.
     pub fn none(labels: Labels) -> Self {
-        Self { labels: labels.into(), cluster: None }
+        Self { labels: labels.into(), cluster: None, naming: SlotNaming::default() }
     }
 
     /// The blocks of a cluster that has these external labels today.
     pub fn of_cluster(labels: impl Into<Reloadable<Labels>>, cluster: ClusterIdentity) -> Self {
-        Self { labels: labels.into(), cluster: Some(cluster) }
+        Self { labels: labels.into(), cluster: Some(cluster), naming: SlotNaming::default() }
+    }
+
+    /// The same for a node that writes blocks with this slot label.
+    #[must_use]
+    pub fn with_slot_naming(self, naming: SlotNaming) -> Self {
+        Self { naming, ..self }
+    }
+
+    /// Completes the description of a new block of own data: its cluster and its slot label. See `SlotNaming::apply`.
+    pub fn describe(
+        &self,
+        thanos: &mut ThanosMeta,
+        range: (i64, i64),
+        writer: &str,
+        bucket: &BTreeMap<BlockId, Arc<BlockMeta>>,
+    ) {
+        if let Some(cluster) = self.cluster().filter(|id| !id.is_empty()) {
+            thanos.set_cluster(&cluster);
+        }
+        self.naming.apply(thanos, range, writer, bucket.values().map(|meta| &**meta));
     }
 
     /// External labels that the cluster has today.
@@ -64,16 +87,6 @@ impl OwnBlocks {
             false => different_labels(&labels_without_slot(meta), &self.labels()),
         }
     }
-
-    /// All external labels of a block for clients outside the cluster, with the replica slot.
-    pub fn labels_of_producer(&self, meta: &BlockMeta) -> Labels {
-        let stored = meta.external_labels();
-        if !self.contains(meta) {
-            return Labels::from_pairs(stored);
-        }
-        let slot = stored.get(REPLICA_LABEL).map(|slot| (REPLICA_LABEL, slot.as_str()));
-        Labels::from_pairs(self.labels().iter().chain(slot))
-    }
 }
 
 /// The tenant that all series of a block belong to. A block of the default tenant names none.
@@ -84,7 +97,7 @@ pub fn tenant_of(meta: &BlockMeta) -> Option<&str> {
 /// External labels of a block without the replica slot.
 pub(crate) fn labels_without_slot(meta: &BlockMeta) -> Labels {
     let (labels, slot) = (meta.external_labels(), meta.slot() != ReplicaSlot::FOREIGN);
-    Labels::from_pairs(labels.iter().filter(|(n, _)| !(slot && *n == REPLICA_LABEL)))
+    Labels::from_pairs(labels.iter().filter(|(n, _)| !(slot && *n == meta.slot_label())))
 }
 
 /// The external labels of a block that `own` does not have with the same value.

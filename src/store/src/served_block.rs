@@ -16,8 +16,7 @@ use crate::index_cache::{BlockIndexCache, IndexCache};
 use crate::own_blocks::{OwnBlocks, different_labels, labels_without_slot};
 use crate::sparse_block::SparseBlock;
 
-/// Name of the external label that holds the replica slot of Koios' own blocks.
-pub const REPLICA_LABEL: &str = "replica";
+pub use koios_block::meta::REPLICA_LABEL;
 
 /// Which external labels the series in a result carry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

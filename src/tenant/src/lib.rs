@@ -13,7 +13,7 @@ mod scope;
 mod tenancy;
 mod usage;
 
-pub use limits::{Limit, LimitTable, Resource, TenantRetention};
+pub use limits::{HaOverrides, Limit, LimitTable, Resource, TenantRetention};
 pub use names::{BLOCK_LABEL, DEFAULT_TENANT, STORED_LABEL};
 pub use scope::TenantScope;
 pub use tenancy::{Tenancy, TenantAccess, TenantError, TenantGrant};

@@ -6,7 +6,7 @@ use koios_model::duration::parse_duration;
 use koios_model::size::parse_size;
 use serde_json::Value;
 
-use crate::limits::{LimitTable, LimitValues, Resource};
+use crate::limits::{HaOverrides, LimitTable, LimitValues, Resource};
 use crate::names;
 
 /// Thanos' keys, then Mimir's, then that of Koios.
@@ -30,6 +30,9 @@ const KEYS: [(&str, Resource); 18] = [
     ("ruler_max_rules_per_rule_group", Resource::GroupRules),
     ("max_running_queries", Resource::RunningQueries),
 ];
+
+/// Mimir's keys for HA pairs, in the order of `HaOverrides`.
+const HA_KEYS: [&str; 3] = ["accept_ha_samples", "ha_cluster_label", "ha_replica_label"];
 
 fn entries<'a>(value: &'a Value, path: &str) -> Result<Vec<(&'a String, &'a Value)>, String> {
     match value {
@@ -63,7 +66,24 @@ fn read_values(
                 values.insert(resource, (amount(value, resource).map_err(wrong)?, key));
             }
             None if name == "request" => read_values(value, &format!("{path}.request"), values, ignored)?,
+            None if HA_KEYS.contains(&name.as_str()) => {}
             None => drop(ignored.insert(name.clone())),
+        }
+    }
+    Ok(())
+}
+
+fn read_ha(section: &Value, path: &str, ha: &mut HaOverrides) -> Result<(), String> {
+    let [enabled, cluster, replica] = HA_KEYS;
+    let wrong = |key: &str, wanted| format!("{path}.{key} is {}. Write {wanted}", section[key]);
+    if let Some(value) = section.get(enabled).filter(|value| !value.is_null()) {
+        let flag = value.as_bool().or_else(|| value.as_str()?.to_lowercase().parse().ok());
+        ha.is_enabled = Some(flag.ok_or_else(|| wrong(enabled, "true or false"))?);
+    }
+    for (key, label) in [(cluster, &mut ha.cluster_label), (replica, &mut ha.replica_label)] {
+        if let Some(value) = section.get(key).filter(|value| !value.is_null()) {
+            let name = value.as_str().filter(|name| !name.is_empty() && *name != koios_model::METRIC_NAME);
+            *label = Some(name.ok_or_else(|| wrong(key, "the name of a label"))?.to_owned());
         }
     }
     Ok(())
@@ -87,12 +107,17 @@ impl LimitTable {
         for (path, section) in write.chain(top) {
             match path.as_str() {
                 "write" => {}
-                "limits" | "write.default" => read_values(section, &path, &mut self.defaults, &mut ignored)?,
+                "limits" | "write.default" => {
+                    read_values(section, &path, &mut self.defaults, &mut ignored)?;
+                    read_ha(section, &path, self.ha.entry(None).or_default())?;
+                }
                 "overrides" | "write.tenants" => {
                     for (tenant, own) in entries(section, &path)? {
                         names::check(tenant).map_err(|why| format!("{path}: {why}"))?;
                         let values = self.tenants.entry(tenant.clone()).or_default();
-                        read_values(own, &format!("{path}.{tenant}"), values, &mut ignored)?;
+                        let path = format!("{path}.{tenant}");
+                        read_values(own, &path, values, &mut ignored)?;
+                        read_ha(own, &path, self.ha.entry(Some(tenant.clone())).or_default())?;
                     }
                 }
                 _ => drop(ignored.insert(path)),

@@ -105,11 +105,24 @@ const BURST_MIN: u64 = 200_000;
 /// A higher rate gets a burst of this many seconds.
 const BURST_SECONDS: u64 = 10;
 
+/// Mimir's settings for HA pairs. What is `None` comes from the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HaOverrides {
+    /// `accept_ha_samples`.
+    pub is_enabled: Option<bool>,
+    /// `ha_cluster_label`.
+    pub cluster_label: Option<String>,
+    /// `ha_replica_label`.
+    pub replica_label: Option<String>,
+}
+
 /// The limits of all tenants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitTable {
     pub(crate) defaults: LimitValues,
     pub(crate) tenants: BTreeMap<String, LimitValues>,
+    /// By tenant; `None` for the defaults.
+    pub(crate) ha: BTreeMap<Option<String>, HaOverrides>,
     /// How to ask for more.
     pub(crate) help: Arc<str>,
 }
@@ -134,6 +147,11 @@ impl LimitTable {
             (resource, Limit { value, key, resource, tenant: tenant.clone(), help: self.help.clone() })
         };
         values.into_iter().map(limit).collect()
+    }
+
+    /// The settings for HA pairs that apply to a tenant, its own first.
+    pub fn ha_overrides(&self, tenant: &str) -> impl Iterator<Item = &HaOverrides> {
+        [Some(tenant.to_owned()), None].into_iter().filter_map(|key| self.ha.get(&key))
     }
 
     /// The tenants that have limits of their own.

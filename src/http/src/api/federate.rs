@@ -74,6 +74,8 @@ async fn newest(
     for matchers in selectors {
         let memory = memory.clone();
         let question = ReadSelect {
+            func: String::new(),
+            range_ms: 0,
             matchers,
             mint,
             maxt: now,

@@ -33,6 +33,8 @@ use crate::codec::response::ApiError;
 pub const READS_MAX: usize = 10;
 /// Size of an encoded sample, rounded up, bytes.
 const SAMPLE_BYTES: usize = 20;
+/// Most raw samples for which a window of downsampled data stands: one each second for an hour.
+const WEIGHT_MAX: i64 = 3600;
 /// Size of the pieces in which frames are sent, bytes.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -116,13 +118,15 @@ async fn select(
 ) -> Result<(Vec<ReadResult>, Vec<MissingRange>), ApiError> {
     let mut bytes_left = querier.limits().fetch_bytes_max;
     let (mut all, mut gaps) = (Vec::with_capacity(queries.len()), Vec::new());
-    for ReadQuery { mint, maxt, matchers } in queries {
+    for ReadQuery { mint, maxt, matchers, func, range_ms } in queries {
         let mut list = MergedList::default();
         if mint <= maxt {
             let question = koios_query::ReadSelect {
                 matchers,
                 mint,
                 maxt,
+                func,
+                range_ms,
                 bytes_max: bytes_left,
                 partial,
                 tenants: tenants.cloned(),
@@ -144,8 +148,25 @@ impl ReadResult {
         let mut samples = SampleColumns::default();
         let looked = series.read_samples(&self.reader, self.mint, self.maxt, &mut samples);
         looked.map_err(|e| format!("{}: {e}", series.labels))?;
-        Ok(samples)
+        Ok(if samples.weights.is_empty() { samples } else { repeat_by_weight(&samples, self.mint) })
     }
+}
+
+/// Repeats each window of downsampled data in the milliseconds before its end, once for each raw sample in it: the
+/// protocol has no weights, and the client counts or averages samples.
+fn repeat_by_weight(samples: &SampleColumns, mint: i64) -> SampleColumns {
+    let mut out = SampleColumns::default();
+    for (i, &end) in samples.times.iter().enumerate() {
+        let earliest = out.times.last().map_or(mint, |last| last + 1);
+        let earlier = (samples.weight(i) as i64).clamp(1, WEIGHT_MAX) - 1;
+        for t in end.saturating_sub(earlier).max(earliest)..=end {
+            match samples.histogram(i) {
+                Some(h) => out.push_histogram(t, h.clone()),
+                None => out.push(t, samples.values[i]),
+            }
+        }
+    }
+    out
 }
 
 /// Creates a response of the type `SAMPLES`, compressed as one snappy block.
@@ -207,7 +228,7 @@ impl FrameStream {
                     .into_iter();
                 continue;
             };
-            match series.whole_chunks(found.mint, found.maxt) {
+            match series.replicas.only_run(found.mint, found.maxt).map(|run| Vec::from_iter(run.cloned())) {
                 Some(chunks) if chunked_response::can_be_sent(&chunks) => {
                     frames.put(&mut out, *query, &series.labels, &chunks);
                 }

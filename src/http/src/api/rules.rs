@@ -29,8 +29,7 @@ async fn fetch(
     detail: GroupDetail,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let resources = state.api_resources().for_request(params);
-    let found =
-        async move { resources.rule_groups(&ask, &[], (detail, false)).await.map_err(ApiError::bad_data) };
+    let found = async move { resources.rule_groups(&ask, &[], detail).await.map_err(ApiError::bad_data) };
     let found = state.run_on_network(found).await?;
     Ok((found.found, ResponseNotes { warnings: found.warnings, ..ResponseNotes::default() }))
 }

@@ -30,6 +30,7 @@ pub fn query_options(params: &Params) -> Result<QueryOptions, ApiError> {
         shard: shard(params)?,
         tenants: params.tenants().cloned(),
         named: NAMES.iter().any(|name| params.first(name).is_some()),
+        ..QueryOptions::default()
     })
 }
 

@@ -140,9 +140,14 @@ impl BlockImporter {
             return Ok(());
         }
         let mut thanos = thanos_section(&blocks.external.get());
-        if let Some(cluster) = blocks.block_pool.own_blocks().cluster().filter(|id| !id.is_empty()) {
-            thanos.set_cluster(&cluster);
-        }
+        let meta = BlockMeta::read(&block.path).map_err(|e| e.to_string())?;
+        // Imported blocks may overlap each other, and the list of the bucket may not have the last one yet.
+        blocks.block_pool.own_blocks().describe(
+            &mut thanos,
+            (meta.min_time, meta.max_time),
+            &id.to_string(),
+            view.blocks(),
+        );
         let path = self.on_pool(move || import_block(&block, &staging, &thanos)).await?;
         if let Some(root) = blocks.bucket.local_root().filter(|_| self.own_bucket).map(PathBuf::from) {
             return self.on_pool(move || link_block(&BlockEntry { id, path }, &root).map(drop)).await;

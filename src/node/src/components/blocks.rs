@@ -79,7 +79,10 @@ impl BlockComponents {
         let cluster = move || ring.as_ref().and_then(|r| r.membership().cluster());
         let identity = Arc::new(move || cluster().map(|id| id.to_string()).unwrap_or_default());
         let block_pool = BlockPool::new(bucket.clone(), storage.join("cache"), external.get())
-            .with_own_blocks(OwnBlocks::of_cluster(external.clone(), identity))
+            .with_own_blocks(
+                OwnBlocks::of_cluster(external.clone(), identity)
+                    .with_slot_naming(crate::shared_bucket::slot_naming(settings)),
+            )
             .with_cache_bytes(cache_bytes(settings))
             .with_memory_bytes(settings.args.index_cache_size.unwrap_or(store.index_cache_size));
         if bucket.local_root().is_none() {

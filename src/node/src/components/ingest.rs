@@ -38,6 +38,8 @@ pub struct IngestComponents {
     pub pending_copies: Arc<koios_actors::ingest::PendingCopies>,
     /// See `remote_write::local_push`.
     pub local_push: OnceLock<Arc<dyn koios_remote::WriteBackend>>,
+    /// See `ha_pairs::start`.
+    pub ha_elections: OnceLock<Arc<koios_actors::ingest::ha_tracker::HaElections>>,
     /// The limit on the number of series, shared by all shards.
     pub series_limit: Arc<SeriesLimit>,
     /// The limits after the last reload, for a shard that restarts.
@@ -68,6 +70,7 @@ impl IngestComponents {
             tenancy: settings.tenancy.clone(),
             pending_copies: Arc::default(),
             local_push: OnceLock::new(),
+            ha_elections: OnceLock::new(),
             heads: Arc::new(HeadViews::new(cores)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
             head_limits: head_limits(settings).into(),

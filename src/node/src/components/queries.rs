@@ -9,7 +9,7 @@ use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::Frontend;
 use koios_model::Reloadable;
 use koios_promql::EvalLimits;
-use koios_query::cluster_status::self_check;
+use koios_query::cluster_status::{pair_check, self_check};
 use koios_query::coordinator::health_calls;
 use koios_query::leaf::peer_server::REQUESTS_MAX;
 use koios_query::leaf::request_admission::RequestAdmission;
@@ -50,10 +50,11 @@ pub struct QueryComponents {
 impl QueryComponents {
     /// Creates the components with the configured endpoints.
     pub fn open(settings: &Settings, runtime: Arc<NodeRuntime>, connector: Arc<dyn PeerConnector>) -> Self {
-        let (cluster, files) = (settings.ring.cluster(), settings.args.store_sd_files.clone());
-        let endpoints =
-            EndpointSet::new(cluster.to_owned(), settings.endpoints.clone(), files, runtime.clock.clone())
-                .with_default_tls(crate::endpoints::default_tls(&settings.args));
+        let (ring, files) = (settings.ring.clone(), settings.args.store_sd_files.clone());
+        let cluster =
+            Arc::new(move || ring.membership().cluster().map_or("none".to_owned(), |id| id.to_string()));
+        let endpoints = EndpointSet::new(cluster, settings.endpoints.clone(), files, runtime.clock.clone())
+            .with_default_tls(crate::endpoints::default_tls(&settings.args));
         let (ring, now) = (settings.ring.clone(), runtime.clock.clone());
         endpoints.set_peer_access(PeerAccess {
             connector: connector.clone(),
@@ -96,7 +97,7 @@ impl QueryComponents {
             catalogue: &blocks.catalogue.view,
             storage: &settings.args.storage_path,
             own: &blocks.external,
-            replica_labels: settings.replica_labels(),
+            replica_labels: &settings.replica_labels().names,
             clock: &self.runtime.clock,
             net: &self.runtime.net,
         });
@@ -178,7 +179,7 @@ impl QueryComponents {
                 ..EvalLimits::default()
             },
             options: settings.features.engine.clone(),
-            replica_labels: settings.replica_labels().into(),
+            replica_labels: settings.replica_labels(),
             auto_downsampling: settings.auto_downsampling(),
             partial_response: settings.partial_response(),
         };
@@ -198,6 +199,7 @@ impl QueryComponents {
         if k.query.self_check_interval_ms > 0 {
             let interval = Duration::from_millis(k.query.self_check_interval_ms.unsigned_abs());
             self.runtime.net.spawn(self_check::run(querier.clone(), interval));
+            self.runtime.net.spawn(pair_check::run(querier.clone(), interval));
         }
         (querier, peers)
     }

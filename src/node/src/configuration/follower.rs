@@ -164,7 +164,7 @@ impl ConfigurationFollower {
                 return;
             }
         }
-        match self.port.apply_jobs(jobs::own()).await {
+        match self.port.apply_jobs(jobs::own(&self.port.args)).await {
             Ok(()) => self.configuration.state.lock().is_decided = true,
             Err(why) => {
                 tracing::warn!(err = why, "cannot start scraping the nodes of the cluster, will retry")

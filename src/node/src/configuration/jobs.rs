@@ -6,6 +6,7 @@ use std::sync::Arc;
 use koios_actors::scrape::discovery::ScrapeJobs;
 use koios_config::{Config, ScrapeConfig};
 
+use crate::cli::RunArgs;
 use crate::settings::Settings;
 
 /// The jobs at the start. A joining node without a configuration has no jobs until it knows those of the
@@ -13,7 +14,7 @@ use crate::settings::Settings;
 pub fn jobs(settings: &Settings) -> ScrapeJobs {
     match (settings.configuration.has_jobs(), settings.configuration.is_decided()) {
         (true, _) => configured(&settings.config),
-        (false, true) => own(),
+        (false, true) => own(&settings.args),
         (false, false) => ScrapeJobs::default(),
     }
 }
@@ -27,8 +28,11 @@ pub fn configured(config: &Config) -> ScrapeJobs {
     }
 }
 
-/// The built-in job that scrapes the nodes of the cluster every 15 s.
-pub fn own() -> ScrapeJobs {
+/// The built-in job that scrapes the nodes of the cluster every 15 s. A component of Thanos has no such job.
+pub fn own(args: &RunArgs) -> ScrapeJobs {
+    if args.replaces_thanos {
+        return ScrapeJobs::default();
+    }
     let text = "scrape_configs: [{job_name: koios, scrape_interval: 15s, scrape_timeout: 10s}]";
     let own = koios_config::parse(text, "built in").ok().and_then(|c| c.scrape_configs.into_iter().next());
     ScrapeJobs { own: own.map(|c: ScrapeConfig| Arc::new(c)), ..ScrapeJobs::default() }

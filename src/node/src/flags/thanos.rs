@@ -175,9 +175,13 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (&[Query], "deduplication.func=", NoEffect("replicas of Thanos are always deduplicated by penalty")),
     (
         &[Query],
-        "query.default-step= query.instant.default.max_source_resolution= \
-         query.metadata.default-time-range=",
+        "query.default-step= query.metadata.default-time-range=",
         NoEffect("only the parameters of a request change this"),
+    ),
+    (
+        &[Query],
+        "query.instant.default.max_source_resolution=",
+        NoEffect("every query reads the finest resolution that is left"),
     ),
     (&[Query], "query.dynamic-lookback-delta", NoEffect("the lookback always grows with the resolution")),
     (&[Query], "selector-label=", NoEffect("the StoreAPI announces `global.external_labels`")),
@@ -238,7 +242,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
     (
         &[QueryFrontend],
         "query-range.request-downsampled",
-        NoEffect("an empty answer is not asked again; see --query.auto-downsampling"),
+        NoEffect("every query reads the finest resolution that is left"),
     ),
     (
         &[QueryFrontend],

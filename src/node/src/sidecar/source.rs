@@ -13,8 +13,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use koios_chunk::{SeriesChunks, encode_xor};
-use koios_http::rule_groups::{each, pick_groups};
+use koios_http::rule_groups::pick_groups;
 use koios_model::{Clock, Labels, MatchType, Matcher, Reloadable, ReplicaSlot, SampleColumns, stale_nan};
+use koios_query::coordinator::endpoint_resources::{
+    put_external_labels, selector_text, without_external_matchers,
+};
 use koios_remote::read::ReadQuery;
 use koios_remote::read::client::ReadResponseLimits;
 use koios_store::served_block::{match_external_labels, override_external_labels};
@@ -77,11 +80,6 @@ fn seconds(ms: i64) -> String {
     format!("{}.{:03}", ms / 1000, ms % 1000)
 }
 
-fn selector(matchers: &[Matcher]) -> String {
-    let texts: Vec<String> = matchers.iter().map(Matcher::to_string).collect();
-    format!("{{{}}}", texts.join(","))
-}
-
 /// Adds a matcher if necessary, because the API rejects selectors that match everything.
 fn at_least_one(mut matchers: Vec<Matcher>) -> Vec<Matcher> {
     if !matchers.iter().any(|m| !m.matches("")) {
@@ -139,7 +137,12 @@ impl Sidecar {
         if labels_only {
             return self.label_sets(inner).await;
         }
-        let query = ReadQuery { mint: inner.mint, maxt: inner.maxt, matchers: inner.matchers.clone() };
+        let query = ReadQuery {
+            mint: inner.mint,
+            maxt: inner.maxt,
+            matchers: inner.matchers.clone(),
+            ..ReadQuery::default()
+        };
         let mut found = self.prometheus.read(&query, self.limits).await?;
         // Remote read adds the labels that the Prometheus has now. Earlier labels may lack some of them.
         let added = self.watch.state().external.unwrap_or_default();
@@ -153,7 +156,7 @@ impl Sidecar {
 
     async fn label_sets(&self, inner: &PrometheusRequest) -> Result<WithWarnings<SeriesChunks>, String> {
         let params = [
-            ("match[]", selector(&inner.matchers)),
+            ("match[]", selector_text(&inner.matchers)),
             ("start", seconds(inner.mint)),
             ("end", seconds(inner.maxt)),
         ];
@@ -176,7 +179,7 @@ impl Sidecar {
         name: &str,
     ) -> Result<WithWarnings<String>, String> {
         let params = [
-            ("match[]", selector(&inner.matchers)),
+            ("match[]", selector_text(&inner.matchers)),
             ("start", seconds(inner.mint)),
             ("end", seconds(inner.maxt)),
         ];
@@ -208,20 +211,16 @@ impl Sidecar {
             ApiResourceRequest::Rules(r) => {
                 let (data, warnings) = p.get("/api/v1/rules", &[]).await?;
                 let mut groups = data["groups"].clone();
-                for rule in each(&mut groups).flat_map(|g| each(&mut g["rules"])) {
-                    put_labels(&mut rule["labels"], external);
-                    each(&mut rule["alerts"]).for_each(|a| put_labels(&mut a["labels"], external));
-                }
+                put_external_labels(ApiResource::Rules, &mut groups, external);
                 (pick_groups(groups, &r)?, warnings)
             }
             ApiResourceRequest::Targets(r) => {
                 let state = ["any", "active", "dropped"].get(r.state as usize).copied().unwrap_or("any");
-                let (mut data, warnings) = p.get("/api/v1/targets", &[("state", state.to_owned())]).await?;
-                each(&mut data["activeTargets"]).for_each(|t| put_labels(&mut t["labels"], external));
-                for list in ["activeTargets", "droppedTargets"] {
-                    each(&mut data[list]).for_each(|t| put_labels(&mut t["discoveredLabels"], external));
-                }
-                (json!({ "active": data["activeTargets"], "dropped": data["droppedTargets"] }), warnings)
+                let (data, warnings) = p.get("/api/v1/targets", &[("state", state.to_owned())]).await?;
+                let mut targets =
+                    json!({ "active": data["activeTargets"], "dropped": data["droppedTargets"] });
+                put_external_labels(ApiResource::Targets, &mut targets, external);
+                (targets, warnings)
             }
             ApiResourceRequest::Metadata(r) => {
                 let limit = if r.limit < 0 { String::new() } else { r.limit.to_string() };
@@ -230,13 +229,13 @@ impl Sidecar {
                 p.get("/api/v1/metadata", &params).await?
             }
             ApiResourceRequest::Exemplars(r) => {
-                let Some(query) = without_external(&r.query, external)? else {
+                let Some(query) = without_external_matchers(&r.query, external)? else {
                     return Ok((json!([]), Vec::new()));
                 };
                 let (start, end) = (r.start.max(0), r.end.min(self.clock.now_ms().saturating_add(FUTURE_MS)));
                 let params = [("query", query), ("start", seconds(start)), ("end", seconds(end.max(start)))];
                 let (mut data, warnings) = p.get("/api/v1/query_exemplars", &params).await?;
-                each(&mut data).for_each(|s| put_labels(&mut s["seriesLabels"], external));
+                put_external_labels(ApiResource::Exemplars, &mut data, external);
                 (data, warnings)
             }
             ApiResourceRequest::Status(r) => {
@@ -271,21 +270,6 @@ fn join<T>(results: Vec<WithWarnings<T>>) -> WithWarnings<T> {
         all.warnings.extend(one.warnings);
     }
     all
-}
-
-fn put_labels(labels: &mut Value, external: &Labels) {
-    if !labels.is_object() {
-        *labels = json!({});
-    }
-    external.iter().for_each(|(n, v)| labels[n] = Value::from(v));
-}
-
-/// The selectors of an expression without external labels. `None` if no selector matches this Prometheus.
-fn without_external(query: &str, external: &Labels) -> Result<Option<String>, String> {
-    let expr = koios_promql::parse(query).map_err(|e| e.to_string())?;
-    let inner = expr.selectors().into_iter().filter_map(|s| match_external_labels(external, s));
-    let texts: Vec<String> = inner.map(|m| selector(&at_least_one(m))).collect();
-    Ok((!texts.is_empty()).then(|| texts.join(" or ")))
 }
 
 #[async_trait]
@@ -352,7 +336,7 @@ impl SidecarSource for Sidecar {
             mint: self.oldest(&known),
             maxt: i64::MAX,
             has_store: true,
-            is_koios: false,
+            slot_label: None,
             offers: self.available(),
             continuous_since: known.started,
         })

@@ -169,8 +169,9 @@ fn own_place(notice: &Notice) -> HealthIssue {
 
 /// The issue for a problem that a node reports of itself.
 fn reported(problem: &Problem) -> HealthIssue {
+    let level = if problem.is_note() { HealthLevel::Healthy } else { HealthLevel::Degraded };
     HealthIssue {
-        level: if problem.is_failing { HealthLevel::Broken } else { HealthLevel::Degraded },
+        level: if problem.is_failing { HealthLevel::Broken } else { level },
         cause: problem.cause.clone(),
         advice: problem.advice.clone(),
     }

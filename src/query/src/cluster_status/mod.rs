@@ -11,6 +11,7 @@
 pub mod coverage;
 pub mod explain;
 pub mod health;
+pub mod pair_check;
 pub mod safe_to_stop;
 pub mod second_copies;
 pub mod self_check;
@@ -97,7 +98,7 @@ impl Querier {
             true => self.coordinator.parts.peer_requests.length(),
             false => reach.report(&m.name, m.generation).queue,
         };
-        let (all, replica_labels) = (&self.coordinator.endpoints, &self.limits().replica_labels);
+        let (all, replica_labels) = (&self.coordinator.endpoints, &self.limits().replica_labels.names);
         let endpoints = &absent_endpoints(all, replica_labels, &catalogue, now_ms)[..];
         let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
         let of_peers = peers.map(|m| (m.name.as_str(), reach.report(&m.name, m.generation).problems));

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use koios_cluster::TimeRange;
 use koios_model::{Labels, LabelsBuilder};
 use koios_store::CatalogueView;
+use koios_store::block_ranges::subtract;
 use koios_store::storeapi::client::EndpointInfo;
 
 /// Where copies can be.
@@ -73,19 +74,6 @@ impl EndpointCopies<'_> {
     }
 }
 
-/// Removes `covered` from inclusive ranges.
-fn subtract(open: &mut Vec<(i64, i64)>, covered: (i64, i64)) {
-    let parts = std::mem::take(open).into_iter().flat_map(|(from, until)| {
-        let before = (from, until.min(covered.0.saturating_sub(1)));
-        let after = (from.max(covered.1.saturating_add(1)), until);
-        match covered.0 > until || covered.1 < from {
-            true => [Some((from, until)), None],
-            false => [Some(before), Some(after).filter(|_| covered.1 < i64::MAX)],
-        }
-    });
-    *open = parts.flatten().filter(|(from, until)| from <= until).collect();
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,7 +85,7 @@ mod tests {
             mint: 0,
             maxt: i64::MAX,
             has_store: true,
-            is_koios: false,
+            slot_label: None,
             offers: Vec::new(),
             continuous_since: since,
         }

@@ -3,23 +3,22 @@
 //! Owns which endpoints a query asks, the requests to them, and what a failure means: an endpoint that was healthy
 //! lately or is strict is reported as missing for times that have no copy elsewhere (`endpoint_copies`), another one is
 //! left out. Their series are merged with the cluster's
-//! own, and lose the external labels that they share with the cluster's own data, as the cluster's blocks do. API
-//! resources are requested in the same way. Gossip and fragments do not concern them: an endpoint is asked once, for
+//! own, and lose the external labels that they share with the cluster's own data, as the cluster's blocks do.
+//! Gossip and fragments do not concern them: an endpoint is asked once, for
 //! all its data. Limits: the query's bytes, series and timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use koios_chunk::Aggregate;
+use koios_chunk::replicas::{FIVE_MINUTES, HOUR};
+use koios_chunk::{Aggregate, SeriesChunks};
 use koios_model::{Labels, LabelsBuilder, Matcher, ReplicaSlot};
 use koios_store::endpoints::{Endpoint, EndpointSet};
-use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_store::storeapi::client::{EndpointInfo, ResponseLimits};
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
 use koios_store::{CatalogueView, ExternalLabelMode};
 use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL, renamed, selects_tenant, with_label};
-use serde_json::Value;
 
 use crate::coordinator::endpoint_copies::EndpointCopies;
 use crate::coordinator::partly_shared_labels::PartlySharedLabels;
@@ -28,10 +27,11 @@ use crate::request::fragment::{FragmentResponse, SeriesForm};
 use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_options::ADDRESS_LABEL;
 use crate::request::select_params::SelectParams;
-use crate::samples::sample_reader::ChunkAggregate;
 
 /// Maximum number of clusters that forward a request.
 const VIA_MAX: usize = 8;
+/// Thanos downsamples blocks of 40 hours and more, so younger samples are still raw. Milliseconds.
+const RAW_AGE_MIN_MS: i64 = 40 * HOUR;
 
 /// An endpoint and the request to it.
 struct EndpointRequest {
@@ -42,6 +42,38 @@ struct EndpointRequest {
     home: Labels,
     /// Those that only some of the label sets of a sidecar share.
     partly: PartlySharedLabels,
+}
+
+impl EndpointRequest {
+    /// Thanos answers only at the resolution that it is asked for. So the old times before the first sample that it
+    /// returns are requested again, at the next coarser one.
+    async fn series(
+        &self,
+        wanted: &[Aggregate],
+        limits: &ResponseLimits<'_>,
+    ) -> Result<WithWarnings<SeriesChunks>, tonic::Status> {
+        let (client, info) = (&self.endpoint.client, &self.info);
+        let mut told = client.series(info, &self.ask, wanted, limits).await?;
+        if self.ask.max_resolution_ms == 0
+            || info.slot_label.is_some()
+            || !matches!(&*info.kind, "store" | "query")
+        {
+            return Ok(told);
+        }
+        for resolution in [FIVE_MINUTES, HOUR].into_iter().filter(|r| *r > self.ask.max_resolution_ms) {
+            let first = told.found.iter().flat_map(|s| &s.chunks).map(|chunk| chunk.min_time).min();
+            let maxt = first.map_or(self.ask.maxt, |t| t.saturating_sub(1));
+            let (mint, newest) = (self.ask.mint.max(info.mint), self.endpoint.checked_ms - RAW_AGE_MIN_MS);
+            if maxt.min(newest).saturating_sub(mint) < first.map_or(0, |_| resolution) {
+                break;
+            }
+            let ask = SeriesRequest { maxt, max_resolution_ms: resolution, ..self.ask.clone() };
+            let more = client.series(info, &ask, wanted, limits).await?;
+            told.found.extend(more.found);
+            told.warnings.extend(more.warnings);
+        }
+        Ok(told)
+    }
 }
 
 /// Requests to send, and endpoints that do not respond, with the reason.
@@ -100,7 +132,7 @@ fn missing_ranges(
     let reader = &select.reader;
     // Where replicas are not merged, each is a series of its own and replaces no other.
     let is_merged = !reader.keep_replicas && !reader.plain;
-    let replica_labels = if is_merged { &reader.replica_labels[..] } else { &[] };
+    let replica_labels = if is_merged { &reader.replica_labels.names[..] } else { &[] };
     let copies = EndpointCopies { answering, replica_labels, catalogue };
     let range = (select.mint, select.maxt);
     let missing = absent.iter().flat_map(|(endpoint, why)| {
@@ -125,6 +157,7 @@ fn matching_endpoints(
         max_resolution_ms: select.max_resolution_ms,
         labels_only,
         via,
+        ..SeriesRequest::default()
     };
     let wanted = |address: &str| {
         let value = |name: &str| if name == ADDRESS_LABEL { address } else { "" };
@@ -201,9 +234,10 @@ pub fn absent_endpoints(
 }
 
 /// The clusters that forwarded the request, including this one; `None` if it must not be forwarded again.
-fn forward_path(endpoints: &EndpointSet, via: &[String]) -> Option<Vec<String>> {
-    let circle = via.contains(&endpoints.cluster) || via.len() >= VIA_MAX;
-    (!circle).then(|| via.iter().chain([&endpoints.cluster]).cloned().collect())
+pub(super) fn forward_path(endpoints: &EndpointSet, via: &[String]) -> Option<Vec<String>> {
+    let cluster = (endpoints.cluster)();
+    let circle = via.contains(&cluster) || via.len() >= VIA_MAX;
+    (!circle).then(|| [via, &[cluster]].concat())
 }
 
 /// Whether a select concerns any endpoint.
@@ -223,11 +257,10 @@ pub(crate) fn timeout_for(select: &SelectParams) -> Duration {
 
 fn aggregates(select: &SelectParams) -> Vec<Aggregate> {
     use Aggregate::{Count, Counter, Max, Min, Sum};
-    match select.reader.reads {
-        _ if select.reader.plain => vec![Count, Sum, Min, Max, Counter],
-        ChunkAggregate::Average => vec![Count, Sum],
-        ChunkAggregate::Single(one) => vec![one],
-    }
+    // The first time of the counter tells the resolution of a chunk.
+    let mut needed = select.reader.options.aggregate.needs();
+    needed.push(Counter);
+    if select.reader.plain { vec![Count, Sum, Min, Max, Counter] } else { needed }
 }
 
 /// Series of endpoints, and what is missing.
@@ -242,9 +275,7 @@ pub(crate) async fn select_series(
         matching_endpoints(endpoints, own, select, form == SeriesForm::Labels);
     let (wanted, take) = (aggregates(select), |bytes: u64| budget.charge(bytes));
     let cost = ResponseLimits { timeout: timeout_for(select), series_max: select.series_max, take: &take };
-    let calls = asked.iter().map(|a| {
-        endpoints.while_responding(&a.endpoint, a.endpoint.client.series(&a.info, &a.ask, &wanted, &cost))
-    });
+    let calls = asked.iter().map(|a| endpoints.while_responding(&a.endpoint, a.series(&wanted, &cost)));
     let (mut answers, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
     for (told, a) in join_all(calls).await.into_iter().zip(&asked) {
         let Some(mut series) = collect_result(told, select, &a.endpoint, (&mut gaps, &mut absent)) else {
@@ -325,47 +356,6 @@ pub(crate) async fn label_values(
     (all, gaps)
 }
 
-/// An API resource from all endpoints that have it, and what is missing.
-pub async fn api_resource(
-    endpoints: &EndpointSet,
-    ask: &ApiResourceRequest,
-    via: &[String],
-    timeout: Duration,
-) -> WithWarnings<Value> {
-    let mut told = WithWarnings { found: Vec::new(), warnings: Vec::new() };
-    let Some(via) = forward_path(endpoints, via) else { return told };
-    let offer = ask.resource();
-    let mut asked = Vec::new();
-    for endpoint in endpoints.view().values() {
-        match (&endpoint.info, &endpoint.error) {
-            (Some(info), _) if !info.offers.contains(&offer) => {}
-            (Some(_), None) => asked.push(endpoint.clone()),
-            (_, Some(why)) if endpoints.must_report_missing(endpoint) => {
-                told.warnings.push(format!("no {} from {}: {why}", offer.as_str(), endpoint.display_name()));
-            }
-            _ => {}
-        }
-    }
-    let calls = asked
-        .iter()
-        .map(|e| endpoints.while_responding(e, e.client.api_resource(ask.clone(), &via, timeout)));
-    for (answer, endpoint) in join_all(calls).await.into_iter().zip(&asked) {
-        match answer {
-            Ok(more) => {
-                told.found.extend(more.found);
-                let called = endpoint.display_name();
-                told.warnings
-                    .extend(more.warnings.into_iter().map(|w| format!("warning from {called}: {w}")));
-            }
-            Err(e) => {
-                let why = e.message();
-                told.warnings.push(format!("no {} from {}: {why}", offer.as_str(), endpoint.display_name()));
-            }
-        }
-    }
-    told
-}
-
 #[cfg(test)]
 mod tests {
     use koios_model::MatchType;
@@ -384,7 +374,7 @@ mod tests {
             mint: 0,
             maxt: 1,
             has_store: true,
-            is_koios: false,
+            slot_label: None,
             offers: Vec::new(),
             continuous_since: None,
         };

@@ -7,7 +7,7 @@
 
 use koios_model::{Labels, LabelsBuilder, Matcher};
 
-use crate::samples::merge::{MergedList, MergedSeries};
+use crate::samples::merge::{MergedList, merge_equal};
 
 /// Splits matchers into those to select by and those to check on the returned series.
 pub(crate) fn split_matchers(external: &Labels, matchers: Vec<Matcher>) -> (Vec<Matcher>, Vec<Matcher>) {
@@ -29,17 +29,7 @@ pub(crate) fn add_external_labels(mut list: MergedList, external: &Labels, shown
         series.labels = fill_external_labels(external, &series.labels);
     }
     list.series.retain(|s| shown.iter().all(|m| m.matches(s.labels.value(&m.name))));
-    if !list.series.is_sorted_by(|a, b| a.labels < b.labels) {
-        list.series.sort_by(|a, b| a.labels.cmp(&b.labels));
-        let mut series: Vec<MergedSeries> = Vec::with_capacity(list.series.len());
-        for s in list.series {
-            match series.last_mut() {
-                Some(last) if last.labels == s.labels => last.merge(s),
-                _ => series.push(s),
-            }
-        }
-        list.series = series;
-    }
+    merge_equal(&mut list.series);
     list
 }
 

@@ -8,6 +8,7 @@
 mod channels;
 pub mod completeness;
 mod endpoint_copies;
+pub mod endpoint_resources;
 pub mod endpoints;
 mod external_labels;
 mod fan_out;
@@ -23,6 +24,7 @@ pub mod peer_client;
 pub mod prepared_query;
 pub mod pushdown;
 pub mod querier;
+pub mod remote_read;
 pub mod select;
 mod tenants;
 pub(crate) mod unread_bucket;

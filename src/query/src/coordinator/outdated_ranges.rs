@@ -45,7 +45,7 @@ fn remove_outdated(gaps: &mut Vec<MissingRange>, select: &Select, lookback_ms: i
     let is_newer = |t: i64| last < t && t <= first_ms;
     let has_newer = |s: &crate::samples::merge::MergedSeries| {
         // Chunks begin and end with a sample, which often saves decoding them.
-        s.chunk_times().any(|(from, until)| is_newer(from) || is_newer(until)) || {
+        s.replicas.chunks().any(|chunk| is_newer(chunk.min_time) || is_newer(chunk.max_time)) || {
             cooperative::yield_now();
             let mut newer = SampleColumns::default();
             s.read_deduplicated(last + 1, first_ms, &mut newer).is_ok() && !newer.is_empty()

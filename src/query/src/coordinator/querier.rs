@@ -9,19 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use koios_chunk::SeriesChunks;
+use koios_chunk::replicas::ReadOptions;
 use koios_cluster::ClusterView;
 use koios_model::{Clock, Labels, Matcher, Reloadable};
 use koios_promql::{
     EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
     Select, bare_notes, parse,
 };
-use koios_store::ExternalLabelMode;
-use koios_tenant::{Tenancy, TenantScope};
+use koios_store::{ExternalLabelMode, PREFER_RAW};
+use koios_tenant::Tenancy;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::coordinator::external_labels;
 use crate::coordinator::memory_queue::MemoryQueue;
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
@@ -29,11 +28,14 @@ use crate::coordinator::tenants::has_fetch_limits;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
-use crate::request::query_options::QueryOptions;
+use crate::request::query_options::{MaxResolution, QueryOptions};
 use crate::request::query_trace::QueryTrace;
 use crate::request::select_params::SelectParams;
 use crate::samples::merge::MergedList;
-use crate::samples::sample_reader::{SampleReader, lookback_of, resolution_of};
+use crate::samples::replica_labels::ReplicaLabels;
+use crate::samples::sample_reader::{
+    SampleReader, lookback_of, read_options, resolution_of, resolution_warning,
+};
 use crate::stats::CoordinatorStats;
 use crate::traits::{PoolHelpers, QueryAdmission, QueryClass, run_on_pool};
 
@@ -59,8 +61,8 @@ pub struct QuerierLimits {
     pub engine: EvalLimits,
     /// Optional features of the PromQL engine.
     pub options: EngineOptions,
-    /// External labels that distinguish replicas of other producers.
-    pub replica_labels: Arc<[String]>,
+    /// Labels that distinguish replicas, unless a request names others.
+    pub replica_labels: ReplicaLabels,
     /// Whether range queries may read samples as coarse as a fifth of their step by default.
     pub auto_downsampling: bool,
     /// Whether responses may be partial by default.
@@ -125,23 +127,6 @@ pub struct MetadataRequest {
     pub terms: QueryOptions,
 }
 
-/// A selector whose samples are returned without evaluation.
-#[derive(Clone, Debug)]
-pub struct ReadSelect {
-    /// Label matchers, also for external labels.
-    pub matchers: Vec<Matcher>,
-    /// First sample time, inclusive, milliseconds.
-    pub mint: i64,
-    /// Last sample time, inclusive, milliseconds.
-    pub maxt: i64,
-    /// Maximum size of all chunks, bytes; never more than the limit for a query.
-    pub bytes_max: u64,
-    /// Whether a partial response is accepted.
-    pub partial: bool,
-    /// As `QueryOptions::tenants`.
-    pub tenants: Option<TenantScope>,
-}
-
 /// Answers queries over the whole cluster.
 pub struct Querier {
     pub(crate) coordinator: Coordinator,
@@ -204,10 +189,11 @@ impl Querier {
         request.terms.resolution.millis(self.limits.auto_downsampling, request.step_ms)
     }
 
-    fn replica_labels(&self, terms: &QueryOptions) -> Arc<[String]> {
+    fn replica_labels(&self, terms: &QueryOptions) -> ReplicaLabels {
+        let configured = self.limits.replica_labels.clone();
         match &terms.replica_labels {
-            Some(labels) => labels.as_slice().into(),
-            None => self.limits.replica_labels.clone(),
+            Some(names) => ReplicaLabels { names: names.as_slice().into(), is_named: true, ..configured },
+            None => configured,
         }
     }
 
@@ -267,16 +253,21 @@ impl Querier {
         let (fetched, pushed) = worked.map_err(|_| QueryError::timeout(&run.pending))??;
 
         let (mut inputs, mut gaps) = (Vec::with_capacity(fetched.len()), Vec::new());
-        let mut thanos = run.terms.named;
-        for (select, selected) in run.plan.selects().iter().zip(fetched) {
-            let nothing =
-                || SelectResult { series: SelectedSeries::List(MergedList::default()), gaps: Vec::new() };
-            let selected = self
-                .without_outdated(selected.unwrap_or_else(nothing), select, run.params.lookback_ms)
-                .await?;
-            gaps.extend(selected.gaps);
-            thanos |= matches!(&selected.series, SelectedSeries::List(list) if list.has_other_producers());
-            inputs.push(selected.series);
+        let (mut thanos, mut warnings) = (run.terms.named, Vec::new());
+        let is_explicit = matches!(run.terms.resolution, MaxResolution::Fixed(_));
+        for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(fetched) {
+            let Some(selected) = selected else {
+                inputs.push(SelectedSeries::List(MergedList::default()));
+                continue;
+            };
+            let SelectResult { series, content, gaps: more } =
+                self.without_outdated(selected, select, run.params.lookback_ms).await?;
+            gaps.extend(more);
+            thanos |= content.has_other_producers;
+            if content.resolution_ms > params.max_resolution_ms {
+                warnings.extend(resolution_warning(select, content.resolution_ms, is_explicit));
+            }
+            inputs.push(series);
         }
         gaps.dedup();
         if !gaps.is_empty() {
@@ -292,6 +283,9 @@ impl Querier {
             output.warnings = bare_notes(&output.warnings);
             output.infos = bare_notes(&output.infos);
         }
+        warnings.sort();
+        warnings.dedup();
+        output.warnings.extend(warnings);
         Ok((output, gaps, fetched_ns))
     }
 
@@ -330,6 +324,8 @@ impl Querier {
         let first = selects.iter().map(|s| s.min_time_ms).min().unwrap_or(0);
         let last = selects.iter().map(|s| s.max_time_ms).max().unwrap_or(0);
         let replica_labels = self.replica_labels(&run.terms);
+        let label_mode =
+            if run.terms.has_external_labels { ExternalLabelMode::All } else { Default::default() };
         let select = |s: &Select| {
             let max_resolution_ms = resolution_of(s, run.resolution_ms);
             SelectParams {
@@ -342,12 +338,17 @@ impl Querier {
                 samples_max: self.limits.fetch_samples_max,
                 timeout,
                 max_resolution_ms,
-                label_mode: ExternalLabelMode::WithoutClusterLabels,
+                label_mode,
                 reader: SampleReader {
-                    coarse: max_resolution_ms > 0,
+                    options: ReadOptions {
+                        resolution_ms: max_resolution_ms,
+                        range: (first, last),
+                        ..read_options(&s.hints.func, s.hints.range_ms, run.params.lookback_ms)
+                    },
+                    replica_labels: replica_labels.clone(),
                     keep_replicas: run.terms.keep_replicas,
                     shard: run.terms.shard.clone(),
-                    ..SampleReader::for_select(s, (first, last), replica_labels.clone())
+                    ..SampleReader::default()
                 },
                 exclude_local: run.exclude_local,
                 outside: run.terms.endpoint_options(),
@@ -371,7 +372,7 @@ impl Querier {
         }
         let here = |what: &PushdownPart| {
             let select = &wants[what.input];
-            select.max_resolution_ms == 0
+            select.max_resolution_ms <= PREFER_RAW
                 && select
                     .reader
                     .tenants
@@ -436,80 +437,6 @@ impl Querier {
         self.apply_partial_policy(all, gaps, request.partial)
     }
 
-    /// All matching series of the whole cluster as they are stored: one entry for each label set and replica slot,
-    /// sorted by both, with undecoded chunks and without duplicates. With `ExternalLabelMode::All` the labels are
-    /// complete except for the slot of Koios' own data. `max_resolution_ms` selects between raw and downsampled
-    /// blocks; downsampled chunks have all their aggregates. `SeriesForm::Labels` leaves out the chunks.
-    ///
-    /// # Errors
-    /// See `QueryError`; nodes that fail become missing ranges.
-    pub async fn select_unmerged(
-        &self,
-        select: &SelectParams,
-        form: SeriesForm,
-    ) -> Result<(Vec<SeriesChunks>, Vec<MissingRange>), QueryError> {
-        self.coordinator.select_unmerged(&self.view(), select, form).await
-    }
-
-    /// Label names (with an empty `name`) or the values of label `name` of the series that `select_unmerged` would
-    /// return, sorted.
-    ///
-    /// # Errors
-    /// As `select_unmerged`.
-    pub async fn unmerged_label_values(
-        &self,
-        select: &SelectParams,
-        name: &str,
-    ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
-        self.coordinator.label_values(&self.view(), select, name).await
-    }
-
-    /// Samples of a selector with replicas merged, for clients that evaluate them. Reads raw data only, and does not
-    /// count as a running query.
-    ///
-    /// # Errors
-    /// See `QueryError`. Missing data is an error unless `partial` is true.
-    pub async fn remote_read(
-        &self,
-        request: ReadSelect,
-        external: &Labels,
-    ) -> Result<(MergedList, Vec<MissingRange>), QueryError> {
-        let ReadSelect { matchers, mint, maxt, bytes_max, partial, tenants } = request;
-        let (asked, shown) = external_labels::split_matchers(external, matchers);
-        let select = SelectParams {
-            query_id: self.query_id(),
-            mint,
-            maxt,
-            matchers: asked,
-            series_max: self.limits.engine.series_max,
-            bytes_max: bytes_max.min(self.limits.fetch_bytes_max),
-            samples_max: self.limits.fetch_samples_max,
-            timeout: Duration::from_millis(self.limits.timeout_ms),
-            reader: SampleReader {
-                range: (mint, maxt),
-                replica_labels: self.limits.replica_labels.clone(),
-                ..SampleReader::default()
-            },
-            ..SelectParams::default()
-        };
-        let (view, select) = (self.view(), self.restricted(select, tenants.as_ref()));
-        let mut work = std::pin::pin!(self.coordinator.select(&view, &select, SeriesForm::Chunks));
-        let worked = tokio::time::timeout(select.timeout, &mut work).await;
-        let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
-        let SelectResult { series, gaps } = selected.inspect_err(|e| self.count_failure(e))?;
-        let SelectedSeries::List(list) = series else {
-            unreachable!("BUG: no list although a list was asked for")
-        };
-        if !gaps.is_empty() {
-            let stats = &self.coordinator.stats;
-            CoordinatorStats::count(if partial { &stats.partial } else { &stats.refused });
-        }
-        let (_, gaps) = self.apply_partial_policy(Vec::<()>::new(), gaps, Some(partial))?;
-        let external = external.clone();
-        let add_labels = move || external_labels::add_external_labels(list, &external, &shown);
-        Ok((run_on_pool(&*self.coordinator.parts.pool, add_labels).await?, gaps))
-    }
-
     /// Runs a job on the compute pool.
     ///
     /// # Errors
@@ -549,7 +476,7 @@ impl Querier {
         self.next_id.fetch_add(1, Ordering::Relaxed).to_string()
     }
 
-    fn apply_partial_policy<T>(
+    pub(super) fn apply_partial_policy<T>(
         &self,
         all: Vec<T>,
         mut gaps: Vec<MissingRange>,

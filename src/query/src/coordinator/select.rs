@@ -28,7 +28,7 @@ use crate::request::missing_range::MissingRange;
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
 use crate::samples::lazy_block_series::LazyBlockSeries;
-use crate::samples::merge::{MergedList, MergedSeries, merge_lists};
+use crate::samples::merge::{ListContent, MergedList, MergedSeries, merge_lists};
 use crate::samples::sample_reader::SampleReader;
 use crate::stats::CoordinatorStats;
 
@@ -50,6 +50,8 @@ pub enum SelectedSeries {
 pub struct SelectResult {
     /// Sorted by labels, each with all its replicas.
     pub series: SelectedSeries,
+    /// What they are made of.
+    pub content: ListContent,
     /// What may be missing.
     pub gaps: Vec<MissingRange>,
 }
@@ -135,11 +137,15 @@ impl Coordinator {
         answers.extend(beside);
         gaps.extend(missing);
         let reader = select.reader.clone();
-        let series = crate::traits::run_on_pool(&*self.parts.pool, move || merge(answers, reader)).await??;
+        let work = move || merge(answers, reader).map(|series| (series.content(), series));
+        let (content, series) = crate::traits::run_on_pool(&*self.parts.pool, work).await??;
+        if content.needs_choice {
+            select.trace.record_replica_choice();
+        }
         if series.len() as u64 > select.series_max {
             return Err(QueryError::Limit(query_limit_text("series", select.series_max, "max_series")));
         }
-        Ok(SelectResult { series, gaps })
+        Ok(SelectResult { series, content, gaps })
     }
 
     /// All matching series with replicas unmerged and chunks as they are stored: one entry for each label set and
@@ -157,7 +163,7 @@ impl Coordinator {
         let reader =
             SampleReader { plain: true, tenants: select.reader.tenants.clone(), ..SampleReader::default() };
         let form = if form == SeriesForm::Lazy { SeriesForm::Chunks } else { form };
-        let SelectResult { series, gaps } =
+        let SelectResult { series, gaps, .. } =
             self.select(view, &SelectParams { reader, ..select.clone() }, form).await?;
         let SelectedSeries::List(list) = series else {
             unreachable!("BUG: no list although a list was asked for")
@@ -326,6 +332,13 @@ impl SelectedSeries {
         }
     }
 
+    fn content(&self) -> ListContent {
+        match self {
+            Self::List(list) => list.content(),
+            Self::Lazy(_) => ListContent::default(),
+        }
+    }
+
     /// The labels. Only for series that were requested as a list.
     pub fn into_labels(self) -> Vec<Labels> {
         match self {
@@ -343,12 +356,13 @@ impl SelectedSeries {
     }
 }
 
-/// Merges responses. Series that are still in their block stay there if they are all there is; otherwise they join
-/// the lists.
+/// Merges responses. Series that are still in their block stay there if they are all there is and none is a
+/// replica of another; otherwise they join the lists.
 fn merge(mut answers: Vec<FragmentResponse>, reader: SampleReader) -> Result<SelectedSeries, QueryError> {
     answers.retain(|a| !a.series.is_empty() || a.picked.is_some());
     if let [FragmentResponse { picked, .. }] = &mut answers[..]
-        && let Some(picked) = picked.take()
+        && let Some(picked) =
+            picked.take_if(|lazy| !lazy.may_have_label(reader.replica_labels.of_own_series()))
     {
         return Ok(SelectedSeries::Lazy(picked));
     }

@@ -122,7 +122,7 @@ impl LocalQuerier {
         let catalogue = self.catalogue.load();
         !catalogue.was_read()
             || !request.blocks_beside_heads(&catalogue, (scope.mint, scope.maxt)).is_empty()
-            || !catalogue.status().former_ranges(scope.mint, scope.maxt, 0).is_empty()
+            || !catalogue.status().former_ranges(scope.mint, scope.maxt, koios_store::PREFER_RAW).is_empty()
     }
 }
 

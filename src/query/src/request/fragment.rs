@@ -33,7 +33,7 @@ pub struct FragmentRequest {
     pub shard: FragmentShard,
     /// The node may answer with a number of shards instead of data.
     pub may_split: bool,
-    /// Coarsest resolution to read with `whole_bucket`, milliseconds between samples.
+    /// The preferred resolution with `whole_bucket`, as in `koios_store::block_ranges`.
     pub max_resolution_ms: i64,
     /// Which external labels the series get.
     pub label_mode: ExternalLabelMode,

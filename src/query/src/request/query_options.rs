@@ -61,19 +61,24 @@ pub struct QueryOptions {
     pub shard: Option<SeriesShard>,
     /// Some of these were given by the request, so annotations have Thanos' form, without positions.
     pub named: bool,
+    /// The cluster's own series show and match its external labels, as for clients outside the cluster.
+    pub has_external_labels: bool,
+    /// Koios clusters that forwarded the request.
+    pub via: Vec<String>,
     /// Whose data is read. `None` is the default tenant on a node with tenants, and all data on others.
     pub tenants: Option<TenantScope>,
 }
 
 impl QueryOptions {
-    /// Whether other nodes may evaluate parts of the query: all data counts, and replicas are merged.
+    /// Whether other nodes may evaluate parts of the query: all data counts, replicas are merged, and series
+    /// have their stored labels.
     pub(crate) fn allow_pushdown(&self) -> bool {
-        !self.keep_replicas && self.stores.is_empty() && self.shard.is_none()
+        !self.keep_replicas && self.stores.is_empty() && self.shard.is_none() && !self.has_external_labels
     }
 
     /// The options for endpoints beside the cluster.
     pub(crate) fn endpoint_options(&self) -> EndpointOptions {
-        EndpointOptions { stores: self.stores.as_slice().into(), via: Vec::new() }
+        EndpointOptions { stores: self.stores.as_slice().into(), via: self.via.clone() }
     }
 
     /// The view without nodes that are left out, and whether this node is one of them. This node stays in the view;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_model::BlockId;
 use koios_promql::PushdownRows;
@@ -61,12 +62,15 @@ pub type QuerySources = BTreeMap<(String, &'static str), SourceCost>;
 
 /// The sources of one query. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct QueryTrace(Arc<Mutex<QuerySources>>);
+pub struct QueryTrace {
+    sources: Arc<Mutex<QuerySources>>,
+    has_replica_choice: Arc<AtomicBool>,
+}
 
 impl QueryTrace {
     /// Adds to the cost of a source.
     pub fn add(&self, node: &str, kind: &'static str, cost: SourceCost) {
-        let mut sources = self.0.lock();
+        let mut sources = self.sources.lock();
         let sum = sources.entry((node.to_owned(), kind)).or_default();
         let room = BLOCKS_MAX - sum.blocks.len();
         sum.blocks.extend(cost.blocks.into_iter().take(room));
@@ -77,18 +81,28 @@ impl QueryTrace {
         sum.error = cost.error.or(sum.error.take());
     }
 
+    /// Records that a series has replicas with timestamps of their own, of which one is followed.
+    pub(crate) fn record_replica_choice(&self) {
+        self.has_replica_choice.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a replica was followed, so that the value of a step may depend on where the query begins.
+    pub fn has_replica_choice(&self) -> bool {
+        self.has_replica_choice.load(Ordering::Relaxed)
+    }
+
     /// All sources so far.
     pub fn sources(&self) -> QuerySources {
-        self.0.lock().clone()
+        self.sources.lock().clone()
     }
 
     /// Bytes that were read from heads, blocks and endpoints so far.
     pub fn fetched_bytes(&self) -> u64 {
-        self.0.lock().iter().filter(|((_, kind), _)| *kind != "cache").map(|(_, cost)| cost.bytes).sum()
+        self.sources.lock().iter().filter(|((_, kind), _)| *kind != "cache").map(|(_, cost)| cost.bytes).sum()
     }
 
     /// Whether a source failed. The answer may be complete nevertheless, with the samples of another replica.
     pub fn has_failures(&self) -> bool {
-        self.0.lock().values().any(|cost| cost.error.is_some())
+        self.sources.lock().values().any(|cost| cost.error.is_some())
     }
 }

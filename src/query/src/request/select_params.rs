@@ -29,7 +29,7 @@ pub struct SelectParams {
     pub samples_max: u64,
     /// Time limit for all requests together.
     pub timeout: Duration,
-    /// The coarsest resolution to read, milliseconds between samples; 0 for raw data only.
+    /// The preferred resolution, as in `koios_store::block_ranges`; 0 for raw data only.
     pub max_resolution_ms: i64,
     /// Which external labels the series get.
     pub label_mode: ExternalLabelMode,

@@ -49,6 +49,13 @@ impl LazyBlockSeries {
         self.numbers.is_empty()
     }
 
+    /// Whether a series of the block may have one of these labels.
+    pub(crate) fn may_have_label(&self, names: &[String]) -> bool {
+        names
+            .iter()
+            .any(|name| !self.block.block().label_values(name, &[]).is_ok_and(|values| values.is_empty()))
+    }
+
     /// Reads all series into a list.
     ///
     /// # Errors

@@ -1,9 +1,10 @@
-//! From chunks of replicas to the samples that a query sees.
+//! From series of storage to the series that a query sees.
 //!
-//! Owns how copies of a series become one (`merge`), how downsampled chunks and replicas of other producers are read
-//! (`sample_reader`), and series that are read from their block one by one (`lazy_block_series`). Knows no requests and no
-//! network.
+//! Owns which series are copies and replicas of each other (`merge`, `replica_labels`), what a select asks of them
+//! (`sample_reader`), and series that are read from their block one by one (`lazy_block_series`). How their samples become
+//! one run is in `koios_chunk::replicas`. Knows no requests and no network.
 
 pub mod lazy_block_series;
 pub mod merge;
+pub mod replica_labels;
 pub mod sample_reader;

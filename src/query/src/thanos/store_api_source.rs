@@ -1,17 +1,19 @@
-//! The cluster's data for StoreAPI clients: series of all replicas unmerged, with all external labels.
+//! The cluster's data for StoreAPI clients, with all external labels.
 //!
 //! Implements `ClusterSource` on top of a querier, and lists the producers: those of the blocks in use, and the
-//! cluster itself, once for each replica slot. The messages are the store crate's.
+//! cluster itself, once for each replica slot. The messages are the store crate's. Invariant: the chunks of one of Koios'
+//! own series do not overlap. Thanos would take overlapping ones for replicas, and skip samples where one ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_chunk::SeriesChunks;
-use koios_model::{Labels, Reloadable, ReplicaSlot};
+use koios_chunk::replicas::{Replica, Replicas};
+use koios_chunk::{Aggregate, ChunkError, SeriesChunks};
+use koios_model::{Labels, Matcher, Reloadable, ReplicaSlot, cooperative};
 use koios_store::ExternalLabelMode;
 use koios_store::own_blocks::tenant_of;
-use koios_store::storeapi::{ClusterSource, SeriesRequest, TsdbInfo, WithWarnings, add_replica_label};
+use koios_store::storeapi::{ClusterSource, SeriesRequest, TsdbInfo, WithWarnings};
 use koios_tenant::{BLOCK_LABEL, TenantScope};
 use tonic::Status;
 
@@ -22,6 +24,8 @@ use crate::request::missing_range::MissingRange;
 use crate::request::peer_protocol::status;
 use crate::request::query_options::EndpointOptions;
 use crate::request::select_params::SelectParams;
+use crate::samples::merge::{MergedSeries, merge_equal};
+use crate::samples::replica_labels::{ReplicaLabels, remove_labels};
 
 /// Serves the cluster's series.
 #[derive(Clone)]
@@ -64,17 +68,83 @@ fn with_warnings<T>(
     Ok(WithWarnings { found, warnings: gaps.iter().map(MissingRange::to_warning).collect() })
 }
 
+/// The series as a client sees them that merges no copies.
+struct ClientView {
+    labels: ReplicaLabels,
+    /// Matchers on the slot label, which storage does not know.
+    matchers: Vec<Matcher>,
+}
+
+impl ClientView {
+    fn series(&self, stored: Vec<SeriesChunks>) -> Result<Vec<SeriesChunks>, String> {
+        let mut series: Vec<MergedSeries> = stored.into_iter().filter_map(|s| self.relabel(s)).collect();
+        merge_equal(&mut series);
+        let mut out = Vec::with_capacity(series.len());
+        for one in series {
+            cooperative::yield_now();
+            let (is_up, MergedSeries { labels, replicas }) = (one.is_up(), one);
+            let united = unite(replicas, is_up).map_err(|e| format!("{labels}: {e}"))?;
+            let slot = ReplicaSlot::FOREIGN;
+            out.extend(united.into_iter().map(|chunks| SeriesChunks {
+                labels: labels.clone(),
+                slot,
+                chunks,
+            }));
+        }
+        Ok(out)
+    }
+
+    fn relabel(
+        &self,
+        SeriesChunks { labels: mut stored, slot, chunks }: SeriesChunks,
+    ) -> Option<MergedSeries> {
+        let mut labels = self.labels.with_slot(stored.clone(), slot);
+        if !self.matchers.iter().all(|m| m.matches(labels.value(&m.name))) {
+            return None;
+        }
+        remove_labels(&mut labels, &self.labels.names);
+        let replica = Replica { labels_hash: remove_labels(&mut stored, &self.labels.names), slot };
+        Some(MergedSeries { labels, replicas: Replicas::new(replica, chunks) })
+    }
+}
+
+/// One list of chunks for a series. Replicas that only other producers wrote stay apart: the client chooses among them.
+fn unite(replicas: Replicas, is_up: bool) -> Result<Vec<Vec<koios_chunk::Chunk>>, ChunkError> {
+    use Aggregate::{Count, Counter, Max, Min, Sum};
+    let all = [Count, Sum, Min, Max, Counter];
+    if replicas.parts().any(|(replica, _)| !replica.slot.is_foreign()) {
+        return Ok(vec![replicas.unite(is_up, &all)?]);
+    }
+    replicas.observers().map(|copies| copies.unite(is_up, &all)).collect()
+}
+
 #[async_trait]
 impl ClusterSource for StoreApiSource {
-    async fn series(&self, ask: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
+    async fn series(&self, mut ask: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
         let form = if ask.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
-        with_warnings(self.querier.select_unmerged(&self.select_params(ask), form).await)
+        let names = std::mem::take(&mut ask.without_labels).into();
+        let labels = ReplicaLabels { names, ..self.querier.limits().replica_labels.clone() };
+        let client = (!ask.keeps_slots).then(|| {
+            let matchers = ask.matchers.extract_if(.., |m| *m.name == *labels.slot_label).collect();
+            ClientView { labels, matchers }
+        });
+        let (view, select) = (self.querier.view(), self.select_params(ask));
+        let mut told = with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
+        if let Some(client) = client {
+            let stored = std::mem::take(&mut told.found);
+            let united = self.querier.run_on_pool(move || client.series(stored)).await;
+            told.found = united.map_err(|e| status(&e))?.map_err(Status::data_loss)?;
+        }
+        Ok(told)
     }
 
     async fn label_values(&self, ask: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
-        // Any resolution will do: retention may have left only coarse blocks.
-        let select = SelectParams { max_resolution_ms: i64::MAX, ..self.select_params(ask) };
-        with_warnings(self.querier.unmerged_label_values(&select, name).await)
+        let (view, select) = (self.querier.view(), self.select_params(ask));
+        with_warnings(self.querier.coordinator().label_values(&view, &select, name).await)
+    }
+
+    fn slot_label(&self) -> Option<&str> {
+        Some(&self.querier.limits().replica_labels.slot_label)
     }
 
     fn of_tenants(&self, scope: &TenantScope) -> Option<Arc<dyn ClusterSource>> {
@@ -91,18 +161,29 @@ impl ClusterSource for StoreApiSource {
             *range = (range.0.min(mint), range.1.max(maxt));
         };
         let own = self.querier.coordinator().parts.block_pool.own_blocks();
+        let view = self.querier.view();
+        let heads = view.members.values().filter_map(|m| m.record.head.min_time).min();
+        let mut own_range = heads.map(|mint| (mint, i64::MAX));
+        let mut slots = BTreeSet::from_iter((0..self.slots).filter(|_| heads.is_some()).map(ReplicaSlot));
         for meta in catalogue
             .active_blocks()
             .filter(|meta| is_visible(tenant_of(meta)) || (tenant_of(meta).is_none() && own.contains(meta)))
         {
-            let labels = own.labels_of_producer(meta);
-            add(labels, (meta.min_time, meta.max_time.saturating_sub(1)));
+            let (mint, maxt) = (meta.min_time, meta.max_time.saturating_sub(1));
+            if own.contains(meta) {
+                own_range =
+                    Some(own_range.map_or((mint, maxt), |range| (range.0.min(mint), range.1.max(maxt))));
+                slots.insert(meta.slot());
+            } else {
+                add(Labels::from_pairs(meta.external_labels()), (mint, maxt));
+            }
         }
-        let view = self.querier.view();
-        let held = view.members.values().filter_map(|m| m.record.head.min_time).min();
-        if let Some(mint) = held {
-            (0..self.slots)
-                .for_each(|n| add(add_replica_label(self.own.get(), ReplicaSlot(n)), (mint, i64::MAX)));
+        // All slots get one range: Thanos' distributed mode asks only for times that all replicas have. Without a slot
+        // the labels stand for series that have a label of that name themselves.
+        if let Some(range) = own_range {
+            let labels = &self.querier.limits().replica_labels;
+            slots.into_iter().for_each(|slot| add(labels.with_slot(self.own.get(), slot), range));
+            add(self.own.get(), range);
         }
         for endpoint in self.querier.coordinator().endpoints.view().values() {
             let info = endpoint.info.iter().filter(|i| i.has_store);

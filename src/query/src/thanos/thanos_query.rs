@@ -15,9 +15,9 @@ use koios_promql::{QueryValue, SampleValue};
 use koios_proto::prometheus as wire;
 use koios_proto::thanos as pb;
 use koios_proto::thanos::query_server::{Query, QueryServer};
-use koios_store::storeapi::matchers_from_pb;
 use koios_store::storeapi::server::shard_from_pb;
-use koios_tenant::{TenantAccess, TenantScope};
+use koios_store::storeapi::{matchers_from_pb, visited_clusters};
+use koios_tenant::TenantAccess;
 use tonic::{Request, Response, Status};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse};
@@ -43,14 +43,21 @@ impl QueryService {
         Self { querier }
     }
 
+    /// The options that do not come from the message. Clients see the external labels that Info announces.
+    fn options<T>(&self, request: &Request<T>) -> QueryOptions {
+        QueryOptions {
+            named: true,
+            has_external_labels: !self.querier.coordinator().parts.block_pool.own_labels().is_empty(),
+            via: visited_clusters(request.metadata()),
+            tenants: request.extensions().get::<TenantAccess>().map(|access| access.scope.clone()),
+            ..QueryOptions::default()
+        }
+    }
+
     /// The tonic service.
     pub fn into_server(self) -> QueryServer<Self> {
         QueryServer::new(self).max_encoding_message_size(usize::MAX)
     }
-}
-
-fn tenants<T>(request: &Request<T>) -> Option<TenantScope> {
-    request.extensions().get::<TenantAccess>().map(|access| access.scope.clone())
 }
 
 fn ms(seconds: i64, what: &str) -> Result<i64, Status> {
@@ -103,7 +110,7 @@ impl QueryRequestFields {
     fn request(
         self,
         (start_ms, end_ms, step_ms): (i64, i64, i64),
-        tenants: Option<TenantScope>,
+        options: QueryOptions,
     ) -> Result<QueryRequest, Status> {
         let stores: Result<Vec<_>, Status> =
             self.store_matchers.iter().map(|m| matchers_from_pb(&m.label_matchers)).collect();
@@ -126,8 +133,7 @@ impl QueryRequestFields {
                 keep_replicas: !self.enable_dedup,
                 stores: stores?,
                 shard: shard_from_pb(self.shard_info)?,
-                named: true,
-                tenants,
+                ..options
             },
         })
     }
@@ -234,11 +240,11 @@ impl Query for QueryService {
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<Self::QueryStream>, Status> {
         use pb::query_response::Result as Out;
-        let (tenants, r) = (tenants(&request), request.into_inner());
+        let (options, r) = (self.options(&request), request.into_inner());
         let time = ms(r.time_seconds, "time_seconds")?;
         let common = common!(r);
         let answer =
-            self.querier.query(common.request((time, time, 0), tenants)?).await.map_err(|e| status(&e))?;
+            self.querier.query(common.request((time, time, 0), options)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryResponse { result: Some(as_result!(part, Out)) });
         Ok(Response::new(Box::pin(stream::iter(
             encode_response(answer, r.response_batch_size)?.into_iter().map(out),
@@ -250,7 +256,7 @@ impl Query for QueryService {
         request: Request<pb::QueryRangeRequest>,
     ) -> Result<Response<Self::QueryRangeStream>, Status> {
         use pb::query_range_response::Result as Out;
-        let (tenants, r) = (tenants(&request), request.into_inner());
+        let (options, r) = (self.options(&request), request.into_inner());
         let (start, end) =
             (ms(r.start_time_seconds, "start_time_seconds")?, ms(r.end_time_seconds, "end_time_seconds")?);
         let step = ms(r.interval_seconds, "interval_seconds")?;
@@ -261,7 +267,7 @@ impl Query for QueryService {
         }
         let common = common!(r);
         let answer =
-            self.querier.query(common.request((start, end, step), tenants)?).await.map_err(|e| status(&e))?;
+            self.querier.query(common.request((start, end, step), options)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryRangeResponse { result: Some(as_result!(part, Out)) });
         Ok(Response::new(Box::pin(stream::iter(
             encode_response(answer, r.response_batch_size)?.into_iter().map(out),

@@ -26,7 +26,7 @@ pub enum ResponseType {
 }
 
 /// One query of a request.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReadQuery {
     /// Time of the first sample, inclusive, milliseconds.
     pub mint: i64,
@@ -34,6 +34,10 @@ pub struct ReadQuery {
     pub maxt: i64,
     /// Label matchers.
     pub matchers: Vec<Matcher>,
+    /// Hint: the function around the client's selector; empty for none.
+    pub func: String,
+    /// Hint: the range of the client's selector, milliseconds; 0 for none.
+    pub range_ms: i64,
 }
 
 /// A decoded remote read request.
@@ -136,7 +140,7 @@ fn negotiate(kinds: &[u64]) -> Option<ResponseType> {
 }
 
 fn query(index: usize, message: &[u8]) -> Result<ReadQuery, ReadError> {
-    let mut q = ReadQuery { mint: 0, maxt: 0, matchers: Vec::new() };
+    let mut q = ReadQuery::default();
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next().map_err(ReadError::Protobuf)? {
         match number {
@@ -158,10 +162,23 @@ fn query(index: usize, message: &[u8]) -> Result<ReadQuery, ReadError> {
                 };
                 q.matchers.push(Matcher::new(kind, name, value).map_err(|e| wrong(e.to_string()))?);
             }
+            4 => value.bytes().and_then(|hints| read_hints(hints, &mut q)).map_err(ReadError::Protobuf)?,
             _ => {}
         }
     }
     Ok(q)
+}
+
+fn read_hints(message: &[u8], query: &mut ReadQuery) -> Result<(), ProtobufError> {
+    let mut fields = FieldIter::of(message);
+    while let Some((number, value)) = fields.next()? {
+        match number {
+            2 => query.func = String::from_utf8_lossy(value.bytes()?).into_owned(),
+            7 => query.range_ms = value.int()?,
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn raw_matcher(message: &[u8]) -> Result<(u64, &str, &str), ProtobufError> {

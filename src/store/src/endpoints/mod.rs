@@ -25,6 +25,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
 use crate::endpoints::spec::{EndpointSpec, EndpointTls, read_targets};
+use crate::own_blocks::ClusterIdentity;
 use crate::storeapi::client::{EndpointClient, EndpointInfo};
 use crate::storeapi::{PeerAccess, SidecarSource};
 
@@ -79,8 +80,8 @@ struct ResolvedNames {
 
 /// The endpoints of this node, with their state.
 pub struct EndpointSet {
-    /// Name of this cluster.
-    pub cluster: String,
+    /// Identity of this cluster, by which it knows requests that have passed it before. Names are not unique.
+    pub cluster: ClusterIdentity,
     fixed: Vec<EndpointSpec>,
     files: Vec<PathBuf>,
     default_tls: Option<EndpointTls>,
@@ -95,7 +96,7 @@ pub struct EndpointSet {
 impl EndpointSet {
     /// The endpoints of fixed entries and of files with targets.
     pub fn new(
-        cluster: String,
+        cluster: ClusterIdentity,
         fixed: Vec<EndpointSpec>,
         files: Vec<PathBuf>,
         clock: Arc<dyn Clock>,
@@ -147,7 +148,7 @@ impl EndpointSet {
     }
 
     /// A set without endpoints.
-    pub fn empty(cluster: String, clock: Arc<dyn Clock>) -> Self {
+    pub fn empty(cluster: ClusterIdentity, clock: Arc<dyn Clock>) -> Self {
         Self::new(cluster, Vec::new(), Vec::new(), clock)
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_chunk::{Aggregate, Chunk, SeriesChunks};
-use koios_model::{Labels, LabelsBuilder, MatchType, Matcher, ReplicaSlot};
+use koios_model::{Labels, MatchType, Matcher, ReplicaSlot};
 use koios_proto::thanos as pb;
 use koios_proto::thanos::info::info_client::InfoClient;
 use koios_proto::thanos::info::{InfoRequest, InfoResponse};
@@ -25,8 +25,8 @@ use crate::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use crate::storeapi::cancelled_calls::may_cancel;
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
 use crate::storeapi::{
-    PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SeriesRequest, SidecarSource, VIA_HEADER,
-    WithWarnings, api_resources_pb, matchers_to_pb, peer_connector::Dialer,
+    PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest,
+    SidecarSource, VIA_HEADER, WithWarnings, api_resources_pb, matchers_to_pb, peer_connector::Dialer,
 };
 
 const CONNECT: Duration = Duration::from_secs(5);
@@ -52,8 +52,8 @@ pub struct EndpointInfo {
     pub maxt: i64,
     /// Whether it serves series.
     pub has_store: bool,
-    /// Whether it is another Koios cluster. Its replica labels are replica slots, which can be deduplicated exactly.
-    pub is_koios: bool,
+    /// If it is another Koios cluster: the label that carries its slots, which can be deduplicated exactly.
+    pub slot_label: Option<&'static str>,
     /// API resources that it offers.
     pub offers: Vec<ApiResource>,
     /// Since when it has collected samples without a restart, wall-clock milliseconds. Only sidecars of Koios nodes
@@ -62,7 +62,7 @@ pub struct EndpointInfo {
 }
 
 impl EndpointInfo {
-    fn from_pb(info: InfoResponse, is_koios: bool, continuous_since: Option<i64>) -> Self {
+    fn from_pb(info: InfoResponse, slot_label: Option<&'static str>, continuous_since: Option<i64>) -> Self {
         let labels = |set: &pb::LabelSet| labels_from_pb(&set.labels);
         let offered = [
             info.rules.is_some(),
@@ -78,7 +78,7 @@ impl EndpointInfo {
             mint: store.as_ref().map_or(i64::MAX, |s| s.min_time),
             maxt: store.as_ref().map_or(i64::MIN, |s| s.max_time),
             has_store: store.is_some(),
-            is_koios,
+            slot_label,
             offers: ApiResource::ALL.into_iter().zip(offered).filter(|(_, is)| *is).map(|(o, _)| o).collect(),
             continuous_since,
         }
@@ -217,9 +217,11 @@ impl EndpointClient {
                 "that node runs an older version without sidecar support",
             ));
         }
-        let is_koios = answer.metadata().contains_key(KOIOS_HEADER);
+        let marks = [(SLOTS_HEADER, STORED_SLOT_LABEL), (KOIOS_HEADER, REPLICA_LABEL)];
+        let slot_label =
+            marks.into_iter().find(|(key, _)| answer.metadata().contains_key(*key)).map(|mark| mark.1);
         let since = answer.metadata().get(SINCE_HEADER).and_then(|v| v.to_str().ok()?.parse().ok());
-        Ok(EndpointInfo::from_pb(answer.into_inner(), is_koios, since))
+        Ok(EndpointInfo::from_pb(answer.into_inner(), slot_label, since))
     }
 
     fn sign<T>(&self, message: T, via: &[String], timeout: Duration) -> Request<T> {
@@ -228,6 +230,7 @@ impl EndpointClient {
         if let Ok(via) = MetadataValue::try_from(via.join(",")) {
             request.metadata_mut().insert(VIA_HEADER, via);
         }
+        request.metadata_mut().insert(SLOTS_HEADER, MetadataValue::from_static("1"));
         if matches!(self.way, EndpointTransport::SidecarOfPeer(_)) {
             request.metadata_mut().insert(SIDECAR_HEADER, MetadataValue::from_static("1"));
         }
@@ -297,7 +300,7 @@ impl EndpointClient {
             Some(Part::Hints(_)) | None => return Ok(()),
         };
         for frame in frames {
-            let (labels, slot) = extract_replica_slot(labels_from_pb(&frame.labels), info.is_koios);
+            let (labels, slot) = extract_replica_slot(labels_from_pb(&frame.labels), info.slot_label);
             let mut chunks = Vec::with_capacity(frame.chunks.len());
             for chunk in frame.chunks {
                 let read = chunk_from_pb(chunk).map_err(|e| Status::data_loss(format!("{labels}: {e}")))?;
@@ -466,14 +469,10 @@ fn sort_dedup_chunks(chunks: &mut Vec<Chunk>) {
 }
 
 /// Separates the replica slot from the labels of another Koios cluster's series.
-fn extract_replica_slot(labels: Labels, is_koios: bool) -> (Labels, ReplicaSlot) {
-    let slot = labels.get(REPLICA_LABEL).filter(|_| is_koios).and_then(|v| v.parse::<u8>().ok());
+fn extract_replica_slot(labels: Labels, slot_label: Option<&str>) -> (Labels, ReplicaSlot) {
+    let slot = slot_label.and_then(|name| labels.get(name)?.parse::<u8>().ok());
     match slot.filter(|s| *s < ReplicaSlot::MAX) {
-        Some(slot) => {
-            let mut builder = LabelsBuilder::from_labels(&labels);
-            builder.del(REPLICA_LABEL);
-            (builder.build(), ReplicaSlot(slot))
-        }
+        Some(slot) => (labels.without(slot_label.as_slice()), ReplicaSlot(slot)),
         None => (labels, ReplicaSlot::FOREIGN),
     }
 }
@@ -497,7 +496,7 @@ mod tests {
             mint: 100,
             maxt: 200,
             has_store: true,
-            is_koios: false,
+            slot_label: None,
             offers: Vec::new(),
             continuous_since: None,
         }

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use crate::storeapi::api_resources::ApiResource;
 use crate::storeapi::client::{EndpointInfo, KOIOS_HEADER};
 use crate::storeapi::series_frames::labels_to_pb;
-use crate::storeapi::{ApiSource, ApiSources, SIDECAR_HEADER, SINCE_HEADER, TsdbInfo};
+use crate::storeapi::{ApiSource, ApiSources, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, TsdbInfo};
 
 /// Maximum number of producers that are listed. If there are more, none is listed, and clients ask this endpoint
 /// whatever their matchers are.
@@ -113,6 +113,10 @@ impl Info for InfoService {
             streams.clear();
             store.tsdb_infos.clear();
         }
+        // Thanos ignores an empty set, and would then take the others for all that there is.
+        if streams.iter().any(|s| s.labels.is_empty()) {
+            streams.clear();
+        }
         let info = ipb::InfoResponse {
             label_sets: streams.iter().map(|s| label_set(&s.labels)).collect(),
             component_type: "query".to_owned(),
@@ -123,7 +127,9 @@ impl Info for InfoService {
         let range = (0, i64::MAX);
         let offers = if super::is_for_tenant(&request) { Vec::new() } else { facts.available() };
         let mut response = Response::new(with_offers(info, &offers, range));
-        response.metadata_mut().insert(KOIOS_HEADER, MetadataValue::from_static("1"));
+        for key in [KOIOS_HEADER, SLOTS_HEADER] {
+            response.metadata_mut().insert(key, MetadataValue::from_static("1"));
+        }
         Ok(response)
     }
 }

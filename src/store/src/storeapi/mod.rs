@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_chunk::SeriesChunks;
-use koios_model::{Labels, LabelsBuilder, MatchType, Matcher, ReplicaSlot};
+use koios_model::{Labels, MatchType, Matcher};
 use koios_proto::thanos as pb;
 use koios_tenant::{TenantAccess, TenantScope};
 use tonic::Request;
@@ -31,12 +31,17 @@ use tonic::Request;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::api_resources::ApiResourceSource;
 use crate::storeapi::client::EndpointInfo;
 
 /// Metadata key that names the Koios clusters through which a request came, to prevent loops between clusters.
 pub const VIA_HEADER: &str = "x-koios-via";
+
+/// Metadata key with which another Koios cluster asks for slots as they are stored, marked by `STORED_SLOT_LABEL`. In a
+/// description it means that the endpoint understands this.
+pub const SLOTS_HEADER: &str = "x-koios-slots";
+/// Carries the slot of a series between Koios clusters. No series has a label of this name.
+const STORED_SLOT_LABEL: &str = "__koios_slot__";
 
 /// Adds a token to a request that proves that a node of this cluster sent it.
 pub type RequestSigner = Arc<dyn Fn(&mut tonic::metadata::MetadataMap) + Send + Sync>;
@@ -64,12 +69,16 @@ pub struct SeriesRequest {
     pub mint: i64,
     /// Time of the last sample, inclusive, milliseconds.
     pub maxt: i64,
-    /// Matchers, none of them on the replica label.
+    /// Matchers, also on external labels and on the slot label.
     pub matchers: Vec<Matcher>,
-    /// Coarsest resolution to read, milliseconds between samples; 0 for raw data only.
+    /// The preferred resolution, as in `crate::block_ranges`; 0 for raw data only.
     pub max_resolution_ms: i64,
     /// Whether only the labels of the series are needed, without samples.
     pub labels_only: bool,
+    /// Labels that the client does not want to see, because they distinguish replicas.
+    pub without_labels: Vec<String>,
+    /// Whether the client merges copies itself. It gets no slot label, and chunks as they are stored.
+    pub keeps_slots: bool,
     /// Koios clusters through which the request came.
     pub via: Vec<String>,
 }
@@ -97,13 +106,13 @@ pub struct TsdbInfo {
 /// The data of the whole cluster.
 #[async_trait]
 pub trait ClusterSource: Send + Sync + 'static {
-    /// Series with all external labels except the replica label, which `SeriesChunks::slot` holds; in any order.
+    /// Series with all external labels, in any order. They may still have the labels that the client does not want.
     ///
     /// # Errors
     /// Only errors that fail the whole request.
     async fn series(&self, ask: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status>;
 
-    /// Label names (`name` empty) or values of label `name`, without the replica label.
+    /// Label names (`name` empty) or values of label `name`, without the slot label.
     ///
     /// # Errors
     /// As `series`.
@@ -111,6 +120,11 @@ pub trait ClusterSource: Send + Sync + 'static {
 
     /// External labels and time range of each producer.
     fn tsdb_infos(&self) -> Vec<TsdbInfo>;
+
+    /// Name of the label that only `series` knows: it shows the slot of Koios' own series.
+    fn slot_label(&self) -> Option<&str> {
+        None
+    }
 
     /// The same source with only the data of these tenants; `None` if it cannot keep tenants apart.
     fn of_tenants(&self, _scope: &TenantScope) -> Option<Arc<dyn ClusterSource>> {
@@ -186,19 +200,9 @@ fn is_for_tenant<T>(request: &Request<T>) -> bool {
 }
 
 /// The Koios clusters through which a request came.
-fn visited_clusters(metadata: &MetadataMap) -> Vec<String> {
+pub fn visited_clusters(metadata: &MetadataMap) -> Vec<String> {
     let text = metadata.get(VIA_HEADER).and_then(|v| v.to_str().ok()).unwrap_or("");
     text.split(',').filter(|c| !c.is_empty()).map(str::to_owned).collect()
-}
-
-/// Adds the replica label to the labels of a series, as clients outside the cluster see them.
-pub fn add_replica_label(labels: Labels, slot: ReplicaSlot) -> Labels {
-    if slot.is_foreign() {
-        return labels;
-    }
-    let mut builder = LabelsBuilder::from_labels(&labels);
-    builder.set(REPLICA_LABEL, &slot.to_string());
-    builder.build()
 }
 
 /// Converts matchers from protobuf.

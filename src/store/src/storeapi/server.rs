@@ -10,18 +10,19 @@ use std::sync::Arc;
 
 use futures::Stream;
 use koios_chunk::{Aggregate, SeriesChunks};
-use koios_model::{Labels, LabelsBuilder, Matcher};
+use koios_model::Matcher;
 use koios_proto::thanos as pb;
 use koios_proto::thanos::store_server::{Store, StoreServer};
+use koios_tenant::names::with_label;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
+use crate::block_ranges::PREFER_RAW;
 use crate::series_shard::SeriesShard;
-use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::series_frames::{aggregates_from_pb, chunk_to_pb, frames};
 use crate::storeapi::{
-    ApiSources, ClusterSource, SeriesRequest, WithWarnings, add_replica_label, matchers_from_pb,
-    visited_clusters,
+    ApiSources, ClusterSource, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest, WithWarnings,
+    matchers_from_pb, visited_clusters,
 };
 
 /// Maximum number of concurrent requests.
@@ -61,13 +62,20 @@ impl StoreService {
     }
 }
 
-/// The matchers of a request. Those on the replica label are separate, because they can only be tested on complete
-/// label sets.
-fn matchers(asked: &[pb::LabelMatcher]) -> Result<(Vec<Matcher>, Vec<Matcher>), Status> {
-    if asked.len() > MATCHERS_MAX {
+/// The parts of a request that all calls have in common.
+fn series_request<T>(request: &Request<T>, matchers: &[pb::LabelMatcher]) -> Result<SeriesRequest, Status> {
+    if matchers.len() > MATCHERS_MAX {
         return Err(Status::invalid_argument(format!("more than {MATCHERS_MAX} matchers")));
     }
-    Ok(matchers_from_pb(asked)?.into_iter().partition(|m| &*m.name != REPLICA_LABEL))
+    Ok(SeriesRequest {
+        matchers: matchers_from_pb(matchers)?,
+        // Any resolution will do for labels.
+        max_resolution_ms: i64::MAX,
+        labels_only: true,
+        keeps_slots: request.metadata().contains_key(SLOTS_HEADER),
+        via: visited_clusters(request.metadata()),
+        ..SeriesRequest::default()
+    })
 }
 
 /// Checks that a request for series has a matcher on more than external labels, as every Thanos store requires.
@@ -77,40 +85,36 @@ fn has_inner(source: &dyn ClusterSource, matchers: &[Matcher]) -> Result<(), Sta
         return Ok(());
     }
     let streams = source.tsdb_infos();
-    let external = |name: &str| {
-        name == REPLICA_LABEL || (!streams.is_empty() && streams.iter().all(|s| s.labels.get(name).is_some()))
-    };
+    let external = |name: &str| !streams.is_empty() && streams.iter().all(|s| s.labels.get(name).is_some());
     match matchers.iter().any(|m| !external(&m.name)) {
         true => Ok(()),
         false => Err(Status::invalid_argument("no matchers specified (excluding external labels)")),
     }
 }
 
-async fn select_series(
+/// Label names (`name` empty) or the values of label `name`.
+async fn label_values(
     source: &dyn ClusterSource,
     ask: SeriesRequest,
-    slots: &[Matcher],
-) -> Result<WithWarnings<(Labels, SeriesChunks)>, Status> {
-    let told = source.series(ask).await?;
-    let add_labels = |mut s: SeriesChunks| {
-        let labels = add_replica_label(std::mem::take(&mut s.labels), s.slot);
-        let wanted = slots.iter().all(|m| m.matches(labels.get(REPLICA_LABEL).unwrap_or("")));
-        wanted.then_some((labels, s))
+    name: &str,
+) -> Result<WithWarnings<String>, Status> {
+    let Some(slot_label) = source.slot_label().filter(|_| !ask.keeps_slots) else {
+        return source.label_values(ask, name).await;
     };
-    Ok(WithWarnings {
-        found: told.found.into_iter().filter_map(add_labels).collect(),
-        warnings: told.warnings,
-    })
-}
-
-/// Label sets for a request for label names or values when it concerns the replica label.
-async fn label_sets(
-    source: &dyn ClusterSource,
-    ask: SeriesRequest,
-    slots: &[Matcher],
-) -> Result<WithWarnings<Labels>, Status> {
-    let told = select_series(source, SeriesRequest { labels_only: true, ..ask }, slots).await?;
-    Ok(WithWarnings { found: told.found.into_iter().map(|(l, _)| l).collect(), warnings: told.warnings })
+    if name == slot_label || ask.matchers.iter().any(|m| m.name == slot_label || name.is_empty()) {
+        let WithWarnings { found, warnings } = source.series(ask).await?;
+        let pairs = found.iter().flat_map(|series| series.labels.iter());
+        let words =
+            pairs.filter_map(|(n, v)| if name.is_empty() { Some(n) } else { (n == name).then_some(v) });
+        let found = BTreeSet::from_iter(words).into_iter().map(str::to_owned).collect();
+        return Ok(WithWarnings { found, warnings });
+    }
+    let mut told = source.label_values(ask, name).await?;
+    let has_slots = || source.tsdb_infos().iter().any(|s| s.labels.get(slot_label).is_some());
+    if name.is_empty() && !told.found.is_empty() && has_slots() {
+        told.found.push(slot_label.to_owned());
+    }
+    Ok(told)
 }
 
 /// Whether a partial response is an error for the client.
@@ -123,17 +127,6 @@ pub(super) fn check_warnings(warnings: &[String], abort: bool) -> Result<(), Sta
         Some(first) if abort => Err(Status::aborted(first.clone())),
         _ => Ok(()),
     }
-}
-
-fn without(labels: Labels, names: &[String]) -> Labels {
-    if !names.iter().any(|n| labels.get(n).is_some()) {
-        return labels;
-    }
-    let mut builder = LabelsBuilder::from_labels(&labels);
-    names.iter().for_each(|n| {
-        builder.del(n);
-    });
-    builder.build()
 }
 
 /// Reads the shard of a request.
@@ -152,6 +145,7 @@ pub fn shard_from_pb(shard: Option<pb::ShardInfo>) -> Result<Option<SeriesShard>
 /// Options for the series of a response.
 struct SeriesResponseOptions {
     replica_labels: Vec<String>,
+    keeps_slots: bool,
     shard: Option<SeriesShard>,
     wanted: Vec<Aggregate>,
     limit: usize,
@@ -160,21 +154,28 @@ struct SeriesResponseOptions {
 
 impl SeriesResponseOptions {
     /// Removes replica labels and the series of other shards, sorts the rest, and applies the limit.
-    fn sorted(&self, found: Vec<(Labels, SeriesChunks)>) -> Vec<(Labels, SeriesChunks)> {
-        let bare = |(labels, s)| (without(labels, &self.replica_labels), s);
-        let mut series: Vec<(Labels, SeriesChunks)> = found.into_iter().map(bare).collect();
+    fn sorted(&self, mut series: Vec<SeriesChunks>) -> Vec<SeriesChunks> {
+        for s in
+            series.iter_mut().filter(|s| self.replica_labels.iter().any(|name| s.labels.get(name).is_some()))
+        {
+            s.labels = s.labels.without(&self.replica_labels);
+        }
         if let Some(shard) = &self.shard {
-            series.retain(|(labels, _)| shard.contains(labels));
+            series.retain(|s| shard.contains(&s.labels));
         }
         // The sort is stable: replicas stay in the order of their full labels.
-        series.sort_by(|a, b| a.0.cmp(&b.0));
+        series.sort_by(|a, b| a.labels.cmp(&b.labels));
         if self.limit > 0 {
             series.truncate(self.limit);
         }
         series
     }
 
-    fn encode_series(&self, (labels, s): (Labels, SeriesChunks)) -> Result<Vec<pb::Series>, Status> {
+    fn encode_series(&self, s: SeriesChunks) -> Result<Vec<pb::Series>, Status> {
+        let mut labels = s.labels;
+        if self.keeps_slots && !s.slot.is_foreign() {
+            labels = with_label(&labels, STORED_SLOT_LABEL, &s.slot.to_string());
+        }
         let chunks = s.chunks.iter().map(|c| chunk_to_pb(c, &self.wanted)).collect::<Result<Vec<_>, _>>();
         let chunks = chunks.map_err(|e| Status::data_loss(format!("{labels}: {e}")))?;
         Ok(frames(&labels, chunks))
@@ -183,7 +184,7 @@ impl SeriesResponseOptions {
 
 /// The frames of the series, in batches if the client supports them, then the warnings.
 fn responses(
-    series: Vec<(Labels, SeriesChunks)>,
+    series: Vec<SeriesChunks>,
     shape: SeriesResponseOptions,
     warnings: Vec<String>,
     permit: OwnedSemaphorePermit,
@@ -221,27 +222,30 @@ impl Store for StoreService {
         request: Request<pb::SeriesRequest>,
     ) -> Result<Response<SeriesResponseStream>, Status> {
         let permit = self.admit()?;
-        let (side, via) = (self.sources.of(&request)?, visited_clusters(request.metadata()));
+        let (side, ask) =
+            (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
         let (source, r) = (side.source(), request.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
-        let (matchers, slots) = matchers(&r.matchers)?;
-        has_inner(source, &matchers)?;
+        has_inner(source, &ask.matchers)?;
         let shape = SeriesResponseOptions {
             shard: shard_from_pb(r.shard_info)?,
             wanted: aggregates_from_pb(&r.aggregates),
-            replica_labels: r.without_replica_labels,
+            replica_labels: r.without_replica_labels.clone(),
+            keeps_slots: ask.keeps_slots,
             limit: r.limit.max(0) as usize,
             batch: r.response_batch_size.max(1) as usize,
         };
+        // A client that names no aggregate may be unable to read downsampled chunks.
+        let reads_aggregates = r.skip_chunks || r.aggregates.iter().any(|a| *a != pb::Aggr::Raw as i32);
         let ask = SeriesRequest {
             mint: r.min_time,
             maxt: r.max_time,
-            matchers,
-            max_resolution_ms: r.max_resolution_window.max(0),
+            max_resolution_ms: r.max_resolution_window.max(if reads_aggregates { PREFER_RAW } else { 0 }),
             labels_only: r.skip_chunks,
-            via,
+            without_labels: r.without_replica_labels,
+            ..ask
         };
-        let told = select_series(source, ask, &slots).await?;
+        let told = source.series(ask).await?;
         check_warnings(&told.warnings, abort)?;
         let series = shape.sorted(told.found);
         Ok(Response::new(responses(series, shape, told.warnings, permit)))
@@ -252,27 +256,11 @@ impl Store for StoreService {
         request: Request<pb::LabelNamesRequest>,
     ) -> Result<Response<pb::LabelNamesResponse>, Status> {
         let _permit = self.admit()?;
-        let (side, via) = (self.sources.of(&request)?, visited_clusters(request.metadata()));
+        let (side, ask) =
+            (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
         let (source, r) = (side.source(), request.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
-        let (matchers, slots) = matchers(&r.matchers)?;
-        let bare = matchers.is_empty() && slots.is_empty();
-        let ask = SeriesRequest { mint: r.start, maxt: r.end, matchers, via, ..SeriesRequest::default() };
-        let mut told = if bare {
-            let mut told = source.label_values(ask, "").await?;
-            let has_slot = |s: &super::TsdbInfo| s.labels.get(REPLICA_LABEL).is_some();
-            if !told.found.is_empty() && source.tsdb_infos().iter().any(has_slot) {
-                told.found.push(REPLICA_LABEL.to_owned());
-            }
-            told
-        } else {
-            let sets = label_sets(source, ask, &slots).await?;
-            let names = sets.found.iter().flat_map(|l| l.iter().map(|(n, _)| n.to_owned()));
-            WithWarnings {
-                found: names.collect::<BTreeSet<_>>().into_iter().collect(),
-                warnings: sets.warnings,
-            }
-        };
+        let mut told = label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, "").await?;
         check_warnings(&told.warnings, abort)?;
         told.found.retain(|n| !r.without_replica_labels.contains(n));
         let names = sort_dedup_limit(told.found, r.limit);
@@ -284,27 +272,18 @@ impl Store for StoreService {
         request: Request<pb::LabelValuesRequest>,
     ) -> Result<Response<pb::LabelValuesResponse>, Status> {
         let _permit = self.admit()?;
-        let (side, via) = (self.sources.of(&request)?, visited_clusters(request.metadata()));
+        let (side, ask) =
+            (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
         let (source, r) = (side.source(), request.into_inner());
         if r.label.is_empty() {
             return Err(Status::invalid_argument("label name parameter cannot be empty"));
         }
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
-        let (matchers, slots) = matchers(&r.matchers)?;
         if r.without_replica_labels.contains(&r.label) {
             return Ok(Response::new(pb::LabelValuesResponse::default()));
         }
-        let ask = SeriesRequest { mint: r.start, maxt: r.end, matchers, via, ..SeriesRequest::default() };
-        let told = if slots.is_empty() && r.label != REPLICA_LABEL {
-            source.label_values(ask, &r.label).await?
-        } else {
-            let sets = label_sets(source, ask, &slots).await?;
-            let values = sets.found.iter().filter_map(|l| l.get(&r.label)).map(str::to_owned);
-            WithWarnings {
-                found: values.collect::<BTreeSet<_>>().into_iter().collect(),
-                warnings: sets.warnings,
-            }
-        };
+        let told =
+            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, &r.label).await?;
         check_warnings(&told.warnings, abort)?;
         let values = sort_dedup_limit(told.found, r.limit);
         Ok(Response::new(pb::LabelValuesResponse { values, warnings: told.warnings, hints: None }))

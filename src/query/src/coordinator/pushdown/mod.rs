@@ -1,6 +1,6 @@
 //! Pushdown: nodes evaluate parts of a query where the samples are, if that does not change the result.
 //!
-//! Owns the conditions. For recent samples, which are in no block, see `heads`. Otherwise all relevant samples must
+//! Owns the conditions. No series may have a replica label. For recent samples, which are in no block, see `heads`. Otherwise all relevant samples must
 //! be in blocks of the shared bucket: no head and no other bucket may have any, and no node may be absent. Then every
 //! node on the bucket that has loaded its blocks evaluates a shard of the series over all of these blocks, so all
 //! replicas of a series are merged on one node. `koios_promql` says which parts of a query can be pushed down. After
@@ -108,7 +108,11 @@ impl Coordinator {
         let catalogue = self.parts.catalogue.load_full();
         let cover = covering_blocks(&catalogue, select);
         let fits = what.partial || may_be_smaller(params, (select.mint, select.maxt));
-        if select.exclude_local || !catalogue.was_read() || !fits {
+        if select.exclude_local
+            || !catalogue.was_read()
+            || !fits
+            || self.has_replica_labels(view, select).await
+        {
             return None;
         }
         let request = PushdownRequest {
@@ -126,6 +130,14 @@ impl Coordinator {
         }
     }
 
+    /// Whether matching series may have replica labels. Their replicas are then on different nodes and in different
+    /// shards, and have to be merged here.
+    async fn has_replica_labels(&self, view: &Arc<ClusterView>, select: &SelectParams) -> bool {
+        let names = select.reader.replica_labels.of_own_series();
+        let found = join_all(names.iter().map(|name| self.fetch_label_values(view, select, name))).await;
+        !found.iter().all(|one| one.as_ref().is_ok_and(|(values, gaps)| values.is_empty() && gaps.is_empty()))
+    }
+
     /// Rows from blocks of the shared bucket. The outer `None` means that it was not tried.
     async fn push_blocks(
         &self,
@@ -135,8 +147,11 @@ impl Coordinator {
         request: &PushdownRequest,
         select: &SelectParams,
     ) -> Option<Option<Vec<PushdownRows>>> {
-        // Replicas of other producers are merged by their chunks.
-        if cover.iter().any(|id| catalogue.blocks().get(id).is_none_or(|m| m.is_foreign())) {
+        // How replicas of other producers and downsampled chunks are read depends on the whole query.
+        if cover
+            .iter()
+            .any(|id| catalogue.blocks().get(id).is_none_or(|m| m.is_foreign() || m.resolution() > 0))
+        {
             return None;
         }
         let avoid = |m: &Member| self.should_avoid(m);

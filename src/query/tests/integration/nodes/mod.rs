@@ -297,7 +297,7 @@ impl Cluster {
             parts: self.nodes[i].parts.clone(),
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.clock.clone(), true)),
-            endpoints: Arc::new(EndpointSet::empty("test".to_owned(), self.clock.clone())),
+            endpoints: Arc::new(EndpointSet::empty(Arc::new(|| "test".to_owned()), self.clock.clone())),
         }
     }
 

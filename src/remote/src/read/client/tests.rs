@@ -33,7 +33,7 @@ fn read(series: &[SeriesChunks]) -> Vec<(String, Vec<(i64, u64)>)> {
 fn a_question_is_what_the_answering_side_understands() {
     let kinds = [MatchType::Equal, MatchType::NotEqual, MatchType::Regex, MatchType::NotRegex];
     let matchers = kinds.iter().map(|k| Matcher::new(*k, "job", "a.*").unwrap()).collect();
-    let query = ReadQuery { mint: -5, maxt: 7_000_000_000_000, matchers };
+    let query = ReadQuery { mint: -5, maxt: 7_000_000_000_000, matchers, ..ReadQuery::default() };
     for kind in [ResponseType::Samples, ResponseType::Chunks] {
         let back = ReadRequest::open(&encode_request(&query, kind)).unwrap();
         assert_eq!((back.queries, back.kind), (vec![query.clone()], kind));

@@ -1,0 +1,112 @@
+//! Sends the samples of each HA pair to the node that owns the pair, which elects the sender (`ha_tracker`).
+//!
+//! The owner is the first of the ready receivers by rendezvous hashing that answers. With one node in charge, no agreement
+//! between nodes is needed, and held samples are stored in their order. A new owner starts with a new election.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
+use koios_cluster::ownership::ranked;
+use koios_cluster::quorum_write::ReplicaResult;
+use koios_cluster::{ClusterView, Member};
+use koios_remote::ha_pairs::{BatchPart, HaLabels, Sender};
+use koios_remote::replica_messages::read_batch;
+use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend, WriteLimits};
+use koios_tenant::STORED_LABEL;
+use tokio::sync::watch;
+
+use super::distributor::{ReplicaClient, to_peer, unavailable};
+use super::ha_tracker::HaElections;
+
+/// Senders of one request that are handled at the same time.
+const PARTS_IN_FLIGHT: usize = 16;
+
+/// Returns the labels of the pairs of a tenant, by its mark; `None` if it has not asked for an election.
+pub type HaSettings = Box<dyn Fn(Option<&str>) -> Option<HaLabels> + Send + Sync>;
+
+/// The backend of the remote write receiver.
+pub struct HaRouter {
+    /// Stores series of no pair.
+    pub backend: Arc<dyn WriteBackend>,
+    /// The pairs of this node.
+    pub elections: Arc<HaElections>,
+    /// Sends batches to other owners.
+    pub peers: Arc<dyn ReplicaClient>,
+    /// The members of the cluster.
+    pub views: watch::Receiver<Arc<ClusterView>>,
+    /// Which series belong to pairs.
+    pub settings: HaSettings,
+}
+
+/// Sends batches as those of a sender.
+struct SenderClient<'a>(&'a dyn ReplicaClient, Vec<u8>);
+
+#[async_trait]
+impl ReplicaClient for SenderClient<'_> {
+    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
+        self.0.write(node, [&self.1[..], &batch].concat(), one_zone).await
+    }
+
+    fn is_ejected(&self, node: &Member) -> bool {
+        self.0.is_ejected(node)
+    }
+}
+
+impl HaRouter {
+    async fn push_to_owner(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        let (view, client) = (self.views.borrow().clone(), SenderClient(&*self.peers, sender.header()));
+        let before_me =
+            ranked(&view.ready_members("receive"), sender.pair).into_iter().take_while(|m| m.name != view.me);
+        for owner in before_me.filter(|node| !client.is_ejected(node)) {
+            let all = Vec::from_iter(0..batch.samples.len() as u32);
+            let bare = Vec::from_iter(
+                (0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at),
+            );
+            match to_peer(&client, &owner, &batch, (&all, &bare), false).await {
+                Ok((results, exemplars_rejected)) => {
+                    let refused = |(n, result)| {
+                        if let ReplicaResult::Refused(why) = result { Some((n, why)) } else { None }
+                    };
+                    return Ok(PushOutcome {
+                        rejected: results.into_iter().filter_map(refused).collect(),
+                        exemplars_rejected,
+                    });
+                }
+                // A node of a version without elections takes the message for a damaged batch.
+                Err(why)
+                    if read_batch(&client.1, &WriteLimits::default()).is_err_and(|e| why.ends_with(&e)) => {}
+                Err(why) => return Err(unavailable(why)),
+            }
+        }
+        self.elections.push(sender, batch).await
+    }
+
+    async fn push_part(&self, sender: Option<Sender>, part: BatchPart) -> Result<PushOutcome, PushError> {
+        let mut outcome = match sender {
+            Some(sender) => self.push_to_owner(&sender, Arc::new(part.batch)).await?,
+            None => self.backend.push(Arc::new(part.batch)).await?,
+        };
+        outcome.rejected.iter_mut().for_each(|(number, _)| *number = part.numbers[*number as usize]);
+        Ok(outcome)
+    }
+}
+
+#[async_trait]
+impl WriteBackend for HaRouter {
+    async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        let settings = batch.series.first().and_then(|first| (self.settings)(first.labels.get(STORED_LABEL)));
+        let Some(labels) = settings.filter(|ha| batch.series.iter().any(|s| ha.sender(&s.labels).is_some()))
+        else {
+            return self.backend.push(batch).await;
+        };
+        let parts = Vec::from_iter(
+            labels.split(&batch).into_iter().map(|(sender, part)| self.push_part(sender, part)),
+        );
+        let outcomes: Vec<PushOutcome> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).try_collect().await?;
+        let exemplars_rejected = outcomes.iter().map(|outcome| outcome.exemplars_rejected).sum();
+        let mut rejected = Vec::from_iter(outcomes.into_iter().flat_map(|outcome| outcome.rejected));
+        rejected.sort_unstable();
+        Ok(PushOutcome { rejected, exemplars_rejected })
+    }
+}

@@ -1,0 +1,181 @@
+//! HaTracker: elects a sender for each HA pair that this node owns, and stores the samples of that sender.
+//!
+//! The rules are in `koios_remote::ha_pairs::election`; `ha_routing` brings all requests of a pair here. The actor looks
+//! each second for failovers that no request causes. It takes no messages. Bounds: `PAIRS_MAX` pairs, and `HELD_BYTES_MAX`
+//! of held batches; beyond them the sender is told to try again, and keeps the samples in its own WAL.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
+use koios_model::Clock;
+use koios_remote::ha_pairs::Sender;
+use koios_remote::ha_pairs::election::Election;
+use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use super::distributor::unavailable;
+use crate::actix_ext::ExitGuard;
+
+const PAIRS_MAX: usize = 100_000;
+/// For all pairs, and a quarter of it for one.
+const HELD_BYTES_MAX: usize = 256 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A pair is forgotten after this many failover timeouts without a request of its elected sender.
+const IDLE_TIMEOUTS: i64 = 60;
+
+/// The elections of this node.
+pub struct HaElections {
+    backend: Arc<dyn WriteBackend>,
+    clock: Arc<dyn Clock>,
+    timeout_ms: i64,
+    pairs: parking_lot::Mutex<HashMap<u64, Arc<Mutex<Election>>>>,
+    held_bytes: AtomicUsize,
+    /// Samples that came from a sender that was not elected.
+    pub standby_samples: AtomicU64,
+    /// How often another sender was elected.
+    pub failovers: AtomicU64,
+}
+
+impl HaElections {
+    /// Stores in `backend`. `timeout_ms` is the failover timeout.
+    pub fn new(backend: Arc<dyn WriteBackend>, clock: Arc<dyn Clock>, timeout_ms: i64) -> Self {
+        let (pairs, held_bytes, standby_samples, failovers) = Default::default();
+        Self { backend, clock, timeout_ms, pairs, held_bytes, standby_samples, failovers }
+    }
+
+    /// Number of pairs.
+    pub fn pairs(&self) -> usize {
+        self.pairs.lock().len()
+    }
+
+    fn now_ms(&self) -> i64 {
+        (self.clock.mono_ns() / 1_000_000) as i64
+    }
+
+    /// Stores or holds the batch of a sender, whose series have no replica label.
+    ///
+    /// # Errors
+    /// Those of the backend, and `Unavailable` beyond a bound.
+    pub async fn push(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
+        let pair = self.election(sender)?;
+        let mut election = pair.lock().await;
+        if !election.hear(&sender.replica, self.now_ms()) {
+            let free = HELD_BYTES_MAX.saturating_sub(self.held_bytes.load(Relaxed));
+            let room = free.min((HELD_BYTES_MAX / 4).saturating_sub(election.held_bytes()));
+            let is_taken = self.change(&mut election, |e| e.hold(&sender.replica, batch.clone(), room));
+            self.catch_up(&mut election).await?;
+            if !is_taken {
+                let elected = election.elected();
+                return Err(unavailable(format!(
+                    "this sender is far ahead of the elected one, {elected:?}. Try again"
+                )));
+            }
+            self.standby_samples.fetch_add(batch.samples.len() as u64, Relaxed);
+            return Ok(PushOutcome::default());
+        }
+        self.catch_up(&mut election).await?;
+        let (numbers, is_new) =
+            (election.uncovered(&batch), election.elected_for_ms(self.now_ms()) < self.timeout_ms);
+        // The shards of the elected sender write side by side.
+        drop(election);
+        let mut outcome = self.store(&batch, &numbers).await?;
+        // The samples of its predecessor may be later than its own.
+        outcome.rejected.retain(|(_, why)| {
+            !(is_new && matches!(why, PushRejectReason::OutOfOrder | PushRejectReason::Duplicate))
+        });
+        self.change(&mut *pair.lock().await, |e| e.stored(&batch, self.clock.now_ms()));
+        Ok(outcome)
+    }
+
+    fn election(&self, sender: &Sender) -> Result<Arc<Mutex<Election>>, PushError> {
+        let mut pairs = self.pairs.lock();
+        if pairs.len() >= PAIRS_MAX && !pairs.contains_key(&sender.pair) {
+            return Err(unavailable(format!(
+                "more than {PAIRS_MAX} HA pairs on one node. Check ha_cluster_label"
+            )));
+        }
+        let new = || Arc::new(Mutex::new(Election::new(&sender.replica, self.now_ms())));
+        Ok(pairs.entry(sender.pair).or_insert_with(new).clone())
+    }
+
+    /// Changes an election, and accounts for the memory of its held batches.
+    fn change<T>(&self, election: &mut Election, change: impl FnOnce(&mut Election) -> T) -> T {
+        let before = election.held_bytes();
+        let result = change(election);
+        self.held_bytes.fetch_add(election.held_bytes().wrapping_sub(before), Relaxed);
+        result
+    }
+
+    /// Fails over if that is due, and stores what is held of the elected sender.
+    async fn catch_up(&self, election: &mut Election) -> Result<(), PushError> {
+        if election.fail_over(self.now_ms(), self.timeout_ms) {
+            self.failovers.fetch_add(1, Relaxed);
+            tracing::info!(
+                elected = election.elected(),
+                "the elected sender of an HA pair is silent; another one is elected"
+            );
+        }
+        while let Some(batch) = election.next_held() {
+            self.store(&batch, &election.uncovered(&batch)).await?;
+            self.change(election, |e| e.stored(&batch, self.clock.now_ms()));
+        }
+        Ok(())
+    }
+
+    /// Stores the samples with these numbers.
+    async fn store(&self, batch: &Arc<PushBatch>, numbers: &[u32]) -> Result<PushOutcome, PushError> {
+        if numbers.len() == batch.samples.len() {
+            return self.backend.push(batch.clone()).await;
+        }
+        if numbers.is_empty() {
+            return Ok(PushOutcome::default());
+        }
+        let mut outcome = self.backend.push(Arc::new(batch.subset(numbers, &[]))).await?;
+        outcome.rejected.iter_mut().for_each(|(number, _)| *number = numbers[*number as usize]);
+        Ok(outcome)
+    }
+
+    async fn check(&self) {
+        let pairs = Vec::from_iter(self.pairs.lock().iter().map(|(key, pair)| (*key, pair.clone())));
+        for (key, pair) in pairs {
+            let Ok(mut election) = pair.try_lock() else { continue };
+            // After a failure the batches stay held, and the next check tries again.
+            if self.catch_up(&mut election).await.is_ok()
+                && election.silent_ms(self.now_ms()) / IDLE_TIMEOUTS > self.timeout_ms
+            {
+                self.pairs.lock().remove(&key);
+                self.change(&mut election, |e| *e = Election::new(e.elected(), self.now_ms()));
+            }
+        }
+    }
+}
+
+/// The actor; see the module documentation.
+pub struct HaTracker {
+    elections: Arc<HaElections>,
+    net: Handle,
+    _exit_guard: ExitGuard,
+}
+
+impl HaTracker {
+    /// Watches these elections. Samples are stored on `net`.
+    pub fn new(elections: Arc<HaElections>, net: Handle, exit_guard: ExitGuard) -> Self {
+        Self { elections, net, _exit_guard: exit_guard }
+    }
+}
+
+impl Actor for HaTracker {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        ctx.run_later(CHECK_INTERVAL, |me, ctx| {
+            let elections = me.elections.clone();
+            let check = me.net.spawn(async move { elections.check().await });
+            ctx.spawn(check.into_actor(me).map(|_, me, ctx| me.started(ctx)));
+        });
+    }
+}

@@ -1,0 +1,71 @@
+//! Finds HA pairs that are counted twice: series in the head that differ only in a usual replica label, which nobody has
+//! named. The label may also be an application's, so this is a note and no problem.
+//!
+//! Bounds: one hash for each of `SERIES_MAX` series, and a hundredth of the time of one processor.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::Problem;
+use koios_model::{Labels, MatchType, Matcher};
+
+use crate::coordinator::querier::Querier;
+use crate::samples::replica_labels::USUAL_NAMES;
+use crate::traits::HeadReader;
+
+/// Most series that are remembered in one check.
+const SERIES_MAX: usize = 10_000;
+/// The pause after a check is at least this many times its duration.
+const PAUSE_FACTOR: u64 = 100;
+
+/// Checks until the runtime ends. An operator who has set replica labels has decided what `replica` is.
+pub async fn run(querier: Arc<Querier>, interval: Duration) {
+    let labels = querier.limits().replica_labels.clone();
+    let is_decided =
+        |name: &&str| labels.is_named && (*name == "replica" || labels.names.iter().any(|n| n == name));
+    let open = Vec::from_iter(USUAL_NAMES.into_iter().filter(|name| !is_decided(name)));
+    let mut pause = interval;
+    loop {
+        tokio::time::sleep(pause).await;
+        let (parts, clock, open) = (&querier.coordinator.parts, querier.clock.clone(), open.clone());
+        let head = parts.head.clone();
+        let check = move || {
+            let begun_ns = clock.mono_ns();
+            (open.into_iter().find(|name| has_pair(&*head, name)), clock.mono_ns().saturating_sub(begun_ns))
+        };
+        if let Ok((found, took_ns)) = querier.run_on_pool(check).await {
+            parts.problems.set("replica label", found.map(note));
+            pause = interval.max(Duration::from_nanos(took_ns.saturating_mul(PAUSE_FACTOR)));
+        }
+    }
+}
+
+fn note(name: &str) -> Problem {
+    let advice = format!(
+        "if they come from an HA pair, every sum counts them twice: start all nodes with --query.replica-label={name}. \
+         If the label has another meaning, nothing is wrong"
+    );
+    Problem::note(&format!("some series differ only in the label {name}"), advice)
+}
+
+fn has_pair(head: &dyn HeadReader, name: &str) -> bool {
+    let has_values = head.label_values(name, &[], i64::MIN, i64::MAX).is_ok_and(|values| values.len() > 1);
+    let Some(has_label) = Matcher::new(MatchType::NotEqual, name, "").ok().filter(|_| has_values) else {
+        return false;
+    };
+    let (seen, is_found) = (RefCell::new(HashMap::new()), Cell::new(false));
+    let look = |labels: &Labels| {
+        if !is_found.get() {
+            let (others, all, mut seen) =
+                (labels.without(&[name]).hash64(), labels.hash64(), seen.borrow_mut());
+            is_found.set(seen.get(&others).is_some_and(|known| *known != all));
+            if seen.len() < SERIES_MAX {
+                seen.insert(others, all);
+            }
+        }
+        false
+    };
+    head.series(&[has_label], i64::MIN, i64::MAX, &look).is_ok() && is_found.get()
+}

@@ -1,0 +1,92 @@
+//! Selects for clients that evaluate samples themselves: remote read and federation.
+
+use std::time::Duration;
+
+use koios_chunk::replicas::ReadOptions;
+use koios_model::{Labels, Matcher};
+use koios_store::PREFER_RAW;
+use koios_tenant::TenantScope;
+
+use crate::coordinator::external_labels;
+use crate::coordinator::querier::Querier;
+use crate::coordinator::select::{SelectResult, SelectedSeries};
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::missing_range::MissingRange;
+use crate::request::select_params::SelectParams;
+use crate::samples::merge::MergedList;
+use crate::samples::sample_reader::{SampleReader, read_options};
+use crate::stats::CoordinatorStats;
+
+/// A selector whose samples are returned without evaluation.
+#[derive(Clone, Debug)]
+pub struct ReadSelect {
+    /// Label matchers, also for external labels.
+    pub matchers: Vec<Matcher>,
+    /// First sample time, inclusive, milliseconds.
+    pub mint: i64,
+    /// Last sample time, inclusive, milliseconds.
+    pub maxt: i64,
+    /// The function that the client applies to the samples; empty if none is known.
+    pub func: String,
+    /// Range of the client's selector, milliseconds; 0 for an instant selector, or if it is not known.
+    pub range_ms: i64,
+    /// Maximum size of all chunks, bytes; never more than the limit for a query.
+    pub bytes_max: u64,
+    /// Whether a partial response is accepted.
+    pub partial: bool,
+    /// As `QueryOptions::tenants`.
+    pub tenants: Option<TenantScope>,
+}
+
+impl Querier {
+    /// Samples of a selector with replicas merged, at the finest resolution that is left. It does not count as a running
+    /// query.
+    ///
+    /// # Errors
+    /// See `QueryError`. Missing data is an error unless `partial` is true.
+    pub async fn remote_read(
+        &self,
+        request: ReadSelect,
+        external: &Labels,
+    ) -> Result<(MergedList, Vec<MissingRange>), QueryError> {
+        let ReadSelect { matchers, mint, maxt, func, range_ms, bytes_max, partial, tenants } = request;
+        let (limits, (asked, shown)) = (self.limits(), external_labels::split_matchers(external, matchers));
+        // The counter aggregate has no resets to count.
+        let func = if func == "resets" { "" } else { &func };
+        let options = ReadOptions { range: (mint, maxt), ..read_options(func, range_ms, limits.lookback_ms) };
+        let select = SelectParams {
+            query_id: self.query_id(),
+            mint,
+            maxt,
+            matchers: asked,
+            series_max: limits.engine.series_max,
+            bytes_max: bytes_max.min(limits.fetch_bytes_max),
+            samples_max: limits.fetch_samples_max,
+            timeout: Duration::from_millis(limits.timeout_ms),
+            max_resolution_ms: PREFER_RAW,
+            reader: SampleReader {
+                options,
+                replica_labels: limits.replica_labels.clone(),
+                ..Default::default()
+            },
+            ..SelectParams::default()
+        };
+        let (view, select) = (self.view(), self.restricted(select, tenants.as_ref()));
+        let mut work = std::pin::pin!(self.coordinator.select(&view, &select, SeriesForm::Chunks));
+        let worked = tokio::time::timeout(select.timeout, &mut work).await;
+        let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
+        let SelectResult { series, gaps, .. } = selected.inspect_err(|e| self.count_failure(e))?;
+        let SelectedSeries::List(list) = series else {
+            unreachable!("BUG: no list although a list was asked for")
+        };
+        if !gaps.is_empty() {
+            let stats = &self.coordinator.stats;
+            CoordinatorStats::count(if partial { &stats.partial } else { &stats.refused });
+        }
+        let (_, gaps) = self.apply_partial_policy(Vec::<()>::new(), gaps, Some(partial))?;
+        let external = external.clone();
+        let add_labels = move || external_labels::add_external_labels(list, &external, &shown);
+        Ok((self.run_on_pool(add_labels).await?, gaps))
+    }
+}
