@@ -393,7 +393,7 @@ async fn facts_are_those_of_the_prometheus_and_of_the_cluster() {
     let api = stage.other.api();
     let labels =
         |v: &Value| (v["cluster"].as_str().map(str::to_owned), v["replica"].as_str().map(str::to_owned));
-    let of_eu = (Some("eu".to_owned()), Some("a".to_owned()));
+    let of_eu = (Some("eu".to_owned()), None);
     until("targets of the Prometheus", PATIENCE, || async {
         let data = api.data("/api/v1/targets", &[]).await?;
         let active = data["activeTargets"].as_array().cloned().unwrap_or_default();

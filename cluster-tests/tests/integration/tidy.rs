@@ -52,7 +52,7 @@ const QUERY_MODULES: [(&str, &[&str]); 9] = [
     ("stats", &["request"]),
     ("leaf", &["samples", "request", "traits", "stats"]),
     ("coordinator", &["pause_hook", "samples", "request", "traits", "stats", "leaf"]),
-    ("cluster_status", &["request", "coordinator"]),
+    ("cluster_status", &["samples", "request", "coordinator"]),
     ("thanos", &["request", "coordinator"]),
 ];
 

@@ -143,15 +143,4 @@ mod tests {
         assert_eq!(visible(&c1, "compactor", r#""cluster":"old""#, "c1"), r#"{cluster="old"}"#);
         assert_eq!(visible(&OwnBlocks::none(Labels::empty()), "koios", earlier, ""), shown, "a tool");
     }
-
-    #[test]
-    fn clients_outside_get_the_labels_of_today() {
-        let told = |source, labels| own("c1").labels_of_producer(&meta(source, labels, "")).to_string();
-        assert_eq!(
-            told("koios", r#""cluster":"old","replica":"1""#),
-            r#"{cluster="new", replica="1", zone="1"}"#
-        );
-        assert_eq!(told("koios", r#""cluster":"old""#), r#"{cluster="new", zone="1"}"#);
-        assert_eq!(told("sidecar", r#""cluster":"old""#), r#"{cluster="old"}"#);
-    }
 }

@@ -77,7 +77,13 @@ impl Expected {
 async fn over_http(node: &Node, path: &str, query: &str, more: &[(&str, &str)]) -> Result<Values, String> {
     let (end, start) = ((END_MS / 1000).to_string(), (END_MS / 1000 - 1200).to_string());
     let times = [("query", query), ("time", &end), ("start", &start), ("end", &end), ("step", "600")];
-    let data = node.api().data(path, &[&times[..], more].concat()).await?;
+    // Other warnings are expected: about the resolution, and about resets in sums of histograms.
+    let (status, body) =
+        node.api().get(path, &[&times[..], more, &[("partial_response", "false")]].concat()).await?;
+    if status != 200 {
+        return Err(body);
+    }
+    let data = serde_json::from_str::<serde_json::Value>(&body).unwrap()["data"].take();
     let one = |series: &serde_json::Value| {
         let point = series["values"].as_array().and_then(|all| all.last()).unwrap_or(&series["value"]);
         (

@@ -9,7 +9,7 @@ use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::Frontend;
 use koios_model::Reloadable;
 use koios_promql::EvalLimits;
-use koios_query::cluster_status::{pair_check, self_check};
+use koios_query::cluster_status::self_check;
 use koios_query::coordinator::health_calls;
 use koios_query::leaf::peer_server::REQUESTS_MAX;
 use koios_query::leaf::request_admission::RequestAdmission;
@@ -199,7 +199,6 @@ impl QueryComponents {
         if k.query.self_check_interval_ms > 0 {
             let interval = Duration::from_millis(k.query.self_check_interval_ms.unsigned_abs());
             self.runtime.net.spawn(self_check::run(querier.clone(), interval));
-            self.runtime.net.spawn(pair_check::run(querier.clone(), interval));
         }
         (querier, peers)
     }

@@ -11,7 +11,7 @@
 pub mod coverage;
 pub mod explain;
 pub mod health;
-pub mod pair_check;
+mod pair_check;
 pub mod safe_to_stop;
 pub mod second_copies;
 pub mod self_check;

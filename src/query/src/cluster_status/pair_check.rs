@@ -5,8 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Duration;
 
 use koios_cluster::Problem;
 use koios_model::{Labels, MatchType, Matcher};
@@ -20,24 +18,32 @@ const SERIES_MAX: usize = 10_000;
 /// The pause after a check is at least this many times its duration.
 const PAUSE_FACTOR: u64 = 100;
 
-/// Checks until the runtime ends. An operator who has set replica labels has decided what `replica` is.
-pub async fn run(querier: Arc<Querier>, interval: Duration) {
-    let labels = querier.limits().replica_labels.clone();
-    let is_decided =
-        |name: &&str| labels.is_named && (*name == "replica" || labels.names.iter().any(|n| n == name));
-    let open = Vec::from_iter(USUAL_NAMES.into_iter().filter(|name| !is_decided(name)));
-    let mut pause = interval;
-    loop {
-        tokio::time::sleep(pause).await;
-        let (parts, clock, open) = (&querier.coordinator.parts, querier.clock.clone(), open.clone());
-        let head = parts.head.clone();
+/// When the head is looked at again.
+#[derive(Default)]
+pub(super) struct PairCheck {
+    next_ns: u64,
+}
+
+impl PairCheck {
+    /// Sets or removes the note, unless the last check was too recent.
+    pub async fn update(&mut self, querier: &Querier) {
+        if querier.clock.mono_ns() < self.next_ns {
+            return;
+        }
+        let (labels, parts) = (&querier.limits().replica_labels, &querier.coordinator.parts);
+        // An operator who has named replica labels has decided what `replica` is.
+        let is_decided =
+            |name: &str| labels.is_named && (name == "replica" || labels.names.iter().any(|n| n == name));
+        let open = Vec::from_iter(USUAL_NAMES.into_iter().filter(|name| !is_decided(name)));
+        let (head, clock) = (parts.head.clone(), querier.clock.clone());
         let check = move || {
             let begun_ns = clock.mono_ns();
-            (open.into_iter().find(|name| has_pair(&*head, name)), clock.mono_ns().saturating_sub(begun_ns))
+            let found = open.into_iter().find(|name| has_pair(&*head, name));
+            (found, begun_ns + (clock.mono_ns() - begun_ns) * PAUSE_FACTOR)
         };
-        if let Ok((found, took_ns)) = querier.run_on_pool(check).await {
+        if let Ok((found, next_ns)) = querier.run_on_pool(check).await {
             parts.problems.set("replica label", found.map(note));
-            pause = interval.max(Duration::from_nanos(took_ns.saturating_mul(PAUSE_FACTOR)));
+            self.next_ns = next_ns;
         }
     }
 }

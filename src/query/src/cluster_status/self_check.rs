@@ -25,6 +25,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Checks until the runtime ends.
 pub async fn run(querier: Arc<Querier>, interval: Duration) {
+    let mut pairs = super::pair_check::PairCheck::default();
     let (mut has_failed, mut single_copy) = (false, SingleCopyWatch::default());
     loop {
         tokio::time::sleep(if has_failed { AGAIN.min(interval) } else { interval }).await;
@@ -37,6 +38,7 @@ pub async fn run(querier: Arc<Querier>, interval: Duration) {
         let problem = check(&querier).await;
         let is_repeated = std::mem::replace(&mut has_failed, problem.is_some());
         parts.problems.set("self check", problem.filter(|_| is_repeated));
+        pairs.update(&querier).await;
     }
 }
 

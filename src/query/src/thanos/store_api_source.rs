@@ -124,7 +124,9 @@ impl ClusterSource for StoreApiSource {
         let form = if ask.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
         let names = std::mem::take(&mut ask.without_labels).into();
         let labels = ReplicaLabels { names, ..self.querier.limits().replica_labels.clone() };
-        let client = (!ask.keeps_slots).then(|| {
+        // With an external label of that name, the whole cluster is one replica to another Koios cluster too.
+        let is_replica = self.own.get().get(&labels.slot_label).is_some();
+        let client = (!ask.keeps_slots || is_replica).then(|| {
             let matchers = ask.matchers.extract_if(.., |m| *m.name == *labels.slot_label).collect();
             ClientView { labels, matchers }
         });

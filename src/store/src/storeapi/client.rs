@@ -72,9 +72,12 @@ impl EndpointInfo {
             info.status.is_some(),
         ];
         let store = info.store;
+        // A Koios cluster without external labels lists its producers only here.
+        let producers = store.iter().flat_map(|s| &s.tsdb_infos).flat_map(|tsdb| &tsdb.labels);
+        let producers = producers.filter(|_| slot_label.is_some() && info.label_sets.is_empty());
         Self {
             kind: info.component_type,
-            label_sets: info.label_sets.iter().map(labels).collect(),
+            label_sets: info.label_sets.iter().chain(producers).map(labels).collect(),
             mint: store.as_ref().map_or(i64::MAX, |s| s.min_time),
             maxt: store.as_ref().map_or(i64::MIN, |s| s.max_time),
             has_store: store.is_some(),
@@ -530,11 +533,11 @@ mod tests {
     fn slots_of_another_koios_stay_slots() {
         let labels = Labels::from_pairs([("a", "b"), (REPLICA_LABEL, "1")]);
         assert_eq!(
-            extract_replica_slot(labels.clone(), true),
+            extract_replica_slot(labels.clone(), Some(REPLICA_LABEL)),
             (Labels::from_pairs([("a", "b")]), ReplicaSlot(1))
         );
-        assert_eq!(extract_replica_slot(labels.clone(), false), (labels, ReplicaSlot::FOREIGN));
+        assert_eq!(extract_replica_slot(labels.clone(), None), (labels, ReplicaSlot::FOREIGN));
         let named = Labels::from_pairs([(REPLICA_LABEL, "a")]);
-        assert_eq!(extract_replica_slot(named.clone(), true), (named, ReplicaSlot::FOREIGN));
+        assert_eq!(extract_replica_slot(named.clone(), Some(REPLICA_LABEL)), (named, ReplicaSlot::FOREIGN));
     }
 }
