@@ -91,10 +91,12 @@ async fn rules_of_series() {
     // 3: if an external label does not match, the result is empty. Requests without matchers, or with matchers on
     // external labels only, are refused.
     assert!(with(matcher(Type::Eq, "cluster", "us")).await.expect("no error").series.is_empty());
-    // (`cluster` and `replica` are external labels in this bucket, but may be normal labels in the node's own data.)
-    let refused = s.series(ask(Vec::new())).await.expect_err("refused");
-    assert_eq!(refused.code(), Code::InvalidArgument);
-    assert!(refused.message().contains("no matchers specified"), "{refused}");
+    // (`cluster` is an external label in this bucket, but a normal label in the data that the node scrapes itself.)
+    for matchers in [vec![], vec![matcher(Type::Re, "replica", ".+")]] {
+        let refused = s.series(ask(matchers)).await.expect_err("refused");
+        assert_eq!(refused.code(), Code::InvalidArgument);
+        assert!(refused.message().contains("no matchers specified"), "{refused}");
+    }
     let wrong = s.series(ask(vec![matcher(Type::Re, "__name__", "(")])).await.expect_err("refused");
     assert_eq!(wrong.code(), Code::InvalidArgument);
     // 4: replica labels are removed before sorting; the replicas are all returned.
@@ -232,14 +234,12 @@ async fn info_says_whose_data_since_when() {
     let store = info.store.expect("a store");
     assert!(store.supports_sharding && store.supports_without_replica_labels);
     assert!(store.min_time <= ALL.0 && store.max_time >= ALL.1 - 60_000);
-    let sets = store.tsdb_infos.iter().flat_map(|tsdb| &tsdb.labels);
-    let sets: Vec<String> = sets.map(|s| labels_from_pb(&s.labels).to_string()).collect();
+    let sets: Vec<String> = info.label_sets.iter().map(|s| labels_from_pb(&s.labels).to_string()).collect();
     for replica in ["a", "b"] {
         let wanted = format!("{{cluster=\"eu1\", replica=\"{replica}\"}}");
         assert!(sets.contains(&wanted), "{wanted} in {sets:?}");
     }
-    // Own data of a node without external labels may have any labels, so no matcher may rule the node out.
-    assert_eq!(info.label_sets.len(), if sets.contains(&"{}".to_owned()) { 0 } else { sets.len() });
+    assert_eq!(store.tsdb_infos.len(), sets.len());
     assert!(info.rules.is_some() && info.targets.is_some() && info.metric_metadata.is_some());
     assert!(info.exemplars.is_some() && info.status.is_some() && info.query.is_some());
 }

@@ -292,6 +292,7 @@ impl RunningNode {
                     own: f.blocks.external.clone(),
                     slots: s.config.koios.scrape.replicas.max(1),
                     tenants: None,
+                    has_seen_slot_label: Arc::default(),
                 }),
                 facts: Arc::new(ClusterResourceSource(state.api_resources())),
                 sidecar: f.queries.endpoints.local_sidecar(),

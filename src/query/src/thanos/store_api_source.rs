@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use koios_chunk::replicas::{Replica, Replicas};
@@ -38,9 +39,19 @@ pub struct StoreApiSource {
     pub slots: u8,
     /// As `QueryOptions::tenants`.
     pub tenants: Option<TenantScope>,
+    /// Whether a request has found one of Koios' own series that has a label with the name of the slot label.
+    pub has_seen_slot_label: Arc<AtomicBool>,
 }
 
 impl StoreApiSource {
+    /// Whether this node knows such a series: from its head, or from an earlier request.
+    fn has_series_with_slot_label(&self) -> bool {
+        let (head, name) =
+            (&self.querier.coordinator().parts.head, &self.querier.limits().replica_labels.slot_label);
+        self.has_seen_slot_label.load(Ordering::Relaxed)
+            || head.label_values(name, &[], i64::MIN, i64::MAX).is_ok_and(|values| !values.is_empty())
+    }
+
     fn select_params(&self, ask: SeriesRequest) -> SelectParams {
         let limits = self.querier.limits();
         let select = SelectParams {
@@ -134,6 +145,9 @@ impl ClusterSource for StoreApiSource {
         let mut told = with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
         if let Some(client) = client {
             let stored = std::mem::take(&mut told.found);
+            let has_label =
+                |s: &SeriesChunks| !s.slot.is_foreign() && s.labels.get(&client.labels.slot_label).is_some();
+            self.has_seen_slot_label.fetch_or(stored.iter().any(has_label), Ordering::Relaxed);
             let united = self.querier.run_on_pool(move || client.series(stored)).await;
             told.found = united.map_err(|e| status(&e))?.map_err(Status::data_loss)?;
         }
@@ -185,7 +199,10 @@ impl ClusterSource for StoreApiSource {
         if let Some(range) = own_range {
             let labels = &self.querier.limits().replica_labels;
             slots.into_iter().for_each(|slot| add(labels.with_slot(self.own.get(), slot), range));
-            add(self.own.get(), range);
+            // An empty set costs a cluster all its label sets, so it is only added where it is needed.
+            if !self.own.get().is_empty() || self.has_series_with_slot_label() {
+                add(self.own.get(), range);
+            }
         }
         for endpoint in self.querier.coordinator().endpoints.view().values() {
             let info = endpoint.info.iter().filter(|i| i.has_store);

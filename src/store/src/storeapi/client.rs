@@ -90,7 +90,11 @@ impl EndpointInfo {
     /// Whether the endpoint may have matching data: the time ranges overlap, and at least one of its label sets
     /// contradicts no matcher.
     pub fn may_match(&self, ask: &SeriesRequest) -> bool {
-        let fits = |set: &Labels| ask.matchers.iter().all(|m| set.get(&m.name).is_none_or(|v| m.matches(v)));
+        // Another Koios cluster matches only stored labels for us, and its series may have the name of its slot label.
+        let is_slot = |name: &str| self.slot_label == Some(STORED_SLOT_LABEL) && name == REPLICA_LABEL;
+        let fits = |set: &Labels| {
+            ask.matchers.iter().all(|m| is_slot(&m.name) || set.get(&m.name).is_none_or(|v| m.matches(v)))
+        };
         let labels = self.label_sets.is_empty() || self.label_sets.iter().any(fits);
         self.has_store && self.mint <= ask.maxt && ask.mint <= self.maxt && labels
     }
