@@ -15,9 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::{Block, BlockError, BlockMeta, remove_block};
-use koios_model::{BlockId, Clock, Labels, Reloadable, ReplicaSlot};
+use koios_model::{BlockId, Clock, ReplicaSlot};
 use koios_objstore::{Bucket, BucketAccess, ConnectOptions};
-use koios_store::{BucketIssue, BucketNotice, BucketStatus, Catalogue, CatalogueView, FormerBucket};
+use koios_store::{
+    BucketIssue, BucketNotice, BucketStatus, Catalogue, CatalogueView, FormerBucket, OwnBlocks,
+};
 
 use self::copy_block::BlockCopier;
 use super::block_uploader::block_meta_extras;
@@ -155,8 +157,8 @@ pub struct FormerBucketsSetup {
     pub node: String,
     /// Identity of its cluster; empty if none is needed.
     pub cluster: Arc<dyn Fn() -> String + Send + Sync>,
-    /// External labels for blocks without any.
-    pub external: Reloadable<Labels>,
+    /// Has the labels for blocks without any, and names slots.
+    pub own_blocks: OwnBlocks,
     /// Whether other nodes use the current bucket too.
     pub shared: bool,
     /// How long the files of a copied block are kept for running queries.
@@ -295,7 +297,12 @@ impl FormerBuckets {
                     // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it
                     // joined.
                     let cluster = if source.private { (s.cluster)() } else { String::new() };
-                    copier.publish(for_shared_bucket(meta, &s.external.get(), &cluster), &s.node).await?
+                    copier
+                        .publish(
+                            for_shared_bucket(meta, &s.own_blocks, &cluster, &s.catalogue.view.load_full()),
+                            &s.node,
+                        )
+                        .await?
                 }
             };
             let view = s.catalogue.refresh().await?;
@@ -317,14 +324,23 @@ impl FormerBuckets {
     }
 }
 
-/// The `meta.json` for a shared bucket. A block without external labels gets `external`. A block of Koios becomes
+/// The `meta.json` for a shared bucket. A block without external labels gets those of `own`. A block of Koios becomes
 /// one of `cluster`, unless that is empty.
-pub(super) fn for_shared_bucket(meta: &BlockMeta, external: &Labels, cluster: &str) -> BlockMeta {
+pub(super) fn for_shared_bucket(
+    meta: &BlockMeta,
+    own: &OwnBlocks,
+    cluster: &str,
+    bucket: &CatalogueView,
+) -> BlockMeta {
     let mut meta = meta.clone();
     if meta.external_labels().is_empty() {
-        let own = block_meta_extras(external, ReplicaSlot(0)).thanos.unwrap_or_default();
+        let usual = block_meta_extras(&own.labels(), ReplicaSlot(0)).thanos.unwrap_or_default();
         let thanos = meta.thanos.get_or_insert_default();
-        (thanos.labels, thanos.source) = (own.labels, own.source);
+        (thanos.labels, thanos.source) = (usual.labels, usual.source);
+    }
+    if meta.is_from_koios() {
+        let origin = meta.compaction.sources.first().copied().unwrap_or(meta.ulid);
+        own.name_slot(meta.thanos.get_or_insert_default(), origin, bucket.blocks());
     }
     if meta.is_from_koios() && !cluster.is_empty() {
         meta.thanos.get_or_insert_default().set_cluster(cluster);

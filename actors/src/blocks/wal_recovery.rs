@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use arc_swap::ArcSwap;
-use koios_block::BlockMeta;
+use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_cluster::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_cluster::wal_recovery::{
     ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
@@ -27,6 +27,7 @@ use koios_cluster::wal_recovery::{
 use koios_cluster::{ClusterId, ClusterView, ranked};
 use koios_model::{BlockId, Clock, Labels};
 use koios_objstore::{Bucket, ObjstoreError, block_transfer};
+use koios_store::OwnBlocks;
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 use tokio::runtime::Handle;
 
@@ -56,6 +57,8 @@ pub struct WalRecoverySetup {
     pub bucket: Bucket,
     /// The list of blocks, to check that new blocks are visible.
     pub catalogue: Option<CatalogueHandle>,
+    /// Names the slots of new blocks.
+    pub own_blocks: OwnBlocks,
     /// Runs the replay and the writing of blocks.
     pub pool: ComputePool,
     /// Runtime for downloads and uploads.
@@ -447,6 +450,15 @@ impl WalRecoverySetup {
         let attempt = format!("{}\n{}\n{}\n{}", log.folder(), self.node, self.generation, clock.mono_ns());
         // The dead node did not hear of the last ones.
         let deletions = recorded_deletions(&self.bucket).await?;
+        let (own, view) = (
+            self.own_blocks.clone(),
+            self.catalogue.as_ref().map(|c| c.view.load_full()).unwrap_or_default(),
+        );
+        let describe = move |part: &HeadPart, id| {
+            let mut extras = part.extras(&external);
+            own.name_slot(extras.thanos.get_or_insert_default(), id, view.blocks());
+            extras
+        };
         let work = move || {
             let open = |(shard, dir)| {
                 let options = ShardOptions { dir, shard, ..options.clone() };
@@ -472,7 +484,7 @@ impl WalRecoverySetup {
                     shards,
                     options.block_range_ms,
                     &out,
-                    &external,
+                    &describe,
                     &format!("{attempt}\n{n}"),
                 )?);
             }
@@ -515,7 +527,7 @@ fn cut_all(
     mut shards: Vec<Shard>,
     range_ms: i64,
     out: &Path,
-    external: &Labels,
+    describe: &dyn Fn(&HeadPart, BlockId) -> BlockMetaExtras,
     attempt: &str,
 ) -> Result<Vec<CutBlock>, String> {
     let (mut made, mut next) = (Vec::new(), i64::MIN);
@@ -529,7 +541,7 @@ fn cut_all(
         for part in &parts {
             let id =
                 derived_block_id(end, "adopted", &part.origin(&format!("{attempt}\n{}\n{start}", part.slot)));
-            let cut = cut_block(&views, part.series(), start, end, out, id, part.extras(external));
+            let cut = cut_block(&views, part.series(), start, end, out, id, describe(part, id));
             if let Some(meta) = cut.map_err(|e| e.to_string())? {
                 made.push(new_cut_block(out, id, &meta));
             }

@@ -16,7 +16,7 @@ use koios_query::traits::ReplicaWriter;
 use koios_remote::ha_pairs::Sender;
 use koios_remote::receiver_counters::RequestOutcome;
 use koios_remote::{PushRejectReason, Receiver, WriteBackend, WriteLimits, WriteProtocol, replica_messages};
-use koios_telemetry::MetricWriter;
+use koios_telemetry::{MetricWriter, Registry};
 use parking_lot::Mutex;
 
 use crate::components::{ClusterComponents, IngestComponents, NodeComponents};
@@ -65,7 +65,10 @@ pub fn receiver(
     node: &NodeComponents,
     gossip: &Arc<Gossip>,
     writer: Arc<dyn WriteBackend>,
+    peers: &Arc<PeerClients>,
+    registry: &Registry,
 ) -> Option<Arc<Receiver>> {
+    let writer = crate::ha_pairs::start(settings, node, gossip, peers, writer, registry);
     let bounds = &settings.config.koios.receive;
     let memory = node.runtime.memory.clone();
     let writer =

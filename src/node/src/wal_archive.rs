@@ -83,6 +83,7 @@ fn open_recovery(
     let setup = Arc::new(WalRecoverySetup {
         bucket: blocks.bucket.clone(),
         catalogue: Some(blocks.catalogue.clone()),
+        own_blocks: blocks.block_pool.own_blocks().clone(),
         pool: blocks.runtime.pool.clone(),
         net: blocks.runtime.net.clone(),
         clock: blocks.runtime.clock.clone(),

@@ -63,6 +63,17 @@ impl OwnBlocks {
         self.naming.apply(thanos, range, writer, bucket.values().map(|meta| &**meta));
     }
 
+    /// Sets the slot label of a block that was not cut from this node's head, and may overlap any other. Its writer is
+    /// named after `origin`, its oldest source.
+    pub fn name_slot(
+        &self,
+        thanos: &mut ThanosMeta,
+        origin: BlockId,
+        bucket: &BTreeMap<BlockId, Arc<BlockMeta>>,
+    ) {
+        self.naming.apply(thanos, (0, 0), &origin.to_string(), bucket.values().map(|meta| &**meta));
+    }
+
     /// External labels that the cluster has today.
     pub fn labels(&self) -> Labels {
         self.labels.get()

@@ -48,12 +48,17 @@ impl SlotNaming {
             ThanosCompactor::IfSeen => others().any(|(_, other)| other.source == "compactor"),
             other => other == ThanosCompactor::Always,
         };
+        if !is_beside_thanos && thanos.slot_label() == self.label {
+            return;
+        }
         thanos.set_slot_label(&self.label, slot, is_beside_thanos.then_some(writer));
         // A writer's own blocks overlap after a restart, and when samples come late.
         for number in (2..).take_while(|_| is_beside_thanos) {
             let is_same =
                 |other: &ThanosMeta| other.labels == thanos.labels && other.downsample == thanos.downsample;
-            if !others().any(|(meta, other)| meta.overlaps(range.0, range.1 - 1) && is_same(other)) {
+            if !others().any(|(meta, other)| {
+                meta.min_time.max(range.0) < meta.max_time.min(range.1) && is_same(other)
+            }) {
                 return;
             }
             thanos.set_slot_label(&self.label, slot, Some(&format!("{writer}/{number}")));

@@ -393,7 +393,7 @@ impl SecondCopies {
 fn is_moving(catalogue: &CatalogueView, range: TimeRange) -> bool {
     let status = catalogue.status();
     status.notices().contains_key(&BucketIssue::Moving)
-        && !status.former_ranges(range.from, range.until, 0).is_empty()
+        && !status.former_ranges(range.from, range.until, koios_store::PREFER_RAW).is_empty()
 }
 
 /// Waits until this node sees that `node` may hold data since `from`. Before that, a query that lacks both nodes would

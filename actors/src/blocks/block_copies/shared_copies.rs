@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_block::BlockMeta;
-use koios_model::{Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_store::OwnBlocks;
 
+use crate::blocks::catalogue::CatalogueHandle;
 use crate::blocks::former_buckets::for_shared_bucket;
 use crate::blocks::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 
@@ -21,9 +21,9 @@ pub struct SharedCopies {
     pub bucket: Bucket,
     /// Name of this node.
     pub node: String,
-    /// External labels for blocks without any.
-    pub external: Reloadable<Labels>,
-    /// Has the identity of this cluster.
+    /// The blocks of the bucket.
+    pub catalogue: CatalogueHandle,
+    /// Has the identity and the labels of this cluster.
     pub own_blocks: OwnBlocks,
     /// Whether all peers on the bucket see the same blocks as this node.
     pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -46,8 +46,8 @@ impl SharedCopies {
     /// The error of the disk or the object store. It is safe to repeat the call.
     pub async fn upload(&self, dir: &Path) -> Result<(), String> {
         let meta = BlockMeta::read(dir).map_err(|e| e.to_string())?;
-        let meta =
-            for_shared_bucket(&meta, &self.external.get(), &self.own_blocks.cluster().unwrap_or_default());
+        let cluster = self.own_blocks.cluster().unwrap_or_default();
+        let meta = for_shared_bucket(&meta, &self.own_blocks, &cluster, &self.catalogue.view.load());
         let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
         match publish(&self.bucket, dir, &meta, &origin).await?.0 {
             PublishOutcome::Published => Ok(()),

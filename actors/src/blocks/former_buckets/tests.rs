@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_block::{BlockMetaExtras, BlockWriter, list_blocks};
 use koios_chunk::encode_xor;
-use koios_model::{ManualClock, SampleColumns};
+use koios_model::{Labels, ManualClock, SampleColumns};
 use koios_objstore::BucketConfig;
 use koios_store::{BlockPool, VisibilityDelays};
 use parking_lot::Mutex;
@@ -91,7 +91,7 @@ impl Lab {
             clock: self.clock.clone(),
             node: "n".to_owned(),
             cluster: Arc::new(|| "c".to_owned()),
-            external: Labels::from_pairs([("site", "a")]).into(),
+            own_blocks: OwnBlocks::none(Labels::from_pairs([("site", "a")])),
             shared: true,
             keep: Duration::from_secs(60),
             rank: Arc::new(|_, _| None),

@@ -57,6 +57,7 @@ impl World {
         WalRecoverySetup {
             bucket: self.bucket.clone(),
             catalogue: None,
+            own_blocks: koios_store::OwnBlocks::none(Default::default()),
             pool: ComputePool::new(1, 16),
             net: Handle::current(),
             clock: self.clock.clone(),

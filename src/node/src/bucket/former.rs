@@ -125,7 +125,7 @@ impl BlockComponents {
             clock: clock.clone(),
             node: node.to_owned(),
             cluster: Arc::new(move || identity.cluster().unwrap_or_default()),
-            external: self.external.clone(),
+            own_blocks: self.block_pool.own_blocks().clone(),
             shared: !settings.own_bucket,
             keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
             rank: rank(settings, self, gossip),

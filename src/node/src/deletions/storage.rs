@@ -49,7 +49,7 @@ impl Deletions {
         if FileSystemRoom::of(&self.storage).is_ok_and(|room| room.is_full()) {
             return Err(DeletionRefusal::DiskFull);
         }
-        if !view.status().former_ranges(deletion.mint, deletion.maxt, 0).is_empty() {
+        if !view.status().former_ranges(deletion.mint, deletion.maxt, koios_store::PREFER_RAW).is_empty() {
             return Err(DeletionRefusal::FormerBucket);
         }
         blocks.bucket.check_writable().map_err(|e| DeletionRefusal::Bucket(e.to_string()))?;

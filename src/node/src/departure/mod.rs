@@ -74,7 +74,7 @@ impl NodeDeparture {
             None => CopyDestination::Shared(SharedCopies {
                 bucket: f.blocks.bucket.clone(),
                 node: admin.node.clone(),
-                external: f.blocks.external.clone(),
+                catalogue: f.blocks.catalogue.clone(),
                 own_blocks: f.blocks.block_pool.own_blocks().clone(),
                 peers_see: peers_have_catalogue_now(gossip, &f.blocks.catalogue.view),
             }),
