@@ -43,6 +43,10 @@ pub struct SurplusCopies {
     pub gossip: Arc<Gossip>,
     /// Connects to a node.
     pub connect: Connect,
+    /// No deletion of series begins while this is locked.
+    pub cutting: Arc<tokio::sync::Mutex<()>>,
+    /// Whether a deletion has noted its blocks and is not finished. It would miss a block that got a new id.
+    pub is_deleting: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -161,8 +165,11 @@ impl SurplusCopies {
         if surplus == 0 || surplus * SURPLUS_SHARE < kept.len() || is_protected {
             return Ok(Some(meta.ulid));
         }
+        let _no_deletion = self.cutting.lock().await;
         let _turn = self.local.change_lock.lock().await;
-        if !self.local.refresh_view().await?.active_blocks().any(|m| m.ulid == meta.ulid) {
+        if (self.is_deleting)()
+            || !self.local.refresh_view().await?.active_blocks().any(|m| m.ulid == meta.ulid)
+        {
             return Ok(None);
         }
         let id =

@@ -112,6 +112,11 @@ impl Deletions {
         Ok((no_cut, missed.iter().map(in_block).collect::<Result<_, String>>()?))
     }
 
+    /// Whether a deletion is not finished.
+    pub fn has_unfinished(&self) -> bool {
+        !self.log.lock().unfinished().is_empty()
+    }
+
     /// Finishes all deletions, and keeps new ones waiting while the result is held.
     ///
     /// # Errors

@@ -43,7 +43,10 @@ impl NodeDeparture {
     pub fn start_surplus_removal(self: &Arc<Self>) {
         let f = &self.components;
         let Some((_, local)) = f.blocks.compactor.get() else { return };
+        let deletions = self.admin.deletions.clone();
         let surplus = SurplusCopies {
+            cutting: f.blocks.cutting.clone(),
+            is_deleting: Box::new(move || deletions.has_unfinished()),
             local: local.clone(),
             unchecked: self.receiver.unchecked.clone(),
             heads: f.ingest.heads.clone(),
