@@ -364,7 +364,7 @@ mod tests {
     #[test]
     fn a_question_for_exemplars_loses_external_labels() {
         let external = Labels::from_pairs([("cluster", "eu")]);
-        let asked = |q| without_external(q, &external).unwrap();
+        let asked = |q| without_external_matchers(q, &external).unwrap();
         assert_eq!(
             asked("rate(a_bucket{cluster=\"eu\", le=~\"1|2\"}[5m])").as_deref(),
             Some("{le=~\"1|2\",__name__=\"a_bucket\"}")
@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(asked("a{cluster=\"us\"} + b").as_deref(), Some("{__name__=\"b\"}"));
         assert_eq!(asked("{cluster=\"eu\"}").as_deref(), Some("{__name__!=\"\"}"));
         assert_eq!(asked("a{cluster!=\"eu\"}"), None);
-        assert!(without_external("(", &external).is_err());
+        assert!(without_external_matchers("(", &external).is_err());
         assert_eq!(seconds(1_234), "1.234");
     }
 }

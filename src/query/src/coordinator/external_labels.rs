@@ -44,6 +44,7 @@ fn fill_external_labels(external: &Labels, labels: &Labels) -> Labels {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples::merge::MergedSeries;
     use koios_model::MatchType;
 
     fn labels(pairs: &[(&str, &str)]) -> Labels {
