@@ -63,7 +63,7 @@ impl HaElections {
     pub async fn push(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let pair = self.election(sender)?;
         let mut election = pair.lock().await;
-        if !election.hear(&sender.replica, self.now_ms()) {
+        if !election.record_request(&sender.replica, self.now_ms()) {
             let free = HELD_BYTES_MAX.saturating_sub(self.held_bytes.load(Relaxed));
             let room = free.min((HELD_BYTES_MAX / 4).saturating_sub(election.held_bytes()));
             let is_taken = self.change(&mut election, |e| e.hold(&sender.replica, batch.clone(), room));

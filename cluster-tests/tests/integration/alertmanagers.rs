@@ -2,7 +2,7 @@
 
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Node, NodeSpec, free_ports, scratch};
+use koios_cluster_tests::{Node, NodeSpec, free_ports, scratch, until};
 use serde_json::json;
 
 /// Waits until the node itself has queues for exactly these path prefixes.
@@ -57,7 +57,12 @@ async fn every_node_knows_the_alertmanagers() {
     until_prefixes(&follower, "dns file http static thanos").await;
     follower.ready().await;
     assert!(first.log().contains("--alert.label-drop=pod"));
-    let all = first.api().data("/api/v1/alertmanagers", &[]).await.unwrap();
+    let all =
+        until("the first node has heard of the second", std::time::Duration::from_secs(30), async || {
+            let all = first.api().data("/api/v1/alertmanagers", &[]).await?;
+            if all["activeAlertmanagers"][4].is_null() { Err(all.to_string()) } else { Ok(all) }
+        })
+        .await;
     assert_eq!(all["activeAlertmanagers"][4], json!({ "url": format!("http://{at}/thanos/api/v2/alerts") }));
     assert_eq!(all["droppedAlertmanagers"], json!([{ "url": format!("http://{at}/api/v2/alerts") }]));
     let flags = follower.api().data("/api/v1/status/flags", &[]).await.unwrap();

@@ -195,9 +195,12 @@ async fn a_lone_node_downsamples_its_own_blocks() {
         let values = data["result"].as_array().into_iter().flatten();
         Ok::<_, String>(values.map(|s| s["value"][1].as_str().unwrap_or("").to_owned()).collect::<Vec<_>>())
     };
-    until("raw samples go", PATIENCE, async || match ask("count_over_time(gauge[4h])", "0s").await? {
-        left if left.is_empty() => Ok(()),
-        left => Err(format!("{left:?}; {:?}", made(root.path()))),
+    until("raw samples go, and queries for them say so", PATIENCE, async || {
+        let params =
+            [("query", "count_over_time(gauge[243m])"), ("time", &at), ("max_source_resolution", "0s")];
+        let (_, body) = api.get("/api/v1/query", &params).await?;
+        let is_answered = body.matches("\"972\"").count() == 3 && body.contains("downsampled to 5m are left");
+        if is_answered { Ok(()) } else { Err(format!("{body}; {:?}", made(root.path()))) }
     })
     .await;
     let resolutions: Vec<i64> = made(root.path()).into_iter().map(|(_, resolution)| resolution).collect();

@@ -52,8 +52,8 @@ const QUERY_MODULES: [(&str, &[&str]); 9] = [
     ("stats", &["request"]),
     ("leaf", &["samples", "request", "traits", "stats"]),
     ("coordinator", &["pause_hook", "samples", "request", "traits", "stats", "leaf"]),
-    ("cluster_status", &["samples", "request", "coordinator"]),
-    ("thanos", &["request", "coordinator"]),
+    ("cluster_status", &["samples", "request", "traits", "coordinator"]),
+    ("thanos", &["samples", "request", "coordinator"]),
 ];
 
 /// Libraries that only some crates may name in their manifest.

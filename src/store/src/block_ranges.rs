@@ -111,8 +111,8 @@ mod tests {
         let all = (0, 199);
         assert_eq!(covered(&blocks, all, 0), [(1, vec![all]), (2, vec![all]), (5, vec![all])]);
         assert_eq!(covered(&blocks, all, 299_999), covered(&blocks, all, 0), "no block of that resolution");
-        assert_eq!(covered(&blocks, all, 300_000), [(2, vec![(100, 199)]), (3, vec![all]), (5, vec![all])]);
-        let hour = [(2, vec![(100, 199)]), (3, vec![(50, 199)]), (4, vec![all]), (5, vec![all])];
+        assert_eq!(covered(&blocks, all, 300_000), [(2, vec![all]), (3, vec![all]), (5, vec![all])]);
+        let hour = [(2, vec![all]), (3, vec![(50, 199)]), (4, vec![all]), (5, vec![all])];
         assert_eq!(covered(&blocks, all, 3_600_000), hour);
         assert_eq!(covered(&blocks, (120, 130), 3_600_000), [(2, vec![(120, 130)]), (5, vec![(120, 130)])]);
         let around = [block(1, (0, 100), 0, "a"), block(2, (40, 60), 300_000, "a")];

@@ -283,7 +283,7 @@ async fn coarse_blocks_outlive_raw_ones_by_the_retention_of_resolutions() {
     let made = bench.ask(CompactNow).await.unwrap().made;
     let [_, five, hour] = made[..] else { panic!("one merged, two coarse: {made:?}") };
     let view = bench.view();
-    assert_eq!(view.covering_blocks(i64::MIN, i64::MAX), []);
+    assert_eq!(view.covering_blocks(i64::MIN, i64::MAX), [five], "the finest that is left");
     assert_eq!(view.active_blocks().map(|m| m.ulid).collect::<Vec<_>>(), [five.min(hour), five.max(hour)]);
     assert_eq!(bench.ask(CompactNow).await.unwrap(), CompactionReport::default(), "nothing comes back");
     bench.clock.advance_ms(100_000);

@@ -17,7 +17,7 @@ const TIMEOUTS_MAX: i64 = 4;
 
 /// A batch that is not stored.
 #[derive(Debug)]
-struct Held {
+struct HeldBatch {
     replica: String,
     batch: Arc<PushBatch>,
     newest_sample: i64,
@@ -34,7 +34,7 @@ pub struct Election {
     stored_sample: i64,
     /// Samples up to this time were stored by the sender that was elected before.
     covered_sample: i64,
-    held: VecDeque<Held>,
+    held: VecDeque<HeldBatch>,
     held_bytes: usize,
 }
 
@@ -77,7 +77,7 @@ impl Election {
     }
 
     /// Notes a request. Returns whether its sender is the elected one.
-    pub fn hear(&mut self, replica: &str, now_ms: i64) -> bool {
+    pub fn record_request(&mut self, replica: &str, now_ms: i64) -> bool {
         if replica == self.elected {
             self.heard_ms = now_ms;
         }
@@ -94,7 +94,7 @@ impl Election {
             return false;
         }
         self.held_bytes += bytes;
-        self.held.push_back(Held { replica: replica.to_owned(), batch, newest_sample, bytes });
+        self.held.push_back(HeldBatch { replica: replica.to_owned(), batch, newest_sample, bytes });
         true
     }
 
@@ -102,7 +102,8 @@ impl Election {
     /// interval above the timeout, both senders are silent most of the time.
     pub fn fail_over(&mut self, now_ms: i64, timeout_ms: i64) -> bool {
         let silent_ms = self.silent_ms(now_ms);
-        let is_ahead = |held: &&Held| held.newest_sample > self.stored_sample && held.replica != self.elected;
+        let is_ahead =
+            |held: &&HeldBatch| held.newest_sample > self.stored_sample && held.replica != self.elected;
         let ahead = || self.held.iter().filter(is_ahead);
         let Some(next) = ahead().next_back().filter(|_| silent_ms >= timeout_ms) else { return false };
         let samples =
@@ -160,7 +161,7 @@ mod tests {
         {
             let samples = vec![PushSample { t, v: PushValue::Float(1.0), start: 0 }];
             let batch = Arc::new(PushBatch { samples, ..PushBatch::default() });
-            let mut own = election.hear(replica, t).then(|| batch.clone());
+            let mut own = election.record_request(replica, t).then(|| batch.clone());
             assert!(own.is_some() || election.hold(replica, batch, usize::MAX));
             election.fail_over(t, TIMEOUT_MS);
             while let Some(batch) = election.next_held().or_else(|| own.take()) {
