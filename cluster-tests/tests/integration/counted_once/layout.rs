@@ -1,7 +1,7 @@
 //! True series, and their samples spread at random over replicas, copies and resolutions.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use koios_block::meta::ThanosMeta;
@@ -136,9 +136,11 @@ impl Layout {
         }
     }
 
-    /// Writes the blocks. With `is_downsampled`, each is left in some of the three resolutions.
-    pub fn write(&self, rng: &mut Rng, bucket: &Path, is_downsampled: bool) {
-        std::fs::create_dir_all(bucket).unwrap();
+    /// Writes the blocks, each into one of the buckets. With `is_downsampled`, each is left in some of the three
+    /// resolutions. `truth` is left in all: raw in the first bucket, downsampled in the last.
+    pub fn write(&self, rng: &mut Rng, buckets: &[PathBuf], is_downsampled: bool) {
+        buckets.iter().for_each(|bucket| std::fs::create_dir_all(bucket).unwrap());
+        let bucket = &buckets[0];
         for (((period, (source, replica, _)), series), number) in self.blocks.iter().zip(0..) {
             let ids = [0, 1, 2].map(|level| BlockId::from_parts(START_MS as u64, number * 3 + level));
             let mut writer = BlockWriter::create(bucket, ids[0]).unwrap();
@@ -151,16 +153,23 @@ impl Layout {
             let start = START_MS + period.max(&0) * HOURS * HOUR;
             let end = if *period < 0 { END_MS } else { start + HOURS * HOUR };
             writer.finish(start, end, BlockMetaExtras { thanos, ..Default::default() }).unwrap();
-            if !is_downsampled || *period < 0 {
+            if !is_downsampled {
                 continue;
             }
             for (level, to) in [FIVE_MINUTES, HOUR].into_iter().enumerate() {
                 let finer = Block::open(&bucket.join(ids[level].to_string())).unwrap();
                 downsample_block(&finer, to, &MergeOptions::new(bucket, ids[level + 1], &|| false)).unwrap();
             }
-            let kept = 1 + rng.below(7);
-            for level in (0..3).filter(|level| kept >> level & 1 == 0) {
-                std::fs::remove_dir_all(bucket.join(ids[level].to_string())).unwrap();
+            let kept = if *period < 0 { 7 } else { 1 + rng.below(7) };
+            for (level, name) in ids.iter().map(BlockId::to_string).enumerate() {
+                let to = if *period < 0 { level } else { rng.below(buckets.len() as u64) as usize };
+                match kept >> level & 1 {
+                    0 => std::fs::remove_dir_all(bucket.join(name)).unwrap(),
+                    _ => {
+                        let to = &buckets[to.min(buckets.len() - 1)];
+                        std::fs::rename(bucket.join(&name), to.join(&name)).unwrap();
+                    }
+                }
             }
         }
     }

@@ -178,13 +178,29 @@ fn spec(name: &str, root: &Path, config: &str) -> NodeSpec {
     REPLICA_LABELS.iter().fold(spec, |spec, label| spec.arg(format!("--query.replica-label={label}")))
 }
 
-/// Two nodes on the bucket, and a cluster of its own that has them as its endpoint.
-async fn start(root: &Path, layout: &Layout) -> [Node; 3] {
+/// Where the blocks lie, and in which resolutions.
+#[derive(Clone, Copy, PartialEq)]
+enum Storage {
+    Raw,
+    Downsampled,
+    /// Each node has a bucket of its own.
+    DownsampledApart,
+}
+
+/// Two nodes with the blocks, and a cluster of its own that has them as its endpoint.
+async fn start(root: &Path, layout: &Layout, rng: &mut Rng, storage: Storage) -> [Node; 3] {
     let config = "global: {external_labels: {cluster: eu}}\nkoios: {compact: {enabled: false}}";
-    let bucket =
-        format!("--objstore.config={{type: FILESYSTEM, config: {{directory: {}/store}}}}", root.display());
-    let first = spec("a", root, config).arg(&bucket);
-    let second = spec("b", root, config).arg(&bucket).join(&first);
+    let mut specs = ["a", "b"].map(|name| spec(name, root, config));
+    let mut buckets = Vec::from_iter(specs.iter().map(|spec| spec.dir.join("bucket")));
+    if storage != Storage::DownsampledApart {
+        buckets = vec![root.join("store")];
+        let store = buckets[0].display();
+        let flag = format!("--objstore.config={{type: FILESYSTEM, config: {{directory: {store}}}}}");
+        specs = specs.map(|spec| spec.arg(&flag));
+    }
+    layout.write(rng, &buckets, storage != Storage::Raw);
+    let [first, second] = specs;
+    let second = second.join(&first);
     let above = spec("above", root, "").arg(format!("--endpoint={}:{}", first.ip, first.ports[1]));
     let nodes = [first, second, above].map(|spec| spec.start());
     for api in nodes[..2].iter().map(Node::api) {
@@ -207,11 +223,24 @@ async fn start(root: &Path, layout: &Layout) -> [Node; 3] {
     nodes
 }
 
-async fn check_seed(seed: u64, is_downsampled: bool) {
-    let (root, mut rng) = (scratch(), Rng::new(seed));
+/// Short ranges of a series that some node has raw are answered from the raw samples, whatever else there is.
+async fn check_short_ranges(node: &Node, cases: &[Case], rng: &mut Rng) {
+    for _ in 0..20 {
+        let end = START_MS / 1000 + rng.below((END_MS - START_MS) as u64 / 1000) as i64;
+        let query = format!("sum by (case) (count_over_time(truth[100s] @ {end}))");
+        let count = |case: &Case| {
+            case.samples.iter().filter(|(t, _)| (0..100_000).contains(&(end * 1000 - t))).count()
+        };
+        let want = cases.iter().map(|case| count(case) as f64).enumerate().filter(|(_, count)| *count > 0.0);
+        assert_eq!(over_http(node, "/api/v1/query", &query, &[]).await, Ok(want.collect()), "{query}");
+    }
+}
+
+async fn check_seed(seed: u64, storage: Storage) {
+    let (root, mut rng, is_downsampled) = (scratch(), Rng::new(seed), storage != Storage::Raw);
     let layout = Layout::new(&mut rng, CASES);
-    layout.write(&mut rng, &root.path().join("store"), is_downsampled);
-    let [a, b, above] = &start(root.path(), &layout).await;
+    let [a, b, above] = &start(root.path(), &layout, &mut rng, storage).await;
+    check_short_ranges(b, &layout.cases, &mut rng).await;
     let increase = over_http(a, "/api/v1/query", &expression("increase", "truth"), &[]).await.unwrap();
     let expected =
         Expected { cases: layout.cases, increase, window_ms: if is_downsampled { HOUR } else { 0 }, seed };
@@ -245,13 +274,20 @@ async fn check_seed(seed: u64, is_downsampled: bool) {
 #[tokio::test]
 async fn raw_samples_count_once() {
     for seed in 1..=if all_cases() { 20 } else { 2 } {
-        check_seed(seed, false).await;
+        check_seed(seed, Storage::Raw).await;
     }
 }
 
 #[tokio::test]
 async fn samples_count_once_at_all_resolutions() {
     for seed in 1..=if all_cases() { 20 } else { 3 } {
-        check_seed(seed, true).await;
+        check_seed(seed, Storage::Downsampled).await;
+    }
+}
+
+#[tokio::test]
+async fn samples_count_once_where_each_node_has_other_resolutions() {
+    for seed in 1..=if all_cases() { 20 } else { 2 } {
+        check_seed(seed, Storage::DownsampledApart).await;
     }
 }

@@ -39,6 +39,11 @@ impl ChunkAggregate {
     }
 }
 
+/// The first millisecond of the window that has `t`.
+pub fn window_start(t: i64, resolution: i64) -> i64 {
+    t.saturating_sub(t.rem_euclid(resolution))
+}
+
 /// The last millisecond of the window that has `t`.
 pub fn window_end(t: i64, resolution: i64) -> i64 {
     t.div_euclid(resolution).saturating_mul(resolution).saturating_add(resolution - 1)
@@ -125,9 +130,8 @@ fn repeat_windows(
     let mut windows = SampleColumns::default();
     decode(chunk, aggregate, &mut windows)?;
     for (i, &end) in windows.times.iter().enumerate() {
-        let window_start = window_end(end, resolution).saturating_sub(resolution - 1);
         let after_last = out.times.last().map_or(i64::MIN, |t| t.saturating_add(1));
-        let from = window_start.max(first).max(after_last);
+        let from = window_start(end, resolution).max(first).max(after_last);
         let value = Value::at(&windows, i);
         let earlier = (from..end).step_by(lookback_ms.max(REPEAT_INTERVAL_MIN) as usize);
         earlier.chain([end]).for_each(|t| value.push_to(t, out));

@@ -6,7 +6,8 @@
 //! 1. The copies of each replica are united, so a hole in one copy is filled by another (`exact`).
 //! 2. Slots scrape at the same times, so one value is chosen for each timestamp (`exact`).
 //! 3. Other replicas have timestamps of their own. One is followed until it has a gap (`follow`).
-//! 4. Downsampled chunks are united window by window, with each other and with the raw samples (`windows`).
+//! 4. Downsampled chunks are united window by window, with each other and with the raw samples (`windows`). Those
+//!    that were not asked for count only where finer copies lack samples (`finest`).
 //!
 //! A series that only other producers wrote takes Thanos' algorithm for step 3, so that its graphs equal those of
 //! Thanos (`thanos`, `penalty`).
@@ -16,6 +17,7 @@
 mod counter;
 mod downsampled;
 mod exact;
+mod finest;
 mod follow;
 mod overlap;
 pub mod penalty;
@@ -28,7 +30,7 @@ use koios_model::{ReplicaSlot, SampleColumns};
 
 use crate::{Aggregate, Chunk, ChunkError, Encoding};
 pub use counter::CounterTotals;
-pub use downsampled::{ChunkAggregate, FIVE_MINUTES, HOUR, window_end};
+pub use downsampled::{ChunkAggregate, FIVE_MINUTES, HOUR, window_end, window_start};
 pub use exact::is_preferred;
 
 /// Samples in a chunk that is encoded again, as in the head.

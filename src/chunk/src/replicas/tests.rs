@@ -239,3 +239,26 @@ proptest! {
         prop_assert!(!got.is_empty() && got.is_sorted_by(|a, b| a.0 < b.0));
     }
 }
+
+#[test]
+fn a_coarser_copy_counts_only_where_the_raw_one_lacks_samples() {
+    let all = Vec::from_iter((0..10).map(|minute| (minute * 60_000, 1.0)));
+    let windows = |value: f64| [(299_999, value), (540_000, value)];
+    let counter = [(0, 1.0), (299_999, 1.0), (540_000, 1.0), (540_000, 1.0)];
+    let (five, one) = (windows(5.0), windows(1.0));
+    let coarse = downsampled((299_999, 540_000), [&five, &five, &one, &one, &counter]);
+    let left = |samples: &[(i64, f64)], asked, range| {
+        let mut copies =
+            series([(0, ReplicaSlot(0), raw(samples, 4)), (0, ReplicaSlot(1), vec![coarse.clone()])]);
+        copies.keep_finest(asked, range).unwrap();
+        copies.resolution().unwrap()
+    };
+    let with_hole = [&all[..6], &all[7..]].concat();
+    assert_eq!(left(&all, 1, ALL_TIME), 0);
+    assert_eq!(left(&all, FIVE_MINUTES, ALL_TIME), FIVE_MINUTES, "it was asked for");
+    assert_eq!(left(&with_hole, 1, ALL_TIME), FIVE_MINUTES);
+    assert_eq!(left(&with_hole, 1, (0, 200_000)), 0, "the hole is in a later window");
+    assert_eq!(left(&all[2..], 1, (150_000, 540_000)), 0, "the raw samples begin before the range");
+    assert_eq!(left(&all[2..], 1, (60_000, 540_000)), FIVE_MINUTES);
+    assert_eq!(left(&[], 1, (10_000, 20_000)), FIVE_MINUTES);
+}

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use koios_chunk::replicas::FIVE_MINUTES;
 use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
 use koios_store::{BlockRanges, BucketIssue, CatalogueView};
@@ -48,16 +47,6 @@ impl SelectParams {
             label_mode: self.label_mode,
             timeout: self.timeout,
         }
-    }
-
-    /// The select as the nodes of this view get it. Where they have different buckets, a request for raw samples gets
-    /// no others: a node cannot know whether another one has the raw samples of a downsampled block.
-    fn for_view(&self, view: &ClusterView) -> Self {
-        let mut buckets = view.members.values().filter(|m| m.serves_own_data()).map(|m| &m.record.bucket);
-        let first = buckets.next();
-        let is_raw_only =
-            self.max_resolution_ms < FIVE_MINUTES && buckets.any(|bucket| Some(bucket) != first);
-        Self { max_resolution_ms: if is_raw_only { 0 } else { self.max_resolution_ms }, ..self.clone() }
     }
 
     fn block_ranges(&self, catalogue: &CatalogueView) -> BlockRanges {
@@ -141,7 +130,6 @@ impl FragmentScheduler {
         catalogue: Arc<CatalogueView>,
         ejected: &dyn Fn(&Member) -> bool,
     ) -> (Self, FragmentRequests) {
-        let select = &select.for_view(view);
         let cover = select.block_ranges(&catalogue);
         let blocks: Vec<BlockId> = cover.keys().copied().collect();
         let first =

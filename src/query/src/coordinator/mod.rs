@@ -12,6 +12,7 @@ pub mod endpoint_resources;
 pub mod endpoints;
 mod external_labels;
 mod fan_out;
+mod finest_samples;
 pub mod fragment_plan;
 pub mod fragment_scheduler;
 mod group_shards;

@@ -76,8 +76,8 @@ impl Coordinator {
         endpoints::has_matching_endpoint(&self.endpoints, &self.parts.block_pool.own_labels(), select)
     }
 
-    /// `select` without the limits of tenants.
-    pub(super) async fn fetch_series(
+    /// The series as the nodes and endpoints send them.
+    pub(super) async fn fetch_range(
         &self,
         view: &Arc<ClusterView>,
         select: &SelectParams,

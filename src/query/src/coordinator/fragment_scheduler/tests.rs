@@ -141,14 +141,3 @@ fn a_block_in_the_bucket_of_a_peer_is_missing_for_its_own_range() {
         assert_eq!(found, [(missing, Remedy::RestoreBlock)]);
     }
 }
-
-#[test]
-fn nodes_with_different_buckets_send_no_downsampled_data_unasked() {
-    let asked = |other_bucket: &str, max_resolution_ms: i64| {
-        let view = view("a", vec![member("a", "one"), member("b", other_bucket)]);
-        SelectParams { max_resolution_ms, ..want() }.for_view(&view).max_resolution_ms
-    };
-    assert_eq!(asked("one", koios_store::PREFER_RAW), koios_store::PREFER_RAW);
-    assert_eq!(asked("two", koios_store::PREFER_RAW), 0);
-    assert_eq!(asked("two", FIVE_MINUTES), FIVE_MINUTES);
-}
