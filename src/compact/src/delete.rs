@@ -4,6 +4,7 @@
 //! replaced atomically. The caller prevents concurrent merges and deletions in the block.
 
 use koios_block::{Block, BlockMeta, Interval, Tombstones};
+use koios_chunk::replicas::window_end;
 use koios_model::Matcher;
 
 use crate::error::CompactError;
@@ -20,6 +21,8 @@ pub fn add_deletions(
     (mint, maxt): (i64, i64),
 ) -> Result<u64, CompactError> {
     let of = CompactError::source_error(block.meta().ulid);
+    // A window has the time of its end, and goes as a whole if any of its samples may be deleted ones.
+    let maxt = window_end(maxt, block.meta().resolution().max(1)).max(maxt);
     let mut touched = 0;
     for set in sets {
         for number in block.index().select(set).map_err(&of)? {

@@ -200,3 +200,18 @@ fn deletions_cover_data_only_and_are_seen_when_opened_again() {
     assert!(out.meta().supersedes(Block::open(&dir.path().join(id(1).to_string())).unwrap().meta()));
     assert_eq!(labels("a"), read(&out).keys().next().map(|n| labels(n)).unwrap());
 }
+
+#[test]
+fn a_deletion_takes_every_downsampled_window_that_it_touches() {
+    let dir = tempfile::tempdir().unwrap();
+    let raw = write(dir.path(), 1, (0, 900_000), &floats("a", 0..90_000), 120);
+    let options = MergeOptions::new(dir.path(), id(2), &|| false);
+    koios_compact::downsample_block(&raw, 300_000, &options).unwrap();
+    let open = || Block::open(&dir.path().join(id(2).to_string())).unwrap();
+    let only_a = [vec![Matcher::equal("__name__", "a")]];
+    assert_eq!(delete_from_block(&open(), &only_a, 100_000, 400_000).unwrap(), 1);
+    let block = open();
+    let number = block.index().select(&only_a[0]).unwrap()[0];
+    let left = block.read_chunks(number, &block.index().series(number).unwrap().chunks).unwrap();
+    assert_eq!(Vec::from_iter(left.iter().map(|chunk| chunk.min_time / 300_000)), [2]);
+}
