@@ -14,6 +14,8 @@ use crate::departure::Departure;
 use crate::protection::Protection;
 use crate::removed_nodes::CopyRecord;
 
+/// Version of everything that nodes write for each other or for a later start; see `docs/formats/README.md`.
+pub const FORMAT_VERSION: u32 = 1;
 /// Maximum number of keys that a node gossips.
 pub const KEYS_MAX: usize = 16;
 /// Maximum length of a value, in bytes.
@@ -205,6 +207,10 @@ impl HeadSummary {
 pub struct NodeRecord {
     /// Version of the binary.
     pub version: String,
+    /// Commit from which the binary was built; empty for version 0.1.0.
+    pub revision: String,
+    /// `FORMAT_VERSION` of the binary.
+    pub format_version: u32,
     /// `identity::Generation::born` of the node's storage.
     pub born: u64,
     /// Roles of the node.
@@ -251,6 +257,8 @@ impl NodeRecord {
     pub fn new(zone: &str, rpc: SocketAddr, http: SocketAddr) -> Self {
         Self {
             version: String::new(),
+            revision: String::new(),
+            format_version: FORMAT_VERSION,
             born: 0,
             roles: NodeRoles::all(),
             weight: 1,
@@ -305,13 +313,18 @@ impl NodeRecord {
         !drained && (self.roles.has("receive") || self.roles.has("scrape"))
     }
 
+    /// Whether the node can own an HA pair. Version 0.1.0 takes the samples of one for a damaged batch.
+    pub fn elects_ha_senders(&self) -> bool {
+        self.version != "0.1.0"
+    }
+
     /// The record as key/value pairs for gossip.
     pub fn encode(&self) -> Vec<(&'static str, String)> {
         let (unreplicated, holes) = (ranges_text(&self.head.unreplicated), ranges_text(&self.head.holes));
         let min = self.head.min_time.map_or_else(|| "none".to_owned(), |t| t.to_string());
         let load = self.load.map(|n| n.to_string()).unwrap_or_default();
         vec![
-            (VERSION, format!("1|{}|{}", self.version, self.born)),
+            (VERSION, format!("1|{}|{}|{}|{}", self.version, self.born, self.revision, self.format_version)),
             (ROLES, format!("1|{}|{}", self.roles.names().join(","), self.weight)),
             (ZONE, format!("1|{}", self.zone)),
             (ADDRESSES, format!("1|{}|{}|plain|{}", self.rpc, self.http, self.protection.to_field())),
@@ -350,6 +363,8 @@ impl NodeRecord {
         Some(Self {
             version: one(VERSION),
             born: fields(VERSION).and_then(|f| f.get(1)?.parse().ok()).unwrap_or(0),
+            revision: fields(VERSION).and_then(|f| Some((*f.get(2)?).to_owned())).unwrap_or_default(),
+            format_version: fields(VERSION).and_then(|f| f.get(3)?.parse().ok()).unwrap_or(1),
             roles: NodeRoles::parse(roles.first()?).ok()?,
             weight: roles.get(1)?.parse::<u16>().ok()?.clamp(1, 10_000),
             zone: one(ZONE),
@@ -465,7 +480,9 @@ mod tests {
 
     pub(crate) fn record() -> NodeRecord {
         NodeRecord {
-            version: "0.1.0".into(),
+            version: "0.2.0".into(),
+            revision: "0123abcd".into(),
+            format_version: 7,
             born: 99,
             roles: NodeRoles::parse("scrape,query").unwrap(),
             weight: 3,

@@ -12,7 +12,7 @@ use crate::tool_client::ClientArgs;
 #[derive(Debug, Parser)]
 #[command(
     name = "koios",
-    version,
+    version = crate::version::describe(),
     about,
     after_help = "Command lines of Prometheus work, and those of Thanos as `koios sidecar`, `koios store`, `koios query` and `koios query-frontend`.",
     disable_help_subcommand = true,

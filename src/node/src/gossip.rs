@@ -69,7 +69,8 @@ pub async fn start(
     }
     let Addresses { http, rpc, .. } = listening.addresses(advertise);
     let record = NodeRecord {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: crate::version::VERSION.to_owned(),
+        revision: crate::version::short_revision(),
         born: me.generation.born,
         roles: settings.roles,
         protection: cluster.security.protection(),

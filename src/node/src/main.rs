@@ -74,6 +74,7 @@ mod tool_client;
 mod tsdb_status;
 mod tsdb_tool;
 mod unsupported_config;
+mod version;
 mod wal_archive;
 
 use std::process::ExitCode;

@@ -65,8 +65,8 @@ use crate::settings::Settings;
 use crate::shutdown::DrainContext;
 use crate::static_peers;
 use crate::unsupported_config;
+use crate::version::{REVISION, VERSION};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Runs a node until it stops.
@@ -488,7 +488,7 @@ impl RunningNode {
         let f = &self.components;
         MetricSources {
             version: VERSION.to_owned(),
-            revision: revision(),
+            revision: REVISION.to_owned(),
             heads: f.ingest.heads.clone(),
             registry: f.runtime.registry.clone(),
             target_registry: f.ingest.target_registry.clone(),
@@ -515,7 +515,7 @@ impl RunningNode {
         NodeInfo {
             node: self.me.name.clone(),
             version: VERSION.to_owned(),
-            revision: revision(),
+            revision: REVISION.to_owned(),
             rustc: "rustc".to_owned(),
             start_ms,
             flags: self.settings.flags(),
@@ -558,10 +558,6 @@ impl RunningNode {
             warnings,
         }
     }
-}
-
-fn revision() -> String {
-    option_env!("KOIOS_REVISION").unwrap_or("unknown").to_owned()
 }
 
 /// Longest wait for the first read of the bucket. After that, query results carry a warning.

@@ -31,6 +31,7 @@ fn full_record(i: usize) -> NodeRecord {
     let stretch = |n: i64| TimeRange { from: now + n * 3_600_000, until: now + n * 3_600_000 + 600_123 };
     NodeRecord {
         version: "12.34.56".into(),
+        revision: "0123456789ab".into(),
         zone: format!("europe-west-{}", i % ZONES),
         rpc: "[2001:db8:1234:5678:9abc:def0:1234:5678]:10901".parse().expect("an address"),
         http: "[2001:db8:1234:5678:9abc:def0:1234:5678]:19090".parse().expect("an address"),

@@ -124,7 +124,10 @@ impl NodeRow {
             zone: m.record.zone.clone(),
             http: m.record.http.to_string(),
             grpc: m.record.rpc.to_string(),
-            version: m.record.version.clone(),
+            version: match (&m.record.version, m.record.revision.as_str(), m.record.format_version) {
+                (version, "", format) => format!("{version} (format {format})"),
+                (version, commit, format) => format!("{version} ({commit}, format {format})"),
+            },
             roles: m.record.roles.names().join(" "),
         }
     }

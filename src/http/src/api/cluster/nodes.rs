@@ -38,6 +38,8 @@ fn node(facts: &StatusInput<'_>, m: &Member) -> Value {
         "grpc": r.rpc.to_string(),
         "gossip": m.gossip.to_string(),
         "version": r.version,
+        "revision": r.revision,
+        "formatVersion": r.format_version,
         "roles": r.roles.names(),
         "weight": r.weight,
         "generation": m.generation,
