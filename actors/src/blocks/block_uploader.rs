@@ -330,17 +330,22 @@ impl BlockUploaderSetup {
     }
 
     async fn wait_for_peers(&self) {
-        let waited = tokio::time::timeout(PEERS_PATIENCE, async {
-            while !(self.peers_see)() {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        });
-        if waited.await.is_err() {
+        if !wait_for_peers(&*self.peers_see, PEERS_PATIENCE).await {
             tracing::warn!(
                 "some peers have not seen the new blocks yet; removing their samples from the head anyway"
             );
         }
     }
+}
+
+/// Waits until the peers see the blocks that this node sees. False if they do not within `timeout`.
+pub(super) async fn wait_for_peers(peers_see: &(dyn Fn() -> bool + Send + Sync), timeout: Duration) -> bool {
+    let seen = async {
+        while !peers_see() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(timeout, seen).await.is_ok()
 }
 
 /// Thanos section of `meta.json`: the external labels of the cluster and the replica slot.

@@ -11,8 +11,7 @@ use koios_cluster::ownership::ranked;
 use koios_cluster::quorum_write::ReplicaResult;
 use koios_cluster::{ClusterView, Member};
 use koios_remote::ha_pairs::{BatchPart, HaLabels, Sender};
-use koios_remote::replica_messages::read_batch;
-use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend, WriteLimits};
+use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
 use koios_tenant::STORED_LABEL;
 use tokio::sync::watch;
 
@@ -56,30 +55,19 @@ impl ReplicaClient for SenderClient<'_> {
 impl HaRouter {
     async fn push_to_owner(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let (view, client) = (self.views.borrow().clone(), SenderClient(&*self.peers, sender.header()));
-        let before_me =
-            ranked(&view.ready_members("receive"), sender.pair).into_iter().take_while(|m| m.name != view.me);
-        for owner in before_me.filter(|node| !client.is_ejected(node)) {
-            let all = Vec::from_iter(0..batch.samples.len() as u32);
-            let bare = Vec::from_iter(
-                (0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at),
-            );
-            match to_peer(&client, &owner, &batch, (&all, &bare), false).await {
-                Ok((results, exemplars_rejected)) => {
-                    let refused = |(n, result)| {
-                        if let ReplicaResult::Refused(why) = result { Some((n, why)) } else { None }
-                    };
-                    return Ok(PushOutcome {
-                        rejected: results.into_iter().filter_map(refused).collect(),
-                        exemplars_rejected,
-                    });
-                }
-                // A node of a version without elections takes the message for a damaged batch.
-                Err(why)
-                    if read_batch(&client.1, &WriteLimits::default()).is_err_and(|e| why.ends_with(&e)) => {}
-                Err(why) => return Err(unavailable(why)),
-            }
-        }
-        self.elections.push(sender, batch).await
+        let can_own = |node: &Arc<Member>| node.record.elects_ha_senders() && !client.is_ejected(node);
+        let ranked = ranked(&view.ready_members("receive"), sender.pair);
+        let Some(owner) = ranked.into_iter().take_while(|m| m.name != view.me).find(can_own) else {
+            return self.elections.push(sender, batch).await;
+        };
+        let all = Vec::from_iter(0..batch.samples.len() as u32);
+        let bare =
+            Vec::from_iter((0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at));
+        let (results, exemplars_rejected) =
+            to_peer(&client, &owner, &batch, (&all, &bare), false).await.map_err(unavailable)?;
+        let refused =
+            |(n, result)| if let ReplicaResult::Refused(why) = result { Some((n, why)) } else { None };
+        Ok(PushOutcome { rejected: results.into_iter().filter_map(refused).collect(), exemplars_rejected })
     }
 
     async fn push_part(&self, sender: Option<Sender>, part: BatchPart) -> Result<PushOutcome, PushError> {

@@ -14,11 +14,11 @@ pub mod head_metrics;
 pub mod head_views;
 mod large_append;
 pub mod local_push;
+pub mod partition_guard;
 mod pending_copies;
 mod send_permits;
 pub mod shard;
 pub mod shard_router;
-pub mod stranger_guard;
 pub mod tenant_series;
 
 pub use distributor::{Distributor, DistributorSetup, ReplicaClient, declare_unreplicated};

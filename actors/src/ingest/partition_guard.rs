@@ -12,7 +12,7 @@ use crate::blocks::CatalogueHandle;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// See the module documentation.
-pub struct StrangerGuard {
+pub struct PartitionGuard {
     /// Stores the samples that are accepted.
     pub writer: Arc<dyn WriteBackend>,
     /// Has the archived WALs of unknown nodes.
@@ -22,7 +22,7 @@ pub struct StrangerGuard {
 }
 
 #[async_trait::async_trait]
-impl WriteBackend for StrangerGuard {
+impl WriteBackend for PartitionGuard {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let archives = self.catalogue.view.load().archives().clone();
         let Some(log) = archives.older_stranger(&self.gossip.view()) else {

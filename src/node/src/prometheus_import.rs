@@ -7,14 +7,13 @@
 //! records the import. After a crash during the import, the next start deletes the incomplete head and imports
 //! again.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
+use koios_actors::blocks::block_uploader::block_meta_extras;
+use koios_block::meta::ThanosMeta;
 use koios_block::{BlockEntry, BlockMetaExtras, sync_dir};
 use koios_model::{BlockId, Labels, ReplicaSlot};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_store::served_block::REPLICA_LABEL;
 use koios_tsdb::Shard;
 use koios_tsdb::prometheus_import::{
     BlockTimes, PrometheusWal, WalImport, import_block, importable_blocks, is_prometheus_dir,
@@ -86,10 +85,7 @@ pub async fn run(settings: &Settings, components: &NodeComponents) -> Result<(),
 
 /// What an imported block gets to count as own data.
 pub fn thanos_section(external: &Labels) -> ThanosMeta {
-    let mut labels: BTreeMap<String, String> =
-        external.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
-    labels.insert(REPLICA_LABEL.to_owned(), ReplicaSlot(0).to_string());
-    ThanosMeta { labels, source: KOIOS_SOURCE.to_owned(), ..ThanosMeta::default() }
+    block_meta_extras(external, ReplicaSlot(0)).thanos.unwrap_or_default()
 }
 
 /// The directory of the node's own bucket, which becomes a bucket if it is none.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use koios_actors::cluster::membership::publish_unreplicated_now;
 use koios_actors::ingest::ha_tracker::HaElections;
-use koios_actors::ingest::stranger_guard::StrangerGuard;
+use koios_actors::ingest::partition_guard::PartitionGuard;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, declare_unreplicated};
 use koios_cluster::{Gossip, UnreplicatedTracker};
@@ -72,7 +72,7 @@ pub fn receiver(
     let bounds = &settings.config.koios.receive;
     let memory = node.runtime.memory.clone();
     let writer =
-        Arc::new(StrangerGuard { writer, catalogue: node.blocks.catalogue.clone(), gossip: gossip.clone() });
+        Arc::new(PartitionGuard { writer, catalogue: node.blocks.catalogue.clone(), gossip: gossip.clone() });
     is_receiver(settings)
         .then(|| Arc::new(Receiver::new(writer, limits(bounds), settings.push_messages.clone(), memory)))
 }

@@ -67,7 +67,7 @@ pub fn due_ranges(ranges: &[TimeRange], now_ms: i64, late_ms: i64, shares: bool)
 
 /// Splits a part of the head where blocks end, so that its copies merge with one block each. What is older than
 /// `RANGES_MAX` blocks stays together.
-pub fn block_ranges(part: TimeRange, block_range_ms: i64) -> Vec<TimeRange> {
+pub fn split_at_blocks(part: TimeRange, block_range_ms: i64) -> Vec<TimeRange> {
     let (mut ranges, mut rest) = (Vec::new(), part);
     loop {
         let start = rest.until - rest.until.rem_euclid(block_range_ms);
@@ -139,9 +139,9 @@ mod tests {
 
     #[test]
     fn a_part_of_the_head_is_split_where_blocks_end() {
-        assert_eq!(block_ranges(range(100, 199), 100), [range(100, 199)]);
-        assert_eq!(block_ranges(range(90, 200), 100), [range(200, 200), range(100, 199), range(90, 99)]);
-        assert_eq!(block_ranges(range(-5, 950), 100).last(), Some(&range(-5, 699)));
+        assert_eq!(split_at_blocks(range(100, 199), 100), [range(100, 199)]);
+        assert_eq!(split_at_blocks(range(90, 200), 100), [range(200, 200), range(100, 199), range(90, 99)]);
+        assert_eq!(split_at_blocks(range(-5, 950), 100).last(), Some(&range(-5, 699)));
     }
 
     /// Carries out all steps. Returns the copied parts of the head and the blocks in order.

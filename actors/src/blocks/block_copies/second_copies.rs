@@ -26,12 +26,13 @@ use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;
 use parking_lot::Mutex;
 
-use super::copy_plan::{CopyPass, CopyStep, block_ranges, due_ranges, next_step};
+use super::copy_plan::{CopyPass, CopyStep, due_ranges, next_step, split_at_blocks};
 use super::placement::{CopyPlacement, PlacementSetup};
 use super::sender::BYTES_PER_SECOND;
 use super::{SharedCopies, file_sizes};
 use crate::blocks::CatalogueHandle;
 use crate::blocks::block_uploader::block_id;
+use crate::blocks::block_uploader::wait_for_peers;
 use crate::blocks::head_parts::HeadPart;
 use crate::ingest::{HeadViews, ShardRouter};
 
@@ -268,7 +269,7 @@ impl SecondCopies {
         let _ = std::fs::remove_dir_all(&out_dir);
         if let (Destination::Bucket(shared), Some(last)) = (to, made.last()) {
             self.setup.catalogue.refresh().await?;
-            shared.wait_for_peers(PUBLISHED).await;
+            wait_for_peers(&*shared.peers_see, PUBLISHED).await;
             self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().add_upload(last.ulid, part));
         }
         self.pass.head = Some(part);
@@ -283,7 +284,7 @@ impl SecondCopies {
         // A later copy of the same range may have more samples, so it must have another id.
         let origin = format!("{}/copy/{}", me.name, s.placement.clock.now_ms());
         for content in HeadPart::all(&views) {
-            for range in block_ranges(part, s.block_range_ms) {
+            for range in split_at_blocks(part, s.block_range_ms) {
                 let (from, end) = (range.from, range.until.saturating_add(1));
                 let id = block_id(&content.origin(&origin), content.slot, (from, end), 0);
                 let (views, series, dir) = (views.clone(), content.series(), out_dir.clone());

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_objstore::Bucket;
@@ -11,8 +10,6 @@ use koios_store::OwnBlocks;
 use crate::blocks::catalogue::CatalogueHandle;
 use crate::blocks::former_buckets::for_shared_bucket;
 use crate::blocks::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The shared bucket as the place for copies.
 #[derive(Clone)]
@@ -30,16 +27,6 @@ pub struct SharedCopies {
 }
 
 impl SharedCopies {
-    /// Waits until the peers see the blocks that this node sees, at most for `timeout`.
-    pub async fn wait_for_peers(&self, timeout: Duration) {
-        let seen = async {
-            while !(self.peers_see)() {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(timeout, seen).await;
-    }
-
     /// Uploads the block in `dir` as data of this cluster. Queries see it after the next refresh of the catalogue.
     ///
     /// # Errors
