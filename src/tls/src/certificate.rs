@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use yasna::models::{GeneralizedTime, UTCTime};
+use x509_parser::asn1_rs::ToDer;
+use x509_parser::extensions::GeneralName;
+use x509_parser::x509::{X509Name, X509Version};
 
-/// Object identifiers, DER.
-const COMMON_NAME: &[u8] = &[6, 3, 0x55, 4, 3];
-const ALTERNATIVE_NAMES: &[u8] = &[6, 3, 0x55, 0x1d, 0x11];
+/// The object identifier, DER.
 pub(crate) const BASIC_CONSTRAINTS: &[u8] = &[6, 3, 0x55, 0x1d, 0x13];
 const DAY_S: i64 = 86_400;
 /// Start of the name by which `koios certs` identifies a node: `koios://CLUSTER/ZONE/NODE`.
@@ -50,43 +50,25 @@ pub struct NodeName {
 impl Certificate {
     /// `None` if the bytes are no certificate.
     pub fn parse(der: &[u8]) -> Option<Self> {
-        let [signed_part, algorithm, signature] = <[_; 3]>::try_from(elements(der)?).ok()?;
-        let fields = elements(&signed_part)?;
-        let is_version_1 = !fields.first()?.starts_with(&[0xa0]);
-        let [serial, _, issuer, validity, subject, key, optional @ ..] =
-            &fields[usize::from(!is_version_1)..]
-        else {
-            return None;
-        };
-        let [not_before, not_after] = <[_; 2]>::try_from(elements(validity)?).ok()?;
-        let mut certificate = Self {
-            serial: content(serial)?.iter().skip_while(|b| **b == 0).map(|b| format!("{b:02X}")).collect(),
-            common_name: common_name(subject).unwrap_or_default(),
-            not_before: seconds(&not_before)?,
-            not_after: seconds(&not_after)?,
-            issuer: common_name(issuer).unwrap_or_default(),
-            is_version_1,
-            public_key: key.clone(),
-            signed_part,
-            signature_algorithm: content(&algorithm)?,
-            signature: content(&signature)?.strip_prefix(&[0])?.to_vec(),
-            ..Self::default()
-        };
-        let Some(extensions) = optional.iter().find(|field| field.starts_with(&[0xa3])) else {
-            return Some(certificate);
-        };
-        for extension in elements(&content(extensions)?)? {
-            let parts = elements(&extension)?;
-            let value = || elements(&content(parts.last()?)?);
-            match parts.first()?.as_slice() {
-                ALTERNATIVE_NAMES => {
-                    certificate.names = value()?.iter().filter_map(|n| general_name(n)).collect()
-                }
-                BASIC_CONSTRAINTS => certificate.is_ca = value()?.first().is_some_and(|f| *f == [1, 1, 0xff]),
-                _ => {}
-            }
-        }
-        Some(certificate)
+        let ([], parsed) = x509_parser::parse_x509_certificate(der).ok()? else { return None };
+        let names =
+            parsed.subject_alternative_name().ok()?.into_iter().flat_map(|all| &all.value.general_names);
+        let algorithm = &parsed.signature_algorithm;
+        let parameters = algorithm.parameters.as_ref().map_or(Ok(Vec::new()), ToDer::to_der_vec);
+        Some(Self {
+            serial: parsed.raw_serial().iter().skip_while(|b| **b == 0).map(|b| format!("{b:02X}")).collect(),
+            common_name: common_name(parsed.subject()),
+            names: names.filter_map(general_name).collect(),
+            not_before: parsed.validity().not_before.timestamp(),
+            not_after: parsed.validity().not_after.timestamp(),
+            issuer: common_name(parsed.issuer()),
+            is_version_1: parsed.version() == X509Version::V1,
+            is_ca: parsed.is_ca(),
+            public_key: parsed.public_key().raw.to_vec(),
+            signed_part: parsed.tbs_certificate.as_ref().to_vec(),
+            signature_algorithm: [algorithm.algorithm.to_der_vec().ok()?, parameters.ok()?].concat(),
+            signature: parsed.signature_value.data.to_vec(),
+        })
     }
 
     /// Whether the time, in seconds, is between its dates.
@@ -115,36 +97,20 @@ impl Certificate {
     }
 }
 
-/// The elements of a SEQUENCE, each with its tag and length.
-fn elements(der: &[u8]) -> Option<Vec<Vec<u8>>> {
-    yasna::parse_der(der, |sequence| sequence.collect_sequence_of(|element| element.read_der())).ok()
+fn common_name(name: &X509Name<'_>) -> String {
+    name.iter_common_name().last().and_then(|part| part.as_str().ok()).unwrap_or_default().to_owned()
 }
 
-/// A value without its tag and length.
-fn content(der: &[u8]) -> Option<Vec<u8>> {
-    Some(yasna::parse_der(der, |value| value.read_tagged_der()).ok()?.value().to_vec())
-}
-
-fn seconds(der: &[u8]) -> Option<i64> {
-    Some(match der.first()? {
-        0x17 => UTCTime::parse(&content(der)?)?.datetime().unix_timestamp(),
-        _ => GeneralizedTime::parse(&content(der)?)?.datetime().unix_timestamp(),
-    })
-}
-
-fn common_name(name: &[u8]) -> Option<String> {
-    elements(name)?.iter().rev().find_map(|set| match &elements(&content(set)?)?[..] {
-        [kind, value] if kind == COMMON_NAME => String::from_utf8(content(value)?).ok(),
-        _ => None,
-    })
-}
-
-fn general_name(der: &[u8]) -> Option<String> {
-    let value = content(der)?;
-    match der.first()? {
-        0x81 | 0x82 | 0x86 => String::from_utf8(value).ok(),
-        0x87 if value.len() == 4 => Some(IpAddr::from(<[u8; 4]>::try_from(value).ok()?).to_string()),
-        0x87 => Some(IpAddr::from(<[u8; 16]>::try_from(value).ok()?).to_canonical().to_string()),
+fn general_name(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::RFC822Name(text) | GeneralName::DNSName(text) | GeneralName::URI(text) => {
+            Some((*text).to_owned())
+        }
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+            Some(address.ok()?.to_canonical().to_string())
+        }
         _ => None,
     }
 }
