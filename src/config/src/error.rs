@@ -1,9 +1,8 @@
 //! Errors in a configuration and how they are shown to the user.
 //!
-//! An error is shown with the wrong line, a caret under the wrong text, the cause, the fix, and a related
-//! place (e.g. the first of two jobs with the same name). Every error has a stable code `E1xxx`. The error
-//! contains everything that is needed to show it. Lines are truncated to `LINE_MAX` characters, so the output
-//! is readable even if a large file has only one line.
+//! An error has its place, the cause, the fix, a related place (e.g. the first of two jobs with the same name) and a stable
+//! code `E1xxx`. The alternate form `{:#}` adds the wrong line with a caret, cut to `LINE_MAX` characters. A line may have
+//! a secret, so that form is only for the terminal of who checks the file or starts the node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -77,6 +76,9 @@ impl fmt::Display for ConfigError {
 fn frame(f: &mut fmt::Formatter<'_>, place: &SourceLocation) -> fmt::Result {
     if place.line == 0 {
         return writeln!(f, " --> {}", place.file);
+    }
+    if !f.alternate() {
+        return writeln!(f, " --> {}:{}:{}", place.file, place.line, place.column);
     }
     let number = place.line.to_string();
     let gutter = " ".repeat(number.len());
@@ -170,7 +172,8 @@ mod tests {
         };
         let want = "error[E1301]: job \"x\" is defined twice\n  --> a.yml:12:5\n   |\n12 |   - job_name: x\n   |     ^^^^^^^^\n  \
                     = fix: rename one of them\nnote: first defined here\n --> a.yml:3:5\n  |\n3 |   - job_name: x\n  |     ^^^^^^^^\n";
-        assert_eq!(e.to_string(), want);
+        assert_eq!(format!("{e:#}"), want);
+        assert!(e.to_string().contains("a.yml:12:5") && !e.to_string().contains("job_name"));
     }
 
     #[test]
@@ -182,6 +185,6 @@ mod tests {
             fix: "f".into(),
             related: None,
         };
-        assert!(e.to_string().lines().all(|l| l.chars().count() <= LINE_MAX + 8));
+        assert!(format!("{e:#}").lines().all(|l| l.chars().count() <= LINE_MAX + 8));
     }
 }

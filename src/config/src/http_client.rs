@@ -341,7 +341,8 @@ fn url_with_scheme(s: &mut Section<'_>, name: &'static str, schemes: &[&str]) ->
         s.ctx.mark_url_secret(with_password.span);
     }
     s.parsed(name, 1208, |text| {
-        let shown = MaskedUrl::new(text);
+        // Without its scheme, the place of the password in a URL is not known.
+        let shown = mask_url(text).unwrap_or_else(|| text.rsplit('@').next().unwrap_or_default().to_owned());
         let rest = text
             .split_once("://")
             .filter(|(scheme, _)| schemes.iter().any(|s| s.eq_ignore_ascii_case(scheme)));
@@ -354,7 +355,13 @@ fn url_with_scheme(s: &mut Section<'_>, name: &'static str, schemes: &[&str]) ->
             Some(host) if host.contains(char::is_whitespace) => {
                 Err((format!("\"{shown}\" contains white space"), fix()))
             }
-            Some(_) => Ok(MaskedUrl::new(text)),
+            Some(_) => check_url(text).map(|()| MaskedUrl::new(text)),
         }
     })
+}
+
+/// The error is (cause, fix). It does not quote the URL, whose password may be anywhere in it.
+pub(crate) fn check_url(text: &str) -> Result<(), (String, String)> {
+    let fix = "check host and port, and write special characters of a password as `%2F`, `%23` and `%3F`";
+    url::Url::parse(text).map(drop).map_err(|e| (format!("this is not a valid URL: {e}"), fix.to_owned()))
 }

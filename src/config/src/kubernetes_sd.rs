@@ -147,6 +147,9 @@ fn connection(s: &mut Section<'_>) -> KubernetesConnection {
         (false, false) => "https://",
     };
     let url = MaskedUrl::new(format!("{scheme}{}", server.text.trim_end_matches('/')));
+    if let Err((cause, fix)) = crate::http_client::check_url(url.reveal()) {
+        s.ctx.error(1208, server.span, format!("`api_server`: {cause}"), fix);
+    }
     KubernetesConnection { name: url.to_string(), api_server: Some(url), http, kubeconfig: None }
 }
 

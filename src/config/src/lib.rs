@@ -33,6 +33,8 @@ mod relabel_list;
 mod remote;
 mod scrape;
 mod secret;
+mod secret_marks;
+mod secret_text;
 mod section_reader;
 mod security;
 mod service_discovery;
@@ -71,6 +73,7 @@ pub use remote::{
 };
 pub use scrape::{Scheme, ScrapeConfig};
 pub use secret::{MaskedUrl, Secret};
+pub use secret_text::hide_secrets;
 pub use security::{
     AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport,
     ZonePolicy,

@@ -89,6 +89,9 @@ pub(crate) fn entry(key: &str, kind: YamlKind) -> YamlEntry {
 
 pub(crate) fn mask(entries: &mut [YamlEntry], secrets: &[YamlSpan]) {
     for e in entries {
+        if e.key_span.line > 0 && matches!(e.value.kind, YamlKind::Null) && secrets.contains(&e.key_span) {
+            Secret::MASK.clone_into(&mut e.key);
+        }
         mask_node(&mut e.value, secrets);
     }
 }
@@ -97,7 +100,7 @@ pub(crate) fn mask_node(node: &mut YamlNode, secrets: &[YamlSpan]) {
     let secret = node.span.line > 0 && secrets.contains(&node.span);
     match &mut node.kind {
         YamlKind::Scalar { text, plain } => {
-            if secret {
+            if secret || crate::secret_text::has_secret_key(text) {
                 (*text, *plain) = (Secret::MASK.to_owned(), true);
             } else if let Some(masked) = mask_url(text) {
                 *text = masked;

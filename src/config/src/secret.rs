@@ -75,13 +75,21 @@ impl fmt::Debug for MaskedUrl {
     }
 }
 
-/// Masks the password in `scheme://user:password@host`. `None` if the URL has no password.
-pub(crate) fn mask_url(text: &str) -> Option<String> {
-    let (scheme, rest) = text.split_once("://")?;
+/// Where the password is in `scheme://user:password@host`, also one with a `/`, `?` or `#` that is not escaped.
+pub(crate) fn url_password(text: &str) -> Option<std::ops::Range<usize>> {
+    let start = text.find("://")? + 3;
+    let rest = &text[start..];
     let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
-    let (login, _) = authority.rsplit_once('@')?;
-    let (user, _) = login.split_once(':')?;
-    Some(format!("{scheme}://{user}:{}@{}", Secret::MASK, &rest[login.len() + 1..]))
+    let has_port = |(host, port): (&str, &str)| host.starts_with('[') || port.parse::<u16>().is_ok();
+    let is_cut = authority.split_once(':').is_some_and(|parts| !has_port(parts));
+    let end = authority.rfind('@').or_else(|| rest.rfind('@').filter(|_| is_cut))?;
+    Some(start + rest[..end].find(':')? + 1..start + end)
+}
+
+/// Masks the password of a URL. `None` if it has none.
+pub(crate) fn mask_url(text: &str) -> Option<String> {
+    let password = url_password(text)?;
+    Some([&text[..password.start], Secret::MASK, &text[password.end..]].concat())
 }
 
 #[cfg(test)]
@@ -99,6 +107,7 @@ mod tests {
     fn url_passwords_are_masked() {
         assert_eq!(mask_url("http://u:p@h/x@y").unwrap(), "http://u:<secret>@h/x@y");
         assert_eq!(mask_url("http://h/p:q@r"), None);
+        assert_eq!(mask_url("http://u:p/q#r@h").unwrap(), "http://u:<secret>@h");
         assert_eq!(mask_url("plain"), None);
         let url = MaskedUrl::new("http://u:p@h");
         assert_eq!(

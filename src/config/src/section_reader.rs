@@ -4,7 +4,7 @@
 //! returns `None` if the field is missing, null or invalid; it has then already reported an invalid value.
 //! Invariant: `finish` reports every field that no getter has read.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,16 +12,20 @@ use koios_model::duration::{BadDuration, parse_duration};
 use koios_model::size::{BadSize, parse_size};
 
 use crate::error::{ConfigError, ERRORS_MAX, RelatedLocation, SourceLocation};
-use crate::secret::{Secret, mask_url};
-use crate::suggest;
+use crate::secret::Secret;
+use crate::secret_marks::{mark_secrets, mark_unchecked};
 use crate::yaml::{YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
+use crate::{secret_text, suggest};
 
 /// One file while it is being read.
 pub(crate) struct Ctx<'a> {
     pub(crate) file: Arc<str>,
     pub(crate) dir: PathBuf,
     pub(crate) env: &'a dyn Fn(&str) -> Option<String>,
+    text: &'a str,
     lines: Vec<&'a str>,
+    /// Found at the first error.
+    secret_words: OnceCell<Vec<String>>,
     errors: RefCell<Vec<ConfigError>>,
     secrets: RefCell<Vec<YamlSpan>>,
     /// URLs with passwords. Error messages show stars instead of them.
@@ -37,7 +41,18 @@ impl<'a> Ctx<'a> {
         let lines = text.lines().collect();
         let (errors, secrets) = (RefCell::default(), RefCell::default());
         let (urls, paths) = (RefCell::default(), RefCell::default());
-        Self { file: file.into(), dir, env, lines, errors, secrets, urls, paths }
+        Self {
+            file: file.into(),
+            dir,
+            env,
+            text,
+            lines,
+            secret_words: OnceCell::new(),
+            errors,
+            secrets,
+            urls,
+            paths,
+        }
     }
 
     /// Reports an error.
@@ -77,17 +92,28 @@ impl<'a> Ctx<'a> {
         related: Option<RelatedLocation>,
     ) {
         let mut errors = self.errors.borrow_mut();
-        let error = ConfigError { number, place: self.place(span), cause, fix, related };
+        let related = related.map(|other| RelatedLocation { note: self.hide(&other.note), ..other });
+        let error = ConfigError {
+            number,
+            place: self.place(span),
+            cause: self.hide(&cause),
+            fix: self.hide(&fix),
+            related,
+        };
         // An error in an anchored value is found at each alias, but reported only once.
         if errors.len() < ERRORS_MAX && !errors.contains(&error) {
             errors.push(error);
         }
     }
 
+    fn hide(&self, message: &str) -> String {
+        secret_text::hide(self.secret_words.get_or_init(|| secret_text::secret_words(self.text)), message)
+    }
+
     fn place(&self, span: YamlSpan) -> SourceLocation {
         let text = self.lines.get((span.line as usize).wrapping_sub(1)).copied().unwrap_or("");
         let YamlSpan { line, column, len } = span;
-        SourceLocation { file: self.file.clone(), line, column, len, text: text.to_owned() }
+        SourceLocation { file: self.file.clone(), line, column, len, text: self.hide(text) }
     }
 
     /// Returns all errors in file order, and the positions of secrets. In the source lines of the errors,
@@ -106,7 +132,7 @@ impl<'a> Ctx<'a> {
         (errors, secrets)
     }
 
-    /// Runs `read` and returns its errors instead of reporting them. It marks no secrets, so call `skip` first.
+    /// Runs `read` and returns its errors instead of reporting them. It marks no secrets, so call `mark_secrets` first.
     pub(crate) fn apart<T>(&self, read: impl FnOnce() -> T) -> (T, Vec<ConfigError>) {
         let (errors, secrets) = (self.errors.take(), self.secrets.borrow().len());
         let value = read();
@@ -210,8 +236,16 @@ impl<'a> Section<'a> {
         self.asked.push(name);
     }
 
-    /// Accepts a field without checking it, and masks what may be secret in it. Returns whether it has content.
+    /// Accepts a field without checking it, and masks all in it that is not known to be harmless. Returns whether it has
+    /// content.
     pub(crate) fn skip(&mut self, name: &'static str) -> bool {
+        let Some(entry) = self.field(name) else { return false };
+        mark_unchecked(self.ctx, &entry.value);
+        !entry.value.is_empty()
+    }
+
+    /// Masks the secrets in a field by the names that Prometheus has for them. Returns whether it has content.
+    pub(crate) fn mark_secrets(&mut self, name: &'static str) -> bool {
         let Some(entry) = self.field(name) else { return false };
         mark_secrets(self.ctx, &entry.value, false);
         !entry.value.is_empty()
@@ -470,22 +504,6 @@ impl<'a> Section<'a> {
             };
             self.ctx.error(1101, entry.key_span, format!("unknown field `{}` {at}", entry.key), fix);
         }
-    }
-}
-
-/// Each name of a secret in the configuration of Prometheus contains one of these.
-const SECRET_NAMES: [&str; 7] = ["secret", "pass", "token", "key", "credential", "header", "certificate"];
-
-fn mark_secrets(ctx: &Ctx<'_>, node: &YamlNode, is_secret: bool) {
-    match &node.kind {
-        YamlKind::Scalar { .. } if is_secret => ctx.mark_secret(node.span),
-        YamlKind::Scalar { text, .. } if mask_url(text).is_some() => ctx.mark_url_secret(node.span),
-        YamlKind::Scalar { .. } | YamlKind::Null => {}
-        YamlKind::Seq(nodes) => nodes.iter().for_each(|n| mark_secrets(ctx, n, is_secret)),
-        YamlKind::Map(entries) => entries.iter().for_each(|e| {
-            let is_named = !e.key.ends_with("_file") && SECRET_NAMES.iter().any(|part| e.key.contains(part));
-            mark_secrets(ctx, &e.value, is_secret || is_named);
-        }),
     }
 }
 

@@ -28,7 +28,7 @@ pub fn run(files: &[PathBuf]) -> ExitCode {
             }
             Err(errors) => {
                 failed = true;
-                eprintln!("{errors}");
+                eprintln!("{errors:#}");
             }
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use koios_cluster::identity::check_name;
 use koios_cluster::{KeyRing, NodeRoles};
 use koios_compact::retention::Retention;
-use koios_config::{Config, WalSync};
+use koios_config::{Config, ConfigErrors, WalSync};
 use koios_http::route_prefix::RoutePrefix;
 use koios_model::duration::parse_duration;
 use koios_objstore::BucketConfig;
@@ -255,14 +255,9 @@ impl Settings {
 
 /// Reads the given configuration file, or koios.yml or prometheus.yml in the working directory, or uses the
 /// defaults.
-pub fn read_config(named: Option<&Path>) -> Result<Config, String> {
-    if let Some(path) = named {
-        return koios_config::load(path).map_err(|e| e.to_string());
-    }
-    match ["koios.yml", "prometheus.yml"].iter().map(Path::new).find(|p| p.exists()) {
-        Some(path) => koios_config::load(path).map_err(|e| e.to_string()),
-        None => Ok(Config::default()),
-    }
+pub fn read_config(named: Option<&Path>) -> Result<Config, ConfigErrors> {
+    let found = || ["koios.yml", "prometheus.yml"].iter().map(Path::new).find(|p| p.exists());
+    named.or_else(found).map_or_else(|| Ok(Config::default()), koios_config::load)
 }
 
 fn duration(flag: &str, text: &Option<String>, otherwise: i64) -> Result<i64, String> {

@@ -30,12 +30,19 @@ pub(crate) fn valid_entries<T>(
     read: &dyn Fn(Section<'_>) -> Option<T>,
 ) -> Vec<T> {
     let (ctx, mut valid) = (job.ctx, Vec::new());
-    if !job.skip(key) {
+    if !job.mark_secrets(key) {
         return valid;
     }
     let (entries, mut errors) = ctx.apart(|| job.sections(key));
+    if !errors.is_empty() {
+        job.skip(key);
+    }
     for section in entries {
+        let written = section.entries;
         let (entry, mistakes) = ctx.apart(|| read(section));
+        if !mistakes.is_empty() {
+            crate::secret_marks::mark_unchecked_entries(ctx, written);
+        }
         valid.extend(entry.filter(|_| mistakes.is_empty()));
         errors.extend(mistakes);
     }

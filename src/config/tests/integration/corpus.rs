@@ -35,7 +35,7 @@ fn check(text: &str, errors: &ConfigErrors) -> Result<(), String> {
         return Err(format!("cause {:?}, fix {:?}", first.cause, first.fix));
     }
     // The frame shows the line and underlines the place.
-    let shown = first.to_string();
+    let shown = format!("{first:#}");
     let caret =
         shown.lines().find(|l| l.trim_start_matches([' ', '|']).starts_with('^')).ok_or("no caret")?;
     let gutter = first.place.line.to_string().len() + 3;

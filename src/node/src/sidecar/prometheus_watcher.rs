@@ -68,8 +68,8 @@ struct Global {
 }
 
 fn external_labels(yaml: &str) -> Result<Labels, String> {
-    let config: Config =
-        serde_saphyr::from_str(yaml).map_err(|e| format!("cannot parse its configuration: {e}"))?;
+    let config: Config = serde_saphyr::from_str(yaml)
+        .map_err(|e| format!("cannot parse its configuration: {}", e.without_snippet()))?;
     let labels = Labels::from_pairs(config.global.external_labels.iter());
     match labels.is_empty() {
         true => {

@@ -159,10 +159,23 @@ impl BucketConfig {
         env: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ObjstoreError> {
         let yaml = expand(yaml, env)?;
-        let raw: Raw = serde_saphyr::from_str(&yaml).map_err(|e| {
+        Self::read(&yaml, base, env).map_err(|error| match error {
+            ObjstoreError::Config { place, cause, fix } => {
+                config_error(&place, &koios_config::hide_secrets(&yaml, &cause), &fix)
+            }
+            other => other,
+        })
+    }
+
+    fn read(yaml: &str, base: &Path, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, ObjstoreError> {
+        let raw: Raw = serde_saphyr::from_str(yaml).map_err(|e| {
             let place =
                 e.location().map(|l| format!(" line {} column {}", l.line(), l.column())).unwrap_or_default();
-            config_error(&place, &e.to_string(), "write `type: FILESYSTEM` and `config: {directory: /path}`")
+            config_error(
+                &place,
+                &e.without_snippet().to_string(),
+                "write `type: FILESYSTEM` and `config: {directory: /path}`",
+            )
         })?;
         let mut ignored = Vec::new();
         let provider = match raw.kind.to_ascii_uppercase().as_str() {

@@ -110,7 +110,7 @@ struct RawClient {
 pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, String> {
     let raw: RawFile = serde_saphyr::from_str(yaml).map_err(|e| {
         let fix = "write `endpoints:` with a list of `address:`";
-        format!("endpoints: {e}. To fix it: {fix}")
+        format!("endpoints: {}. To fix it: {fix}", e.without_snippet())
     })?;
     let one = |e: RawEndpoint| {
         // A group is one name with many addresses, and all of them are asked.
@@ -137,7 +137,8 @@ struct RawTargets {
 /// # Errors
 /// What is wrong.
 pub fn read_targets(text: &str) -> Result<Vec<EndpointSpec>, String> {
-    let groups: Vec<RawTargets> = serde_saphyr::from_str(text).map_err(|e| e.to_string())?;
+    let groups: Vec<RawTargets> =
+        serde_saphyr::from_str(text).map_err(|e| e.without_snippet().to_string())?;
     groups.iter().flat_map(|g| &g.targets).map(|t| EndpointSpec::parse(t, false)).collect()
 }
 
