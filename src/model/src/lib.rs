@@ -42,7 +42,7 @@ pub use histogram::{CounterReset, FloatHistogram};
 pub use ids::{BlockId, ReplicaSlot};
 pub use labels::{Labels, LabelsBuilder, METRIC_NAME};
 pub use matcher::{MatchType, Matcher};
-pub use regexp::Regexp;
+pub use regexp::{MatcherBudget, Regexp};
 pub use reloadable::Reloadable;
 pub use request_memory::{MemoryUse, NoMemory, RequestMemory};
 pub use sample::{STALE_NAN_BITS, Sample, SampleColumns, is_stale, stale_nan};

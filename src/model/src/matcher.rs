@@ -82,6 +82,11 @@ impl Matcher {
         self.matches("")
     }
 
+    /// Estimated memory, with that of the compiled pattern, bytes.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.name.len() + self.value.len() + self.regexp().map_or(0, Regexp::memory_bytes)
+    }
+
     /// The compiled pattern of a regex matcher.
     pub fn regexp(&self) -> Option<&Regexp> {
         self.regexp.as_ref()

@@ -27,4 +27,6 @@ pub use api::{
 pub use engine::{bare_notes, summarizes_steps};
 pub use plan::{QueryPlan, StepWindows};
 pub use syntax::ast::Expr;
-pub use syntax::{ParseError, ParserOptions, expr_to_json, parse, parse_selector, parse_with, prettify};
+pub use syntax::{
+    ParseError, ParserOptions, expr_to_json, parse, parse_selector, parse_selectors, parse_with, prettify,
+};

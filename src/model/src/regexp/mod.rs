@@ -11,6 +11,7 @@
 mod class;
 mod literal_pattern;
 mod parse;
+mod size;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -20,10 +21,11 @@ use std::sync::{Arc, OnceLock};
 
 use regex_automata::meta;
 use regex_automata::{Anchored, Input};
-use regex_syntax::hir::{Hir, Look};
+use regex_syntax::hir::{Hir, HirKind, Look};
 
 use literal_pattern::LiteralPattern;
 use parse::ParsedPattern;
+pub use size::{MatcherBudget, TooManyMatchers};
 
 /// A compiled, fully anchored expression. Cheap to clone.
 #[derive(Clone)]
@@ -35,7 +37,7 @@ struct Inner {
     shape: Option<LiteralPattern>,
     /// Every match begins with this text. May be empty.
     prefix: String,
-    /// The compiled automaton. For a literal pattern it is compiled only when groups are needed.
+    /// The automaton. It is compiled at its first use, which is after the request was admitted.
     program: OnceLock<Option<meta::Regex>>,
 }
 
@@ -51,14 +53,16 @@ pub struct BadRegexp {
 
 /// Programs smaller than this are reported with this size.
 const PROGRAM_BYTES_MIN: usize = 1 << 10;
-/// Maximum size of a compiled program, bytes.
-const COMPILED_BYTES_MAX: usize = 8 << 20;
+/// What each automaton needs beside its program, bytes.
+const AUTOMATON_BYTES: usize = 16 << 10;
+/// Room for the states that an automaton makes while it matches, beside twice its program, bytes.
+const CACHE_BYTES: usize = 512 << 10;
 
 impl Regexp {
-    /// Compiles a pattern in Go's syntax.
+    /// Reads a pattern in Go's syntax.
     ///
     /// # Errors
-    /// `BadRegexp` when the pattern is not valid or its program would exceed 8 MiB.
+    /// `BadRegexp` when the pattern is not valid or its program would exceed 16 MiB.
     pub fn new(pattern: &str) -> Result<Self, BadRegexp> {
         let parsed = parse::parse(pattern)?;
         let shape = literal_pattern::literal_pattern(&parsed.hir);
@@ -66,20 +70,30 @@ impl Regexp {
             Some(shape) => shape.common_prefix().to_owned(),
             None => literal_pattern::prefix(&parsed.hir),
         };
-        let program = OnceLock::new();
-        if shape.is_none() {
-            let large = || BadRegexp { detail: "expression too large", fragment: pattern.to_owned() };
-            let _ = program.set(Some(compile(&parsed.hir, COMPILED_BYTES_MAX).ok_or_else(large)?));
-        }
-        Ok(Self(Arc::new(Inner { source: pattern.to_owned(), parsed, shape, prefix, program })))
+        Ok(Self(Arc::new(Inner {
+            source: pattern.to_owned(),
+            parsed,
+            shape,
+            prefix,
+            program: OnceLock::new(),
+        })))
     }
 
-    /// Size of the compiled program in bytes, rounded up to a power of two. The time of a match with groups is at
-    /// most proportional to this size times the length of the text.
+    /// Estimated size of the compiled program in bytes. The time of a match with groups is at most proportional to this
+    /// size times the length of the text.
     pub fn program_bytes(&self) -> usize {
-        let fits = |limit: &usize| compile(&self.0.parsed.hir, *limit).is_some();
-        let limits = std::iter::successors(Some(PROGRAM_BYTES_MIN), |n| Some(n * 2));
-        limits.take_while(|n| *n < COMPILED_BYTES_MAX).find(fits).unwrap_or(COMPILED_BYTES_MAX)
+        self.0.parsed.bytes.max(PROGRAM_BYTES_MIN)
+    }
+
+    /// Estimated memory when it is used as a matcher, bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let texts =
+            self.literal_set().unwrap_or_default().iter().map(|text| size_of::<String>() + text.len());
+        match self.0.shape {
+            Some(LiteralPattern::Set(_)) => self.0.parsed.bytes + texts.sum::<usize>(),
+            Some(LiteralPattern::Globs(ref rows)) => rows.len() * self.0.parsed.bytes,
+            None => self.0.parsed.bytes + AUTOMATON_BYTES,
+        }
     }
 
     /// All matching texts, sorted, if the pattern consists only of alternatives of literal text (`a|b`).
@@ -101,6 +115,7 @@ impl Regexp {
     pub fn is_match(&self, value: &str) -> bool {
         match &self.0.shape {
             Some(shape) => shape.is_match(value),
+            None if value.is_empty() => matches_empty(&self.0.parsed.hir),
             None => self.program().is_some_and(|p| p.is_match(Input::new(value).anchored(Anchored::Yes))),
         }
     }
@@ -127,15 +142,29 @@ impl Regexp {
     }
 
     fn program(&self) -> Option<&meta::Regex> {
-        self.0.program.get_or_init(|| compile(&self.0.parsed.hir, COMPILED_BYTES_MAX)).as_ref()
+        self.0.program.get_or_init(|| compile(&self.0.parsed)).as_ref()
     }
 }
 
-/// Compiles `^(?s:hir)$`. `None` when the program is larger than `limit` bytes.
-fn compile(hir: &Hir, limit: usize) -> Option<meta::Regex> {
-    let anchored = Hir::concat(vec![Hir::look(Look::Start), hir.clone(), Hir::look(Look::End)]);
-    let config = meta::Config::new().nfa_size_limit(Some(limit)).hybrid_cache_capacity(COMPILED_BYTES_MAX);
+/// Compiles `^(?s:pattern)$`. Its size was checked when it was read.
+fn compile(pattern: &ParsedPattern) -> Option<meta::Regex> {
+    let anchored = Hir::concat(vec![Hir::look(Look::Start), pattern.hir.clone(), Hir::look(Look::End)]);
+    let config =
+        meta::Config::new().nfa_size_limit(None).hybrid_cache_capacity(CACHE_BYTES + 2 * pattern.bytes);
     meta::Regex::builder().configure(config).build_from_hir(&anchored).ok()
+}
+
+/// Every selector is asked this when it is parsed, so it must not need the automaton.
+fn matches_empty(hir: &Hir) -> bool {
+    match hir.kind() {
+        HirKind::Empty => true,
+        HirKind::Literal(_) | HirKind::Class(_) => false,
+        HirKind::Look(look) => *look != Look::WordAscii,
+        HirKind::Repetition(r) => r.min == 0 || matches_empty(&r.sub),
+        HirKind::Capture(c) => matches_empty(&c.sub),
+        HirKind::Concat(all) => all.iter().all(matches_empty),
+        HirKind::Alternation(any) => any.iter().any(matches_empty),
+    }
 }
 
 impl fmt::Debug for Regexp {

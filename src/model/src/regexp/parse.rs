@@ -8,6 +8,7 @@ use regex_syntax::hir::{Capture, Class, ClassUnicode, Hir, Look, Repetition};
 
 use super::BadRegexp;
 use super::class::{self, bad};
+use super::size::{self, BYTES_MAX, STATE_BYTES};
 
 /// Maximum nesting of operators, as in Go.
 const HEIGHT_MAX: u32 = 1000;
@@ -22,6 +23,8 @@ const TOO_DEEP: &str = "expression nests too deeply";
 
 pub(super) struct ParsedPattern {
     pub(super) hir: Hir,
+    /// Estimated size of the compiled program.
+    pub(super) bytes: usize,
     /// Named groups: name and number, sorted by number.
     names: Vec<(String, usize)>,
 }
@@ -48,18 +51,21 @@ struct Item {
     height: u32,
     /// Largest product of nested repetitions inside.
     repeats: u32,
+    /// Estimated size of the compiled program.
+    bytes: usize,
 }
 
 impl Item {
     fn leaf(hir: Hir) -> Self {
-        Self { hir, height: 1, repeats: 1 }
+        Self { bytes: size::of_leaf(&hir), hir, height: 1, repeats: 1 }
     }
 
     /// Combines `items` into one that is a level deeper.
     fn over(items: Vec<Self>, build: impl FnOnce(Vec<Hir>) -> Hir) -> Self {
         let height = 1 + items.iter().map(|i| i.height).max().unwrap_or(0);
         let repeats = items.iter().map(|i| i.repeats).max().unwrap_or(1);
-        Self { hir: build(items.into_iter().map(|i| i.hir).collect()), height, repeats }
+        let bytes = items.iter().fold(STATE_BYTES, |sum, i| sum.saturating_add(i.bytes));
+        Self { hir: build(items.into_iter().map(|i| i.hir).collect()), height, repeats, bytes }
     }
 }
 
@@ -112,6 +118,8 @@ struct Parser<'a> {
     names: Vec<(String, usize)>,
     /// Position of the previous repetition operator, if one was just read.
     repeated: Option<&'a str>,
+    /// Size of the program for what was read so far, without its repetitions.
+    bytes: usize,
 }
 
 /// Parses a pattern.
@@ -121,7 +129,11 @@ struct Parser<'a> {
 pub(super) fn parse(pattern: &str) -> Result<ParsedPattern, BadRegexp> {
     let flags = Flags { fold: false, lines: false, dot_newline: true, lazy: false };
     let frames = vec![Frame::new(Group::Plain, flags)];
-    let mut p = Parser { pattern, flags, frames, captures: 0, names: Vec::new(), repeated: None };
+    let mut p = Parser { pattern, flags, frames, captures: 0, names: Vec::new(), repeated: None, bytes: 0 };
+    let wide_bytes = size::of_wide_classes(pattern);
+    if wide_bytes > BYTES_MAX || pattern.len() > BYTES_MAX / STATE_BYTES {
+        return Err(size::too_large(pattern));
+    }
     let mut rest = pattern;
     while !rest.is_empty() {
         let operator = p.repetition(rest)?;
@@ -129,6 +141,9 @@ pub(super) fn parse(pattern: &str) -> Result<ParsedPattern, BadRegexp> {
             Some(after) => (Some(rest), after),
             None => (None, p.token(rest)?),
         };
+        if p.bytes > BYTES_MAX {
+            return Err(size::too_large(pattern));
+        }
         if p.frames.len() > HEIGHT_MAX as usize {
             return Err(bad(TOO_DEEP, pattern));
         }
@@ -141,7 +156,10 @@ pub(super) fn parse(pattern: &str) -> Result<ParsedPattern, BadRegexp> {
     if root.height > HEIGHT_MAX {
         return Err(bad(TOO_DEEP, pattern));
     }
-    Ok(ParsedPattern { hir: root.hir, names: p.names })
+    if root.bytes > BYTES_MAX {
+        return Err(size::too_large(pattern));
+    }
+    Ok(ParsedPattern { hir: root.hir, bytes: root.bytes.max(wide_bytes), names: p.names })
 }
 
 impl<'a> Parser<'a> {
@@ -153,7 +171,9 @@ impl<'a> Parser<'a> {
     }
 
     fn push(&mut self, hir: Hir) {
-        self.frame().sequence.push(Item::leaf(hir));
+        let item = Item::leaf(hir);
+        self.bytes += item.bytes;
+        self.frame().sequence.push(item);
     }
 
     fn push_class(&mut self, class: ClassUnicode) {
@@ -331,7 +351,8 @@ impl<'a> Parser<'a> {
             return Err(bad(TOO_DEEP, self.pattern));
         }
         let hir = Hir::repetition(Repetition { min, max, greedy, sub: Box::new(item.hir) });
-        self.frame().sequence.push(Item { hir, height, repeats });
+        let bytes = item.bytes.saturating_add(STATE_BYTES).saturating_mul(factor as usize);
+        self.frame().sequence.push(Item { hir, height, repeats, bytes });
         Ok(Some(after))
     }
 }

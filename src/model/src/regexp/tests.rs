@@ -99,7 +99,7 @@ proptest::proptest! {
         value in "[abé.]{0,6}",
     ) {
         let r = re(&pattern);
-        let program = compile(&r.0.parsed.hir, COMPILED_BYTES_MAX).expect("a small program");
+        let program = compile(&r.0.parsed).expect("a small program");
         let truth = program.is_match(Input::new(&value).anchored(Anchored::Yes));
         proptest::prop_assert_eq!(r.is_match(&value), truth);
         if truth {
@@ -113,6 +113,8 @@ proptest::proptest! {
             let set = r.literal_set().map(|set| set.contains(&value));
             proptest::prop_assert!(set.is_none_or(|has| has == r.is_match(&value)));
             r.expand(&value, "$1${a}");
+            let program = compile(&r.0.parsed).expect("a small program");
+            proptest::prop_assert_eq!(r.matches_empty(), program.is_match(""));
         }
     }
 }
@@ -134,4 +136,15 @@ fn expands_groups() {
     assert_eq!(r.expand("h", "$1"), None);
     assert_eq!(re("(?P<n>a)|(?P<n>b)").expand("b", "[$n]").unwrap(), "[b]");
     assert_eq!(re("(.*)").expand("x", "$1-$0").unwrap(), "x-x");
+}
+
+#[test]
+fn the_estimate_is_near_the_memory_of_the_program_and_compiles_nothing() {
+    let pods = Vec::from_iter((0..2000).map(|n| format!("checkout-{n:x}-{}", n * 7919))).join("|");
+    for pattern in ["\\pL{80}1", ".{1,200}x", "[a-z0-9]{900}", &pods] {
+        let regexp = re(pattern);
+        assert!(!regexp.matches_empty() && regexp.0.program.get().is_none());
+        let (estimate, real) = (regexp.memory_bytes(), regexp.program().unwrap().memory_usage());
+        assert!(real < 3 * estimate && estimate < 4 * real, "{:.20}: {estimate} for {real}", pattern);
+    }
 }

@@ -36,7 +36,9 @@ impl Ctx<'_> {
             let message = format!("invalid destination label name in label_replace(): {dst}");
             return Err(EvalError::exec(message));
         }
-        let program = regexp.program_bytes();
+        let (program, mut memory) = (regexp.program_bytes(), self.budget.reserve(0)?);
+        memory.add_bytes(program as u64)?;
+        self.count_work(program)?;
         let groups = replacement.bytes().filter(|b| *b == b'$').count();
         self.relabelled(c, tl, sink, dst, |row| {
             let value = row.labels.value(src);

@@ -49,6 +49,9 @@ pub(crate) fn lex(input: &str) -> Lexed {
     Lexed { tokens: lexer.tokens, error }
 }
 
+/// Most tokens of a query. Its tree then takes some tens of megabytes.
+const TOKENS_MAX: usize = 200_000;
+
 impl<'a> Lexer<'a> {
     fn run(&mut self) -> Result<(), String> {
         loop {
@@ -57,6 +60,9 @@ impl<'a> Lexer<'a> {
             let Some(c) = self.next() else {
                 return self.finish();
             };
+            if self.tokens.len() >= TOKENS_MAX {
+                return Err(format!("the query has more than {TOKENS_MAX} names, numbers and operators"));
+            }
             if self.in_braces { self.inside_braces(c)? } else { self.statement(c)? }
         }
     }

@@ -210,6 +210,7 @@ pub fn visited_clusters(metadata: &MetadataMap) -> Vec<String> {
 /// # Errors
 /// `InvalidArgument` with the invalid matcher.
 pub fn matchers_from_pb(matchers: &[pb::LabelMatcher]) -> Result<Vec<Matcher>, Status> {
+    let mut budget = koios_model::MatcherBudget::default();
     let one = |m: &pb::LabelMatcher| {
         let kind = match m.r#type() {
             pb::label_matcher::Type::Eq => MatchType::Equal,
@@ -218,7 +219,8 @@ pub fn matchers_from_pb(matchers: &[pb::LabelMatcher]) -> Result<Vec<Matcher>, S
             pb::label_matcher::Type::Nre => MatchType::NotRegex,
         };
         let wrong = |e| Status::invalid_argument(format!("matcher on {:?}: {e}", m.name));
-        Matcher::new(kind, &m.name, &m.value).map_err(wrong)
+        let matcher = Matcher::new(kind, &m.name, &m.value).map_err(wrong)?;
+        budget.add(&matcher).map(|()| matcher).map_err(|e| Status::invalid_argument(e.to_string()))
     };
     matchers.iter().map(one).collect()
 }

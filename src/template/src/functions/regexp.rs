@@ -15,6 +15,8 @@ use crate::error::Result;
 
 /// The cache is emptied when it has this many patterns.
 const CACHED_MAX: usize = 256;
+/// Largest program in the cache, bytes.
+const CACHED_BYTES_MAX: usize = 128 << 10;
 /// Compiling takes much longer than expanding a usual template.
 static CACHE: Mutex<BTreeMap<String, Search>> = Mutex::new(BTreeMap::new());
 
@@ -25,7 +27,17 @@ struct Search {
     from_second: Regexp,
 }
 
-fn compile(pattern: &str) -> std::result::Result<Search, BadRegexp> {
+/// The outer error is that of the budget.
+fn compile(budget: &mut Budget, pattern: &str) -> Result<std::result::Result<Search, BadRegexp>> {
+    budget.pattern(pattern)?;
+    let search = find_or_read(pattern);
+    let bytes = search.as_ref().map_or(0, |search| search.from_start.program_bytes());
+    // A large one is compiled for each use.
+    budget.bytes(if bytes > CACHED_BYTES_MAX { 2 * bytes } else { 0 })?;
+    Ok(search)
+}
+
+fn find_or_read(pattern: &str) -> std::result::Result<Search, BadRegexp> {
     if let Some(search) = CACHE.lock().get(pattern) {
         return Ok(search.clone());
     }
@@ -41,13 +53,14 @@ fn compile(pattern: &str) -> std::result::Result<Search, BadRegexp> {
     if cache.len() >= CACHED_MAX {
         cache.clear();
     }
-    cache.insert(pattern.to_owned(), search.clone());
+    if search.from_start.program_bytes() <= CACHED_BYTES_MAX {
+        cache.insert(pattern.to_owned(), search.clone());
+    }
     Ok(search)
 }
 
 pub(super) fn is_match(budget: &mut Budget, pattern: &str, text: &str) -> Result<bool> {
-    budget.pattern(pattern)?;
-    Ok(compile(pattern).map_err(|e| e.to_string())?.from_start.is_match(text))
+    Ok(compile(budget, pattern)?.map_err(|e| e.to_string())?.from_start.is_match(text))
 }
 
 pub(super) fn replace_all(
@@ -56,8 +69,7 @@ pub(super) fn replace_all(
     replacement: &str,
     text: &str,
 ) -> Result<String> {
-    budget.pattern(pattern)?;
-    let search = compile(pattern).map_err(|e| format!("regexp: Compile(`{pattern}`): {e}"))?;
+    let search = compile(budget, pattern)?.map_err(|e| format!("regexp: Compile(`{pattern}`): {e}"))?;
     let (replacement, references) = (renumber(replacement), replacement.matches('$').count());
     let mut out = String::new();
     // The end of the previous match, and where the next search begins.

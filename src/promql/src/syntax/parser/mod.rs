@@ -8,7 +8,7 @@ mod duration;
 mod primary;
 mod selector;
 
-use koios_model::{ErrorCode, HasErrorCode, Matcher};
+use koios_model::{ErrorCode, HasErrorCode, Matcher, MatcherBudget};
 
 use super::ast::{Expr, ExprKind, Height, Span};
 use super::lexer::lex;
@@ -122,6 +122,24 @@ pub fn parse_selector(query: &str) -> Result<Vec<Matcher>, ParseError> {
     }
 }
 
+/// Parses the selectors of one request, which share one budget of memory.
+///
+/// # Errors
+/// The first error.
+pub fn parse_selectors<'a>(
+    texts: impl IntoIterator<Item = &'a str>,
+) -> Result<Vec<Vec<Matcher>>, ParseError> {
+    let mut budget = MatcherBudget::default();
+    let one = |text: &str| {
+        let matchers = parse_selector(text)?;
+        let counted = matchers.iter().try_for_each(|m| budget.add(m));
+        counted
+            .map(|()| matchers)
+            .map_err(|e| SyntaxError { span: Span::default(), message: e.to_string() }.located(text))
+    };
+    texts.into_iter().map(one).collect()
+}
+
 fn kind_name(expr: &Expr) -> &'static str {
     match expr.kind {
         ExprKind::Matrix(_) | ExprKind::Subquery(_) => "range vector",
@@ -159,6 +177,7 @@ pub(crate) struct Parser<'a> {
     at: usize,
     depth: u32,
     options: ParserOptions,
+    budget: MatcherBudget,
 }
 
 impl<'a> Parser<'a> {
@@ -166,7 +185,16 @@ impl<'a> Parser<'a> {
         let lexed = lex(input);
         let breaks = input.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(i, _)| i + 1);
         let line_starts = std::iter::once(0).chain(breaks).collect();
-        Self { input, tokens: lexed.tokens, lex_error: lexed.error, line_starts, at: 0, depth: 0, options }
+        Self {
+            input,
+            tokens: lexed.tokens,
+            lex_error: lexed.error,
+            line_starts,
+            at: 0,
+            depth: 0,
+            options,
+            budget: MatcherBudget::default(),
+        }
     }
 
     /// Upper bound for the recursion depth of the parser.

@@ -36,7 +36,8 @@ impl Parser<'_> {
             return Ok(());
         }
         loop {
-            let m = self.matcher()?;
+            let (token, m) = (self.peek(), self.matcher()?);
+            self.budget.add(&m).map_err(|e| self.fault(token, e.to_string()))?;
             out.push(m);
             if self.accept(Tok::RightBrace) {
                 return Ok(());
