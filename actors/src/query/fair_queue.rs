@@ -1,7 +1,7 @@
 //! Decides which waiting query runs next. Pure.
 //!
 //! Tenants take turns, and so do the callers of a tenant: next is who has the fewest running queries, then who was
-//! served longest ago. Heavy queries leave a quarter of the slots to others.
+//! served longest ago. Heavy queries leave a quarter of the slots to others, and so does each tenant.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -62,7 +62,7 @@ impl<T> FairQueue<T> {
         if of((None, None)).running >= self.places {
             return None;
         }
-        let mut previous = None;
+        let (mut previous, share) = (None, self.places - self.places / 4);
         // Of equal neighbours only the first can be next.
         let firsts = self
             .waiting
@@ -71,10 +71,8 @@ impl<T> FairQueue<T> {
             .filter(|(_, (class, _))| previous.replace(*class) != Some(*class));
         let ranks = firsts.filter_map(|(at, (class, _))| {
             let [all, tenant, caller] = users(class).map(of);
-            let may_run = class.tenant_max.is_none_or(|most| tenant.running < most)
-                && class
-                    .heavy_max
-                    .is_none_or(|most| caller.heavy < most && all.heavy < self.places - self.places / 4);
+            let may_run = class.tenant_max.is_none_or(|most| tenant.running < most.min(share))
+                && class.heavy_max.is_none_or(|most| caller.heavy < most && all.heavy < share);
             may_run.then_some((tenant.running, tenant.last_start, caller.running, caller.last_start, at))
         });
         let (.., at) = ranks.min()?;
@@ -128,7 +126,9 @@ mod tests {
 
     #[test]
     fn a_flood_leaves_slots_and_room_in_the_queue_to_others() {
-        for (heavy_max, tenant_max, slots) in [(Some(99), None, 15), (Some(2), None, 2), (None, Some(3), 3)] {
+        for (heavy_max, tenant_max, slots) in
+            [(Some(99), None, 15), (Some(2), None, 2), (None, Some(3), 3), (None, Some(usize::MAX), 15)]
+        {
             let mut queue = FairQueue::new(20);
             while queue.push(QueryClass { heavy_max, tenant_max, ..class(1, 1) }, "flood") {}
             assert!(queue.push(class(2, 2), "small"));

@@ -1,6 +1,6 @@
 //! The public keys of an identity provider (RFC 7517): from a file, a URL, or its discovery document.
 //!
-//! They are fetched for the first token, for a token with an unknown key, and in the background when they are old.
+//! They are fetched by the clock, and for a token that none of them has signed.
 //! While the provider is down, the last keys stay in use. A token never decides which URL is asked.
 
 use std::sync::Arc;
@@ -21,6 +21,8 @@ use crate::file_value::FileValue;
 /// Age at which keys are fetched again, and least time between two fetches. Nanoseconds.
 const MAX_AGE_NS: u64 = 300_000_000_000;
 const PAUSE_NS: u64 = 5_000_000_000;
+/// Time after which a fetch that failed is repeated, nanoseconds.
+const RETRY_NS: u64 = 15_000_000_000;
 const PATIENCE: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: u64 = 1 << 20;
 
@@ -33,7 +35,7 @@ pub(crate) struct SigningKey {
 
 #[derive(Default)]
 struct Fetched {
-    keys: Vec<SigningKey>,
+    keys: Arc<Vec<SigningKey>>,
     /// End of the last attempt, monotonic nanoseconds.
     at_ns: Option<u64>,
     error: Option<String>,
@@ -67,29 +69,40 @@ impl ProviderKeys {
         why.map(|why| format!("keys of the identity provider: {why}"))
     }
 
-    /// The keys with an ID, or all of them.
-    pub(crate) async fn with_id(self: &Arc<Self>, id: Option<&str>) -> Result<Vec<SigningKey>, Refusal> {
-        let select = |keys: &[SigningKey]| -> Vec<SigningKey> {
-            keys.iter()
-                .filter(|key| id.is_none() || key.id.is_none() || key.id.as_deref() == id)
-                .cloned()
-                .collect()
-        };
+    /// Whether a key with this ID, or without one, passes `is_signer`.
+    pub(crate) async fn has_key(
+        self: &Arc<Self>,
+        id: Option<&str>,
+        is_signer: impl Fn(&SigningKey) -> bool,
+    ) -> Result<bool, Refusal> {
+        let fits = |key: &&SigningKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
+        let has_signer = |keys: &[SigningKey]| keys.iter().filter(fits).any(&is_signer);
         if let Some(file) = &self.file {
-            return Ok(select(&file.cached().unwrap_or_default()));
+            return Ok(has_signer(&file.cached().unwrap_or_default()));
         }
-        let known = select(&self.fetched.lock().keys);
-        self.refresh_after(if known.is_empty() { PAUSE_NS } else { MAX_AGE_NS });
-        if !known.is_empty() {
-            return Ok(known);
+        let known = self.fetched.lock().keys.clone();
+        if has_signer(&known) {
+            return Ok(true);
         }
+        self.refresh_after(PAUSE_NS);
         drop(self.fetching.lock().await);
-        let fetched = self.fetched.lock();
-        match fetched.error {
-            Some(_) => {
-                Err(Refusal::Unavailable("the keys of the identity provider cannot be fetched. Try again"))
-            }
-            None => Ok(select(&fetched.keys)),
+        let (keys, has_failed) = {
+            let fetched = self.fetched.lock();
+            (fetched.keys.clone(), fetched.error.is_some())
+        };
+        // Senders of remote write drop their samples on 401, and the token may be of a new key.
+        if has_failed && !keys.iter().any(|key| key.id.is_some() && key.id.as_deref() == id) {
+            return Err(Refusal::Unavailable(
+                "the keys of the identity provider cannot be fetched. Try again",
+            ));
+        }
+        Ok(!Arc::ptr_eq(&keys, &known) && has_signer(&keys))
+    }
+
+    pub(crate) fn refresh_if_old(self: &Arc<Self>) {
+        let has_failed = self.fetched.lock().error.is_some();
+        if self.file.is_none() {
+            self.refresh_after(if has_failed { RETRY_NS } else { MAX_AGE_NS });
         }
     }
 
@@ -102,7 +115,7 @@ impl ProviderKeys {
             let keys = this.fetch().await;
             let mut fetched = this.fetched.lock();
             fetched.at_ns = Some(this.clock.mono_ns());
-            fetched.error = keys.map(|keys| fetched.keys = keys).err();
+            fetched.error = keys.map(|keys| fetched.keys = Arc::new(keys)).err();
             drop(turn);
         });
     }

@@ -18,5 +18,5 @@ pub mod web_file;
 
 pub use authenticator::{Authenticator, Credentials, Refusal};
 pub use policy::AccessPolicy;
-pub use principal::{Principal, Role, Roles};
+pub use principal::{Principal, Right, Role, Roles};
 pub use rate_limit::RateLimiter;

@@ -12,7 +12,7 @@ use koios_model::Clock;
 use serde_json::Value;
 
 use crate::authenticator::Refusal;
-use crate::jwks::ProviderKeys;
+use crate::jwks::{ProviderKeys, SigningKey};
 
 /// Accepted difference between the clocks of provider and node, seconds.
 const LEEWAY_S: f64 = 30.0;
@@ -39,14 +39,12 @@ impl Oidc {
         let name =
             header["alg"].as_str().filter(|name| !name.starts_with("HS") && header.get("crit").is_none());
         let algorithm: Algorithm = name.and_then(|name| name.parse().ok()).ok_or(unknown)?;
-        let keys = self.keys.with_id(header["kid"].as_str()).await?;
-        let is_signed = keys
-            .iter()
-            .filter(|key| key.algorithm.is_none() || key.algorithm.as_deref() == name)
-            .any(|key| {
-                jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.public, algorithm)
+        let has_signed = |key: &SigningKey| {
+            (key.algorithm.is_none() || key.algorithm.as_deref() == name)
+                && jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.public, algorithm)
                     .unwrap_or(false)
-            });
+        };
+        let is_signed = self.keys.has_key(header["kid"].as_str(), has_signed).await?;
         let now = self.clock.now_ms() as f64 / 1000.0;
         let has_begun = claims.get("nbf").is_none_or(|nbf| nbf.as_f64().is_some_and(|t| t <= now + LEEWAY_S));
         let checks = [
@@ -75,8 +73,8 @@ pub(crate) fn claim_values(claims: &Value, name: &str) -> Vec<String> {
     };
     match claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |object, field| &object[field])) {
         Value::Array(all) => all.iter().filter_map(text).collect(),
-        // RFC 8693, 4.2.
-        Value::String(all) if name == "scope" => all.split(' ').map(str::to_owned).collect(),
+        // RFC 8693, 4.2. Microsoft Entra calls it `scp`.
+        Value::String(all) if ["scope", "scp"].contains(&name) => all.split(' ').map(str::to_owned).collect(),
         one => text(one).into_iter().collect(),
     }
 }

@@ -22,7 +22,7 @@ pub struct AccessPolicy {
     pub config: AccessConfig,
     /// Positions in `config.principals`, with the digests of their tokens.
     tokens: Vec<(usize, FileValue<Digest>)>,
-    oidc: Option<Oidc>,
+    oidc: Option<Arc<Oidc>>,
 }
 
 impl AccessPolicy {
@@ -38,9 +38,23 @@ impl AccessPolicy {
         });
         Self {
             tokens: tokens.collect(),
-            oidc: config.oidc.clone().map(|c| Oidc::new(c, clock.clone())),
+            oidc: config.oidc.clone().map(|c| Arc::new(Oidc::new(c, clock.clone()))),
             config,
         }
+    }
+
+    /// Keeps the keys that `earlier` has fetched, if the identity provider is the same.
+    #[must_use]
+    pub fn with_keys_of(mut self, earlier: Option<&Self>) -> Self {
+        if let Some(earlier) = earlier.filter(|earlier| earlier.config.oidc == self.config.oidc) {
+            self.oidc.clone_from(&earlier.oidc);
+        }
+        self
+    }
+
+    /// Fetches the keys of the identity provider in the background if they are old. Call it every second.
+    pub fn refresh_keys(&self) {
+        self.oidc.iter().for_each(|oidc| oidc.keys.refresh_if_old());
     }
 
     /// Reads changed files again. Returns why some cannot be used.
@@ -95,9 +109,12 @@ impl AccessPolicy {
         let mut principal =
             self.find("", |c| matches!(c, Credential::OidcClaims(all) if all.iter().all(has)));
         if let Some(name) = oidc.config.tenants_claim.as_ref().filter(|_| !principal.name.is_empty()) {
-            claim_values(&claims, name).iter().for_each(|tenant| principal.add_tenant(tenant));
-            // No tenants would stand for the default tenant, and make the admin of one tenant an operator.
-            if principal.tenants.is_empty() && !principal.trust_tenant_header {
+            // A list of groups has other names too.
+            let mut claimed = claim_values(&claims, name);
+            claimed.retain(|tenant| koios_tenant::names::check(tenant).is_ok());
+            let had_rights = !principal.rights.is_empty();
+            principal.add_claimed_tenants(&claimed);
+            if had_rights && principal.rights.is_empty() {
                 return Err(Refusal::Unauthenticated("the token names no tenant"));
             }
         }

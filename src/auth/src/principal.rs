@@ -21,17 +21,31 @@ fn bit(role: Role) -> u8 {
     1 << role as u8
 }
 
+impl Roles {
+    /// Whether it has the role, or one that includes it.
+    pub fn has(self, role: Role) -> bool {
+        self.0 & bit(role) != 0
+    }
+}
+
+/// Roles, and the tenants for which they hold. Two rights never add up to a third.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Right {
+    /// `admin` includes `read` and `write`.
+    pub roles: Roles,
+    /// Not validated. None means the default tenant.
+    pub tenants: Vec<String>,
+    /// Whether they hold for any tenant that a header names.
+    pub is_trusted: bool,
+}
+
 /// The sender of a request. Every HTTP and gRPC request that reaches a handler has an `Arc` of it in its extensions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Principal {
     /// Empty for a request without credentials.
     pub name: String,
-    /// `admin` includes `read` and `write`.
-    pub roles: Roles,
-    /// The tenants that it may use, not validated. The first one is its default.
-    pub tenants: Vec<String>,
-    /// Whether it may name any tenant in a header.
-    pub trust_tenant_header: bool,
+    /// One for each entry of the policy that matches and has a role.
+    pub rights: Vec<Right>,
     /// Whether it is a node of this cluster.
     pub is_node: bool,
 }
@@ -40,29 +54,36 @@ impl Principal {
     /// A client of a node without an access policy.
     pub fn unrestricted(name: impl Into<String>) -> Self {
         let roles = [Role::Admin, Role::Cluster].into_iter().collect();
-        Self { name: name.into(), roles, trust_tenant_header: true, ..Self::default() }
+        let rights = vec![Right { roles, tenants: Vec::new(), is_trusted: true }];
+        Self { name: name.into(), rights, is_node: false }
     }
 
-    /// A principal with all that `grants` allow together.
+    /// A principal with what each of `grants` allows.
     pub(crate) fn with_grants(name: &str, grants: &[&Grant]) -> Self {
-        let mut principal = Self {
-            name: name.to_owned(),
-            roles: grants.iter().flat_map(|grant| grant.roles.iter().copied()).collect(),
-            trust_tenant_header: grants.iter().any(|grant| grant.trust_tenant_header),
-            ..Self::default()
+        let right = |grant: &&Grant| Right {
+            roles: grant.roles.iter().copied().collect(),
+            tenants: grant.tenants.clone(),
+            is_trusted: grant.trust_tenant_header,
         };
-        grants.iter().flat_map(|grant| &grant.tenants).for_each(|tenant| principal.add_tenant(tenant));
-        principal
+        let rights = grants.iter().filter(|grant| !grant.roles.is_empty()).map(right).collect();
+        Self { name: name.to_owned(), rights, is_node: false }
     }
 
-    pub(crate) fn add_tenant(&mut self, tenant: &str) {
-        if !self.tenants.iter().any(|known| known == tenant) {
-            self.tenants.push(tenant.to_owned());
+    /// Adds the tenants that a token names: to the rights without tenants, or else with the roles that all rights have.
+    pub(crate) fn add_claimed_tenants(&mut self, claimed: &[String]) {
+        if self.rights.iter().all(|right| !right.tenants.is_empty()) {
+            let common = self.rights.iter().map(|right| right.roles.0).reduce(|a, b| a & b);
+            self.rights.extend(common.map(|bits| Right { roles: Roles(bits), ..Right::default() }));
         }
+        for right in self.rights.iter_mut().filter(|right| right.tenants.is_empty()) {
+            right.tenants = claimed.to_vec();
+        }
+        // No tenants would stand for the default tenant, and make the admin of one tenant an operator.
+        self.rights.retain(|right| right.is_trusted || !right.tenants.is_empty());
     }
 
-    /// Whether it has the role, or one that includes it.
+    /// Whether it has the role for some tenant.
     pub fn has(&self, role: Role) -> bool {
-        self.roles.0 & bit(role) != 0
+        self.rights.iter().any(|right| right.roles.has(role))
     }
 }

@@ -3,7 +3,7 @@
 //! Tests compare the tables with the router of the HTTP crate and with the descriptors of the gRPC services.
 
 use crate::authenticator::Refusal;
-use crate::principal::{Principal, Role};
+use crate::principal::{Principal, Role, Roles};
 
 /// Who may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,6 +174,14 @@ impl Rule {
     /// Whether requests under this rule change nothing.
     pub fn only_reads(self) -> bool {
         [Self::Open, READ, SEE_NODES].contains(&self)
+    }
+
+    /// Whether these roles are enough. A rule that names none is decided by `check` alone.
+    pub fn is_met_by(self, roles: Roles) -> bool {
+        match self {
+            Self::AnyOf(any @ [_, ..]) => any.iter().any(|role| roles.has(*role)),
+            _ => true,
+        }
     }
 
     /// Applies the rule.

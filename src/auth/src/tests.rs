@@ -46,7 +46,7 @@ async fn a_token_ends_with_its_file() {
     let entry = format!("{{name: a, token_file: {:?}, roles: [write], tenants: [t]}}", file.path());
     let policy = policy(&format!("{{principals: [{entry}]}}"), ManualClock::at(0));
     let found = policy.of_token("0123456789abcdef").await.unwrap();
-    assert!(found.has(Role::Write) && !found.has(Role::Read) && found.tenants == ["t"]);
+    assert!(found.has(Role::Write) && !found.has(Role::Read) && found.rights[0].tenants == ["t"]);
     std::fs::write(&file, "\n").unwrap();
     assert!(policy.check_files()[0].contains("at least 16"));
     assert!(policy.of_token("0123456789abcdef").await.is_err() && policy.of_token("").await.is_err());
@@ -99,12 +99,14 @@ async fn tokens_of_an_identity_provider_are_checked_and_its_keys_are_followed() 
         policy.of_token(&token(&old, "ES256", "1", &changed)).await
     };
     let ann = with("nbf", json!(1010)).await.unwrap();
-    assert!(ann.name == "ann" && ann.has(Role::Read) && ann.tenants == ["a"], "{ann:?}");
+    assert!(ann.name == "ann" && ann.has(Role::Read) && ann.rights[0].tenants == ["a"], "{ann:?}");
     assert_eq!(
         with("realm", json!("sre")).await,
         Ok(Principal { name: "ann".into(), ..Principal::default() })
     );
+    assert_eq!(with("org", json!(["/all staff", "a"])).await, Ok(ann), "names of no tenant are left out");
     for (name, value) in [
+        ("org", json!("/all staff")),
         ("iss", json!("x")),
         ("aud", json!("x")),
         ("org", Value::Null),
@@ -200,5 +202,52 @@ fn a_policy_is_strict_where_it_says_nothing_and_mistakes_are_errors() {
     ] {
         let error = read(text).unwrap_err().to_string();
         assert!(error.contains(want) && !error.contains("hidden"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_withdrawn_key_ends_without_a_request_and_a_reload_keeps_the_keys() {
+    let ((old, mut old_public), (new, mut new_public)) = (provider_key(""), provider_key(""));
+    for key in [&mut old_public, &mut new_public] {
+        key.as_object_mut().unwrap().remove("kid");
+    }
+    let (published, clock) = (Arc::new(Mutex::new(old_public.clone())), ManualClock::at(0));
+    let issuer = provider(published.clone()).await;
+    let access = format!(
+        "{{oidc: {{issuer: '{issuer}', audience: koios}}, principals: [{{name: a, oidc_claims: {{scp: b}}, roles: [read]}}]}}"
+    );
+    let (first, claims) =
+        (policy(&access, clock.clone()), json!({"iss": issuer, "aud": "koios", "exp": 9000, "scp": "a b"}));
+    let reads = async |policy: &AccessPolicy, key| {
+        policy.of_token(&token(key, "ES256", "", &claims)).await.is_ok_and(|who| who.has(Role::Read))
+    };
+    assert!(reads(&first, &old).await);
+    *published.lock() = new_public;
+    clock.advance_ms(6000);
+    assert!(reads(&first, &new).await, "a key without an ID is replaced");
+    *published.lock() = old_public;
+    let reloaded = policy(&access, clock.clone()).with_keys_of(Some(&first));
+    assert!(reads(&reloaded, &new).await);
+    clock.advance_ms(301_000);
+    reloaded.refresh_keys();
+    // This token waits for the fetch that the clock has begun.
+    assert!(reads(&reloaded, &old).await && !reads(&reloaded, &new).await);
+}
+
+#[test]
+fn claimed_tenants_get_no_role_that_an_entry_gives_for_another_tenant() {
+    let right = |role, tenants: &[&str]| Right {
+        roles: [role].into_iter().collect(),
+        tenants: tenants.iter().map(|name| (*name).to_owned()).collect(),
+        is_trusted: false,
+    };
+    for others in [&[][..], &["billing"]] {
+        let mut who = Principal {
+            rights: vec![right(Role::Admin, &["shop"]), right(Role::Read, others)],
+            ..Default::default()
+        };
+        who.add_claimed_tenants(&["search".to_owned()]);
+        assert_eq!(who.rights.last(), Some(&right(Role::Read, &["search"])));
+        assert_eq!(who.rights[0], right(Role::Admin, &["shop"]));
     }
 }

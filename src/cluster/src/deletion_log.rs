@@ -172,6 +172,20 @@ impl DeletionLog {
         self.content.clone().make_room(new, settled_until_ms)
     }
 
+    /// Whether a tenant's deletions that a node still needs leave as much room to the other tenants as they take.
+    pub fn has_share(
+        &self,
+        new: &KnownDeletion,
+        settled_until_ms: i64,
+        is_own: impl Fn(&KnownDeletion) -> bool,
+    ) -> bool {
+        let needed = || self.content.entries.iter().map(|e| &e.deletion).filter(|d| d.at > settled_until_ms);
+        let size = |d: &KnownDeletion| d.bytes().max(BYTES_MAX / DELETIONS_MAX) as u64;
+        let (own, all): (u64, u64) =
+            (needed().filter(|d| is_own(d)).map(size).sum(), needed().map(size).sum());
+        koios_tenant::is_within_share(own + size(new), all + size(new), BYTES_MAX as u64)
+    }
+
     /// Adds a deletion that was just requested. The node that accepted it has checked `has_room`.
     ///
     /// # Errors

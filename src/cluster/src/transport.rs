@@ -47,6 +47,16 @@ pub struct TransportStats {
     pub rejected: AtomicU64,
     /// Addresses of nodes that gossip to this one from another cluster with the same name.
     strangers: Mutex<BTreeSet<SocketAddr>>,
+    filter: Mutex<AddressFilter>,
+}
+
+/// With whom a node gossips, of those that have its keys.
+#[derive(Debug, Default)]
+pub struct AddressFilter {
+    /// `None` for all.
+    pub only: Option<BTreeSet<SocketAddr>>,
+    /// Not with these.
+    pub except: BTreeSet<SocketAddr>,
 }
 
 /// Maximum number of such addresses.
@@ -56,6 +66,17 @@ impl TransportStats {
     /// Takes the addresses from which another cluster with this one's name has gossiped since the last call.
     pub fn take_strangers(&self) -> BTreeSet<SocketAddr> {
         std::mem::take(&mut *self.strangers.lock())
+    }
+
+    /// Drops the frames to and from other addresses from now on.
+    pub fn set_filter(&self, filter: AddressFilter) {
+        *self.filter.lock() = filter;
+    }
+
+    fn admits(&self, address: SocketAddr) -> bool {
+        let (filter, address) =
+            (self.filter.lock(), SocketAddr::new(address.ip().to_canonical(), address.port()));
+        !filter.except.contains(&address) && filter.only.as_ref().is_none_or(|only| only.contains(&address))
     }
 
     fn note_stranger(&self, from: SocketAddr) {
@@ -171,7 +192,8 @@ impl SealedSocket {
             };
             let (now_ms, mono_ns) = (self.clock.now_ms(), self.clock.mono_ns());
             // Without a secret gossip is for private networks only.
-            let accepted = match self.ring.has_secret() || is_private(from.ip()) {
+            let accepted = match (self.ring.has_secret() || is_private(from.ip())) && self.stats.admits(from)
+            {
                 true => self.reassembler.accept(&self.ring, from, &buf[..len], now_ms, mono_ns),
                 false => Err(FrameRejected::NotAFrame),
             };
@@ -228,7 +250,7 @@ impl Socket for SealedSocket {
         for frame in
             seal(&self.ring, &self.encoded[..len], self.next_id, self.clock.now_ms()).unwrap_or_default()
         {
-            if self.weather.as_ref().is_some_and(|loses| loses(to)) {
+            if !self.stats.admits(to) || self.weather.as_ref().is_some_and(|loses| loses(to)) {
                 continue;
             }
             // A peer that is gone answers with ICMP errors; gossip tolerates lost datagrams.

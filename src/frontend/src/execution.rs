@@ -48,14 +48,11 @@ pub(crate) fn matrix(output: &QueryOutput) -> &[MatrixSeries] {
 impl<'a> Execution<'a> {
     pub fn new(frontend: &'a Frontend, query: &'a PreparedQuery, running: &'a RunningQuery) -> Self {
         let (steps, setup) = (Steps::of(&query.params), frontend.querier.setup(running.trace.clone()));
-        let mut limits = CostLimits::of_tenant(&frontend.settings.limits, &running.caller.tenant);
-        let of_tenant = query
-            .request
-            .terms
-            .tenants
-            .as_ref()
-            .and_then(|scope| scope.limit(koios_tenant::Resource::RunningQueries));
-        limits.concurrency = of_tenant.map(|limit| limit.value).or(limits.concurrency);
+        let limits = CostLimits::of(
+            &frontend.settings.limits,
+            &running.caller.tenant,
+            query.request.terms.tenants.as_ref(),
+        );
         let mut work = QueryWork::default();
         work.cache.steps = steps.count();
         Self {
@@ -139,10 +136,14 @@ impl<'a> Execution<'a> {
             (&self.running.caller, &querier.coordinator().parts.pool, clock.mono_ns());
         self.is_heavy = work >= HEAVY_WORK;
         self.setup.is_parallel = !(self.is_heavy && recent.has_other_than(caller.id(), asked_ns));
+        // A query over several tenants takes a turn and a slot of one of them, and gets none of its own.
+        let limit = self.limits.concurrency();
+        let tenant =
+            limit.map(|limit| limit.tenant()).or(caller.tenant.split('|').next()).unwrap_or_default();
         let class = QueryClass {
-            tenant: xxh3_64(caller.tenant.as_bytes()),
+            tenant: xxh3_64(tenant.as_bytes()),
             caller: caller.id(),
-            tenant_max: self.limits.concurrency.filter(|most| *most > 0).map(|most| most as usize),
+            tenant_max: limit.map(|limit| limit.value as usize).or(querier.tenancy().map(|_| usize::MAX)),
             heavy_max: self.is_heavy.then_some(usize::MAX),
         };
         if !self.setup.is_parallel {

@@ -113,7 +113,7 @@ impl Frontend {
     }
 
     /// Applies the settings that change or limit a request, and plans it.
-    pub(crate) fn prepare(&self, mut request: QueryRequest) -> Result<PreparedQuery, QueryError> {
+    pub(crate) async fn prepare(&self, mut request: QueryRequest) -> Result<PreparedQuery, QueryError> {
         let length = request.end_ms.saturating_sub(request.start_ms);
         if let Some(most) = self.settings.length_max_ms.filter(|most| length > *most) {
             return Err(QueryError::BadData(format!(
@@ -129,7 +129,7 @@ impl Frontend {
             }
         }
         request.partial = request.partial.or(self.settings.range_partial);
-        self.querier.prepare(request)
+        self.querier.prepare(request).await
     }
 
     /// Answers an instant or a range query. Dropping the future stops it.
@@ -138,7 +138,7 @@ impl Frontend {
     /// Those of the querier, `Limit` if the estimate exceeds one, and `Canceled` if somebody stopped it.
     pub async fn query(&self, request: QueryRequest, caller: Caller) -> Result<FrontendResponse, QueryError> {
         let kind = if request.step_ms == 0 { QueryKind::Instant } else { QueryKind::Range };
-        self.answer(&self.prepare(request)?, kind, caller).await
+        self.answer(&self.prepare(request).await?, kind, caller).await
     }
 
     /// Answers the query of a rule. It waits for no slot and is neither cached nor limited by an estimate.

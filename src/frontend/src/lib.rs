@@ -26,7 +26,6 @@ mod version;
 
 pub use cache::config::{CacheConfig, RemoteConfig};
 pub use caller::Caller;
-pub use cost::limits::CostLimits;
 pub use frontend::{CacheUse, Frontend, FrontendResponse};
 pub use peers::StopOutcome;
 pub use settings::FrontendSettings;

@@ -71,9 +71,11 @@ impl Frontend {
             .middle(&request)
             .filter(|_| !caller.no_store && request.terms.stores.is_empty())
             .map(|range| {
-                let options = (&caller.tenant, range, &request.terms, &self.querier.limits().replica_labels);
-                let (key, steps) =
-                    (CacheKey::of(&format!("{options:?} {text}")), Steps { start: 0, end: 0, step: 1 });
+                let options = (range, &request.terms, &self.querier.limits().replica_labels);
+                let (key, steps) = (
+                    CacheKey::of(&caller.tenant, &format!("{options:?} {text}")),
+                    Steps { start: 0, end: 0, step: 1 },
+                );
                 VersionRequest { key, steps, windows: Vec::new(), range, resolution_ms: i64::MAX }
             });
         let mut record = self.begin(kind, (&text, &text), (request.mint, request.maxt, 0), caller);

@@ -108,8 +108,7 @@ impl Execution<'_> {
         let aligned =
             QueryParams { start_ms: steps.start.rem_euclid(steps.step), end_ms: 0, ..params.clone() };
         let options = (&request.terms, resolution_ms, &self.frontend.querier.limits().replica_labels);
-        let key =
-            CacheKey::of(&format!("{:?} {aligned:?} {options:?} {normalized}", self.running.caller.tenant));
+        let key = CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}"));
         let text = xxh3_64(request.query.as_bytes());
         let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
         Ok(CachePlan { version: self.version(&request).await?, request, margin, text })

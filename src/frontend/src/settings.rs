@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use crate::cache::config::CacheConfig;
-use crate::cost::limits::CostLimits;
 
 /// See the module documentation. Durations are milliseconds.
 #[derive(Clone, Default)]
@@ -13,7 +12,7 @@ pub struct FrontendSettings {
     /// Where results are kept.
     pub cache: CacheConfig,
     /// Limits on estimates, for all tenants and for single ones.
-    pub limits: Vec<CostLimits>,
+    pub limits: koios_tenant::LimitTable,
     /// Headers that name the tenant; the first one that is set counts.
     pub tenant_headers: Vec<String>,
     /// The tenant of other requests.

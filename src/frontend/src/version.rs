@@ -231,7 +231,7 @@ mod tests {
     fn a_change_touches_the_steps_whose_windows_overlap_it() {
         let (steps, windows) = (Steps { start: 0, end: 95, step: 10 }, vec![(-19, 0), (-60, -50)]);
         let request =
-            VersionRequest { key: CacheKey::of(""), steps, windows, range: (-60, 90), resolution_ms: 0 };
+            VersionRequest { key: CacheKey::of("", ""), steps, windows, range: (-60, 90), resolution_ms: 0 };
         let touched = |from, until| {
             let sums = request.expand(&request.sums(&[(from, until, 7)]));
             (0..sums.len()).filter(|at| sums[*at] != 0).collect::<Vec<_>>()

@@ -13,7 +13,7 @@ use koios_model::{Clock, Labels, Reloadable};
 use koios_query::Querier;
 use koios_remote::Receiver;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::api_resources::ClusterApiResources;
 use crate::codec::response::ApiError;
@@ -170,8 +170,8 @@ pub struct ApiState {
     pub ownership_view: watch::Receiver<Arc<ClusterView>>,
     /// The remote write receiver; `None` if it is disabled.
     pub receiver: Option<Arc<Receiver>>,
-    /// Permits for concurrent remote reads, `READS_MAX` in total.
-    pub reads: Arc<Semaphore>,
+    /// What the requests of each tenant may take.
+    pub shares: crate::tenants::RequestShares,
 }
 
 /// The samples that a user wants deleted.

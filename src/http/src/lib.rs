@@ -23,7 +23,6 @@ pub mod rule_api;
 pub mod rule_groups;
 pub mod tenants;
 
-pub use api::remote_read::READS_MAX;
 pub use api_state::{ApiState, NodeApi, NodeInfo, Readiness};
 pub use request_metrics::RequestMetrics;
 pub use routes::configure;

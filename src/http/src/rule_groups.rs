@@ -75,8 +75,8 @@ fn merge_rules(rules: &mut Vec<Value>, more: &mut Value, replica_labels: &[Strin
 /// # Errors
 /// A selector that does not parse.
 pub fn pick_groups(groups: Value, ask: &RulesRequest) -> Result<Value, String> {
-    let read = |text: &String| koios_promql::parse_selector(text).map_err(|e| e.to_string());
-    let selectors: Vec<Vec<Matcher>> = ask.matcher_string.iter().map(read).collect::<Result<_, _>>()?;
+    let selectors = koios_promql::parse_selectors(ask.matcher_string.iter().map(String::as_str))
+        .map_err(|e| e.to_string())?;
     let named = |list: &[String], v: &Value| list.is_empty() || list.iter().any(|n| v == n);
     let kind = match ask.r#type() {
         rules_request::Type::All => None,

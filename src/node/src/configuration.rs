@@ -50,7 +50,7 @@ impl Found {
     /// All errors in the file. An invalid saved configuration is not an error, because the cluster may send
     /// another one.
     pub fn read(file: Option<&Path>, storage: &Path) -> Result<Self, String> {
-        let config = crate::settings::read_config(file)?;
+        let config = crate::settings::read_config(file).map_err(|e| e.to_string())?;
         if config.file.is_some() {
             return Ok(Self { config, source: ConfigurationSource::File, kept: None, problem: None });
         }

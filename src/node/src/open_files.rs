@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Maximum number of HTTP connections, as in Prometheus.
-const HTTP_MAX: u64 = 512;
+/// Maximum number of HTTP connections. More than queries may wait, so that some remain for other requests.
+const HTTP_MAX: u64 = 4096;
 /// Maximum number of gRPC connections. A peer has up to four.
 const GRPC_MAX: u64 = 1024;
 /// With a low limit on open files, each server gets this share of it for connections, each of which takes two
@@ -43,6 +43,6 @@ mod tests {
         raise_limit();
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);
-        assert!((16..=512).contains(&http_connections_max()) && grpc_connections_max() <= 1024);
+        assert!((16..=4096).contains(&http_connections_max()) && grpc_connections_max() <= 1024);
     }
 }

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_frontend::{CacheConfig, CostLimits, Frontend, FrontendSettings};
+use koios_frontend::{CacheConfig, Frontend, FrontendSettings};
 use koios_http::downstream::Downstream;
 use koios_model::duration::parse_duration;
 use koios_model::size::parse_size;
 use koios_query::Querier;
+use koios_tenant::LimitTable;
 
 use crate::components::NodeComponents;
 use crate::settings::Settings;
@@ -28,8 +29,8 @@ pub struct FrontendArgs {
     #[arg(long = "query-range.response-cache-config", value_name = "YAML")]
     response_cache_yaml: Option<String>,
     /// Refuse queries by their estimate: [TENANT:]series=N,samples=N,bytes=SIZE,concurrency=N. Repeatable.
-    #[arg(long = "query.limit", value_name = "LIMITS")]
-    cost_limits: Vec<CostLimits>,
+    #[arg(long = "query.limit", value_name = "LIMITS", value_parser = cost_limit)]
+    cost_limits: Vec<String>,
     /// Refuse queries over a longer range. 0: no limit.
     #[arg(long = "query-range.max-query-length", default_value = "0", value_name = "DURATION", value_parser = go_duration)]
     query_length_max_ms: i64,
@@ -94,6 +95,10 @@ pub struct FrontendArgs {
     downstream_url: Option<String>,
 }
 
+fn cost_limit(text: &str) -> Result<String, String> {
+    LimitTable::default().add_flag(text).map(|()| text.to_owned())
+}
+
 /// Milliseconds of a duration that may also be written as Go does: `-1s`, `1.5h`, `1ns`.
 fn go_duration(text: &str) -> Result<i64, String> {
     let (sign, rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
@@ -148,10 +153,12 @@ pub fn start(
 ) -> Result<Arc<Frontend>, String> {
     let (a, runtime) = (&settings.args.frontend, &components.runtime);
     let positive = |ms: i64| (ms > 0).then_some(ms);
+    let mut limits = LimitTable::default();
+    a.cost_limits.iter().try_for_each(|text| limits.add_flag(text))?;
     let own = FrontendSettings {
         dir: settings.args.storage_path.clone(),
         cache: a.cache()?,
-        limits: a.cost_limits.clone(),
+        limits,
         tenant_headers: a.tenant_headers(),
         default_tenant: a.frontend_default_tenant.clone(),
         user_header: a.user_header.clone(),

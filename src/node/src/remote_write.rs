@@ -78,7 +78,7 @@ pub fn receiver(
 }
 
 /// The limits for a request, from the configuration.
-fn limits(told: &ReceiveSection) -> WriteLimits {
+pub fn limits(told: &ReceiveSection) -> WriteLimits {
     let fixed = WriteLimits::default();
     let bound = |n: u64| if n == 0 { usize::MAX } else { usize::try_from(n).unwrap_or(usize::MAX) };
     WriteLimits {

@@ -33,7 +33,7 @@ use koios_store::storeapi::ApiSources;
 use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use crate::admin_actions::AdminActions;
 use crate::api_resources::ClusterResourceSource;
@@ -71,7 +71,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Runs a node until it stops.
 pub fn run(args: RunArgs) -> ExitCode {
-    let outcome = Settings::read(args).and_then(|settings| {
+    // Only here are the wrong lines shown: who starts the node can read the file.
+    let file = args.config_file.clone();
+    let with_lines =
+        |why| crate::settings::read_config(file.as_deref()).err().map_or(why, |e| format!("{e:#}"));
+    let outcome = Settings::read(args).map_err(with_lines).and_then(|settings| {
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(cores.max(2))
@@ -252,7 +256,7 @@ impl RunningNode {
             replicas: s.config.koios.scrape.replicas,
             ownership_view: f.cluster.ownership_view.subscribe(),
             receiver,
-            reads: Arc::new(Semaphore::new(koios_http::READS_MAX)),
+            shares: koios_http::tenants::RequestShares::new(crate::open_files::http_connections_max()),
         });
         let http = http_server::http(web, state.clone(), s, f.cluster.security.clone())?;
         self.start_grpc(grpc, reports, &state)?;

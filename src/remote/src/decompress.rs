@@ -125,7 +125,7 @@ mod tests {
 
     fn run(encoding: ContentEncoding, body: &[u8], limits: &WriteLimits) -> Result<Vec<u8>, DecompressError> {
         let inflight = InflightBytes::new(limits.bytes_in_flight, koios_model::RequestMemory::unlimited());
-        decompress(encoding, body, limits, &mut InflightReservation::empty(&inflight))
+        decompress(encoding, body, limits, &mut InflightReservation::empty(&inflight, None))
     }
 
     fn pack(encoding: ContentEncoding, data: &[u8]) -> Vec<u8> {

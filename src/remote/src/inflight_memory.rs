@@ -1,31 +1,30 @@
 //! Limits the memory of all remote write requests in progress.
 //!
-//! Owns one number that all requests share. A request reserves memory for its body while that arrives and is
+//! Each tenant has a share of it. A request reserves memory for its body while that arrives and is
 //! decompressed, then for its batch instead, and releases everything when it is answered. If there is not
 //! enough memory, the sender is told to retry; no request waits for memory. The process may have less left
 //! than the limit.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use koios_model::{MemoryUse, RequestMemory};
+use koios_tenant::{CapacityUse, SharedCapacity, TenantScope};
 
 /// The memory reserved by all requests, with its limit.
 #[derive(Debug)]
 pub(crate) struct InflightBytes {
-    reserved_bytes: AtomicU64,
-    max: u64,
+    capacity: Arc<SharedCapacity>,
     memory: Arc<RequestMemory>,
 }
 
 impl InflightBytes {
     pub(crate) fn new(max: u64, memory: Arc<RequestMemory>) -> Arc<Self> {
-        Arc::new(Self { reserved_bytes: AtomicU64::new(0), max, memory })
+        Arc::new(Self { capacity: SharedCapacity::new(max), memory })
     }
 
     /// Bytes reserved by all requests.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        self.reserved_bytes.load(Ordering::Relaxed)
+        self.capacity.used()
     }
 }
 
@@ -33,13 +32,17 @@ impl InflightBytes {
 #[derive(Debug)]
 pub(crate) struct InflightReservation {
     inflight: Arc<InflightBytes>,
-    bytes: u64,
+    bytes: CapacityUse,
     shared: MemoryUse,
 }
 
 impl InflightReservation {
-    pub(crate) fn empty(inflight: &Arc<InflightBytes>) -> Self {
-        Self { inflight: inflight.clone(), bytes: 0, shared: inflight.memory.request() }
+    pub(crate) fn empty(inflight: &Arc<InflightBytes>, tenant: Option<&TenantScope>) -> Self {
+        Self {
+            inflight: inflight.clone(),
+            bytes: inflight.capacity.begin(tenant),
+            shared: inflight.memory.request(),
+        }
     }
 
     /// Reserves more memory; `false` when the limit does not allow it.
@@ -49,26 +52,12 @@ impl InflightReservation {
             self.inflight.memory.count_failure();
             return false;
         }
-        let more = |taken: u64| taken.checked_add(bytes).filter(|sum| *sum <= self.inflight.max);
-        let taken =
-            self.inflight.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
-        if taken {
-            self.bytes += bytes;
-        }
-        taken
+        self.bytes.take(bytes)
     }
-}
 
-impl InflightReservation {
     /// Releases everything.
     pub(crate) fn release(&mut self) {
-        self.inflight.reserved_bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-    }
-}
-
-impl Drop for InflightReservation {
-    fn drop(&mut self) {
-        self.release();
+        self.bytes.release();
     }
 }
 
@@ -79,7 +68,8 @@ mod tests {
     #[test]
     fn room_is_bounded_and_comes_back() {
         let inflight = InflightBytes::new(10, RequestMemory::unlimited());
-        let (mut a, mut b) = (InflightReservation::empty(&inflight), InflightReservation::empty(&inflight));
+        let (mut a, mut b) =
+            (InflightReservation::empty(&inflight, None), InflightReservation::empty(&inflight, None));
         assert!(a.reserve(6) && !b.reserve(5) && b.reserve(4) && !a.reserve(1));
         assert!(!a.reserve(usize::MAX), "sums do not wrap");
         drop(a);

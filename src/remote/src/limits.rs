@@ -36,6 +36,14 @@ pub struct WriteLimits {
     pub help_bytes: usize,
 }
 
+impl WriteLimits {
+    /// Whether a series is within the limits on labels.
+    pub fn allows(&self, labels: &koios_model::Labels) -> bool {
+        labels.len() <= self.labels
+            && labels.iter().all(|(n, v)| n.len() <= self.name_bytes && v.len() <= self.value_bytes)
+    }
+}
+
 impl Default for WriteLimits {
     fn default() -> Self {
         Self {

@@ -81,11 +81,15 @@ impl Receiver {
     ///
     /// # Errors
     /// The response to send at once.
-    pub fn start_request(&self, said: WriteHeaders<'_>) -> Result<IncomingWrite, WriteResponse> {
+    pub fn start_request(
+        &self,
+        said: WriteHeaders<'_>,
+        tenant: Option<&koios_tenant::TenantScope>,
+    ) -> Result<IncomingWrite, WriteResponse> {
         let head = WriteFormat::read(said, &self.accepted).inspect_err(|_| {
             add(&self.counters.unsupported, 1);
         })?;
-        Ok(IncomingWrite { head, body: Vec::new(), held: InflightReservation::empty(&self.inflight) })
+        Ok(IncomingWrite { head, body: Vec::new(), held: InflightReservation::empty(&self.inflight, tenant) })
     }
 
     /// Adds a part of the body.
@@ -179,7 +183,7 @@ impl Receiver {
         let (batch, mut faults) = (Arc::new(decoded.batch), decoded.faults);
         let pushed = match tenant {
             _ if batch.is_empty() => Ok(Default::default()),
-            Some(tenant) => tenant.push(&*self.port, &batch, bytes).await,
+            Some(tenant) => tenant.push(&*self.port, &batch, Some(bytes)).await,
             None => self.port.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
         };
         let (outcome, limits) = match pushed {

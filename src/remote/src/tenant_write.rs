@@ -63,21 +63,23 @@ impl TenantWrite {
             .or_else(|| self.exceeded(Resource::LabelValueBytes, || longest(|label| label.1.len())))
     }
 
-    fn admit(&self, tenant: &str, batch: &PushBatch, bytes: usize) -> Result<(), PushError> {
+    fn admit(&self, tenant: &str, batch: &PushBatch, bytes: Option<usize>) -> Result<(), PushError> {
         let (samples, now_ns) = (batch.samples.len(), self.tenancy.clock.mono_ns());
         let mut table = self.tenancy.usage.lock();
         let full = "this node takes samples of no further tenant. Ask its operator to raise --tenants.max";
         let usage = table.entry(tenant, now_ns).ok_or_else(|| PushError::Refused(full.to_owned()))?;
-        let sizes = [
-            (Resource::RequestBytes, bytes),
-            (Resource::RequestSeries, batch.series.len()),
-            (Resource::RequestSamples, samples),
-            (Resource::SampleBurst, samples),
-        ];
-        let (limit, error) = match sizes.into_iter().find_map(|(resource, n)| self.exceeded(resource, || n)) {
+        let of_request = bytes.map(|bytes| {
+            [
+                (Resource::RequestBytes, bytes),
+                (Resource::RequestSeries, batch.series.len()),
+                (Resource::RequestSamples, samples),
+            ]
+        });
+        let mut sizes = of_request.into_iter().flatten().chain([(Resource::SampleBurst, samples)]);
+        let (limit, error) = match sizes.find_map(|(resource, n)| self.exceeded(resource, || n)) {
             Some(limit) => (limit, PushError::TooLarge(format!("send smaller requests: {limit}"))),
             None => match (
-                usage.admit(&self.scope, (samples as u64, bytes as u64), now_ns),
+                usage.admit(&self.scope, (samples as u64, bytes.unwrap_or(0) as u64), now_ns),
                 self.scope.limit(Resource::SampleRate),
             ) {
                 (Err(retry_after), Some(limit)) => {
@@ -90,12 +92,16 @@ impl TenantWrite {
         Err(error)
     }
 
-    /// Stores a batch that was decoded from `bytes` bytes. Also returns the limits that have refused parts of it.
-    pub(crate) async fn push(
+    /// Stores a batch that was decoded from `bytes` bytes. That of a rule has none, and no limit on requests. Also returns
+    /// the limits that have refused parts of it.
+    ///
+    /// # Errors
+    /// Why the whole batch is refused.
+    pub async fn push(
         &self,
         backend: &dyn WriteBackend,
         batch: &PushBatch,
-        bytes: usize,
+        bytes: Option<usize>,
     ) -> Result<(PushOutcome, Vec<&Limit>), PushError> {
         let several =
             || PushError::Refused("samples belong to one tenant. Name only one in the header".to_owned());

@@ -14,10 +14,16 @@ use serde_saphyr::Spanned;
 use crate::partial_response::PartialStrategy;
 use crate::rule::{Rule, RuleGroup};
 use crate::rule_set::RuleText;
-use crate::yaml::{YamlDuration, from_yaml, or_default, texts};
+use crate::yaml::{YamlDuration, from_yaml, from_yaml_within, or_default, texts};
 
 /// Most errors of one file in a message.
 const ERRORS_SHOWN: usize = 20;
+/// Most bytes of a stored group with its aliases expanded, and of the labels that it gives its rules.
+const GROUP_BYTES_MAX: usize = 4 << 20;
+/// What a label takes beside its texts, bytes.
+const LABEL_BYTES: usize = 64;
+/// A larger matcher on the metric name is not kept, so its rule may read any metric. Bytes.
+const NAME_MATCHER_BYTES_MAX: usize = 4096;
 
 /// Why a rule file was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,7 +101,15 @@ pub fn read_rules(file: &str, text: &str) -> Result<Vec<RuleGroup>, RuleError> {
 
 /// Checks the YAML of one group, and returns the fields that it sets.
 pub(crate) fn group_as_json(yaml: &str) -> Result<Value, String> {
-    let raw: RawGroup = from_yaml(yaml)?;
+    let raw: RawGroup = from_yaml_within(yaml, GROUP_BYTES_MAX)?;
+    let label_bytes: usize =
+        raw.labels.iter().map(|(name, value)| LABEL_BYTES + name.len() + value.len()).sum();
+    if label_bytes.saturating_mul(raw.rules.len()) > GROUP_BYTES_MAX {
+        return Err(format!(
+            "the group would have more than {} MB when it is loaded, because each rule gets its labels. Split it",
+            GROUP_BYTES_MAX >> 20
+        ));
+    }
     let mut json = json!(raw);
     check_groups("", vec![raw])?;
     let remove_unset = |value: &mut Value| {
@@ -175,7 +189,8 @@ fn rule(r: RawRule, of_group: &BTreeMap<String, String>) -> Result<Rule, String>
         return Err(in_rule(format!("invalid label name: {invalid}")));
     }
     let parsed = parse(&expr).map_err(|e| in_rule(format!("could not parse expression: {e}")))?;
-    let of_name = |set: &[Matcher]| set.iter().filter(|m| m.name == METRIC_NAME).cloned().collect();
+    let is_kept = |m: &&Matcher| m.name == METRIC_NAME && m.memory_bytes() <= NAME_MATCHER_BYTES_MAX;
+    let of_name = |set: &[Matcher]| set.iter().filter(is_kept).cloned().collect();
     let mut name_matchers: Vec<Vec<Matcher>> = parsed.selectors().into_iter().map(of_name).collect();
     let mut templates = Vec::new();
     for (kind, texts) in [("label", &labels), ("annotation", &annotations)].into_iter().filter(|_| alert) {

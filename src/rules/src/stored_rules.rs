@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use koios_tenant::{Resource, TenantScope};
+use koios_model::duration::parse_duration;
+use koios_tenant::{Resource, TenantScope, is_within_share};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -11,6 +12,10 @@ use crate::rule_set::RuleText;
 
 /// Most bytes of all groups as JSON. They travel in one message.
 const BYTES_MAX: usize = 6 << 20;
+/// Longest name of a new group or its namespace, bytes. The names of deleted groups are kept.
+const NAME_BYTES_MAX: usize = 1024;
+/// Shortest interval of a tenant's group, milliseconds.
+const INTERVAL_MS_MIN: i64 = 1000;
 /// A node that is away for longer brings deleted groups back. Milliseconds.
 const DELETION_KEPT_MS: i64 = 90 * 86_400_000;
 
@@ -33,6 +38,12 @@ impl StoredRules {
     pub fn plan_put(&self, namespace: &str, yaml: &str, now_ms: i64) -> Result<Self, String> {
         let group = group_as_json(yaml)?;
         let name = group["name"].as_str().unwrap_or_default().to_owned();
+        let is_new = self.groups(namespace).all(|(known, _)| known != name);
+        if is_new && name.len().max(namespace.len()) > NAME_BYTES_MAX {
+            return Err(format!(
+                "the name of the group or its namespace has more than {NAME_BYTES_MAX} bytes. Shorten it"
+            ));
+        }
         let change = self.change(namespace, [(name, group)], now_ms);
         let mut changed = self.clone();
         changed.merge(change.clone(), now_ms);
@@ -54,13 +65,40 @@ impl StoredRules {
         let count = own.flat_map(|namespace| self.groups(namespace)).count() as u64;
         for namespace in change.0.keys() {
             for (name, group) in change.groups(namespace) {
+                let interval_ms = group["interval"].as_str().and_then(|text| parse_duration(text).ok());
+                if interval_ms.is_some_and(|ms| (1..INTERVAL_MS_MIN).contains(&ms)) {
+                    return Err(format!("group {name:?}: the interval is too short. Write 1s or more"));
+                }
                 tenant.check(Resource::GroupRules, group["rules"].as_array().map_or(0, Vec::len) as u64)?;
                 if self.groups(namespace).all(|(known, _)| known != name) {
                     tenant.check(Resource::RuleGroups, count + 1)?;
                 }
             }
         }
+        let mut changed = self.clone();
+        changed.merge(change.clone(), i64::MIN + DELETION_KEPT_MS);
+        let is_own = |namespace: &str| tenant.visible_name(namespace).is_some();
+        let (before, own, all) = (self.bytes(is_own), changed.bytes(is_own), changed.bytes(|_| true));
+        if own > before && !is_within_share(own, all, BYTES_MAX as u64) {
+            return Err(format!(
+                "the stored rules of tenant \"{tenant}\" would take {} kB, more than is left for the other tenants. Delete \
+                 groups; their names count for 90 days",
+                own / 1000
+            ));
+        }
         Ok(())
+    }
+
+    /// Size of some namespaces with their deleted groups. The labels of a group count for each of its rules.
+    fn bytes(&self, is_counted: impl Fn(&str) -> bool) -> u64 {
+        let of_group = |(name, stored): (&String, &StoredGroup)| {
+            let copies = stored.group["rules"].as_array().map_or(0, Vec::len);
+            let labels = stored.group.get("labels").map_or(0, |labels| labels.to_string().len());
+            json!({ name: stored }).to_string().len() + copies * labels
+        };
+        let counted = self.0.iter().filter(|(namespace, _)| is_counted(namespace));
+        counted.map(|(name, groups)| name.len() + groups.iter().map(of_group).sum::<usize>()).sum::<usize>()
+            as u64
     }
 
     /// The change that deletes one group of a namespace, or all. `None` if there is none.
@@ -154,5 +192,32 @@ mod tests {
         assert_eq!(merged([&first, &second, &first]).namespaces()["team"][0]["rules"][0]["expr"], "b");
         assert!(merged([&first, &deletion, &first]).texts().is_empty());
         assert_eq!(first.plan_delete("team", Some("other"), 0), None);
+    }
+
+    #[test]
+    fn a_tenant_that_fills_its_share_with_deleted_groups_leaves_room_to_others() {
+        let put = |rules: &StoredRules, tenant: &str, group: &str| {
+            let namespace = koios_tenant::names::stored_name("team", Some(tenant));
+            let change = rules.plan_put(&namespace, group, 1)?;
+            rules.check_limits(&change, &TenantScope::new(tenant, "d"))
+        };
+        let deleted = (0..3000).map(|n| (format!("{n:01020}"), Value::Null));
+        let rules =
+            StoredRules::default().change(&koios_tenant::names::stored_name("team", Some("a")), deleted, 1);
+        assert!(put(&rules, "a", "{name: g}").unwrap_err().contains("other tenants"));
+        assert_eq!(put(&rules, "b", "{name: g, interval: 1s}"), Ok(()));
+        let (long, many) = ("x".repeat(100_000), "{record: a, expr: b},".repeat(1000));
+        for (group, why) in [
+            (format!("{{name: {long}}}"), "Shorten"),
+            ("{name: g, interval: 1ms}".to_owned(), "too short"),
+            (format!("{{name: g, labels: {{a: {long}}}, rules: [{many}]}}"), "when it is loaded"),
+            (
+                format!("{{name: g, rules: [&a {{record: a, expr: {long}}}, {}]}}", "*a,".repeat(1000)),
+                "budget",
+            ),
+        ] {
+            let error = put(&rules, "b", &group).unwrap_err();
+            assert!(error.contains(why), "{error:.200}");
+        }
     }
 }

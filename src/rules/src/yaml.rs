@@ -40,18 +40,28 @@ pub(crate) fn texts<'de, D: serde::Deserializer<'de>>(d: D) -> Result<BTreeMap<S
 
 /// Parses YAML of a rule file or a test file.
 pub(crate) fn from_yaml<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
+    from_yaml_within(text, 64 << 20)
+}
+
+/// As `from_yaml`, for at most `bytes_max` of text after aliases are expanded. Errors quote no line and no secret: a
+/// pattern of rule files may match any file.
+pub(crate) fn from_yaml_within<T: serde::de::DeserializeOwned>(
+    text: &str,
+    bytes_max: usize,
+) -> Result<T, String> {
     // Templates leave an empty document at the end.
     let text = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')).unwrap_or(text);
     // The parser's own limits are reached by 10,000 rules, or by one anchor that many rules use.
     let budget = serde_saphyr::budget! {
-        max_nodes: 5_000_000,
+        max_total_scalar_bytes: bytes_max,
+        max_nodes: bytes_max / 12,
         max_events: 10_000_000,
         max_aliases: 500_000,
         max_merge_keys: 500_000,
         enforce_alias_anchor_ratio: false,
     };
     serde_saphyr::from_str_with_options(text, serde_saphyr::options! { budget: budget }).map_err(|e| {
-        let why = e.to_string();
+        let why = koios_config::hide_secrets(text, &e.without_snippet().to_string());
         match why.contains("from_str_multiple") {
             true => "a second YAML document starts in this file (`---`); put everything into the first one"
                 .to_owned(),

@@ -1,7 +1,8 @@
 //! Tenants: whose data a request may use, and within which limits. No I/O.
 //!
 //! `names` says how stored data is marked. `tenancy` finds the tenants of a request, and `scope` restricts selects to
-//! them. `limits` and `limit_files` have what a tenant may use, `usage` what it has used.
+//! them. `limits` and `limit_files` have what a tenant may use, `usage` what it has used. `shares` divides what all
+//! have in common.
 //!
 //! Invariant: data of the default tenant has no mark, so it is stored as without tenants. See
 //! `docs/decisions/tenants.md`.
@@ -10,11 +11,13 @@ mod limit_files;
 mod limits;
 pub mod names;
 mod scope;
+mod shares;
 mod tenancy;
 mod usage;
 
-pub use limits::{HaOverrides, Limit, LimitTable, Resource, TenantRetention};
+pub use limits::{HaOverrides, Limit, LimitTable, Resource, TenantRetention, lowest};
 pub use names::{BLOCK_LABEL, DEFAULT_TENANT, STORED_LABEL};
 pub use scope::TenantScope;
+pub use shares::{CapacityUse, SharedCapacity, is_within_share};
 pub use tenancy::{Tenancy, TenantAccess, TenantError, TenantGrant};
 pub use usage::{TenantUsage, UsageTable};

@@ -1,4 +1,5 @@
-//! Reads limits as Thanos Receive has them (`write:`) and as Mimir has them (`limits:`, `overrides:`).
+//! Reads limits as Thanos Receive has them (`write:`) and as Mimir has them (`limits:`, `overrides:`), and from
+//! `--query.limit`.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +10,8 @@ use serde_json::Value;
 use crate::limits::{HaOverrides, LimitTable, LimitValues, Resource};
 use crate::names;
 
-/// Thanos' keys, then Mimir's, then that of Koios.
-const KEYS: [(&str, Resource); 18] = [
+/// Thanos' keys, then Mimir's, then those of Koios.
+const KEYS: [(&str, Resource); 21] = [
     ("head_series_limit", Resource::HeadSeries),
     ("size_bytes_limit", Resource::RequestBytes),
     ("series_limit", Resource::RequestSeries),
@@ -29,6 +30,17 @@ const KEYS: [(&str, Resource); 18] = [
     ("ruler_max_rule_groups_per_tenant", Resource::RuleGroups),
     ("ruler_max_rules_per_rule_group", Resource::GroupRules),
     ("max_running_queries", Resource::RunningQueries),
+    ("max_estimated_series_per_query", Resource::EstimatedSeries),
+    ("max_estimated_samples_per_query", Resource::EstimatedSamples),
+    ("max_estimated_bytes_per_query", Resource::EstimatedBytes),
+];
+
+/// The names in `--query.limit`.
+const FLAG_KEYS: [(&str, Resource); 4] = [
+    ("series", Resource::EstimatedSeries),
+    ("samples", Resource::EstimatedSamples),
+    ("bytes", Resource::EstimatedBytes),
+    ("concurrency", Resource::RunningQueries),
 ];
 
 /// Mimir's keys for HA pairs, in the order of `HaOverrides`.
@@ -49,7 +61,8 @@ fn amount(value: &Value, resource: Resource) -> Result<u64, &'static str> {
     }
     // Helm writes large numbers as `1e+06`.
     let number = text.replace('_', "").parse::<f64>().ok().filter(|n| *n >= 0.0).map(|n| n.ceil() as u64);
-    let is_size = matches!(resource, Resource::RequestBytes | Resource::QueryBytes);
+    let is_size =
+        matches!(resource, Resource::RequestBytes | Resource::QueryBytes | Resource::EstimatedBytes);
     number.or(parse_size(&text).ok().filter(|_| is_size)).ok_or("a number that is not negative")
 }
 
@@ -59,17 +72,23 @@ fn read_values(
     values: &mut LimitValues,
     ignored: &mut BTreeSet<String>,
 ) -> Result<(), String> {
+    let mut own = LimitValues::new();
     for (name, value) in entries(section, path)? {
         match KEYS.iter().find(|(key, _)| key == name) {
             Some(&(key, resource)) => {
                 let wrong = |wanted| format!("{path}.{key} is {value}. Write {wanted}, or 0 for no limit");
-                values.insert(resource, (amount(value, resource).map_err(wrong)?, key));
+                let value = amount(value, resource).map_err(wrong)?;
+                // Of two names for one limit, the lower counts.
+                if own.get(&resource).is_none_or(|(other, _)| *other == 0 || (1..*other).contains(&value)) {
+                    own.insert(resource, (value, key));
+                }
             }
             None if name == "request" => read_values(value, &format!("{path}.request"), values, ignored)?,
             None if HA_KEYS.contains(&name.as_str()) => {}
             None => drop(ignored.insert(name.clone())),
         }
     }
+    values.extend(own);
     Ok(())
 }
 
@@ -90,6 +109,28 @@ fn read_ha(section: &Value, path: &str, ha: &mut HaOverrides) -> Result<(), Stri
 }
 
 impl LimitTable {
+    /// Adds a value of `--query.limit`.
+    ///
+    /// # Errors
+    /// How to write it.
+    pub fn add_flag(&mut self, text: &str) -> Result<(), String> {
+        let (values, list) = match text.rsplit_once(':') {
+            Some((tenant, list)) => (self.tenants.entry(tenant.to_owned()).or_default(), list),
+            None => (&mut self.defaults, text),
+        };
+        for pair in list.split(',') {
+            let read = || {
+                let (name, value) = pair.trim().split_once('=')?;
+                let (_, resource) = FLAG_KEYS.into_iter().find(|(key, _)| *key == name)?;
+                Some((resource, (amount(&value.into(), resource).ok()?, "--query.limit")))
+            };
+            values.extend([read().ok_or_else(|| {
+                format!("{pair:?} is no limit. Write [TENANT:]series=100000,samples=1e9,bytes=2GB,concurrency=4 or some of them")
+            })?]);
+        }
+        Ok(())
+    }
+
     /// Adds the limits of a file. Returns the keys without effect: Mimir has hundreds.
     ///
     /// # Errors
@@ -99,7 +140,7 @@ impl LimitTable {
         let budget = serde_saphyr::budget! { max_nodes: 5_000_000, max_events: 10_000_000, max_merge_keys: 50_000, enforce_alias_anchor_ratio: false };
         let root: Value =
             serde_saphyr::from_str_with_options(text, serde_saphyr::options! { budget: budget })
-                .map_err(|e| e.to_string())?;
+                .map_err(|e| e.without_snippet().to_string())?;
         let top = entries(&root, "the file")?.into_iter().map(|(key, value)| (key.clone(), value));
         let write =
             entries(&root["write"], "write")?.into_iter().map(|(key, value)| (format!("write.{key}"), value));

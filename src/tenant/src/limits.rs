@@ -31,7 +31,13 @@ pub enum Resource {
     QuerySeries,
     /// Size of the chunks that a selector fetches.
     QueryBytes,
-    /// From the start to the end of a range query, milliseconds.
+    /// Series that a query would read, by its estimate.
+    EstimatedSeries,
+    /// Samples that a query would read, by its estimate.
+    EstimatedSamples,
+    /// Bytes that a query would read, by its estimate.
+    EstimatedBytes,
+    /// The time that a query or a selector covers, milliseconds.
     QueryLength,
     /// Queries that run on one node.
     RunningQueries,
@@ -48,7 +54,8 @@ impl Resource {
         matches!(self, Self::QueryLength | Self::Retention)
     }
 
-    fn unit(self) -> &'static str {
+    /// What is counted, for messages.
+    pub fn unit(self) -> &'static str {
         match self {
             Self::HeadSeries => "series in the head",
             Self::SampleRate => "samples a second",
@@ -61,6 +68,9 @@ impl Resource {
             Self::LabelValueBytes => "bytes in a label value",
             Self::QuerySeries => "series for a selector",
             Self::QueryBytes => "fetched bytes for a selector",
+            Self::EstimatedSeries => "series",
+            Self::EstimatedSamples => "samples",
+            Self::EstimatedBytes => "bytes",
             Self::QueryLength => "for the range of a query",
             Self::RunningQueries => "running queries",
             Self::Retention => "of data",
@@ -83,6 +93,11 @@ pub struct Limit {
 }
 
 impl Limit {
+    /// Whose limit it is.
+    pub fn tenant(&self) -> &str {
+        &self.tenant
+    }
+
     /// In base units: seconds for durations.
     pub fn base_value(&self) -> f64 {
         self.value as f64 / if self.resource.is_duration() { 1000.0 } else { 1.0 }
@@ -149,6 +164,11 @@ impl LimitTable {
         values.into_iter().map(limit).collect()
     }
 
+    /// For each resource, the lowest limit of these tenants.
+    pub fn lowest<'a>(&self, tenants: impl Iterator<Item = &'a str>) -> BTreeMap<Resource, Limit> {
+        lowest(tenants.flat_map(|name| self.of(name)))
+    }
+
     /// The settings for HA pairs that apply to a tenant, its own first.
     pub fn ha_overrides(&self, tenant: &str) -> impl Iterator<Item = &HaOverrides> {
         [Some(tenant.to_owned()), None].into_iter().filter_map(|key| self.ha.get(&key))
@@ -166,6 +186,15 @@ impl LimitTable {
             .chain([&self.defaults])
             .any(|values| values.get(&resource).is_some_and(|v| v.0 > 0))
     }
+}
+
+/// For each resource, the lowest of some limits.
+pub fn lowest(limits: impl Iterator<Item = (Resource, Limit)>) -> BTreeMap<Resource, Limit> {
+    let mut all = Vec::from_iter(limits);
+    all.sort_by_key(|(_, limit)| std::cmp::Reverse(limit.value));
+    let mut lowest = BTreeMap::new();
+    lowest.extend(all);
+    lowest
 }
 
 /// The retention of each tenant as it is now. The default keeps everything.

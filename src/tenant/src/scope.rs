@@ -65,6 +65,11 @@ impl TenantScope {
         self.limits.get(&resource)
     }
 
+    /// All their lowest limits.
+    pub fn limits(&self) -> &BTreeMap<Resource, Limit> {
+        &self.limits
+    }
+
     /// Checks an amount against a limit.
     ///
     /// # Errors

@@ -16,15 +16,19 @@ const NAMED_MAX: usize = 200;
 const THANOS_HEADER: &str = "thanos-tenant";
 const MIMIR_HEADER: &str = "x-scope-orgid";
 
-/// What a principal may do with tenants.
-#[derive(Clone, Copy, Debug)]
+/// For which tenants a principal has the role that a request needs.
+#[derive(Clone, Debug, Default)]
 pub struct TenantGrant<'a> {
-    /// The first one is used without a header. None means the default tenant.
-    pub tenants: &'a [String],
-    /// Whether it may name any tenant.
+    /// The tenant of its requests without a header, whatever their role. `None` is the default tenant.
+    pub first: Option<&'a str>,
+    /// Those that its entries name.
+    pub tenants: Vec<&'a str>,
+    /// Whether it has the role for the default tenant, by an entry that names none.
+    pub has_default: bool,
+    /// Whether it has the role for any tenant.
     pub is_trusted: bool,
-    /// Whether it has the role `admin` or `cluster`.
-    pub is_admin: bool,
+    /// Whether it has the role for what concerns the whole cluster.
+    pub is_operator: bool,
 }
 
 /// The tenants of one request.
@@ -71,12 +75,8 @@ impl Tenancy {
     }
 
     fn scope_of(&self, names: Option<BTreeSet<String>>, shown: Option<&'static str>) -> TenantScope {
-        let (table, mut scope) = (self.limits.get(), TenantScope::new("", &self.default_tenant));
-        for (resource, limit) in names.iter().flatten().flat_map(|name| table.of(name)) {
-            if scope.limit(resource).is_none_or(|lowest| limit.value < lowest.value) {
-                scope.limits.insert(resource, limit);
-            }
-        }
+        let mut scope = TenantScope::new("", &self.default_tenant);
+        scope.limits = self.limits.get().lowest(names.iter().flatten().map(String::as_str));
         (scope.names, scope.shown) = (names, shown);
         scope
     }
@@ -99,10 +99,15 @@ impl Tenancy {
     ///
     /// # Errors
     /// Why it is refused.
-    pub fn of_http(&self, grant: TenantGrant<'_>, headers: Headers<'_>) -> Result<TenantAccess, TenantError> {
-        let (own, named) = self.own_and_named(&grant, headers)?;
-        let is_operator = named.is_none() && grant.is_operator();
-        let names = named.unwrap_or_else(|| own.iter().take(1).cloned().collect());
+    pub fn of_http(
+        &self,
+        grant: &TenantGrant<'_>,
+        headers: Headers<'_>,
+    ) -> Result<TenantAccess, TenantError> {
+        let named = self.named(headers)?;
+        let is_operator = named.is_none() && grant.first.is_none() && grant.is_operator;
+        let names = named.unwrap_or_else(|| [grant.first.unwrap_or(&self.default_tenant).to_owned()].into());
+        self.check(grant, &names)?;
         let shown = (names.len() > 1).then_some(FEDERATION_LABEL);
         Ok(TenantAccess { scope: self.scope_of(Some(names), shown), is_operator })
     }
@@ -112,27 +117,43 @@ impl Tenancy {
     ///
     /// # Errors
     /// Why it is refused.
-    pub fn of_grpc(&self, grant: TenantGrant<'_>, headers: Headers<'_>) -> Result<TenantAccess, TenantError> {
+    pub fn of_grpc(
+        &self,
+        grant: &TenantGrant<'_>,
+        headers: Headers<'_>,
+    ) -> Result<TenantAccess, TenantError> {
         // A Thanos Querier sends the default tenant when its client has named none.
         let is_default = |value: &String| *value == self.default_tenant || value == names::DEFAULT_TENANT;
         let chosen = |name: &str| {
             headers(name).into_iter().filter(|value| name != THANOS_HEADER || !is_default(value)).collect()
         };
-        let (own, named) = self.own_and_named(&grant, &chosen)?;
-        let is_operator = named.is_none() && grant.is_operator();
-        let names =
-            named.or_else(|| (!(is_operator && grant.is_trusted)).then(|| own.iter().cloned().collect()));
+        let named = self.named(&chosen)?;
+        let is_operator = named.is_none() && grant.is_operator;
+        let own = || self.allowed(grant).map(str::to_owned).collect();
+        let names = named.or_else(|| (!(is_operator && grant.is_trusted)).then(own));
+        names.iter().try_for_each(|names| self.check(grant, names))?;
         Ok(TenantAccess { scope: self.scope_of(names, Some(BLOCK_LABEL)), is_operator })
     }
 
-    /// The tenants of the principal, and those that the headers name.
-    fn own_and_named<'a>(
-        &'a self,
-        grant: &TenantGrant<'a>,
-        headers: Headers<'_>,
-    ) -> Result<(&'a [String], Option<BTreeSet<String>>), TenantError> {
-        let own =
-            if grant.tenants.is_empty() { std::slice::from_ref(&self.default_tenant) } else { grant.tenants };
+    /// The tenants that a grant names.
+    fn allowed<'a>(&'a self, grant: &'a TenantGrant<'_>) -> impl Iterator<Item = &'a str> {
+        grant.tenants.iter().copied().chain(grant.has_default.then_some(self.default_tenant.as_str()))
+    }
+
+    fn check(&self, grant: &TenantGrant<'_>, names: &BTreeSet<String>) -> Result<(), TenantError> {
+        names.iter().try_for_each(|name| names::check(name)).map_err(TenantError::Invalid)?;
+        if grant.is_trusted || names.iter().all(|name| self.allowed(grant).any(|own| own == name)) {
+            return Ok(());
+        }
+        Err(TenantError::Denied(format!(
+            "the request is for a tenant that these credentials may not use in this way. They may use {}; see `tenants` \
+             and `trust_tenant_header` in koios.security.access",
+            Vec::from_iter(self.allowed(grant)).join(", ")
+        )))
+    }
+
+    /// The tenants that the headers name.
+    fn named(&self, headers: Headers<'_>) -> Result<Option<BTreeSet<String>>, TenantError> {
         let all = self.headers.iter().map(String::as_str).chain([THANOS_HEADER, MIMIR_HEADER]);
         let split = |value: String| value.split('|').map(|name| name.trim().to_owned()).collect();
         // An empty value is invalid too: a proxy that has lost the name must not make its client an operator.
@@ -148,28 +169,11 @@ impl Tenancy {
                 "the header names more than {NAMED_MAX} tenants. Name fewer"
             )));
         }
-        named
-            .iter()
-            .flatten()
-            .chain(own)
-            .try_for_each(|name| names::check(name))
-            .map_err(TenantError::Invalid)?;
-        if !grant.is_trusted && named.iter().flatten().any(|name| !own.contains(name)) {
-            return Err(TenantError::Denied(format!(
-                "the header names a tenant that these credentials may not use. They may use {}; see `tenants` and \
-                 `trust_tenant_header` in koios.security.access",
-                own.join(", ")
-            )));
-        }
-        Ok((own, named))
+        Ok(named)
     }
 }
 
 impl TenantGrant<'_> {
-    fn is_operator(&self) -> bool {
-        self.tenants.is_empty() && (self.is_trusted || self.is_admin)
-    }
-
     /// The access at a node without tenants whose peers have them: the default tenant only.
     ///
     /// # Errors
@@ -180,7 +184,7 @@ impl TenantGrant<'_> {
             let why = "the cluster has tenants, and this node serves only the default one. Start it with --tenants.enabled";
             return Err(TenantError::Unavailable(why.to_owned()));
         }
-        Ok(TenantAccess { scope: TenantScope::new(default, default), is_operator: self.is_operator() })
+        Ok(TenantAccess { scope: TenantScope::new(default, default), is_operator: self.is_operator })
     }
 
     /// Checks a request to a node without tenants.
@@ -189,7 +193,7 @@ impl TenantGrant<'_> {
     /// `Denied` if the principal is limited to tenants.
     pub fn check_without_tenants(&self) -> Result<(), TenantError> {
         let why = "these credentials are limited to tenants, and this node has none. Start all nodes with --tenants.enabled";
-        if self.tenants.is_empty() { Ok(()) } else { Err(TenantError::Denied(why.to_owned())) }
+        if self.has_default { Ok(()) } else { Err(TenantError::Denied(why.to_owned())) }
     }
 }
 
@@ -206,10 +210,11 @@ mod tests {
             usage: UsageTable::new(1).into(),
             clock: koios_model::SystemClock::shared(),
         };
-        let reader = TenantGrant { tenants: &[], is_trusted: false, is_admin: false };
-        let (gateway, admin) =
-            (TenantGrant { is_trusted: true, ..reader }, TenantGrant { is_admin: true, ..reader });
-        let member = TenantGrant { tenants: &["b".into(), "a".into()], ..admin };
+        let reader = &TenantGrant { has_default: true, ..TenantGrant::default() };
+        let admin = &TenantGrant { is_operator: true, ..reader.clone() };
+        let gateway = &TenantGrant { is_trusted: true, ..admin.clone() };
+        let member = &TenantGrant { first: Some("b"), tenants: vec!["b", "a"], ..TenantGrant::default() };
+        let without_role_for_first = &TenantGrant { tenants: vec!["a"], ..member.clone() };
         for (grant, sent, http_and_grpc) in [
             (reader, "", ["d", "d"]),
             (reader, "team=a", ["denied"; 2]),
@@ -222,6 +227,8 @@ mod tests {
             (gateway, "team=a team=b", ["invalid"; 2]),
             (gateway, "team=", ["invalid"; 2]),
             (member, "", ["b", "a|b"]),
+            (without_role_for_first, "", ["denied", "a"]),
+            (without_role_for_first, "team=b", ["denied"; 2]),
             (member, "team=a|d", ["denied"; 2]),
         ] {
             let headers = |name: &str| {

@@ -68,3 +68,12 @@ fn only_what_all_nodes_have_applied_makes_room() {
     log.learn(all, 3000).unwrap();
     assert_eq!((log.all().count(), log.all().next().map(|d| d.at)), (DELETIONS_MAX, Some(2)));
 }
+
+#[test]
+fn deletions_that_are_still_needed_take_half_of_the_room_for_one_tenant() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = DeletionLog::open(dir.path(), 0);
+    log.learn((1..=600).map(deletion).collect(), 600).unwrap();
+    let has_share = |settled_until_ms, is_own| log.has_share(&deletion(601), settled_until_ms, |_| is_own);
+    assert_eq!([has_share(0, true), has_share(0, false), has_share(200, true)], [false, true, true]);
+}

@@ -39,13 +39,19 @@ const SHARE: u64 = 16;
 /// Results that are written to the other tiers at a time. Further ones stay in memory only.
 const WRITES_MAX: usize = 64;
 
-/// Hash of everything on which a result depends, except its range and the data.
+/// Hash of everything on which a result depends, except its range and the data. The first 16 bits tell tenants apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct CacheKey(u128);
 
 impl CacheKey {
-    pub fn of(text: &str) -> Self {
-        Self(xxh3_128_with_seed(text.as_bytes(), xxh3_64(FORMAT.as_bytes())))
+    pub fn of(tenant: &str, text: &str) -> Self {
+        let hash = xxh3_128_with_seed(format!("{tenant:?} {text}").as_bytes(), xxh3_64(FORMAT.as_bytes()));
+        let first = tenant.split('|').next().unwrap_or_default();
+        Self(u128::from(xxh3_64(first.as_bytes()) as u16) << 112 | hash >> 16)
+    }
+
+    fn tenant(self) -> u16 {
+        (self.0 >> 112) as u16
     }
 
     fn name(self) -> String {

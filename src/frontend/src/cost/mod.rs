@@ -117,10 +117,10 @@ impl Frontend {
     /// # Errors
     /// When the query is invalid.
     pub async fn query_cost(&self, request: QueryRequest, caller: &Caller) -> Result<Value, QueryError> {
-        let cost = self.estimate(&self.querier.view(), &self.prepare(request)?, TIMEOUT).await;
+        let limits = CostLimits::of(&self.settings.limits, &caller.tenant, request.terms.tenants.as_ref());
+        let cost = self.estimate(&self.querier.view(), &self.prepare(request).await?, TIMEOUT).await;
         let mut answer = json!(cost);
-        answer["refusal"] =
-            json!(CostLimits::of_tenant(&self.settings.limits, &caller.tenant).check(&cost).err());
+        answer["refusal"] = json!(limits.check(&cost).err());
         answer["advice"] = json!(cost.advice());
         Ok(answer)
     }

@@ -27,10 +27,8 @@ use crate::api_state::ApiState;
 use crate::codec::missing_header;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;
+use crate::tenants::REMOTE_READS_MAX;
 
-/// Maximum number of concurrent requests, as `--storage.remote.read-concurrent-limit` in Prometheus. Others
-/// wait.
-pub const READS_MAX: usize = 10;
 /// Size of an encoded sample, rounded up, bytes.
 const SAMPLE_BYTES: usize = 20;
 /// Most raw samples for which a window of downsampled data stands: one each second for an hour.
@@ -51,11 +49,15 @@ async fn answer(
     let partial = Params::from_url(request)?.partial()?;
     let partial = partial.unwrap_or(state.querier.limits().partial_response);
     let bad = |e: ReadError| ApiError::bad_data(e.to_string());
-    let asked = ReadRequest::open(&collect(body).await?).map_err(bad)?;
-    let place = acquire_permit(state).await?;
+    let (body, tenants) = (collect(body).await?, crate::tenants::scope(request));
+    crate::tenants::share(request).iter().try_for_each(|share| share.take_memory(body.len()))?;
+    let place = acquire_permit(state, tenants.as_ref()).await?;
+    let querier = state.querier.clone();
+    let opening = async move { querier.run_on_pool(move || ReadRequest::open(&body)).await };
+    let asked = state.run_on_network(opening).await?.map_err(bad)?;
     let (querier, external) = (state.querier.clone(), state.facts.external.get());
     let (queries, kind) = (asked.queries, asked.kind);
-    let (timeout, tenants) = (request_timeout(state), crate::tenants::scope(request));
+    let timeout = request_timeout(state);
     let fetching = async move {
         let selecting = select(&querier, queries, &external, partial, tenants.as_ref());
         tokio::time::timeout(timeout, selecting).await.map_err(|_| QueryError::Timeout)?
@@ -88,15 +90,18 @@ pub(super) fn request_timeout(state: &ApiState) -> Duration {
     Duration::from_millis(state.querier.limits().timeout_ms)
 }
 
-async fn acquire_permit(state: &ApiState) -> Result<OwnedSemaphorePermit, ApiError> {
-    let (timeout, place) = (request_timeout(state), state.reads.clone().acquire_owned());
+async fn acquire_permit(
+    state: &ApiState,
+    scope: Option<&TenantScope>,
+) -> Result<Vec<OwnedSemaphorePermit>, ApiError> {
+    let (timeout, place) = (request_timeout(state), state.shares.remote_read(scope));
     match state
         .run_on_network(async move { Ok::<_, ApiError>(tokio::time::timeout(timeout, place).await) })
         .await?
     {
-        Ok(Ok(place)) => Ok(place),
+        Ok(place) => Ok(place),
         _ => Err(ApiError::unavailable(format!(
-            "too many remote reads are running ({READS_MAX}). Try again later"
+            "too many remote reads are running ({REMOTE_READS_MAX}). Try again later"
         ))),
     }
 }
@@ -208,7 +213,7 @@ struct FrameStream {
     found: std::iter::Enumerate<std::vec::IntoIter<ReadResult>>,
     at: Option<(usize, ReadResult)>,
     series: std::vec::IntoIter<MergedSeries>,
-    _place: OwnedSemaphorePermit,
+    _place: Vec<OwnedSemaphorePermit>,
 }
 
 impl FrameStream {
@@ -242,7 +247,7 @@ impl FrameStream {
 async fn chunked_response(
     state: &web::Data<ApiState>,
     found: Vec<ReadResult>,
-    place: OwnedSemaphorePermit,
+    place: Vec<OwnedSemaphorePermit>,
 ) -> Result<HttpResponse, ApiError> {
     let mut found = found.into_iter().enumerate();
     let mut at = found.next();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{self, HeaderMap};
+use actix_web::http::header::{self};
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
 use koios_remote::negotiate::WriteHeaders;
@@ -39,7 +39,7 @@ pub async fn handle(
     let Some(receiver) = state.receiver.clone() else {
         return Ok(HttpResponse::NotFound().content_type("text/plain; charset=utf-8").body(OFF));
     };
-    let intake = match collect(&receiver, request.headers(), body).await {
+    let intake = match collect(&receiver, &request, body).await {
         Ok(intake) => intake,
         Err(answer) => return Ok(reply(answer)),
     };
@@ -72,16 +72,19 @@ pub async fn handle(
 
 async fn collect(
     receiver: &Arc<Receiver>,
-    headers: &HeaderMap,
+    request: &HttpRequest,
     mut body: web::Payload,
 ) -> Result<IncomingWrite, WriteResponse> {
     // A header that is not ASCII becomes `?`, which is rejected as an unknown type.
-    let text = |name: &str| headers.get(name).map(|v| v.to_str().unwrap_or("?"));
-    let mut intake = receiver.start_request(WriteHeaders {
-        content_type: text(header::CONTENT_TYPE.as_str()),
-        content_encoding: text(header::CONTENT_ENCODING.as_str()),
-        vm_version: text("x-victoriametrics-remote-write-version"),
-    })?;
+    let text = |name: &str| request.headers().get(name).map(|v| v.to_str().unwrap_or("?"));
+    let mut intake = receiver.start_request(
+        WriteHeaders {
+            content_type: text(header::CONTENT_TYPE.as_str()),
+            content_encoding: text(header::CONTENT_ENCODING.as_str()),
+            vm_version: text("x-victoriametrics-remote-write-version"),
+        },
+        crate::tenants::scope(request).as_ref(),
+    )?;
     while let Some(piece) = body.next().await {
         match piece {
             Ok(piece) => receiver.push_body(&mut intake, &piece)?,

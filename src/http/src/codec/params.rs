@@ -4,6 +4,8 @@
 //! missing. Other parameters have the values of both. Unknown parameters are ignored. Limits: 10 MiB of body,
 //! 4,096 pairs.
 
+use std::sync::Arc;
+
 use actix_web::dev::Payload;
 use actix_web::http::{Method, header};
 use actix_web::{FromRequest, HttpRequest};
@@ -17,7 +19,7 @@ use koios_tenant::{TenantAccess, TenantScope};
 
 use super::response::ApiError;
 use crate::raw_urls::query_string;
-use crate::tenants;
+use crate::tenants::{self, RequestShare};
 
 /// Maximum size of a form body, bytes.
 pub const BODY_BYTES_MAX: usize = 10 << 20;
@@ -28,14 +30,14 @@ pub const PAIRS_MAX: usize = 4096;
 const MIN_TIME: &str = "-292273086-05-16T16:47:06Z";
 const MAX_TIME: &str = "292277025-08-18T07:12:54.999999999Z";
 
-/// Decoded parameters, those of the body before those of the URL, and the tenants of the request.
+/// Decoded parameters, those of the body before those of the URL; the tenants of the request, and what it has taken.
 #[derive(Clone, Debug, Default)]
-pub struct Params(Vec<(String, String)>, Option<TenantAccess>);
+pub struct Params(Vec<(String, String)>, Option<TenantAccess>, Option<Arc<RequestShare>>);
 
 impl Params {
     /// Creates parameters from decoded pairs.
     pub fn new(pairs: Vec<(String, String)>) -> Self {
-        Self(pairs, None)
+        Self(pairs, None, None)
     }
 
     /// The tenants of the request; `None` if the node has none.
@@ -55,7 +57,7 @@ impl Params {
     pub fn from_url(request: &HttpRequest) -> Result<Self, ApiError> {
         let mut pairs = Vec::new();
         decode_pairs(query_string(request).as_bytes(), &mut pairs)?;
-        Ok(Self(pairs, tenants::access(request)))
+        Ok(Self(pairs, tenants::access(request), None))
     }
 
     /// The first value of `name`. `None` if it is missing or empty.
@@ -166,18 +168,16 @@ impl Params {
     /// Prometheus' message, if a selector does not parse or matches all series. The endpoints add different
     /// prefixes.
     pub fn selectors(&self) -> Result<Vec<Vec<Matcher>>, String> {
-        let mut selectors = Vec::new();
-        for text in self.all("match[]") {
-            let matchers = koios_promql::parse_selector(text).map_err(|e| {
-                let why = e.to_string();
-                // As in Prometheus, the message for `match[]` has no position.
-                if why.ends_with(MATCHES_ALL) { MATCH_MATCHES_ALL.to_owned() } else { why }
-            })?;
-            if matchers.iter().all(Matcher::matches_empty) {
-                return Err(MATCH_MATCHES_ALL.to_owned());
-            }
-            selectors.push(matchers);
+        let selectors = koios_promql::parse_selectors(self.all("match[]")).map_err(|e| {
+            let why = e.to_string();
+            // As in Prometheus, the message for `match[]` has no position.
+            if why.ends_with(MATCHES_ALL) { MATCH_MATCHES_ALL.to_owned() } else { why }
+        })?;
+        if selectors.iter().any(|matchers| matchers.iter().all(Matcher::matches_empty)) {
+            return Err(MATCH_MATCHES_ALL.to_owned());
         }
+        let bytes = selectors.iter().flatten().map(Matcher::memory_bytes).sum();
+        self.2.iter().try_for_each(|share| share.take_memory(bytes)).map_err(|e| e.message)?;
         Ok(selectors)
     }
 }
@@ -218,7 +218,7 @@ impl FromRequest for Params {
         let (query, access) = (query_string(request), tenants::access(request));
         let kind = request.headers().get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("");
         let body_kind = BodyKind::of(kind, request.method());
-        let mut payload = payload.take();
+        let (mut payload, share) = (payload.take(), tenants::share(request));
         Box::pin(async move {
             let mut pairs = Vec::new();
             if body_kind != BodyKind::Ignored {
@@ -231,12 +231,13 @@ impl FromRequest for Params {
                             "error parsing form values: http: request body too large".into(),
                         ));
                     }
+                    share.iter().try_for_each(|share| share.take_text(part.len()))?;
                     body.extend_from_slice(&part);
                 }
                 body_kind.read(body, &query, &mut pairs).await?;
             }
             decode_pairs(query.as_bytes(), &mut pairs)?;
-            Ok(Params(pairs, access))
+            Ok(Params(pairs, access, share))
         })
     }
 }

@@ -17,11 +17,8 @@ const LABELS_MAX: usize = 1024;
 /// Reads Thanos' parameters of a request.
 pub fn query_options(params: &Params) -> Result<QueryOptions, ApiError> {
     let replica_labels: Vec<String> = params.all("replicaLabels[]").map(str::to_owned).collect();
-    let mut stores = Vec::new();
-    for text in params.all("storeMatch[]") {
-        let parsed = koios_promql::parse_selector(text);
-        stores.push(parsed.map_err(|e| wrong("storeMatch[]", &e.to_string()))?);
-    }
+    let stores = koios_promql::parse_selectors(params.all("storeMatch[]"));
+    let stores = stores.map_err(|e| wrong("storeMatch[]", &e.to_string()))?;
     Ok(QueryOptions {
         resolution: resolution(params)?,
         replica_labels: (!replica_labels.is_empty()).then_some(replica_labels),

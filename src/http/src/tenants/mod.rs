@@ -2,32 +2,38 @@
 //!
 //! A route that is not listed here is for operators, so a new one shows a tenant nothing.
 
+mod shares;
 pub(crate) mod visible;
 
 use std::sync::Arc;
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::ConnectionType;
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, web};
+use koios_auth::routes::Rule;
 use koios_auth::{Principal, Role};
 use koios_model::ErrorCode;
 use koios_tenant::{TenantAccess, TenantError, TenantGrant, TenantScope};
 
 use crate::api_state::ApiState;
 use crate::codec::response::ApiError;
+pub use shares::RequestShares;
+pub(crate) use shares::{REMOTE_READS_MAX, RequestShare};
 
 /// Routes that show no data.
-const WITHOUT_DATA: [&str; 8] = [
+const WITHOUT_DATA: [&str; 6] = [
     "/-/healthy",
     "/-/ready",
     "/version",
     "/api/v1/features",
-    "/api/v1/format_query",
     "/api/v1/openapi.yaml",
-    "/api/v1/parse_query",
     "/api/v1/status/buildinfo",
 ];
+
+/// Routes that show no data either, but whose work counts against a tenant.
+const PARSERS: [&str; 2] = ["/api/v1/format_query", "/api/v1/parse_query"];
 
 /// Routes that read the data of one or several tenants.
 const READS: [&str; 12] = [
@@ -59,17 +65,31 @@ const OF_ONE: [&str; 10] = [
     "/config/v1/rules/{namespace}/{group}",
 ];
 
+/// Those of them that take samples.
+const WRITES: [&str; 3] = ["/api/v1/push", "/api/v1/receive", "/api/v1/write"];
+
 /// The refusal of everything else, also over gRPC.
 pub const ONLY_OPERATORS: &str = "this concerns the whole cluster, so it is not answered for a tenant. Send no tenant header, \
     and use credentials without `tenants` that have the role admin or cluster, or `trust_tenant_header`";
 
-/// What a principal may do with tenants.
-pub fn grant(principal: &Principal) -> TenantGrant<'_> {
+/// For which tenants a principal may send a request under this rule.
+pub fn grant(principal: &Principal, rule: Rule) -> TenantGrant<'_> {
+    let allowing = || principal.rights.iter().filter(|right| rule.is_met_by(right.roles));
+    let of_cluster = || allowing().filter(|right| right.tenants.is_empty());
+    let mut all_of_cluster = principal.rights.iter().filter(|right| right.tenants.is_empty());
+    let is_admin = all_of_cluster.any(|right| right.roles.has(Role::Admin) || right.roles.has(Role::Cluster));
     TenantGrant {
-        tenants: &principal.tenants,
-        is_trusted: principal.trust_tenant_header,
-        is_admin: principal.has(Role::Admin) || principal.has(Role::Cluster),
+        first: principal.rights.iter().find_map(|right| right.tenants.first()).map(String::as_str),
+        tenants: allowing().flat_map(|right| &right.tenants).map(String::as_str).collect(),
+        has_default: principal.rights.is_empty() || of_cluster().next().is_some(),
+        is_trusted: allowing().any(|right| right.is_trusted),
+        is_operator: of_cluster().any(|right| right.is_trusted || is_admin),
     }
+}
+
+/// What a request has taken of the shares of its tenants.
+pub(crate) fn share(request: &HttpRequest) -> Option<Arc<RequestShare>> {
+    request.extensions().get().cloned()
 }
 
 /// The tenants of a request; `None` if the cluster has none.
@@ -97,25 +117,55 @@ fn admit(request: &ServiceRequest) -> Result<(), ApiError> {
     let (Some(state), Some(principal)) = (request.app_data::<web::Data<ApiState>>(), principal) else {
         return Err(ApiError::internal("the request has no principal"));
     };
-    let (tenancy, grant) = (state.querier.tenancy(), grant(&principal));
+    // The path as the router sees it, with its escapes decoded.
+    let route = request.resource_map().match_pattern(request.match_info().as_str()).unwrap_or_default();
+    let grant = grant(&principal, Rule::of_http(&route, request.method().as_str()));
+    let access = find_tenants(state, request, &route, grant)?;
+    let (scope, is_write) = (access.as_ref().map(|access| &access.scope), WRITES.contains(&&*route));
+    // Operators must be able to look at a node that is flooded.
+    let is_data =
+        route != "/metrics" && [&READS[..], &OF_ONE, &PARSERS].iter().any(|all| all.contains(&&*route));
+    if is_data && (scope.is_some() || !is_write) {
+        let share = state.shares.admit(scope, is_write)?;
+        share.take_text(request.query_string().len())?;
+        request.extensions_mut().insert(Arc::new(share));
+    }
+    if let Some(access) = access {
+        request.extensions_mut().insert(access);
+    }
+    Ok(())
+}
+
+fn find_tenants(
+    state: &ApiState,
+    request: &ServiceRequest,
+    route: &str,
+    mut grant: TenantGrant<'_>,
+) -> Result<Option<TenantAccess>, ApiError> {
+    let tenancy = state.querier.tenancy();
     if tenancy.is_none() {
         grant.check_without_tenants()?;
         if !state.querier.view().has_tenants() {
-            return Ok(());
+            return Ok(None);
         }
     }
-    // The path as the router sees it, with its escapes decoded.
-    let route = request.resource_map().match_pattern(request.match_info().as_str()).unwrap_or_default();
-    if WITHOUT_DATA.contains(&&*route) || crate::pages::has_no_data(&route) {
-        return Ok(());
+    if WITHOUT_DATA.contains(&route) || crate::pages::has_no_data(route) {
+        return Ok(None);
+    }
+    if grant.is_operator && ![&READS[..], &OF_ONE, &PARSERS].iter().any(|all| all.contains(&route)) {
+        grant.first = None;
     }
     let headers =
         |name: &str| request.headers().get_all(name).map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
     let access = match tenancy {
-        Some(tenancy) => tenancy.of_http(grant, &headers)?,
-        None => grant.default_access(&headers)?,
+        Some(tenancy) => tenancy.of_http(&grant, &headers),
+        None => grant.default_access(&headers),
     };
-    match &*route {
+    if PARSERS.contains(&route) {
+        return Ok(access.ok());
+    }
+    let access = access?;
+    match route {
         route if READS.contains(&route) => tenancy.iter().for_each(|t| t.count_read(&access.scope)),
         route if OF_ONE.contains(&route) && access.scope.single().is_none() => {
             return Err(ApiError::bad_data("this is for one tenant. Name only one in the header".to_owned()));
@@ -124,8 +174,7 @@ fn admit(request: &ServiceRequest) -> Result<(), ApiError> {
         "" => return Err(ApiError { code: ErrorCode::NotFound, message: "404 page not found".to_owned() }),
         _ => return Err(TenantError::Denied(ONLY_OPERATORS.to_owned()).into()),
     }
-    request.extensions_mut().insert(access);
-    Ok(())
+    Ok(Some(access))
 }
 
 /// Middleware between authentication and the routes.
@@ -138,6 +187,12 @@ pub async fn separate_tenants(
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     match admit(&request) {
         Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
+        // Its connection is free for others then.
+        Err(e) if e.code == ErrorCode::Unavailable => {
+            let mut response = request.error_response(e);
+            response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
+            Ok(response)
+        }
         Err(e) if e.code == ErrorCode::NotFound => Ok(request.into_response(e.plain())),
         Err(e) => Ok(request.error_response(e)),
     }

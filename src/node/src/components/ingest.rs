@@ -209,6 +209,7 @@ impl IngestComponents {
                     self.applied.clone(),
                     gossip.clone(),
                     peers.clone(),
+                    components.cluster.security.clone(),
                 ),
                 pool: self.runtime.pool.for_work(Work::Scrape),
                 arbiters: (0..SCRAPE_ARBITERS)

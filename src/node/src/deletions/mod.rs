@@ -52,6 +52,11 @@ enum DeletionRefusal {
         BYTES_MAX >> 20
     )]
     NoRoom,
+    #[error(
+        "the deletions of this tenant that a node has not applied yet would leave too little room for other tenants. Send \
+         shorter selectors, or try again when all nodes are back"
+    )]
+    NoShare,
 }
 
 /// See the module documentation.

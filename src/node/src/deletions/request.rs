@@ -52,6 +52,11 @@ struct DeleteAction {
     age_ms: i64,
 }
 
+/// The last matcher of each selector, which `TenantScope::restrict` has added.
+fn tenant_matcher(deletion: &KnownDeletion) -> Option<&str> {
+    Some(deletion.selectors.first()?.rsplit_once(koios_tenant::STORED_LABEL)?.1)
+}
+
 fn refused(node: &str, why: &dyn std::fmt::Display) -> ApiError {
     ApiError::unavailable(format!("nothing was deleted, because node {node} refuses: {why}"))
 }
@@ -110,6 +115,10 @@ impl Deletions {
         let settled_until_ms = log.settled_until(&applied);
         if !log.has_room(&deletion, settled_until_ms) {
             return Err(own(DeletionRefusal::NoRoom));
+        }
+        let is_own = |other: &KnownDeletion| tenant_matcher(other) == tenant_matcher(&deletion);
+        if self.components.ingest.tenancy.is_some() && !log.has_share(&deletion, settled_until_ms, is_own) {
+            return Err(own(DeletionRefusal::NoShare));
         }
         let entry = DeletionEntry::new(deletion.clone(), Some(deletion.at));
         log.begin(entry, settled_until_ms).map_err(|e| own(e.into()))?;

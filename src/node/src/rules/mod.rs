@@ -82,7 +82,12 @@ impl NodeRules {
         let url = settings.url(gossip.record().http);
         let options = Arc::new(settings.args.rules.options(&url, settings.features.concurrent_rules));
         let host = host::NodeRuleHost {
-            storage: query::RuleStorage::new(components, frontend, writer),
+            storage: query::RuleStorage::new(
+                components,
+                frontend,
+                writer,
+                crate::remote_write::limits(&settings.config.koios.receive),
+            ),
             notifier: components.notifier.clone(),
             generator_url: settings.args.rules.generator_url(&url),
             metrics: RuleMetrics::register(registry, running.clone()),

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use koios_actors::actix_ext::{ComputePool, Work};
 use koios_frontend::Frontend;
-use koios_model::{ErrorCode, HasErrorCode};
+use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
 use koios_query::{QueryError, QueryOptions, QueryRequest};
-use koios_remote::{PushBatch, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend};
+use koios_remote::tenant_write::TenantWrite;
+use koios_remote::{
+    PushBatch, PushError, PushRejectReason, PushSample, PushSeries, PushValue, WriteBackend, WriteLimits,
+};
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
 use koios_tenant::names::{split_name, stored_labels};
@@ -28,11 +31,19 @@ pub struct RuleStorage {
     writer: Arc<dyn WriteBackend>,
     pool: ComputePool,
     tenancy: Option<Arc<Tenancy>>,
+    /// Those of remote write. They hold for the rules of tenants too.
+    limits: WriteLimits,
 }
 
 impl RuleStorage {
-    pub fn new(components: &NodeComponents, frontend: &Arc<Frontend>, writer: Arc<dyn WriteBackend>) -> Self {
+    pub fn new(
+        components: &NodeComponents,
+        frontend: &Arc<Frontend>,
+        writer: Arc<dyn WriteBackend>,
+        limits: WriteLimits,
+    ) -> Self {
         Self {
+            limits,
             frontend: frontend.clone(),
             group: Default::default(),
             tenancy: components.ingest.tenancy.clone(),
@@ -46,6 +57,42 @@ impl RuleStorage {
         let (mark, _) = split_name(&self.group.0);
         let without_limits = || mark.map(|tenant| TenantScope::new(tenant, DEFAULT_TENANT));
         self.tenancy.as_ref().map(|tenancy| tenancy.scope(mark)).or_else(without_limits)
+    }
+
+    /// Stores some samples. Returns the first that was refused, and why.
+    async fn write_part(&self, samples: &[VectorSample]) -> Result<Option<String>, PushError> {
+        let mark = split_name(&self.group.0).0;
+        if let Some(sample) = samples.iter().find(|s| mark.is_some() && !self.limits.allows(&s.labels)) {
+            let rest = Vec::from_iter(samples.iter().filter(|s| self.limits.allows(&s.labels)).cloned());
+            Box::pin(self.write_part(&rest)).await?;
+            let name = sample.labels.metric_name();
+            return Ok(Some(format!(
+                "a series of {name:.200}: its labels exceed the limits in koios.receive"
+            )));
+        }
+        let (outcome, limit) = match self.tenancy.clone().zip(self.tenant()) {
+            _ if samples.is_empty() => return Ok(None),
+            Some((tenancy, scope)) => {
+                let tenant = TenantWrite { tenancy, scope };
+                let (outcome, limits) =
+                    tenant.push(&*self.writer, &to_batch(samples, Labels::clone), None).await?;
+                (outcome, limits.first().map(ToString::to_string))
+            }
+            None => {
+                let batch = to_batch(samples, |labels| stored_labels(labels.clone(), mark));
+                (self.writer.push(Arc::new(batch)).await?, None)
+            }
+        };
+        // These two are normal when a new owner repeats an evaluation.
+        let is_error = |why| !matches!(why, PushRejectReason::Duplicate | PushRejectReason::OutOfOrder);
+        let first = outcome.rejected.into_iter().find(|(_, why)| is_error(*why));
+        Ok(first.map(|(at, why)| {
+            format!(
+                "{:.1000}: {}",
+                samples[at as usize].labels.to_string(),
+                limit.as_deref().unwrap_or(why.text())
+            )
+        }))
     }
 
     /// The backend whose queries count as those of a group.
@@ -78,16 +125,14 @@ fn to_failure(e: QueryError) -> RuleFailure {
     }
 }
 
-fn to_batch(samples: &[VectorSample], tenant: Option<&str>) -> PushBatch {
+fn to_batch(samples: &[VectorSample], stored: impl Fn(&Labels) -> Labels) -> PushBatch {
     let mut batch = PushBatch::default();
     for (sample, at) in samples.iter().zip(0..) {
         let v = match &sample.value {
             SampleValue::Float(v) => PushValue::Float(*v),
             SampleValue::Histogram(h) => PushValue::FloatHistogram(h.clone()),
         };
-        batch
-            .series
-            .push(PushSeries { labels: stored_labels(sample.labels.clone(), tenant), samples: at..at + 1 });
+        batch.series.push(PushSeries { labels: stored(&sample.labels), samples: at..at + 1 });
         batch.samples.push(PushSample { t: sample.t_ms, v, start: 0 });
     }
     batch
@@ -98,7 +143,7 @@ impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let mut request = to_request(query);
         request.terms.tenants = self.tenant();
-        let prepared = self.frontend.querier().prepare(request).map_err(to_failure)?;
+        let prepared = self.frontend.querier().prepare(request).await.map_err(to_failure)?;
         let answer =
             self.frontend.rule_query(&prepared, &self.group.0, &self.group.1).await.map_err(to_failure)?;
         let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
@@ -117,17 +162,21 @@ impl RuleBackend for RuleStorage {
     async fn write(&self, samples: &[VectorSample]) -> Result<(), RuleFailure> {
         let mut refused = None;
         for part in samples.chunks(WRITE_SAMPLES_MAX) {
-            let outcome = self.writer.push(Arc::new(to_batch(part, split_name(&self.group.0).0))).await;
-            let outcome =
-                outcome.map_err(|e| RuleFailure::Unavailable(format!("cannot store the result: {e}")))?;
-            // These two are normal when a new owner repeats an evaluation.
-            let is_error = |why| !matches!(why, PushRejectReason::Duplicate | PushRejectReason::OutOfOrder);
-            let first = outcome.rejected.into_iter().find(|(_, why)| is_error(*why));
-            refused = refused.or(first.map(|(at, why)| (&part[at as usize].labels, why.text())));
+            let first = self.write_part(part).await.map_err(|e| {
+                let why = format!("cannot store the result: {e}");
+                let is_limit = matches!(
+                    e,
+                    PushError::RateLimited { .. } | PushError::TooLarge(_) | PushError::Refused(_)
+                );
+                if is_limit && self.tenancy.is_some() {
+                    RuleFailure::Invalid(why)
+                } else {
+                    RuleFailure::Unavailable(why)
+                }
+            })?;
+            refused = refused.or(first);
         }
-        refused.map_or(Ok(()), |(series, why)| {
-            Err(RuleFailure::Invalid(format!("cannot store {series}: {why}")))
-        })
+        refused.map_or(Ok(()), |why| Err(RuleFailure::Invalid(format!("cannot store {why}"))))
     }
 
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {

@@ -87,10 +87,15 @@ impl NodeSecurity {
         &self,
         path: &str,
         metadata: &MetadataMap,
-        client: &GrpcClient,
+        GrpcConnection { addresses, client }: &GrpcConnection,
     ) -> Result<Principal, Status> {
         let rule = Rule::of_grpc(path);
         let as_node = match matches!(client, GrpcClient::Node(_)) || !self.peers.requires_certificates() {
+            true if !self.admits_node_at(addresses.remote_addr.map(|address| address.ip())) => {
+                Err(Status::unauthenticated(
+                    "this node has logins and no cluster secret, so it admits no new nodes",
+                ))
+            }
             true => peer_auth::verify(&self.peers.ring, self.clock.now_ms(), metadata),
             false => {
                 Err(Status::unauthenticated("this node accepts only peers with a certificate of the cluster"))
@@ -185,11 +190,10 @@ where
             };
             let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
             let path = head.uri.path();
-            let admitted =
-                security.admit_grpc(path, &metadata, &connection.client).await.and_then(|principal| {
-                    let (tenancy, view) = (security.tenancy.as_deref(), security.view());
-                    Ok((tenants::grpc::access(tenancy, &view, &principal, path, &metadata)?, principal))
-                });
+            let admitted = security.admit_grpc(path, &metadata, &connection).await.and_then(|principal| {
+                let (tenancy, view) = (security.tenancy.as_deref(), security.view());
+                Ok((tenants::grpc::access(tenancy, &view, &principal, path, &metadata)?, principal))
+            });
             let (access, principal) = match admitted {
                 Ok(admitted) => admitted,
                 Err(status) => return Ok(status.into_http()),

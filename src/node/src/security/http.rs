@@ -100,7 +100,10 @@ pub async fn authorize(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let under_policy = request.extensions().get::<UnderPolicy>().copied();
-    match under_policy.and_then(|policy| denial(&security, policy, &request)) {
+    match under_policy
+        .and_then(|policy| denial(&security, policy, &request))
+        .or_else(|| other_origin(&request, under_policy.is_some()))
+    {
         Some(response) => Ok(request.into_response(response)),
         None => Ok(next.call(request).await?.map_into_boxed_body()),
     }
@@ -117,14 +120,27 @@ fn denial(security: &NodeSecurity, policy: UnderPolicy, request: &ServiceRequest
         return None;
     }
     let principal = request.extensions().get::<Arc<Principal>>().cloned().unwrap_or_default();
-    if let Err(refusal) = policy.0.and_then(|()| rule.check(&principal)) {
-        return Some(refused(security, refusal, true));
+    policy.0.and_then(|()| rule.check(&principal)).err().map(|refusal| refused(security, refusal, true))
+}
+
+/// A browser adds a saved password or certificate also to the requests of other sites' pages, so these may only read.
+fn other_origin(request: &ServiceRequest, has_policy: bool) -> Option<HttpResponse> {
+    let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+    let is_foreign = match header("sec-fetch-site") {
+        Some(site) => site != "same-origin" && site != "none",
+        // Browsers send that header only over HTTPS and to localhost.
+        None => header("origin")?
+            .split_once("://")
+            .is_none_or(|(_, host)| host != request.connection_info().host()),
+    };
+    let has_login =
+        has_policy || request.extensions().get::<Arc<Principal>>().is_some_and(|p| !p.name.is_empty());
+    if !is_foreign || !has_login || request.method() == Method::OPTIONS {
+        return None;
     }
-    // A browser adds a saved password or certificate also to the requests of other sites' pages.
-    let is_foreign =
-        request.headers().get("sec-fetch-site").is_some_and(|s| s != "same-origin" && s != "none");
-    (is_foreign && !rule.only_reads())
-        .then(|| text(StatusCode::FORBIDDEN, "pages of other origins may only read"))
+    let pattern = request.resource_map().match_pattern(request.match_info().as_str())?;
+    let rule = Rule::of_http(&pattern, request.method().as_str());
+    (!rule.only_reads()).then(|| text(StatusCode::FORBIDDEN, "pages of other origins may only read"))
 }
 
 /// Without a policy the answer is that of Prometheus, which gives no reason.

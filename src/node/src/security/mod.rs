@@ -4,6 +4,7 @@
 //! `crate::certificates`.
 
 pub mod args;
+mod excluded_nodes;
 pub mod grpc;
 pub mod http;
 mod links;
@@ -29,6 +30,8 @@ use crate::certificates::NodeCertificates;
 use crate::cli::RunArgs;
 use crate::configuration::NodeConfiguration;
 use crate::settings::Settings;
+use excluded_nodes::ExcludedNodes;
+use parking_lot::Mutex;
 use peers::PeerSecurity;
 use refusals::RefusalLog;
 
@@ -50,6 +53,7 @@ pub struct NodeSecurity {
     replaces_thanos: bool,
     tenancy: Option<Arc<koios_tenant::Tenancy>>,
     configuration: Arc<NodeConfiguration>,
+    excluded: Mutex<ExcludedNodes>,
     /// Set before the servers start.
     running: OnceLock<(Arc<Gossip>, Arc<Registry>)>,
     clock: Arc<dyn Clock>,
@@ -79,6 +83,7 @@ impl NodeSecurity {
             rate_limiter: RateLimiter::new(clock.clone()),
             replaces_thanos: settings.args.replaces_thanos,
             configuration: settings.configuration.clone(),
+            excluded: Mutex::default(),
             running: OnceLock::new(),
             tenancy: settings.tenancy.clone(),
             clock,
@@ -115,7 +120,9 @@ impl NodeSecurity {
         match self.access.load_full().filter(|policy| Some(&policy.config) == section.access.as_ref()) {
             Some(unchanged) => drop(unchanged.check_files()),
             None => {
-                self.access.store(section.access.clone().map(|a| Arc::new(AccessPolicy::new(a, &self.clock))))
+                let earlier = self.access.load_full();
+                let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+                self.access.store(policy.map(|policy| Arc::new(policy.with_keys_of(earlier.as_deref()))));
             }
         }
         self.peers.set_policy(section.zones.clone());

@@ -18,13 +18,25 @@ use parking_lot::Mutex;
 pub const REPORT: &str = "metrics";
 
 /// See the module documentation.
-pub fn fetcher(jobs: Arc<Mutex<ScrapeJobs>>, gossip: Arc<Gossip>, peers: Arc<PeerClients>) -> DirectFetch {
+pub fn fetcher(
+    jobs: Arc<Mutex<ScrapeJobs>>,
+    gossip: Arc<Gossip>,
+    peers: Arc<PeerClients>,
+    security: Arc<super::NodeSecurity>,
+) -> DirectFetch {
     Arc::new(move |target: &Target| {
         jobs.lock().own.as_ref().filter(|own| own.job_name == target.job)?;
         let (view, address) = (gossip.view(), target.labels.value("instance").parse().ok());
         let node =
             view.members.values().filter(|m| Some(m.record.http) == address).max_by_key(|m| m.is_alive());
         let node = node.filter(|m| m.record.protection != Protection::default())?.clone();
+        if node.name == view.me {
+            let own = security.clone();
+            let text = async move {
+                own.report(REPORT).map(String::into_bytes).ok_or_else(|| "the node is starting".to_owned())
+            };
+            return Some(text.boxed());
+        }
         let (peers, timeout) = (peers.clone(), Duration::from_millis(target.timeout_ms.unsigned_abs()));
         Some(
             async move { peers.report(&node, REPORT, timeout).await.map_err(|e| e.message().to_owned()) }

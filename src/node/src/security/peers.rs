@@ -112,6 +112,12 @@ impl PeerSecurity {
         Ok(Box::new(TaggedStream { stream, tag: self.links.add(Some(dialer.address), Some(peer)) }))
     }
 
+    /// Repeats the handshake with these addresses, whose nodes may have a new certificate by now.
+    pub(super) async fn call_again(self: Arc<Self>, addresses: Vec<SocketAddr>) {
+        let call = async |at| drop(self.call(&Dialer::new(at, HANDSHAKE)).await);
+        futures::future::join_all(addresses.into_iter().map(call)).await;
+    }
+
     /// Compares open connections with the settings. Signatures are verified if `is_thorough`, or files have changed.
     pub(super) fn review(&self, is_thorough: bool) {
         let own = self.handshake().ok();

@@ -13,6 +13,7 @@ use koios_telemetry::Registry;
 use koios_tls::Certificate;
 use serde_json::{Value, json};
 
+use super::excluded_nodes::REVOKED;
 use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, own_scrape, peers};
 use crate::cli::RunArgs;
 use crate::components::NodeComponents;
@@ -23,6 +24,8 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Rounds after which certificates of open connections are verified again, and after which warnings are repeated.
 const VERIFY_EVERY: u64 = 30;
 const REPEAT_EVERY: u64 = 86_400;
+/// Rounds after which a revoked node is asked for its certificate again.
+const CALL_REVOKED_EVERY: u64 = 3;
 
 /// Registers the metrics and starts the tasks.
 pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<Registry>) {
@@ -48,6 +51,11 @@ pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<R
         let mut logged = Vec::new();
         for round in 0u64.. {
             security.peers.review(round.is_multiple_of(VERIFY_EVERY));
+            security.access.load().iter().for_each(|policy| policy.refresh_keys());
+            let revoked = security.exclude_nodes(&gossip);
+            if !revoked.is_empty() && round.is_multiple_of(CALL_REVOKED_EVERY) {
+                tokio::spawn(security.peers.clone().call_again(revoked));
+            }
             let protection = security.protection();
             gossip.update_record(|record| record.protection = protection);
             let faults = security.faults();
@@ -131,8 +139,11 @@ impl NodeSecurity {
         }
         all.extend(self.refused_certificate());
         let own = self.protection();
-        if own.has_logins && !self.peers.ring.has_secret() && !self.replaces_thanos {
-            all.push(format!("logins were added since the start, but {LOGINS_BYPASSED}. {SET_SECRET}"));
+        if self.has_late_logins() && !self.peers_with(|_| true).is_empty() {
+            all.push(format!(
+                "logins were added since the start, but without a cluster secret the machines of the other nodes need none, \
+                 and no further node can join. {SET_SECRET}"
+            ));
         }
         let stricter =
             self.peers_with(|p| (p.has_logins && !own.has_logins) || (p.has_roles && !own.has_roles));
@@ -142,11 +153,12 @@ impl NodeSecurity {
         all
     }
 
-    /// A living peer whose last handshake with this node failed because of a certificate, such as a revoked one.
+    /// A revoked peer, or a living one whose last handshake with this node failed because of a certificate.
     fn refused_certificate(&self) -> Option<String> {
         let (view, failures) = (self.running.get()?.0.view(), self.peers.failures.lock());
-        view.members.values().filter(|m| m.is_alive()).find_map(|m| {
+        view.members.values().find_map(|m| {
             let why = failures.get(&m.record.rpc).filter(|why| why.contains("certificate"))?;
+            (m.is_alive() || why == REVOKED).then_some(())?;
             Some(format!("the handshake with {} fails: {why}", m.name))
         })
     }
@@ -223,8 +235,10 @@ impl NodeSecurity {
             };
             counts.entry(key).or_default()[usize::from(link.called.is_some())] += 1;
         }
-        for (address, why) in self.peers.failures.lock().iter() {
-            lines.extend(members.get(address).map(|m| format!("handshake with {} failed: {why}", m.name)));
+        for m in view.members.values() {
+            let why = self.peers.failures.lock().get(&m.record.rpc).cloned();
+            let why = why.filter(|why| m.is_alive() || why == REVOKED);
+            lines.extend(why.map(|why| format!("handshake with {} failed: {why}", m.name)));
         }
         let has_policy = self.peers.policy.load().is_some();
         if !has_policy {

@@ -1,6 +1,7 @@
 //! Finds the tenants of each gRPC call. A service that is not listed here is for operators.
 
 use koios_auth::Principal;
+use koios_auth::routes::Rule;
 use koios_cluster::ClusterView;
 use koios_http::tenants::{ONLY_OPERATORS, grant};
 use koios_tenant::{Tenancy, TenantAccess, TenantError};
@@ -26,12 +27,13 @@ pub fn access(
     let is_in = |services: &[&str]| services.iter().any(|service| path.starts_with(service));
     let headers =
         |name: &str| metadata.get_all(name).iter().map(|v| v.to_str().unwrap_or("?").to_owned()).collect();
+    let grant = grant(principal, Rule::of_grpc(path));
     let found = match tenancy {
         _ if is_in(&WITHOUT_TENANTS) => Ok(None),
-        Some(tenancy) => tenancy.of_grpc(grant(principal), &headers).map(Some),
-        None => grant(principal)
+        Some(tenancy) => tenancy.of_grpc(&grant, &headers).map(Some),
+        None => grant
             .check_without_tenants()
-            .and_then(|()| view.has_tenants().then(|| grant(principal).default_access(&headers)).transpose()),
+            .and_then(|()| view.has_tenants().then(|| grant.default_access(&headers)).transpose()),
     };
     match found {
         Ok(Some(access)) if !access.is_operator && !is_in(&FOR_TENANTS) => {

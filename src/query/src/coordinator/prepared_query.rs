@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
+use koios_model::Matcher;
 use koios_promql::{Expr, QueryParams, QueryPlan, parse};
+use koios_tenant::CapacityUse;
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
+use crate::coordinator::tenants::check_query_length;
 use crate::pause_hook::{PAUSE_HOOK, PauseHook};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
@@ -28,7 +31,17 @@ pub struct PreparedQuery {
     pub resolution_ms: i64,
     /// When its time is over, monotonic nanoseconds.
     pub deadline_ns: u64,
+    _memory: CapacityUse,
 }
+
+/// Memory for the trees and patterns of all queries that wait or run, bytes.
+pub(super) const PARSED_BYTES_MAX: u64 = 128 << 20;
+/// A query that needs less is not counted, bytes.
+const PARSED_BYTES_FREE: usize = 64 << 10;
+/// A byte of a query takes at most about this many as a tree and a plan, without patterns.
+const PARSED_FACTOR: usize = 4;
+/// Longer queries are parsed on the compute pool, bytes.
+const SHORT_QUERY_BYTES: usize = 1024;
 
 /// How a prepared query is evaluated.
 #[derive(Clone)]
@@ -65,18 +78,28 @@ impl Querier {
     /// Parses and plans a query. Its time limit begins now.
     ///
     /// # Errors
-    /// When the query is invalid.
-    pub fn prepare(&self, request: QueryRequest) -> Result<PreparedQuery, QueryError> {
-        let expr = parse(&request.query)?;
-        if let Some(scope) = &request.terms.tenants {
-            let length = request.end_ms.abs_diff(request.start_ms);
-            scope.check(koios_tenant::Resource::QueryLength, length).map_err(QueryError::BadData)?;
-        }
+    /// When the query is invalid, covers more time than its tenants may read, or finds no room.
+    pub async fn prepare(&self, request: QueryRequest) -> Result<PreparedQuery, QueryError> {
         let (params, resolution_ms) = (self.params(&request), self.resolution(&request));
-        let plan = Arc::new(QueryPlan::new(&expr, &params)?);
+        let (text, planned) = (request.query.clone(), params.clone());
+        let read = move || {
+            let expr = parse(&text)?;
+            Ok::<_, QueryError>((Arc::new(QueryPlan::new(&expr, &planned)?), expr))
+        };
+        let is_short = request.query.len() <= SHORT_QUERY_BYTES;
+        let (plan, expr) = if is_short { read()? } else { self.run_on_pool(read).await?? };
+        let scope = request.terms.tenants.as_ref();
+        scope.into_iter().try_for_each(|scope| check_query_length(scope, &plan, &params))?;
+        let matchers = plan.selects().iter().flat_map(|select| &select.matchers);
+        let bytes = request.query.len() * PARSED_FACTOR + matchers.map(Matcher::memory_bytes).sum::<usize>();
+        let mut memory = self.parsed_memory.begin(scope);
+        if bytes > PARSED_BYTES_FREE && !memory.take(bytes as u64) {
+            let why = "too many long queries, or queries with large regular expressions, are in progress. Try again later";
+            return Err(QueryError::Overloaded(why.to_owned()));
+        }
         let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits().timeout_ms);
         let deadline_ns = self.clock.mono_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
-        Ok(PreparedQuery { request, expr, params, plan, resolution_ms, deadline_ns })
+        Ok(PreparedQuery { request, expr, params, plan, resolution_ms, deadline_ns, _memory: memory })
     }
 
     /// The usual setup, with the current view.

@@ -137,6 +137,7 @@ pub struct Querier {
     next_id: AtomicU64,
     pub(super) memory_queue: MemoryQueue,
     pub(super) tenancy: Option<Arc<Tenancy>>,
+    pub(super) parsed_memory: Arc<koios_tenant::SharedCapacity>,
 }
 
 impl Querier {
@@ -149,7 +150,18 @@ impl Querier {
         limits: QuerierLimits,
     ) -> Self {
         let (next_id, memory_queue) = (AtomicU64::new(1), Default::default());
-        Self { coordinator, views, admission, clock, limits, next_id, memory_queue, tenancy: None }
+        let parsed_memory = koios_tenant::SharedCapacity::new(super::prepared_query::PARSED_BYTES_MAX);
+        Self {
+            coordinator,
+            views,
+            admission,
+            clock,
+            limits,
+            next_id,
+            memory_queue,
+            tenancy: None,
+            parsed_memory,
+        }
     }
 
     /// The current view, as a query would use it.
@@ -207,7 +219,7 @@ impl Querier {
     /// # Errors
     /// See `QueryError`; `Incomplete` depends on the policy on partial responses.
     pub async fn query(&self, request: QueryRequest) -> Result<QueryResponse, QueryError> {
-        let query = self.prepare(request)?;
+        let query = self.prepare(request).await?;
         let asked_ns = self.clock.mono_ns();
         let timeout_ms = query.deadline_ns.saturating_sub(asked_ns).div_ceil(1_000_000);
         let _permit = self.admission.admit(QueryClass::default(), timeout_ms).await?;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
+use koios_promql::{QueryParams, QueryPlan};
 use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Tenancy, TenantScope};
 
 use crate::coordinator::querier::Querier;
@@ -17,6 +18,32 @@ use crate::request::select_params::SelectParams;
 /// Whether series have to be counted where they are merged, which rules out pushdown.
 pub(super) fn has_fetch_limits(scope: &TenantScope) -> bool {
     scope.limit(Resource::QuerySeries).or(scope.limit(Resource::QueryBytes)).is_some()
+}
+
+/// A select may cover this much more than the limit on the range of a query, so that a graph of the whole range may have
+/// the usual windows and lookback. Milliseconds.
+const WINDOW_MS: u64 = 3_600_000;
+
+fn check_select_length(scope: &TenantScope, mint: i64, maxt: i64) -> Result<(), QueryError> {
+    scope
+        .check(Resource::QueryLength, maxt.abs_diff(mint).saturating_sub(WINDOW_MS))
+        .map_err(QueryError::BadData)
+}
+
+/// Applies the limit on the range of a query to its steps, to each selector or subquery, and to both together.
+pub(super) fn check_query_length(
+    scope: &TenantScope,
+    plan: &QueryPlan,
+    params: &QueryParams,
+) -> Result<(), QueryError> {
+    let steps_ms = params.end_ms.abs_diff(params.start_ms);
+    scope.check(Resource::QueryLength, steps_ms).map_err(QueryError::BadData)?;
+    plan.selects().iter().try_for_each(|select| {
+        let lookback_ms = if select.hints.range_ms == 0 { params.lookback_ms.unsigned_abs() } else { 0 };
+        let own_ms = select.max_time_ms.abs_diff(select.min_time_ms).saturating_sub(steps_ms + lookback_ms);
+        scope.check(Resource::QueryLength, own_ms).map_err(QueryError::BadData)?;
+        check_select_length(scope, select.min_time_ms, select.max_time_ms)
+    })
 }
 
 impl Querier {
@@ -71,6 +98,9 @@ impl Coordinator {
         form: SeriesForm,
         scope: &TenantScope,
     ) -> Result<SelectResult, QueryError> {
+        if form != SeriesForm::Labels {
+            check_select_length(scope, select.mint, select.maxt)?;
+        }
         // Series that stay in their block keep their stored labels.
         let needs_list = !scope.is_default() || has_fetch_limits(scope);
         let form = if form == SeriesForm::Lazy && needs_list { SeriesForm::Chunks } else { form };

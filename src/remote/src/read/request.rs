@@ -2,6 +2,7 @@
 //!
 //! Owns the limits of a request and the messages about invalid ones.
 
+use koios_model::MatcherBudget;
 use koios_model::{MatchType, Matcher};
 
 use crate::decompress::{DecompressError, decompress_snappy};
@@ -101,7 +102,7 @@ impl ReadRequest {
     /// # Errors
     /// What is wrong with it.
     pub fn decode(message: &[u8]) -> Result<Self, ReadError> {
-        let (mut queries, mut kinds) = (Vec::new(), Vec::new());
+        let (mut queries, mut kinds, mut budget) = (Vec::new(), Vec::new(), MatcherBudget::default());
         let mut fields = FieldIter::of(message);
         while let Some((number, value)) = fields.next().map_err(ReadError::Protobuf)? {
             match number {
@@ -109,7 +110,11 @@ impl ReadRequest {
                     if queries.len() == QUERIES_MAX {
                         return Err(ReadError::TooMuch { what: "queries", max: QUERIES_MAX });
                     }
-                    queries.push(query(queries.len(), value.bytes().map_err(ReadError::Protobuf)?)?);
+                    queries.push(query(
+                        queries.len(),
+                        value.bytes().map_err(ReadError::Protobuf)?,
+                        &mut budget,
+                    )?);
                 }
                 2 => {
                     // Of a long list only the first few types count, and the error message names no more.
@@ -139,7 +144,7 @@ fn negotiate(kinds: &[u64]) -> Option<ResponseType> {
     })
 }
 
-fn query(index: usize, message: &[u8]) -> Result<ReadQuery, ReadError> {
+fn query(index: usize, message: &[u8], budget: &mut MatcherBudget) -> Result<ReadQuery, ReadError> {
     let mut q = ReadQuery::default();
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next().map_err(ReadError::Protobuf)? {
@@ -160,7 +165,9 @@ fn query(index: usize, message: &[u8]) -> Result<ReadQuery, ReadError> {
                     3 => MatchType::NotRegex,
                     other => return Err(wrong(format!("type {other} is unknown; known are 0 to 3"))),
                 };
-                q.matchers.push(Matcher::new(kind, name, value).map_err(|e| wrong(e.to_string()))?);
+                let matcher = Matcher::new(kind, name, value).map_err(|e| wrong(e.to_string()))?;
+                budget.add(&matcher).map_err(|e| wrong(e.to_string()))?;
+                q.matchers.push(matcher);
             }
             4 => value.bytes().and_then(|hints| read_hints(hints, &mut q)).map_err(ReadError::Protobuf)?,
             _ => {}

@@ -39,7 +39,7 @@ fn said(kind: Kind) -> WriteHeaders<'static> {
 }
 
 fn send(r: &Receiver, said: WriteHeaders<'_>, body: &[u8]) -> WriteResponse {
-    let mut intake = match r.start_request(said) {
+    let mut intake = match r.start_request(said, None) {
         Ok(intake) => intake,
         Err(answer) => return answer,
     };
@@ -119,7 +119,7 @@ fn bounds_on_one_and_on_all() {
     let fits = packed(Kind::V2, &rows[..2]);
     assert_eq!(send(&r, said(Kind::V2), &fits).status, 204);
     // A request that would fit alone must wait for the one in progress.
-    let mut first = r.start_request(said(Kind::V2)).unwrap();
+    let mut first = r.start_request(said(Kind::V2), None).unwrap();
     r.push_body(&mut first, &fits).unwrap();
     let first = r.decode(first).unwrap();
     assert_eq!(send(&r, said(Kind::V2), &fits).status, 503);

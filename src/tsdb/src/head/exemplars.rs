@@ -1,14 +1,16 @@
 //! Exemplars of one shard: a ring buffer of bounded length over all series, so that the newest ones stay.
+//! With tenants, the oldest exemplar of a tenant that has more than an equal share makes room.
 //!
 //! The rules are Prometheus' (`tsdb/exemplar.go`). Within a series, exemplars must be ordered by time, value
 //! and label hash. An exact repetition is ignored. Label texts are limited. Exemplars outlive their series in
 //! the head, so the ring keeps the labels. Invariants: the exemplars of a series are in the order of the ring;
 //! a series without exemplars is removed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
 use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
+use koios_tenant::STORED_LABEL;
 
 use crate::types::{ExemplarRejectReason, ExemplarStats, SeriesExemplars};
 
@@ -23,8 +25,9 @@ pub(crate) type ExemplarVisitor<'v> = dyn FnMut(&[(u64, ReplicaSlot, &Labels)], 
 
 pub(crate) struct ExemplarRing {
     max: usize,
-    /// The series reference of each exemplar, oldest exemplar first.
-    order: VecDeque<u64>,
+    /// For each tenant that has some, the series reference of each exemplar, oldest exemplar first.
+    order: BTreeMap<String, VecDeque<u64>>,
+    len: usize,
     owners: HashMap<u64, ExemplarSeries>,
     appended: u64,
     out_of_order: u64,
@@ -33,7 +36,7 @@ pub(crate) struct ExemplarRing {
 impl ExemplarRing {
     pub(crate) fn new(max: usize) -> Self {
         let (order, owners, appended, out_of_order) = Default::default();
-        Self { max, order, owners, appended, out_of_order }
+        Self { max, order, len: 0, owners, appended, out_of_order }
     }
 
     /// Whether an exemplar may be added to a series. Returns `Ok(false)` when it is there already. `last` is
@@ -61,28 +64,43 @@ impl ExemplarRing {
     /// Adds an exemplar that `check` allowed. `who` returns slot and labels; it is called for a series without
     /// exemplars.
     pub(crate) fn push(&mut self, id: u64, e: Exemplar, who: impl FnOnce() -> (ReplicaSlot, Labels)) {
-        while self.order.len() >= self.max.max(1) {
-            self.drop_oldest();
-        }
-        self.order.push_back(id);
         let owner = self.owners.entry(id).or_insert_with(|| {
             let (slot, labels) = who();
             ExemplarSeries { slot, labels, exemplars: VecDeque::new() }
         });
         owner.exemplars.push_back(e);
-        self.appended += 1;
+        let (tenant, share) = (owner.labels.value(STORED_LABEL), self.max / self.order.len().max(1));
+        let own = match self.order.get_mut(tenant) {
+            Some(own) => own,
+            None => self.order.entry(tenant.to_owned()).or_default(),
+        };
+        own.push_back(id);
+        (self.len, self.appended) = (self.len + 1, self.appended + 1);
+        if self.len > self.max.max(1) {
+            match (own.len() > share.max(1)).then(|| own.pop_front()).flatten() {
+                Some(oldest) => self.remove_first_of(oldest),
+                None => self.drop_oldest(),
+            }
+        }
     }
 
     /// Changes the capacity. The newest exemplars stay.
     pub(crate) fn resize(&mut self, max: usize) {
         self.max = max;
-        while self.order.len() > max {
+        while self.len > max {
             self.drop_oldest();
         }
     }
 
+    /// Drops the oldest exemplar of the tenant that has the most.
     fn drop_oldest(&mut self) {
-        let Some(id) = self.order.pop_front() else { return };
+        let oldest = self.order.values_mut().max_by_key(|ids| ids.len()).and_then(VecDeque::pop_front);
+        self.order.retain(|_, ids| !ids.is_empty());
+        oldest.into_iter().for_each(|id| self.remove_first_of(id));
+    }
+
+    fn remove_first_of(&mut self, id: u64) {
+        self.len -= 1;
         if let Some(owner) = self.owners.get_mut(&id) {
             owner.exemplars.pop_front();
             if owner.exemplars.is_empty() {
@@ -121,11 +139,9 @@ impl ExemplarRing {
     /// Visits all exemplars in the order of the ring, `piece` at a time.
     pub(crate) fn pieces(&self, piece: usize, visit: &mut ExemplarVisitor<'_>) {
         let mut at: HashMap<u64, usize> = HashMap::new();
-        let mut from = 0;
-        while from < self.order.len() {
-            let to = (from + piece).min(self.order.len());
-            let (mut series, mut exemplars) = (Vec::new(), Vec::with_capacity(to - from));
-            for &id in self.order.range(from..to) {
+        for ids in Vec::from_iter(self.order.values().flatten().copied()).chunks(piece) {
+            let (mut series, mut exemplars) = (Vec::new(), Vec::with_capacity(ids.len()));
+            for &id in ids {
                 let Some(owner) = self.owners.get(&id) else { continue };
                 let nth = at.entry(id).or_default();
                 exemplars.extend(owner.exemplars.get(*nth).map(|e| (id, e)));
@@ -135,14 +151,13 @@ impl ExemplarRing {
             series.sort_unstable_by_key(|s| s.0);
             series.dedup_by_key(|s| s.0);
             visit(&series, &exemplars);
-            from = to;
         }
     }
 
     pub(crate) fn stats(&self) -> ExemplarStats {
         let newest = self.owners.values().filter_map(|o| o.exemplars.back()).map(|e| e.t).max();
         ExemplarStats {
-            stored: self.order.len() as u64,
+            stored: self.len as u64,
             series: self.owners.len() as u64,
             max: self.max as u64,
             appended: self.appended,
@@ -214,6 +229,19 @@ mod tests {
         let sets = [vec![Matcher::equal("job", "no")], vec![Matcher::equal("job", "j9")]];
         assert_eq!(ring.select(&sets, 101, 102)[0].exemplars.len(), 2);
         assert!(ring.select(&sets[..1], 0, 200).is_empty() && ring.select(&[], 0, 200).is_empty());
+    }
+
+    #[test]
+    fn a_tenant_with_many_exemplars_displaces_only_its_own() {
+        let mut ring = ExemplarRing::new(10);
+        for (id, tenant, count) in [(1, "many", 20), (2, "few", 3), (1, "many", 100), (3, "late", 100)] {
+            let labels = || (ReplicaSlot(0), Labels::from_pairs([(STORED_LABEL, tenant)]));
+            (0..count).for_each(|t| ring.push(id, e(t, 0.0, "x"), labels));
+        }
+        assert_eq!(
+            Vec::from_iter(ring.select(&[vec![]], 0, 100).iter().map(|s| s.exemplars.len())),
+            [3, 3, 4]
+        );
     }
 
     #[test]

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use koios_model::metadata::MetricMetadata;
+use koios_tenant::is_within_share;
+use koios_tenant::names::split_name;
 
 use super::Shard;
 use crate::error::TsdbError;
@@ -18,6 +20,35 @@ use crate::wal::segment::put_frame;
 pub(super) const FAMILIES_MAX: usize = 100_000;
 /// Maximum bytes of a name, unit or help text. Longer texts are cut; families with longer names are ignored.
 const TEXT_MAX: usize = 4096;
+
+/// What all families of a shard may take, bytes. Each tenant has a share of it.
+const BYTES_MAX: u64 = 32 << 20;
+
+/// At least so much that `FAMILIES_MAX` families take everything.
+fn size((name, m): (&str, &MetricMetadata)) -> u64 {
+    ((name.len() + m.help.len() + m.unit.len()) as u64).max(BYTES_MAX / FAMILIES_MAX as u64)
+}
+
+/// Leaves out the families for which their tenant has no room. Data without tenants may take all.
+fn retain_within_shares(new: &mut BTreeMap<&str, MetricMetadata>, known: &BTreeMap<String, MetricMetadata>) {
+    let mut used = BTreeMap::<Option<&str>, u64>::new();
+    for (name, m) in known.iter().filter(|_| !new.is_empty()) {
+        *used.entry(split_name(name).0).or_default() += size((name, m));
+    }
+    let mut all: u64 = used.values().sum();
+    new.retain(|&name, m| {
+        let tenant = split_name(name).0;
+        let more = size((name, m)).saturating_sub(known.get(name).map_or(0, |old| size((name, old))));
+        let is_shared = tenant.is_some() || used.keys().any(Option::is_some);
+        let own = used.entry(tenant).or_default();
+        let fits =
+            more == 0 || is_within_share(if is_shared { *own + more } else { 1 }, all + more, BYTES_MAX);
+        if fits {
+            (*own, all) = (*own + more, all + more);
+        }
+        fits
+    });
+}
 
 fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_MAX)].to_owned()
@@ -45,6 +76,7 @@ impl Shard {
                     new.insert(name, m);
                 }
             }
+            retain_within_shares(&mut new, &known);
         }
         if new.is_empty() {
             return Ok((self.wal.lsn(), 0));
@@ -68,5 +100,20 @@ impl HeadView {
             }
             None => known.iter().map(|(n, m)| (n.clone(), m.clone())).collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_with_long_texts_takes_half_of_the_room() {
+        let long = MetricMetadata { help: "x".repeat(TEXT_MAX), ..MetricMetadata::default() };
+        let stored = |tenant, n: usize| koios_tenant::names::stored_name(&n.to_string(), Some(tenant));
+        let names = Vec::from_iter((0..10_000).map(|n| stored("a", n)).chain([stored("b", 0)]));
+        let mut new = names.iter().map(|name| (name.as_str(), long.clone())).collect();
+        retain_within_shares(&mut new, &BTreeMap::new());
+        assert!((4000..4100).contains(&new.len()) && new.contains_key(&*stored("b", 0)), "{}", new.len());
     }
 }
