@@ -1,0 +1,44 @@
+"""Remote write 1.0 with the standard library. remote_write.py URL NAME writes one sample and prints the status."""
+
+import struct
+import sys
+import time
+import urllib.request
+
+Labels = dict[str, str]
+
+HEADERS = {
+    "Content-Encoding": "snappy",
+    "Content-Type": "application/x-protobuf",
+    "X-Prometheus-Remote-Write-Version": "0.1.0",
+}
+
+
+def varint(number: int) -> bytes:
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def field(number: int, body: bytes) -> bytes:
+    return varint(number << 3 | 2) + varint(len(body)) + body
+
+
+def encode(series: list[Labels], time_ms: int, value: float) -> bytes:
+    """The body of a request that gives each series this sample."""
+    sample = field(2, b"\x09" + struct.pack("<d", value) + b"\x10" + varint(time_ms))
+    body = b""
+    for labels in series:
+        pairs = (field(1, name.encode()) + field(2, text.encode()) for name, text in sorted(labels.items()))
+        body += field(1, b"".join(field(1, pair) for pair in pairs) + sample)
+    # Snappy allows one literal for everything.
+    return varint(len(body)) + b"\xfc" + struct.pack("<I", len(body) - 1) + body
+
+
+def main() -> None:
+    url, name = sys.argv[1:]
+    body = encode([{"__name__": name}], int(time.time() * 1000), 1.0)
+    with urllib.request.urlopen(urllib.request.Request(f"{url}/api/v1/write", body, HEADERS), timeout=30) as answer:
+        print(answer.status)
+
+
+if __name__ == "__main__":
+    main()
