@@ -10,10 +10,10 @@ mod subject;
 
 use std::collections::BTreeMap;
 
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::scratch;
 use koios_cluster_tests::test_blocks::{INTERVAL_MS, START_MS, samples, write_block};
 use koios_model::{Labels, SampleColumns};
+use koios_testing::is_installed;
 use subject::{Cost, Peer, fill_victoria, koios, prometheus, victoria};
 
 const SAMPLES: i64 = 480;
@@ -92,7 +92,7 @@ async fn run(n: usize, repeats: usize, wanted: impl Fn(&str) -> bool) {
         write_block(d, all.iter().map(|(l, c)| (l.clone(), c.clone())));
     }
     let mut peers = vec![koios(dir.path(), &bucket), prometheus(dir.path(), &data)];
-    if peer("victoria-metrics") {
+    if is_installed("victoria-metrics") {
         fill_victoria(&dir.path().join("vm"), &all).await;
         peers.push(victoria(&dir.path().join("vm")));
     }
@@ -122,7 +122,7 @@ async fn run(n: usize, repeats: usize, wanted: impl Fn(&str) -> bool) {
 }
 
 fn main() {
-    if !peer("prometheus") {
+    if !is_installed("prometheus") {
         return;
     }
     let text = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());

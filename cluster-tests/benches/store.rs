@@ -15,7 +15,6 @@ use std::time::Duration;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::peers::{self, S3_SECRET, s3_yaml};
 use koios_cluster_tests::recorded::on_object_store;
 use koios_cluster_tests::test_blocks::START_MS;
@@ -23,6 +22,7 @@ use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 use koios_objstore::block_transfer::upload_block;
 use koios_objstore::{Bucket, BucketConfig};
+use koios_testing::is_installed;
 use subject::{Cost, Running};
 
 const DAY_MS: i64 = 86_400_000;
@@ -161,7 +161,7 @@ async fn run(series: i64) {
 }
 
 fn main() {
-    if !peer("prometheus") || !peer("moto_server") {
+    if !is_installed("prometheus") || !is_installed("moto_server") {
         return;
     }
     let series = std::env::var("KOIOS_BENCH_SERIES").unwrap_or_else(|_| "20000".to_owned());

@@ -8,6 +8,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 
+/// Environment variable of a debug build: milliseconds until a peer adopts the archived WAL of a silent node.
+pub const ADOPT_AFTER_VARIABLE: &str = "KOIOS_ADOPT_AFTER_MS";
+
 /// Path of `koios`.
 pub fn koios() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
@@ -29,16 +32,13 @@ pub fn koios() -> PathBuf {
         .clone()
 }
 
-/// Whether another program is installed. With `CI=true` a missing one fails the test instead of skipping it.
-pub fn peer(program: &str) -> bool {
-    let there = Command::new("sh").args(["-c", &format!("command -v {program}")]).output();
-    let there = there.is_ok_and(|o| o.status.success());
-    assert!(
-        there || std::env::var("CI").as_deref() != Ok("true"),
-        "{program} is not installed, and CI must not skip"
-    );
-    if !there {
-        eprintln!("{program} is not installed: the part of this test that needs it does not run");
-    }
-    there
+/// Fails the test unless the binary is a debug build. Only those have failpoints and can shorten waits.
+pub fn require_debug_build() {
+    static IS_DEBUG: OnceLock<bool> = OnceLock::new();
+    let is_debug = IS_DEBUG.get_or_init(|| {
+        // No flag tells the profile, but a release build lacks the name of this variable.
+        let name = ADOPT_AFTER_VARIABLE.as_bytes();
+        std::fs::read(koios()).expect("the binary").windows(name.len()).any(|w| w[0] == name[0] && w == name)
+    });
+    assert!(is_debug, "this test needs a debug build of the node, and {} is none", koios().display());
 }

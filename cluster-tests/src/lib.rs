@@ -15,7 +15,6 @@ pub mod api;
 pub mod binary;
 pub mod block_checker;
 pub mod bucket_content;
-pub mod certs;
 pub mod exporter;
 pub mod generate;
 pub mod http_recorder;

@@ -8,22 +8,30 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+use koios_model::failpoint;
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use crate::api::Api;
-use crate::binary::koios;
+use crate::binary::{ADOPT_AFTER_VARIABLE, koios, require_debug_build};
 use crate::netns::NetNamespace;
 use crate::{block_checker, free_ports, within};
 
-/// Whether this machine lets a process mount its own file systems. With `CI=true` it must.
-pub fn may_mount() -> bool {
-    let tried = Command::new("unshare").args(["--mount", "true"]).stderr(Stdio::null()).status();
-    let may = tried.is_ok_and(|s| s.success());
-    assert!(may || std::env::var("CI").as_deref() != Ok("true"), "no mount namespaces, and CI must not skip");
-    if !may {
-        eprintln!("NOT TESTED: mount namespaces need root");
-    }
-    may
+/// Environment variables that a release build ignores.
+const DEBUG_VARIABLES: [&str; 4] =
+    [failpoint::VARIABLE, failpoint::STOP_VARIABLE, failpoint::PANIC_VARIABLE, ADOPT_AFTER_VARIABLE];
+
+/// Sends a signal, named as for `kill`, which not every machine has.
+pub(crate) fn send_signal(child: &Child, name: &str) {
+    let signal = match name {
+        "-CONT" => Signal::CONT,
+        "-HUP" => Signal::HUP,
+        "-INT" => Signal::INT,
+        "-KILL" => Signal::KILL,
+        "-STOP" => Signal::STOP,
+        "-TERM" => Signal::TERM,
+        _ => panic!("unknown signal {name}"),
+    };
+    kill_process(Pid::from_child(child), signal).unwrap_or_else(|e| panic!("{name} to {}: {e}", child.id()));
 }
 
 /// How to start a node; also used to restart it.
@@ -87,8 +95,9 @@ impl NodeSpec {
         Self { checks_blocks: false, ..self }
     }
 
-    /// Gives the node a disk of its own, in a separate mount namespace. See `may_mount`.
+    /// Gives the node a disk of its own, in a separate mount namespace. This needs root.
     pub fn on_disk_of(self, bytes: u64) -> Self {
+        koios_testing::require_namespaces(&["--mount"]);
         Self { disk_bytes: Some(bytes), ..self.without_block_checks() }
     }
 
@@ -143,6 +152,9 @@ impl NodeSpec {
 
     /// Starts the node with additional environment variables.
     pub fn start_with(&self, environment: &[(&str, String)]) -> Node {
+        if environment.iter().any(|(name, _)| DEBUG_VARIABLES.contains(name)) {
+            require_debug_build();
+        }
         std::fs::create_dir_all(&self.dir).expect("storage directory");
         let checker = self.checks_blocks.then(|| block_checker::of_node(&self.dir, &self.args)).flatten();
         let log = File::options().create(true).append(true).open(self.log_path()).expect("log file");
@@ -255,8 +267,7 @@ impl Node {
 
     /// Sends a signal, named as for `kill`.
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([name, &self.child.id().to_string()]).status();
-        assert!(sent.is_ok_and(|s| s.success()), "{name} to {}", self.spec.name);
+        send_signal(&self.child, name);
     }
 
     /// Waits for the process to exit, for at most `timeout`.

@@ -29,8 +29,7 @@ impl PeerProcess {
 
     /// Sends a signal, named as for `kill`.
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([name, &self.pid().to_string()]).status();
-        assert!(sent.is_ok_and(|s| s.success()), "{name}");
+        crate::node::send_signal(&self.child, name);
     }
 
     /// Asks it to exit and waits.
@@ -52,6 +51,7 @@ impl Drop for PeerProcess {
 
 /// Starts a program that listens on `port`.
 pub fn start(program: &str, port: u16, args: &[String]) -> PeerProcess {
+    koios_testing::require(&[program]);
     let child = Command::new(program)
         .args(args)
         .stdin(Stdio::null())

@@ -4,25 +4,22 @@
 //! counts. Warnings and infos are compared as one set of texts, because Thanos reports both as warnings.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use koios_testing::shared;
 use serde_json::Value;
 
 use crate::{Api, NodeSpec};
 
-/// Path of a directory with test data written by real Prometheus or Thanos.
-pub fn fixture(name: &str) -> PathBuf {
-    let shared = match std::env::var_os("KOIOS_SHARED") {
-        Some(dir) => PathBuf::from(dir),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared"),
-    };
-    shared.join("fixtures").join(name)
-}
-
 /// Recorded requests and responses: `{name, path, params, status, body}` each.
 pub fn cases(file: &Path) -> Vec<Value> {
+    serde_json::from_value(read_json(file)).expect("a list of cases")
+}
+
+/// The content of a `.json.gz` file.
+pub fn read_json(file: &Path) -> Value {
     let packed = std::fs::File::open(file).expect("expected answers");
-    serde_json::from_reader(flate2::read::GzDecoder::new(packed)).expect("a list of cases")
+    serde_json::from_reader(std::io::BufReader::new(flate2::read::GzDecoder::new(packed))).expect("JSON")
 }
 
 /// Copies a directory so that the copy is writable.
@@ -37,11 +34,12 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A node without targets on a copy of the bucket that Thanos wrote. Nodes with the same `root` share the copy.
+/// A node without targets on `<root>/bucket`. If that does not exist, it becomes a copy of the whole bucket that
+/// Thanos wrote, which is not in the repository.
 pub fn on_thanos_bucket(name: &str, root: &Path) -> NodeSpec {
     let bucket = root.join("bucket");
     if !bucket.exists() {
-        copy(&fixture("thanos-bucket/bucket"), &bucket);
+        copy(&shared("fixtures/thanos-bucket/bucket"), &bucket);
     }
     on_object_store(name, root, &format!("type: FILESYSTEM\nconfig: {{directory: {}}}\n", bucket.display()))
 }
@@ -156,7 +154,7 @@ fn first_difference(got: &(Value, BTreeSet<String>), want: &(Value, BTreeSet<Str
 /// Writes two-hour blocks of two replicas to `<root>/bucket`: `groups` groups of `each` blocks, each group with its own
 /// external labels.
 pub fn raw_groups(root: &Path, groups: usize, each: usize) {
-    let source = fixture("thanos-raw/bucket");
+    let source = shared("fixtures/thanos-raw/bucket");
     let mut blocks: Vec<(String, i64, Value)> = std::fs::read_dir(&source)
         .expect("a bucket")
         .map(|e| e.expect("an entry").path())

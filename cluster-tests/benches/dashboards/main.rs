@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use data::{HOUR, INTERVAL, Panel};
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::peers::prometheus_at;
 use koios_cluster_tests::push::ms;
 use koios_cluster_tests::test_blocks::serving;
 use koios_cluster_tests::{Api, NodeSpec, free_ports, scratch, until};
 use koios_model::Labels;
+use koios_testing::is_installed;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -218,7 +218,7 @@ async fn main() {
     if wanted("stop") {
         stopping(root, koios("first"), &all, head_from).await;
     }
-    if wanted("refresh") && peer("prometheus") {
+    if wanted("refresh") && is_installed("prometheus") {
         let ([port], config) = (free_ports(), root.join("prometheus.yml"));
         std::fs::write(&config, "global: {}\n").expect("configuration");
         let _process = prometheus_at(port, &bucket, &config, &["--web.enable-remote-write-receiver"]);

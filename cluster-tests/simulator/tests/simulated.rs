@@ -91,7 +91,7 @@ fn promises_hold_under_faults() {
 }
 
 #[test]
-fn s41_a_lost_zone_of_two_nodes_needs_no_warning() {
+fn a_lost_zone_of_two_nodes_needs_no_warning() {
     for (nodes, cut) in [(4, false), (5, false), (6, false), (5, true), (6, true)] {
         for seed in 1..=sweep_seeds() {
             let o = without_a_zone(seed, nodes, cut);
@@ -102,7 +102,7 @@ fn s41_a_lost_zone_of_two_nodes_needs_no_warning() {
 }
 
 #[test]
-fn s46_a_node_sleeps_for_five_minutes() {
+fn a_node_sleeps_for_five_minutes() {
     let mut all = Counts::default();
     for (nodes, crash) in [(2, false), (3, false), (3, true), (5, false), (5, true)] {
         for seed in 1..=sweep_seeds() {

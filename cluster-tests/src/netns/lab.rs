@@ -38,14 +38,14 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A network of `hosts` hosts without nodes; `None` where namespaces are not permitted.
-    pub fn start(hosts: usize, seed: u64) -> Option<Self> {
+    /// A network of `hosts` hosts without nodes. This needs root.
+    pub fn start(hosts: usize, seed: u64) -> Self {
         let _ = koios();
-        let net = Net::start(seed)?;
+        let net = Net::start(seed);
         let hosts = (0..hosts).map(|id| net.host(id)).collect();
         let lab = Self { net, hosts, dir: crate::scratch() };
         lab.configure("");
-        Some(lab)
+        lab
     }
 
     /// Replaces the configuration for nodes that are started later. `jobs` are scrape configurations as YAML. A job

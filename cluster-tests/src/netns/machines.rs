@@ -56,11 +56,11 @@ pub struct Running {
 }
 
 impl Machines {
-    /// Creates `count` machines of a kind; `None` where namespaces are not permitted.
+    /// Creates `count` machines of a kind.
     ///
     /// # Panics
-    /// With `CI=true` where they are not permitted, and when a machine cannot be created.
-    pub fn start(count: usize, network: Network) -> Option<Self> {
+    /// Where namespaces are not permitted, and when a machine cannot be created.
+    pub fn start(count: usize, network: Network) -> Self {
         let binary = koios();
         namespace::delete_leftovers();
         let home = OriginalNamespace::here();
@@ -69,14 +69,7 @@ impl Machines {
             switch.ip(&["link", "set", "br0", "up"])?;
             Ok((switch, NetNamespace::next()?))
         });
-        let (switch, observer) = match made {
-            Ok(both) => both,
-            Err(why) => {
-                assert!(std::env::var("CI").as_deref() != Ok("true"), "CI must not skip: {why}");
-                eprintln!("NOT TESTED: network namespaces are not permitted here ({why})");
-                return None;
-            }
-        };
+        let (switch, observer) = made.unwrap_or_else(|why| panic!("this test needs root and ip: {why}"));
         let dir = crate::scratch();
         let work = || -> Result<Vec<Machine>, String> {
             plug(&switch, &observer, 250)?;
@@ -88,7 +81,7 @@ impl Machines {
         observer.enter();
         let machines = Self { all, _observer: observer, _switch: switch, _dir: dir, _home: home };
         machines.all.iter().for_each(|m| m.knows(&machines.names()));
-        Some(machines)
+        machines
     }
 
     /// Names and addresses of all machines.

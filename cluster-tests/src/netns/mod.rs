@@ -5,8 +5,8 @@
 //! and no packet filter is needed, and no packet leaves this process, because the addresses exist only inside the
 //! namespaces. The test's own thread moves into a namespace too (the observer), so its requests also pass the router.
 //!
-//! Where namespaces are not permitted, a test prints that and is skipped, but with `CI=true` it fails. Namespaces are
-//! named after this process and deleted on drop. The next process deletes those of processes that are gone.
+//! This needs root and `ip`. Namespaces are named after this process and deleted on drop. The next process deletes
+//! those of processes that are gone.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -67,28 +67,18 @@ pub struct Net {
 }
 
 impl Net {
-    /// Creates a network with only the observer, and moves this thread into it; `None` when namespaces are not
-    /// permitted.
+    /// Creates a network with only the observer, and moves this thread into it.
     ///
     /// # Panics
-    /// With `CI=true` where namespaces are not permitted.
-    pub fn start(seed: u64) -> Option<Self> {
+    /// Where namespaces are not permitted.
+    pub fn start(seed: u64) -> Self {
         namespace::delete_leftovers();
         let home = namespace::OriginalNamespace::here();
         let router = Arc::new(Router::start(seed));
-        let observer = match host(&router, HOSTS_MAX - 1) {
-            Ok(host) => host,
-            Err(why) => {
-                assert!(
-                    std::env::var("CI").as_deref() != Ok("true"),
-                    "no network namespaces, and CI must not skip: {why}"
-                );
-                eprintln!("NOT TESTED: network namespaces are not permitted here ({why})");
-                return None;
-            }
-        };
+        let observer =
+            host(&router, HOSTS_MAX - 1).unwrap_or_else(|why| panic!("this test needs root and ip: {why}"));
         observer.space.enter();
-        Some(Self { router, observer, _home: home })
+        Self { router, observer, _home: home }
     }
 
     /// Adds a host.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Api, Exporter, NodeSpec, block_checker, scratch, until};
+use koios_testing::shared;
 use serde_json::Value;
 
 const OPEN_METRICS: &str = "# HELP latency_seconds How long.\n# TYPE latency_seconds histogram\n# UNIT latency_seconds seconds\n\
@@ -102,10 +103,11 @@ async fn deleted_series_are_gone_from_every_node_head_and_block() {
 /// Both nodes share a bucket: series that are deleted through one node are gone for both, and do not come back when
 /// blocks are compacted.
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn deleted_series_are_gone_from_a_shared_bucket() {
-    use koios_cluster_tests::recorded::{copy, fixture};
+    use koios_cluster_tests::recorded::copy;
     let root = scratch();
-    copy(&fixture("thanos-raw/bucket"), &root.path().join("bucket"));
+    copy(&shared("fixtures/thanos-raw/bucket"), &root.path().join("bucket"));
     // This also checks the blocks that the tool writes while no node runs.
     let checker = block_checker::watch(&root.path().join("bucket"), root.path(), i64::MAX);
     let spec = |name| {
@@ -154,6 +156,7 @@ async fn deleted_series_are_gone_from_a_shared_bucket() {
 }
 
 #[tokio::test]
+#[ignore = "needs promtool"]
 async fn a_snapshot_is_what_promtool_reads() {
     let dir = scratch();
     let target = Exporter::start("t", Behaviour::Series(3)).await;

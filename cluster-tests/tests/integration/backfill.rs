@@ -41,6 +41,7 @@ async fn blocks_are_imported_once(spec: NodeSpec) {
 }
 
 #[tokio::test]
+#[ignore = "needs promtool"]
 async fn backfilled_blocks_reach_the_own_and_a_shared_bucket() {
     let dir = scratch();
     std::fs::create_dir(dir.path().join("store")).unwrap();

@@ -54,8 +54,9 @@ fn lose(machine: &Machine, node: Option<Running>, dirs: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_shared_bucket_brings_everything_back() {
-    let Some(machines) = Machines::start(1, Network::NoWayOut) else { return };
+    let machines = Machines::start(1, Network::NoWayOut);
     let machine = &machines.all[0];
     let write = |name: &str, text: &str| std::fs::write(machine.dir.join(name), text).expect("a file");
     write("bucket.yml", "{type: FILESYSTEM, config: {directory: bucket}}");
@@ -79,8 +80,9 @@ async fn a_shared_bucket_brings_everything_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_snapshot_brings_everything_back() {
-    let Some(machines) = Machines::start(1, Network::NoWayOut) else { return };
+    let machines = Machines::start(1, Network::NoWayOut);
     let machine = &machines.all[0];
     let node = Some(machine.run("target/release/koios --web.enable-admin-api"));
     fill(machine).await;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Api, Exporter, NodeSpec, peers, scratch, until};
+use koios_testing::require;
 use serde_json::Value;
 
 const RANGE_MS: i64 = 10_000;
@@ -140,9 +140,10 @@ async fn compare(koios: &Api, peer: &Api, from: i64, to: i64) -> usize {
     compared
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn prometheus_answers_from_our_blocks() {
-    let root = scratch();
+/// A node that scrapes until it has three blocks, which must follow each other. Its targets live as long as the result.
+async fn node_with_blocks(
+    root: &tempfile::TempDir,
+) -> (koios_cluster_tests::Node, Vec<Block>, [Exporter; 2]) {
     let often = Exporter::start("often", Behaviour::Series(5)).await;
     let seldom = Exporter::start("seldom", Behaviour::Series(7)).await;
     let spec = NodeSpec::new("solo", root.path());
@@ -163,6 +164,20 @@ async fn prometheus_answers_from_our_blocks() {
         assert_eq!(pair[0].max, pair[1].min, "blocks join without gap or overlap");
         assert_eq!(pair[1].max - pair[1].min, RANGE_MS);
     }
+    (node, found, [often, seldom])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scraped_samples_become_blocks_without_gap_or_overlap() {
+    node_with_blocks(&scratch()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs promtool, prometheus"]
+async fn prometheus_answers_from_our_blocks() {
+    require(&["promtool", "prometheus"]);
+    let root = scratch();
+    let (node, found, _targets) = node_with_blocks(&root).await;
     // Skip small counters, because Prometheus 2 limits their extrapolation to zero in another way.
     let (first, last) = (found[0].max + RANGE_MS, found[found.len() - 1].max);
 
@@ -171,9 +186,6 @@ async fn prometheus_answers_from_our_blocks() {
         copy_dir(&b.dir, &data.join(b.dir.file_name().expect("a block id")));
     }
     let quiet = quiet_offset(&node.api(), last as f64 / 1000.0).await;
-    if !peer("promtool") || !peer("prometheus") {
-        return;
-    }
     let dir = data.to_str().expect("UTF-8 path");
     let listed = promtool(&["tsdb", "list", dir]);
     for b in &found {

@@ -1,8 +1,8 @@
 //! The bucket is unavailable for a while: heads take samples and answer queries, results for older times have a
 //! warning, and everything recovers.
 //!
-//! Scenario 17 with real processes. The bucket is a directory that is moved away, like a volume that is not mounted.
-//! This is the worst kind of outage, because it looks like an empty bucket.
+//! The bucket is a directory that is moved away, like a volume that is not mounted. This is the worst kind of outage,
+//! because it looks like an empty bucket.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn push(node: &Node, t: i64) -> u16 {
 }
 
 #[tokio::test]
-async fn s17_the_bucket_is_away_for_a_while() {
+async fn the_bucket_is_away_for_a_while() {
     let dir = scratch();
     let (bucket, elsewhere) = (dir.path().join("shared"), dir.path().join("elsewhere"));
     let labels = |n: i64| Labels::from_pairs([("__name__", "old"), ("n", n.to_string().as_str())]);
@@ -76,9 +76,9 @@ async fn s17_the_bucket_is_away_for_a_while() {
     }
 }
 
-/// Scenario 26: a node refuses to start on the bucket of another cluster and changes nothing there.
+/// A node refuses to start on the bucket of another cluster and changes nothing there.
 #[tokio::test]
-async fn s26_a_bucket_of_another_cluster_is_not_touched() {
+async fn a_bucket_of_another_cluster_is_not_touched() {
     let dir = scratch();
     let bucket = dir.path().join("shared");
     let own = serving(dir.path(), &bucket, "cluster: {name: eu}");

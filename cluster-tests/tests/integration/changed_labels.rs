@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::peers::{PeerProcess, prometheus_at};
 use koios_cluster_tests::store_api_client::{StoreApiClient, matcher, shown};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, free_ports, scratch, until};
 use koios_proto::thanos as pb;
+use koios_testing::require;
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -271,10 +271,9 @@ impl Stage {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus, promtool"]
 async fn a_renamed_prometheus_counts_once() {
-    if !peer("prometheus") || !peer("promtool") {
-        return;
-    }
+    require(&["prometheus", "promtool"]);
     let mut stage = Stage::set().await;
     stage.rename("cluster: eu, site: new", "\"new\"").await;
     // A block that is uploaded after the change. The Prometheus reads it when it starts.
@@ -308,10 +307,9 @@ async fn a_renamed_prometheus_counts_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus, promtool"]
 async fn a_renamed_prometheus_counts_once_without_its_data_directory() {
-    if !peer("prometheus") || !peer("promtool") {
-        return;
-    }
+    require(&["prometheus", "promtool"]);
     let mut stage = Stage::set().await;
     stage.nodes[0].kill();
     stage.nodes[0] = stage.spec.start();

@@ -6,8 +6,9 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use koios_cluster_tests::test_blocks::{START_MS, samples, write_foreign_block};
-use koios_cluster_tests::{Api, binary, certs, free_ports, scratch, until, within};
+use koios_cluster_tests::{Api, binary, free_ports, scratch, until, within};
 use koios_model::Labels;
+use koios_testing::{certs, require};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -193,10 +194,9 @@ async fn ten_usual_command_lines_start() {
 }
 
 #[test]
+#[ignore = "needs prometheus"]
 fn all_flags_of_the_installed_prometheus_are_known() {
-    if !binary::peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let help = Command::new("prometheus").arg("--help").output().unwrap();
     let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap().replace("[no-]", "");
     let flags: Vec<_> =

@@ -10,9 +10,10 @@ use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
 use koios_cluster_tests::block_checker::{self, BucketUser};
 use koios_cluster_tests::peers::prometheus;
-use koios_cluster_tests::recorded::{cases, copy, differing, fixture, on_thanos_bucket};
+use koios_cluster_tests::recorded::{cases, copy, differing, on_thanos_bucket};
 use koios_cluster_tests::{Api, NodeSpec, binary, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
+use koios_testing::{require, shared};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -32,7 +33,7 @@ fn compact(root: &Path, flags: &[&str]) -> Output {
 
 /// Copies the recorded bucket and starts the block checker for it.
 fn raw(root: &Path) -> BucketUser {
-    copy(&fixture("thanos-raw/bucket"), &root.join("bucket"));
+    copy(&shared("fixtures/thanos-raw/bucket"), &root.join("bucket"));
     block_checker::watch(&root.join("bucket"), root, i64::MAX)
 }
 
@@ -40,7 +41,7 @@ fn raw(root: &Path) -> BucketUser {
 async fn answers(name: &str, root: &Path, expected: &str, step: usize) {
     let node = on_thanos_bucket(name, root).arg("--query.replica-label=replica").start();
     node.ready().await;
-    let all = cases(&fixture(expected));
+    let all = cases(&shared("fixtures").join(expected));
     assert!(all.len() > 150);
     let cases: Vec<Value> = all.into_iter().step_by(step).collect();
     let wrong = differing(&node.api(), &cases).await;
@@ -48,6 +49,7 @@ async fn answers(name: &str, root: &Path, expected: &str, step: usize) {
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn a_compacted_bucket_answers_as_thanos_did() {
     let root = scratch();
     let checker = raw(root.path());
@@ -62,7 +64,9 @@ async fn a_compacted_bucket_answers_as_thanos_did() {
 /// Before the source blocks are deleted, their samples are not counted twice, and after that nothing is missing.
 /// Debian's tools can read the remaining blocks.
 #[tokio::test]
+#[ignore = "needs ../shared, promtool, prometheus"]
 async fn a_deduplicated_bucket_answers_as_thanos_did() {
+    require(&["promtool", "prometheus"]);
     let root = scratch();
     let checker = raw(root.path());
     let flags = ["--deduplication.replica-label=replica", "--deduplication.func=penalty"];
@@ -85,9 +89,6 @@ fn blocks(root: &Path) -> Vec<(PathBuf, Value)> {
 }
 
 async fn debians_tools_read_it(root: &Path) {
-    if !binary::peer("promtool") || !binary::peer("prometheus") {
-        return;
-    }
     let all = blocks(root);
     assert_eq!(all.len(), 17);
     std::fs::create_dir_all(root.join("bucket/wal")).unwrap();
@@ -114,10 +115,11 @@ async fn debians_tools_read_it(root: &Path) {
 
 /// An unreadable block is marked and stays, an incomplete upload is deleted, and the other blocks are compacted.
 #[test]
+#[ignore = "needs ../shared"]
 fn what_is_bad_stops_nothing() {
     let root = scratch();
     let bucket = root.path().join("bucket");
-    let source = fixture("thanos-raw/bucket");
+    let source = shared("fixtures/thanos-raw/bucket");
     let mut names: Vec<_> = std::fs::read_dir(&source).unwrap().map(|e| e.unwrap().file_name()).collect();
     names.sort();
     names[..40].iter().for_each(|n| copy(&source.join(n), &bucket.join(n)));

@@ -193,6 +193,7 @@ async fn chain(number: u64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
 async fn no_end_at_any_place_loses_or_doubles_anything() {
     let mut ends: BTreeMap<String, usize> = BTreeMap::new();
     let chains: Vec<u64> = (0..chain_count() as u64).collect();

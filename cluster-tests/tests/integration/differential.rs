@@ -13,11 +13,11 @@ use std::time::Duration;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::generate::QueryRng;
 use koios_cluster_tests::peers::prometheus;
 use koios_cluster_tests::{Api, NodeSpec, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
+use koios_testing::require;
 use serde_json::Value;
 
 const START_MS: i64 = 1_700_006_400_000 / 7_200_000 * 7_200_000;
@@ -165,10 +165,9 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn generated_queries_give_what_prometheus_gives() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let dir = scratch();
     let (bucket, data) = (dir.path().join("bucket"), dir.path().join("prometheus"));
     for d in [&bucket, &data] {

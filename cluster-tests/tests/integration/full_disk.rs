@@ -10,13 +10,13 @@ use std::time::Duration;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::http_recorder::HttpRecorder;
-use koios_cluster_tests::node::may_mount;
 use koios_cluster_tests::peers::{self, S3_SECRET, s3_yaml};
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::recorded::on_object_store;
 use koios_cluster_tests::test_blocks::{samples, write_block, write_block_at};
-use koios_cluster_tests::{Api, Exporter, NodeSpec, binary, scratch, until};
+use koios_cluster_tests::{Api, Exporter, NodeSpec, scratch, until};
 use koios_model::{Labels, SampleColumns};
+use koios_testing::require;
 
 use crate::slow_store::{SAMPLES, end, upload};
 
@@ -47,10 +47,8 @@ async fn stands_still(api: &Api) -> f64 {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_full_disk_stops_writes_and_nothing_else_until_there_is_room() {
-    if !may_mount() {
-        return;
-    }
     let dir = scratch();
     let target = Exporter::start("t", Behaviour::Series(200)).await;
     let config = dir.path().join("prometheus.yml");
@@ -99,10 +97,8 @@ async fn a_full_disk_stops_writes_and_nothing_else_until_there_is_room() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_node_starts_on_a_full_disk_answers_alerts_and_frees_it_by_retention() {
-    if !may_mount() {
-        return;
-    }
     let (dir, alertmanager) = (scratch(), HttpRecorder::start(200, "{}").await);
     let (config, rules) = (dir.path().join("prometheus.yml"), dir.path().join("rules.yml"));
     let text = format!(
@@ -161,10 +157,9 @@ async fn history(api: &Api) -> Result<f64, String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root, moto_server"]
 async fn history_from_an_object_store_leaves_the_disk_to_new_samples() {
-    if !may_mount() || !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let (dir, store) = (scratch(), peers::s3().await);
     let yaml = s3_yaml(store.port, "");
     upload(dir.path(), &yaml, HISTORY.1, HISTORY.0).await;

@@ -1,7 +1,7 @@
 //! A cluster grows from three nodes and shrinks back to three, while samples are pushed, targets are scraped and
 //! queries run.
 //!
-//! With nine nodes this is scenario 40, with real processes in a separate network. With five nodes, there is one bucket
+//! The nodes are real processes in a separate network, nine or five at the most. With five nodes, there is one bucket
 //! for all, or each node has its own and the two that leave are told to at the same moment: their data must then be on
 //! the nodes that stay. The value of a pushed sample follows from its series and time, and every target counts its
 //! scrapes. So a lost, duplicated or wrong sample is noticed. The amount of moved data is measured as samples that were
@@ -251,9 +251,10 @@ async fn targets(lab: &Lab) -> Vec<Exporter> {
 }
 
 #[tokio::test]
-async fn s40_three_nine_three_under_load() {
+#[ignore = "needs root"]
+async fn three_nine_three_under_load() {
     let _turn = TURN.lock().await;
-    let Some(lab) = Lab::start(9, 40) else { return };
+    let lab = Lab::start(9, 40);
     let targets = targets(&lab).await;
     let mut cluster = Cluster::new(&lab, &targets, true);
     cluster.grow(3).await;
@@ -287,9 +288,10 @@ async fn s40_three_nine_three_under_load() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn three_five_three_with_one_bucket() {
     let _turn = TURN.lock().await;
-    let Some(lab) = Lab::start(5, 41) else { return };
+    let lab = Lab::start(5, 41);
     let targets = targets(&lab).await;
     let mut cluster = Cluster::new(&lab, &targets, true);
     cluster.grow(3).await;
@@ -302,9 +304,10 @@ async fn three_five_three_with_one_bucket() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn three_five_three_without_a_bucket() {
     let _turn = TURN.lock().await;
-    let Some(lab) = Lab::start(5, 42) else { return };
+    let lab = Lab::start(5, 42);
     let targets = targets(&lab).await;
     let mut cluster = Cluster::new(&lab, &targets, false);
     cluster.grow(3).await;

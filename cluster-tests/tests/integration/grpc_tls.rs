@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::certs::authority;
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
+use koios_testing::certs::authority;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

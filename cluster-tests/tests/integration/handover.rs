@@ -13,9 +13,10 @@ use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
 use koios_cluster_tests::api::Vector;
 use koios_cluster_tests::peers::{S3_SECRET, s3_yaml};
-use koios_cluster_tests::{Api, Node, NodeSpec, binary, peers, scratch, until};
+use koios_cluster_tests::{Api, Node, NodeSpec, peers, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig, block_transfer};
+use koios_testing::require;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
@@ -155,10 +156,9 @@ async fn has_all_loaded(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs moto_server"]
 async fn blocks_change_hands_while_questions_are_answered() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let (dir, server) = (scratch(), peers::s3().await);
     fill(&s3_yaml(server.port, "blocks"), &dir.path().join("made")).await;
     let config = dir.path().join("koios.yml");

@@ -1,6 +1,8 @@
 //! Very expensive queries: each is refused or stopped within a second and within the memory limit, with the same error
 //! type as in Prometheus, while other queries are answered.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use koios_cluster_tests::test_blocks::{START_MS, samples, served, serving, write_block};
@@ -98,6 +100,41 @@ fn peak_kib(node: &Node) -> u64 {
     line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number")
 }
 
+/// Measures the time that the node takes. In a debug build, other tests use the same processors. So there the time for
+/// which they kept the node waiting does not count.
+struct Stopwatch {
+    pid: u32,
+    begun: Instant,
+    waited: BTreeMap<PathBuf, Duration>,
+}
+
+impl Stopwatch {
+    fn start(node: &Node) -> Self {
+        Self { pid: node.pid(), waited: waiting_times(node.pid()), begun: Instant::now() }
+    }
+
+    fn elapsed(&self) -> Duration {
+        let elapsed = self.begun.elapsed();
+        if !cfg!(debug_assertions) {
+            return elapsed;
+        }
+        let since_start = |(thread, waited): (PathBuf, Duration)| {
+            waited.saturating_sub(self.waited.get(&thread).copied().unwrap_or_default())
+        };
+        elapsed.saturating_sub(waiting_times(self.pid).into_iter().map(since_start).max().unwrap_or_default())
+    }
+}
+
+/// For how long each thread of a process has been ready to run without getting a processor.
+fn waiting_times(pid: u32) -> BTreeMap<PathBuf, Duration> {
+    let of_thread = |thread: PathBuf| {
+        let counters = std::fs::read_to_string(thread.join("schedstat")).ok()?;
+        Some((thread, Duration::from_nanos(counters.split(' ').nth(1)?.parse().ok()?)))
+    };
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("its threads");
+    threads.filter_map(|thread| of_thread(thread.ok()?.path())).collect()
+}
+
 #[tokio::test]
 async fn hostile_queries_end_within_a_second_and_hurt_nobody() {
     let dir = scratch();
@@ -108,10 +145,10 @@ async fn hostile_queries_end_within_a_second_and_hurt_nobody() {
     let (api, quiet) = (node.api(), peak_kib(&node));
     let mut faults = Vec::new();
     for (name, query, step, kinds) in hostile() {
-        let begun = Instant::now();
+        let begun = Stopwatch::start(&node);
         let hurting = ask(&api, &query, step);
         let others = async {
-            let begun = Instant::now();
+            let begun = Stopwatch::start(&node);
             let n = api.number("count(load{group=\"g03\"})", START_MS as f64 / 1000.0 + 3600.0).await;
             (n, begun.elapsed())
         };
@@ -152,7 +189,7 @@ async fn a_client_that_leaves_stops_its_query() {
     let params = [("query", slow), ("time", at.as_str()), ("timeout", "60s")];
     let left = tokio::time::timeout(Duration::from_millis(300), api.get("/api/v1/query", &params)).await;
     assert!(left.is_err(), "the query was not slow enough: {left:?}");
-    let begun = Instant::now();
+    let begun = Stopwatch::start(&node);
     let n = api.number("count(load)", START_MS as f64 / 1000.0 + 3600.0).await;
     let waited = begun.elapsed();
     println!("after the client left: {n:?} in {} ms", waited.as_millis());

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, peers, scratch, until};
+use koios_testing::require;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -324,10 +324,9 @@ async fn answers_and_errors_are_prometheus_byte_for_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus"]
 async fn debians_prometheus_says_the_same() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let root = scratch();
     let empty = root.path().join("empty.yml");
     std::fs::write(&empty, "global: {}\n").expect("configuration");

@@ -10,6 +10,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::peers::{S3_SECRET, s3_yaml};
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Node, NodeSpec, binary, free_ports, peers, scratch, until};
+use koios_testing::require;
 
 const PATIENCE: Duration = Duration::from_secs(40);
 
@@ -180,10 +181,9 @@ async fn what_a_node_kept_comes_with_it_from_bucket_to_bucket() {
 }
 
 #[tokio::test]
+#[ignore = "needs moto_server"]
 async fn an_object_store_that_is_away_at_the_start_comes_later() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let root = scratch();
     let [port] = free_ports();
     let secret = [(S3_SECRET.0, S3_SECRET.1.to_owned())];

@@ -10,9 +10,10 @@ use koios_chunk::encode_xor;
 use koios_cluster_tests::peers::S3_SECRET;
 use koios_cluster_tests::recorded::on_object_store;
 use koios_cluster_tests::test_blocks::serving;
-use koios_cluster_tests::{binary, peers, scratch};
+use koios_cluster_tests::{peers, scratch};
 use koios_model::{BlockId, Labels, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig, block_transfer};
+use koios_testing::require;
 
 const BLOCKS: i64 = 10_000;
 const RANGE_MS: i64 = 7_200_000;
@@ -102,10 +103,9 @@ async fn ten_thousand_blocks_are_listed_and_not_opened() {
 
 /// Blocks in an object store: a query over one of ten days fetches little more than it needs.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs moto_server"]
 async fn of_an_object_store_little_more_is_fetched_than_is_needed() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let (dir, server) = (scratch(), peers::s3().await);
     let yaml = peers::s3_yaml(server.port, "many");
     let env = |name: &str| (name == S3_SECRET.0).then(|| S3_SECRET.1.to_owned());

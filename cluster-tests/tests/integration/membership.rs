@@ -1,10 +1,10 @@
 //! Cluster membership of real processes: a gossip task that panics, a copied disk, a new secret.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
+use koios_cluster_tests::recorded::copy;
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -33,7 +33,8 @@ async fn generation(api: &Api, name: &str) -> Result<String, String> {
 }
 
 #[tokio::test]
-async fn s36_a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_node() {
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_node() {
     let dir = scratch();
     let seed = NodeSpec::new("n0", dir.path());
     let others = ["n1", "n2"].map(|n| NodeSpec::new(n, dir.path()).join(&seed));
@@ -84,13 +85,8 @@ async fn s36_a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_nod
     assert_eq!(before, after, "for its peers it is the same process");
 }
 
-fn copy(from: &Path, to: &Path) {
-    let done = Command::new("cp").arg("-r").arg(from).arg(to).status();
-    assert!(done.is_ok_and(|s| s.success()), "copy of {}", from.display());
-}
-
 #[tokio::test]
-async fn s14_the_second_process_on_a_copied_disk_refuses_and_says_why() {
+async fn the_second_process_on_a_copied_disk_refuses_and_says_why() {
     let dir = scratch();
     let seed = NodeSpec::new("n0", dir.path());
     let first = NodeSpec::new("twin", dir.path()).join(&seed);
@@ -133,8 +129,7 @@ async fn a_new_secret_rolls_through_three_processes() {
         for (i, node) in nodes.iter().enumerate() {
             std::fs::write(secret_of(dir.path(), &node.spec.name), secrets.join("\n")).unwrap();
             if i == 0 {
-                let sent = Command::new("kill").args(["-HUP", &node.pid().to_string()]).status();
-                assert!(sent.is_ok_and(|s| s.success()));
+                node.signal("-HUP");
             } else {
                 let (status, body) = node.api().post_form("/-/reload", "").await.unwrap();
                 assert_eq!(status, 200, "{body}");

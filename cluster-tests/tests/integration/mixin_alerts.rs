@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::peers::lone_alertmanager;
 use koios_cluster_tests::{Api, Node, NodeSpec, all_cases, free_ports, scratch, until};
+use koios_testing::require;
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -84,9 +84,7 @@ async fn has_alert(alertmanager: &Api, node: &Node, since: f64) -> bool {
 }
 
 async fn rounds(has_bucket: bool) {
-    if !peer("prometheus-alertmanager") {
-        return;
-    }
+    require(&["prometheus-alertmanager"]);
     let (dir, [port]) = (scratch(), free_ports());
     let _alertmanager = lone_alertmanager(port, dir.path(), &[]);
     let alertmanager = Api::new(([127, 0, 0, 1], port).into());
@@ -131,11 +129,13 @@ async fn rounds(has_bucket: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus-alertmanager"]
 async fn with_a_bucket() {
     rounds(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus-alertmanager"]
 async fn without_a_bucket() {
     rounds(false).await;
 }

@@ -1,12 +1,12 @@
 //! Native histograms from a target to a query result and through federation: exposed as native ones, and converted
 //! from classic ones.
 
-use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::api::{Api, now};
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Exporter, Node, NodeSpec, free_ports, peers, scratch, until};
+use koios_testing::require;
 
 /// A response with a content type and a body.
 fn response(content_type: &str, body: &[u8]) -> Behaviour {
@@ -33,6 +33,15 @@ const CLASSIC: &str = "# TYPE classic histogram\nclassic_bucket{le=\"1\"} 4\ncla
 #[tokio::test]
 async fn native_and_converted_histograms_are_queried() {
     let dir = scratch();
+    let (node, _targets) = scraping_node(&dir).await;
+    let (_, text) =
+        node.api().get("/federate", &[("match[]", "classic"), ("match[]", "native")]).await.unwrap();
+    assert!(text.starts_with("# TYPE classic histogram\n") && !text.contains("native"), "{text}");
+    assert!(text.contains("le=\"1\"} 4 ") && text.contains("le=\"+Inf\"} 6 "), "{text}");
+}
+
+/// A node that answers with the histograms of its targets.
+async fn scraping_node(dir: &tempfile::TempDir) -> (Node, [Exporter; 2]) {
     let delimited =
         "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited";
     let native = Exporter::start("native", response(delimited, FAMILY)).await;
@@ -68,15 +77,16 @@ async fn native_and_converted_histograms_are_queried() {
         };
         until("the histograms", Duration::from_secs(20), answer).await;
     }
-    federate(&node, dir.path()).await;
+    (node, [native, classic])
 }
 
-/// Prometheus scrapes `/federate` as protobuf.
-async fn federate(node: &Node, dir: &Path) {
-    let (_, text) =
-        node.api().get("/federate", &[("match[]", "classic"), ("match[]", "native")]).await.unwrap();
-    assert!(text.starts_with("# TYPE classic histogram\n") && !text.contains("native"), "{text}");
-    assert!(text.contains("le=\"1\"} 4 ") && text.contains("le=\"+Inf\"} 6 "), "{text}");
+#[tokio::test]
+#[ignore = "needs prometheus"]
+async fn prometheus_federates_them_as_protobuf() {
+    require(&["prometheus"]);
+    let root = scratch();
+    let (node, _targets) = scraping_node(&root).await;
+    let dir = root.path();
     let job = format!(
         "scrape_configs: [{{job_name: above, scrape_interval: 1s, honor_labels: true, metrics_path: /federate, \
          params: {{'match[]': [native, classic, up]}}, static_configs: [{{targets: ['{}']}}]}}]",

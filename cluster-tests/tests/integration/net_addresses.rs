@@ -35,8 +35,9 @@ async fn at_their_addresses(machines: &[Machine]) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_address_that_comes_late_or_changes_is_told_within_seconds() {
-    let Some(mut machines) = Machines::start(3, Network::NoWayOut) else { return };
+    let mut machines = Machines::start(3, Network::NoWayOut);
     machines.all.iter().for_each(|m| m.has_no_address().unwrap());
     let flags = ["", "--join=10.99.0.1", "--join=10.99.0.1"];
     let running: Vec<Running> = machines.all.iter().zip(flags).map(|(m, flags)| start(m, flags)).collect();
@@ -61,8 +62,9 @@ async fn an_address_that_comes_late_or_changes_is_told_within_seconds() {
 
 /// As when a scheduler moves all nodes: they keep their disks and names, and no address that they know is valid.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn all_nodes_return_at_new_addresses() {
-    let Some(mut machines) = Machines::start(3, Network::NoWayOut) else { return };
+    let mut machines = Machines::start(3, Network::NoWayOut);
     let start_all =
         |all: &[Machine]| all.iter().map(|m| start(m, "--join=koios-1,koios-2,koios-3")).collect::<Vec<_>>();
     let running = start_all(&machines.all);
@@ -83,8 +85,9 @@ async fn all_nodes_return_at_new_addresses() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_card_of_the_peers_is_told_although_the_way_out_is_another() {
-    let Some(machines) = Machines::start(3, Network::SecondCard) else { return };
+    let machines = Machines::start(3, Network::SecondCard);
     let _first = start(&machines.all[0], "");
     until("the first one", PATIENCE, || async { machines.all[0].api().all_ready(1).await }).await;
     let _others = [start(&machines.all[1], "--join=koios-1"), start(&machines.all[2], "--join=koios-1")];
@@ -92,8 +95,9 @@ async fn the_card_of_the_peers_is_told_although_the_way_out_is_another() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn an_address_that_leads_nowhere_is_named_with_the_flag() {
-    let Some(machines) = Machines::start(2, Network::NoWayOut) else { return };
+    let machines = Machines::start(2, Network::NoWayOut);
     let _first = start(&machines.all[0], "");
     let wrong = start(&machines.all[1], "--join=koios-1 --cluster.advertise-address=10.99.0.200:7946");
     until("the line in the log and on the page", PATIENCE, || async {

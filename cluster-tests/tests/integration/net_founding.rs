@@ -35,8 +35,9 @@ fn clusters(machines: &[Machine]) -> BTreeSet<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_first_of_a_common_list_begins_and_the_others_join_it() {
-    let Some(machines) = Machines::start(3, Network::NoWayOut) else { return };
+    let machines = Machines::start(3, Network::NoWayOut);
     let list = "--join=koios-1,koios-2,koios-3";
     let mut running = Vec::new();
     // Not in the order of the list: the machine that is started first founds the cluster.
@@ -49,8 +50,9 @@ async fn the_first_of_a_common_list_begins_and_the_others_join_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn names_that_lead_to_all_nodes_late_leave_one_cluster() {
-    let Some(machines) = Machines::start(3, Network::NoWayOut) else { return };
+    let machines = Machines::start(3, Network::NoWayOut);
     let all: Vec<(String, IpAddr)> = machines.all.iter().map(|m| ("koios".to_owned(), m.ip)).collect();
     let begin = |(m, own): (&Machine, &(String, IpAddr))| {
         m.knows(std::slice::from_ref(own));
@@ -67,8 +69,9 @@ async fn names_that_lead_to_all_nodes_late_leave_one_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn two_clusters_that_meet_by_a_wrong_seed_stay_apart_and_say_so() {
-    let Some(machines) = Machines::start(4, Network::NoWayOut) else { return };
+    let machines = Machines::start(4, Network::NoWayOut);
     let [a, b, c, d] = &machines.all[..] else { panic!("four machines") };
     let founders = [start(a, ""), start(c, "")];
     let (second, fourth) = (start(b, "--join=koios-1"), start(d, "--join=koios-3"));
@@ -102,8 +105,9 @@ async fn two_clusters_that_meet_by_a_wrong_seed_stay_apart_and_say_so() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn who_waits_for_its_seed_says_so() {
-    let Some(machines) = Machines::start(2, Network::NoWayOut) else { return };
+    let machines = Machines::start(2, Network::NoWayOut);
     let _waits = start(&machines.all[1], "--join=koios-1");
     until("the reason", PATIENCE, || async {
         let why = machines.all[1].api().ready().await.expect_err("it must not begin alone");

@@ -62,8 +62,9 @@ fn forged(genuine: &[Vec<u8>], from: Ipv4Addr, to: Ipv4Addr) -> Vec<Vec<u8>> {
 /// release build; a test build may use 5 times that, and the work of the operating system is included). Observed: event
 /// logs, the counters of rejected frames, CPU time of the process before and after.
 #[tokio::test]
-async fn s34_garbage_forged_oversized_and_replayed_gossip() {
-    let Some(lab) = Lab::start(3, 34) else { return };
+#[ignore = "needs root"]
+async fn garbage_forged_oversized_and_replayed_gossip() {
+    let lab = Lab::start(3, 34);
     let secret = lab.dir.path().join("secret");
     std::fs::write(&secret, "correct horse battery staple\n").unwrap();
     let specs: Vec<_> =

@@ -47,8 +47,9 @@ fn moved(lab: &Lab, to: usize, dir: &str) -> NodeSpec {
 /// exit status and log of the copy; what the other nodes report of the name, including events; every acknowledged
 /// sample afterwards.
 #[tokio::test]
-async fn s14_storage_copied_to_two_nodes() {
-    let Some(lab) = Lab::start(4, 14) else { return };
+#[ignore = "needs root"]
+async fn storage_copied_to_two_nodes() {
+    let lab = Lab::start(4, 14);
     let mut nodes = lab.cluster(&[lab.spec(0), lab.spec(1), lab.spec(3)]).await;
     let mut writer = Writer::start("copied", 20, &nodes);
     writer.goes_on(1, 10, lab::PATIENCE).await;
@@ -86,8 +87,9 @@ async fn s14_storage_copied_to_two_nodes() {
 /// fix. A changed zone and a changed address are accepted. Observed: exit status and log of the refused nodes; what the
 /// other nodes report of the rest.
 #[tokio::test]
-async fn s42_duplicate_name_wrong_zone_and_changed_address() {
-    let Some(lab) = Lab::start(3, 42) else { return };
+#[ignore = "needs root"]
+async fn duplicate_name_wrong_zone_and_changed_address() {
+    let lab = Lab::start(3, 42);
     let mut nodes = lab.cluster(&[lab.spec(0), lab.spec(1)]).await;
     let api = nodes[0].api();
     let before = who(&api, "n1").await;
@@ -120,8 +122,9 @@ async fn s42_duplicate_name_wrong_zone_and_changed_address() {
 /// Fault: there is no IPv4 between the nodes. Expected: everything works as usual. Observed: node lists, a write, and
 /// its result at both nodes.
 #[tokio::test]
-async fn s42_ipv6_only() {
-    let Some(lab) = Lab::start(2, 426) else { return };
+#[ignore = "needs root"]
+async fn ipv6_only() {
+    let lab = Lab::start(2, 426);
     let six = |id: usize| {
         let host = &lab.hosts[id];
         NodeSpec::at(&format!("n{id}"), lab.dir.path(), host.v6(), lab::PORTS)
@@ -139,8 +142,9 @@ async fn s42_ipv6_only() {
 /// configured, the node is reached at that address and no other. An address that nobody can reach is refused. Observed:
 /// the address that the other node reports, writes and results through both; nothing is routed to the inner address.
 #[tokio::test]
-async fn s42_behind_a_translating_gateway() {
-    let Some(lab) = Lab::start(2, 427) else { return };
+#[ignore = "needs root"]
+async fn behind_a_translating_gateway() {
+    let lab = Lab::start(2, 427);
     let outside = Ipv4Addr::new(10, 77, 0, 200);
     lab.net.router.translate(1, outside);
     let mut inner = lab.spec(1);
@@ -180,8 +184,9 @@ async fn pushed_and_answered(nodes: &[Node]) {
 /// seconds here). Expected: when the network is back, they find each other through their peer books within a minute,
 /// without an operator. No acknowledged sample is lost. Observed: node lists, time; the log of acknowledgements.
 #[tokio::test]
-async fn s30_partition_longer_than_the_grace() {
-    let Some(lab) = Lab::start(4, 30) else { return };
+#[ignore = "needs root"]
+async fn partition_longer_than_the_grace() {
+    let lab = Lab::start(4, 30);
     let grace = Duration::from_secs(8);
     let text = std::fs::read_to_string(lab.config()).unwrap();
     std::fs::write(
@@ -216,8 +221,9 @@ async fn s30_partition_longer_than_the_grace() {
 /// that has run before continues with its peers. Neither cluster accepts nodes of the other. Observed: logs, readiness,
 /// node lists on both sides.
 #[tokio::test]
-async fn s31_seed_dead_gone_for_ever_and_reused() {
-    let Some(lab) = Lab::start(4, 31) else { return };
+#[ignore = "needs root"]
+async fn seed_dead_gone_for_ever_and_reused() {
+    let lab = Lab::start(4, 31);
     let early = lab.spec(1).start();
     until("the cause and the fix", ENDS, || async {
         let log = early.log();

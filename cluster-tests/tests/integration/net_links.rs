@@ -53,8 +53,9 @@ async fn false_deaths(nodes: &[Node], time: Duration) -> (usize, usize) {
 /// are not. Observed: the node list of each node, repeatedly; query times on both kinds of links; the log of
 /// acknowledgements.
 #[tokio::test]
-async fn s32_loss_reordering_duplication_and_delay() {
-    let Some(lab) = Lab::start(3, 32) else { return };
+#[ignore = "needs root"]
+async fn loss_reordering_duplication_and_delay() {
+    let lab = Lab::start(3, 32);
     let nodes = lab.whole().await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("lossy", 20, &nodes);
@@ -97,8 +98,9 @@ async fn s32_loss_reordering_duplication_and_delay() {
 /// with the step and the fix, and does not become ready as a cluster of its own. It becomes ready as soon as datagrams
 /// pass. Observed: its log, its readiness for longer than any of its own timeouts, and the node lists.
 #[tokio::test]
-async fn s33_udp_blocked_and_tcp_open() {
-    let Some(lab) = Lab::start(2, 33) else { return };
+#[ignore = "needs root"]
+async fn udp_blocked_and_tcp_open() {
+    let lab = Lab::start(2, 33);
     everywhere(&lab, &Link::cut(Cut::Udp));
     let first = lab.spec(0).start();
     first.ready().await;
@@ -131,8 +133,9 @@ async fn s33_udp_blocked_and_tcp_open() {
 /// them acknowledged is in the complete result of each, and a killed node is dead for the others and ready again after
 /// its restart. Observed: node lists, the log of acknowledgements, the router's count of datagrams.
 #[tokio::test]
-async fn s33_static_peers_instead_of_gossip() {
-    let Some(lab) = Lab::start(3, 133) else { return };
+#[ignore = "needs root"]
+async fn static_peers_instead_of_gossip() {
+    let lab = Lab::start(3, 133);
     everywhere(&lab, &Link::cut(Cut::Udp));
     let peers: Vec<String> = lab.hosts.iter().map(|h| format!("{}:{}", h.v4(), lab::PORTS[1])).collect();
     let specs: Vec<_> =
@@ -166,8 +169,9 @@ async fn s33_static_peers_instead_of_gossip() {
 /// nodes form a cluster, write and answer as usual. Observed: the router's largest datagram and its count of fragments;
 /// node lists; the log of acknowledgements.
 #[tokio::test]
-async fn s43_mtu_of_1280_and_no_fragments() {
-    let Some(lab) = Lab::start(5, 43) else { return };
+#[ignore = "needs root"]
+async fn mtu_of_1280_and_no_fragments() {
+    let lab = Lab::start(5, 43);
     for host in &lab.hosts {
         // TCP learns the MTU from its own device. Larger UDP datagrams are fragmented there, and the router drops the
         // fragments.
@@ -201,8 +205,9 @@ async fn s43_mtu_of_1280_and_no_fragments() {
 /// node. No requests pile up behind it, and queries recover when packets pass again. Observed: times and results at n0,
 /// tasks waiting there, the log of acknowledgements.
 #[tokio::test]
-async fn s44_half_open_connections() {
-    let Some(lab) = Lab::start(3, 44) else { return };
+#[ignore = "needs root"]
+async fn half_open_connections() {
+    let lab = Lab::start(3, 44);
     let nodes = lab.whole().await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("halfopen", 20, &nodes);
@@ -248,8 +253,9 @@ async fn ended(streams: &mut [TcpStream]) -> usize {
 /// requests again by then at the latest, its peers keep it, and its memory stays within bounds. Observed: closed
 /// connections, `/-/ready` and a write from elsewhere during the storm, resident memory.
 #[tokio::test]
-async fn s44_connection_storm_and_slow_readers() {
-    let Some(lab) = Lab::start(2, 45) else { return };
+#[ignore = "needs root"]
+async fn connection_storm_and_slow_readers() {
+    let lab = Lab::start(2, 45);
     let nodes = lab.whole().await;
     let mut writer = Writer::start("storm", 400, &nodes);
     writer.goes_on(0, 20, lab::PATIENCE).await;

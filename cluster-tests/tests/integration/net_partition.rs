@@ -69,8 +69,9 @@ async fn truthful(nodes: &[Node], writer: &Writer, time: Duration) -> (Vec<usize
 /// partition ends everything is as before. Observed: the log of acknowledgements compared with the results of every
 /// node, during the partition and after it.
 #[tokio::test]
-async fn s28_symmetric_partition_with_bucket() {
-    let Some(lab) = Lab::start(5, 28) else { return };
+#[ignore = "needs root"]
+async fn symmetric_partition_with_bucket() {
+    let lab = Lab::start(5, 28);
     let bucket = lab.dir.path().join("bucket.yml");
     let text =
         format!("type: FILESYSTEM\nconfig: {{directory: {}}}\n", lab.dir.path().join("shared").display());
@@ -83,8 +84,9 @@ async fn s28_symmetric_partition_with_bucket() {
 
 /// The same for three nodes (two and one) with a bucket each, so that neither side can read the other's data.
 #[tokio::test]
-async fn s28_symmetric_partition_without_bucket() {
-    let Some(lab) = Lab::start(3, 29) else { return };
+#[ignore = "needs root"]
+async fn symmetric_partition_without_bucket() {
+    let lab = Lab::start(3, 29);
     let nodes = lab.whole().await;
     partition(&lab, &nodes, &[2], &[0, 1]).await;
 }
@@ -149,8 +151,8 @@ struct Scraped {
 }
 
 /// Four nodes that scrape six targets.
-async fn scraped(seed: u64) -> Option<Scraped> {
-    let lab = Lab::start(4, seed)?;
+async fn scraped(seed: u64) -> Scraped {
+    let lab = Lab::start(4, seed);
     let mut targets = Vec::new();
     for i in 0..6 {
         let at = (lab.net.observer().v4(), 0).into();
@@ -167,7 +169,7 @@ async fn scraped(seed: u64) -> Option<Scraped> {
         if well { Ok(()) } else { Err(format!("{owners:?}")) }
     })
     .await;
-    Some(Scraped { lab, nodes, targets })
+    Scraped { lab, nodes, targets }
 }
 
 /// Fault: n1 and n2 of four nodes cannot reach each other, but both can reach the others. Expected: gossip keeps both
@@ -175,8 +177,9 @@ async fn scraped(seed: u64) -> Option<Scraped> {
 /// moves. Results stay correct and fast, and writes continue. Observed: the event logs and node lists of both, which
 /// node scrapes what before and during the fault, and the log of acknowledgements.
 #[tokio::test]
-async fn s29_pair_cut() {
-    let Some(Scraped { lab, nodes, targets }) = scraped(291).await else { return };
+#[ignore = "needs root"]
+async fn pair_cut() {
+    let Scraped { lab, nodes, targets } = scraped(291).await;
     let mut writer = Writer::start("pair", 20, &nodes);
     writer.goes_on(1, 5, lab::PATIENCE).await;
     let (api1, api2) = (nodes[1].api(), nodes[2].api());
@@ -206,7 +209,8 @@ async fn s29_pair_cut() {
 /// exactly once, its targets move to other nodes exactly once, and no result is incomplete without a warning. Observed:
 /// as for `s29_pair_cut`.
 #[tokio::test]
-async fn s29_mute_node() {
+#[ignore = "needs root"]
+async fn mute_node() {
     one_sided(292, |lab| {
         for to in 0..3 {
             lab.net.router.one_way(3, to, &Link::cut(Cut::All));
@@ -218,7 +222,8 @@ async fn s29_mute_node() {
 /// Fault: everything that n3 of four nodes sends arrives, but it receives nothing. Expected and observed as for
 /// `s29_mute_node`, except that gossip may still report it as alive; then RPCs to it must be given up.
 #[tokio::test]
-async fn s29_deaf_node() {
+#[ignore = "needs root"]
+async fn deaf_node() {
     one_sided(293, |lab| {
         for from in 0..3 {
             lab.net.router.one_way(from, 3, &Link::cut(Cut::All));
@@ -228,7 +233,7 @@ async fn s29_deaf_node() {
 }
 
 async fn one_sided(seed: u64, spoil: impl Fn(&Lab)) {
-    let Some(Scraped { lab, nodes, targets: _targets }) = scraped(seed).await else { return };
+    let Scraped { lab, nodes, targets: _targets } = scraped(seed).await;
     let mut writer = Writer::start("sided", 20, &nodes);
     writer.goes_on(1, 5, lab::PATIENCE).await;
     let api = nodes[0].api();
@@ -254,8 +259,9 @@ async fn one_sided(seed: u64, spoil: impl Fn(&Lab)) {
 /// acknowledgements; status codes of the remaining zone. The first zone has two nodes: each of their samples has a
 /// replica in another zone, and the other nodes know that.
 #[tokio::test]
-async fn s41_zones_are_lost() {
-    let Some(lab) = Lab::start(5, 41) else { return };
+#[ignore = "needs root"]
+async fn zones_are_lost() {
+    let lab = Lab::start(5, 41);
     let zones = ["a", "a", "b", "b", "c"];
     let specs: Vec<NodeSpec> = (0..5).map(|id| lab.spec(id).arg(format!("--zone={}", zones[id]))).collect();
     let nodes = lab.cluster(&specs).await;

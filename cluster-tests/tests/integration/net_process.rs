@@ -18,8 +18,9 @@ async fn whole_everywhere(nodes: &[Node], writer: &Writer) {
 /// dropped and logged. Observed: the log of acknowledgements compared with a query for all samples. No other node has a
 /// replica that could hide a loss.
 #[tokio::test]
-async fn s01_killed_while_it_appends() {
-    let Some(lab) = Lab::start(1, 1) else { return };
+#[ignore = "needs root"]
+async fn killed_while_it_appends() {
+    let lab = Lab::start(1, 1);
     let mut nodes = lab.whole().await;
     let mut writer = Writer::start("killed", 50, &nodes);
     for round in 0..5 {
@@ -42,8 +43,9 @@ async fn s01_killed_while_it_appends() {
 /// two minutes, no acknowledged sample is lost, and every node returns the same result. Observed: time until each node
 /// lists five ready nodes; the log of acknowledgements.
 #[tokio::test]
-async fn s38_all_nodes_start_again_at_once() {
-    let Some(lab) = Lab::start(5, 38) else { return };
+#[ignore = "needs root"]
+async fn all_nodes_start_again_at_once() {
+    let lab = Lab::start(5, 38);
     let mut nodes = lab.whole().await;
     let mut writer = Writer::start("restarted", 100, &nodes);
     for at in 0..nodes.len() {
@@ -84,8 +86,9 @@ async fn s38_all_nodes_start_again_at_once() {
 /// of a message. Observed: the write check after every restart; the number and size of gossip identities, and panics,
 /// as every node counts them.
 #[tokio::test]
-async fn s37_ten_times_the_churn() {
-    let Some(lab) = Lab::start(4, 37) else { return };
+#[ignore = "needs root"]
+async fn ten_times_the_churn() {
+    let lab = Lab::start(4, 37);
     let mut nodes = lab.whole().await;
     let mut writer = Writer::start("churned", 20, &nodes);
     let begun = Instant::now();
@@ -127,9 +130,10 @@ async fn s37_ten_times_the_churn() {
 /// one, node lists. `KOIOS_STOP_SECONDS` sets another length. Five minutes are covered by the simulator, and here by
 /// hand.
 #[tokio::test]
-async fn s46_stopped_for_ten_seconds() {
+#[ignore = "needs root"]
+async fn stopped_for_ten_seconds() {
     let length = std::env::var("KOIOS_STOP_SECONDS").map_or(10, |s| s.parse().expect("a number of seconds"));
-    let Some(lab) = Lab::start(3, 46) else { return };
+    let lab = Lab::start(3, 46);
     let nodes = lab.whole().await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("stopped", 20, &nodes);

@@ -44,14 +44,14 @@ async fn slowest(api: &Api) -> (Duration, &'static str) {
 }
 
 /// Three nodes that scrape a target and get pushes. The queried data has all its replicas.
-async fn three(seed: u64) -> Option<(Lab, Vec<Node>, Exporter, Writer)> {
-    let lab = Lab::start(3, seed)?;
+async fn three(seed: u64) -> (Lab, Vec<Node>, Exporter, Writer) {
+    let lab = Lab::start(3, seed);
     let target = Exporter::start_at((lab.net.observer().v4(), 0).into(), "late", Behaviour::Series(5)).await;
     lab.configure(&format!("{{job_name: late, static_configs: [{{targets: ['{}']}}]}}", target.addr));
     let nodes = lab.whole().await;
     lab::settled(&nodes).await;
     let writer = Writer::start("reached", 20, &nodes[..2]);
-    Some((lab, nodes, target, writer))
+    (lab, nodes, target, writer)
 }
 
 /// Waits until no request waits for an unreachable peer, and then checks response times against `QUICK`.
@@ -78,8 +78,9 @@ async fn is_reachable(api: &Api, name: &str) -> Result<bool, String> {
 /// waits for this node, and it is used again soon after the firewall opens. Observed: times and results of all kinds of
 /// requests.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn heard_and_not_reached() {
-    let Some((lab, nodes, _target, writer)) = three(71).await else { return };
+    let (lab, nodes, _target, writer) = three(71).await;
     lab.net.router.between(&[2], &[0, 1], &Link::cut(Cut::Tcp));
     goes_on_quickly(&nodes[..2], &writer).await;
     let api = nodes[0].api();
@@ -95,8 +96,9 @@ async fn heard_and_not_reached() {
 /// Fault: one of three nodes is stopped (SIGSTOP) and continued later; its kernel accepts connections meanwhile.
 /// Expected and observed as with the firewall.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn hangs_and_goes_on() {
-    let Some((_lab, nodes, _target, writer)) = three(72).await else { return };
+    let (_lab, nodes, _target, writer) = three(72).await;
     nodes[2].signal("-STOP");
     goes_on_quickly(&nodes[..2], &writer).await;
     nodes[2].signal("-CONT");

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Api, binary, certs, free_ports, peers, push, scratch};
+use koios_cluster_tests::{Api, free_ports, peers, push, scratch};
 use koios_config::AlertmanagerConfig;
 use koios_model::{Labels, SystemClock};
 use koios_notifier::{Alert, Notifier, NotifierConfig, QueueOptions};
+use koios_testing::{certs, require};
 use serde_json::{Value, json};
 
 fn config(alerting: &Value) -> NotifierConfig {
@@ -52,10 +53,9 @@ fn metric(notifier: &Arc<Notifier>, name: &str, port: u16) -> Result<f64, String
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus-alertmanager"]
 async fn alertmanagers_get_every_alert_beside_one_that_hangs() {
-    if !binary::peer("prometheus-alertmanager") {
-        return;
-    }
+    require(&["prometheus-alertmanager"]);
     let (dir, [plain, tls, hangs]) = (scratch(), free_ports());
     let _silent = std::net::TcpListener::bind(("127.0.0.1", hangs)).unwrap();
     let path = |name: &str| dir.path().join(name);

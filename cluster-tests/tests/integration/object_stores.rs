@@ -11,9 +11,10 @@ use koios_block::list_blocks;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::peers::{S3_SECRET, s3_yaml};
 use koios_cluster_tests::recorded::raw_groups;
-use koios_cluster_tests::{NodeSpec, binary, bucket_content, peers, scratch, until};
+use koios_cluster_tests::{NodeSpec, bucket_content, peers, scratch, until};
 use koios_model::{BlockId, failpoint};
 use koios_objstore::{Bucket, BucketConfig, ObjstoreError, block_transfer};
+use koios_testing::require;
 use tokio::task::JoinHandle;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -148,10 +149,9 @@ async fn is_compacted(yaml: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared, moto_server, a debug build"]
 async fn a_bucket_in_s3() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let server = peers::s3().await;
     does_what_a_bucket_does(&s3_yaml(server.port, "")).await;
     does_what_a_bucket_does(&s3_yaml(server.port, "a/b")).await;
@@ -160,10 +160,9 @@ async fn a_bucket_in_s3() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared, azurite-blob, python3, a debug build"]
 async fn a_bucket_in_azure() {
-    if !binary::peer("azurite-blob") {
-        return;
-    }
+    require(&["azurite-blob"]);
     let dir = scratch();
     let server = peers::azure(dir.path()).await;
     does_what_a_bucket_does(&azure_yaml(server.port, "")).await;

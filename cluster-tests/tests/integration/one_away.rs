@@ -7,12 +7,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::generate::QueryRng;
 use koios_cluster_tests::netns::write_checker::Writer;
 use koios_cluster_tests::peers::{PeerProcess, prometheus_at};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, free_ports, scratch, until};
+use koios_testing::require;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const SERIES: usize = 5;
@@ -48,10 +48,9 @@ async fn answers(api: &Api) -> Result<(), String> {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn a_prometheus_of_a_pair_stops_and_nobody_notices() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let dir = scratch();
     let target = Exporter::start("made", Behaviour::Series(SERIES)).await;
     let ports = free_ports::<2>();

@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use koios_cluster_tests::recorded::{cases, copy, differing, fixture};
+use koios_cluster_tests::recorded::{cases, copy, differing};
 use koios_cluster_tests::{Api, NodeSpec, scratch};
+use koios_testing::data;
 
 /// Files with their contents, to check that nothing was changed.
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -20,7 +21,7 @@ fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 async fn ask_everything(api: &Api) {
-    let cases = cases(&fixture("prometheus-data").join("expected.json.gz"));
+    let cases = cases(&data("prometheus-data").join("expected.json.gz"));
     assert!(cases.len() > 30);
     let wrong = differing(api, &cases).await;
     assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
@@ -38,7 +39,7 @@ async fn from_the_log() {
     let root = scratch();
     let spec = spec("log", root.path());
     for part in ["wal", "chunks_head"] {
-        copy(&fixture("prometheus-data").join("data").join(part), &spec.dir.join(part));
+        copy(&data("prometheus-data").join("data").join(part), &spec.dir.join(part));
     }
     let before = contents(&spec.dir);
     let mut node = spec.start();
@@ -59,7 +60,7 @@ async fn from_the_log() {
 async fn from_a_block() {
     let root = scratch();
     let spec = spec("block", root.path());
-    let snapshots = fixture("prometheus-data").join("data/snapshots");
+    let snapshots = data("prometheus-data").join("data/snapshots");
     let snapshot = std::fs::read_dir(snapshots).unwrap().next().unwrap().unwrap().path();
     copy(&snapshot, &spec.dir);
     let node = spec.start();
@@ -71,7 +72,7 @@ async fn from_a_block() {
 async fn a_crash_while_moving_in_is_harmless() {
     let root = scratch();
     let spec = spec("torn", root.path());
-    copy(&fixture("prometheus-data").join("data/wal"), &spec.dir.join("wal"));
+    copy(&data("prometheus-data").join("data/wal"), &spec.dir.join("wal"));
     std::fs::write(spec.dir.join("moved-in"), "begun\n").unwrap();
     // The remains of an earlier attempt: a head that cannot be read.
     std::fs::create_dir_all(spec.dir.join("head/shard-0/wal")).unwrap();

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::push::{self, Push, ms};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, exporter::Behaviour, peers, scratch, until};
+use koios_testing::require;
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -66,10 +66,9 @@ async fn same(api: &Api, sender: &Api, time: f64) -> Result<usize, String> {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn a_real_sender_loses_nothing_while_nodes_die() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let dir = scratch();
     let mut nodes = three_nodes(dir.path()).await;
     let target = Exporter::start("made", Behaviour::Series(60)).await;

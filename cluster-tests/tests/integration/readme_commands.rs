@@ -60,7 +60,7 @@ async fn each_scraped_by_two(api: &Api) -> Result<(), String> {
 }
 
 async fn three_machines(network: Network) {
-    let Some(machines) = Machines::start(3, network) else { return };
+    let machines = Machines::start(3, network);
     let blocks = printed("README.md", "Three nodes");
     let [node, look] = &blocks[0][..] else {
         panic!("a command for each machine, and one to look: {blocks:?}")
@@ -87,28 +87,33 @@ async fn three_machines(network: Network) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn on_machines_with_a_default_route() {
     three_machines(Network::DefaultRoute).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn on_machines_without_a_way_out() {
     three_machines(Network::NoWayOut).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn on_machines_whose_way_out_is_another_card() {
     three_machines(Network::SecondCard).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn on_machines_with_ipv6_only() {
     three_machines(Network::V6Only).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn on_one_machine() {
-    let Some(machines) = Machines::start(1, Network::NoWayOut) else { return };
+    let machines = Machines::start(1, Network::NoWayOut);
     let machine = &machines.all[0];
     let blocks = printed("README.md", "Three nodes");
     let (look, nodes) = blocks[1].split_last().expect("commands");

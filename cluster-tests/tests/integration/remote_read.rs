@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use koios_chunk::{Chunk, Encoding};
 use koios_cluster_tests::api::{Vector, now};
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::push::{self, Push};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, peers, scratch, until};
 use koios_model::{STALE_NAN_BITS, SampleColumns};
 use koios_proto::prometheus as wire;
+use koios_testing::require;
 use prost::Message;
 use serde_json::Value;
 
@@ -201,10 +201,9 @@ async fn both(ours: &Api, theirs: &Api, query: &str, at: f64, range: bool) -> (P
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn prometheus_reads_and_gives_equal_answers() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let dir = scratch();
     let target = Exporter::start("made", Behaviour::Series(20)).await;
     let (nodes, first) = filled(dir.path(), &target).await;
@@ -416,10 +415,9 @@ async fn what_is_wrong_or_missing_is_said() {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn prometheus_federates_the_cluster() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let dir = scratch();
     let target = Exporter::start("made", Behaviour::Series(20)).await;
     let (nodes, first) = filled(dir.path(), &target).await;

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::api::{Vector, now};
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::push::{Push, Reply, V1, V2, ms, named, series};
-use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, exporter::Behaviour, peers, scratch, until};
+use koios_cluster_tests::{Api, Node, NodeSpec, peers, scratch, until};
 use koios_proto::{prometheus as v1, write_v2 as v2};
+use koios_testing::require;
 use prost::Message;
 use serde_json::Value;
 
@@ -410,16 +410,14 @@ async fn raw(api: &Api, time: f64) -> Result<std::collections::BTreeMap<String, 
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus, prometheus-node-exporter"]
 async fn a_real_prometheus_sends_everything() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus", "prometheus-node-exporter"]);
     let site = Site::start(&[]).await;
     let dir = scratch();
-    // Use node exporter if it is installed: it has hundreds of series of all kinds.
-    let exporter = peer("prometheus-node-exporter").then(peers::node_exporter);
-    let made = Exporter::start("made", Behaviour::Series(50)).await;
-    let target = exporter.as_ref().map_or(made.addr.to_string(), |e| format!("127.0.0.1:{}", e.port));
+    // It has hundreds of series of all kinds.
+    let exporter = peers::node_exporter();
+    let target = format!("127.0.0.1:{}", exporter.port);
     let config = sender_config(dir.path(), &target, &site.node);
     let prometheus = peers::prometheus(&dir.path().join("data"), &config);
     let theirs = Api::new(([127, 0, 0, 1], prometheus.port).into());

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::peers::node_exporter;
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
+use koios_testing::require;
 
 fn write_config(dir: &Path, targets: &[String]) -> PathBuf {
     let path = dir.join("prometheus.yml");
@@ -48,10 +48,9 @@ async fn two_slots(api: &Api, targets: usize) -> Result<(), String> {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus-node-exporter"]
 async fn every_node_answers_alike_with_a_real_node_exporter() {
-    if !peer("prometheus-node-exporter") {
-        return;
-    }
+    require(&["prometheus-node-exporter"]);
     let dir = scratch();
     let exporter = node_exporter();
     let target = format!("127.0.0.1:{}", exporter.port);

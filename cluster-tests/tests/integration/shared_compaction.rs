@@ -80,6 +80,7 @@ fn plans(root: &Path) -> BTreeMap<String, Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared"]
 async fn three_nodes_share_the_work_and_do_each_job_once() {
     let root = scratch();
     raw_groups(root.path(), 6, 24);
@@ -122,6 +123,7 @@ async fn three_nodes_share_the_work_and_do_each_job_once() {
 /// Three processes take the lease from each other, as on the sides of a partition. Each continues to work until it
 /// notices.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared"]
 async fn compactors_that_all_believe_to_lead_do_no_harm() {
     let root = scratch();
     raw_groups(root.path(), 1, 24);
@@ -181,8 +183,7 @@ async fn goes_on_after(place: &str, stopped: bool) {
     at_rest(&[&other], root.path(), &before, blocks).await;
     assert!(!resumes || other.log().contains("resuming an interrupted compaction"), "{}", other.log());
     if stopped {
-        let woken = Command::new("kill").args(["-CONT", &leader.pid().to_string()]).status();
-        assert!(woken.is_ok_and(|s| s.success()));
+        leader.signal("-CONT");
         leader.ready().await;
         at_rest(&[&leader, &other], root.path(), &before, blocks).await;
     }
@@ -205,6 +206,7 @@ const PLACES: [&str; 8] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared, a debug build"]
 async fn a_leader_that_ends_at_any_step_loses_nothing() {
     for place in PLACES {
         goes_on_after(place, false).await;
@@ -212,6 +214,7 @@ async fn a_leader_that_ends_at_any_step_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared, a debug build"]
 async fn a_leader_that_sleeps_at_any_step_does_no_harm_when_it_wakes() {
     for place in PLACES {
         goes_on_after(place, true).await;
@@ -222,6 +225,7 @@ async fn a_leader_that_sleeps_at_any_step_does_no_harm_when_it_wakes() {
 /// deleted. The next leader must finish that output without compacting again, and the deleted series must not come
 /// back.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared, a debug build"]
 async fn a_finished_output_lacks_what_was_deleted_since_it_was_made() {
     const GONE: &str = "demo_cpu_seconds_total";
     let root = scratch();

@@ -9,8 +9,9 @@ use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMetaExtras, BlockWriter};
 use koios_chunk::encode_xor;
 use koios_cluster_tests::test_blocks::{START_MS, samples, served, serving};
-use koios_cluster_tests::{NodeSpec, binary, peers, scratch, until};
+use koios_cluster_tests::{NodeSpec, peers, scratch, until};
 use koios_model::{BlockId, Labels};
+use koios_testing::require;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
 
@@ -74,10 +75,9 @@ async fn a_selector_chooses_the_blocks_that_queries_read() {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus"]
 async fn blocks_in_the_list_of_an_earlier_sidecar_are_not_uploaded_again() {
-    if !binary::peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let root = scratch();
     let [data, bucket, config, head] = ["tsdb", "bucket", "p.yml", "head"].map(|name| root.path().join(name));
     let (listed, new) = (block(&data, 1, "", ""), block(&data, 2, "", ""));

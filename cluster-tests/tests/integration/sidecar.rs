@@ -12,13 +12,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::peers::{PeerProcess, prometheus_at};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, free_ports, scratch, until};
 use koios_proto::thanos as pb;
 use koios_proto::thanos::info::InfoRequest;
 use koios_proto::thanos::info::info_client::InfoClient;
+use koios_testing::require;
 use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -259,10 +259,9 @@ async fn equal(stage: &Stage, ours: &Api) {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus, promtool"]
 async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
-    if !peer("prometheus") || !peer("promtool") {
-        return;
-    }
+    require(&["prometheus", "promtool"]);
     let mut stage = Stage::set().await;
     equal(&stage, &stage.other.api()).await;
     stage.uploaded().await;
@@ -385,10 +384,9 @@ fn same_blocks(root: &Path, bucket: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus, promtool"]
 async fn facts_are_those_of_the_prometheus_and_of_the_cluster() {
-    if !peer("prometheus") || !peer("promtool") {
-        return;
-    }
+    require(&["prometheus", "promtool"]);
     let stage = Stage::set().await;
     let api = stage.other.api();
     let labels =

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use koios_cluster_tests::binary::peer;
-use koios_cluster_tests::certs::authority;
 use koios_cluster_tests::peers::prometheus_at;
 use koios_cluster_tests::{Node, NodeSpec, free_ports, scratch, until};
+use koios_testing::certs::authority;
+use koios_testing::require;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const START_S: i64 = 1_700_006_400;
@@ -36,10 +36,9 @@ async fn answers(node: &Node) -> Result<f64, String> {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus, promtool"]
 async fn a_prometheus_that_wants_tls_and_a_password() {
-    if !peer("prometheus") || !peer("promtool") {
-        return;
-    }
+    require(&["prometheus", "promtool"]);
     let dir = scratch();
     let (root, data) = (dir.path(), dir.path().join("prometheus"));
     std::fs::create_dir_all(&data).expect("a directory");

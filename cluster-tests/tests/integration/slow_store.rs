@@ -10,9 +10,10 @@ use koios_chunk::encode_xor;
 use koios_cluster_tests::peers::{PeerProcess, S3_SECRET, s3_yaml};
 use koios_cluster_tests::recorded::on_object_store;
 use koios_cluster_tests::store_proxy::{StoreBehaviour, StoreProxy};
-use koios_cluster_tests::{Node, binary, peers, scratch, until};
+use koios_cluster_tests::{Node, peers, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig, block_transfer};
+use koios_testing::require;
 use serde_json::Value;
 
 const RANGE_MS: i64 = 7_200_000;
@@ -85,10 +86,9 @@ impl Bench {
 }
 
 #[tokio::test]
+#[ignore = "needs moto_server"]
 async fn blocks_of_a_query_are_opened_side_by_side() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let b = Bench::start(40, &[]).await;
     b.proxy.set(StoreBehaviour { delay: Duration::from_millis(100), ..StoreBehaviour::default() });
     let begun = Instant::now();
@@ -101,10 +101,9 @@ async fn blocks_of_a_query_are_opened_side_by_side() {
 }
 
 #[tokio::test]
+#[ignore = "needs moto_server"]
 async fn what_a_short_query_began_serves_the_next() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let b = Bench::start(12, &[]).await;
     b.proxy.set(StoreBehaviour { delay: Duration::from_millis(700), ..StoreBehaviour::default() });
     let (status, _, first) = b.count(&[("timeout", "1s")]).await;
@@ -119,10 +118,9 @@ async fn what_a_short_query_began_serves_the_next() {
 }
 
 #[tokio::test]
+#[ignore = "needs moto_server"]
 async fn a_block_that_does_not_come_costs_its_own_range() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let b = Bench::start(6, &["--query.timeout=6s"]).await;
     let (whole, silent) = (Some((6 * SAMPLES) as f64), id(2).to_string());
     b.proxy.set(StoreBehaviour { hangs: Some(silent.clone()), ..StoreBehaviour::default() });

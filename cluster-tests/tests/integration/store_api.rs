@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use koios_cluster_tests::recorded::{cases, differing, fixture, on_thanos_bucket};
+use koios_cluster_tests::recorded::{cases, differing, on_thanos_bucket};
 use koios_cluster_tests::store_api_client::{StoreApiClient, StoreApiResponse, matcher, shown};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 use koios_model::Labels;
@@ -19,6 +19,7 @@ use koios_proto::thanos::query_client::QueryClient;
 use koios_proto::thanos::store_client::StoreClient;
 use koios_store::SeriesShard;
 use koios_store::storeapi::series_frames::labels_from_pb;
+use koios_testing::shared;
 use pb::label_matcher::Type;
 use tonic::Code;
 
@@ -67,6 +68,7 @@ impl Served {
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn rules_of_series() {
     let s = served().await;
     let all = s.series(ask(up())).await.expect("series").series;
@@ -137,6 +139,7 @@ async fn rules_of_series() {
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn rule_6_resolutions_and_aggregates() {
     let s = served().await;
     let of = |window: i64, aggregates: &[pb::Aggr]| pb::SeriesRequest {
@@ -173,6 +176,7 @@ async fn rule_6_resolutions_and_aggregates() {
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn rule_7_shards() {
     let s = served().await;
     let any = || vec![matcher(Type::Re, "__name__", "demo_.+")];
@@ -204,6 +208,7 @@ async fn rule_7_shards() {
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn rule_9_words() {
     let s = served().await;
     let names = s.names(pb::LabelNamesRequest::default()).await;
@@ -227,6 +232,7 @@ async fn rule_9_words() {
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn info_says_whose_data_since_when() {
     let s = served().await;
     let info =
@@ -296,6 +302,7 @@ fn hour(query: &str) -> pb::QueryRangeRequest {
 
 /// 2.5: query options that the HTTP API has under other names.
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn queries_over_grpc_keep_to_resolution_and_lookback() {
     let s = served().await;
     // Coarser data has fewer samples, and a longer lookback finds older ones.
@@ -320,6 +327,7 @@ async fn queries_over_grpc_keep_to_resolution_and_lookback() {
 
 /// 2.5: the Query service returns the same as the HTTP API.
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn queries_over_grpc_equal_those_over_http() {
     let s = served().await;
     let start = OLD_DAY.0 / 1000;
@@ -379,6 +387,7 @@ async fn queries_over_grpc_equal_those_over_http() {
 
 /// The recorded results of Thanos, through a second node that has no bucket and is in another cluster.
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn the_same_answers_through_the_store_api_alone() {
     let root = scratch();
     let first = on_thanos_bucket("first", root.path()).start();
@@ -397,12 +406,13 @@ async fn the_same_answers_through_the_store_api_alone() {
         if data.as_array().is_some_and(|v| v.len() == 2) { Ok(()) } else { Err(data.to_string()) }
     })
     .await;
-    let cases = cases(&fixture("thanos-bucket/expected.json.gz"));
+    let cases = cases(&shared("fixtures/thanos-bucket/expected.json.gz"));
     let wrong = differing(&second.api(), &cases).await;
     assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
 }
 
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn an_endpoint_that_dies_is_named() {
     let root = scratch();
     let mut first = on_thanos_bucket("first", root.path()).start();

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::peers::{self, S3_SECRET, s3_yaml};
-use koios_cluster_tests::recorded::{cases, differing, fixture, on_object_store, on_thanos_bucket};
-use koios_cluster_tests::{Node, NodeSpec, binary, scratch, until};
+use koios_cluster_tests::recorded::{cases, copy, differing, on_object_store, on_thanos_bucket};
+use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 use koios_model::BlockId;
 use koios_objstore::{Bucket, BucketConfig};
+use koios_testing::{data, require, shared};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -17,13 +18,32 @@ fn spec(name: &str, root: &Path) -> NodeSpec {
     on_thanos_bucket(name, root).arg("--query.replica-label=replica")
 }
 
+/// A node on the part of the bucket that is in the repository.
+fn sample_spec(name: &str, root: &Path) -> NodeSpec {
+    copy(&data("thanos-sample/bucket"), &root.join("bucket"));
+    spec(name, root)
+}
+
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn one_node_answers_what_thanos_answered() {
     let root = scratch();
     let node = spec("one", root.path()).start();
     node.ready().await;
-    let cases = cases(&fixture("thanos-bucket/expected.json.gz"));
+    let cases = cases(&shared("fixtures/thanos-bucket/expected.json.gz"));
     assert!(cases.len() > 200);
+    let wrong = differing(&node.api(), &cases).await;
+    assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
+}
+
+/// Raw blocks of both replicas, and blocks that Thanos has downsampled.
+#[tokio::test]
+async fn a_sample_of_the_bucket_answers_what_thanos_answered() {
+    let root = scratch();
+    let node = sample_spec("one", root.path()).start();
+    node.ready().await;
+    let cases = cases(&data("thanos-sample/expected.json.gz"));
+    assert_eq!(cases.len(), 55);
     let wrong = differing(&node.api(), &cases).await;
     assert!(wrong.is_empty(), "{} of {} differ:\n{}", wrong.len(), cases.len(), wrong.join("\n"));
 }
@@ -53,20 +73,19 @@ async fn fetched_bytes(node: &Node) -> f64 {
 /// Some of the cases from an S3 server, of which only ranges are read. No range is read twice, not even by the next
 /// process.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ../shared, moto_server"]
 async fn by_ranges_from_an_object_store() {
-    if !binary::peer("moto_server") {
-        return;
-    }
+    require(&["moto_server"]);
     let root = scratch();
     let server = peers::s3().await;
     let yaml = s3_yaml(server.port, "");
     let env = |name: &str| (name == S3_SECRET.0).then(|| S3_SECRET.1.to_owned());
     let config = BucketConfig::parse(&yaml, Path::new("."), &env).expect("a good file");
     let bucket = Bucket::open(&config, BlockId::from_parts(1, 3)).await.expect("the bucket opens");
-    put_all(&bucket, &fixture("thanos-bucket/bucket"), "").await;
+    put_all(&bucket, &shared("fixtures/thanos-bucket/bucket"), "").await;
     let spec = on_object_store("ranges", root.path(), &yaml).arg("--query.replica-label=replica");
     let mut cases: Vec<Value> =
-        cases(&fixture("thanos-bucket/expected.json.gz")).into_iter().step_by(step()).collect();
+        cases(&shared("fixtures/thanos-bucket/expected.json.gz")).into_iter().step_by(step()).collect();
     for first in [true, false] {
         let mut node = spec.start_with(&[(S3_SECRET.0, S3_SECRET.1.to_owned())]);
         node.ready().await;
@@ -84,6 +103,7 @@ async fn by_ranges_from_an_object_store() {
 /// Rendezvous hashing decides which node reads a block, and different nodes read the replicas of a block. The results
 /// are the same on each node.
 #[tokio::test]
+#[ignore = "needs ../shared"]
 async fn two_nodes_answer_the_same() {
     let root = scratch();
     let first = spec("first", root.path());
@@ -93,7 +113,7 @@ async fn two_nodes_answer_the_same() {
         let api = node.api();
         until("two ready nodes", PATIENCE, || api.all_ready(2)).await;
     }
-    let cases = cases(&fixture("thanos-bucket/expected.json.gz"));
+    let cases = cases(&shared("fixtures/thanos-bucket/expected.json.gz"));
     for (node, from) in nodes.iter().zip([0, 3]) {
         let some: Vec<Value> = cases.iter().skip(from).step_by(6).cloned().collect();
         let wrong = differing(&node.api(), &some).await;
@@ -105,7 +125,7 @@ async fn two_nodes_answer_the_same() {
 #[tokio::test]
 async fn blocks_are_listed_with_what_is_known_of_them() {
     let root = scratch();
-    let spec = spec("listed", root.path());
+    let spec = sample_spec("listed", root.path());
     let bucket = root.path().join("bucket");
     let blocks = || std::fs::read_dir(&bucket).expect("bucket").flatten().map(|e| e.file_name());
     let mut ids: Vec<BlockId> = blocks().filter_map(|n| n.to_str()?.parse().ok()).collect();
@@ -136,7 +156,7 @@ async fn blocks_are_listed_with_what_is_known_of_them() {
 #[tokio::test]
 async fn parameters_of_thanos() {
     let root = scratch();
-    let node = spec("terms", root.path()).start();
+    let node = sample_spec("terms", root.path()).start();
     node.ready().await;
     let api = node.api();
     let count = async |params: &[(&str, &str)]| {

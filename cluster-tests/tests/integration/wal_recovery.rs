@@ -164,7 +164,8 @@ fn lose_disk(a: &mut Node) {
 }
 
 #[tokio::test]
-async fn s15_a_peer_adopts_the_log_of_a_lost_node() {
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_peer_adopts_the_log_of_a_lost_node() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), SOON).await;
     // The samples cross a two-hour boundary, so they are recovered into several blocks.
@@ -187,7 +188,8 @@ async fn s15_a_peer_adopts_the_log_of_a_lost_node() {
 }
 
 #[tokio::test]
-async fn s15_a_node_that_returns_in_time_goes_on_with_its_log() {
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_node_that_returns_in_time_goes_on_with_its_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
     pair.push(&a, 60_000, 20).await;
@@ -211,7 +213,8 @@ async fn s15_a_node_that_returns_in_time_goes_on_with_its_log() {
 }
 
 #[tokio::test]
-async fn s15_a_node_that_returns_late_begins_a_new_log() {
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_node_that_returns_late_begins_a_new_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), SOON).await;
     pair.push(&a, 60_000, 20).await;
@@ -231,7 +234,8 @@ async fn s15_a_node_that_returns_late_begins_a_new_log() {
 }
 
 #[tokio::test]
-async fn s15_a_node_that_returns_without_its_disk_adopts_its_own_log() {
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_node_that_returns_without_its_disk_adopts_its_own_log() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;
     pair.push(&a, 60_000, 20).await;
@@ -246,7 +250,8 @@ async fn s15_a_node_that_returns_without_its_disk_adopts_its_own_log() {
 /// The WAL is not in any bucket. Only the other node knows which ranges the lost disk held. It keeps that in memory,
 /// then in its peer book, and reports it to the node when it returns.
 #[tokio::test]
-async fn s15_a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
     let dir = scratch();
     let config = dir.path().join("nodes.yml");
     std::fs::write(&config, "global: {scrape_interval: 1s, scrape_timeout: 1s}\n").expect("configuration");
@@ -308,6 +313,7 @@ async fn s15_a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
 
 /// No node is left that knows `a`. Only its archive tells the new node that samples are missing.
 #[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
 async fn a_new_cluster_on_the_old_bucket_warns_until_it_has_everything() {
     let dir = scratch();
     let (mut pair, mut a) = Pair::start(dir.path(), LATE).await;

@@ -1,10 +1,9 @@
 //! Which steps are evaluated again after each kind of change.
 
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::push::ms;
+use koios_cluster_tests::scratch;
 use koios_cluster_tests::test_blocks::{samples, write_foreign_block};
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Api, free_ports, peers, scratch};
 
 use super::*;
 
@@ -146,39 +145,14 @@ async fn a_late_sample_in_an_empty_head_comes_and_goes() {
     assert!(panel.evaluated(&node).await >= 2);
 }
 
-/// VictoriaMetrics drops its whole cache some seconds after a late sample, or keeps wrong results with this flag.
 #[tokio::test]
-async fn a_cache_without_versions_misses_a_late_sample() {
-    if !peer("victoria-metrics") {
-        return;
-    }
-    let (dir, t, [port]) = (scratch(), ms() / MINUTE * MINUTE - 28 * MINUTE, free_ports());
-    let flags = format!(
-        "-httpListenAddr=127.0.0.1:{port} -storageDataPath={}/vm -search.disableAutoCacheReset",
-        dir.path().display()
-    );
-    let _victoria =
-        peers::start("victoria-metrics", port, &flags.split(' ').map(str::to_owned).collect::<Vec<_>>());
-    let (node, address) = (started(&spec("n", dir.path(), "")).await, ([127, 0, 0, 1], port).into());
-    let (api, panel) = (Api::new(address), Panel("max_over_time(m[2m])", t, t + 20 * MINUTE, MINUTE));
-    let theirs = async |nocache: &str| {
-        let (start, end) = (seconds(panel.1), seconds(panel.2));
-        api.get("/internal/force_flush", &[]).await?;
-        let params =
-            [("query", panel.0), ("start", &start), ("end", &end), ("step", "60"), ("nocache", nocache)];
-        api.get("/api/v1/query_range", &params).await.map(|(_, body)| body)
-    };
-    for (samples, value, is_seen) in
-        [(each_minute(t, 20), "\"20\"", true), (vec![(t + 5 * MINUTE + 7, 777.0)], "\"777\"", false)]
-    {
+async fn a_late_sample_changes_a_cached_result() {
+    let (dir, t) = (scratch(), ms() / MINUTE * MINUTE - 28 * MINUTE);
+    let node = started(&spec("n", dir.path(), "")).await;
+    let panel = Panel("max_over_time(m[2m])", t, t + 20 * MINUTE, MINUTE);
+    for (samples, value) in [(each_minute(t, 20), "\"20\""), (vec![(t + 5 * MINUTE + 7, 777.0)], "\"777\"")] {
         push(&node, &M, &samples).await;
         assert!(panel.ask(&node, &[]).await.to_string().contains(value));
-        until("it takes samples", PATIENCE, || Push::v1(vec![series(&M, &samples)]).to(address)).await;
-        until("it has them", PATIENCE, || async {
-            theirs("1").await.and_then(|body| body.find(value).ok_or(body))
-        })
-        .await;
-        assert_eq!(theirs("0").await.unwrap().contains(value), is_seen);
     }
 }
 

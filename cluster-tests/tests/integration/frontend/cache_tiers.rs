@@ -1,8 +1,8 @@
 //! Results on disk, in Memcached and in Redis outlast a node, but not a deletion.
 
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::peers::{self, PeerProcess};
-use koios_cluster_tests::{certs, free_ports, scratch};
+use koios_cluster_tests::{free_ports, scratch};
+use koios_testing::{certs, require};
 
 use super::*;
 
@@ -51,10 +51,9 @@ async fn on_disk() {
 }
 
 #[tokio::test]
+#[ignore = "needs memcached"]
 async fn in_memcached() {
-    if !peer("memcached") {
-        return;
-    }
+    require(&["memcached"]);
     let (dir, [port]) = (scratch(), free_ports());
     let memcached = server("memcached", port, &format!("-u nobody -l 127.0.0.1 -p {port}")).await;
     let file = dir.path().join("cache.yml");
@@ -74,10 +73,9 @@ async fn in_memcached() {
 }
 
 #[tokio::test]
+#[ignore = "needs redis-server"]
 async fn in_redis_with_tls_a_password_and_a_sentinel() {
-    if !peer("redis-server") {
-        return;
-    }
+    require(&["redis-server"]);
     let (dir, [port, watching]) = (scratch(), free_ports());
     certs::authority(dir.path(), "r");
     let d = dir.path().display();

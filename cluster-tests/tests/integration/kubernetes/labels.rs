@@ -3,7 +3,8 @@
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::kubernetes::ApiServer;
 use koios_cluster_tests::wait::until_equal;
-use koios_cluster_tests::{Api, NodeSpec, binary, peers, scratch};
+use koios_cluster_tests::{Api, NodeSpec, peers, scratch};
+use koios_testing::require;
 use serde_json::{Value, json};
 
 use super::objects::{fill, object, owned_by, pod, service, slice, small_pod};
@@ -68,10 +69,9 @@ async fn compare(koios: &Api, peer: &Api) -> Result<usize, String> {
 }
 
 #[tokio::test]
+#[ignore = "needs victoria-metrics"]
 async fn every_role_has_the_labels_of_victoria_metrics() {
-    if !binary::peer("victoria-metrics") {
-        return;
-    }
+    require(&["victoria-metrics"]);
     let (dir, server, target) = (scratch(), ApiServer::start().await, HttpRecorder::start(200, "").await);
     fill(&server);
     let more = [

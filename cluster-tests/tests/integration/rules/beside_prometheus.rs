@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{all_cases, peers, report_share, scratch, until};
+use koios_testing::require;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
@@ -59,10 +59,9 @@ fn normalize(value: &mut Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs prometheus"]
 async fn series_alerts_and_api_are_those_of_prometheus() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let (dir, seconds) = (scratch(), if all_cases() { 600 } else { 24 });
     let target = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let jobs = format!(

@@ -1,11 +1,11 @@
 //! The owner of a group is killed, paused, cut off and drained. A receiver behind two Alertmanagers does not notice.
 
-use koios_cluster_tests::binary::peer;
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::netns::{Cut, Lab, Link};
 use koios_cluster_tests::push::{self, Push};
 use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{all_cases, peers, until};
+use koios_testing::require;
 
 use super::*;
 
@@ -91,8 +91,10 @@ async fn survive(trouble: &str, lab: &Lab, nodes: &mut [Node], receiver: &HttpRe
 }
 
 #[tokio::test]
+#[ignore = "needs root, prometheus-alertmanager"]
 async fn each_state_is_notified_once_and_series_have_no_gap() {
-    let Some(lab) = Lab::start(3, 23).filter(|_| peer("prometheus-alertmanager")) else { return };
+    require(&["prometheus-alertmanager"]);
+    let lab = Lab::start(3, 23);
     let (receiver, ip) = (HttpRecorder::start(200, "{}").await, lab.net.observer().v4());
     let pair = peers::alertmanager_pair(ip, lab.dir.path(), receiver.addr);
     let targets = Vec::from_iter(pair.iter().map(|a| format!("{ip}:{}", a.port)));

@@ -27,7 +27,12 @@ fn write(dir: &Path, name: &str, text: &str) {
 /// Runs a command line without quotes in `dir`. Returns all its output, as an error if it fails.
 fn run(dir: &Path, line: &str) -> Result<String, String> {
     let (program, args) = line.split_once(' ').expect("arguments");
-    let mut command = if program == "koios" { Command::new(koios()) } else { Command::new(program) };
+    let mut command = if program == "koios" {
+        Command::new(koios())
+    } else {
+        koios_testing::require(&[program]);
+        Command::new(program)
+    };
     let ended =
         command.args(args.split_whitespace()).env("no_proxy", "*").current_dir(dir).output().expect(program);
     let output = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();

@@ -1,12 +1,13 @@
 //! Certificates of other CAs, a cluster that gets certificates while it runs, and static peers.
 
-use koios_cluster_tests::certs::authority;
 use koios_cluster_tests::netns::lab::all_ready;
 use koios_cluster_tests::scratch;
+use koios_testing::certs::authority;
 
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn a_running_cluster_takes_certificates_of_another_ca_and_the_stricter_node_decides() {
     let dir = scratch();
     let dir = dir.path();
@@ -57,6 +58,7 @@ async fn a_running_cluster_takes_certificates_of_another_ca_and_the_stricter_nod
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn a_static_peer_gets_its_certificate_with_the_token() {
     let dir = scratch();
     let dir = dir.path();

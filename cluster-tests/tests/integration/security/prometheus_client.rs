@@ -1,17 +1,17 @@
 //! Prometheus scrapes a protected node, writes to it and reads from it.
 
 use koios_cluster_tests::api::now;
-use koios_cluster_tests::certs::authority;
 use koios_cluster_tests::peers::prometheus;
-use koios_cluster_tests::{Api, binary::peer, scratch};
+use koios_cluster_tests::{Api, scratch};
+use koios_testing::certs::authority;
+use koios_testing::require;
 
 use super::*;
 
 #[tokio::test]
+#[ignore = "needs prometheus, curl"]
 async fn prometheus_scrapes_writes_and_reads_with_a_certificate_and_a_password() {
-    if !peer("prometheus") {
-        return;
-    }
+    require(&["prometheus"]);
     let dir = scratch();
     let dir = dir.path();
     authority(dir, "ours");

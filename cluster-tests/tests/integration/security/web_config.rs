@@ -1,12 +1,24 @@
 //! `--web.config.file`, with curl as the client and promtool as the reference.
 
-use koios_cluster_tests::certs::authority;
-use koios_cluster_tests::{binary::peer, scratch};
+use koios_cluster_tests::scratch;
+use koios_testing::certs::authority;
+use koios_testing::require;
 
 use super::*;
 
 #[test]
-fn files_are_accepted_and_refused_as_by_promtool() {
+fn files_are_accepted_and_refused() {
+    check_files("koios");
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_accepts_and_refuses_the_same_files() {
+    require(&["promtool"]);
+    check_files("promtool");
+}
+
+fn check_files(program: &str) {
     let dir = scratch();
     let dir = dir.path();
     ["ours", "other"].into_iter().for_each(|name| authority(dir, name));
@@ -48,16 +60,15 @@ fn files_are_accepted_and_refused_as_by_promtool() {
     ] {
         write(dir, "web.yml", &text);
         // From elsewhere, because paths start at the file.
-        let check =
-            |program| run(Path::new("/"), &format!("{program} check web-config {}/web.yml", dir.display()));
-        let ours = check("koios");
-        assert!(ours.is_ok() == is_valid && !format!("{ours:?}").contains("hidden"), "{text}: {ours:?}");
-        assert!(!peer("promtool") || check("promtool").is_ok() == is_valid, "promtool: {text}");
+        let checked = run(Path::new("/"), &format!("{program} check web-config {}/web.yml", dir.display()));
+        assert_eq!(checked.is_ok(), is_valid, "{text}: {checked:?}");
+        assert!(program != "koios" || !format!("{checked:?}").contains("hidden"), "{text}: {checked:?}");
     }
     assert_refused(&NodeSpec::new("n0", dir).arg("--web.config.file=web.yml"), "web.yml:1:");
 }
 
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn changes_of_users_headers_and_limits_apply_at_once() {
     let dir = scratch();
     let dir = dir.path();
@@ -109,10 +120,12 @@ async fn changes_of_users_headers_and_limits_apply_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl, curl"]
 async fn each_connection_gets_the_tls_settings_of_the_moment() {
     let dir = scratch();
     let dir = dir.path();
     ["ours", "guest", "stranger"].into_iter().for_each(|name| authority(dir, name));
+    run(dir, "openssl req -new -key guest.key -subj /CN=localhost -out guest.csr").unwrap();
     // Without extensions, OpenSSL before 3.2 makes certificates of version 1.
     for (name, ca, days) in [("old", "guest", 1), ("old-stranger", "stranger", 1)] {
         let sign = format!("-CA {ca}-ca.pem -CAkey {ca}-ca.key -days {days} -out {name}.pem");
@@ -165,6 +178,7 @@ async fn each_connection_gets_the_tls_settings_of_the_moment() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn logins_cannot_be_avoided_by_joining_as_a_node() {
     let dir = scratch();
     let dir = dir.path();

@@ -77,8 +77,9 @@ fn others_cannot_join(lab: &Lab) {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn three_zones_are_plain_inside_and_encrypted_between() {
-    let Some(lab) = Lab::start(5, 27) else { return };
+    let lab = Lab::start(5, 27);
     let dir = lab.dir.path();
     write(
         dir,

@@ -70,6 +70,7 @@ async fn blocks_are_merged_and_expire_for_each_tenant() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
 async fn second_copies_and_recovered_wals_keep_tenants_apart() {
     let run = async |is_shared: bool| {
         let dir = scratch();

@@ -10,7 +10,8 @@ use std::time::Duration;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::generate::QueryRng;
 use koios_cluster_tests::netns::Writer;
-use koios_cluster_tests::{Api, all_cases, binary, peers, report_share, until};
+use koios_cluster_tests::{Api, all_cases, peers, report_share, until};
+use koios_testing::require;
 
 use super::activities::{Activity, Failure, all_work};
 use super::cluster::{Cluster, PATIENCE, PUSHED_SERIES, Setup, TARGETS};
@@ -47,11 +48,13 @@ fn differences(koios: &[(f64, f64)], prometheus: &[(f64, f64)]) -> Vec<(f64, Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus"]
 async fn with_own_buckets() {
     random_troubles(Setup::Plain, 20).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus, moto_server"]
 async fn with_an_object_store() {
     random_troubles(Setup::ObjectStore, 21).await;
 }
@@ -65,9 +68,7 @@ fn is_explained(setup: Setup, trouble: &Trouble, (activity, why): &Failure) -> b
 }
 
 async fn random_troubles(setup: Setup, seed: u64) {
-    if !binary::peer("prometheus") || !setup.is_possible() {
-        return;
-    }
+    require(&["prometheus"]);
     let mut c = Cluster::start(3, setup).await;
     let config = c.dir.path().join("peer.yml");
     std::fs::write(&config, c.scrape_configuration()).expect("configuration");

@@ -7,9 +7,10 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::peers::{self, PeerProcess, S3_SECRET, s3_yaml};
 use koios_cluster_tests::push::{Push, ms, series};
-use koios_cluster_tests::recorded::{copy, fixture};
+use koios_cluster_tests::recorded::copy;
 use koios_cluster_tests::store_proxy::StoreProxy;
-use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, binary, node, scratch, until};
+use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
+use koios_testing::data;
 
 use super::activities::{self, Failure};
 use crate::slow_store::upload;
@@ -37,14 +38,9 @@ pub enum Setup {
 }
 
 impl Setup {
-    fn has_object_store(self) -> bool {
+    /// Whether it needs `moto_server`.
+    pub fn has_object_store(self) -> bool {
         matches!(self, Self::ObjectStore | Self::SmallDisk)
-    }
-
-    /// Whether this machine has what it takes.
-    pub fn is_possible(self) -> bool {
-        (!self.has_object_store() || binary::peer("moto_server"))
-            && (self != Self::SmallDisk || node::may_mount())
     }
 }
 
@@ -90,7 +86,7 @@ impl Cluster {
             match setup {
                 Setup::SmallDisk if i + 1 == count => spec = spec.on_disk_of(4 << 20),
                 Setup::Imported if i + 1 == count => {
-                    copy(&fixture("prometheus-data/data/wal"), &spec.dir.join("wal"))
+                    copy(&data("prometheus-data/data/wal"), &spec.dir.join("wal"))
                 }
                 _ => {}
             }

@@ -5,22 +5,40 @@ use std::path::{Path, PathBuf};
 use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, IndexReader, PostingsSource, list_blocks};
 use koios_chunk::{Coder, Encoding, HistogramAppender, HistogramIter, IntCoder, XorAppender, XorIter};
 use koios_model::{MatchType, Matcher, SampleColumns};
+use koios_testing::{data, shared};
 
-fn shared() -> PathBuf {
-    match std::env::var_os("KOIOS_SHARED") {
-        Some(dir) => dir.into(),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
-    }
+/// The block that Prometheus cut from its head.
+fn snapshot() -> PathBuf {
+    let snapshots = std::fs::read_dir(data("prometheus-data/data/snapshots")).unwrap();
+    let dir = snapshots.map(|e| e.unwrap().path()).next().unwrap();
+    list_blocks(&dir).unwrap().remove(0).path
 }
 
-/// Every block of the compacted fixtures, and Prometheus' own snapshot.
-fn blocks() -> Vec<PathBuf> {
-    let mut dirs = vec![shared().join("fixtures/thanos-bucket/bucket")];
-    let snapshots = shared().join("fixtures/prometheus-data/data/snapshots");
-    dirs.extend(std::fs::read_dir(snapshots).unwrap().map(|e| e.unwrap().path()));
-    let found: Vec<PathBuf> = dirs.iter().flat_map(|d| list_blocks(d).unwrap()).map(|e| e.path).collect();
-    assert!(found.len() > 20, "fixtures are missing: {found:?}");
+/// Every block of a Thanos bucket, and Prometheus' own snapshot.
+fn with_snapshot(bucket: &Path) -> Vec<PathBuf> {
+    list_blocks(bucket).unwrap().into_iter().map(|e| e.path).chain([snapshot()]).collect()
+}
+
+fn sample() -> Vec<PathBuf> {
+    let found = with_snapshot(&data("thanos-sample/bucket"));
+    assert_eq!(found.len(), 13, "{found:?}");
     found
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn the_whole_bucket_of_thanos_is_read_and_written_again() {
+    let blocks = with_snapshot(&shared("fixtures/thanos-bucket/bucket"));
+    assert!(blocks.len() > 20, "fixtures are missing: {blocks:?}");
+    verify(&blocks);
+    let (same, samples) = encode_again(&blocks);
+    assert!(same > 10_000 && samples > 1_000_000, "{same} chunks, {samples} samples");
+    let (compared, with_label_indices) = write_again(&blocks);
+    assert!(
+        compared > 15 && with_label_indices > 0,
+        "{compared} compared, {with_label_indices} with label indices"
+    );
+    round_trip_metas(&blocks);
 }
 
 fn is_large(block: &Block) -> bool {
@@ -29,8 +47,12 @@ fn is_large(block: &Block) -> bool {
 
 #[test]
 fn every_block_verifies() {
-    for dir in blocks() {
-        let block = Block::open(&dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
+    verify(&sample());
+}
+
+fn verify(blocks: &[PathBuf]) {
+    for dir in blocks {
+        let block = Block::open(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
         if is_large(&block) {
             continue;
         }
@@ -46,9 +68,15 @@ fn every_block_verifies() {
 
 #[test]
 fn xor_chunks_are_re_encoded_to_the_same_bytes() {
+    let (same, samples) = encode_again(&sample());
+    assert!(same > 2000 && samples > 200_000, "{same} chunks, {samples} samples");
+}
+
+/// Returns the number of chunks and of samples.
+fn encode_again(blocks: &[PathBuf]) -> (usize, usize) {
     let (mut same, mut samples) = (0, 0);
-    for dir in blocks() {
-        let block = Block::open(&dir).unwrap();
+    for dir in blocks {
+        let block = Block::open(dir).unwrap();
         if is_large(&block) || block.meta().resolution() != 0 {
             continue;
         }
@@ -72,7 +100,7 @@ fn xor_chunks_are_re_encoded_to_the_same_bytes() {
             }
         }
     }
-    assert!(same > 10_000 && samples > 1_000_000, "{same} chunks, {samples} samples");
+    (same, samples)
 }
 
 /// Appends a chunk's samples to new chunks. The flags, which depend on the previous chunk, are not compared.
@@ -89,7 +117,7 @@ fn histograms_again<C: Coder>(bytes: &[u8]) -> (Vec<u8>, usize) {
 
 #[test]
 fn histogram_chunks_are_re_encoded_to_the_same_bytes() {
-    let dir = blocks().pop().unwrap();
+    let dir = snapshot();
     let block = Block::open(&dir).unwrap();
     let (mut exponential, mut custom, mut samples) = (0, 0, 0);
     let mut bounds = Vec::new();
@@ -120,9 +148,18 @@ fn histogram_chunks_are_re_encoded_to_the_same_bytes() {
 /// writers.
 #[test]
 fn a_block_written_again_is_identical() {
+    let (compared, with_label_indices) = write_again(&sample());
+    assert!(
+        compared >= 3 && with_label_indices > 0,
+        "{compared} compared, {with_label_indices} with label indices"
+    );
+}
+
+/// Returns the number of blocks whose whole index was compared, and of those with label indices.
+fn write_again(blocks: &[PathBuf]) -> (usize, usize) {
     let (mut compared, mut with_label_indices) = (0, 0);
-    for dir in blocks() {
-        let block = Block::open(&dir).unwrap();
+    for dir in blocks {
+        let block = Block::open(dir).unwrap();
         if is_large(&block) {
             continue;
         }
@@ -138,13 +175,13 @@ fn a_block_written_again_is_identical() {
         assert_eq!(meta.stats.num_series, block.meta().stats.num_series);
         assert_eq!(meta.stats.num_chunks, block.meta().stats.num_chunks);
         assert!(
-            file(&path, "chunks/000001") == file(&dir, "chunks/000001"),
+            file(&path, "chunks/000001") == file(dir, "chunks/000001"),
             "{} chunks differ",
             dir.display()
         );
         // promtool 2.42 still wrote label indices, which current writers leave out: the series are the same, the
         // rest differs.
-        let (ours, theirs) = (file(&path, "index"), file(&dir, "index"));
+        let (ours, theirs) = (file(&path, "index"), file(dir, "index"));
         let toc = |b: &[u8], i: usize| b[b.len() - 52 + i * 8..][..8].to_vec();
         if toc(&theirs, 2) == toc(&theirs, 4) {
             assert!(ours == theirs, "{} index differs", dir.display());
@@ -156,15 +193,16 @@ fn a_block_written_again_is_identical() {
         assert_eq!(file(&path, "tombstones").len(), 9);
         Block::open(&path).unwrap().verify().unwrap();
     }
-    assert!(
-        compared > 15 && with_label_indices > 0,
-        "{compared} compared, {with_label_indices} with label indices"
-    );
+    (compared, with_label_indices)
 }
 
 #[test]
 fn metas_survive_a_round_trip() {
-    for dir in blocks() {
+    round_trip_metas(&sample());
+}
+
+fn round_trip_metas(blocks: &[PathBuf]) {
+    for dir in blocks {
         let raw = std::fs::read(dir.join("meta.json")).unwrap();
         let meta = BlockMeta::parse(&raw).unwrap();
         let back: serde_json::Value = serde_json::from_slice(&meta.to_json()).unwrap();
@@ -174,7 +212,7 @@ fn metas_survive_a_round_trip() {
 
 #[test]
 fn matchers_and_ranges_on_prometheus_own_block() {
-    let dir = blocks().pop().unwrap();
+    let dir = snapshot();
     let block = Block::open(&dir).unwrap();
     let all = block.select(&[], i64::MIN, i64::MAX).unwrap();
     assert_eq!(all.len(), 1551);
@@ -214,7 +252,7 @@ fn matchers_and_ranges_on_prometheus_own_block() {
 
 #[test]
 fn a_cursor_reads_what_a_selection_gives() {
-    let block = Block::open(&blocks().pop().unwrap()).unwrap();
+    let block = Block::open(&snapshot()).unwrap();
     let (mint, maxt) = (block.meta().min_time, block.meta().max_time);
     let up = [Matcher::new(MatchType::Regex, "__name__", "up|go_.*|prometheus_tsdb_.*").unwrap()];
     let wanted = ["__name__".to_owned(), "code".to_owned(), "quantile".to_owned()];
@@ -246,7 +284,7 @@ fn a_cursor_reads_what_a_selection_gives() {
 
 #[test]
 fn every_label_of_every_series_leads_back_to_it() {
-    let dir = blocks().pop().unwrap();
+    let dir = snapshot();
     let index = IndexReader::open(std::fs::read(dir.join("index")).unwrap().into()).unwrap();
     for n in index.select(&[]).unwrap() {
         let labels = index.series(n).unwrap().labels;

@@ -87,15 +87,13 @@ fn damage_is_said_with_its_place() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn promtool_accepts_a_block() {
+    koios_testing::require(&["promtool"]);
     let dir = tempfile::tempdir().unwrap();
     let block = write(dir.path(), 50);
     let run = |args: &[&str]| Command::new("promtool").args(args).output();
-    let list = match run(&["tsdb", "list", &dir.path().to_string_lossy()]) {
-        Ok(out) => out,
-        Err(_) if std::env::var("CI").as_deref() != Ok("true") => return,
-        Err(e) => panic!("promtool is needed in CI: {e}"),
-    };
+    let list = run(&["tsdb", "list", &dir.path().to_string_lossy()]).unwrap();
     assert!(list.status.success(), "{}", String::from_utf8_lossy(&list.stderr));
     let text = String::from_utf8_lossy(&list.stdout).into_owned();
     assert!(text.contains(&block.meta().ulid.to_string()), "{text}");

@@ -14,19 +14,11 @@ use koios_compact::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use koios_compact::estimate::{MergeEstimate, SourceStats, estimate_downsample, estimate_merge};
 use koios_compact::{CompactError, DedupMode, MergeOptions, downsample_block, merge_blocks};
 
-fn buckets() -> Vec<Vec<Block>> {
-    let shared = match std::env::var_os("KOIOS_SHARED") {
-        Some(dir) => PathBuf::from(dir),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
-    };
-    let open = |bucket: &str| {
-        let entries = std::fs::read_dir(shared.join("fixtures").join(bucket)).expect("the fixture");
-        let mut dirs: Vec<PathBuf> = entries.map(|e| e.unwrap().path()).collect();
-        dirs.retain(|d| d.join("meta.json").exists());
-        dirs.sort();
-        dirs.iter().map(|d| Block::open(d).unwrap()).collect()
-    };
-    vec![open("thanos-raw/bucket"), open("thanos-bucket/bucket")]
+fn open(bucket: &Path) -> Vec<Block> {
+    let mut dirs: Vec<PathBuf> = std::fs::read_dir(bucket).unwrap().map(|e| e.unwrap().path()).collect();
+    dirs.retain(|d| d.join("meta.json").exists());
+    dirs.sort();
+    dirs.iter().map(|d| Block::open(d).unwrap()).collect()
 }
 
 /// Does the work in a directory of its own and compares.
@@ -72,22 +64,32 @@ fn merged(what: &str, blocks: &[Block]) {
 
 #[test]
 fn real_blocks_are_within_their_estimates() {
-    for bucket in buckets() {
-        let mut raw: Vec<Block> = Vec::new();
-        for (n, block) in bucket.into_iter().enumerate() {
-            let to = if block.meta().resolution() == 0 { FIVE_MINUTES } else { HOUR };
-            if n.is_multiple_of(4) && source_resolution(to) == block.meta().resolution() {
-                let estimate = estimate_downsample(&SourceStats::from_block(&block), to);
-                compare("coarser", &estimate, |m| Ok(downsample_block(&block, to, m)?.into_iter().collect()));
-            }
-            if block.meta().resolution() == 0 {
-                raw.push(block);
-            }
-        }
-        merged("a dozen", &raw[..raw.len().min(12)]);
-        merged("one after the other", &raw[..4]);
-        merged("one", &raw[..1]);
+    check_estimates(open(&koios_testing::data("thanos-sample/bucket")));
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn blocks_of_whole_buckets_are_within_their_estimates() {
+    for bucket in ["fixtures/thanos-raw/bucket", "fixtures/thanos-bucket/bucket"] {
+        check_estimates(open(&koios_testing::shared(bucket)));
     }
+}
+
+fn check_estimates(bucket: Vec<Block>) {
+    let mut raw: Vec<Block> = Vec::new();
+    for (n, block) in bucket.into_iter().enumerate() {
+        let to = if block.meta().resolution() == 0 { FIVE_MINUTES } else { HOUR };
+        if n.is_multiple_of(4) && source_resolution(to) == block.meta().resolution() {
+            let estimate = estimate_downsample(&SourceStats::from_block(&block), to);
+            compare("coarser", &estimate, |m| Ok(downsample_block(&block, to, m)?.into_iter().collect()));
+        }
+        if block.meta().resolution() == 0 {
+            raw.push(block);
+        }
+    }
+    merged("a dozen", &raw[..raw.len().min(12)]);
+    merged("one after the other", &raw[..4]);
+    merged("one", &raw[..1]);
 }
 
 #[test]

@@ -13,18 +13,13 @@ use koios_compact::inspect::{DumpFormat, DumpOptions, InspectError, analyze, dum
 use koios_compact::{MergeOptions, delete_from_block, merge_blocks};
 use koios_model::{Labels, Matcher};
 
-/// `None` when promtool is not there and need not be.
-fn promtool(args: &[&str], dir: &Path) -> Option<String> {
+fn promtool(args: &[&str], dir: &Path) -> String {
+    koios_testing::require(&["promtool"]);
     // It wants a log, if an empty one.
     std::fs::create_dir_all(dir.join("wal")).unwrap();
-    match Command::new("promtool").arg("tsdb").args(args).arg(dir).output() {
-        Ok(out) => {
-            assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-            Some(String::from_utf8(out.stdout).unwrap())
-        }
-        Err(_) if std::env::var_os("CI").is_none() => None,
-        Err(e) => panic!("promtool is needed in CI: {e}"),
-    }
+    let out = Command::new("promtool").arg("tsdb").args(args).arg(dir).output().unwrap();
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    String::from_utf8(out.stdout).unwrap()
 }
 
 fn shown(show: impl FnOnce(&mut Vec<u8>) -> Result<(), InspectError>) -> String {
@@ -60,37 +55,46 @@ fn blocks(dir: &Path) {
     }
 }
 
+fn one_range() -> DumpOptions {
+    DumpOptions {
+        min_time: 3_600_000,
+        max_time: 7_300_000,
+        sets: vec![vec![Matcher::equal("text", "a")]],
+        ..DumpOptions::default()
+    }
+}
+
 #[test]
+#[ignore = "needs promtool"]
 fn dump_list_and_analyze_say_what_promtool_says() {
+    let dir = tempfile::tempdir().unwrap();
+    blocks(dir.path());
+    let db = open(dir.path()).unwrap();
+    same(&shown(|out| dump(&db, &DumpOptions::default(), out)), &promtool(&["dump"], dir.path()));
+    let flags = ["dump", "--min-time=3600000", "--max-time=7300000", "--match={text=\"a\"}"];
+    same(&shown(|out| dump(&db, &one_range(), out)), &promtool(&flags, dir.path()));
+    for (human, flags) in [(false, &["list"][..]), (true, &["list", "-r"])] {
+        same(&shown(|out| ls(&db, human, out)), &promtool(flags, dir.path()));
+    }
+    let theirs = promtool(&["analyze", "--extended"], dir.path());
+    let newest = &db.blocks[2];
+    let own = shown(|out| analyze(newest, &[], true)?.write(newest, 20, out));
+    // Ties come in any order there; newer versions say "Total Series".
+    let lines = |text: &str| -> BTreeSet<String> {
+        text.lines().map(|l| l.replace("Total Series", "Series").trim_end().to_owned()).collect()
+    };
+    assert_eq!(lines(&own), lines(&theirs), "{own}\n{theirs}");
+}
+
+#[test]
+fn a_dump_has_each_selected_sample_once() {
     let dir = tempfile::tempdir().unwrap();
     blocks(dir.path());
     let db = open(dir.path()).unwrap();
     let own = shown(|out| dump(&db, &DumpOptions::default(), out));
     assert_eq!(own.lines().count(), own.lines().collect::<BTreeSet<_>>().len(), "each sample once");
-    let range = DumpOptions {
-        min_time: 3_600_000,
-        max_time: 7_300_000,
-        sets: vec![vec![Matcher::equal("text", "a")]],
-        ..DumpOptions::default()
-    };
-    let part = shown(|out| dump(&db, &range, out));
+    let part = shown(|out| dump(&db, &one_range(), out));
     assert!(!part.is_empty() && part.lines().all(|l| own.contains(l)));
-    if let Some(theirs) = promtool(&["dump"], dir.path()) {
-        same(&own, &theirs);
-        let flags = ["dump", "--min-time=3600000", "--max-time=7300000", "--match={text=\"a\"}"];
-        same(&part, &promtool(&flags, dir.path()).unwrap());
-        for (human, flags) in [(false, &["list"][..]), (true, &["list", "-r"])] {
-            same(&shown(|out| ls(&db, human, out)), &promtool(flags, dir.path()).unwrap());
-        }
-        let theirs = promtool(&["analyze", "--extended"], dir.path()).unwrap();
-        let newest = &db.blocks[2];
-        let own = shown(|out| analyze(newest, &[], true)?.write(newest, 20, out));
-        // Ties come in any order there; newer versions say "Total Series".
-        let lines = |text: &str| -> BTreeSet<String> {
-            text.lines().map(|l| l.replace("Total Series", "Series").trim_end().to_owned()).collect()
-        };
-        assert_eq!(lines(&own), lines(&theirs), "{own}\n{theirs}");
-    }
     let both = DumpOptions {
         sets: vec![
             vec![Matcher::equal("text", "a")],
@@ -104,19 +108,25 @@ fn dump_list_and_analyze_say_what_promtool_says() {
     );
 }
 
-/// A merge of ours, read by promtool: the same samples as from the sources.
-#[test]
-fn promtool_reads_a_merged_block() {
+/// Merges blocks and demands that `show` finds the same samples as in the sources.
+fn merge_keeps_the_samples(show: impl Fn(&Path) -> String) {
     let dir = tempfile::tempdir().unwrap();
     blocks(dir.path());
-    let before = promtool(&["dump"], dir.path());
-    let db = open(dir.path()).unwrap();
     let into = tempfile::tempdir().unwrap();
     let merge = MergeOptions::new(into.path(), common::id(9), &|| false);
-    assert_eq!(merge_blocks(&db.blocks, &merge).unwrap().len(), 1);
-    let own = shown(|out| dump(&open(into.path()).unwrap(), &DumpOptions::default(), out));
-    same(&own, &shown(|out| dump(&db, &DumpOptions::default(), out)));
-    same(&promtool(&["dump"], into.path()).unwrap_or_default(), &before.unwrap_or_default());
+    assert_eq!(merge_blocks(&open(dir.path()).unwrap().blocks, &merge).unwrap().len(), 1);
+    same(&show(into.path()), &show(dir.path()));
+}
+
+#[test]
+fn a_merged_block_has_the_dump_of_its_sources() {
+    merge_keeps_the_samples(|dir| shown(|out| dump(&open(dir).unwrap(), &DumpOptions::default(), out)));
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_reads_a_merged_block() {
+    merge_keeps_the_samples(|dir| promtool(&["dump"], dir));
 }
 
 #[test]

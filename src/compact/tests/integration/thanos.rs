@@ -1,23 +1,14 @@
 //! Beside what Thanos' compactor made of the same samples: downsampled blocks chunk by chunk.
 
-use std::path::{Path, PathBuf};
-
 use koios_block::Block;
 use koios_chunk::{Aggregate, Chunk};
 use koios_compact::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use koios_compact::{MergeOptions, downsample_block};
 use koios_model::{BlockId, SampleColumns};
 
-fn bucket() -> PathBuf {
-    let shared = match std::env::var_os("KOIOS_SHARED") {
-        Some(dir) => PathBuf::from(dir),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
-    };
-    shared.join("fixtures/thanos-bucket/bucket")
-}
-
 fn blocks() -> Vec<Block> {
-    let entries = std::fs::read_dir(bucket()).expect("the fixture");
+    let entries =
+        std::fs::read_dir(koios_testing::shared("fixtures/thanos-bucket/bucket")).expect("the fixture");
     let dirs = entries.map(|e| e.unwrap().path()).filter(|p| p.join("meta.json").exists());
     dirs.map(|d| Block::open(&d).unwrap()).collect()
 }
@@ -35,6 +26,7 @@ fn samples(chunk: &Chunk, which: Aggregate) -> Vec<(i64, f64)> {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn the_same_chunks_as_thanos() {
     let all = blocks();
     let scratch = tempfile::tempdir().unwrap();

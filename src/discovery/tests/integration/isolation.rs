@@ -5,9 +5,10 @@
 
 use std::env;
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
+
+use koios_testing::{require, require_namespaces, search_path};
 
 const INSIDE: &str = "KOIOS_TEST_ISOLATED";
 const NAMESPACES: [&str; 7] =
@@ -23,26 +24,24 @@ const ENVIRONMENT: [(&str, &str); 5] = [
 ];
 
 /// The command line that runs the current test alone.
-pub fn this_test() -> [String; 4] {
+pub fn this_test() -> [String; 5] {
     let name = std::thread::current().name().unwrap().to_owned();
-    [env::current_exe().unwrap().display().to_string(), name, "--exact".into(), "--nocapture".into()]
+    [
+        env::current_exe().unwrap().display().to_string(),
+        name,
+        "--exact".into(),
+        "--include-ignored".into(),
+        "--nocapture".into(),
+    ]
 }
 
-/// Runs `test` in an empty directory. Without namespaces or one of the programs it is skipped, except in CI.
+/// Runs `test` in an empty directory.
 pub fn isolated(programs: &[&str], test: impl Future<Output = ()>) {
     if env::var_os(INSIDE).is_some() {
         return tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
     }
-    let path = env::var("PATH").unwrap() + ":/usr/sbin";
-    let is_missing = |program: &&&str| !path.split(':').any(|dir| Path::new(dir).join(program).exists());
-    let missing: Vec<_> =
-        programs.iter().chain(&["dnsmasq", "ip", "openssl", "curl"]).filter(is_missing).collect();
-    let can_isolate =
-        Command::new("unshare").args(NAMESPACES).arg("true").status().is_ok_and(|s| s.success());
-    if !can_isolate || !missing.is_empty() {
-        assert!(env::var_os("CI").is_none(), "namespaces: {can_isolate}, not installed: {missing:?}");
-        return eprintln!("skipped; namespaces: {can_isolate}, not installed: {missing:?}");
-    }
+    require(&[programs, &["dnsmasq", "ip", "openssl", "curl"]].concat());
+    require_namespaces(&NAMESPACES);
     let dir = tempfile::tempdir().unwrap();
     run(&format!(
         "cd '{}' && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ca -keyout ca.key -out ca.pem",
@@ -50,8 +49,13 @@ pub fn isolated(programs: &[&str], test: impl Future<Output = ()>) {
     ));
     let mut command = Command::new("unshare");
     command.args(NAMESPACES).args(["sh", "-c", SETUP, "sh"]).args(this_test()).current_dir(&dir);
-    let output =
-        command.env_clear().envs(ENVIRONMENT).env("PATH", path).env("HOME", dir.path()).output().unwrap();
+    let output = command
+        .env_clear()
+        .envs(ENVIRONMENT)
+        .env("PATH", search_path())
+        .env("HOME", dir.path())
+        .output()
+        .unwrap();
     let log = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
     assert!(output.status.success() && log.contains("1 passed"), "{log}");
 }

@@ -28,6 +28,7 @@ async fn notices(provider: &Provider, command: &str) {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, prometheus"]
 fn dns_records() {
     isolated(&["prometheus"], async {
         // Too many for UDP.
@@ -63,6 +64,7 @@ fn dns_records() {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, consul, prometheus-2.34"]
 fn consul_services() {
     isolated(&["consul", COMPLETE_PROMETHEUS], async {
         let settings = r#"disable_update_check = true, acl { enabled = true, default_policy = "deny", tokens { master = "t" } }"#;
@@ -108,6 +110,7 @@ fn consul_services() {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, nomad"]
 fn nomad_services() {
     isolated(&["nomad"], async {
         // The agent must not look for clouds or container engines, nor use control groups, as it would as root.
@@ -147,6 +150,7 @@ fn nomad_services() {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, java, ZooKeeper, prometheus"]
 fn zookeeper_members() {
     isolated(&["java", ZOOKEEPER_JAR, "prometheus"], async {
         let _dns = Server::dns("--address=/#/127.0.0.1 --local=/#/").await;
@@ -182,6 +186,7 @@ fn zookeeper_members() {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, moto_server, prometheus"]
 fn ec2_instances() {
     isolated(&["moto_server", "prometheus"], async {
         let _moto =

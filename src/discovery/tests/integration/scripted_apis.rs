@@ -24,6 +24,7 @@ async fn serve(names: &[&str]) -> ([Server; 2], Vec<Value>) {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, prometheus, moto_server"]
 fn labels_are_those_of_prometheus() {
     // The Python of moto has the AWS library, with which the server checks signatures.
     isolated(&["prometheus", "moto_server"], async {
@@ -33,6 +34,7 @@ fn labels_are_those_of_prometheus() {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, prometheus-2.34, moto_server"]
 fn labels_of_kuma_and_linode_are_those_of_prometheus() {
     isolated(&[COMPLETE_PROMETHEUS, "moto_server"], async {
         let (_servers, cases) = serve(&["kuma_linode"]).await;
@@ -71,16 +73,19 @@ fn check_cases(file: &str) {
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, moto_server"]
 fn what_no_peer_knows_has_the_documented_labels() {
     check_cases("without_peer");
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, moto_server"]
 fn credentials_are_found_where_the_clouds_put_them() {
     check_cases("credentials");
 }
 
 #[test]
+#[ignore = "needs root, dnsmasq, openssl, curl, moto_server"]
 fn a_bad_answer_fails_the_refresh_and_shows_no_secret() {
     check_cases("bad_answers");
 }

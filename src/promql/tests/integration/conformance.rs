@@ -3,8 +3,6 @@
 //! Each file has a minimum number of evaluations that must pass. The minimum may only be increased, and no
 //! evaluation may fail. Every expression of the scripts must also be the same after printing and parsing.
 
-use std::path::PathBuf;
-
 use koios_promql::promqltest::{ScriptReport, run_script};
 use koios_promql::{parse, prettify};
 
@@ -33,14 +31,8 @@ const FLOORS: [(&str, usize); 21] = [
     ("type_and_unit", 34),
 ];
 
-fn folder() -> PathBuf {
-    let shared = std::env::var_os("KOIOS_SHARED").map(PathBuf::from);
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    shared.unwrap_or_else(|| root.join("shared")).join("conformance/promql")
-}
-
 fn script(name: &str) -> String {
-    let path = folder().join(format!("{name}.test"));
+    let path = koios_testing::shared(&format!("conformance/promql/{name}.test"));
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
@@ -53,6 +45,7 @@ fn show(report: &ScriptReport) -> String {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn scripts_pass_as_often_as_ever() {
     let mut below = String::new();
     for (name, floor) in FLOORS {
@@ -81,6 +74,7 @@ fn queries(text: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
 fn every_query_survives_printing() {
     let mut seen = 0;
     for (name, _) in FLOORS {

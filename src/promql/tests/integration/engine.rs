@@ -116,8 +116,12 @@ fn bounds_hold() {
     let mut p = QueryParams::range(0, 60_000, 1);
     p.limits.samples_max = 1000;
     assert_eq!(run(&store, "a_total", &p).unwrap_err(), EvalError::TooManySamples);
+    let mut p = QueryParams::range(0, 60_000, 6000);
+    p.limits.steps_max = 11;
+    assert!(run(&store, "a_total", &p).is_ok());
     p.limits.steps_max = 10;
-    assert!(run(&store, "a_total", &p).is_err());
+    let refused = run(&store, "a_total", &p).unwrap_err();
+    assert_eq!(refused.to_string(), "evaluation needs 11 steps, more than the limit of 10");
     let mut p = QueryParams::instant(0);
     p.limits.series_max = 1;
     assert_eq!(run(&store, "a_total", &p).unwrap_err(), EvalError::TooManySeries(1));

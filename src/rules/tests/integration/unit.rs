@@ -1,5 +1,4 @@
-//! Rule unit-test files that pass or fail, with the reasons. The results are compared with promtool's if it is
-//! installed.
+//! Rule unit-test files that pass or fail, with the reasons. promtool must come to the same results.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,17 +17,21 @@ const RULES: &str = "groups:
   - {record: 'constant', expr: '42'}
 ";
 
-/// Whether promtool passes the same file. `None` when it is not installed. `labels` of a group need a version after
-/// 2.42.
-fn promtool(file: &Path) -> Option<bool> {
-    let out = Command::new("promtool").args(["test", "rules"]).arg(file).output();
-    assert!(out.is_ok() || std::env::var("CI").as_deref() != Ok("true"), "no promtool, and CI must not skip");
-    Some(out.ok()?.status.success())
+/// Who runs a test file.
+#[derive(Clone, Copy, PartialEq)]
+enum Runners {
+    Koios,
+    KoiosAndPromtool,
 }
 
-/// Runs a test file and returns the number of passed tests and the failures. promtool must agree unless
-/// `ours_alone`.
-fn run(body: &str, ours_alone: bool) -> (usize, Vec<String>) {
+/// Whether promtool passes the file. `labels` of a group need a version after 2.42.
+fn promtool(file: &Path) -> bool {
+    koios_testing::require(&["promtool"]);
+    Command::new("promtool").args(["test", "rules"]).arg(file).output().unwrap().status.success()
+}
+
+/// Runs a test file and returns the number of passed tests and the failures.
+fn run(body: &str, runners: Runners) -> (usize, Vec<String>) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("rules.yml"), RULES.replace("  labels: {}\n", "")).unwrap();
     let file = dir.path().join("test.yml");
@@ -36,7 +39,8 @@ fn run(body: &str, ours_alone: bool) -> (usize, Vec<String>) {
         "rule_files: [rules.yml]\nevaluation_interval: 1m\ngroup_eval_order: [first, second]\ntests:\n";
     std::fs::write(&file, format!("{head}{body}")).unwrap();
     let report = run_unit_file(&file);
-    if let Some(verdict) = promtool(&file).filter(|_| !ours_alone) {
+    if runners == Runners::KoiosAndPromtool {
+        let verdict = promtool(&file);
         assert_eq!(report.failed.is_empty(), verdict, "promtool says {verdict}: {report:?}\n{body}");
     }
     (report.passed, report.failed)
@@ -57,6 +61,10 @@ fn expression(expr: &str, at: &str, samples: &str) -> String {
 
 #[test]
 fn what_rules_record_can_be_asked_for() {
+    check_right_expectations(Runners::Koios);
+}
+
+fn check_right_expectations(runners: Runners) {
     for (expr, at, samples) in [
         (
             "job:requests:rate5m",
@@ -76,13 +84,17 @@ fn what_rules_record_can_be_asked_for() {
         ("1 + 1", "1m", "[{labels: '{}', value: 2}]"),
         ("count(up)", "30m", ""),
     ] {
-        let (passed, failed) = run(&expression(expr, at, samples), false);
+        let (passed, failed) = run(&expression(expr, at, samples), runners);
         assert_eq!((passed, failed.len()), (1, 0), "{expr} at {at}: {failed:?}");
     }
 }
 
 #[test]
 fn wrong_expectations_fail() {
+    check_wrong_expectations(Runners::Koios);
+}
+
+fn check_wrong_expectations(runners: Runners) {
     for (expr, at, samples) in [
         (
             "job:requests:rate5m",
@@ -95,15 +107,19 @@ fn wrong_expectations_fail() {
         ("up + on () up", "1m", "[]"),
         ("up ===", "1m", "[]"),
     ] {
-        let (passed, failed) = run(&expression(expr, at, samples), false);
+        let (passed, failed) = run(&expression(expr, at, samples), runners);
         assert_eq!((passed, failed.len()), (0, 1), "{expr} at {at}: {failed:?}");
     }
 }
 
 #[test]
 fn alerts_are_never_passed_over() {
+    check_missing_alert(Runners::Koios);
+}
+
+fn check_missing_alert(runners: Runners) {
     let body = "- input_series: []\n  alert_rule_test:\n  - {eval_time: 1m, alertname: Down, exp_alerts: [{exp_labels: {a: b}}]}\n";
-    let (_, failed) = run(body, false);
+    let (_, failed) = run(body, runners);
     assert!(failed[0].contains("Down") && failed[0].contains("got:      nothing"), "{failed:?}");
 }
 
@@ -111,13 +127,21 @@ fn alerts_are_never_passed_over() {
 fn the_features_of_public_mixins_pass() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml");
     assert_eq!(run_unit_file(&file), koios_rules::UnitReport { passed: 9, failed: Vec::new() });
-    assert_ne!(promtool(&file), Some(false));
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_passes_and_fails_the_same_files() {
+    check_right_expectations(Runners::KoiosAndPromtool);
+    check_wrong_expectations(Runners::KoiosAndPromtool);
+    check_missing_alert(Runners::KoiosAndPromtool);
+    assert!(promtool(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml")));
 }
 
 #[test]
 fn what_promtool_2_does_not_know() {
     let body = "- name: later\n  start_timestamp: 2024-01-01T00:00:00Z\n  interval: 30s\n  input_series:\n  - {series: 'h', values: '{{schema:0 count:3 sum:4 buckets:[1 2]}}x10'}\n  - {series: 'x', values: '1+1x10'}\n  promql_expr_test:\n  - {expr: 'h', eval_time: 2m, exp_samples: [{labels: h, histogram: '{{schema:0 count:3 sum:4 buckets:[1 2]}}'}]}\n  - {expr: 'timestamp(x)', eval_time: 1m, exp_samples: [{labels: '{}', value: 1704067260}]}\n  - {expr: 'h', eval_time: 2m, exp_samples: [{labels: h, histogram: '{{schema:0 count:3 sum:4 buckets:[2 1]}}'}]}\n";
-    let (passed, failed) = run(body, true);
+    let (passed, failed) = run(body, Runners::Koios);
     assert_eq!((passed, failed.len()), (2, 1), "{failed:?}");
     assert!(failed[0].starts_with("test \"later\""), "{failed:?}");
 }

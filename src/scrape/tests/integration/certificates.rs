@@ -1,33 +1,52 @@
-//! Which certificates of a server a `ca_file` accepts, with real handshakes and certificates of openssl.
+//! Which certificates of a server a `ca_file` accepts, with real handshakes.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
+use koios_testing::certs::rcgen::{self, BasicConstraints, CustomExtension, ExtendedKeyUsagePurpose, IsCa};
+use koios_testing::certs::{self, Issued};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::hostile::{TEXT, job, response, scrape};
 
-pub fn openssl(dir: &Path, args: &str) {
-    let run = Command::new("openssl").current_dir(dir).args(args.split_whitespace()).output().unwrap();
-    assert!(run.status.success(), "openssl {args}: {}", String::from_utf8_lossy(&run.stderr));
+/// What a certificate says besides its names.
+#[derive(Clone, Copy)]
+enum Kind {
+    Authority,
+    /// Its basic constraints are not marked as critical.
+    LaxAuthority,
+    /// It may sign no other authority.
+    LastAuthority,
+    Leaf,
+    ForClients,
+    Expired,
 }
 
 /// Writes `NAME.pem` and `NAME.key`, for 127.0.0.1 and `exporter.test`. Without an issuer it is self-signed.
-fn issue(dir: &Path, name: &str, issuer: Option<&str>, constraints: &str) {
-    let new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -config /dev/null -days 2";
-    let by = issuer.map(|ca| format!("-CA {ca}.pem -CAkey {ca}.key")).unwrap_or_default();
-    let subject = name.trim_start_matches("other-");
-    let names = "-addext subjectAltName=IP:127.0.0.1,DNS:exporter.test";
-    let files = format!("-keyout {name}.key -out {name}.pem");
-    openssl(
-        dir,
-        &format!("{new} {by} -subj /CN={subject} {files} {names} -addext basicConstraints={constraints}"),
-    );
+fn issue(dir: &Path, name: &str, issuer: Option<&Issued>, kind: Kind) -> Issued {
+    let mut params =
+        certs::authority_params(name.trim_start_matches("other-"), &["127.0.0.1", "exporter.test"]);
+    match kind {
+        Kind::Authority => {}
+        Kind::LaxAuthority => {
+            // The DER of `CA:TRUE`, because rcgen's own extension is always critical.
+            let constraints = CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 3, 1, 1, 0xff]);
+            params.is_ca = IsCa::NoCa;
+            params.custom_extensions.push(constraints);
+        }
+        Kind::LastAuthority => params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)),
+        Kind::Leaf => params.is_ca = IsCa::ExplicitNoCa,
+        Kind::ForClients => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth),
+        Kind::Expired => {
+            params.not_before = rcgen::date_time_ymd(2000, 1, 1);
+            params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        }
+    }
+    certs::issue(dir, name, params, issuer)
 }
 
 /// Answers one connection with this chain of certificates. Returns the address.
@@ -48,34 +67,19 @@ fn serve_once(dir: &Path, chain: &[&str]) -> String {
     address
 }
 
-/// Moves the end of a certificate to the year 2001. That breaks its signature, which a trusted one does not need.
-fn expire(dir: &Path, name: &str) {
-    let mut der = CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).unwrap().to_vec();
-    let validity = der.windows(4).position(|w| w == [0x30, 0x1e, 0x17, 0x0d]).unwrap();
-    der[validity + 4..][..6].copy_from_slice(b"000101");
-    der[validity + 19..][..6].copy_from_slice(b"010101");
-    std::fs::write(dir.join("der"), der).unwrap();
-    openssl(dir, &format!("x509 -inform DER -in der -out {name}.pem"));
-}
-
 #[tokio::test]
 async fn a_ca_file_trusts_what_go_trusts_and_no_more() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();
-    for (name, issuer, constraints) in [
-        ("root", None, "critical,CA:TRUE"),
-        ("other-root", None, "critical,CA:TRUE"),
-        ("middle", Some("root"), "CA:TRUE"),
-        ("low", Some("middle"), "critical,CA:TRUE,pathlen:0"),
-        ("leaf", Some("root"), "CA:FALSE"),
-        ("sibling", Some("root"), "CA:FALSE"),
-        ("below-leaf", Some("leaf"), "CA:TRUE"),
-        ("client", None, "CA:TRUE -addext extendedKeyUsage=clientAuth"),
-        ("old", None, "CA:TRUE"),
-    ] {
-        issue(dir, name, issuer, constraints);
-    }
-    expire(dir, "old");
+    let root = issue(dir, "root", None, Kind::Authority);
+    issue(dir, "other-root", None, Kind::Authority);
+    let middle = issue(dir, "middle", Some(&root), Kind::LaxAuthority);
+    issue(dir, "low", Some(&middle), Kind::LastAuthority);
+    let leaf = issue(dir, "leaf", Some(&root), Kind::Leaf);
+    issue(dir, "sibling", Some(&root), Kind::Leaf);
+    issue(dir, "below-leaf", Some(&leaf), Kind::LaxAuthority);
+    issue(dir, "client", None, Kind::ForClients);
+    issue(dir, "old", None, Kind::Expired);
     for (chain, trusted, more, error) in [
         (&["root"][..], "root", "", None),
         (&["root"], "root", "max_version: TLS12", None),

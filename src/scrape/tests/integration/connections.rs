@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
 
-use crate::certificates::openssl;
 use crate::hostile::{TEXT, job, response, scrape, serve, serve_bytes};
 
 #[tokio::test]
@@ -50,8 +49,15 @@ async fn a_socks_proxy_is_used() {
     assert_eq!((report.error, report.scraped), (None, 1));
 }
 
+fn openssl(dir: &std::path::Path, args: &str) {
+    let run = std::process::Command::new("openssl").current_dir(dir).args(args.split(' ')).output().unwrap();
+    assert!(run.status.success(), "openssl {args}: {}", String::from_utf8_lossy(&run.stderr));
+}
+
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn a_token_is_requested_with_a_jwt_that_openssl_verifies() {
+    koios_testing::require(&["openssl"]);
     let dir = tempfile::tempdir().unwrap();
     openssl(dir.path(), "genrsa -out pkcs8 2048");
     openssl(dir.path(), "rsa -in pkcs8 -traditional -out pkcs1");

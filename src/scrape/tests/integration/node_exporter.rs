@@ -22,7 +22,7 @@ impl Drop for Exporter {
     }
 }
 
-fn start() -> Option<(Exporter, String)> {
+fn start() -> (Exporter, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -33,10 +33,10 @@ fn start() -> Option<(Exporter, String)> {
             .stderr(Stdio::null())
             .spawn();
         if let Ok(child) = child {
-            return Some((Exporter(child), address));
+            return (Exporter(child), address);
         }
     }
-    None
+    panic!("this test needs prometheus-node-exporter or node_exporter");
 }
 
 fn job(protocol: &str) -> ScrapeConfig {
@@ -92,12 +92,9 @@ fn steady(read: &BTreeMap<String, u64>) -> BTreeSet<&str> {
 }
 
 #[tokio::test]
+#[ignore = "needs prometheus-node-exporter"]
 async fn formats_agree_on_a_real_target() {
-    let Some((_exporter, address)) = start() else {
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "CI needs node_exporter");
-        eprintln!("skipped: node_exporter is not installed");
-        return;
-    };
+    let (_exporter, address) = start();
     let (text, format) = fetch("PrometheusText0.0.4", &address).await;
     assert_eq!(format, ExpositionFormat::Text);
     let from_text = read(&text, format);

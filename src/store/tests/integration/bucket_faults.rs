@@ -107,9 +107,9 @@ async fn insist<T, E: std::fmt::Display>(what: &str, mut work: impl AsyncFnMut()
     panic!("{what}: {last}");
 }
 
-/// Scenario 16: a third of all requests fails.
+/// A third of all requests fails.
 #[tokio::test]
-async fn s16_a_third_of_all_requests_fails_and_everything_converges() {
+async fn a_third_of_all_requests_fails_and_everything_converges() {
     let mut b = Bench::new(0).await;
     let (one, many) = (made(b.dir.path(), 1), 100u64);
     for n in 2..=many {
@@ -131,9 +131,9 @@ fn meta_of(dir: &Path, n: u64) -> Vec<u8> {
     std::fs::read(block.join("meta.json")).unwrap()
 }
 
-/// Scenario 17: while the bucket is unavailable, the last catalogue view and cached blocks stay usable.
+/// While the bucket is unavailable, the last catalogue view and cached blocks stay usable.
 #[tokio::test]
-async fn s17_the_picture_outlives_an_absence() {
+async fn the_picture_outlives_an_absence() {
     let mut b = Bench::new(2).await;
     b.refreshed().await.unwrap();
     assert_eq!(b.read(1).await.unwrap(), SAMPLES as usize);
@@ -149,9 +149,9 @@ async fn s17_the_picture_outlives_an_absence() {
     assert_eq!(b.read(2).await.unwrap(), SAMPLES as usize);
 }
 
-/// Scenario 18: requests hang. A caller's timeout ends the wait, and no lock stays held.
+/// Requests hang. A caller's timeout ends the wait, and no lock stays held.
 #[tokio::test]
-async fn s18_a_deadline_ends_the_wait_and_nothing_stays_held() {
+async fn a_deadline_ends_the_wait_and_nothing_stays_held() {
     let b = Bench::new(8).await;
     let stalls =
         [StoreFault::Stall { share: 1.0 }, StoreFault::Slow { share: 1.0, time: Duration::from_secs(3600) }];
@@ -169,9 +169,9 @@ async fn s18_a_deadline_ends_the_wait_and_nothing_stays_held() {
     }
 }
 
-/// Scenario 18: a block whose fetch hangs does not delay another.
+/// A block whose fetch hangs does not delay another.
 #[tokio::test]
-async fn s18_other_blocks_are_fetched_beside_one_that_stalls() {
+async fn other_blocks_are_fetched_beside_one_that_stalls() {
     let b = Bench::new(2).await;
     b.faulty.set(vec![StoreFault::Stall { share: 1.0 }]);
     let mut stalled = Box::pin(b.block_pool.get(id(1)));
@@ -181,9 +181,9 @@ async fn s18_other_blocks_are_fetched_beside_one_that_stalls() {
     assert_eq!(read.expect("the other one's lock is its own").unwrap(), SAMPLES as usize);
 }
 
-/// Scenario 21: lists and reads are outdated. A block is never dropped because of a single list.
+/// Lists and reads are outdated. A block is never dropped because of a single list.
 #[tokio::test]
-async fn s21_no_block_is_given_up_on_one_list() {
+async fn no_block_is_given_up_on_one_list() {
     let mut b = Bench::new(1).await;
     b.refreshed().await.unwrap();
     b.faulty.set(vec![StoreFault::StaleLists, StoreFault::LateReads]);
@@ -205,9 +205,9 @@ async fn s21_no_block_is_given_up_on_one_list() {
     assert_eq!(b.refreshed().await.unwrap(), [id(2)], "gone is gone");
 }
 
-/// Scenario 22: truncated and corrupted responses are never served.
+/// Truncated and corrupted responses are never served.
 #[tokio::test]
-async fn s22_bodies_that_are_short_or_changed_are_never_served() {
+async fn bodies_that_are_short_or_changed_are_never_served() {
     for fault in [StoreFault::Cut { share: 0.3 }, StoreFault::Flip { share: 0.2 }] {
         let mut b = Bench::new(4).await;
         b.faulty.set(vec![fault]);
@@ -227,9 +227,9 @@ async fn s22_bodies_that_are_short_or_changed_are_never_served() {
     }
 }
 
-/// Scenario 22: the copy in the bucket itself is damaged.
+/// The copy in the bucket itself is damaged.
 #[tokio::test]
-async fn s22_what_stays_damaged_is_put_aside_and_not_fetched_each_time() {
+async fn what_stays_damaged_is_put_aside_and_not_fetched_each_time() {
     let b = Bench::new(2).await;
     let chunks = format!("{}/chunks/000001", id(1));
     let sound = b.bucket.get(&chunks).await.unwrap().to_vec();
@@ -249,9 +249,9 @@ async fn s22_what_stays_damaged_is_put_aside_and_not_fetched_each_time() {
     assert!(b.block_pool.damaged().is_empty());
 }
 
-/// Scenario 22: the fetched copy on the local disk is damaged.
+/// The fetched copy on the local disk is damaged.
 #[tokio::test]
-async fn s22_a_copy_that_rots_is_fetched_again() {
+async fn a_copy_that_rots_is_fetched_again() {
     let b = Bench::new(1).await;
     b.read(1).await.unwrap();
     let index = b.dir.path().join("cache").join(id(1).to_string()).join("index");
@@ -264,9 +264,9 @@ async fn s22_a_copy_that_rots_is_fetched_again() {
     assert_eq!(b.read(1).await.unwrap(), SAMPLES as usize);
 }
 
-/// Scenario 24: a user edits and deletes files in the bucket. Other blocks are served, and repaired ones work again.
+/// A user edits and deletes files in the bucket. Other blocks are served, and repaired ones work again.
 #[tokio::test]
-async fn s24_somebody_edits_and_deletes_in_the_bucket() {
+async fn somebody_edits_and_deletes_in_the_bucket() {
     let mut b = Bench::new(5).await;
     b.bucket.put(&format!("{}/meta.json", id(2)), b"{\"ulid\": oops".to_vec()).await.unwrap();
     b.bucket.put(&format!("{}/index", id(3)), b"notes".to_vec()).await.unwrap();
@@ -295,9 +295,9 @@ async fn s24_somebody_edits_and_deletes_in_the_bucket() {
     }
 }
 
-/// Scenario 25: expired credentials lose no data.
+/// Expired credentials lose no data.
 #[tokio::test]
-async fn s25_credentials_that_expire_lose_nothing() {
+async fn credentials_that_expire_lose_nothing() {
     let mut b = Bench::new(1).await;
     b.refreshed().await.unwrap();
     b.read(1).await.unwrap();

@@ -1,6 +1,6 @@
 //! The same templates in Prometheus and here: results and error texts must be equal.
 //!
-//! The cases use only what Prometheus 2.42 and 3 have in common. Without Prometheus they are skipped, except in CI.
+//! The cases use only what Prometheus 2.42 and 3 have in common.
 
 use std::fs;
 use std::net::TcpListener;
@@ -8,15 +8,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use koios_testing::require;
 use serde_json::{Value, json};
 
 use crate::{EXTERNAL_URL, LIBRARY, PARAMS, alert, cases, console};
-
-fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output().is_ok();
-    assert!(found || std::env::var_os("CI").is_none(), "{program} is not installed");
-    found
-}
 
 /// Runs promtool beside a rule file with the alert `A<i>` for each template.
 fn promtool(dir: &Path, templates: &[String], arguments: [&str; 3]) -> String {
@@ -43,10 +38,9 @@ fn number_cases() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn alerts_expand_as_in_promtool() {
-    if !is_installed("promtool") {
-        return;
-    }
+    require(&["promtool"]);
     let templates = [cases(include_str!("../cases/alerts.txt")), number_cases()].concat();
     let expectation = |(i, text): (usize, &String)| {
         let name = format!("A{i}");
@@ -74,10 +68,9 @@ fn alerts_expand_as_in_promtool() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn syntax_errors_are_those_of_promtool() {
-    if !is_installed("promtool") {
-        return;
-    }
+    require(&["promtool"]);
     let (dir, templates) = (tempfile::tempdir().unwrap(), cases(include_str!("../cases/syntax_errors.txt")));
     let report = promtool(dir.path(), &templates, ["check", "rules", "rules.yml"]);
     let mut different = Vec::new();
@@ -106,10 +99,9 @@ fn get(url: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs prometheus, curl"]
 fn consoles_are_escaped_as_in_prometheus() {
-    if !is_installed("prometheus") {
-        return;
-    }
+    require(&["prometheus", "curl"]);
     let (dir, page) = (tempfile::tempdir().unwrap(), include_str!("../cases/console.html"));
     for (name, text) in [("a.lib", LIBRARY), ("page.html", page), ("empty.yml", "")] {
         fs::write(dir.path().join(name), text).unwrap();

@@ -14,18 +14,25 @@ use koios_tsdb::{Shard, ShardOptions, cut_block, next_cut_range};
 const H2: i64 = 7_200_000;
 const START: i64 = 1_700_000_000_000;
 
-/// Runs promtool. `None` when it is not installed and not required.
-fn promtool(args: &[&str]) -> Option<Output> {
-    match Command::new("promtool").args(args).output() {
-        Ok(out) => Some(out),
-        Err(_) if std::env::var("CI").as_deref() != Ok("true") => None,
-        Err(e) => panic!("promtool is needed in CI: {e}"),
-    }
+fn promtool(args: &[&str]) -> Output {
+    Command::new("promtool").args(args).output().unwrap()
 }
 
 #[test]
 fn head_to_block_and_back() {
+    fill_and_cut(&tempfile::tempdir().unwrap());
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_reads_the_blocks_of_a_head() {
+    koios_testing::require(&["promtool"]);
     let dir = tempfile::tempdir().unwrap();
+    promtool_agrees(&dir.path().join("blocks"), &fill_and_cut(&dir));
+}
+
+/// Fills two shards for six hours and cuts blocks into `blocks` meanwhile. No sample may be lost.
+fn fill_and_cut(dir: &tempfile::TempDir) -> Vec<Block> {
     let blocks = dir.path().join("blocks");
     std::fs::create_dir_all(blocks.join("wal")).unwrap();
     let clock = ManualClock::at(START);
@@ -91,8 +98,7 @@ fn head_to_block_and_back() {
     }
     assert!(all.values().all(|s| s.len() == 1440), "{:?}", all.values().map(|s| s.len()).collect::<Vec<_>>());
     assert!(before_cut.iter().all(|(k, samples)| samples.iter().all(|(t, v)| all[k].get(t) == Some(v))));
-
-    promtool_agrees(&blocks, &cut);
+    cut
 }
 
 /// Truncation in steps, with appends, reads, new series, and old series that get samples again between the steps.
@@ -143,17 +149,17 @@ fn truncation_in_steps_lets_others_between() {
 
 fn promtool_agrees(blocks: &std::path::Path, cut: &[Block]) {
     let path = blocks.to_string_lossy().into_owned();
-    let Some(list) = promtool(&["tsdb", "list", &path]) else { return };
+    let list = promtool(&["tsdb", "list", &path]);
     let text = String::from_utf8_lossy(&list.stdout).into_owned();
     assert!(list.status.success() && cut.iter().all(|b| text.contains(&b.meta().ulid.to_string())), "{text}");
     for block in cut {
         let id = block.meta().ulid.to_string();
-        let out = promtool(&["tsdb", "analyze", &path, &id]).unwrap();
+        let out = promtool(&["tsdb", "analyze", &path, &id]);
         let text = String::from_utf8_lossy(&out.stdout).into_owned();
         assert!(out.status.success(), "{text}{}", String::from_utf8_lossy(&out.stderr));
         assert!(text.contains("Series: 10") || text.contains("Total Series: 10"), "{text}");
     }
-    let dump = promtool(&["tsdb", "dump", &path]).unwrap();
+    let dump = promtool(&["tsdb", "dump", &path]);
     assert!(dump.status.success(), "{}", String::from_utf8_lossy(&dump.stderr));
     let samples: u64 = cut.iter().map(|b| b.meta().stats.num_samples).sum();
     assert_eq!(String::from_utf8_lossy(&dump.stdout).lines().count() as u64, samples);

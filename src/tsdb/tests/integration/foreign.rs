@@ -17,7 +17,7 @@ use koios_tsdb::prometheus_import::{
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 
 fn data() -> PathBuf {
-    common::shared().join("fixtures/prometheus-data/data")
+    koios_testing::data("prometheus-data/data")
 }
 
 fn snapshot_dir() -> PathBuf {

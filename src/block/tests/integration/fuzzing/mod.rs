@@ -5,7 +5,7 @@
 
 #![allow(dead_code)] // each module uses only a part of it
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use koios_block::list_blocks;
@@ -58,11 +58,7 @@ impl Random {
 
 /// A Prometheus data directory, read-only.
 pub fn data() -> PathBuf {
-    let shared = match std::env::var_os("KOIOS_SHARED") {
-        Some(dir) => dir.into(),
-        None => Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared"),
-    };
-    shared.join("fixtures/prometheus-data/data")
+    koios_testing::data("prometheus-data/data")
 }
 
 /// A block with samples of every kind.

@@ -17,7 +17,7 @@ const ALL_IDS: u64 = (NODES + (NODES - 1) * ROUNDS / 2) as u64;
 /// Twenty-four restarts of half of the nodes, faster than a death is noticed. Time runs ten times as fast, the grace
 /// period included.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s37_churn_leaves_few_identities_no_panic_and_no_settled_view_to_unload_by() {
+async fn churn_leaves_few_identities_no_panic_and_no_settled_view_to_unload_by() {
     let mut support = House::new(INTERVAL);
     support.grace = Duration::from_secs(3);
     let at = free_addresses(NODES);

@@ -55,7 +55,7 @@ fn rejected(g: &Gossip) -> u64 {
 
 /// With the engine's own transport, any of these messages would overwrite addresses, kill peers or end the task.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s34_real_messages_without_the_seal_junk_and_replays_change_nothing() {
+async fn real_messages_without_the_seal_junk_and_replays_change_nothing() {
     let support = House::new(INTERVAL);
     // A listener that is given as a seed receives real frames.
     let ear = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -143,7 +143,7 @@ async fn a_value_of_66_kilobytes_does_not_leave_its_node() {
 
 /// A member that has the secret but ignores the bounds of this crate harms only itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s35_a_member_that_talks_nonsense_is_not_seen_and_harms_nobody() {
+async fn a_member_that_talks_nonsense_is_not_seen_and_harms_nobody() {
     let support = House::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed]).await;

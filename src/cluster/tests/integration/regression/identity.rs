@@ -49,7 +49,7 @@ async fn a_restart_under_a_lower_generation_gets_above_its_past() {
 
 /// A data directory was copied to a second machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s14_a_name_given_twice_is_noticed_and_the_second_one_told() {
+async fn a_name_given_twice_is_noticed_and_the_second_one_told() {
     let support = House::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (first, first_at) = support.node("b", 10, &[seed]).await;

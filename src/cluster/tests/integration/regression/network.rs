@@ -22,7 +22,7 @@ fn cut(side: &[SocketAddr], other: &[SocketAddr], is_cut: &Arc<AtomicBool>) -> [
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s30_halves_that_were_apart_for_longer_than_the_grace_find_each_other() {
+async fn halves_that_were_apart_for_longer_than_the_grace_find_each_other() {
     let mut support = House::new(Duration::from_millis(100));
     support.grace = Duration::from_secs(2);
     let at = free_addresses(4);
@@ -56,7 +56,7 @@ async fn s30_halves_that_were_apart_for_longer_than_the_grace_find_each_other() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s31_a_cluster_outlives_its_only_seed() {
+async fn a_cluster_outlives_its_only_seed() {
     let support = House::new(Duration::from_millis(100));
     let (seed, seed_at) = support.node("seed", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed_at]).await;
@@ -80,7 +80,7 @@ async fn s31_a_cluster_outlives_its_only_seed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s32_three_in_ten_frames_lost_lose_nobody() {
+async fn three_in_ten_frames_lost_lose_nobody() {
     let support = House::new(Duration::from_millis(300));
     let count = Arc::new(AtomicU64::new(0));
     let at = free_addresses(8);

@@ -1,7 +1,7 @@
 //! Generates the inputs of the fuzzer.
 //!
-//! Owns the random number generator, the corpus (the queries of the conformance scripts if they are available, and
-//! some others) and the mutations.
+//! Owns the random number generator, the corpus (built-in queries, and those of the conformance scripts)
+//! and the mutations.
 
 use std::path::PathBuf;
 
@@ -163,15 +163,15 @@ pub struct Inputs {
 }
 
 impl Inputs {
-    /// Loads the built-in queries, and those of the conformance scripts if they are available.
-    pub fn load() -> Self {
-        let mut corpus: Vec<String> = SEEDS.iter().map(|s| (*s).to_owned()).collect();
-        let shared = std::env::var_os("KOIOS_SHARED").map(PathBuf::from);
-        let shared =
-            shared.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../shared"));
-        let Ok(entries) = std::fs::read_dir(shared.join("conformance/promql")) else {
-            return Self { corpus };
-        };
+    /// The built-in queries.
+    pub fn built_in() -> Self {
+        Self { corpus: SEEDS.iter().map(|s| (*s).to_owned()).collect() }
+    }
+
+    /// The built-in queries and those of the conformance scripts.
+    pub fn with_conformance_scripts() -> Self {
+        let mut corpus = Self::built_in().corpus;
+        let entries = std::fs::read_dir(koios_testing::shared("conformance/promql")).unwrap();
         let mut files: Vec<PathBuf> = entries.flatten().map(|e| e.path()).collect();
         files.sort();
         for text in files.iter().filter_map(|f| std::fs::read_to_string(f).ok()) {

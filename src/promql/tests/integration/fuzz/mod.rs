@@ -28,11 +28,10 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 /// Calls `one` with inputs until the time is over. Prints the input if it panics.
-fn feed(what: &str, seed: u64, mut one: impl FnMut(&mut Rng, &str) -> bool) {
+fn feed(what: &str, seed: u64, inputs: &Inputs, mut one: impl FnMut(&mut Rng, &str) -> bool) {
     let (seed, seconds) = (number("KOIOS_FUZZ_SEED", seed), number("KOIOS_FUZZ_SECONDS", SECONDS));
     let clock = SystemClock::shared();
-    let (mut rng, inputs, until) =
-        (Rng::new(seed), Inputs::load(), clock.mono_ns() + seconds * 1_000_000_000);
+    let (mut rng, until) = (Rng::new(seed), clock.mono_ns() + seconds * 1_000_000_000);
     let (mut fed, mut valid) = (0u64, 0u64);
     while clock.mono_ns() < until {
         for _ in 0..64 {
@@ -52,8 +51,20 @@ fn feed(what: &str, seed: u64, mut one: impl FnMut(&mut Rng, &str) -> bool) {
 }
 
 #[test]
+#[ignore = "needs ../shared"]
+fn changed_queries_of_the_conformance_scripts() {
+    let inputs = Inputs::with_conformance_scripts();
+    feed_parser(&inputs);
+    feed_planner(&inputs);
+}
+
+#[test]
 fn parser_and_printers() {
-    feed("parser", 1, |_, input| {
+    feed_parser(&Inputs::built_in());
+}
+
+fn feed_parser(inputs: &Inputs) {
+    feed("parser", 1, inputs, |_, input| {
         let _ = parse_with(input, &ParserOptions::stable());
         let _ = parse_selector(input);
         let tree = match parse(input) {
@@ -124,8 +135,12 @@ fn params(rng: &mut Rng) -> QueryParams {
 
 #[test]
 fn planner_and_engine() {
+    feed_planner(&Inputs::built_in());
+}
+
+fn feed_planner(inputs: &Inputs) {
     let (store, clock) = (store(), SystemClock::shared());
-    feed("planner", 2, |rng, input| {
+    feed("planner", 2, inputs, |rng, input| {
         let Ok(tree) = parse(input) else { return false };
         let Ok(plan) = QueryPlan::new(&tree, &params(rng)) else { return false };
         let plan = Arc::new(plan);

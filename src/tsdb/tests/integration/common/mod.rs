@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 
@@ -15,12 +15,6 @@ use koios_tsdb::{
 
 /// Samples by series and time; values as bits.
 pub type Model = BTreeMap<(u8, String), BTreeMap<i64, u64>>;
-
-/// The directory with the fixtures.
-pub fn shared() -> PathBuf {
-    let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared");
-    std::env::var_os("KOIOS_SHARED").map_or_else(beside, PathBuf::from)
-}
 
 pub fn labels(n: usize) -> Labels {
     let (job, i) = (format!("job{}", n % 3), format!("i{n:03}"));

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// The lines of a fixture with their bytes.
 fn cases(file: &str) -> Vec<(Value, Vec<u8>)> {
-    let text = std::fs::read_to_string(crate::common::shared().join("fixtures/golden").join(file)).unwrap();
+    let text = std::fs::read_to_string(koios_testing::data("golden").join(file)).unwrap();
     let case = |line| {
         let mut case: Value = serde_json::from_str(line).unwrap();
         let hex = case["hex"].take();
