@@ -119,11 +119,11 @@ async fn has_fields(api: &Api, promised: &[String]) -> Result<(), String> {
     all_offered(promised, &offered)
 }
 
-/// The list is that of a node without a configuration file, which scrapes itself.
+/// The list is that of a node with the admin API and without a configuration file, so it scrapes itself.
 #[tokio::test]
 async fn every_route_metric_and_field_is_still_there() {
     let root = scratch();
-    let node = NodeSpec::new("n0", root.path()).start();
+    let node = NodeSpec::new("n0", root.path()).arg("--web.enable-admin-api").start();
     node.ready().await;
     let api = node.api();
 
