@@ -14,7 +14,7 @@
 //!     (`wal_recovery`), which deletions a node has missed (`deletion_log`), and which configuration is the cluster's
 //!     (`configuration`). These modules take the time as an argument and return actions, which actors carry out.
 //!
-//! Holds no samples: a wrong view may only cost latency (design, law 4). No actor, no HTTP.
+//! Holds no samples: a wrong view may only cost latency. No actor, no HTTP.
 //!
 //! Invariants: a published `ClusterView` never changes; a node writes its own gossip state again every round; a node
 //! gossips at most 16 keys and 2 KB; no frame on the network exceeds 1,200 bytes.

@@ -157,8 +157,17 @@ impl UnreplicatedTracker {
 mod tests {
     use super::*;
 
+    /// A tracker with the ranges 80 to 212 s and 380 to 412 s.
+    fn with_two_ranges(dir: &std::path::Path) -> UnreplicatedTracker {
+        let mut t = UnreplicatedTracker::open(dir);
+        for (now, peers) in [(100_000, 0), (200_000, 2), (400_000, 1)] {
+            t.update_peers(now, peers, 12_000);
+        }
+        t
+    }
+
     #[test]
-    fn alone_together_and_a_peer_lost() {
+    fn a_range_is_open_while_the_node_is_alone() {
         let dir = tempfile::tempdir().unwrap();
         let mut t = UnreplicatedTracker::open(dir.path());
         assert!(t.update_peers(100_000, 0, 12_000));
@@ -167,24 +176,61 @@ mod tests {
         assert!(t.update_peers(200_000, 2, 12_000));
         assert_eq!(t.ranges(), [TimeRange { from: 80_000, until: 212_000 }]);
         assert!(!t.update_peers(300_000, 2, 12_000));
-        assert!(t.update_peers(400_000, 1, 12_000), "one of two peers lost");
+    }
+
+    #[test]
+    fn the_loss_of_a_peer_adds_a_range() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut t = UnreplicatedTracker::open(dir.path());
+        t.update_peers(100_000, 0, 12_000);
+        t.update_peers(200_000, 2, 12_000);
+        assert!(t.update_peers(400_000, 1, 12_000));
         assert_eq!(t.ranges()[1], TimeRange { from: 380_000, until: 412_000 });
-        t.save().unwrap();
+    }
+
+    #[test]
+    fn a_range_that_is_covered_is_not_added_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut t = with_two_ranges(dir.path());
         assert!(t.add_range(10_000, 11_000) && !t.add_range(10_500, 11_000) && !t.add_range(90_000, 95_000));
         assert_eq!(t.ranges()[0], TimeRange { from: 10_000, until: 11_000 });
+    }
+
+    #[test]
+    fn the_last_saved_ranges_are_read_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut t = with_two_ranges(dir.path());
         t.save().unwrap();
-        let mut again = UnreplicatedTracker::open(dir.path());
-        assert_eq!(again.ranges(), t.ranges());
+        t.add_range(10_000, 11_000);
+        t.save().unwrap();
+        assert_eq!(UnreplicatedTracker::open(dir.path()).ranges(), t.ranges());
+    }
+
+    #[test]
+    fn data_from_before_zones_were_tracked_counts_as_in_one_zone() {
+        let dir = tempfile::tempdir().unwrap();
+        with_two_ranges(dir.path()).save().unwrap();
         let upgraded = UnreplicatedTracker::open_for_zone(dir.path(), true, 9);
         assert_eq!(upgraded.ranges(), [TimeRange { from: i64::MIN, until: 9 }]);
         upgraded.save().unwrap();
         assert_eq!(UnreplicatedTracker::open_for_zone(dir.path(), true, 50).ranges(), upgraded.ranges());
         assert!(UnreplicatedTracker::open_for_zone(&dir.path().join("new"), false, 9).ranges().is_empty());
-        again.prune(300_000);
-        assert_eq!(again.ranges().len(), 1);
-        assert!(!again.remove_range(0, 379_999) && again.remove_range(390_000, 400_000));
+    }
+
+    #[test]
+    fn old_ranges_are_pruned_and_a_removal_splits_a_range() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut t = with_two_ranges(dir.path());
+        t.prune(300_000);
+        assert_eq!(t.ranges().len(), 1);
+        assert!(!t.remove_range(0, 379_999) && t.remove_range(390_000, 400_000));
         let rest = [TimeRange { from: 380_000, until: 389_999 }, TimeRange { from: 400_001, until: 412_000 }];
-        assert_eq!(again.ranges(), rest);
+        assert_eq!(t.ranges(), rest);
+    }
+
+    #[test]
+    fn a_damaged_file_gives_an_open_range() {
+        let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("sole.json"), "broken").unwrap();
         assert_eq!(UnreplicatedTracker::open(dir.path()).ranges()[0].until, i64::MAX);
     }

@@ -1,6 +1,6 @@
 //! A bucket, with the few operations that Koios builds on.
 //!
-//! Create-if-absent is the only conditional write (design 8): every object store has it, and one algorithm works with
+//! Create-if-absent is the only conditional write: every object store has it, and one algorithm works with
 //! all of them. Opening a bucket tests whether the store really supports it. A store that refuses the condition or
 //! ignores it is used nevertheless, and `is_conditional` says so. Bounds: 64 MiB for an object that is read whole.
 

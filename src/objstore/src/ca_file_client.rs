@@ -67,36 +67,47 @@ impl HttpService for CaFileClient {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader};
-    use std::process::{Command, Stdio};
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::path::Path;
     use std::time::Duration;
+
+    use koios_testing::certs;
+    use rustls::pki_types::pem::PemObject;
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
     use super::*;
     use crate::open_store::plain_client;
 
+    /// Serves HTTPS with the certificate `own` until one request is answered. Returns the URL.
+    fn serve_once(dir: &Path) -> String {
+        let chain = vec![CertificateDer::from_pem_file(dir.join("own.pem")).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(dir.join("own.key")).unwrap();
+        let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
+        let (config, listener) = (std::sync::Arc::new(config), TcpListener::bind("127.0.0.1:0").unwrap());
+        let url = format!("https://{}/", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for socket in listener.incoming() {
+                let mut stream =
+                    StreamOwned::new(ServerConnection::new(config.clone()).unwrap(), socket.unwrap());
+                if stream.read(&mut [0; 4096]).is_ok_and(|n| n > 0) {
+                    return stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+                }
+            }
+        });
+        url
+    }
+
     #[tokio::test]
     async fn a_self_signed_certificate_is_accepted_if_it_is_the_ca_file() {
         let dir = tempfile::tempdir().unwrap();
-        let openssl = |args: &str| {
-            let mut command = Command::new("openssl");
-            command
-                .args(args.split(' '))
-                .current_dir(&dir)
-                .stdout(Stdio::piped())
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap()
-        };
         for name in ["own", "other"] {
-            let new = "req -x509 -newkey rsa:2048 -nodes -subj /CN=store -addext subjectAltName=IP:127.0.0.1";
-            assert!(openssl(&format!("{new} -keyout {name}.key -out {name}")).wait().unwrap().success());
+            certs::issue(dir.path(), name, certs::authority_params("store", &["127.0.0.1"]), None);
         }
-        let mut server = openssl("s_server -accept 127.0.0.1:0 -cert own -key own.key -www");
-        let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
-        let url =
-            lines.find_map(|line| Some(format!("https://{}/", line.ok()?.strip_prefix("ACCEPT ")?))).unwrap();
+        let url = serve_once(dir.path());
         let mut accepted = Vec::new();
-        for name in ["other", "own"] {
+        for name in ["other.pem", "own.pem"] {
             let [answer_timeout, silence_max, idle_timeout] = [Duration::from_secs(10); 3];
             let mut config = HttpConfig {
                 insecure: false,
@@ -110,8 +121,6 @@ mod tests {
             let request = http::Request::get(&url).body(String::new().into()).unwrap();
             accepted.push(plain_client(&config).unwrap().execute(request).await.is_ok());
         }
-        server.kill().unwrap();
-        server.wait().unwrap();
         assert_eq!(accepted, [false, true]);
     }
 }

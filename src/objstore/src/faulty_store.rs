@@ -338,9 +338,9 @@ mod tests {
         (faulty, bucket)
     }
 
-    /// Scenario 19: the replies to some creates are lost. Each object still has exactly one winner.
+    /// The replies to some creates are lost. Each object still has exactly one winner.
     #[tokio::test]
-    async fn s19_a_create_whose_answer_is_lost_has_one_winner() {
+    async fn a_create_whose_answer_is_lost_has_one_winner() {
         let (_, bucket) = bucket(vec![StoreFault::LostReply { share: 0.5 }]).await;
         for round in 0..40u8 {
             let path = format!("k/{round}");
@@ -352,9 +352,9 @@ mod tests {
         }
     }
 
-    /// Scenario 20: the store reports a conflict although there is no object. The create is repeated.
+    /// The store reports a conflict although there is no object. The create is repeated.
     #[tokio::test]
-    async fn s20_a_conflict_without_an_object_is_tried_again() {
+    async fn a_conflict_without_an_object_is_tried_again() {
         let (faulty, bucket) = bucket(vec![StoreFault::Conflict { share: 0.4 }]).await;
         let mut failed = 0;
         for round in 0..40u8 {
@@ -372,9 +372,9 @@ mod tests {
         bucket.create_if_absent("k/0", vec![0]).await.unwrap();
     }
 
-    /// Scenario 23: a store that ignores conditions is detected, and the bucket keeps its identity.
+    /// A store that ignores conditions is detected, and the bucket keeps its identity.
     #[tokio::test]
-    async fn s23_a_store_without_conditions_is_found_out_and_keeps_its_identity() {
+    async fn a_store_without_conditions_is_found_out_and_keeps_its_identity() {
         let faulty = Arc::new(FaultyStore::in_memory(7));
         faulty.set(vec![StoreFault::NoConditions]);
         let first = Bucket::from_store(faulty.clone(), None, id(1)).await.unwrap();

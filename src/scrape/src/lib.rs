@@ -1,6 +1,6 @@
 //! Scraping: service discovery, targets, schedule, fetching, parsing, and staleness.
 //!
-//! Owns service discovery (static, files, HTTP), targets after relabelling, the deterministic schedule (design 6), the
+//! Owns service discovery (static, files, HTTP), targets after relabelling, the deterministic schedule, the
 //! fetcher with all its limits, the parsers for the exposition formats, and the scrape cache with the staleness rules.
 //!
 //! Does not store samples and has no timers or tasks. The caller (an actor) asks when the next scrape is due, runs the

@@ -1,5 +1,5 @@
 //! The scrape schedule: a pure function of the target's key. So replicas on different nodes scrape at the same
-//! scheduled times and use these as timestamps (design 6). Nothing is random and nothing is stored.
+//! scheduled times and use these as timestamps. Nothing is random and nothing is stored.
 
 /// Time after each multiple of the interval (counted from the epoch) at which the target is due, milliseconds.
 pub fn schedule_offset(key: u64, interval_ms: i64) -> i64 {

@@ -87,34 +87,63 @@ fn the_last_set_of_a_peer_counts_for_a_while_and_never_that_of_another_process()
     assert!(!l.known().may_own("x", 1));
 }
 
-#[test]
-fn targets_that_nobody_may_scrape_are_found_with_who_knows_them() {
+/// This node knows the targets 1 and 2, and its peer `x` knows 2, 3 and 4.
+fn with_a_peer() -> (TargetLearner, ClusterView) {
     let mut l = TargetLearner::default();
     l.set_own(keys(&[1, 2]));
     let lone = keys(&[2, 3, 4]);
-    let mut v = view(&[("x", Some(lone.digest()))]);
+    let v = view(&[("x", Some(lone.digest()))]);
     l.update(0, &v);
     l.record_targets("x", lone);
     l.update(S, &v);
+    (l, v)
+}
+
+fn peer(v: &mut ClusterView) -> &mut Member {
+    Arc::make_mut(v.members.get_mut("x").unwrap())
+}
+
+fn with_a_dead_peer() -> (TargetLearner, ClusterView) {
+    let (mut l, mut v) = with_a_peer();
+    peer(&mut v).liveness = Liveness::Dead { since: 1 };
+    l.update(2 * S, &v);
+    (l, v)
+}
+
+#[test]
+fn targets_of_a_living_peer_are_scraped_and_expected() {
+    let (l, v) = with_a_peer();
     assert_eq!(l.known().unscraped(), []);
     assert_eq!(l.known().missing(&v, &keys(&[1, 3]), 9), keys(&[2, 4]));
-    let change =
-        |v: &mut ClusterView, f: &dyn Fn(&mut Member)| f(Arc::make_mut(v.members.get_mut("x").unwrap()));
-    change(&mut v, &|m| m.liveness = Liveness::Dead { since: 1 });
-    l.update(2 * S, &v);
-    let found = |why: &str| [UnscrapedTarget { known_to: vec![("x".into(), why.into())], count: 2 }];
-    assert_eq!(l.known().unscraped(), found("is dead"));
+}
+
+#[test]
+fn targets_that_only_a_dead_peer_knows_are_unscraped() {
+    let (l, v) = with_a_dead_peer();
+    let known_to = vec![("x".into(), "is dead".into())];
+    assert_eq!(l.known().unscraped(), [UnscrapedTarget { known_to, count: 2 }]);
     assert_eq!(l.known().missing(&v, &keys(&[1]), 9), keys(&[2]), "the dead cannot be asked about theirs");
+}
+
+#[test]
+fn a_target_that_this_node_has_dropped_is_not_unscraped() {
+    let (mut l, v) = with_a_dead_peer();
     l.set_own(keys(&[1, 2, 3]));
     l.set_own(keys(&[1, 2]));
     l.update(2 * S, &v);
-    assert_eq!(l.known().unscraped()[0].count, 1, "what this node has dropped is not wanted any more");
-    change(&mut v, &|m| (m.liveness, m.record.roles) = (Liveness::Alive, NodeRoles::parse("query").unwrap()));
+    assert_eq!(l.known().unscraped()[0].count, 1);
+}
+
+#[test]
+fn targets_of_a_peer_that_does_not_scrape_are_unscraped_unless_it_is_joining() {
+    let (mut l, mut v) = with_a_dead_peer();
+    peer(&mut v).liveness = Liveness::Alive;
+    peer(&mut v).record.roles = NodeRoles::parse("query").unwrap();
     l.update(3 * S, &v);
-    assert_eq!(l.known().unscraped()[0].known_to, found("does not scrape")[0].known_to);
-    change(&mut v, &|m| m.record.state = NodeState::Joining);
+    assert_eq!(l.known().unscraped()[0].known_to, [("x".into(), "does not scrape".into())]);
+    peer(&mut v).record.state = NodeState::Joining;
     l.update(4 * S, &v);
-    assert_eq!(l.known().unscraped(), [], "it will");
+    assert_eq!(l.known().unscraped(), []);
 }
 
 proptest! {

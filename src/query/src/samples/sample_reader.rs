@@ -154,10 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn slopes_want_two_samples_and_lookback_grows_with_the_distance() {
+    fn rates_use_a_resolution_with_two_samples_in_their_range() {
         let of = |query: &str| resolution_of(&select(query), HOUR);
         assert_eq!((of("rate(x[10m])"), of("max_over_time(x[10m])"), of("x")), (FIVE_MINUTES, HOUR, HOUR));
         assert_eq!((of("deriv(x[1d])"), resolution_of(&select("x"), 0)), (HOUR, PREFER_RAW));
+    }
+
+    #[test]
+    fn the_lookback_grows_with_the_allowed_resolution() {
         for (lookback, max, want) in [
             (FIVE_MINUTES, 0, FIVE_MINUTES),
             (FIVE_MINUTES, FIVE_MINUTES, FIVE_MINUTES),

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_block_in_order_ends_what_the_log_is_not_asked_for() {
+    fn blocks_cover_the_time_up_to_the_end_of_the_newest_one_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let write = |n: u64, range: (i64, i64), hint: &str| {
             let mut writer = BlockWriter::create(dir.path(), BlockId::from_parts(n, 0)).unwrap();
