@@ -3,6 +3,7 @@
 mod node_certificates;
 mod prometheus_client;
 mod roles;
+mod secrets;
 mod web_config;
 mod zones;
 

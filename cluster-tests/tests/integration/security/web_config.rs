@@ -188,6 +188,17 @@ async fn logins_cannot_be_avoided_by_joining_as_a_node() {
     let mut node = start_https(NodeSpec::new("n0", dir), "").await;
     write(dir, "web.yml", &format!("{tls}\nbasic_auth_users: {{ann: {HASH}}}"));
     until_contains("logins were added", async || curl(&node, "/cluster", "-u ann:secret")).await;
+    let ring = koios_cluster::KeyRing::new("default", &[]);
+    let token = ring.rpc_token(koios_cluster_tests::push::ms());
+    let as_node = Some(("x-koios-token", &*token));
+    assert_eq!(super::roles::grpc_status(&node, "/koios.peer.v1.Peer/Labels", as_node).await, 401);
+    for (header, want) in
+        [("Origin:https://other.example.org", 403), ("Sec-Fetch-Site:cross-site", 403), ("Accept:*/*", 500)]
+    {
+        // 500: the admin API is off.
+        let flags = format!("-u ann:secret -d match[]=up -H {header}");
+        assert_eq!(status(&node, "/api/v1/admin/tsdb/delete_series", &flags), want, "{header}");
+    }
 
     node.kill();
     node = node.spec.start();

@@ -123,6 +123,7 @@ async fn three_zones_are_plain_inside_and_encrypted_between() {
     for node in [&nodes[0], &nodes[2], &nodes[3]] {
         until_equal(false, async || Ok(report(node).await?["connections"].to_string().contains("n1"))).await;
         shows(node, "handshake with n1 failed").await;
+        until_equal("dead", async || Ok(node.api().nodes().await?["n1"].clone())).await;
     }
     assert_refused(
         &spec(&lab, 4, "b").arg("--cluster.tls-dir=n4-tls"),

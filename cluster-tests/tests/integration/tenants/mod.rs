@@ -1,6 +1,7 @@
 //! Tenants on real nodes.
 
 mod access;
+mod isolation;
 mod limits;
 mod random_requests;
 mod storage;

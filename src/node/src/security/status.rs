@@ -139,10 +139,10 @@ impl NodeSecurity {
         }
         all.extend(self.refused_certificate());
         let own = self.protection();
-        if self.has_late_logins() && !self.peers_with(|_| true).is_empty() {
+        if self.has_late_logins() {
             all.push(format!(
-                "logins were added since the start, but without a cluster secret the machines of the other nodes need none, \
-                 and no further node can join. {SET_SECRET}"
+                "logins were added since the start, and there is no cluster secret. So no further node can join, and \
+                 the machines of the present ones need no login. {SET_SECRET}"
             ));
         }
         let stricter =

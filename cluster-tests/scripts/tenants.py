@@ -1,0 +1,189 @@
+#!/usr/bin/env python3
+"""Measures what tenants cost each other. Everything listens on loopback.
+
+greedy: on a node with 1 GB, one tenant sends the largest allowed input, and ten times that, by every route at once.
+Fails if a write, query or rule of another tenant does. many: memory and blocks for each of many small tenants.
+"""
+
+import argparse
+import json
+import multiprocessing
+import os
+import resource
+import sys
+import tempfile
+import threading
+import time
+import urllib.parse
+from collections import Counter
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+import remote_write  # noqa: E402
+from upgrade import Node, RequestError, free_ports, wait_until  # noqa: E402
+
+Request = tuple[str, bytes, dict[str, str]]
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+MIB = 1 << 20
+
+
+def start(binary: Path, root: Path, count: int, config: str) -> list[Node]:
+    (root / "koios.yml").write_text(config)
+    ports = free_ports(3 * count)
+    nodes = [Node(f"n{n}", root, ports[3 * n : 3 * n + 3], ports[2]) for n in range(count)]
+    for node in nodes:
+        node.start(binary)
+    return nodes
+
+
+def memory_mib(node: Node, field: str = "RssAnon") -> float:
+    assert node.process is not None
+    status = Path(f"/proc/{node.process.pid}/status").read_text()
+    return int(status.split(f"{field}:")[1].split()[0]) / 1024
+
+
+def write(node: Node, tenant: str, count: int) -> None:
+    series = [{"__name__": "orders", "n": str(n)} for n in range(count)]
+    body = remote_write.encode(series, int(time.time() * 1000), 1.0)
+    node.request("/api/v1/write", body, {**remote_write.HEADERS, "X-Scope-OrgID": tenant})
+
+
+def large_requests(factor: int) -> list[Request]:
+    """With a factor of 1, each is about as large as its route allows."""
+
+    def form(path: str, *pairs: tuple[str, str]) -> Request:
+        return f"/api/v1/{path}", urllib.parse.urlencode(pairs).encode(), FORM
+
+    patterns = [f"n=~`\\pL{{80}}{n}`" for n in range(4 * factor)]
+    selector, long = "orders{" + ",".join(patterns) + "}", 'orders{n="' + "x" * (9 * MIB * factor) + '"}'
+    pattern = remote_write.field(3, b"\x08\x02" + remote_write.field(2, b"n") + remote_write.field(3, b"\\pL{80}"))
+    read = remote_write.field(1, b"\x10" + remote_write.varint(1 << 42) + pattern * 4 * factor)
+    rules = [{"record": f"r{n}", "expr": "count(orders)", "labels": {"a": "x" * 900}} for n in range(1000 * factor)]
+    series = [{"__name__": "wide", "n": str(n), "text": "x" * 16_000} for n in range(1900)]
+    samples = remote_write.encode(series, int(time.time() * 1000), 1.0)
+    return [
+        *(form(path, ("query", text)) for path in ["query", "query_exemplars", "format_query"] for text in [selector, long]),
+        form("query", ("query", "orders{" + ",".join(f'n!="{n}"' for n in range(45_000 * factor)) + "}")),
+        form("query_range", ("query", "max_over_time(orders[1h:1s])"), ("start", "0"), ("end", str(11_000 * factor)), ("step", "1")),
+        form("query", ("query", f"sum(quantile_over_time(0.5, orders[{4 * factor}m:20ms]))")),
+        *(form(path, *(("match[]", f"{{{p}}}") for p in patterns)) for path in ["series", "labels", "admin/tsdb/delete_series"]),
+        ("/api/v1/read", remote_write.varint(len(read)) + b"\xf4" + (len(read) - 1).to_bytes(2, "little") + read, remote_write.HEADERS),
+        ("/api/v1/write", samples * factor, remote_write.HEADERS),
+        ("/config/v1/rules/large", json.dumps({"name": "large", "rules": rules}).encode(), {}),
+    ]
+
+
+def flood(node: Node, ready: "multiprocessing.synchronize.Event", seconds: float) -> None:
+    # The clients of a real tenant would have machines of their own.
+    os.nice(19)
+    requests, answers = large_requests(1) + large_requests(10), Counter[str]()
+    write(node, "greedy", 1000)
+    ready.set()
+    end = time.monotonic() + seconds
+
+    def repeat(path: str, body: bytes, headers: dict[str, str]) -> None:
+        while time.monotonic() < end:
+            try:
+                node.request(path, body, {**headers, "X-Scope-OrgID": "greedy"})
+                answers["served"] += 1
+            except RequestError:
+                answers["refused"] += 1
+                time.sleep(0.1)
+
+    threads = [threading.Thread(target=repeat, args=request) for request in requests]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    print(f"requests of the greedy tenant: {dict(answers)}")
+
+
+def observe(node: Node, seconds: float) -> int:
+    """Writes and asks as a small tenant. Returns the number of failures."""
+    times: dict[str, list[float]] = {"write": [], "query": []}
+    failures, end = 0, time.monotonic() + seconds
+    while time.monotonic() < end:
+        for kind, durations in times.items():
+            begun = time.monotonic()
+            try:
+                write(node, "modest", 100) if kind == "write" else node.query("modest", "sum(rate(orders[1m]))", time.time())
+            except RequestError as error:
+                failures += 1
+                print(str(error)[:300])
+            durations.append(time.monotonic() - begun)
+        time.sleep(0.05)
+    for kind, durations in times.items():
+        median, high = (1000 * sorted(durations)[int(len(durations) * share)] for share in [0.5, 0.99])
+        print(f"  {len(durations)} of {kind}: median {median:.1f} ms, 99th percentile {high:.1f} ms")
+    recorded = node.query("modest", f"count_over_time(orders:count[{int(seconds)}s])", time.time() - 2)
+    missed = max(0, int(seconds) // 2 - 1 - int(recorded[0]["value"][1]))
+    print(f"  {failures} requests failed, {missed} evaluations of its rule are missing")
+    return failures + missed
+
+
+def greedy(node: Node, seconds: float) -> int:
+    assert node.process is not None
+    resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (10**9, 10**9))
+    write(node, "modest", 100)
+    group = {"name": "g", "interval": "2s", "rules": [{"record": "orders:count", "expr": "count(orders)"}]}
+    node.request("/config/v1/rules/team", json.dumps(group).encode(), {"X-Scope-OrgID": "modest"})
+    wait_until("the rule runs", lambda: bool(node.query("modest", "orders:count", time.time() - 4)))
+    print("alone:")
+    failures = observe(node, 30)
+    ready = multiprocessing.Event()
+    other = multiprocessing.Process(target=flood, args=(node, ready, seconds), daemon=True)
+    other.start()
+    ready.wait(120)
+    print("beside the greedy tenant:")
+    failures += observe(node, seconds)
+    other.join()
+    print(f"most memory of the node: {memory_mib(node, 'VmHWM'):.0f} MiB")
+    return failures
+
+
+def bucket_requests(nodes: list[Node]) -> int:
+    lines = [line for node in nodes for line in node.request("/metrics").splitlines()]
+    return sum(int(float(line.split()[-1])) for line in lines if line.startswith("thanos_objstore_bucket_operations_total"))
+
+
+def many(nodes: list[Node], count: int) -> int:
+    time.sleep(-time.time() % 60)
+    before, requests, end = sum(map(memory_mib, nodes)), bucket_requests(nodes), time.monotonic() + 45
+    while time.monotonic() < end:
+        begun = time.monotonic()
+        for n in range(count):
+            write(nodes[n % len(nodes)], f"team-{n}", 10)
+        time.sleep(max(0, begun + 15 - time.monotonic()))
+    print(f"in the head: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant, on all nodes together")
+    bucket = nodes[0].root / "bucket"
+    wait_until("each tenant has a block", lambda: len(list(bucket.glob("*/meta.json"))) >= count)
+    time.sleep(60)
+    print(f"a minute after the cut: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant")
+    print(f"blocks for each tenant: {len(list(bucket.glob('*/meta.json'))) / count:.1f}")
+    print(f"requests to the bucket for each tenant: {(bucket_requests(nodes) - requests) / count:.1f}")
+    return int(len(nodes[0].query(f"team-{count - 1}", "last_over_time(orders[1h])", time.time())) != 10)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("kind", choices=["greedy", "many"])
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("--seconds", type=float, default=300)
+    parser.add_argument("--tenants", type=int, default=2000)
+    args = parser.parse_args()
+    is_greedy = args.kind == "greedy"
+    short_blocks = "storage: {tsdb: {out_of_order_time_window: 10s}}\nkoios: {storage: {block_range: 1m}}"
+    with tempfile.TemporaryDirectory() as root:
+        config = "scrape_configs: []\n" + ("" if is_greedy else short_blocks)
+        nodes = start(args.binary.resolve(), Path(root), 1 if is_greedy else 3, config)
+        try:
+            return min(1, greedy(nodes[0], args.seconds) if is_greedy else many(nodes, args.tenants))
+        finally:
+            for node in nodes:
+                if node.process is not None and node.process.poll() is not None:
+                    print(f"{node.name} has ended:", (node.root / f"{node.name}.log").read_text()[-1000:])
+                node.kill()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
