@@ -52,18 +52,22 @@ pub fn select_block_ranges<'a>(
     cover
 }
 
-/// Whether `a` has the samples of `b` for the time that they share. `any_labels`: also if it has other external labels,
-/// as after the deduplication of replicas.
-fn has_samples_of(a: &BlockMeta, b: &BlockMeta, any_labels: bool) -> bool {
+/// Whether `a` has the samples of `b` for the time that they share. `is_coarser`: `b` is coarser than the request. Then
+/// `a` may also have other external labels, as after the deduplication of replicas.
+fn has_samples_of(a: &BlockMeta, b: &BlockMeta, is_coarser: bool) -> bool {
     if !a.overlaps(b.min_time, b.max_time.saturating_sub(1)) {
         return false;
     }
     let has_same_labels = a.thanos.as_ref().map(|t| &t.labels) == b.thanos.as_ref().map(|t| &t.labels);
     let (ours, theirs) = (&a.compaction.sources, &b.compaction.sources);
     let Some((our_first, their_first)) = ours.first().zip(theirs.first()) else { return has_same_labels };
-    (has_same_labels || any_labels)
+    let is_related = (has_same_labels || is_coarser)
         && a.part().is_none_or(|part| b.part() == Some(part))
-        && (ours.contains(their_first) || (has_same_labels && theirs.contains(our_first)))
+        && (ours.contains(their_first) || (has_same_labels && theirs.contains(our_first)));
+    // Further sources of `b` are late data, or lie in its further time. Which of the two is not known, so a block that was
+    // asked for is read as well, unless it is one of Thanos, which would not read it.
+    let is_longer = b.min_time < a.min_time || b.max_time > a.max_time;
+    is_related && ((is_longer && (is_coarser || b.is_foreign())) || theirs.iter().all(|id| ours.contains(id)))
 }
 
 /// Removes the inclusive range `covered` from inclusive ranges.
@@ -143,6 +147,8 @@ mod tests {
             |blocks: &[_], max| Vec::from_iter(covered(blocks, (0, 99), max).into_iter().map(|(id, _)| id));
         let late = [of(1, 0, "a", &[1]), of(2, 300_000, "a", &[1]), of(3, 0, "a", &[3])];
         assert_eq!((ids(&late, 300_000), ids(&late[1..], PREFER_RAW)), (vec![2, 3], vec![2, 3]));
+        let merged = [of(2, 300_000, "a", &[1]), of(4, 0, "a", &[1, 3])];
+        assert_eq!((ids(&merged, 300_000), ids(&merged, PREFER_RAW)), (vec![2, 4], vec![4]));
         let deduplicated = [of(3, 0, "deduped", &[1, 2]), of(4, 300_000, "a", &[1])];
         assert_eq!(ids(&deduplicated, PREFER_RAW), [3]);
     }
