@@ -11,9 +11,12 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 /// # Errors
 /// `bad_data` if the expression does not parse.
 pub async fn handle(params: Params) -> Result<HttpResponse, ApiError> {
-    let expr = koios_promql::parse(params.first("query").unwrap_or(""))
-        .map_err(|e| invalid("query", &e.to_string()))?;
-    let mut data = String::new();
-    push_string(&mut data, &koios_promql::prettify(&expr));
+    let format = |query: &str| {
+        let expr = koios_promql::parse(query).map_err(|e| invalid("query", &e.to_string()))?;
+        let mut data = String::new();
+        push_string(&mut data, &koios_promql::prettify(&expr));
+        Ok(data)
+    };
+    let data = params.with_query(format).await?;
     Ok(success(&data, ResponseNotes::default()))
 }

@@ -10,7 +10,9 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 /// # Errors
 /// `bad_data` if the expression does not parse.
 pub async fn handle(params: Params) -> Result<HttpResponse, ApiError> {
-    let expr = koios_promql::parse(params.first("query").unwrap_or(""))
-        .map_err(|e| invalid("query", &e.to_string()))?;
-    Ok(success(&koios_promql::expr_to_json(&expr), ResponseNotes::default()))
+    let parse = |query: &str| {
+        let expr = koios_promql::parse(query).map_err(|e| invalid("query", &e.to_string()))?;
+        Ok(koios_promql::expr_to_json(&expr))
+    };
+    Ok(success(&params.with_query(parse).await?, ResponseNotes::default()))
 }

@@ -28,7 +28,8 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         return Err(ApiError::bad_data("end timestamp must not be before start timestamp".to_owned()));
     }
     let query = params.first("query").unwrap_or_default();
-    let expr = koios_promql::parse(query).map_err(|e| ApiError::bad_data(e.to_string()))?;
+    let parse = |query: &str| koios_promql::parse(query).map_err(|e| ApiError::bad_data(e.to_string()));
+    let expr = params.with_query(parse).await?;
     if expr.selectors().is_empty() {
         return Ok(HttpResponse::NoContent().finish());
     }

@@ -162,6 +162,15 @@ impl Params {
         }
     }
 
+    /// Gives the parameter `query` to `work`, on another thread if it is long.
+    pub(crate) async fn with_query<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&str) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let query = self.first("query").unwrap_or_default().to_owned();
+        work_apart(query.len() > LARGE_BYTES, move || work(&query)).await
+    }
+
     /// The selectors of `match[]`.
     ///
     /// # Errors
@@ -274,7 +283,15 @@ impl BodyKind {
         pairs: &mut Vec<(String, String)>,
     ) -> Result<(), ApiError> {
         match self {
-            BodyKind::UrlEncoded => decode_pairs(&body, pairs),
+            BodyKind::UrlEncoded if body.len() <= LARGE_BYTES => decode_pairs(&body, pairs),
+            BodyKind::UrlEncoded => {
+                let decode = move || {
+                    let mut pairs = Vec::new();
+                    decode_pairs(&body, &mut pairs).map(|()| pairs)
+                };
+                pairs.extend(work_apart(true, decode).await?);
+                Ok(())
+            }
             BodyKind::Multipart(boundary) => multipart_pairs(body, boundary, pairs).await,
             // Like Go, unless the request then has no parameter at all.
             BodyKind::Other(kind) if query.is_empty() && !body.is_empty() => {
@@ -286,6 +303,21 @@ impl BodyKind {
             }
             BodyKind::Other(_) | BodyKind::Ignored => Ok(()),
         }
+    }
+}
+
+/// Work on more bytes of a request than this would delay the other connections of its HTTP worker.
+const LARGE_BYTES: usize = 16 << 10;
+
+/// Does the work for a large request on another thread.
+async fn work_apart<T: Send + 'static>(
+    is_large: bool,
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    if is_large {
+        actix_web::web::block(work).await.map_err(|e| ApiError::internal(&e.to_string()))?
+    } else {
+        work()
     }
 }
 
