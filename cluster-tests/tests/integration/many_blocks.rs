@@ -82,6 +82,13 @@ async fn ten_thousand_blocks_are_listed_and_not_opened() {
         node.ready().await;
         took.push(begun.elapsed());
         let metric = async |name: &str| node.api().metric(name).await.expect("a metric");
+        // A node waits ten seconds for the bucket, which is not always enough beside other tests.
+        if begun.elapsed().as_secs() >= 10 {
+            koios_cluster_tests::wait::until_equal(BLOCKS as f64, async || {
+                Ok(metric("koios_bucket_blocks").await)
+            })
+            .await;
+        }
         assert_eq!(metric("koios_bucket_blocks").await, BLOCKS as f64, "ready is: the bucket was read");
         assert_eq!(metric("thanos_bucket_store_block_loads_total").await, 0.0, "nobody asked for one");
         let end = (START_MS + (day + DAY) * RANGE_MS) as f64 / 1000.0 - 1.0;

@@ -122,6 +122,9 @@ async fn push(node: &Node, name: &str, series: usize, t: i64) -> (u16, String) {
 async fn one_node_less_changes_nothing_and_two_are_named() {
     let dir = scratch();
     let mut nodes = three_nodes(dir.path()).await;
+    for api in nodes.iter().map(Node::api) {
+        until("the first seconds have two copies", PATIENCE, || api.has_two_copies()).await;
+    }
     let at = now();
     let t = (at * 1000.0) as i64;
     assert_eq!(push(&nodes[1], "kept", 200, t).await.0, 204);

@@ -134,9 +134,8 @@ async fn no_typo_brings_a_secret_into_a_route_or_the_log() {
             _ => ("koios.yml", with_typo(CONFIG, &mut rng)),
         };
         write(dir, file, &text);
-        // A typo may have taken the roles of this client.
-        node.signal("HUP");
         let (status, answer) = api.post_form("/-/reload", "").await.expect("an answer");
+        assert!([200, 500].contains(&status), "{status} {answer}, with {file}:\n{text}");
         refused += usize::from(status == 500);
         let mut shown = vec![("the reload", answer)];
         for route in &routes {

@@ -11,15 +11,16 @@ use super::{HEADER, cluster, get, store_group, vector, write};
 
 #[tokio::test]
 async fn a_role_holds_only_for_the_tenants_of_its_entry() {
-    let entry = |token: &str, grant: &str| format!("{{name: n, token: {token}-0123456789abcdef, {grant}}}");
     let entries = [
-        entry("member", "roles: [read], tenants: [billing]").replace("name: n", "name: a"),
-        entry("member", "roles: [admin], tenants: [shop]").replace("name: n", "name: b"),
-        entry("viewer", "roles: [read], trust_tenant_header: true").replace("name: n", "name: c"),
-        entry("viewer", "roles: [admin], tenants: [shop]").replace("name: n", "name: d"),
+        ("member", "roles: [read], tenants: [billing]"),
+        ("member", "roles: [admin], tenants: [shop]"),
+        ("viewer", "roles: [read], trust_tenant_header: true"),
+        ("viewer", "roles: [admin], tenants: [shop]"),
     ];
+    let entry = |((token, grant), n)| format!("{{name: n{n}, token: {token}-0123456789abcdef, {grant}}}");
+    let entries = Vec::from_iter(entries.into_iter().zip(0..).map(entry));
     let policy = format!(
-        "koios: {{security: {{access: {{anonymous: {{roles: [read]}}, principals: [{}]}}}}}}",
+        "koios: {{security: {{access: {{anonymous: {{roles: [read, cluster]}}, principals: [{}]}}}}}}",
         entries.join(", ")
     );
     let dir = scratch();
