@@ -29,6 +29,11 @@ impl NodeSecurity {
 
     /// Whether calls of nodes are taken from this address.
     pub(super) fn admits_node_at(&self, ip: Option<IpAddr>) -> bool {
+        // Logins hold from the next request on, so this cannot wait for the next regular look.
+        let is_open = self.excluded.lock().earlier_peers.is_none();
+        if let Some((gossip, _)) = self.running.get().filter(|_| is_open && self.has_late_logins()) {
+            self.exclude_nodes(gossip);
+        }
         let is_at = |address: &SocketAddr| ip.is_some_and(|ip| ip.to_canonical() == address.ip());
         let excluded = self.excluded.lock();
         excluded.earlier_peers.as_ref().is_none_or(|all| all.iter().any(|(rpc, _)| is_at(rpc)))
