@@ -96,6 +96,10 @@ async fn partition(lab: &Lab, nodes: &[Node], small: &[usize], large: &[usize]) 
     for at in 0..nodes.len() {
         writer.goes_on(at, 5, lab::PATIENCE).await;
     }
+    // The node that started first is alone with its first moments until it has copied them.
+    for api in nodes.iter().map(Node::api) {
+        until("everything has two copies", lab::PATIENCE, || api.has_two_copies()).await;
+    }
     lab.net.router.between(small, large, &Link::cut(Cut::All));
     let cut = Instant::now();
     let (api, gone) = (nodes[large[0]].api(), &nodes[small[0]].spec.name);
