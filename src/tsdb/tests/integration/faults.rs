@@ -3,7 +3,7 @@
 use crate::common;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use common::{FaultyDisk, batch, everything, far_clock, new_entry, open, options};
 use koios_model::{ErrorCode, HasErrorCode, Matcher};
@@ -223,14 +223,20 @@ fn readers_never_see_half_a_batch() {
     shard.append(&batch((0..SERIES).map(|n| new_entry(n, 0, 0.0)))).unwrap();
     let view = shard.view();
     let stop = Arc::new(AtomicBool::new(false));
+    let truncations = Arc::new(AtomicUsize::new(0));
     let readers: Vec<_> = (0..2)
         .map(|_| {
-            let (view, stop) = (view.clone(), stop.clone());
+            let (view, stop, truncations) = (view.clone(), stop.clone(), truncations.clone());
             std::thread::spawn(move || {
                 let (mut looks, mut newest) = (0u64, 0);
                 while !stop.load(SeqCst) || looks == 0 {
+                    let before = truncations.load(SeqCst);
                     let found =
                         view.select(&[Matcher::equal("__name__", "metric")], i64::MIN, i64::MAX).unwrap();
+                    // A reader that was not scheduled for 100 batches can find all of its samples truncated.
+                    if truncations.load(SeqCst) != before && found.len() < SERIES {
+                        continue;
+                    }
                     let lasts: Vec<i64> = found.iter().map(|s| s.chunks.last().unwrap().max_time).collect();
                     assert_eq!(lasts.len(), SERIES);
                     assert!(lasts.iter().all(|t| *t == lasts[0]), "half a batch: {lasts:?}");
@@ -256,6 +262,7 @@ fn readers_never_see_half_a_batch() {
                 shard.begin_checkpoint().unwrap().run().unwrap();
             }
             250 => {
+                truncations.fetch_add(1, SeqCst);
                 shard.truncate(t - 100).unwrap();
             }
             _ => {}
