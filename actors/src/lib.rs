@@ -3,14 +3,17 @@
 //! This crate owns state, schedules, admission and restarts. It contains no formats, protocols or algorithms:
 //! the work is a method of an engine crate, and an actor only decides when it runs and who gets the result.
 //!
+//! The five duties of a node are the folders `ingest` (with scraping), `upload`, `store`, `query` and `compaction`.
+//!
 //! Rules: writes go through mailboxes; reads do not (actors publish immutable views). `ask` calls form a DAG;
 //! in the other direction there are only notifications. A message carries a batch, never one sample. Every
 //! mailbox has a bound.
 
 pub mod actix_ext;
-pub mod blocks;
 pub mod cluster;
+pub mod compaction;
 pub mod ingest;
 pub mod query;
 pub mod rules;
-pub mod scrape;
+pub mod store;
+pub mod upload;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
-use koios_cluster::gossip_frame::{FrameReassembler, seal};
+use koios_cluster::gossip::gossip_frame::{FrameReassembler, seal};
 use koios_cluster::{KeyRing, NodeRecord, TimeRange};
 use koios_model::Matcher;
 use koios_remote::read::client::{FrameReader, ReadResponseLimits, decode_sampled, encode_request};

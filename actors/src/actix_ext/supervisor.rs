@@ -3,22 +3,16 @@
 //! The supervisor of actix restarts an actor only after an orderly stop: a panic in a handler ends the actor
 //! and closes its address for good. A `Supervisor` keeps a factory. Each actor that it creates contains an
 //! `ExitGuard`. When the actor is dropped, for whatever reason, the guard notifies the supervisor, which
-//! creates the next one and sets its address in the mailbox. Restarts are counted. The pause before a restart
-//! grows from 10 ms to 5 s while they follow each other quickly.
+//! creates the next one and sets its address in the mailbox. `Tasks` counts the restarts and spaces them out.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use actix::{Actor, ArbiterHandle, Context};
-use tokio::sync::mpsc;
+use actix::{Actor, ArbiterHandle, AsyncContext, Context};
+use koios_runtime::{Instance, Tasks};
+use tokio::sync::{mpsc, watch};
 
 use super::mailbox::Mailbox;
-
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// After an actor has run this long, the pause before its next restart is short again.
-const GOOD_LIFE: Duration = Duration::from_secs(30);
 
 /// A field of every supervised actor; its drop tells the supervisor that the actor ended.
 #[derive(Debug)]
@@ -32,83 +26,94 @@ impl Drop for ExitGuard {
     }
 }
 
-/// Keeps one actor running until `stop` is called.
+/// Keeps one actor running until it is dropped. The actor then stops after its last message.
 pub struct Supervisor {
+    stop: watch::Sender<bool>,
     restarts: Arc<AtomicU64>,
-    stop: mpsc::Sender<()>,
 }
 
 impl Supervisor {
-    /// Starts an actor made by `factory` on `arbiter`, reachable through `mailbox`, and restarts it when it
-    /// ends. Must be called within a tokio runtime that outlives the actor.
-    pub fn start<A, F>(mailbox: Mailbox<A>, arbiter: ArbiterHandle, factory: F) -> Self
+    /// Starts an actor made by `factory` on `arbiter`, reachable through `mailbox`, and restarts it when it ends.
+    pub fn start<A, F>(tasks: &Tasks, mailbox: Mailbox<A>, arbiter: ArbiterHandle, factory: F) -> Self
     where
         A: Actor<Context = Context<A>>,
         F: Fn(ExitGuard) -> A + Send + Sync + 'static,
     {
+        let (stop, stopped) = watch::channel(false);
+        let mut instance = tasks.instance(mailbox.name());
+        let launcher = Launcher { mailbox, arbiter, factory: Arc::new(factory), stopped };
+        let mut ended = launcher.launch(&instance);
         let restarts = Arc::new(AtomicU64::new(0));
-        let (stop, mut stopped) = mpsc::channel::<()>(1);
         let counter = restarts.clone();
-        let factory = Arc::new(factory);
-        let (mut ended, first) = launch(&mailbox, &arbiter, &factory);
-        mailbox.set_address(Some(first));
-        tokio::spawn(async move {
-            let mut pause = PAUSE_MIN;
+        tasks.net().spawn(async move {
             loop {
-                let born = tokio::time::Instant::now();
-                tokio::select! {
-                    _ = ended.recv() => {}
-                    _ = stopped.recv() => {
-                        mailbox.set_address(None);
-                        return;
-                    }
+                let is_stopped = tokio::select! {
+                    biased;
+                    () = until_stopped(launcher.stopped.clone()) => true,
+                    _ = ended.recv() => false,
+                };
+                launcher.mailbox.set_address(None);
+                if is_stopped {
+                    return;
                 }
-                mailbox.set_address(None);
                 counter.fetch_add(1, Ordering::Relaxed);
-                pause = if born.elapsed() > GOOD_LIFE { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
-                tracing::error!(
-                    actor = mailbox.name(),
-                    pause_ms = pause.as_millis() as u64,
-                    "internal task failed; restarting it"
-                );
-                tokio::time::sleep(pause).await;
-                let (next_ended, address) = launch(&mailbox, &arbiter, &factory);
-                ended = next_ended;
-                mailbox.set_address(Some(address));
+                instance.wait_before_restart().await;
+                ended = launcher.launch(&instance);
             }
         });
-        Self { restarts, stop }
+        Self { stop, restarts }
     }
 
-    /// Number of restarts.
+    /// Number of restarts of this actor.
     pub fn restarts(&self) -> u64 {
         self.restarts.load(Ordering::Relaxed)
     }
 
     /// Stops the actor after its last message, without a restart.
     pub fn stop(&self) {
-        let _ = self.stop.try_send(());
+        self.stop.send_replace(true);
     }
 }
 
-fn launch<A, F>(
-    mailbox: &Mailbox<A>,
-    arbiter: &ArbiterHandle,
-    factory: &Arc<F>,
-) -> (mpsc::Receiver<()>, actix::Addr<A>)
+async fn until_stopped(mut stopped: watch::Receiver<bool>) {
+    let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
+}
+
+struct Launcher<A: Actor, F> {
+    mailbox: Mailbox<A>,
+    arbiter: ArbiterHandle,
+    factory: Arc<F>,
+    stopped: watch::Receiver<bool>,
+}
+
+impl<A, F> Launcher<A, F>
 where
     A: Actor<Context = Context<A>>,
     F: Fn(ExitGuard) -> A + Send + Sync + 'static,
 {
-    let (on_end, ended) = mpsc::channel(1);
-    let factory = factory.clone();
-    let bound = mailbox.bound();
-    let address = A::start_in_arbiter(arbiter, move |ctx| {
-        // The permits of the mailbox are the bound, so the actix mailbox must never be smaller.
-        ctx.set_mailbox_capacity(bound.max(16));
-        factory(ExitGuard { on_end })
-    });
-    (ended, address)
+    /// Starts an actor behind the mailbox. The result gets a message when the actor ends.
+    fn launch(&self, instance: &Instance) -> mpsc::Receiver<()> {
+        let (on_end, ended) = mpsc::channel(1);
+        let factory = self.factory.clone();
+        let bound = self.mailbox.bound();
+        // Only debug builds take requests to panic. A pending future keeps an actor alive, so this one ends at the stop.
+        let hook = cfg!(debug_assertions).then(|| (instance.panic_on_request(), self.stopped.clone()));
+        let address = A::start_in_arbiter(&self.arbiter, move |ctx| {
+            // The permits of the mailbox are the bound, so the actix mailbox must never be smaller.
+            ctx.set_mailbox_capacity(bound.max(16));
+            if let Some((panic, stopped)) = hook {
+                ctx.spawn(actix::fut::wrap_future(async move {
+                    tokio::select! {
+                        () = panic => {}
+                        () = until_stopped(stopped) => {}
+                    }
+                }));
+            }
+            factory(ExitGuard { on_end })
+        });
+        self.mailbox.set_address(Some(address));
+        ended
+    }
 }
 
 #[cfg(test)]
@@ -116,6 +121,7 @@ mod tests {
     use super::super::mailbox::BoundedMessage;
     use super::*;
     use actix::{Arbiter, Handler, Message};
+    use std::time::Duration;
 
     struct Touchy {
         _exit_guard: Option<ExitGuard>,
@@ -158,10 +164,11 @@ mod tests {
     }
 
     #[actix::test]
-    async fn a_warden_brings_the_actor_back() {
+    async fn a_supervisor_brings_the_actor_back() {
         let arbiter = Arbiter::new();
         let mailbox: Mailbox<Touchy> = Mailbox::new("touchy", 8);
-        let supervisor = Supervisor::start(mailbox.clone(), arbiter.handle(), |f| Touchy {
+        let tasks = Tasks::current();
+        let supervisor = Supervisor::start(&tasks, mailbox.clone(), arbiter.handle(), |f| Touchy {
             _exit_guard: Some(f),
             seen: 0,
         });
@@ -177,7 +184,7 @@ mod tests {
             back = mailbox.ask(Poke(false), timeout).await;
         }
         assert_eq!(back, Ok(1), "a fresh actor answers behind the same mailbox");
-        assert_eq!(supervisor.restarts(), 1);
+        assert_eq!(tasks.statuses()[0].restarts, 1);
         supervisor.stop();
         arbiter.stop();
     }

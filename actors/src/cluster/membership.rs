@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 use arc_swap::ArcSwap;
-use koios_cluster::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
-use koios_cluster::ownership_freeze::FREEZE_NS;
-use koios_cluster::replica_placement::{survives_zone_loss, write_ring};
+use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
+use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
+use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_store::CatalogueView;
@@ -27,8 +27,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::actix_ext::{BoundedMessage, ExitGuard};
-use crate::blocks::{CatalogueHandle, Refresh, WarmupState};
 use crate::ingest::HeadViews;
+use crate::store::{CatalogueHandle, Refresh, WarmupState};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;

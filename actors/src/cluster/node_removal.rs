@@ -1,13 +1,14 @@
 //! Removes nodes that never come back, by command or by itself.
 //!
-//! The rules are in `koios_cluster::removed_nodes`. This module carries them out: it records on disk that this node may
+//! The rules are in `koios_cluster::view::removed_nodes`. This module carries them out: it records on disk that this node may
 //! be the only one with its data of the removed node's time, then lists the removed node in gossip, which takes it out
 //! of the view. `SecondCopies` makes the second copy. `follow` runs once per second; nothing here grows.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use koios_cluster::removed_nodes::{self, RemovedNode};
+use koios_cluster::view::removed_nodes;
+use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterView, Gossip, UnreplicatedTracker};
 use koios_model::Clock;
 use parking_lot::Mutex;

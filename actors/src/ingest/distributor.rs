@@ -18,12 +18,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use koios_cluster::quorum_write::{ReplicaResult, ReplicaWrite as ToSend};
-use koios_cluster::replica_placement::{
+use koios_cluster::ownership::replica_placement::{
     QuorumUnavailable, place_series, series_key, survives_zone_loss, write_ring,
 };
-use koios_cluster::{ClusterView, Member, QuorumWrite, ReplicaPlacement, UnreplicatedTracker};
+use koios_cluster::{ClusterView, Member, ReplicaPlacement, UnreplicatedTracker};
 use koios_model::Clock;
+use koios_placement::QuorumWrite;
+use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite as ToSend};
 use koios_query::PeerClients;
 use koios_remote::encode_v2::encode;
 use koios_remote::replica_messages::read_outcome;

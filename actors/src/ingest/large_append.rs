@@ -129,9 +129,19 @@ mod tests {
         };
         let (heads, first) = (Arc::new(HeadViews::new(1)), Mutex::new(Some(shard)));
         let (mailbox, arbiter) = (Mailbox::new("shard", BOUND), Arbiter::new());
-        let supervisor = Supervisor::start(mailbox.clone(), arbiter.handle(), move |exit_guard| {
-            ShardActor::new(0, || first.lock().take().ok_or_else(|| "died".to_owned()), &heads, exit_guard)
-        });
+        let supervisor = Supervisor::start(
+            &koios_runtime::Tasks::current(),
+            mailbox.clone(),
+            arbiter.handle(),
+            move |exit_guard| {
+                ShardActor::new(
+                    0,
+                    || first.lock().take().ok_or_else(|| "died".to_owned()),
+                    &heads,
+                    exit_guard,
+                )
+            },
+        );
         let size = 40 * PART + 1;
         let asks = ["large", "second"].map(|name| {
             let (mailbox, large) = (mailbox.clone(), batch(name, size));

@@ -16,6 +16,7 @@ mod large_append;
 pub mod local_push;
 pub mod partition_guard;
 mod pending_copies;
+pub mod scrape;
 mod send_permits;
 pub mod shard;
 pub mod shard_router;

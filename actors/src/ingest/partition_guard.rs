@@ -1,5 +1,5 @@
 //! Refuses remote write while this node may be cut off from a cluster that does not know it
-//! (`koios_cluster::archived_wals::ArchiveCoverage::older_stranger`).
+//! (`koios_placement::archived_wals::ArchiveCoverage::older_stranger`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use koios_cluster::Gossip;
 use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
 
-use crate::blocks::CatalogueHandle;
+use crate::store::CatalogueHandle;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

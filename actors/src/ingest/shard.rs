@@ -432,9 +432,19 @@ mod tests {
         let syncer = shard.syncer();
         let (heads, first) = (Arc::new(HeadViews::new(1)), Mutex::new(Some(shard)));
         let (mailbox, arbiter) = (Mailbox::new("shard", BOUND), Arbiter::new());
-        let supervisor = Supervisor::start(mailbox.clone(), arbiter.handle(), move |exit_guard| {
-            ShardActor::new(0, || first.lock().take().ok_or_else(|| "died".to_owned()), &heads, exit_guard)
-        });
+        let supervisor = Supervisor::start(
+            &koios_runtime::Tasks::current(),
+            mailbox.clone(),
+            arbiter.handle(),
+            move |exit_guard| {
+                ShardActor::new(
+                    0,
+                    || first.lock().take().ok_or_else(|| "died".to_owned()),
+                    &heads,
+                    exit_guard,
+                )
+            },
+        );
         let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
         let batch = AppendBatch { entries: vec![SampleEntry { series, t: 1_000, v: 1.0.into() }] };
         let appended = mailbox.ask(Append(batch), PATIENCE).await.unwrap().unwrap();

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, watch};
 use super::{HeadViews, LocalPush};
 
 /// Nodes that store a pushed series.
-const COPIES: u64 = koios_cluster::replica_placement::FACTOR_MAX as u64;
+const COPIES: u64 = koios_cluster::ownership::replica_placement::FACTOR_MAX as u64;
 /// After this time without a new series, all admitted ones are in the head, and it is read again to find those that have
 /// left. Nanoseconds.
 const SETTLED_NS: u64 = 10_000_000_000;

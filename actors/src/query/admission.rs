@@ -163,9 +163,12 @@ mod tests {
         let arbiter = actix::Arbiter::new();
         let mailbox: Mailbox<ActiveQueryTracker> = Mailbox::new("desk", BOUND);
         let inner = mailbox.clone();
-        let supervisor = Supervisor::start(mailbox.clone(), arbiter.handle(), move |f| {
-            ActiveQueryTracker::new(1, inner.clone(), f)
-        });
+        let supervisor = Supervisor::start(
+            &koios_runtime::Tasks::current(),
+            mailbox.clone(),
+            arbiter.handle(),
+            move |f| ActiveQueryTracker::new(1, inner.clone(), f),
+        );
         let desk =
             TrackerAdmission(mailbox.clone(), EngineMetrics::new(1, koios_model::SystemClock::shared()));
         let first = desk.admit(QueryClass::default(), 1000).await.unwrap();

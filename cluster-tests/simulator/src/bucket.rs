@@ -11,8 +11,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_cluster::wal_recovery::{ArchivedWalState, CreateResult, RecoveryCommit, RecoveryDecision, WalId};
 use koios_model::BlockId;
+use koios_placement::wal_recovery::{
+    ArchivedWalState, CreateResult, RecoveryCommit, RecoveryDecision, WalId,
+};
 
 use super::types::{BlockData, Done, Ms, Op, SimSample, WalRecord};
 

@@ -6,9 +6,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_actors::blocks::block_copies::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
+use koios_actors::cluster::block_copies::copy_plan::{CopyPass, CopyStep, due_ranges, next_step};
 use koios_block::BlockMeta;
-use koios_cluster::{NodeRecord, TimeRange, replica_placement};
+use koios_cluster::ownership::replica_placement;
+use koios_cluster::{NodeRecord, TimeRange};
 use koios_model::BlockId;
 
 use super::node::{Bug, Process};

@@ -6,7 +6,7 @@
 //! until it is opened again.
 
 use koios_cluster::TimeRange;
-use koios_cluster::peer_book::PeerBook;
+use koios_cluster::join::peer_book::PeerBook;
 use koios_model::BlockId;
 
 use super::rng::Rng;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_cluster::gossip_keys::HeadSummary;
-use koios_cluster::replica_placement;
-use koios_cluster::unreplicated::TAKEOVER_MS;
+use koios_cluster::gossip::gossip_keys::HeadSummary;
+use koios_cluster::ownership::replica_placement;
+use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState, TimeRange};
 
 use super::ingest::WINDOW_MS;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use koios_cluster::quorum_write::{QuorumWrite, ReplicaResult, ReplicaWrite, WriteOutcome};
-use koios_cluster::replica_placement;
-use koios_cluster::scrape_handover::HandoverAction;
+use koios_cluster::ownership::replica_placement;
 use koios_model::ReplicaSlot;
+use koios_placement::quorum_write::{QuorumWrite, ReplicaResult, ReplicaWrite, WriteOutcome};
+use koios_placement::scrape_handover::HandoverAction;
 
 use super::node::{Bug, Process, value};
 use super::types::{Effect, Key, Ms, Msg, NodeObservation, SimReject, SimSample, Timer};

@@ -11,16 +11,14 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use koios_cluster::archived_wals::{ArchiveCoverage, WalOrigins};
-use koios_cluster::known_targets::TargetLearner;
-use koios_cluster::peer_book::PeerBook;
-use koios_cluster::scrape_handover::HandoverTarget;
-use koios_cluster::wal_recovery::RecoveryWatcher;
-use koios_cluster::{
-    BlockUnload, ClusterView, NodeRecord, NodeState, OwnershipFreeze, Reachability, ScrapeHandover,
-    UnreplicatedTracker, WalId,
-};
+use koios_cluster::join::peer_book::PeerBook;
+use koios_cluster::view::known_targets::TargetLearner;
+use koios_cluster::{ClusterView, NodeRecord, NodeState, OwnershipFreeze, Reachability, UnreplicatedTracker};
 use koios_model::{BlockId, Clock, Labels, ManualClock, ReplicaSlot};
+use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
+use koios_placement::scrape_handover::HandoverTarget;
+use koios_placement::wal_recovery::RecoveryWatcher;
+use koios_placement::{BlockUnload, ScrapeHandover, WalId};
 use koios_store::CatalogueView;
 
 use super::copies::Copying;

@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use koios_block::BlockMeta;
 use koios_block::meta::Compaction;
-use koios_cluster::archived_wals::{ArchiveCoverage, ListedWal};
-use koios_cluster::block_unload::UnloadAction;
-use koios_cluster::wal_recovery::{
+use koios_cluster::{ClusterId, Member};
+use koios_model::BlockId;
+use koios_placement::archived_wals::{ArchiveCoverage, ListedWal};
+use koios_placement::block_unload::UnloadAction;
+use koios_placement::wal_recovery::{
     ArchivedWalState, CreateResult, DecisionOutcome, RANK_NS, RecoveryAction, RecoveryCommit,
     RecoveryDecision, RecoveryVerdict, ResumeAction, URGENT_SILENCE_NS, WalId, decide_outcome, resume_action,
 };
-use koios_cluster::{ClusterId, Member};
-use koios_model::BlockId;
 use koios_query::coordinator::fragment_plan::block_owners;
 use koios_store::CatalogueView;
 

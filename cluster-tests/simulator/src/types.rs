@@ -5,11 +5,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use koios_block::BlockMeta;
-use koios_cluster::known_targets::TargetKeys;
-use koios_cluster::quorum_write::ReplicaResult;
-use koios_cluster::wal_recovery::{ArchivedWalState, CreateResult, RecoveryCommit, RecoveryDecision, WalId};
+use koios_cluster::view::known_targets::TargetKeys;
 use koios_cluster::{NodeRecord, TimeRange};
 use koios_model::{BlockId, ReplicaSlot};
+use koios_placement::quorum_write::ReplicaResult;
+use koios_placement::wal_recovery::{
+    ArchivedWalState, CreateResult, RecoveryCommit, RecoveryDecision, WalId,
+};
 use koios_query::{FragmentRequest, FragmentResponse};
 
 /// Milliseconds of simulated time. Each node has its own clocks that differ from it.
@@ -196,7 +198,7 @@ pub enum Effect {
     /// Send a request to the bucket.
     Bucket(Op, Tag),
     /// Response to a client's write; `None` if the client must retry the whole batch.
-    Wrote(u64, Option<koios_cluster::quorum_write::WriteOutcome<SimReject>>),
+    Wrote(u64, Option<koios_placement::quorum_write::WriteOutcome<SimReject>>),
     /// Response to a client's query.
     Read(u64, Result<ReadAnswer, &'static str>),
     /// Report an observation to the test oracle.

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use koios_cluster::quorum_write::WriteOutcome;
 use koios_model::ReplicaSlot;
+use koios_placement::quorum_write::WriteOutcome;
 
 use super::faults::Planned;
 use super::node::{Process, value};

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
-use koios_cluster::scrape_handover::HandoverTarget;
 use koios_model::Labels;
+use koios_placement::scrape_handover::HandoverTarget;
 
 use super::bucket::SimBucket;
 use super::disk::SimDisk;

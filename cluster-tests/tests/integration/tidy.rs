@@ -10,11 +10,12 @@ const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Level of each crate, and the crates on its own level that it may use.
-const LEVELS: [(&str, u8, &[&str]); 31] = [
+const LEVELS: &[(&str, u8, &[&str])] = &[
     ("model", 0, &[]),
     ("config", 0, &["model"]),
     ("telemetry", 0, &["model"]),
     ("proto", 0, &[]),
+    ("runtime", 1, &[]),
     ("chunk", 1, &[]),
     ("block", 1, &["chunk"]),
     ("relabel", 1, &[]),
@@ -29,19 +30,26 @@ const LEVELS: [(&str, u8, &[&str]); 31] = [
     ("discovery", 2, &["scrape"]),
     ("kubernetes", 2, &["scrape"]),
     ("objstore", 2, &[]),
+    ("client", 2, &[]),
     ("cluster", 3, &[]),
-    ("store", 3, &["cluster"]),
-    ("query", 3, &["store", "cluster"]),
-    ("frontend", 3, &["query", "store", "cluster"]),
     ("notifier", 3, &[]),
-    ("rules", 3, &["cluster"]),
-    ("remote", 3, &["cluster"]),
-    ("http", 4, &[]),
-    ("actors", 4, &[]),
-    ("node", 5, &[]),
-    ("simulator", 5, &[]),
-    ("testing", 5, &[]),
-    ("cluster-tests", 5, &["simulator", "testing"]),
+    ("placement", 4, &[]),
+    ("peer", 4, &[]),
+    ("store", 5, &[]),
+    ("rules", 5, &[]),
+    ("remote", 5, &[]),
+    ("query", 6, &[]),
+    ("frontend", 7, &[]),
+    ("sidecar", 7, &[]),
+    ("status", 7, &[]),
+    ("actors", 8, &[]),
+    ("http", 8, &[]),
+    ("security", 9, &[]),
+    ("tools", 10, &[]),
+    ("node", 11, &[]),
+    ("simulator", 11, &[]),
+    ("testing", 11, &[]),
+    ("cluster-tests", 12, &[]),
 ];
 
 /// Modules of the query crate, lowest first, each with the other modules that it may use.
@@ -74,7 +82,7 @@ const CALLS: [(&str, &[&str]); 8] = [
     ("run_interval", &["actors/src/actix_ext/"]),
     ("actix::Supervisor", &["actors/src/actix_ext/"]),
     ("unbounded_channel", &["actors/src/actix_ext/"]),
-    ("Instant::now", &["src/model/src/clock.rs", "actors/src/actix_ext/"]),
+    ("Instant::now", &["src/model/src/clock.rs", "src/runtime/", "actors/src/actix_ext/"]),
     ("SystemTime::now", &["src/model/src/clock.rs"]),
     ("self_node_state", &["src/cluster/src/gossip/task.rs"]),
 ];
@@ -174,7 +182,7 @@ fn dependencies_point_down() {
                 broken.push(format!("{name} must not use {library}"));
             }
         }
-        if *own <= 1 && deps.iter().any(|d| d == "tokio") {
+        if *own <= 1 && name != "runtime" && deps.iter().any(|d| d == "tokio") {
             broken.push(format!("{name} (L{own}) must not use tokio"));
         }
     }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use chitchat::transport::Transport;
 use koios_cluster::KeyRing;
-use koios_cluster::gossip_frame::seal;
-use koios_cluster::transport::{SealedTransport, TransportStats};
+use koios_cluster::gossip::gossip_frame::seal;
+use koios_cluster::gossip::transport::{SealedTransport, TransportStats};
 use koios_model::{Clock, SystemClock};
 
 const RATE: u64 = 50_000;

@@ -9,9 +9,19 @@
 //! Bounds: see `gossip_keys`. A view is published at most every 100 ms. A node that has just started contacts up to 120
 //! peers itself.
 
+pub mod dual_stack;
 mod engine;
+pub mod gossip_frame;
+pub mod gossip_keys;
+mod gossip_socket;
 mod heartbeats;
+pub mod key_ring;
+pub mod nonce_cache;
+pub mod peer_record;
+pub mod protection;
+pub mod sealed;
 mod task;
+pub mod transport;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,14 +33,14 @@ use koios_model::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::cluster_view::ClusterView;
 use crate::error::ClusterError;
-use crate::gossip_keys::NodeRecord;
-use crate::key_ring::KeyRing;
-use crate::known_targets::KnownTargets;
-use crate::notice::Notice;
-use crate::peer_record::PeerRecord;
-use crate::transport::{PacketDropRule, TransportStats};
+use crate::gossip::gossip_keys::NodeRecord;
+use crate::gossip::key_ring::KeyRing;
+use crate::gossip::peer_record::PeerRecord;
+use crate::gossip::transport::{PacketDropRule, TransportStats};
+use crate::view::cluster_view::ClusterView;
+use crate::view::known_targets::KnownTargets;
+use crate::view::notice::Notice;
 
 pub use heartbeats::DuplicateNode;
 

@@ -3,6 +3,15 @@
 //! Owns resolving seeds and the handshakes with them. It never waits silently: each attempt ends with a response or a
 //! `JoinProblem`.
 
+pub mod cluster_id;
+pub mod duplicate_name;
+pub mod founding;
+pub mod handshake;
+pub mod identity;
+pub mod own_addresses;
+pub mod peer_book;
+pub mod received_calls;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,9 +19,10 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::error::{ClusterError, JoinProblem};
-use crate::handshake::{self, Caller, HandshakeResponse};
-use crate::key_ring::KeyRing;
-use crate::own_addresses::is_private;
+use crate::gossip::key_ring::KeyRing;
+use crate::join::handshake;
+use crate::join::handshake::{Caller, HandshakeResponse};
+use crate::join::own_addresses::is_private;
 
 /// Port of a seed that is given without one.
 pub const DEFAULT_PORT: u16 = 7946;

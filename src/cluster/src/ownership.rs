@@ -4,11 +4,16 @@
 //! only the keys that it gains or loses (Thaler and Ravishankar, 1998; the weighted form is -w / ln u). Pure: nodes
 //! with the same view compute the same owners.
 
+pub mod lost_ranges;
+pub mod ownership_freeze;
+pub mod replica_placement;
+pub mod unreplicated;
+
 use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
-use crate::cluster_view::Member;
+use crate::view::cluster_view::Member;
 
 /// The candidates by descending score for `key`.
 pub fn ranked(candidates: &[Arc<Member>], key: u64) -> Vec<Arc<Member>> {
@@ -46,8 +51,8 @@ fn score(name: &str, weight: u16, key: u64) -> f64 {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::cluster_view::Liveness;
-    use crate::gossip_keys::{NodeRecord, NodeState};
+    use crate::gossip::gossip_keys::{NodeRecord, NodeState};
+    use crate::view::cluster_view::Liveness;
     use proptest::prelude::*;
 
     pub(crate) fn member(name: &str, zone: &str, weight: u16) -> Member {

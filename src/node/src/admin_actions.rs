@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::blocks::block_uploader::block_id;
-use koios_actors::blocks::head_parts::HeadPart;
-use koios_actors::blocks::{CleanTombstones, SnapshotBlocks};
+use koios_actors::compaction::{CleanTombstones, SnapshotBlocks};
+use koios_actors::upload::block_uploader::block_id;
+use koios_actors::upload::head_parts::HeadPart;
 use koios_model::timestamp::rfc3339;
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ use crate::deletions::Deletions;
 /// Timeout for one action of the head or the compactor.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The files in the directory `cluster` with what users stored through the API.
-const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_cluster::deletion_log::FILE];
+const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_placement::deletion_log::FILE];
 
 /// Runs the admin actions on the storage of this node.
 pub struct AdminActions {

@@ -1,7 +1,7 @@
 //! The addresses that this node advertises to its peers, updated while it runs.
 //!
 //! Every second, the node checks which of its addresses leads to the peers (the rules are in
-//! `koios_cluster::own_addresses`). It advertises another address if that one was better in two rounds in a row,
+//! `koios_cluster::join::own_addresses`). It advertises another address if that one was better in two rounds in a row,
 //! or if the machine no longer has the current one. An address set by a flag never changes:
 //! `--cluster.advertise-address`, or a cluster port that listens on one address.
 
@@ -9,8 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::own_addresses::{KnownAddresses, choose, is_private};
-use koios_cluster::received_calls::Callers;
+use koios_cluster::join::own_addresses::{KnownAddresses, choose, is_private};
+use koios_cluster::join::received_calls::Callers;
 use koios_cluster::{Gossip, KeyRing, join};
 use tokio::runtime::Handle;
 
@@ -82,7 +82,7 @@ pub fn choose_for(known: &KnownAddresses, current: Option<IpAddr>, ring: &KeyRin
 /// Looks up the current addresses of other nodes.
 pub async fn lookup(names: impl Iterator<Item = String>) -> Vec<SocketAddr> {
     let mut out = Vec::new();
-    for name in names.take(koios_cluster::duplicate_name::ASKED_MAX) {
+    for name in names.take(koios_cluster::join::duplicate_name::ASKED_MAX) {
         out.extend(tokio::net::lookup_host(name).await.into_iter().flatten());
     }
     out

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use koios_cluster::gossip_keys::{KEYS_MAX, VALUE_BYTES_MAX};
+use koios_cluster::gossip::gossip_keys::{KEYS_MAX, VALUE_BYTES_MAX};
 use koios_query::Querier;
 use koios_query::cluster_status::{self, CoverageLevel, HealthLevel, StatusInput};
 use koios_query::coordinator::hedge::HedgeDenied;

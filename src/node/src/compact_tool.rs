@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use clap::Args;
 use koios_actors::actix_ext::ComputePool;
-use koios_actors::blocks::shared_bucket::cleanup::{self, PARTIAL_UPLOAD_AGE_MS};
-use koios_actors::blocks::shared_bucket::{
+use koios_actors::compaction::shared_bucket::cleanup;
+use koios_actors::compaction::shared_bucket::cleanup::PARTIAL_UPLOAD_AGE_MS;
+use koios_actors::compaction::shared_bucket::{
     BucketScanner, BucketSnapshot, GroupWorker, LeaseGuard, LeaseManager, WorkReport, WorkerContext,
 };
 use koios_compact::DedupMode;

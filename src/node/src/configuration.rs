@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_cluster::identity::replace_file;
+use koios_cluster::join::identity::replace_file;
 use koios_cluster::{ConfigurationRecord, ConfigurationSource, KeyRing};
 use koios_config::Config;
 use koios_rules::RuleText;

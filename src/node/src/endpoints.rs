@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::Gossip;
-use koios_cluster::cluster_view::Member;
+use koios_cluster::view::cluster_view::Member;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::spec::{EndpointSpec, EndpointTls, read_yaml};
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::blocks::{LocalBucket, LocalCompactor};
-use koios_actors::scrape::TargetRegistry;
-use koios_cluster::events::{EventDetails, EventKind, EventLog, diff, observed};
+use koios_actors::compaction::{LocalBucket, LocalCompactor};
+use koios_actors::ingest::scrape::TargetRegistry;
+use koios_cluster::view::events::{EventDetails, EventKind, EventLog, diff, observed};
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
 use koios_query::PeerClients;

@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::gossip_keys::HeadSummary;
-use koios_cluster::handshake::HandshakeResponse;
-use koios_cluster::own_addresses::KnownAddresses;
-use koios_cluster::peer_book::PeerBook;
-use koios_cluster::received_calls::Callers;
-use koios_cluster::{
-    Gossip, GossipOptions, Membership, NodeRecord, UnreplicatedTracker, duplicate_name, join,
-};
+use koios_cluster::gossip::gossip_keys::HeadSummary;
+use koios_cluster::join::duplicate_name;
+use koios_cluster::join::handshake::HandshakeResponse;
+use koios_cluster::join::own_addresses::KnownAddresses;
+use koios_cluster::join::peer_book::PeerBook;
+use koios_cluster::join::received_calls::Callers;
+use koios_cluster::{Gossip, GossipOptions, Membership, NodeRecord, UnreplicatedTracker, join};
 use koios_objstore::Bucket;
 use parking_lot::Mutex;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor};
+use koios_actors::actix_ext::Mailbox;
 use koios_actors::ingest::ha_routing::{HaRouter, HaSettings};
 use koios_actors::ingest::ha_tracker::{HaElections, HaTracker};
 use koios_cluster::Gossip;
@@ -28,11 +28,9 @@ pub fn start(
     let new = || Arc::new(HaElections::new(backend.clone(), runtime.clock.clone(), timeout_ms));
     let elections = node.ingest.ha_elections.get_or_init(new).clone();
     let (mailbox, watched, net) = (Mailbox::new("ha-tracker", 1), elections.clone(), runtime.net.clone());
-    let supervisor =
-        Supervisor::start(mailbox.clone(), runtime.arbiters.arbiter("control"), move |exit_guard| {
-            HaTracker::new(watched.clone(), net.clone(), exit_guard)
-        });
-    runtime.register_actor(&mailbox, supervisor);
+    runtime.start_actor(&mailbox, "control", move |exit_guard| {
+        HaTracker::new(watched.clone(), net.clone(), exit_guard)
+    });
     let exported = elections.clone();
     registry.collector(move |e| export(e, &exported));
     let (peers, views) = (peers.clone(), gossip.subscribe());

@@ -1,11 +1,12 @@
-//! The server side of the handshake on the cluster port (`koios_cluster::handshake`).
+//! The server side of the handshake on the cluster port (`koios_cluster::join::handshake`).
 
 use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 
 use koios_cluster::Gossip;
-use koios_cluster::handshake::{self, Host};
-use koios_cluster::received_calls::Callers;
+use koios_cluster::join::handshake;
+use koios_cluster::join::handshake::Host;
+use koios_cluster::join::received_calls::Callers;
 
 use crate::components::ClusterComponents;
 use crate::identity::Identity;

@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use koios_cluster::Gossip;
-use koios_cluster::identity::{Generation, next_generation, node_name, replace_file};
+use koios_cluster::join::identity::{Generation, next_generation, node_name, replace_file};
 use koios_model::Clock;
 use koios_store::disk_cache::make_room_before_start;
 

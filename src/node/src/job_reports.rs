@@ -1,6 +1,6 @@
 //! The reports `relabel_steps {job, labels}` and `job_settings {job}`. A node that does not have the job gives none.
 
-use koios_actors::scrape::TargetRegistry;
+use koios_actors::ingest::scrape::TargetRegistry;
 use koios_config::RelabelRule;
 use koios_model::Labels;
 use koios_model::duration::format_duration;

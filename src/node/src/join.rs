@@ -1,6 +1,6 @@
 //! Joins the cluster: from `--join` to the first peer, with a log message for each problem.
 //!
-//! Executes the decisions of `koios_cluster::founding`: create a cluster, join one, or wait. The node waits
+//! Executes the decisions of `koios_cluster::join::founding`: create a cluster, join one, or wait. The node waits
 //! for a seed that may still start. If a seed can never match (another cluster name or secret), the process
 //! stops with an error that says how to fix it.
 
@@ -9,12 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::founding::{
+use koios_cluster::join::founding::{
     FoundingAction, MeetingResult, SeedNode, SeedResult, compare_clusters, decide, may_found,
 };
-use koios_cluster::identity::replace_file;
-use koios_cluster::received_calls::Callers;
-use koios_cluster::replica_placement::{is_known_by_majority, write_ring};
+use koios_cluster::join::identity::replace_file;
+use koios_cluster::join::received_calls::Callers;
+use koios_cluster::ownership::replica_placement::{is_known_by_majority, write_ring};
 use koios_cluster::{ClusterId, Gossip, JoinProblem, LostRanges, Membership, Notice, TimeRange};
 use koios_model::Clock;
 use koios_query::PeerClients;
@@ -230,7 +230,7 @@ pub async fn first_peer(gossip: &Gossip) {
 
 /// Waits until more than half of the receivers know this node, so that its copies count for the write quorum.
 /// Otherwise, in a network partition, new nodes could form a quorum that the other nodes do not know
-/// (`koios_cluster::replica_placement::is_known_by_majority`).
+/// (`koios_cluster::ownership::replica_placement::is_known_by_majority`).
 pub async fn wait_until_known(gossip: &Gossip, peers: &PeerClients, clock: &dyn Clock) {
     for round in 0u32.. {
         let view = gossip.view();

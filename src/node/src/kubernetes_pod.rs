@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use koios_cluster::identity::{check_name, replace_file};
+use koios_cluster::join::identity::{check_name, replace_file};
 use reqwest::{Certificate, Client, StatusCode};
 use serde_json::Value;
 

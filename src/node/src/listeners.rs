@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use koios_cluster::dual_stack;
+use koios_cluster::gossip::dual_stack;
 
 use crate::cli::RunArgs;
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor};
-use koios_actors::blocks::{LocalBucket, LocalBucketSetup, LocalCompactor, local_compactor};
+use koios_actors::actix_ext::Mailbox;
+use koios_actors::compaction::{LocalBucket, LocalBucketSetup, LocalCompactor, local_compactor};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::disk_usage::dir_bytes;
 use koios_compact::level_ranges;
@@ -152,12 +152,9 @@ impl BlockComponents {
         });
         let mailbox: Mailbox<LocalCompactor> = Mailbox::new("compactor", local_compactor::BOUND);
         let (blocks, net) = (local.clone(), self.runtime.net.clone());
-        let supervisor = Supervisor::start(
-            mailbox.clone(),
-            self.runtime.arbiters.arbiter("background"),
-            move |exit_guard| LocalCompactor::new(blocks.clone(), net.clone(), exit_guard),
-        );
-        self.runtime.register_actor(&mailbox, supervisor);
+        self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
+            LocalCompactor::new(blocks.clone(), net.clone(), exit_guard)
+        });
         // This runs only once, so the cell is always empty here.
         let _ = self.compactor.set((mailbox, local));
     }

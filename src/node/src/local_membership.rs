@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use koios_cluster::peer_book::PeerBook;
+use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::{ClusterId, KeyRing, Membership, MembershipFile};
 use koios_model::Clock;
 

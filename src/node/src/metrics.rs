@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use koios_actors::actix_ext::{ActorRegistry, Mailbox};
-use koios_actors::blocks::{LocalBucket, LocalBucketStats, LocalCompactor};
+use koios_actors::actix_ext::{Mailbox, NodeRuntime};
+use koios_actors::compaction::{LocalBucket, LocalBucketStats, LocalCompactor};
 use koios_actors::ingest::HeadViews;
-use koios_actors::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
+use koios_actors::ingest::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
 use koios_cluster::Gossip;
 use koios_cluster::gossip::IDS_BYTES_MAX;
 use koios_http::Readiness;
@@ -17,6 +17,7 @@ use koios_http::api_state::RuntimeInfo;
 use koios_model::{Clock, RequestMemory};
 use koios_query::Querier;
 use koios_remote::Receiver;
+use koios_runtime::TaskStatus;
 use koios_store::fetch_stats::BlockPart;
 use koios_store::index_cache::IndexCache;
 use koios_store::{BlockPool, CatalogueView};
@@ -32,7 +33,7 @@ pub struct MetricSources {
     pub version: String,
     pub revision: String,
     pub heads: Arc<HeadViews>,
-    pub registry: ActorRegistry,
+    pub actors: Arc<NodeRuntime>,
     pub target_registry: Arc<TargetRegistry>,
     pub targets: Arc<TargetSources>,
     pub scrape_load: Arc<ScrapeLoad>,
@@ -89,7 +90,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
             let n = bytes.load(Ordering::Relaxed) as f64;
             e.counter("koios_peer_bytes_total", help, &[("direction", direction)], n);
         }
-        actors(e, &s.registry);
+        actors(e, &s.actors);
         reloads(e, &s.runtime.read());
         let help = "Number of replica slots scraped by this node, over all targets.";
         e.gauge("koios_scrape_target_replicas", help, &[], s.target_registry.active() as f64);
@@ -350,20 +351,14 @@ fn gossip_traffic(e: &mut MetricWriter, gossip: &Gossip) {
     }
 }
 
-fn actors(e: &mut MetricWriter, registry: &ActorRegistry) {
-    let mut by_name: std::collections::BTreeMap<String, (usize, u64, usize)> =
-        std::collections::BTreeMap::new();
-    for entry in registry.statuses() {
-        let sum = by_name.entry(entry.name).or_default();
-        *sum = (sum.0 + entry.depth, sum.1 + entry.restarts, sum.2 + usize::from(entry.up));
-    }
-    for (name, (depth, restarts, up)) in by_name {
-        let labels = [("actor", name.as_str())];
+fn actors(e: &mut MetricWriter, runtime: &NodeRuntime) {
+    for TaskStatus { name, running, restarts } in runtime.tasks.statuses() {
+        let labels = [("actor", name)];
         e.gauge(
             "koios_actor_mailbox_messages",
             "Number of messages that wait or are processed.",
             &labels,
-            depth as f64,
+            runtime.mailbox_depth(name) as f64,
         );
         e.counter(
             "koios_actor_restarts_total",
@@ -371,6 +366,6 @@ fn actors(e: &mut MetricWriter, registry: &ActorRegistry) {
             &labels,
             restarts as f64,
         );
-        e.gauge("koios_actors_running", "Number of running instances.", &labels, up as f64);
+        e.gauge("koios_actors_running", "Number of running instances.", &labels, running as f64);
     }
 }

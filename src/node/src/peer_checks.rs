@@ -2,7 +2,7 @@
 //!
 //! Every two seconds, the task calls the seeds, nodes of other clusters that send gossip to this one, and one
 //! peer. That peer tries to connect to the addresses that this node advertises.
-//! `koios_cluster::founding::compare_clusters` decides what to do. A problem that does not resolve itself is
+//! `koios_cluster::join::founding::compare_clusters` decides what to do. A problem that does not resolve itself is
 //! logged and shown on `/cluster`. The task ends with the gossip service.
 //!
 //! Limits: `CALLS_MAX` calls to unknown nodes per round, and results of `PEERS_MAX` peers.
@@ -12,9 +12,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::founding::{MeetingResult, SeedNode, compare_clusters};
-use koios_cluster::handshake::{self, Caller};
-use koios_cluster::received_calls::Callers;
+use koios_cluster::join::founding::{MeetingResult, SeedNode, compare_clusters};
+use koios_cluster::join::handshake;
+use koios_cluster::join::handshake::Caller;
+use koios_cluster::join::received_calls::Callers;
 use koios_cluster::{ClusterId, Gossip, KeyRing, Membership, Notice};
 use koios_model::Clock;
 use tokio::runtime::Handle;

@@ -11,15 +11,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_actors::blocks::block_loader;
 use koios_actors::ingest::HeadViews;
-use koios_actors::scrape::kubernetes_sources::KUBERNETES_REPORT;
-use koios_actors::scrape::pool::SendToNode;
-use koios_actors::scrape::{
+use koios_actors::ingest::scrape::kubernetes_sources::KUBERNETES_REPORT;
+use koios_actors::ingest::scrape::pool::SendToNode;
+use koios_actors::ingest::scrape::{
     HandoverNotices, ScrapeLoad, SharedSources, TargetRegistry, polled_sources, target_knowledge,
 };
-use koios_cluster::known_targets::TargetKeys;
-use koios_cluster::{Gossip, TimeRange, peer_record};
+use koios_actors::store::block_loader;
+use koios_cluster::gossip::peer_record;
+use koios_cluster::view::known_targets::TargetKeys;
+use koios_cluster::{Gossip, TimeRange};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, format};
 use koios_query::NodeReports;
@@ -246,7 +247,7 @@ impl LocalReports {
         };
         let metric = ask["metric"].as_str();
         let lines = self.target_registry.target_metadata(&matchers, metric, ask["limit"].as_u64()? as usize);
-        let line = |l: koios_actors::scrape::target_registry::TargetMetadata| {
+        let line = |l: koios_actors::ingest::scrape::target_registry::TargetMetadata| {
             let mut line = metadata_json(&l.metadata);
             line["target"] = Value::Object(pairs(&l.target));
             if metric.is_none() {

@@ -9,7 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
-use koios_actors::blocks::block_uploader::block_meta_extras;
+use koios_actors::upload::block_uploader::block_meta_extras;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockEntry, BlockMetaExtras, sync_dir};
 use koios_model::{BlockId, Labels, ReplicaSlot};

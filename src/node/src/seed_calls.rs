@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use koios_cluster::founding::{SeedNode, SeedResult};
-use koios_cluster::handshake::{Caller, HandshakeResponse};
-use koios_cluster::received_calls::Callers;
+use koios_cluster::join::founding::{SeedNode, SeedResult};
+use koios_cluster::join::handshake::{Caller, HandshakeResponse};
+use koios_cluster::join::received_calls::Callers;
 use koios_cluster::{ClusterId, JoinProblem, KeyRing, Membership, join};
 
 /// A problem that persists is logged again after this many rounds.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::identity::check_name;
+use koios_cluster::join::identity::check_name;
 use koios_cluster::{KeyRing, NodeRoles};
 use koios_compact::retention::Retention;
 use koios_config::{Config, ConfigErrors, WalSync};

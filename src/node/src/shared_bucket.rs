@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor};
-use koios_actors::blocks::shared_bucket::scheduler::round_interval_ms;
-use koios_actors::blocks::shared_bucket::{
+use koios_actors::actix_ext::Mailbox;
+use koios_actors::compaction::shared_bucket::scheduler::round_interval_ms;
+use koios_actors::compaction::shared_bucket::{
     BucketScanner, CompactionConfig, CompactionScheduler, CompactionStats, LeaderRank, LeaseManager,
     SharedCompactor, WorkerContext, compactor,
 };
@@ -201,11 +201,9 @@ fn start_compactor(
 ) {
     let mailbox: Mailbox<SharedCompactor> = Mailbox::new("leader", compactor::BOUND);
     let net = runtime.net.clone();
-    let supervisor =
-        Supervisor::start(mailbox.clone(), runtime.arbiters.arbiter("background"), move |exit_guard| {
-            SharedCompactor::new(make.clone(), every, net.clone(), exit_guard)
-        });
-    runtime.register_actor(&mailbox, supervisor);
+    runtime.start_actor(&mailbox, "background", move |exit_guard| {
+        SharedCompactor::new(make.clone(), every, net.clone(), exit_guard)
+    });
 }
 
 /// Statistics of compaction in the shared bucket.

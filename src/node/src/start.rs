@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::web;
-use koios_actors::blocks::CatalogueHandle;
 use koios_actors::cluster::SetState;
-use koios_actors::scrape::SharedSources as TargetSources;
-use koios_cluster::handshake::Caller;
-use koios_cluster::peer_book::PeerBook;
-use koios_cluster::received_calls::Callers;
+use koios_actors::ingest::scrape::SharedSources as TargetSources;
+use koios_actors::store::CatalogueHandle;
+use koios_cluster::join::handshake::Caller;
+use koios_cluster::join::peer_book::PeerBook;
+use koios_cluster::join::received_calls::Callers;
 use koios_cluster::{EventLog, NodeState};
 use koios_http::api_state::RuntimeInfo;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
@@ -494,7 +494,7 @@ impl RunningNode {
             version: VERSION.to_owned(),
             revision: REVISION.to_owned(),
             heads: f.ingest.heads.clone(),
-            registry: f.runtime.registry.clone(),
+            actors: f.runtime.clone(),
             target_registry: f.ingest.target_registry.clone(),
             targets: targets.clone(),
             scrape_load: f.ingest.scrape_load.clone(),

@@ -1,7 +1,7 @@
 //! Peers that are listed with `--cluster.static-peer`, for networks without UDP.
 //!
 //! Every gossip interval, each peer is asked for its record over the authenticated RPC between nodes. The
-//! response goes into the same view as gossip (`koios_cluster::peer_record`). If an address does not respond,
+//! response goes into the same view as gossip (`koios_cluster::gossip::peer_record`). If an address does not respond,
 //! its name is looked up again. The list may contain this node itself, which is recognized by its name. The
 //! task ends with the gossip service.
 
@@ -10,7 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Liveness, Member, NodeRecord, peer_record};
+use koios_cluster::gossip::peer_record;
+use koios_cluster::{Gossip, Liveness, Member, NodeRecord};
 use koios_query::PeerClients;
 use tokio::runtime::Handle;
 

@@ -1,6 +1,6 @@
 //! What this binary was built from.
 
-use koios_cluster::gossip_keys::FORMAT_VERSION;
+use koios_cluster::gossip::gossip_keys::FORMAT_VERSION;
 
 /// The release.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

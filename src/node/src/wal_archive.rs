@@ -5,15 +5,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor};
-use koios_actors::blocks::{
+use koios_actors::actix_ext::Mailbox;
+use koios_actors::upload::{
     WalArchiveStats, WalArchiver, WalArchiverSetup, WalRecovery, WalRecoverySetup, WalRecoveryStats,
     wal_archiver, wal_recovery,
 };
-use koios_cluster::wal_recovery::{SILENCE_NS, URGENT_SILENCE_NS};
 use koios_cluster::{ClusterId, Gossip};
 use koios_http::Readiness;
 use koios_objstore::BucketAccess;
+use koios_placement::wal_recovery::{SILENCE_NS, URGENT_SILENCE_NS};
 use koios_telemetry::MetricWriter;
 
 use crate::components::{BlockComponents, IngestComponents, shard_options};
@@ -62,12 +62,9 @@ pub fn open(
         stats: blocks.shipping.shipper.clone(),
     });
     let mailbox = Mailbox::new("shipper", wal_archiver::BOUND);
-    let supervisor = Supervisor::start(
-        mailbox.clone(),
-        blocks.runtime.arbiters.arbiter("background"),
-        move |exit_guard| WalArchiver::new(setup.clone(), exit_guard),
-    );
-    blocks.runtime.register_actor(&mailbox, supervisor);
+    blocks
+        .runtime
+        .start_actor(&mailbox, "background", move |exit_guard| WalArchiver::new(setup.clone(), exit_guard));
     Some(mailbox)
 }
 
@@ -103,11 +100,9 @@ fn open_recovery(
     actix::spawn(async move {
         bucket.wait_for_access(BucketAccess::Readable).await;
         let mailbox: Mailbox<WalRecovery> = Mailbox::new("adopter", wal_recovery::BOUND);
-        let supervisor =
-            Supervisor::start(mailbox.clone(), runtime.arbiters.arbiter("background"), move |exit_guard| {
-                WalRecovery::new(setup.clone(), exit_guard)
-            });
-        runtime.register_actor(&mailbox, supervisor);
+        runtime.start_actor(&mailbox, "background", move |exit_guard| {
+            WalRecovery::new(setup.clone(), exit_guard)
+        });
     });
 }
 

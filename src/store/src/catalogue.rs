@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_block::BlockMeta;
-use koios_cluster::archived_wals::ArchiveCoverage;
 use koios_model::{BlockId, Clock};
 use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
+use koios_placement::archived_wals::ArchiveCoverage;
 
 use crate::block_ranges::{BlockRanges, PREFER_RAW, select_block_ranges};
 use crate::block_visibility::{

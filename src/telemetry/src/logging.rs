@@ -203,11 +203,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLineLayer {
     }
 }
 
-/// Returns the component of a log target: `scrape` for `koios_scrape::fetch` and for `koios_actors::scrape::pool`.
+/// Returns the component of a log target: `scrape` for `koios_scrape::fetch` and for `koios_actors::ingest::scrape::pool`.
 fn component(target: &str) -> &str {
     let mut parts = target.split("::");
     let first = parts.next().unwrap_or(target);
     match (first, parts.next()) {
+        ("koios_actors", Some("ingest")) if parts.next() == Some("scrape") => "scrape",
+        ("koios_actors", Some("upload" | "store" | "compaction")) => "blocks",
+        ("koios_placement", _) => "cluster",
         ("koios_actors", Some(part)) => part,
         _ => first.strip_prefix("koios_").unwrap_or(first),
     }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use actix::Arbiter;
-use koios_cluster::gossip_keys::NodeRecord;
+use koios_cluster::gossip::gossip_keys::NodeRecord;
 use koios_cluster::{GossipOptions, KeyRing};
 use koios_model::{ManualClock, SystemClock};
 
@@ -77,9 +77,12 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
     tokio::time::timeout(PATIENCE, met).await.expect("peers in time").unwrap();
     let setup = setup(dir.path(), &own);
     let (mailbox, arbiter) = (Mailbox::new("membership", BOUND), Arbiter::new());
-    let supervisor = Supervisor::start(mailbox.clone(), arbiter.handle(), move |exit_guard| {
-        Membership::new(setup.clone(), exit_guard)
-    });
+    let supervisor = Supervisor::start(
+        &koios_runtime::Tasks::current(),
+        mailbox.clone(),
+        arbiter.handle(),
+        move |exit_guard| Membership::new(setup.clone(), exit_guard),
+    );
     mailbox.ask(SetState(NodeState::Ready), PATIENCE).await.unwrap();
     // Before the next regular update, which follows after 500 ms.
     let first = own.record();
@@ -92,7 +95,7 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
 async fn what_a_node_alone_holds_is_said_with_its_readiness() {
     let alone = first_words_when_ready(0).await;
     assert_eq!(alone.state, NodeState::Ready);
-    let since = NOW_MS - koios_cluster::unreplicated::FAILURE_DETECTION_MS;
+    let since = NOW_MS - koios_cluster::ownership::unreplicated::FAILURE_DETECTION_MS;
     assert_eq!(alone.head.unreplicated, [TimeRange { from: since, until: i64::MAX }]);
     assert_eq!(alone.head.zone_unreplicated, alone.head.unreplicated);
 }

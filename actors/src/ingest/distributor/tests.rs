@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use koios_cluster::gossip_keys::{NodeRecord, NodeState};
+use koios_cluster::gossip::gossip_keys::{NodeRecord, NodeState};
 use koios_cluster::{Liveness, TimeRange};
 use koios_model::{Labels, ManualClock};
 use koios_remote::replica_messages::{read_batch, write_outcome};

@@ -15,8 +15,10 @@ use chitchat::{
 use super::GossipOptions;
 use super::heartbeats::HeartbeatTracker;
 use crate::error::ClusterError;
-use crate::gossip_keys::{NodeRecord, PROCESS, REQUIRED, drop_oversized, parse_process, process_pair};
-use crate::transport::{SealedTransport, TransportStats};
+use crate::gossip::gossip_keys::{
+    NodeRecord, PROCESS, REQUIRED, drop_oversized, parse_process, process_pair,
+};
+use crate::gossip::transport::{SealedTransport, TransportStats};
 
 /// Last known state of a gossip identity, with its version.
 pub struct IdentityState {

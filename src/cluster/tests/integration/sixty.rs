@@ -6,7 +6,7 @@ use crate::support;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use koios_cluster::gossip_keys::{HeadSummary, TimeRange};
+use koios_cluster::gossip::gossip_keys::{HeadSummary, TimeRange};
 use koios_cluster::{Gossip, GossipOptions, NodeRecord, NodeState};
 use support::{House, Watch, free_addresses, ready, record, sent_bytes, within};
 

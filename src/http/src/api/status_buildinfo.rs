@@ -31,7 +31,7 @@ fn build_info(state: &ApiState) -> Value {
         "goVersion": f.rustc,
         "application": "Koios",
         "applicationVersion": f.version,
-        "formatVersion": koios_cluster::gossip_keys::FORMAT_VERSION.to_string(),
+        "formatVersion": koios_cluster::gossip::gossip_keys::FORMAT_VERSION.to_string(),
     });
     if state.admin {
         info["features"] = json!({ "ruler_config_api": "true" });

@@ -1,12 +1,12 @@
 //! Targets for `/api/v1/targets` that are known but not scraped, with the reasons.
 //!
-//! Gossip says which targets each node knows (`koios_cluster::known_targets`), so no requests are needed as
+//! Gossip says which targets each node knows (`koios_cluster::view::known_targets`), so no requests are needed as
 //! long as all of them are scraped. For the others, the nodes report labels and addresses. At most
 //! `SHOWN_MAX` targets are shown. A warning mentions further ones, and those whose nodes do not respond.
 
 use koios_cluster::ClusterView;
-use koios_cluster::known_targets::TargetKeys;
-use koios_cluster::scrape_handover::candidates;
+use koios_cluster::view::known_targets::TargetKeys;
+use koios_placement::scrape_handover::candidates;
 use koios_query::cluster_status::health::unscraped_cause;
 use serde_json::{Value, json};
 

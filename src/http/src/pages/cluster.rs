@@ -8,7 +8,7 @@ mod html;
 use actix_web::http::header::{self, ContentType};
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_cluster::Member;
-use koios_cluster::events::ClusterEvent;
+use koios_cluster::view::events::ClusterEvent;
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 use koios_query::cluster_status::{self, ClusterHealth, Coverage, StatusInput, ViewAgreement};
@@ -247,7 +247,7 @@ fn text(s: &ClusterPage) -> String {
 mod tests {
     use super::*;
     use koios_cluster::ClusterView;
-    use koios_cluster::events::{EventDetails, EventKind};
+    use koios_cluster::view::events::{EventDetails, EventKind};
     use koios_query::cluster_status::StatusInput;
 
     fn shown() -> ClusterPage {

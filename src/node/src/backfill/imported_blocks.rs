@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use koios_block::{BlockEntry, BlockMeta, list_blocks};
-use koios_cluster::identity::replace_file;
+use koios_cluster::join::identity::replace_file;
 use koios_model::BlockId;
 
 use crate::prometheus_import::MARKER;

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::blocks::block_uploader::block_id;
-use koios_actors::blocks::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
+use koios_actors::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
+use koios_actors::upload::block_uploader::block_id;
 use koios_block::{Block, BlockEntry, BlockMeta, link_block};
 use koios_compact::disk_usage::dir_bytes;
 use koios_model::{BlockId, ReplicaSlot};

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::blocks::former_buckets::CopierRank;
-use koios_actors::blocks::{FormerBuckets, FormerBucketsSetup, FormerSource};
 use koios_actors::cluster::membership::peers_have_catalogue_now;
+use koios_actors::upload::former_buckets::CopierRank;
+use koios_actors::upload::{FormerBuckets, FormerBucketsSetup, FormerSource};
 use koios_cluster::{Gossip, Member, owners};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::blocks::CatalogueHandle;
+use koios_actors::store::CatalogueHandle;
 use koios_cluster::Gossip;
 use koios_model::{BlockId, Clock};
 use koios_objstore::{Bucket, BucketAccess, ConnectOptions, ObjstoreError};

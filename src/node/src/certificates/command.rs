@@ -85,7 +85,7 @@ enum AuthorityStep {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    koios_cluster::identity::check_name("name", text).map_err(|e| e.to_string())?;
+    koios_cluster::join::identity::check_name("name", text).map_err(|e| e.to_string())?;
     if [".", ".."].contains(&text) {
         Err("choose a name with letters".to_owned())
     } else {

@@ -8,8 +8,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use koios_cluster::identity::check_name;
-use koios_cluster::{KeyRing, sealed};
+use koios_cluster::KeyRing;
+use koios_cluster::gossip::sealed;
+use koios_cluster::join::identity::check_name;
 use koios_store::storeapi::peer_connector::{ByteStream, Dialer};
 use koios_tls::{NodeName, Revocations};
 use serde::{Deserialize, Serialize};

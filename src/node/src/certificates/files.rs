@@ -7,7 +7,7 @@ use std::path::Path;
 
 use koios_auth::file_value::FileReader;
 use koios_cluster::KeyRing;
-use koios_cluster::key_ring::SECRET_CHARS_MIN;
+use koios_cluster::gossip::key_ring::SECRET_CHARS_MIN;
 use koios_tls::{Authority, KeyedChain, NodeTls, Revocations};
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use clap::Args;
-use koios_actors::blocks::shared_bucket::LeaseManager;
-use koios_actors::blocks::shared_bucket::delete_series::{self, SeriesDeletion};
+use koios_actors::compaction::shared_bucket::LeaseManager;
+use koios_actors::compaction::shared_bucket::delete_series;
+use koios_actors::compaction::shared_bucket::delete_series::SeriesDeletion;
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::coordination::lease::TTL_MS;
 use koios_model::timestamp::parse_time;

@@ -5,20 +5,20 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use koios_actors::actix_ext::{Mailbox, Supervisor};
-use koios_actors::blocks::recently_cut::RecentlyCutBlocks;
-use koios_actors::blocks::shared_bucket::LeaseManager;
-use koios_actors::blocks::{
-    self, BlockLoader, BlockLoaderSetup, BlockUploader, BlockUploaderSetup, CatalogueActor, CatalogueHandle,
-    LocalBucket, LocalCompactor, WarmupState,
-};
+use koios_actors::actix_ext::Mailbox;
+use koios_actors::blocks;
 use koios_actors::cluster::membership::peers_have_catalogue_now;
+use koios_actors::compaction::shared_bucket::LeaseManager;
+use koios_actors::compaction::{LocalBucket, LocalCompactor};
+use koios_actors::store::{BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, WarmupState};
+use koios_actors::upload::recently_cut::RecentlyCutBlocks;
+use koios_actors::upload::{BlockUploader, BlockUploaderSetup};
 use koios_cluster::Gossip;
-use koios_cluster::archived_wals::ArchiveCoverage;
 use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::Retention;
 use koios_model::{Labels, Reloadable};
 use koios_objstore::Bucket;
+use koios_placement::archived_wals::ArchiveCoverage;
 use koios_query::PeerClients;
 use koios_store::{BlockPool, CatalogueView, OwnBlocks};
 
@@ -132,25 +132,20 @@ impl BlockComponents {
         let selects: blocks::catalogue::BlockFilter =
             Arc::new(move |meta, now_ms| selector.selects(meta, now_ms));
         let (known, refresh_flag) = (self.known_blocks.clone(), self.catalogue.refresh_flag.clone());
-        let supervisor = Supervisor::start(
-            self.catalogue.mailbox.clone(),
-            self.runtime.arbiters.arbiter("background"),
-            move |exit_guard| {
-                let seeing = (clock.clone(), visibility);
-                CatalogueActor::new(
-                    bucket.clone(),
-                    view.clone(),
-                    block_pool.clone(),
-                    seeing,
-                    net.clone(),
-                    exit_guard,
-                )
-                .with_filter(selects.clone())
-                .with_cache_file(known.clone())
-                .with_refresh_flag(refresh_flag.clone())
-            },
-        );
-        self.runtime.register_actor(&self.catalogue.mailbox, supervisor);
+        self.runtime.start_actor(&self.catalogue.mailbox, "background", move |exit_guard| {
+            let seeing = (clock.clone(), visibility);
+            CatalogueActor::new(
+                bucket.clone(),
+                view.clone(),
+                block_pool.clone(),
+                seeing,
+                net.clone(),
+                exit_guard,
+            )
+            .with_filter(selects.clone())
+            .with_cache_file(known.clone())
+            .with_refresh_flag(refresh_flag.clone())
+        });
     }
 
     /// Starts the actor that loads this node's blocks before queries need them.
@@ -165,12 +160,9 @@ impl BlockComponents {
             clock: self.runtime.clock.clone(),
         };
         let mailbox = Mailbox::new("store", blocks::block_loader::BOUND);
-        let supervisor = Supervisor::start(
-            mailbox.clone(),
-            self.runtime.arbiters.arbiter("background"),
-            move |exit_guard| BlockLoader::new(setup.clone(), exit_guard),
-        );
-        self.runtime.register_actor(&mailbox, supervisor);
+        self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
+            BlockLoader::new(setup.clone(), exit_guard)
+        });
     }
 
     /// Starts the uploader. `node` identifies the source of the uploaded blocks: node name and WAL
@@ -202,12 +194,9 @@ impl BlockComponents {
             shared: !settings.own_bucket,
         });
         let mailbox = Mailbox::new("uploader", blocks::block_uploader::BOUND);
-        let supervisor = Supervisor::start(
-            mailbox.clone(),
-            self.runtime.arbiters.arbiter("background"),
-            move |exit_guard| BlockUploader::new(setup.clone(), exit_guard),
-        );
-        self.runtime.register_actor(&mailbox, supervisor);
+        self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
+            BlockUploader::new(setup.clone(), exit_guard)
+        });
         mailbox
     }
 }

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor};
+use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::{self, Membership, MembershipSetup};
-use koios_cluster::scrape_handover::overlap_ms;
-use koios_cluster::unreplicated::TAKEOVER_MS;
+use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, LostRanges, UnreplicatedTracker};
+use koios_placement::scrape_handover::overlap_ms;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -84,11 +84,8 @@ impl ClusterComponents {
             clock: self.runtime.clock.clone(),
         };
         let mailbox = Mailbox::new("membership", membership::BOUND);
-        let supervisor =
-            Supervisor::start(mailbox.clone(), self.runtime.arbiters.arbiter("control"), move |exit_guard| {
-                Membership::new(setup.clone(), exit_guard)
-            });
-        self.runtime.register_actor(&mailbox, supervisor);
+        self.runtime
+            .start_actor(&mailbox, "control", move |exit_guard| Membership::new(setup.clone(), exit_guard));
         mailbox
     }
 }

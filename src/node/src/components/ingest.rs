@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor, Work};
-use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
-use koios_actors::scrape::discovery::{self, Discovery, DiscoverySetup, ScrapeJobs};
-use koios_actors::scrape::first_scrapes::FirstScrapes;
-use koios_actors::scrape::pool::{PoolSetup, SendToNode};
-use koios_actors::scrape::{
+use koios_actors::actix_ext::{Mailbox, Work};
+use koios_actors::ingest::scrape::discovery;
+use koios_actors::ingest::scrape::discovery::{Discovery, DiscoverySetup, ScrapeJobs};
+use koios_actors::ingest::scrape::first_scrapes::FirstScrapes;
+use koios_actors::ingest::scrape::pool::{PoolSetup, SendToNode};
+use koios_actors::ingest::scrape::{
     HandoverNotices, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
 };
+use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
 use koios_query::PeerClients;
@@ -132,7 +133,7 @@ impl IngestComponents {
                 (self.heads.clone(), self.runtime.clock.clone(), self.live_shard_options(settings, number));
             let (mailbox, limits) = (self.distributor.shards()[number].clone(), self.head_limits.clone());
             let arbiter = self.runtime.arbiters.arbiter(&format!("ingest-{number}"));
-            let supervisor = Supervisor::start(mailbox.clone(), arbiter, move |exit_guard| {
+            self.runtime.start_actor_on(&mailbox, arbiter, move |exit_guard| {
                 let taken = first.lock().take();
                 let open = || match taken {
                     Some(shard) => Ok(shard),
@@ -145,7 +146,6 @@ impl IngestComponents {
                 };
                 ShardActor::new(number, open, &heads, exit_guard)
             });
-            self.runtime.register_actor(&mailbox, supervisor);
         }
         if !lost.is_empty() {
             // It is unknown which samples of this time the lost part contained. Other nodes have copies,
@@ -200,6 +200,7 @@ impl IngestComponents {
         let knowledge = self.knowledge.get_or_init(known);
         let setup = DiscoverySetup {
             pool: PoolSetup {
+                tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
                 distributor: self.distributor.clone(),
@@ -235,12 +236,8 @@ impl IngestComponents {
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
         // A thread of its own, because relabelling a large job takes seconds.
-        let supervisor = Supervisor::start(
-            mailbox.clone(),
-            self.runtime.arbiters.arbiter("discovery"),
-            move |exit_guard| Discovery::new(setup.clone(), exit_guard),
-        );
-        self.runtime.register_actor(&mailbox, supervisor);
+        self.runtime
+            .start_actor(&mailbox, "discovery", move |exit_guard| Discovery::new(setup.clone(), exit_guard));
         mailbox
     }
 

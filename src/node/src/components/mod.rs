@@ -46,7 +46,7 @@ impl NodeComponents {
         bucket: Bucket,
         security: Arc<NodeSecurity>,
     ) -> Self {
-        let runtime = Arc::new(NodeRuntime::new(clock, net, settings.config.koios.node.reserved_memory));
+        let runtime = Arc::new(runtime::open(clock, net, settings.config.koios.node.reserved_memory));
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
         crate::alerting::check_external_labels(&config, settings.node_name.as_deref());
         Self {

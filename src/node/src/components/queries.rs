@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use koios_actors::actix_ext::{Mailbox, Supervisor, Work};
+use koios_actors::actix_ext::{Mailbox, Work};
 use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission, admission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::Frontend;
@@ -158,11 +158,9 @@ impl QueryComponents {
         health_calls::start(&self.runtime.net, peers.clone(), gossip.subscribe());
         let mailbox: Mailbox<ActiveQueryTracker> = Mailbox::new("query-desk", admission::BOUND);
         let (inner, places) = (mailbox.clone(), settings.query_concurrency);
-        let supervisor =
-            Supervisor::start(mailbox.clone(), self.runtime.arbiters.arbiter("control"), move |exit_guard| {
-                ActiveQueryTracker::new(places, inner.clone(), exit_guard)
-            });
-        self.runtime.register_actor(&mailbox, supervisor);
+        self.runtime.start_actor(&mailbox, "control", move |exit_guard| {
+            ActiveQueryTracker::new(places, inner.clone(), exit_guard)
+        });
         let k = &settings.config.koios;
         let limit = |flag: Option<u64>, configured| flag.filter(|n| *n > 0).unwrap_or(configured);
         let limits = QuerierLimits {

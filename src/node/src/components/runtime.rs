@@ -1,70 +1,42 @@
-//! Clock, threads and actor registry, shared by all components of a node.
+//! Creates the runtime that all components of a node share.
 
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
+use std::time::Duration;
 
-use koios_actors::actix_ext::{ActorRegistry, Arbiters, ComputePool, Mailbox, Supervisor};
-use koios_actors::scrape::polled_sources::{LEADER_TIMEOUT, RequestReport};
+pub use koios_actors::actix_ext::NodeRuntime;
+use koios_actors::ingest::scrape::polled_sources::{LEADER_TIMEOUT, RequestReport};
 use koios_model::{Clock, RequestMemory};
 use koios_query::PeerClients;
-use parking_lot::Mutex;
+use koios_runtime::Tasks;
 use tokio::runtime::Handle;
 
 use crate::free_memory::FreeMemory;
 
-/// Maximum number of jobs that wait for a compute thread.
-const COMPUTE_QUEUE: usize = 1024;
+/// In debug builds: a directory. A file in it makes the loop or actor with the file's name panic once.
+const PANIC_DIRECTORY_VARIABLE: &str = "KOIOS_PANIC_DIRECTORY";
 
-/// Clock, threads and actors of a node.
-pub struct NodeRuntime {
-    pub clock: Arc<dyn Clock>,
-    pub net: Handle,
-    pub arbiters: Arc<Arbiters>,
-    pub registry: ActorRegistry,
-    pub pool: ComputePool,
-    /// Memory that queries, remote write and other requests share.
-    pub memory: Arc<RequestMemory>,
-    pub readiness: Arc<AtomicU8>,
-    supervisors: Mutex<Vec<Arc<Supervisor>>>,
+/// Requests leave `reserved` bytes of memory for the node itself; 0 means a share of all memory.
+pub fn open(clock: Arc<dyn Clock>, net: Handle, reserved: u64) -> NodeRuntime {
+    let free = FreeMemory::detect(reserved);
+    let memory = RequestMemory::new(Box::new(move || free.available()), clock.clone());
+    let runtime = NodeRuntime::new(clock, net, memory, super::cores());
+    if let Some(directory) = std::env::var_os(PANIC_DIRECTORY_VARIABLE).filter(|_| cfg!(debug_assertions)) {
+        runtime.tasks.supervise("panic-requests", (runtime.tasks.clone(), directory.into()), |state| {
+            follow_panic_requests(state.0, state.1)
+        });
+    }
+    runtime
 }
 
-impl NodeRuntime {
-    /// Creates a thread pool with one thread per core, and no actors. Requests leave `reserved` bytes of
-    /// memory for the node itself; 0 means a share of all memory.
-    pub fn new(clock: Arc<dyn Clock>, net: Handle, reserved: u64) -> Self {
-        let free = FreeMemory::detect(reserved);
-        Self {
-            memory: RequestMemory::new(Box::new(move || free.available()), clock.clone()),
-            clock,
-            net,
-            arbiters: Arc::new(Arbiters::new()),
-            registry: ActorRegistry::new(),
-            pool: ComputePool::new(super::cores(), COMPUTE_QUEUE),
-            readiness: Arc::default(),
-            supervisors: Mutex::default(),
+async fn follow_panic_requests(tasks: Tasks, directory: PathBuf) {
+    loop {
+        for file in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
+            if std::fs::remove_file(file.path()).is_ok() {
+                tasks.request_panic(&file.file_name().to_string_lossy());
+            }
         }
-    }
-
-    /// Adds an actor to the registry and keeps its supervisor.
-    pub(crate) fn register_actor<A: actix::Actor<Context = actix::Context<A>>>(
-        &self,
-        mailbox: &Mailbox<A>,
-        supervisor: Supervisor,
-    ) {
-        let supervisor = Arc::new(supervisor);
-        let (observed, seen) = (mailbox.clone(), supervisor.clone());
-        self.registry.register(move || koios_actors::actix_ext::actor_registry::ActorStatus {
-            name: observed.name().to_owned(),
-            up: observed.is_running(),
-            depth: observed.depth(),
-            bound: observed.bound(),
-            restarts: seen.restarts(),
-        });
-        self.supervisors.lock().push(supervisor);
-    }
-
-    pub fn stop_actors(&self) {
-        self.supervisors.lock().iter().for_each(|w| w.stop());
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use koios_cluster::{KeyRing, sealed};
+use koios_cluster::KeyRing;
+use koios_cluster::gossip::sealed;
 use koios_config::{Config, expand_globs};
 use koios_rules::RuleText;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //! configuration to others.
 //!
 //! Every `LOOK`, the task gossips the state of this node's configuration, selects a configuration by the
-//! rules of `koios_cluster::configuration`, fetches it from a node that has it, and applies it like a reload.
+//! rules of `koios_cluster::view::configuration`, fetches it from a node that has it, and applies it like a reload.
 //! If it is invalid here, the last valid one stays active. There is one task; it ends with the gossip
 //! service.
 
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use koios_cluster::configuration::{Followed, choose, followed_by_others};
-use koios_cluster::events::{EventDetails, EventKind};
+use koios_cluster::view::configuration::{Followed, choose, followed_by_others};
+use koios_cluster::view::events::{EventDetails, EventKind};
 use koios_cluster::{ClusterView, ConfigurationSource, Member};
 use koios_config::Config;
 use serde_json::json;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use koios_actors::scrape::discovery::ScrapeJobs;
+use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_config::{Config, ScrapeConfig};
 
 use crate::cli::RunArgs;

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use koios_cluster::configuration::Followed;
+use koios_cluster::view::configuration::Followed;
 use koios_config::Config;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use koios_actors::blocks::bucket_mirror::MirroredContent;
-use koios_cluster::{DeletionLog, KnownDeletion};
+use koios_actors::store::bucket_mirror::MirroredContent;
 use koios_model::Clock;
+use koios_placement::{DeletionLog, KnownDeletion};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Deletions of series. Each happens once or not at all.
 //!
-//! `request` asks all nodes whether they can delete, and only then records the deletion (`koios_cluster::deletion_log`).
+//! `request` asks all nodes whether they can delete, and only then records the deletion (`koios_placement::deletion_log`).
 //! From there on it is finished, whatever fails. `storage` deletes on this node, in steps that may be repeated because
 //! they spare what was written after the deletion. `exchange` finds the deletions that this node has missed. Without
 //! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use koios_actors::blocks::bucket_mirror::BucketMirror;
+use koios_actors::store::bucket_mirror::BucketMirror;
 use koios_cluster::Gossip;
-use koios_cluster::deletion_log::{BYTES_MAX, DELETIONS_MAX, DeletionLog};
 use koios_model::BlockId;
+use koios_placement::deletion_log::{BYTES_MAX, DELETIONS_MAX, DeletionLog};
 use koios_query::PeerClients;
 use tokio::sync::{Notify, watch};
 

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::blocks::DeleteSeries;
-use koios_actors::blocks::shared_bucket::delete_series::{SeriesDeletion, delete_series};
-use koios_cluster::deletion_log::DeletionEntry;
-use koios_cluster::{KnownDeletion, Problem};
+use koios_actors::compaction::DeleteSeries;
+use koios_actors::compaction::shared_bucket::delete_series::{SeriesDeletion, delete_series};
+use koios_cluster::Problem;
 use koios_compact::DeletionScope;
 use koios_model::Matcher;
 use koios_model::timestamp::rfc3339;
+use koios_placement::KnownDeletion;
+use koios_placement::deletion_log::DeletionEntry;
 use koios_store::disk_room::FileSystemRoom;
 use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::HeadDeletion;

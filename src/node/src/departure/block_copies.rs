@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::blocks::CopyPlacement;
-use koios_actors::blocks::block_copies::second_copies::receivers;
+use koios_actors::cluster::CopyPlacement;
+use koios_actors::cluster::block_copies::second_copies::receivers;
 use koios_block::BlockMeta;
 use koios_cluster::Member;
-use koios_cluster::departure::Departure;
+use koios_cluster::view::departure::Departure;
 
 use super::NodeDeparture;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use koios_actors::blocks::block_copies::{
+use koios_actors::cluster::block_copies::{
     Connect, CopyAlone, CopyEnd, CopyOffer, CopyPart, CopyState, CopyTarget, Holdings, HoldingsRequest,
 };
 use koios_actors::cluster::membership::publish_unreplicated_now;

@@ -1,8 +1,8 @@
 //! Leaving the cluster: the permission to stop, and copies of this node's blocks on the remaining nodes.
 //!
 //! This module has this node's vote on which node may stop (the rules are in
-//! `koios_cluster::stop_permission`), the departure state that it gossips, and the copies that it sends and
-//! receives (`koios_actors::blocks::block_copies`), also while no node leaves (`second_copies`). The order of the shutdown
+//! `koios_placement::stop_permission`), the departure state that it gossips, and the copies that it sends and
+//! receives (`koios_actors::cluster::block_copies`), also while no node leaves (`second_copies`). The order of the shutdown
 //! steps is in `shutdown`.
 
 pub mod block_copies;
@@ -14,12 +14,13 @@ pub mod second_copies;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_actors::blocks::block_copies::{CopyDestination, SharedCopies};
-use koios_actors::blocks::{CopyReceiver, CopyStats};
+use koios_actors::cluster::block_copies::{CopyDestination, SharedCopies};
 use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_cluster::departure::Departure;
-use koios_cluster::stop_permission::{self, Vote, VoteRequest, Voter};
+use koios_actors::cluster::{CopyReceiver, CopyStats};
+use koios_cluster::view::departure::Departure;
 use koios_cluster::{Gossip, UnreplicatedTracker};
+use koios_placement::stop_permission;
+use koios_placement::stop_permission::{Vote, VoteRequest, Voter};
 use koios_query::PeerClients;
 use koios_telemetry::Registry;
 use parking_lot::Mutex;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::blocks::SecondCopies;
-use koios_actors::blocks::block_copies::{PlacementSetup, SecondCopiesSetup, SurplusCopies};
 use koios_actors::cluster::NodeRemoval;
+use koios_actors::cluster::SecondCopies;
+use koios_actors::cluster::block_copies::{PlacementSetup, SecondCopiesSetup, SurplusCopies};
 use koios_actors::cluster::membership::publish_unreplicated_now;
 
 use super::NodeDeparture;

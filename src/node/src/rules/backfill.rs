@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use koios_actors::blocks::block_uploader::block_id;
 use koios_actors::cluster::membership::publish_unreplicated_now;
+use koios_actors::upload::block_uploader::block_id;
 use koios_block::{BlockEntry, BlockError, BlockMetaExtras, BlockWriter};
 use koios_http::codec::response::ApiError;
 use koios_http::rule_api::BackfillRequest;

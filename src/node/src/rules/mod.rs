@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use koios_actors::actix_ext::{Mailbox, Supervisor};
-use koios_actors::blocks::bucket_mirror::BucketMirror;
+use koios_actors::actix_ext::Mailbox;
 use koios_actors::rules::{RuleManager, RuleMetrics, RunningGroups, manager};
+use koios_actors::store::bucket_mirror::BucketMirror;
 use koios_cluster::Gossip;
 use koios_config::Config;
 use koios_frontend::Frontend;
@@ -96,11 +96,9 @@ impl NodeRules {
             GroupContext { host: Arc::new(host), options: options.clone(), clock: runtime.clock.clone() };
         let manager = Mailbox::new("rules", manager::BOUND);
         let (node, net, published) = (me.clone(), runtime.net.clone(), running.clone());
-        let supervisor =
-            Supervisor::start(manager.clone(), runtime.arbiters.arbiter("control"), move |exit_guard| {
-                RuleManager::new(node.clone(), context.clone(), net.clone(), published.clone(), exit_guard)
-            });
-        runtime.register_actor(&manager, supervisor);
+        runtime.start_actor(&manager, "control", move |exit_guard| {
+            RuleManager::new(node.clone(), context.clone(), net.clone(), published.clone(), exit_guard)
+        });
         let sources = RuleSources::new(settings, runtime.clock.clone(), registry);
         let stored =
             stored::RuleStore::open(&settings.args.storage_path, sources.clone(), runtime.clock.clone());

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
-use koios_actors::blocks::bucket_mirror::{BucketMirror, MirroredContent};
-use koios_cluster::identity::replace_file;
+use koios_actors::store::bucket_mirror::{BucketMirror, MirroredContent};
+use koios_cluster::join::identity::replace_file;
 use koios_model::Clock;
 use koios_query::coordinator::peer_client::CallError;
 use koios_rules::RuleError;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use koios_cluster::Gossip;
-use koios_cluster::transport::AddressFilter;
+use koios_cluster::gossip::transport::AddressFilter;
 
 use super::NodeSecurity;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use koios_actors::scrape::discovery::ScrapeJobs;
+use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_cluster::{Gossip, Protection};
 use koios_query::PeerClients;
 use koios_scrape::Target;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use koios_cluster::identity::replace_file;
+use koios_cluster::join::identity::replace_file;
 use koios_model::Labels;
 use serde::{Deserialize, Serialize};
 

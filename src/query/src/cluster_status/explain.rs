@@ -3,7 +3,8 @@
 //! The plan is the one that queries use. No request is sent, so a node that would not answer shows up only if it
 //! failed before.
 
-use koios_cluster::{ClusterView, Member, ranked, scrape_handover};
+use koios_cluster::{ClusterView, Member, ranked};
+use koios_placement::scrape_handover;
 
 use super::StatusInput;
 use crate::coordinator::completeness::missing_ranges;

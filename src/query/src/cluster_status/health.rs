@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use koios_cluster::known_targets::UnscrapedTarget;
-use koios_cluster::{ClusterView, Member, Notice, Problem, replica_placement};
+use koios_cluster::ownership::replica_placement;
+use koios_cluster::view::known_targets::UnscrapedTarget;
+use koios_cluster::{ClusterView, Member, Notice, Problem};
 use koios_model::timestamp::rfc3339;
 
 use super::StatusInput;

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use koios_cluster::departure::Departure;
+use koios_cluster::view::departure::Departure;
 use koios_cluster::{ClusterView, Liveness, Member};
 use koios_model::timestamp::rfc3339;
 use koios_store::BucketIssue;

@@ -1,7 +1,7 @@
 //! When data with one copy will have a second one, as text for users. Pure.
 
 use koios_cluster::Member;
-use koios_cluster::departure::Departure;
+use koios_cluster::view::departure::Departure;
 
 use super::StatusInput;
 use super::health::format_seconds;
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use crate::testing::{member, view};
     use koios_cluster::CopyRecord;
-    use koios_cluster::removed_nodes::CopyBacklog;
+    use koios_cluster::view::removed_nodes::CopyBacklog;
 
     #[test]
     fn how_much_and_how_long() {

@@ -210,12 +210,12 @@ fn a_plan_says_who_is_asked_and_who_is_not() {
 
 #[test]
 fn targets_that_nobody_scrapes_are_a_problem_and_who_knew_them_is_named() {
-    let keys: koios_cluster::known_targets::TargetKeys = [1, 2].into_iter().collect();
+    let keys: koios_cluster::view::known_targets::TargetKeys = [1, 2].into_iter().collect();
     let mut gone = dead("b", 65_000);
     gone.record.targets = Some(keys.digest());
     let mut v = agreed(vec![node("a"), node("c"), gone]);
-    let mut learner = koios_cluster::known_targets::TargetLearner::default();
-    learner.set_own(koios_cluster::known_targets::TargetKeys::default());
+    let mut learner = koios_cluster::view::known_targets::TargetLearner::default();
+    learner.set_own(koios_cluster::view::known_targets::TargetKeys::default());
     std::sync::Arc::make_mut(v.members.get_mut("c").expect("a member")).record.targets = Some(0);
     learner.update(0, &v);
     learner.record_targets("b", keys);

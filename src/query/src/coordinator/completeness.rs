@@ -8,9 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use koios_cluster::archived_wals::is_known;
-use koios_cluster::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
+use koios_cluster::ownership::replica_placement::{RING_GRACE_MS, ZONES_SAFE};
 use koios_cluster::{ClusterView, Liveness, Member, NodeState, TimeRange};
+use koios_placement::archived_wals::is_known;
 use koios_store::CatalogueView;
 
 use crate::request::missing_range::{MissingRange, REASON_SEPARATOR, Remedy};
@@ -203,7 +203,7 @@ pub fn missing_ranges(absent: &[AbsentNode], mint: i64, maxt: i64) -> Vec<Missin
 
 #[cfg(test)]
 mod tests {
-    use koios_cluster::archived_wals::ArchiveCoverage;
+    use koios_placement::archived_wals::ArchiveCoverage;
 
     use super::*;
 
@@ -262,7 +262,7 @@ mod tests {
         assert!(!missing(vec![in_zone("b", "b"), in_zone("c", "c")]));
         assert!(missing(vec![in_zone("b", "b"), in_zone("b2", "b")]), "two zones acknowledge in one");
         let mut no_copies = in_zone("c", "c");
-        no_copies.record.roles = koios_cluster::gossip_keys::NodeRoles::parse("query").unwrap();
+        no_copies.record.roles = koios_cluster::gossip::gossip_keys::NodeRoles::parse("query").unwrap();
         assert!(missing(vec![in_zone("b", "b"), no_copies]));
     }
 
@@ -299,7 +299,8 @@ mod tests {
     #[test]
     fn wals_of_unknown_nodes_are_missing() {
         use crate::testing::{member, view};
-        let unknown = ["b", "c"].map(|node| (koios_cluster::WalId { node: node.into(), log: 7 }, 500)).into();
+        let unknown =
+            ["b", "c"].map(|node| (koios_placement::WalId { node: node.into(), log: 7 }, 500)).into();
         let archives = ArchiveCoverage { unknown, ..ArchiveCoverage::default() };
         let catalogue = CatalogueView::default().with_archives(archives.into());
         let missing = |names: &[&str]| {

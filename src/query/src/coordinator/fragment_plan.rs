@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(f.absent.iter().map(|a| a.name.as_str()).collect::<Vec<_>>(), ["b", "c"]);
         assert_eq!(
             f.absent[0].until,
-            77 + koios_cluster::replica_placement::RING_GRACE_MS,
+            77 + koios_cluster::ownership::replica_placement::RING_GRACE_MS,
             "it may be cut off only"
         );
         let asked: Vec<_> = f.ask.iter().map(|p| (p.node.name.as_str(), p.own)).collect();

@@ -4,7 +4,7 @@
 //! older data may be missing. A node that remembers the list of blocks, and shares the bucket with nobody,
 //! misses none: blocks that cannot be read are reported one by one.
 
-use koios_cluster::gossip_keys::SKEW_MS;
+use koios_cluster::gossip::gossip_keys::SKEW_MS;
 use koios_cluster::{ClusterView, Liveness, NodeState};
 use koios_store::{BucketIssue, CatalogueView};
 

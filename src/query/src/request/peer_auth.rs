@@ -2,7 +2,7 @@
 //!
 //! Owns the keys and the check. The secret and its tokens belong to `koios_cluster::secret`.
 
-use koios_cluster::key_ring::KeyRing;
+use koios_cluster::gossip::key_ring::KeyRing;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::scrape_handover::slot_owners;
 use koios_cluster::{ClusterView, KeyRing, Liveness, Member, NodeRecord, NodeState, Reachability};
 use koios_model::BlockId;
 use koios_model::clock::SystemClock;
+use koios_placement::scrape_handover::slot_owners;
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::{Peer, PeerServer};
 use koios_query::PeerClients;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use koios_cluster::ownership_freeze::OwnershipFreeze;
+use koios_cluster::ownership::ownership_freeze::OwnershipFreeze;
 use koios_cluster::{Gossip, GossipOptions};
 
 use crate::support::{House, PATIENCE, free_addresses, ready, record, within};

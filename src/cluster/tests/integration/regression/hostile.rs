@@ -9,7 +9,7 @@ use chitchat::transport::{Transport, UdpTransport};
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, spawn_chitchat,
 };
-use koios_cluster::transport::{SealedTransport, TransportStats};
+use koios_cluster::gossip::transport::{SealedTransport, TransportStats};
 use koios_cluster::{Gossip, NodeState};
 use koios_model::SystemClock;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use koios_cluster::peer_book::PeerBook;
-use koios_cluster::transport::PacketDropRule;
+use koios_cluster::gossip::transport::PacketDropRule;
+use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::{Gossip, GossipOptions};
 
 use crate::support::{House, PATIENCE, Watch, free_address, free_addresses, ready, record, until, within};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::{StreamExt, stream};
-use koios_cluster::events::ClusterEvent;
+use koios_cluster::view::events::ClusterEvent;
 use koios_model::timestamp::rfc3339;
 use serde_json::{Value, json};
 
@@ -84,7 +84,7 @@ fn frame(e: &ClusterEvent, observer: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use koios_cluster::events::{EventDetails, EventKind};
+    use koios_cluster::view::events::{EventDetails, EventKind};
 
     #[test]
     fn a_frame_is_one_line_of_data_whatever_names_hold() {

@@ -1,0 +1,39 @@
+//! Applies to a received block the deletions that it has missed on its way, before any query can read it.
+
+use std::path::Path;
+
+use koios_block::Block;
+use koios_compact::delete_from_block;
+
+use super::receiver::CopyReceiver;
+use super::{CopyEnd, file_sizes};
+use crate::compaction::shared_bucket::delete_series::SeriesDeletion;
+
+impl CopyReceiver {
+    /// Adds tombstones to the received files. Returns what `end` has to expect of them afterwards.
+    ///
+    /// # Errors
+    /// When the files cannot be read or written. They are removed then, and the sender begins again.
+    pub async fn apply_deletions(
+        &self,
+        end: CopyEnd,
+        deletions: Vec<SeriesDeletion>,
+    ) -> Result<CopyEnd, String> {
+        let dir = self.dir.join(end.block.to_string());
+        // Without all files the block is here already, or `end` refuses it.
+        if deletions.is_empty() || !file_sizes(&dir).is_ok_and(|files| files == end.files) {
+            return Ok(end);
+        }
+        let work = move || {
+            let applied = deletions.iter().try_for_each(|deletion| apply(&dir, deletion));
+            applied.and_then(|()| file_sizes(&dir)).inspect_err(|_| drop(std::fs::remove_dir_all(&dir)))
+        };
+        Ok(CopyEnd { block: end.block, files: self.pool.run(work).await.map_err(|e| e.to_string())?? })
+    }
+}
+
+fn apply(dir: &Path, deletion: &SeriesDeletion) -> Result<(), String> {
+    let block = Block::open(dir).map_err(|e| e.to_string())?;
+    let (sets, (mint, maxt)) = (deletion.inside(block.meta())?, deletion.range);
+    delete_from_block(&block, &sets, mint, maxt).map(drop).map_err(|e| e.to_string())
+}

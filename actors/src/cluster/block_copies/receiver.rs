@@ -1,0 +1,220 @@
+//! Receives a copy of a block: writes the parts to a temporary directory, verifies the block, and moves it
+//! into the bucket.
+//!
+//! Owns the unfinished copies in the directory `copies/` below the storage path. A block is visible only when
+//! all its files have arrived, have been read and verified, and are in the bucket under the name of the
+//! block. An interrupted copy is resumed where it stopped. Bounds: `UNFINISHED_MAX` blocks at a time; an
+//! unfinished copy is deleted `ABANDONED_MS` after its last part; a part of the disk stays free.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use koios_block::{Block, BlockEntry, BlockMeta, link_block};
+use koios_cluster::UnreplicatedTracker;
+use koios_compact::disk_usage::has_room_for;
+use koios_model::{BlockId, Clock};
+use koios_store::{BlockPool, BucketIssue};
+use parking_lot::Mutex;
+
+use super::holdings::{self, Holdings, HoldingsRequest};
+use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, SharedCopies, file_sizes, is_block_file};
+use crate::actix_ext::ComputePool;
+use crate::store::CatalogueHandle;
+
+const UNFINISHED_MAX: usize = 32;
+const ABANDONED_MS: i64 = 3_600_000;
+
+/// Where a node puts the copies that it receives.
+pub enum CopyDestination {
+    /// The directory of its own bucket.
+    Directory(PathBuf),
+    /// The bucket that it shares, for senders that do not use this bucket.
+    Shared(SharedCopies),
+}
+
+/// Receives copies into the node's bucket. One instance per process.
+pub struct CopyReceiver {
+    /// Directory of unfinished copies.
+    pub dir: PathBuf,
+    /// The bucket.
+    pub destination: CopyDestination,
+    /// The list of blocks in the bucket.
+    pub catalogue: CatalogueHandle,
+    /// The open blocks.
+    pub block_pool: Arc<BlockPool>,
+    /// Runs the reading and writing of blocks.
+    pub pool: ComputePool,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// Set when this node is shutting down and accepts no more copies.
+    pub stops: Arc<AtomicBool>,
+    /// Gets the time ranges of the copies, which may be surplus.
+    pub unchecked: Arc<Mutex<UnreplicatedTracker>>,
+}
+
+impl CopyReceiver {
+    /// Returns how much of a block this node has.
+    pub fn offer(&self, offer: &CopyOffer) -> CopyState {
+        if self.catalogue.view.load().contains_samples_of(offer.block) {
+            return CopyState { held: true, ..CopyState::default() };
+        }
+        match self.check_space(offer) {
+            Ok(()) => {
+                let files = file_sizes(&self.dir.join(offer.block.to_string())).unwrap_or_default();
+                CopyState { files, ..CopyState::default() }
+            }
+            Err(refused) => CopyState { refused, ..CopyState::default() },
+        }
+    }
+
+    /// Returns which of some series this node holds.
+    ///
+    /// # Errors
+    /// When its bucket is shared or cannot be read.
+    pub async fn holdings(&self, request: HoldingsRequest) -> Result<Holdings, String> {
+        let CopyDestination::Directory(root) = &self.destination else {
+            return Err("it uses a shared bucket".to_owned());
+        };
+        holdings::answer(&self.pool, root, &self.catalogue.view.load_full(), request).await
+    }
+
+    fn check_space(&self, offer: &CopyOffer) -> Result<(), String> {
+        if self.stops.load(Ordering::Acquire) {
+            return Err("it is shutting down".to_owned());
+        }
+        let catalogue = self.catalogue.view.load();
+        if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
+            return Err("it cannot read its bucket".to_owned());
+        }
+        let disk = match &self.destination {
+            CopyDestination::Directory(root) => root,
+            CopyDestination::Shared(shared) => {
+                shared.bucket.check_writable().map_err(|e| format!("it cannot write to its bucket: {e}"))?;
+                self.dir.parent().unwrap_or(&self.dir)
+            }
+        };
+        if !has_room_for(disk, offer.bytes).map_err(|e| e.to_string())? {
+            return Err(format!("its disk has no room for another {} bytes", offer.bytes));
+        }
+        let unfinished = self.unfinished();
+        if unfinished.len() >= UNFINISHED_MAX && !unfinished.contains(&offer.block.to_string()) {
+            return Err(format!("it is already receiving {UNFINISHED_MAX} blocks"));
+        }
+        Ok(())
+    }
+
+    /// Names of the copies in progress. Deletes abandoned ones.
+    fn unfinished(&self) -> Vec<String> {
+        let now = self.clock.now_ms();
+        let is_old = |e: &fs::DirEntry| {
+            let changed = e.metadata().and_then(|m| m.modified()).ok();
+            let ms = changed.and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());
+            ms.is_none_or(|d| now.saturating_sub(d.as_millis() as i64) > ABANDONED_MS)
+        };
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            if is_old(&entry) {
+                let _ = fs::remove_dir_all(entry.path());
+            } else {
+                names.push(entry.file_name().to_string_lossy().into_owned());
+            }
+        }
+        names
+    }
+
+    /// Appends a part to its file.
+    ///
+    /// # Errors
+    /// When the part does not belong to the block or does not follow the last one, or when it cannot be
+    /// written.
+    pub async fn part(&self, part: CopyPart, data: Vec<u8>) -> Result<(), String> {
+        if !is_block_file(&part.file) {
+            return Err(format!("{:?} is not a valid file name in a block", part.file));
+        }
+        let dir = self.dir.join(part.block.to_string());
+        let written = self.pool.run(move || write_part(&dir, &part, &data)).await;
+        written.map_err(|e| e.to_string())?
+    }
+
+    /// Verifies a block after its last part and puts it into the bucket.
+    ///
+    /// # Errors
+    /// What is wrong with the block. Its files are deleted then, and it can be sent again.
+    pub async fn end(&self, end: CopyEnd) -> Result<(), String> {
+        let (id, dir) = (end.block, self.dir.join(end.block.to_string()));
+        if !self.catalogue.view.load().contains_samples_of(id) {
+            let from = dir.clone();
+            let checked = self.pool.run(move || verify(&from, &end.files, id)).await;
+            let checked = checked.map_err(|e| e.to_string())?;
+            if checked.is_err() {
+                let _ = fs::remove_dir_all(&dir);
+            }
+            checked?;
+            match &self.destination {
+                CopyDestination::Shared(shared) => shared.upload(&dir).await?,
+                CopyDestination::Directory(root) => {
+                    let (block, root) = (BlockEntry { id, path: dir.clone() }, root.clone());
+                    let linked = self.pool.run(move || link_block(&block, &root)).await;
+                    linked.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                }
+            }
+            let view = self.catalogue.refresh().await?;
+            if !view.contains_samples_of(id) {
+                return Err(format!("block {id} is not in the bucket"));
+            }
+            if let Some(meta) = view.blocks().get(&id) {
+                self.note_unchecked(meta);
+                self.block_pool.get(id).await.map_err(|e| format!("block {id} cannot be opened: {e}"))?;
+            }
+            tracing::info!(block = %id, "received a copy of a block");
+        }
+        let _ = fs::remove_dir_all(&dir);
+        Ok(())
+    }
+
+    fn note_unchecked(&self, meta: &BlockMeta) {
+        let mut unchecked = self.unchecked.lock();
+        if unchecked.add_range(meta.min_time, meta.max_time - 1)
+            && let Err(e) = unchecked.save()
+        {
+            tracing::warn!(err = %e, "could not note a copy; it is not removed if it is surplus");
+        }
+    }
+}
+
+fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), String> {
+    let path = dir.join(&part.file);
+    let failed = |e: std::io::Error| format!("write {}: {e}", path.display());
+    fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(failed)?;
+    let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
+    let length = file.metadata().map_err(failed)?.len();
+    if length < part.offset {
+        return Err(format!("{} has {length} bytes, this part begins at {}", part.file, part.offset));
+    }
+    file.set_len(part.offset).map_err(failed)?;
+    file.seek(SeekFrom::Start(part.offset)).map_err(failed)?;
+    file.write_all(data).map_err(failed)
+}
+
+/// Checks the files of a block and syncs them.
+fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), String> {
+    let came = file_sizes(dir)?;
+    if came != *files {
+        return Err(format!(
+            "files of block {id} differ from those sent: received {came:?}, expected {files:?}"
+        ));
+    }
+    let block = Block::open(dir).map_err(|e| e.to_string())?;
+    if block.meta().ulid != id {
+        return Err(format!("the files sent as block {id} belong to block {}", block.meta().ulid));
+    }
+    block.verify().map_err(|e| format!("block {id} is corrupted: {e}"))?;
+    for name in files.keys() {
+        let path = dir.join(name);
+        File::open(&path).and_then(|f| f.sync_all()).map_err(|e| format!("sync {}: {e}", path.display()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,255 @@
+//! Copies over an interrupted connection, to nodes that reject them, and of blocks that are corrupted in
+//! transit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
+use koios_chunk::encode_xor;
+use koios_cluster::{Liveness, Member, NodeRecord, NodeState, UnreplicatedTracker};
+use koios_model::{Labels, SampleColumns, SystemClock};
+use koios_objstore::{Bucket, BucketConfig};
+use koios_store::{BlockPool, VisibilityDelays};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::sender::send_block;
+use super::*;
+use crate::actix_ext::{Arbiters, ComputePool, Mailbox, Supervisor};
+use crate::store::catalogue;
+use crate::store::catalogue::{CatalogueActor, CatalogueHandle};
+
+fn id(n: u64) -> BlockId {
+    BlockId::from_parts(n, 7)
+}
+
+fn write(root: &Path, n: u64) -> Arc<BlockMeta> {
+    write_series(root, n, &["a", "b"], BlockMetaExtras::default())
+}
+
+fn write_series(root: &Path, n: u64, names: &[&str], extras: BlockMetaExtras) -> Arc<BlockMeta> {
+    let mut w = BlockWriter::create(root, id(n)).unwrap();
+    for &name in names {
+        let mut c = SampleColumns::default();
+        (0..500).for_each(|t| c.push(t * 100, t as f64));
+        w.add_series(&Labels::from_pairs([("__name__", name)]), &encode_xor(&c, 120)).unwrap();
+    }
+    w.finish(0, 50_000, extras).unwrap();
+    Arc::new(BlockMeta::read(&root.join(id(n).to_string())).unwrap())
+}
+
+/// A simulated node that receives copies, with faults on the connection.
+struct Taker {
+    dir: tempfile::TempDir,
+    receiver: CopyReceiver,
+    /// Number of parts that still arrive.
+    parts: AtomicUsize,
+    /// Corrupts the next part.
+    damages: AtomicBool,
+    alone: Mutex<Vec<CopyAlone>>,
+    _warden: Supervisor,
+    _plan: Arbiters,
+}
+
+impl Taker {
+    async fn open() -> Arc<Self> {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("bucket");
+        let bucket = Bucket::open(&BucketConfig::directory(&root), id(99)).await.unwrap();
+        let block_pool = Arc::new(BlockPool::new(bucket.clone(), dir.path().join("cache"), Labels::empty()));
+        let catalogue = CatalogueHandle {
+            view: Arc::default(),
+            mailbox: Mailbox::new("catalogue", catalogue::BOUND),
+            refresh_flag: Arc::default(),
+        };
+        let (view, open, net, arbiters) =
+            (catalogue.view.clone(), block_pool.clone(), Handle::current(), Arbiters::new());
+        let supervisor = Supervisor::start(
+            &koios_runtime::Tasks::current(),
+            catalogue.mailbox.clone(),
+            arbiters.arbiter("test"),
+            move |exit_guard| {
+                let seeing = (SystemClock::shared(), VisibilityDelays::default());
+                CatalogueActor::new(
+                    bucket.clone(),
+                    view.clone(),
+                    open.clone(),
+                    seeing,
+                    net.clone(),
+                    exit_guard,
+                )
+            },
+        );
+        catalogue.refresh().await.unwrap();
+        let receiver = CopyReceiver {
+            dir: dir.path().join("copies"),
+            destination: CopyDestination::Directory(root),
+            catalogue,
+            block_pool,
+            pool: ComputePool::new(1, 16),
+            clock: SystemClock::shared(),
+            stops: Arc::default(),
+            unchecked: Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path()))),
+        };
+        let (parts, damages, alone) = (AtomicUsize::new(usize::MAX), AtomicBool::default(), Mutex::default());
+        Arc::new(Self { dir, receiver, parts, damages, alone, _warden: supervisor, _plan: arbiters })
+    }
+
+    fn on_disk(&self) -> Vec<BlockId> {
+        list_blocks(&self.dir.path().join("bucket")).unwrap().into_iter().map(|e| e.id).collect()
+    }
+}
+
+#[async_trait]
+impl CopyTarget for Taker {
+    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, String> {
+        Ok(self.receiver.offer(offer))
+    }
+
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, String> {
+        self.receiver.holdings(request.clone()).await
+    }
+
+    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), String> {
+        let left = self.parts.load(Ordering::Relaxed);
+        self.parts.store(left.checked_sub(1).ok_or("the connection broke off")?, Ordering::Relaxed);
+        let mut data = data.to_vec();
+        if part.file.starts_with("chunks/") && self.damages.swap(false, Ordering::Relaxed) {
+            data[100] ^= 1;
+        }
+        self.receiver.part(part.clone(), data).await
+    }
+
+    async fn end(&self, end: &CopyEnd) -> Result<(), String> {
+        self.receiver.end(end.clone()).await
+    }
+
+    async fn alone(&self, alone: &CopyAlone) -> Result<(), String> {
+        self.alone.lock().push(*alone);
+        Ok(())
+    }
+}
+
+#[actix::test]
+async fn what_broke_off_goes_on_and_damage_never_counts() {
+    let source = tempfile::tempdir().unwrap();
+    write(source.path(), 1);
+    let (dir, taker, stats) =
+        (source.path().join(id(1).to_string()), Taker::open().await, CopyStats::default());
+    let clock = SystemClock::shared();
+    let send = || send_block(&dir, id(1), &*taker, &*clock, &stats);
+
+    taker.parts.store(1, Ordering::Relaxed);
+    assert!(send().await.unwrap_err().contains("broke off"));
+    assert_eq!(taker.on_disk(), [], "a part of a block is none");
+    let sent = stats.bytes.load(Ordering::Relaxed);
+    taker.parts.store(usize::MAX, Ordering::Relaxed);
+    send().await.unwrap();
+    let all: u64 = file_sizes(&dir).unwrap().values().sum();
+    assert_eq!(
+        (taker.on_disk(), stats.bytes.load(Ordering::Relaxed)),
+        (vec![id(1)], all),
+        "{sent} bytes once"
+    );
+    assert!(taker.receiver.catalogue.view.load().contains_samples_of(id(1)));
+    let copy = Block::open(&taker.dir.path().join("bucket").join(id(1).to_string())).unwrap();
+    assert_eq!(copy.verify().unwrap().samples, 1000);
+    send().await.unwrap();
+    assert_eq!(stats.bytes.load(Ordering::Relaxed), all, "who has it is sent nothing");
+
+    write(source.path(), 2);
+    let dir = source.path().join(id(2).to_string());
+    taker.damages.store(true, Ordering::Relaxed);
+    let why = send_block(&dir, id(2), &*taker, &*clock, &stats).await.unwrap_err();
+    assert!(why.contains("corrupted") && taker.on_disk() == [id(1)], "{why}");
+    send_block(&dir, id(2), &*taker, &*clock, &stats).await.unwrap();
+    assert_eq!(taker.on_disk(), [id(1), id(2)]);
+}
+
+#[actix::test]
+async fn parts_belong_into_their_block() {
+    let taker = Taker::open().await;
+    for file in ["../x", "/etc/x", "chunks/../../x", "chunks/1", "x", "chunks/+00001"] {
+        let part = CopyPart { block: id(1), file: file.into(), offset: 0 };
+        assert!(taker.receiver.part(part, vec![1]).await.is_err(), "{file}");
+    }
+    let part = CopyPart { block: id(1), file: "index".into(), offset: 5 };
+    assert!(taker.receiver.part(part, vec![1]).await.unwrap_err().contains("begins at 5"));
+    let offer = CopyOffer { block: id(1), bytes: u64::MAX };
+    assert!(taker.receiver.offer(&offer).refused.contains("no room"));
+    taker.receiver.stops.store(true, Ordering::Relaxed);
+    assert!(taker.receiver.offer(&CopyOffer { bytes: 1, ..offer }).refused.contains("shutting down"));
+}
+
+pub(super) fn member(name: &str, zone: &str) -> Arc<Member> {
+    let any = ([127, 0, 0, 1], 1).into();
+    let record = NodeRecord { state: NodeState::Ready, ..NodeRecord::new(zone, any, any) };
+    let liveness = Liveness::Alive;
+    Arc::new(Member { name: name.into(), generation: 1, gossip: any, liveness, record })
+}
+
+/// A placement on the `takers`, of which each node has its number as its name.
+fn placement(takers: &[Arc<Taker>], nodes: Vec<Arc<Member>>, source: &Path) -> CopyPlacement {
+    let takers = takers.to_vec();
+    let setup = PlacementSetup {
+        out_dir: source.join("parts"),
+        connect: Arc::new(move |m| takers[m.name.parse::<usize>().unwrap()].clone() as Arc<dyn CopyTarget>),
+        pool: ComputePool::new(1, 16),
+        clock: SystemClock::shared(),
+        stats: Arc::default(),
+    };
+    CopyPlacement::new(setup, nodes)
+}
+
+#[actix::test]
+async fn only_series_with_too_few_holders_are_sent() {
+    let (source, takers) = (tempfile::tempdir().unwrap(), [Taker::open().await, Taker::open().await]);
+    let extras = || crate::upload::block_uploader::block_meta_extras(&Labels::empty(), Default::default());
+    let own = write_series(source.path(), 1, &["a", "b", "c"], extras());
+    for (taker, names) in takers.iter().zip([&["a", "b"][..], &["a"]]) {
+        write_series(&taker.dir.path().join("bucket"), 2, names, extras());
+        taker.receiver.catalogue.refresh().await.unwrap();
+    }
+    let series = || -> u64 {
+        let views = takers.iter().map(|t| t.receiver.catalogue.view.load_full());
+        views.map(|v| v.active_blocks().map(|m| m.stats.num_series).sum::<u64>()).sum()
+    };
+    let placement = placement(&takers, vec![member("0", "x"), member("1", "x")], source.path());
+    let (dir, me) = (source.path().join(id(1).to_string()), member("me", "x"));
+    for _ in 0..2 {
+        let placed = placement.place(&dir, &own, Some(&me)).await;
+        assert_eq!((placed.copies, series()), (1, 4), "only c had no second holder");
+    }
+    let placed = placement.place(&dir, &own, None).await;
+    assert_eq!((placed.copies, series()), (2, 6), "for a node that leaves, both have all");
+}
+
+#[actix::test]
+async fn each_block_has_two_copies_or_its_holder_says_that_it_has_one() {
+    let source = tempfile::tempdir().unwrap();
+    let blocks: Vec<Arc<BlockMeta>> = (1..5).map(|n| write(source.path(), n)).collect();
+    let takers = [Taker::open().await, Taker::open().await, Taker::open().await];
+    let spread = |nodes: Vec<Arc<Member>>| placement(&takers, nodes, source.path());
+    let copies = |n: u64| takers.iter().filter(|t| t.on_disk().contains(&id(n))).count();
+    let all = vec![member("0", "x"), member("1", "x"), member("2", "y")];
+
+    takers[2].receiver.stops.store(true, Ordering::Relaxed);
+    let report = spread(all.clone()).run(source.path(), blocks.clone(), Arc::new(|_| {})).await;
+    assert_eq!((report.done, report.failed.len()), (4, 0), "{report:?}");
+    assert!((1..5).all(|n| copies(n) == 2));
+    assert!(
+        takers[0].alone.lock().iter().all(|a| a.zone),
+        "both copies are in one zone, and one is not alone"
+    );
+
+    let report = spread(all[2..].to_vec()).run(source.path(), blocks.clone(), Arc::new(|_| {})).await;
+    assert_eq!((report.done, report.failed.len()), (0, 4), "{report:?}");
+    takers[2].receiver.stops.store(false, Ordering::Relaxed);
+    let done = Arc::new(AtomicUsize::new(0));
+    let told = done.clone();
+    let report = spread(all[2..].to_vec())
+        .run(source.path(), blocks, Arc::new(move |n| told.store(n as usize, Ordering::Relaxed)))
+        .await;
+    assert_eq!((report.done, done.load(Ordering::Relaxed)), (4, 4), "{report:?}");
+    assert_eq!(*takers[2].alone.lock(), [CopyAlone { from: 0, until: 50_000, zone: false }]);
+}

@@ -1,0 +1,228 @@
+//! Compaction backend for the local bucket directory of a node. No lease is needed, because no other node
+//! writes there.
+//!
+//! The order of steps protects the samples: an output is written next to the blocks under a temporary name.
+//! It gets its final name when it is complete and verified. Then the list of blocks includes it, and queries
+//! no longer use its sources. Only then are the sources deleted. After a crash at any point, either the
+//! sources alone or sources and output exist; `meta.json` of the output names its sources, so it is clear
+//! which ones to read.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use koios_block::{Block, BlockEntry, BlockError, BlockMeta, list_blocks};
+use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
+use koios_compact::{CompactError, MergeOptions};
+use koios_model::{BlockId, Clock, RequestMemory};
+use koios_objstore::Bucket;
+use koios_store::CatalogueView;
+use koios_store::block_visibility::deletion_mark_time;
+use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
+
+use super::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
+use super::local_bucket::LocalBucket;
+use crate::upload::block_uploader::derived_block_id;
+
+/// A finished compaction step.
+pub(super) struct LocalStep {
+    pub sources: Vec<BlockId>,
+    /// Blocks that it wrote.
+    pub made: Vec<BlockId>,
+    /// Whether a block could not be processed. Later steps skip that block.
+    pub failed: bool,
+}
+
+struct LocalBackend {
+    local: Arc<LocalBucket>,
+    /// Whether the step stops early when another change is waiting for the lock.
+    may_stop: bool,
+    /// Blocks that the next output replaces.
+    replaced: Vec<BlockId>,
+    made: Vec<BlockId>,
+}
+
+impl LocalBucket {
+    /// Runs the next step of a plan. The caller must hold `change_lock`. Returns `None` when there is no
+    /// step, when another change is waiting, or when the node is shutting down.
+    pub(super) async fn take_step(
+        self: &Arc<Self>,
+        view: &Arc<CatalogueView>,
+        policy: &CompactionPolicy,
+        may_stop: bool,
+    ) -> Result<Option<LocalStep>, String> {
+        let blocks = self.block_states(view).await?;
+        let failed = self.failed.lock().iter().chain(view.damaged_blocks().keys()).copied().collect();
+        let backend = LocalBackend { local: self.clone(), may_stop, replaced: Vec::new(), made: Vec::new() };
+        let mut worker = GroupWorker::over(backend, policy.clone(), blocks, failed);
+        let step = match worker.take_step(&|step| tracing::debug!(%step, "compaction")).await {
+            Ok(Some(step)) => step,
+            Ok(None) | Err(WorkStopped::Stopped | WorkStopped::LeaseLost) => return Ok(None),
+            Err(WorkStopped::Failed(why)) => return Err(why),
+        };
+        let (sources, failed) = (step.sources().to_vec(), !worker.did.passed_over.is_empty());
+        Ok(Some(LocalStep { sources, made: worker.backend.made, failed }))
+    }
+
+    /// The state of all visible blocks, corrupted ones included, and of blocks marked for deletion. Read from
+    /// disk, because the number of deleted ranges changes.
+    async fn block_states(&self, view: &Arc<CatalogueView>) -> Result<BTreeMap<BlockId, BlockState>, String> {
+        let (root, view, retired) = (self.setup.root.clone(), view.clone(), self.retired_blocks());
+        self.run_on_pool(move || {
+            let listed = list_blocks(&root).map_err(|e| e.to_string())?;
+            let staying =
+                listed.into_iter().filter(|b| !retired.contains(&b.id) && !view.is_superseded(b.id));
+            let states = staying.filter_map(|b| read_state(&b, view.blocks().contains_key(&b.id)));
+            Ok(states.map(|s| (s.meta.ulid, s)).collect())
+        })
+        .await?
+    }
+}
+
+/// Reads the state of a block from its directory. `None` when it is neither `seen` in the list of blocks nor
+/// marked for deletion.
+fn read_state(block: &BlockEntry, seen: bool) -> Option<BlockState> {
+    let has = |mark: BlockMark| block.path.join(mark.file_name()).exists();
+    let mark = std::fs::read(block.path.join(BlockMark::Deletion.file_name())).ok();
+    // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
+    let deletion_ms = mark.map(|json| deletion_mark_time(&json).unwrap_or(i64::MAX));
+    if !seen && deletion_ms.is_none() {
+        return None;
+    }
+    Some(BlockState {
+        meta: BlockMeta::read(&block.path).ok()?.into(),
+        deletion_ms,
+        no_compact: has(BlockMark::NoCompact),
+        no_downsample: has(BlockMark::NoDownsample),
+        held: has(BlockMark::Hold),
+    })
+}
+
+/// Id of the output: the current time and a hash of the step, so that two attempts do not look like different
+/// blocks.
+fn output_id(now_ms: i64, step: &CompactionStep) -> BlockId {
+    derived_block_id(now_ms, "merged", &step.to_string())
+}
+
+fn open_sources(root: &Path, ids: &[BlockId]) -> Result<Vec<Block>, CompactError> {
+    let open = |&id: &BlockId| {
+        Block::open(&root.join(id.to_string())).map_err(|source| CompactError::Source { id, source })
+    };
+    ids.iter().map(open).collect()
+}
+
+impl CompactionBackend for LocalBackend {
+    fn bucket(&self) -> &Bucket {
+        &self.local.setup.bucket
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        &*self.local.setup.clock
+    }
+
+    fn memory(&self) -> &RequestMemory {
+        &self.local.setup.memory
+    }
+
+    fn check(&self) -> Result<(), WorkStopped> {
+        if self.may_stop && self.local.should_stop() { Err(WorkStopped::Stopped) } else { Ok(()) }
+    }
+
+    async fn make(
+        &mut self,
+        order: OutputOrder<'_>,
+        how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
+    ) -> Result<StepOutput, WorkStopped> {
+        let (ids, id) = (order.sources.to_vec(), output_id(self.clock().now_ms(), order.step));
+        let (local, may_stop) = (self.local.clone(), self.may_stop);
+        let work = move || {
+            let sources = open_sources(&local.setup.root, &ids)?;
+            let stop = || may_stop && local.should_stop();
+            how(&sources, MergeOptions::new(&local.setup.root, id, &stop))
+        };
+        let blocks = self.local.run_on_pool(work).await?;
+        self.replaced = match order.step {
+            CompactionStep::Merge { blocks, .. } => blocks.clone(),
+            _ => Vec::new(),
+        };
+        match &blocks {
+            Err(CompactError::Stopped) => {}
+            Err(e) => {
+                self.local.stats.failed.fetch_add(1, Ordering::Relaxed);
+                tracing::error!(
+                    err = %e,
+                    step = %order.step,
+                    "compaction failed; its source blocks are unchanged"
+                );
+            }
+            Ok(_) if self.replaced.is_empty() => {}
+            Ok(_) => drop(self.local.stats.compactions.fetch_add(1, Ordering::Relaxed)),
+        }
+        // Nothing is copied: the output is already in the bucket directory.
+        Ok(StepOutput::New { blocks, read: 0, written: 0 })
+    }
+
+    async fn publish(&mut self, meta: BlockMeta) -> Result<Option<(BlockMeta, u64)>, WorkStopped> {
+        let (local, id) = (&self.local, meta.ulid);
+        let view = local.refresh_view().await?;
+        if !view.blocks().contains_key(&id) {
+            return Err(format!("compacted block {id} is not in the bucket").into());
+        }
+        let opened = local.setup.block_pool.get(id).await;
+        opened.map_err(|e| format!("compacted block cannot be opened: {e}"))?;
+        let is_replaced = |id: &BlockId| !view.blocks().contains_key(id) || view.is_superseded(*id);
+        if !self.replaced.iter().all(is_replaced) {
+            return Err(format!("compacted block {id} does not replace all its source blocks").into());
+        }
+        local.retire_superseded(&view);
+        tracing::info!(
+            block = %id, sources = self.replaced.len().max(1), level = meta.compaction.level,
+            resolution_ms = meta.resolution(), series = meta.stats.num_series,
+            samples = meta.stats.num_samples,
+            "blocks compacted"
+        );
+        self.made.push(id);
+        Ok(Some((meta, 0)))
+    }
+
+    async fn mark(
+        &mut self,
+        mark: BlockMark,
+        block: BlockId,
+        details: &MarkDetails<'_>,
+    ) -> Result<(), WorkStopped> {
+        if mark == BlockMark::Deletion {
+            // No other node needs the mark. The block is removed from the list, and its files are deleted
+            // when no query reads them any more.
+            tracing::info!(%block, reason = details.details, "block will be deleted");
+            return Ok(self.local.retire(&[block]).await?);
+        }
+        let now_ms = self.clock().now_ms();
+        put_mark(self.bucket(), mark, block, details, now_ms).await.map_err(|e| e.to_string().into())
+    }
+
+    async fn set_aside(
+        &mut self,
+        mark: BlockMark,
+        block: BlockId,
+        why: &CompactError,
+    ) -> Result<(), WorkStopped> {
+        let unread = matches!(why, CompactError::Source { source: BlockError::Io { .. }, .. });
+        if mark == BlockMark::NoDownsample && !unread {
+            let (details, reason) = (why.to_string(), "block-unreadable");
+            return self
+                .mark(mark, block, &MarkDetails { details: &details, reason, replaced_by: &[] })
+                .await;
+        }
+        self.local.failed.lock().insert(block);
+        if !unread {
+            self.local.setup.block_pool.mark_damaged(block, why.to_string());
+        }
+        Ok(())
+    }
+
+    async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
+        Ok(self.local.retire(&[block]).await?)
+    }
+}

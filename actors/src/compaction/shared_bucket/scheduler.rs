@@ -1,0 +1,366 @@
+//! Runs the compaction rounds of a node: scans the bucket, takes free leases, and starts the work.
+//!
+//! Each group with pending steps is processed by one node, the holder of its lease. `rank` gives the nodes
+//! different waiting times, so that they do not all try to take the same lease at once. The work on a group
+//! runs in parallel to the rounds, for at most `at_once` groups at a time. This module also owns the status
+//! of the compactions. Bounds: 10,000 groups per round, those with the oldest names first.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use koios_block::BlockMeta;
+use koios_compact::bucket_plan::{BlockState, CompactionPolicy};
+use koios_compact::coordination::lease::{self, LeaseWatcher};
+use koios_compact::coordination::thanos_streams::ThanosStreams;
+use koios_model::BlockId;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::bucket_scanner::{BucketScanner, BucketSnapshot};
+use super::cleanup::remove_partial_uploads;
+use super::leases::{LeaseGuard, LeaseManager};
+use super::shared_backend::{SharedBackend, WorkerContext};
+use crate::compaction::group_worker::{GroupWorker, WorkReport, WorkStopped};
+
+/// Most groups per round.
+const GROUPS_MAX: usize = 10_000;
+/// Lease group of the cleanup of partial uploads.
+const REMAINS: &str = "uploads";
+/// Time between two cleanups: one hour, in nanoseconds.
+const REMAINS_NS: u64 = 3_600_000_000_000;
+
+/// Compaction settings of a bucket.
+#[derive(Clone, Debug)]
+pub struct CompactionConfig {
+    /// Policy for Koios' own blocks.
+    pub own: CompactionPolicy,
+    /// Policy for blocks of other producers; `None` leaves them unchanged, and also own blocks in streams that a
+    /// Thanos compactor works on.
+    pub others: Option<CompactionPolicy>,
+    /// Number of groups that this node works on at a time.
+    pub at_once: usize,
+    /// How long an upload may make no progress before it counts as abandoned, milliseconds.
+    pub abandoned_ms: i64,
+}
+
+/// Number of nodes that should try to take the lease of a group before this one.
+pub type LeaderRank = Arc<dyn Fn(&str) -> usize + Send + Sync>;
+
+/// Status of a group with pending steps, for users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct CompactionJob {
+    /// Name of the group in object paths.
+    pub group: String,
+    /// External labels of the group.
+    pub about: String,
+    /// Node that holds the lease; empty if there is none.
+    pub leader: String,
+    /// Number of the lease.
+    pub term: u64,
+    /// Current or last step of that node.
+    pub doing: String,
+    /// Samples written under this lease.
+    pub samples: u64,
+    /// Progress of the current step in percent.
+    pub percent: Option<u64>,
+    /// Estimated remaining time of the current step, milliseconds.
+    pub remaining_ms: Option<u64>,
+    /// Next step, as this node sees it.
+    pub next: String,
+    /// Why this node does not work on the group, if no node does.
+    pub waits: String,
+}
+
+/// Status and counters of the compaction on a node.
+#[derive(Debug, Default)]
+pub struct CompactionStats {
+    /// Groups with pending steps at the last scan.
+    pub jobs: ArcSwap<Vec<CompactionJob>>,
+    /// What this node has done since its start.
+    pub did: Mutex<WorkReport>,
+    /// Number of runs that ended with an error.
+    pub failures: AtomicU64,
+    /// Partial uploads that were deleted.
+    pub cleaned: AtomicU64,
+    /// Set to rewrite all blocks with deletions.
+    pub clean: AtomicBool,
+}
+
+/// Runs the rounds of one node.
+pub struct CompactionScheduler {
+    site: WorkerContext,
+    leases: Arc<LeaseManager>,
+    wanted: CompactionConfig,
+    rank: LeaderRank,
+    stats: Arc<CompactionStats>,
+    looker: BucketScanner,
+    watches: HashMap<String, LeaseWatcher>,
+    permits: Arc<Semaphore>,
+    /// Groups that this node is working on.
+    busy: Arc<Mutex<BTreeSet<String>>>,
+    cleaned_ns: Option<u64>,
+    /// Groups that were left to a Thanos compactor in the last round. Each is logged once.
+    left_to_thanos: BTreeSet<String>,
+}
+
+/// A group with its blocks and its policy.
+struct CompactionGroup {
+    id: String,
+    about: String,
+    blocks: BTreeMap<BlockId, BlockState>,
+    policy: CompactionPolicy,
+}
+
+impl CompactionConfig {
+    /// All groups of a scanned bucket.
+    fn groups(&self, picture: &BucketSnapshot) -> Vec<CompactionGroup> {
+        let of = |policy: &CompactionPolicy, foreign: bool| -> Vec<CompactionGroup> {
+            let wanted = |m: &BlockMeta| m.is_foreign() == foreign;
+            let blocks = picture.blocks.values().filter(|s| wanted(&s.meta)).cloned();
+            let group = |(family, blocks): (koios_compact::coordination::plan_claim::GroupLabels, _)| {
+                CompactionGroup { id: family.id(), about: family.text(), blocks, policy: policy.clone() }
+            };
+            policy.groups(blocks).into_iter().map(group).collect()
+        };
+        let mut all = of(&self.own, false);
+        all.extend(self.others.iter().flat_map(|policy| of(policy, true)));
+        all.truncate(GROUPS_MAX);
+        all
+    }
+}
+
+impl CompactionScheduler {
+    /// A scheduler that has not scanned the bucket yet.
+    pub fn new(
+        site: WorkerContext,
+        leases: Arc<LeaseManager>,
+        (wanted, looker): (CompactionConfig, BucketScanner),
+        rank: LeaderRank,
+        stats: Arc<CompactionStats>,
+    ) -> Self {
+        let permits = Arc::new(Semaphore::new(wanted.at_once.max(1)));
+        let (watches, busy) = (HashMap::new(), Arc::default());
+        Self {
+            site,
+            leases,
+            wanted,
+            rank,
+            stats,
+            looker,
+            watches,
+            permits,
+            busy,
+            cleaned_ns: None,
+            left_to_thanos: BTreeSet::new(),
+        }
+    }
+
+    /// Scans the bucket and starts the work on groups whose lease this node can take.
+    ///
+    /// # Errors
+    /// The error of the object store.
+    pub async fn run_round(&mut self) -> Result<(), String> {
+        let picture = self.looker.scan().await?;
+        let chains = self.leases.list_terms().await?;
+        let now_ms = self.site.clock.now_ms();
+        let mut jobs = Vec::new();
+        let clean = self.stats.clean.load(Ordering::Acquire);
+        if clean
+            && picture.blocks.values().all(|s| s.deletion_ms.is_some() || s.meta.stats.num_tombstones == 0)
+        {
+            self.stats.clean.store(false, Ordering::Release);
+        }
+        let mut groups = self.wanted.groups(&picture);
+        if self.wanted.others.is_none() {
+            self.leave_streams_to_thanos(&mut groups, &picture, clean);
+        }
+        for mut group in groups {
+            group.policy.clean = clean;
+            let short = picture.short.clone();
+            let Some(step) = group.policy.next_step(&group.blocks, &short, now_ms) else { continue };
+            let terms = chains.get(&group.id).map_or(&[][..], Vec::as_slice);
+            let mut job = CompactionJob {
+                group: group.id.clone(),
+                about: group.about.clone(),
+                next: step.to_string(),
+                ..CompactionJob::default()
+            };
+            self.start_group(group, short, terms, &mut job).await?;
+            jobs.push(job);
+        }
+        let known = |group: &String| group == REMAINS || jobs.iter().any(|j| j.group == *group);
+        self.watches.retain(|group, _| known(group));
+        self.stats.jobs.store(Arc::new(jobs));
+        self.run_cleanup(chains.get(REMAINS).map_or(&[][..], Vec::as_slice)).await
+    }
+
+    /// Removes the groups that a Thanos compactor works on. With `clean` their blocks with deletions are still
+    /// rewritten, because Thanos does not read tombstones.
+    fn leave_streams_to_thanos(
+        &mut self,
+        groups: &mut Vec<CompactionGroup>,
+        picture: &BucketSnapshot,
+        clean: bool,
+    ) {
+        let streams = ThanosStreams::find(picture.blocks.values().map(|s| &*s.meta));
+        let logged = std::mem::take(&mut self.left_to_thanos);
+        groups.retain_mut(|group| {
+            let Some(block) = group.blocks.values().find_map(|s| streams.compacted_block(&s.meta)) else { return true };
+            if !logged.contains(&group.id) {
+                tracing::warn!(
+                    group = group.about,
+                    %block,
+                    "a Thanos compactor wrote a block of this group, so compaction and retention are left to it. \
+                     If it no longer runs, set koios.compact.include_thanos_blocks"
+                );
+            }
+            self.left_to_thanos.insert(group.id.clone());
+            group.policy = CompactionPolicy { merge: false, downsample: false, delete_delay_ms: i64::MAX, ..CompactionPolicy::default() };
+            clean
+        });
+    }
+
+    /// Reads which node holds the lease of a group, and its progress.
+    async fn read_lease_state(
+        &self,
+        group: &str,
+        terms: &[u64],
+        job: &mut CompactionJob,
+    ) -> Result<Option<lease::LeaseState>, String> {
+        let seen = self.leases.read_state(group, terms).await?;
+        if let Some(seen) = &seen {
+            let beat = seen.beat.clone().unwrap_or_default();
+            if !beat.released {
+                job.leader.clone_from(&seen.lease.owner);
+            }
+            job.percent = (beat.series.1 > 0).then(|| (beat.series.0 * 100 / beat.series.1).min(100));
+            job.remaining_ms = beat.remaining_ms();
+            (job.term, job.doing, job.samples) = (seen.term, beat.job, beat.samples);
+        }
+        Ok(seen)
+    }
+
+    /// Takes the lease of a group, if it is free and this node's turn.
+    async fn try_acquire_lease(
+        &mut self,
+        job: &mut CompactionJob,
+        terms: &[u64],
+    ) -> Result<Option<LeaseGuard>, String> {
+        let seen = self.read_lease_state(&job.group.clone(), terms, job).await?;
+        // The nodes try one after the other, at intervals of a sixth of the lease duration.
+        let wait_ns = (self.rank)(&job.group) as u64 * self.leases.ttl_ms * 1_000_000 / 6;
+        let watch = self.watches.entry(job.group.clone()).or_default();
+        let Some(term) = watch.update(self.site.clock.mono_ns(), seen, wait_ns) else { return Ok(None) };
+        let grip = self.leases.try_acquire(&job.group, term, &job.about).await?;
+        if grip.is_some() {
+            (job.leader, job.term) = (self.leases.owner.clone(), term);
+        }
+        Ok(grip)
+    }
+
+    async fn start_group(
+        &mut self,
+        group: CompactionGroup,
+        short: BTreeSet<BlockId>,
+        terms: &[u64],
+        job: &mut CompactionJob,
+    ) -> Result<(), String> {
+        let place = match self.busy.lock().contains(&group.id) {
+            true => None,
+            false => self.permits.clone().try_acquire_owned().ok(),
+        };
+        let Some(place) = place else {
+            "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
+            return self.read_lease_state(&group.id, terms, job).await.map(drop);
+        };
+        let Some(grip) = self.try_acquire_lease(job, terms).await? else {
+            "another node will take it".clone_into(&mut job.waits);
+            return Ok(());
+        };
+        let turn = GroupPermit::begin(&self.busy, &group.id, place);
+        let work =
+            GroupWorker::new(self.site.clone(), group.policy, (group.id, grip), (group.blocks, short))?;
+        let stats = self.stats.clone();
+        self.leases.net.spawn(async move {
+            run_group(work, &group.about, &stats).await;
+            drop(turn);
+        });
+        Ok(())
+    }
+
+    /// Deletes partial uploads and old records. One node of the cluster does this, once per hour.
+    async fn run_cleanup(&mut self, terms: &[u64]) -> Result<(), String> {
+        let now_ns = self.site.clock.mono_ns();
+        let pause_ns = REMAINS_NS.min(self.wanted.abandoned_ms.max(0) as u64 * 1_000_000);
+        if self.cleaned_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns) {
+            return Ok(());
+        }
+        let (group, about) = (REMAINS.to_owned(), "partial uploads".to_owned());
+        let mut job = CompactionJob { group, about, ..CompactionJob::default() };
+        let Some(grip) = self.try_acquire_lease(&mut job, terms).await? else { return Ok(()) };
+        self.cleaned_ns = Some(now_ns);
+        let removed =
+            remove_partial_uploads(&self.leases, &self.site.scratch.join(REMAINS), self.wanted.abandoned_ms)
+                .await;
+        grip.release().await;
+        self.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Marks a group as being worked on. Its drop frees the slot, however the work ends.
+struct GroupPermit {
+    busy: Arc<Mutex<BTreeSet<String>>>,
+    group: String,
+    _place: OwnedSemaphorePermit,
+}
+
+impl GroupPermit {
+    fn begin(busy: &Arc<Mutex<BTreeSet<String>>>, group: &str, place: OwnedSemaphorePermit) -> Self {
+        busy.lock().insert(group.to_owned());
+        Self { busy: busy.clone(), group: group.to_owned(), _place: place }
+    }
+}
+
+impl Drop for GroupPermit {
+    fn drop(&mut self) {
+        self.busy.lock().remove(&self.group);
+    }
+}
+
+async fn run_group(mut work: GroupWorker<SharedBackend>, about: &str, stats: &CompactionStats) {
+    match work.run(&|step| tracing::debug!(group = about, %step, "compaction")).await {
+        Ok(()) | Err(WorkStopped::Stopped) => {}
+        Err(WorkStopped::LeaseLost) => {
+            tracing::info!(group = about, "another node took over this compaction group")
+        }
+        Err(WorkStopped::Failed(why)) => {
+            stats.failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(group = about, err = why, "compaction of a group failed, will retry");
+        }
+    }
+    let did = work.finish().await;
+    for (block, why) in &did.passed_over {
+        tracing::error!(%block, err = why, "block skipped; the other blocks of its group are compacted");
+    }
+    let coarse = did.coarse[0] + did.coarse[1];
+    if did.merges + coarse + did.deleted > 0 {
+        let (merges, deleted, samples) = (did.merges, did.deleted, did.samples);
+        tracing::info!(
+            group = about,
+            compactions = merges,
+            downsampled = coarse,
+            deleted,
+            samples,
+            "compaction group finished"
+        );
+    }
+    stats.did.lock().add(did);
+}
+
+/// Time between rounds, milliseconds: short enough to notice an expired lease and a new short block.
+pub fn round_interval_ms(cut_ms: i64, ttl_ms: u64) -> u64 {
+    (cut_ms.max(0) as u64 / 4).min(ttl_ms).clamp(250, lease::TTL_MS)
+}

@@ -1,0 +1,255 @@
+//! Compaction backend for a bucket that other nodes use too: leases, claims, uploads.
+//!
+//! Owns what a run needs: the lease, the temporary directory, and what must be done after an output is
+//! published. `block_merger` writes and uploads an output, `publish` makes it valid. The plan and the worker
+//! decide what to compact.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use koios_block::{Block, BlockError, BlockMeta};
+use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
+use koios_compact::merge_budget::MergeBudget;
+use koios_compact::{CompactError, MergeOptions};
+use koios_model::timestamp::rfc3339;
+use koios_model::{BlockId, Clock, Labels, RequestMemory, failpoint};
+use koios_objstore::Bucket;
+use koios_objstore::block_transfer::delete_block;
+use koios_store::READ_WINDOWS_BYTES;
+use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
+
+use super::block_merger::{BlockMerger, MergeOrder};
+use super::leases::LeaseGuard;
+use super::pending_deletions::{
+    apply_new_deletions, clear_pending, list_deletions, list_pending, mark_pending,
+};
+use super::plan_claims::{ClaimResult, claim_plan};
+use super::publish::{BlockOrigin, PublishOutcome, complete_publish, publish};
+use super::resume_merge::{delete_checkpoint, delete_partial_output};
+use crate::actix_ext::ComputePool;
+use crate::compaction::group_worker::{
+    CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkReport, WorkStopped,
+};
+
+/// Reason in the no-compact mark of a block that cannot be read, as in Thanos.
+const UNREADABLE: &str = "block-unreadable";
+
+/// Shared by all runs on a bucket.
+#[derive(Clone)]
+pub struct WorkerContext {
+    /// The bucket that all nodes compact together.
+    pub bucket: Bucket,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// Runs the merges.
+    pub pool: ComputePool,
+    /// Memory limit of all parallel merges together.
+    pub budget: MergeBudget,
+    /// Memory that queries and other requests leave.
+    pub memory: Arc<RequestMemory>,
+    /// Disk limit of all parallel merges together.
+    pub disk: MergeBudget,
+    /// Makes room for this many bytes on the disk, or says why there is none.
+    pub make_room: Arc<dyn Fn(u64) -> Result<(), String> + Send + Sync>,
+    /// Temporary directory. Each run has its own subdirectory.
+    pub scratch: PathBuf,
+    /// Size of an output segment, bytes. After each segment a merge can be resumed.
+    pub segment_bytes: u64,
+    /// Name of this node.
+    pub by: String,
+    /// Set when the process is shutting down.
+    pub stop: Arc<AtomicBool>,
+}
+
+/// A run on one group of a shared bucket.
+pub struct SharedBackend {
+    site: WorkerContext,
+    group: String,
+    grip: LeaseGuard,
+    maker: BlockMerger,
+    /// Origin of the last output.
+    origin: BlockOrigin,
+    /// Series deletions recorded before its source blocks were opened.
+    deletions: BTreeSet<String>,
+    /// Id of that output, and whether the bucket has a checkpoint of its merge.
+    begun: (BlockId, bool),
+}
+
+impl GroupWorker<SharedBackend> {
+    /// A worker for `blocks` of `group`, under a lease.
+    ///
+    /// # Errors
+    /// When the temporary directory cannot be created.
+    pub fn new(
+        site: WorkerContext,
+        policy: CompactionPolicy,
+        (group, grip): (String, LeaseGuard),
+        (blocks, failed): (BTreeMap<BlockId, BlockState>, BTreeSet<BlockId>),
+    ) -> Result<Self, String> {
+        let maker = BlockMerger::new(&site, &group)?;
+        let (origin, deletions, begun) =
+            (BlockOrigin::default(), BTreeSet::new(), (BlockId::from_parts(0, 0), false));
+        let backend = SharedBackend { site, group, grip, maker, origin, deletions, begun };
+        Ok(Self::over(backend, policy, blocks, failed))
+    }
+
+    /// Runs steps until there are none. `told` is called before each step.
+    ///
+    /// # Errors
+    /// Why it ended early. Finished steps are kept.
+    pub async fn run(&mut self, told: &(dyn Fn(&CompactionStep) + Send + Sync)) -> Result<(), WorkStopped> {
+        for id in list_pending(&self.backend.site.bucket).await? {
+            // The process that published the block stopped too early, or is about to finish it.
+            let Some(seen) = self.blocks.get(&id).filter(|s| s.deletion_ms.is_none()) else { continue };
+            let (meta, dir) = (seen.meta.clone(), self.backend.maker.block_dir(id));
+            if !complete_publish(self.backend.grip.leases(), &dir, &meta).await? {
+                self.did.passed_over.insert(id, "files are missing, or its index cannot be read".to_owned());
+                self.failed.insert(id);
+            }
+        }
+        self.run_steps(told).await
+    }
+
+    /// Releases the lease and returns the result.
+    pub async fn finish(self) -> WorkReport {
+        self.backend.grip.release().await;
+        self.did
+    }
+}
+
+impl SharedBackend {
+    /// An id that no other attempt uses.
+    fn new_block_id(&self, sources: &[BlockId]) -> BlockId {
+        let text: Vec<String> = sources.iter().map(ToString::to_string).collect();
+        let attempt = format!("{}\n{}\n{}", self.site.by, self.grip.term(), self.site.clock.mono_ns());
+        let of = |name, text: &str| u128::from(Labels::from_pairs([(name, text)]).hash64());
+        // The parts of a split output use the following ids.
+        let random = (of("sources", &text.join(" ")) << 64 | of("attempt", &attempt)) & !0xffff;
+        BlockId::from_parts(self.site.clock.now_ms().max(0) as u64, random)
+    }
+}
+
+impl CompactionBackend for SharedBackend {
+    fn bucket(&self) -> &Bucket {
+        &self.site.bucket
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        &*self.site.clock
+    }
+
+    fn memory(&self) -> &RequestMemory {
+        &self.site.memory
+    }
+
+    fn check(&self) -> Result<(), WorkStopped> {
+        match (self.site.stop.load(Ordering::Relaxed), self.grip.is_valid()) {
+            (true, _) => Err(WorkStopped::Stopped),
+            (_, false) => Err(WorkStopped::LeaseLost),
+            _ => Ok(()),
+        }
+    }
+
+    fn start_job(&self, step: &CompactionStep, series: u64) {
+        self.grip.start_job(&step.to_string(), series);
+    }
+
+    fn add_samples(&self, samples: u64) {
+        self.grip.add_samples(samples);
+    }
+
+    async fn make(
+        &mut self,
+        order: OutputOrder<'_>,
+        how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
+    ) -> Result<StepOutput, WorkStopped> {
+        let OutputOrder { step, sources, estimate, known } = order;
+        let output = self.new_block_id(sources);
+        let (group, by) = (self.group.clone(), self.site.by.clone());
+        let origin = BlockOrigin { group, by, term: self.grip.term(), ..BlockOrigin::default() };
+        let claim = claim_plan(self.grip.leases(), origin, step, (output, self.maker.dir()), |id| {
+            known.contains(&id)
+        });
+        let (origin, from) = match claim.await? {
+            ClaimResult::Started(origin, from) => (origin, from.map(|taken| *taken)),
+            ClaimResult::AlreadyMade(meta) => return Ok(StepOutput::Existing(meta)),
+        };
+        self.origin = origin;
+        // Every merge acquires memory first, then disk space, so two merges cannot block each other.
+        let memory_bytes = estimate.as_ref().map_or(0, |e| e.memory_bytes);
+        let disk_bytes = estimate.map_or(0, |e| e.streamed(self.site.segment_bytes, READ_WINDOWS_BYTES));
+        let _memory = self.site.budget.acquire(memory_bytes).await;
+        let _disk = self.site.disk.acquire(disk_bytes).await;
+        (self.site.make_room)(disk_bytes)?;
+        self.check()?;
+        self.deletions = match &from {
+            // The resumed part does not include later deletions.
+            Some((kept, _)) => kept.deletions.clone(),
+            None => list_deletions(&self.site.bucket).await?,
+        };
+        let order = MergeOrder { sources: sources.to_vec(), output, deletions: self.deletions.clone(), from };
+        let made = self.maker.merge(&self.site, order, self.grip.cancel_check(), how).await?;
+        failpoint::crash_point("compaction built");
+        self.begun = (output, made.paused);
+        Ok(StepOutput::New { blocks: made.blocks, read: made.read, written: made.written })
+    }
+
+    /// Uploads the rest of the output from the temporary directory and publishes it.
+    async fn publish(&mut self, mut meta: BlockMeta) -> Result<Option<(BlockMeta, u64)>, WorkStopped> {
+        let dir = self.maker.block_dir(meta.ulid);
+        // The file is empty. Thanos keeps none in a bucket, and readers do not need it.
+        let _ = std::fs::remove_file(dir.join("tombstones"));
+        if let Some(thanos) = &mut meta.thanos {
+            let time = rfc3339(self.site.clock.now_ms());
+            thanos.other.insert("upload_time".to_owned(), time.into());
+        }
+        let bucket = &self.site.bucket;
+        // Applies deletions recorded since the source blocks were opened: before the output is visible, and
+        // once more after that.
+        let known = apply_new_deletions(self.grip.leases(), &dir, &meta, &self.deletions).await?;
+        mark_pending(bucket, meta.ulid, &known).await?;
+        let (outcome, bytes) = publish(bucket, &dir, &meta, &self.origin).await?;
+        if outcome == PublishOutcome::Published {
+            apply_new_deletions(self.grip.leases(), &dir, &meta, &known).await?;
+        }
+        clear_pending(bucket, meta.ulid).await?;
+        let _ = std::fs::remove_dir_all(&dir);
+        if self.begun == (meta.ulid, true) {
+            delete_checkpoint(bucket, meta.ulid).await?;
+        }
+        Ok((outcome == PublishOutcome::Published).then_some((meta, bytes)))
+    }
+
+    async fn mark(
+        &mut self,
+        mark: BlockMark,
+        block: BlockId,
+        details: &MarkDetails<'_>,
+    ) -> Result<(), WorkStopped> {
+        let now_ms = self.site.clock.now_ms();
+        put_mark(&self.site.bucket, mark, block, details, now_ms).await.map_err(|e| e.to_string().into())
+    }
+
+    async fn set_aside(
+        &mut self,
+        mark: BlockMark,
+        block: BlockId,
+        why: &CompactError,
+    ) -> Result<(), WorkStopped> {
+        let transient = matches!(why, CompactError::Source { source: BlockError::Io { source, .. }, .. }
+            if source.kind() != std::io::ErrorKind::NotFound);
+        if transient {
+            return Err(why.to_string().into());
+        }
+        // The next attempt uses other source blocks.
+        delete_partial_output(&self.site.bucket, self.begun.0).await?;
+        let details = why.to_string();
+        self.mark(mark, block, &MarkDetails { details: &details, reason: UNREADABLE, replaced_by: &[] }).await
+    }
+
+    async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
+        delete_block(&self.site.bucket, block).await.map_err(|e| e.to_string().into())
+    }
+}

@@ -1,0 +1,319 @@
+//! Requests target lists at their refresh intervals: from HTTP servers, DNS, clouds and registries.
+//!
+//! In each zone one node, the leader, requests a source, and the others get the list from it
+//! (`koios_placement::sd_leadership` decides which node requests from which). `Discovery` calls `poll` every
+//! second and uses the lists. The reports to peers contain them when this node is the leader. Jobs with the
+//! same source share it. A changed list is saved to disk at once, so that a restart while the source is down
+//! loses no target. Requests run on the network runtime, one at a time per source. An error keeps the last list.
+//!
+//! Bound: a list over HTTP has at most `koios_scrape::http_sd::ANSWER_MAX` bytes; a list from a peer must fit into one
+//! report.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use koios_cluster::join::identity::replace_file;
+use koios_cluster::{ClusterView, Member};
+use koios_config::{ScrapeConfig, StaticGroup};
+use koios_placement::sd_leadership::{PollAction, SdLeadership};
+use koios_scrape::http_sd::parse;
+use koios_scrape::{GroupList, SourceTargetList};
+use koios_telemetry::{Counter, MetricWriter, Summary};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::polled_client::PolledClient;
+use super::shared_sources::{LEADS_HELP, SourcesSetup, zone_ranks};
+
+/// Requests a report of a given kind from a node.
+pub type RequestReport =
+    Arc<dyn Fn(Arc<Member>, String) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
+
+/// Name of the report that the other nodes of a zone request from the leader.
+pub const SOURCE_REPORT: &str = "source";
+/// Timeout of a request to the leader.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct SdSource {
+    source: Arc<PolledClient>,
+    course: SdLeadership,
+    list: SourceTargetList,
+    targets: GroupList,
+    is_asking: bool,
+    /// Whether this node requests the source for itself, whichever node leads.
+    is_unshared: bool,
+    /// Its task ends when the source reports a change.
+    change: JoinSet<()>,
+    /// Of this node's last request.
+    error: Option<String>,
+    metrics: Arc<RefreshMetrics>,
+}
+
+/// Of the requests of this node to the sources with the same labels.
+#[derive(Default)]
+struct RefreshMetrics {
+    labels: [(&'static str, String); 2],
+    requests: Counter,
+    failures: Counter,
+    seconds: Summary,
+}
+
+impl SdSource {
+    fn next_action(&mut self, key: u64, now_ns: u64, view: &ClusterView) -> PollAction {
+        let Some(leader) = zone_ranks(view, key).into_iter().next() else { return PollAction::Wait };
+        let action = self.course.next_action(now_ns, view);
+        let (leads, tried_ns, _) = self.course.status(now_ns);
+        let is_other_host =
+            view.local_member().is_some_and(|me| me.record.http.ip() != leader.record.http.ip());
+        self.is_unshared = (leader.name == view.me && !leads) || (self.source.is_local() && is_other_host);
+        let is_due = tried_ns.is_none_or(|ns| ns / 1_000_000 >= self.source.refresh_ms() as u64);
+        let has_changed = self.change.try_join_next().is_some();
+        match (leads || self.is_unshared, action) {
+            (true, _) if is_due || has_changed => PollAction::PollSource,
+            (true, _) => PollAction::Wait,
+            // The leader may get its first list at any moment.
+            (false, PollAction::Wait) if self.list.etag() == 0 => PollAction::PollLeader(leader),
+            (false, action) => action,
+        }
+    }
+}
+
+/// See the module documentation.
+pub struct PolledSources {
+    setup: Arc<SourcesSetup>,
+    all: Mutex<BTreeMap<u64, SdSource>>,
+}
+
+impl PolledSources {
+    pub(super) fn new(setup: Arc<SourcesSetup>) -> Arc<Self> {
+        Arc::new(Self { setup, all: Mutex::default() })
+    }
+
+    /// Replaces the sources with those of these jobs. A new source starts with the list saved on disk.
+    pub(super) fn set_sources<'a>(&self, jobs: impl Iterator<Item = &'a ScrapeConfig>) {
+        let mut wanted = BTreeMap::new();
+        for job in jobs {
+            for (key, client) in PolledClient::all_of(job, &self.setup.clock) {
+                wanted.insert(key, (client.labels(&job.job_name), Arc::new(client)));
+            }
+        }
+        let mut all = self.all.lock();
+        all.retain(|key, _| wanted.contains_key(key));
+        for (key, (labels, client)) in wanted {
+            let same =
+                all.values().map(|other| &other.metrics).find(|metrics| metrics.labels == labels).cloned();
+            let known = all.entry(key).or_insert_with(|| self.open(key, client.clone()));
+            known.metrics = same.unwrap_or_else(|| RefreshMetrics { labels, ..Default::default() }.into());
+            // The key does not cover secrets, and a reload may have changed one.
+            if !known.source.has_config_of(&client) {
+                known.source = client;
+            }
+        }
+        remove_stale_files(&self.setup.dir, &all);
+    }
+
+    fn open(&self, key: u64, source: Arc<PolledClient>) -> SdSource {
+        let path = path(&self.setup.dir, key);
+        let list = match std::fs::read_to_string(&path).map(|text| parse(&text)) {
+            Ok(Ok(groups)) => SourceTargetList::from_saved(groups),
+            Ok(Err(err)) => {
+                tracing::warn!(path = %path.display(), err, "saved target list is corrupted; starting without it");
+                SourceTargetList::default()
+            }
+            Err(_) => SourceTargetList::default(),
+        };
+        SdSource {
+            course: SdLeadership::new(key, source.refresh_ms(), self.setup.clock.mono_ns()),
+            targets: source.targets(list.groups()),
+            source,
+            list,
+            is_asking: false,
+            is_unshared: false,
+            change: JoinSet::new(),
+            error: None,
+            metrics: Arc::default(),
+        }
+    }
+
+    /// The targets of a source, if it has ever given a list, and why they may be outdated.
+    pub(super) fn targets(&self, key: u64) -> (Option<GroupList>, Option<String>) {
+        let of = |e: &SdSource| ((e.list.etag() != 0).then(|| e.targets.clone()), e.error.clone());
+        self.all.lock().get(&key).map(of).unwrap_or_default()
+    }
+
+    pub(super) fn poll(self: &Arc<Self>) {
+        let view = self.setup.views.borrow().clone();
+        let now_ns = self.setup.clock.mono_ns();
+        for (&key, entry) in self.all.lock().iter_mut().filter(|(_, e)| !e.is_asking) {
+            let me = self.clone();
+            match entry.next_action(key, now_ns, &view) {
+                PollAction::Wait => continue,
+                PollAction::PollSource => {
+                    let source = entry.source.clone();
+                    // A task of its own, so that a panic is only a failed refresh.
+                    let fetch = self.setup.net.spawn(async move { source.fetch().await });
+                    self.setup.net.spawn(async move {
+                        me.handle_source_response(
+                            key,
+                            now_ns,
+                            fetch.await.unwrap_or_else(|e| Err(e.to_string())),
+                        );
+                    });
+                }
+                PollAction::PollLeader(member) => {
+                    entry.course.record_node_poll(now_ns);
+                    let etag = format!("{:016x}", entry.list.etag());
+                    let kind = json!({ "key": format!("{key:016x}"), "etag": etag });
+                    let answer = (self.setup.ask)(member, format!("{SOURCE_REPORT} {kind}"));
+                    self.setup.net.spawn(async move { me.handle_leader_response(key, answer.await) });
+                }
+            }
+            (entry.is_asking, entry.change) = (true, JoinSet::new());
+        }
+    }
+
+    fn handle_source_response(&self, key: u64, start_ns: u64, answer: Result<Vec<StaticGroup>, String>) {
+        let now_ns = self.setup.clock.mono_ns();
+        let mut all = self.all.lock();
+        let Some(entry) = all.get_mut(&key) else { return };
+        entry.is_asking = false;
+        entry.metrics.requests.inc();
+        entry.metrics.seconds.observe((now_ns - start_ns) as f64 / 1e9);
+        entry.course.record_source_poll(now_ns, answer.is_ok());
+        entry.error = answer.as_ref().err().cloned();
+        match answer {
+            Ok(groups) => {
+                entry.change.spawn(entry.source.clone().wait_for_change());
+                self.update(key, entry, groups);
+            }
+            Err(err) => {
+                entry.metrics.failures.inc();
+                // The errors of providers are warnings of their jobs.
+                if let PolledClient::Http(client) = &*entry.source {
+                    let url = client.config().url.to_string();
+                    tracing::warn!(url, err, "HTTP service discovery failed; keeping the last targets");
+                }
+            }
+        }
+    }
+
+    fn handle_leader_response(&self, key: u64, answer: Result<Vec<u8>, String>) {
+        let now_ns = self.setup.clock.mono_ns();
+        let mut all = self.all.lock();
+        let Some(entry) = all.get_mut(&key) else { return };
+        entry.is_asking = false;
+        let told = answer.and_then(|body| {
+            let told: Value = serde_json::from_slice(&body).map_err(|e| e.to_string())?;
+            let groups = told["list"].as_str().map(parse).transpose()?;
+            Ok((told, groups))
+        });
+        match told {
+            Ok((told, groups)) => {
+                let ns = |field: &str| told[field].as_u64().map(|ms| ms.saturating_mul(1_000_000));
+                let leads = told["leads"] == true;
+                let is_fresh =
+                    entry.course.record_node_response(now_ns, leads, ns("tried_ms"), ns("heard_ms"));
+                // Its last request has succeeded.
+                entry.error.take_if(|_| leads && told["heard_ms"] == told["tried_ms"]);
+                if let Some(groups) = groups.filter(|_| is_fresh) {
+                    self.update(key, entry, groups);
+                }
+            }
+            Err(error) => tracing::debug!(
+                err = error,
+                "the node that runs service discovery for this zone does not respond"
+            ),
+        }
+    }
+
+    fn update(&self, key: u64, entry: &mut SdSource, groups: Vec<StaticGroup>) {
+        if !entry.list.update(groups) {
+            return;
+        }
+        entry.targets = entry.source.targets(entry.list.groups());
+        let (path, text) = (path(&self.setup.dir, key), entry.list.text().clone());
+        // Not on the threads that serve the network. The order is kept, because there is one request at a
+        // time.
+        self.setup.net.spawn_blocking(move || {
+            let kept = std::fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))
+                .map_err(|e| e.to_string())
+                .and_then(|()| replace_file(&path, &text).map_err(|e| e.to_string()));
+            if let Err(error) = kept {
+                tracing::warn!(path = %path.display(), err = error, "could not save the target list to disk");
+            }
+        });
+    }
+
+    /// The report for a peer that gets its list from this node: whether this node is the leader, how old its
+    /// list is, and the list itself unless the peer has the same. `None` when the source is not configured
+    /// here.
+    pub fn report(&self, ask: &Value) -> Option<Value> {
+        let hex = |field: &str| u64::from_str_radix(ask[field].as_str()?, 16).ok();
+        let (key, etag) = (hex("key")?, hex("etag")?);
+        let all = self.all.lock();
+        let entry = all.get(&key)?;
+        let (leads, tried, heard) = entry.course.status(self.setup.clock.mono_ns());
+        let mut told = json!({
+            "leads": leads,
+            "tried_ms": tried.map(|ns| ns / 1_000_000),
+            "heard_ms": heard.map(|ns| ns / 1_000_000),
+            "same": entry.list.etag() == etag,
+        });
+        if entry.list.etag() != etag && entry.list.etag() != 0 {
+            told["list"] = Value::from(&**entry.list.text());
+        }
+        Some(told)
+    }
+
+    pub(super) fn export(&self, e: &mut MetricWriter) {
+        let (all, mut by_labels) = (self.all.lock(), BTreeMap::<_, Vec<&SdSource>>::new());
+        all.values().for_each(|source| by_labels.entry(&source.metrics.labels).or_default().push(source));
+        for (labels, sources) in by_labels {
+            let (labels, metrics) = (&labels.each_ref().map(|(n, v)| (*n, v.as_str())), &sources[0].metrics);
+            let help = "Total number of failed refreshes.";
+            e.counter("prometheus_sd_refresh_failures_total", help, labels, metrics.failures.get());
+            let (name, help) = ("prometheus_sd_refresh_duration_seconds", "Duration of refreshes.");
+            e.summary(name, help, labels, &[0.5, 0.9, 0.99], &metrics.seconds);
+            let help = "Total number of refreshes by this node. The other nodes of the zone get the targets from the leader.";
+            e.counter("koios_sd_requests_total", help, labels, metrics.requests.get());
+            let leads = sources.iter().any(|source| source.is_unshared || source.course.status(0).0);
+            e.gauge("koios_sd_leads", LEADS_HELP, labels, leads.into());
+            if let PolledClient::Http(_) = &*sources[0].source {
+                let targets: usize =
+                    sources.iter().flat_map(|s| s.targets.iter()).map(|g| g.targets.len()).sum();
+                e.gauge(
+                    "prometheus_sd_discovered_targets",
+                    "Targets before relabelling.",
+                    labels,
+                    targets as f64,
+                );
+                let help = "Always 0: empty target lists are no longer ignored.";
+                e.counter("koios_sd_empty_results_ignored_total", help, labels, 0.0);
+                let help = "Failed requests of HTTP service discovery.";
+                e.counter("prometheus_sd_http_failures_total", help, &labels[1..], metrics.failures.get());
+            }
+        }
+        for (name, help, count) in koios_discovery::counters() {
+            e.counter(name, help, &[], count as f64);
+        }
+    }
+}
+
+fn path(dir: &Path, key: u64) -> PathBuf {
+    dir.join(format!("{key:016x}.json"))
+}
+
+/// Deletes the saved lists of sources that are no longer configured.
+fn remove_stale_files(dir: &Path, wanted: &BTreeMap<u64, SdSource>) {
+    let Ok(entries) = std::fs::read_dir(dir) else { return };
+    for file in entries.filter_map(|e| e.ok().map(|e| e.path())) {
+        let key = file.file_stem().and_then(|s| u64::from_str_radix(s.to_str()?, 16).ok());
+        if key.is_some_and(|key| !wanted.contains_key(&key)) {
+            let _ = std::fs::remove_file(&file);
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! ScrapePool: owns the scrapers of one job on this node.
+//!
+//! Messages: `SetJobTargets` from discovery, and `StopPool`. Every 500 ms the pool also checks the version of
+//! the member list that assigns targets to nodes. The pure type `koios_placement::ScrapeHandover` decides which
+//! targets are scraped here for which replica slot. If a target disappears from service discovery, its
+//! scraper stops with stale markers, unless other nodes still know the target. If another node takes over a
+//! slot, the scraper continues with its last configuration until that node reports its first stored scrape
+//! (`handover_notices`), and then stops without stale markers. Bound: 16 messages. After a panic the scrapers
+//! are gone too, and discovery sends the job again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
+use koios_cluster::ClusterView;
+use koios_cluster::view::known_targets::KnownTargets;
+use koios_config::ScrapeConfig;
+use koios_model::{Clock, ReplicaSlot};
+use koios_placement::ScrapeHandover;
+use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
+use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
+use koios_scrape::{DroppedTarget, Fetcher, IngestSettings, SharedFamilies, Target, TargetSet, TargetStatus};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::failure_log::FailureLog;
+use super::first_scrapes::FirstScrapes;
+use super::handover_notices::{self, HandoverNotice, HandoverNotices, SLOTS_PER_MESSAGE};
+use super::scrape_load::ScrapeLoad;
+use super::scraper::{self, JobContext, Reconfigure, Scraper, ScraperSetup, StopScraper};
+use super::target_registry::{ActiveTarget, JobTargets, SharedStatus, TargetRegistry};
+use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard, Mailbox, Supervisor};
+use crate::ingest::ShardRouter;
+
+/// Bound of the mailbox.
+pub const BOUND: usize = 16;
+const FOLLOW: Duration = Duration::from_millis(500);
+
+/// Dependencies of a scrape pool.
+#[derive(Clone)]
+pub struct PoolSetup {
+    /// The version of the member list that assigns targets to nodes.
+    pub views: watch::Receiver<Arc<ClusterView>>,
+    /// Number of nodes that scrape each target.
+    pub replicas: u8,
+    /// Writes the samples to the shards of this node.
+    pub distributor: ShardRouter,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// For targets that are not scraped over HTTP.
+    pub direct: koios_scrape::fetcher::DirectFetch,
+    /// Runtime for fetching.
+    pub net: Handle,
+    /// Lists the scrapers.
+    pub tasks: koios_runtime::Tasks,
+    /// For parsing large scrapes.
+    pub pool: ComputePool,
+    /// Arbiters (threads) that run the scrapers.
+    pub arbiters: Vec<ArbiterHandle>,
+    /// Receives the targets and their status for `/api/v1/targets`.
+    pub target_registry: Arc<TargetRegistry>,
+    /// Name of this machine in `globalUrl`.
+    pub external_host: String,
+    /// Notices from the new owners of this node's slots.
+    pub handover_notices: Arc<HandoverNotices>,
+    /// How much this node scrapes, and which slots were moved because of that.
+    pub scrape_load: Arc<ScrapeLoad>,
+    /// Sends a message to a node without waiting for its arrival.
+    pub tell: SendToNode,
+    /// Decides which targets are scraped before their scheduled time.
+    pub first_scrapes: Arc<FirstScrapes>,
+}
+
+/// Sends a message to a node by name.
+pub type SendToNode = Arc<dyn Fn(String, String) + Send + Sync>;
+
+struct ScrapeLoop {
+    target: Arc<Target>,
+    mailbox: Mailbox<Scraper>,
+    supervisor: Supervisor,
+    status: SharedStatus,
+    families: SharedFamilies,
+    /// Scheduled time of the last scrape whose samples were stored, and the last such time that `handover`
+    /// knows.
+    stored: Arc<AtomicI64>,
+    known: i64,
+    /// Number of samples of the last successful scrape.
+    samples: Arc<AtomicI64>,
+}
+
+/// The actor; see the module documentation.
+pub struct ScrapePool {
+    name: String,
+    setup: PoolSetup,
+    job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
+    loops: BTreeMap<(u64, ReplicaSlot), ScrapeLoop>,
+    handover: ScrapeHandover,
+    /// The ring hash, known targets and assignments that the last decision was based on.
+    ring_hash: Option<u64>,
+    known: Arc<KnownTargets>,
+    moves: Arc<SlotAssignments>,
+    _exit_guard: ExitGuard,
+}
+
+impl ScrapePool {
+    /// A pool without targets.
+    pub fn new(name: String, setup: PoolSetup, exit_guard: ExitGuard) -> Self {
+        Self {
+            name,
+            setup,
+            job: None,
+            loops: BTreeMap::new(),
+            handover: ScrapeHandover::default(),
+            ring_hash: None,
+            known: Arc::default(),
+            moves: Arc::default(),
+            _exit_guard: exit_guard,
+        }
+    }
+
+    fn reconcile(&mut self) {
+        let Some((config, runtime, set)) = self.job.clone() else { return };
+        let view = self.setup.views.borrow().clone();
+        (self.ring_hash, self.known) = (Some(view.ring_hash()), view.known.clone());
+        let wanted: Vec<HandoverTarget> =
+            set.active.iter().map(|t| HandoverTarget { key: t.key, interval_ms: t.interval_ms }).collect();
+        let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
+        let now_ns = self.setup.clock.mono_ns();
+        self.moves = self.setup.scrape_load.moves();
+        let steps =
+            self.handover.update_with_assignments(now_ns, &view, self.setup.replicas, &wanted, &self.moves);
+        for step in &steps {
+            if let HandoverAction::Start { key, slot } = *step {
+                let started = self.open_loop(slot, Arc::new(targets[&key].clone()), runtime.clone());
+                self.loops.insert((key, slot), started);
+            }
+        }
+        self.stop_and_tell(steps);
+        self.post(&config, &set);
+    }
+
+    /// Whether the assignment of targets to nodes may have changed.
+    fn is_outdated(&self) -> bool {
+        let view = self.setup.views.borrow().clone();
+        self.ring_hash != Some(view.ring_hash())
+            || !Arc::ptr_eq(&self.known, &view.known)
+            || !Arc::ptr_eq(&self.moves, &self.setup.scrape_load.moves())
+    }
+
+    /// Stops scrapers, notifies previous owners of slots that are now scraped here, and asks new owners for
+    /// such notices.
+    fn stop_and_tell(&mut self, steps: Vec<HandoverAction>) {
+        let mut told: BTreeMap<String, Vec<HandoverNotice>> = BTreeMap::new();
+        let mut asked: BTreeMap<String, Vec<(u64, ReplicaSlot)>> = BTreeMap::new();
+        for step in steps {
+            match step {
+                HandoverAction::Start { .. } => {}
+                HandoverAction::Stop { key, slot, mark_stale } => {
+                    if let Some(mut l) = self.loops.remove(&(key, slot)) {
+                        l.end(mark_stale);
+                    }
+                }
+                HandoverAction::NotifyOwner { to, key, slot, since_ms } => {
+                    told.entry(to).or_default().push(HandoverNotice { key, slot, since_ms });
+                }
+                HandoverAction::Ask { to, key, slot } => asked.entry(to).or_default().push((key, slot)),
+            }
+        }
+        for (to, slots) in told {
+            for part in slots.chunks(SLOTS_PER_MESSAGE) {
+                (self.setup.tell)(to.clone(), handover_notices::message(&self.name, part));
+            }
+        }
+        let me = self.setup.views.borrow().me.clone();
+        for (to, slots) in asked {
+            for part in slots.chunks(SLOTS_PER_MESSAGE) {
+                (self.setup.tell)(to.clone(), handover_notices::question(&self.name, &me, part));
+            }
+        }
+    }
+
+    /// Processes scrapes that were stored here and notices from other nodes. Returns whether a scraper was
+    /// stopped.
+    fn apply_handover(&mut self) -> bool {
+        let mut steps = Vec::new();
+        for (&(key, slot), l) in &mut self.loops {
+            let stored = l.stored.load(Ordering::Acquire);
+            if stored > l.known {
+                l.known = stored;
+                steps.extend(self.handover.scrape_stored(key, slot, stored));
+            }
+        }
+        for c in self.setup.handover_notices.drain(&self.name) {
+            steps.extend(self.handover.covered_by_peer(c.key, c.slot, c.since_ms));
+        }
+        for (key, slot, by) in self.setup.handover_notices.take_awaited(&self.name) {
+            self.handover.asked(key, slot, &by);
+        }
+        if self.handover.is_waiting() {
+            steps.extend(self.handover.wait(self.setup.clock.mono_ns()));
+        }
+        let ended = steps.iter().any(|s| matches!(s, HandoverAction::Stop { .. }));
+        self.stop_and_tell(steps);
+        ended
+    }
+
+    /// Reports the load of the slots that are assigned to this node.
+    fn report_load(&self) {
+        let rate = |l: &ScrapeLoop| {
+            let samples = u32::try_from(l.samples.load(Ordering::Relaxed)).ok()?;
+            Some(f64::from(samples) * 1000.0 / l.target.interval_ms.max(1) as f64)
+        };
+        let own = self.loops.iter().filter(|((key, slot), _)| !self.handover.is_lingering(*key, *slot));
+        let held = own.map(|(&(key, slot), l)| HeldSlot { key, slot, rate: rate(l) }).collect();
+        self.setup.scrape_load.set_job_load(&self.name, held);
+    }
+
+    fn open_loop(&self, slot: ReplicaSlot, target: Arc<Target>, job: Arc<JobContext>) -> ScrapeLoop {
+        let status = Arc::new(Mutex::new(TargetStatus::new(&target, &self.setup.external_host)));
+        let families = SharedFamilies::default();
+        let stored = Arc::new(AtomicI64::new(i64::MIN));
+        let samples = Arc::new(AtomicI64::new(scraper::NOT_SCRAPED));
+        let (view, now_ms) = (self.setup.views.borrow().clone(), self.setup.clock.now_ms());
+        let at_once = self.setup.first_scrapes.admit(&view, target.key, target.interval_ms, now_ms);
+        let setup = ScraperSetup {
+            at_once: Arc::new(at_once.into()),
+            job,
+            target: target.clone(),
+            slot,
+            distributor: self.setup.distributor.clone(),
+            clock: self.setup.clock.clone(),
+            net: self.setup.net.clone(),
+            pool: self.setup.pool.clone(),
+            status: status.clone(),
+            families: families.clone(),
+            stored: stored.clone(),
+            samples: samples.clone(),
+            registry: self.setup.target_registry.clone(),
+        };
+        let arbiter = &self.setup.arbiters[(target.key % self.setup.arbiters.len() as u64) as usize];
+        let mailbox = Mailbox::new("scraper", scraper::BOUND);
+        let supervisor =
+            Supervisor::start(&self.setup.tasks, mailbox.clone(), arbiter.clone(), move |exit_guard| {
+                Scraper::new(setup.clone(), exit_guard)
+            });
+        ScrapeLoop { target, mailbox, supervisor, status, families, stored, known: i64::MIN, samples }
+    }
+
+    fn post(&self, config: &Arc<ScrapeConfig>, set: &Arc<TargetSet>) {
+        let keep = match config.limits.keep_dropped_targets {
+            0 => usize::MAX,
+            n => n as usize,
+        };
+        let dropped = set
+            .dropped
+            .iter()
+            .take(keep)
+            .map(|l| DroppedTarget { discovered_labels: l.clone(), scrape_pool: self.name.clone() })
+            .collect();
+        let shown = |((key, slot), l): (&(u64, ReplicaSlot), &ScrapeLoop)| ActiveTarget {
+            key: *key,
+            slot: *slot,
+            status: l.status.clone(),
+            families: l.families.clone(),
+        };
+        let (lingering, active): (Vec<_>, Vec<_>) =
+            self.loops.iter().partition(|((key, slot), _)| self.handover.is_lingering(*key, *slot));
+        let board = JobTargets {
+            config: Some(config.clone()),
+            active: active.into_iter().map(shown).collect(),
+            dropped,
+            dropped_count: set.dropped_count,
+            lingering: lingering.into_iter().map(shown).collect(),
+            known: set.clone(),
+            warning: config.discovery_warning(),
+            external_host: self.setup.external_host.clone(),
+        };
+        self.setup.target_registry.set_job(&self.name, board);
+    }
+}
+
+impl ScrapeLoop {
+    fn end(&mut self, mark_stale: bool) {
+        if self.mailbox.send(StopScraper { mark_stale }).is_err() {
+            tracing::debug!(url = self.target.url, "scraper had already stopped");
+        }
+        self.supervisor.stop();
+    }
+}
+
+impl Actor for ScrapePool {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        follow(ctx);
+    }
+
+    fn stopped(&mut self, _: &mut Context<Self>) {
+        for l in self.loops.values_mut() {
+            l.end(false);
+        }
+    }
+}
+
+fn follow(ctx: &mut Context<ScrapePool>) {
+    ctx.run_later(FOLLOW, |me, ctx| {
+        me.report_load();
+        if me.apply_handover() || me.is_outdated() {
+            me.reconcile();
+        }
+        follow(ctx);
+    });
+}
+
+/// Sets the configuration and the targets of the job.
+pub struct SetJobTargets {
+    /// Configuration.
+    pub config: Arc<ScrapeConfig>,
+    /// Targets found by service discovery.
+    pub set: Arc<TargetSet>,
+}
+
+impl Message for SetJobTargets {
+    type Result = ();
+}
+
+impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
+    type Result = ();
+
+    fn handle(&mut self, m: BoundedMessage<SetJobTargets>, _: &mut Context<Self>) {
+        let SetJobTargets { config, set } = m.body;
+        let config = match self.setup.distributor.stores_start_timestamps() {
+            true => Arc::new(config.with_start_timestamps()),
+            false => config,
+        };
+        let runtime = match &self.job {
+            Some((old, runtime, _)) if **old == *config && runtime.refused == set.limit_error => {
+                runtime.clone()
+            }
+            _ => {
+                let fetcher =
+                    Fetcher::new(&config, self.setup.clock.clone()).with_direct(self.setup.direct.clone());
+                let (settings, refused) = (IngestSettings::from_job(&config), set.limit_error.clone());
+                let failure_log = config
+                    .scrape_failure_log_file
+                    .clone()
+                    .map(|path| FailureLog::open(path, &self.setup.net));
+                Arc::new(JobContext { fetcher, settings, refused, failure_log })
+            }
+        };
+        let is_same_job = self.job.as_ref().is_some_and(|(_, old, _)| Arc::ptr_eq(old, &runtime));
+        let targets: BTreeMap<u64, &Target> = set.active.iter().map(|t| (t.key, t)).collect();
+        for ((key, _), l) in &mut self.loops {
+            // Service discovery can change interval, timeout and histogram options of a target too.
+            if let Some(&target) = targets.get(key).filter(|t| !is_same_job || ***t != *l.target) {
+                l.target = Arc::new(target.clone());
+                l.status.lock().reconfigure(target);
+                let _ = l.mailbox.send(Reconfigure { job: runtime.clone(), target: l.target.clone() });
+            }
+        }
+        if let Some(why) = &set.limit_error {
+            tracing::error!(job = self.name, err = why, "cannot scrape any target of this job");
+        }
+        self.job = Some((config, runtime, set));
+        self.reconcile();
+    }
+}
+
+/// Stops all scrapers of the job.
+pub struct StopPool {
+    /// Write stale markers, because the job was removed from the configuration.
+    pub mark_stale: bool,
+}
+
+impl Message for StopPool {
+    type Result = ();
+}
+
+impl Handler<BoundedMessage<StopPool>> for ScrapePool {
+    type Result = ();
+
+    fn handle(&mut self, m: BoundedMessage<StopPool>, _: &mut Context<Self>) {
+        for l in self.loops.values_mut() {
+            l.end(m.body.mark_stale);
+        }
+        self.loops.clear();
+        self.handover = ScrapeHandover::default();
+        self.job = None;
+        self.setup.target_registry.remove(&self.name);
+        self.setup.scrape_load.remove(&self.name);
+        self.setup.handover_notices.forget(&self.name);
+    }
+}

@@ -1,0 +1,312 @@
+//! TargetRegistry: the targets of this node for `/api/v1/targets`.
+//!
+//! Pools set the lists of targets, scrapers the result of the last scrape. Requests render them as JSON
+//! without a message to any actor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use koios_cluster::view::known_targets::TargetKeys;
+use koios_config::ScrapeConfig;
+use koios_model::metadata::MetricMetadata;
+use koios_model::timestamp::rfc3339;
+use koios_model::{Labels, Matcher, ReplicaSlot};
+use koios_scrape::ingest::FamilyMetadata;
+use koios_scrape::{DroppedTarget, SharedFamilies, TargetSet, TargetStatus};
+use koios_telemetry::MetricWriter;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use super::scrape_metrics::ScrapeMetrics;
+
+/// Result of a target's last scrape, shared with its scraper.
+pub type SharedStatus = Arc<Mutex<TargetStatus>>;
+
+/// A target that is scraped here.
+#[derive(Clone)]
+pub struct ActiveTarget {
+    /// Hash of the target. It selects the nodes that scrape it.
+    pub key: u64,
+    /// The replica slot for which it is scraped.
+    pub slot: ReplicaSlot,
+    /// Result of the last scrape.
+    pub status: SharedStatus,
+    /// Metadata of its metric families.
+    pub families: SharedFamilies,
+}
+
+/// One line of `/api/v1/targets/metadata`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TargetMetadata {
+    /// Labels of the target.
+    pub target: Labels,
+    /// Metric family.
+    pub metric: String,
+    /// Type, help and unit.
+    pub metadata: MetricMetadata,
+}
+
+/// The targets of one job.
+#[derive(Clone, Default)]
+pub struct JobTargets {
+    /// The settings with which they are scraped.
+    pub config: Option<Arc<ScrapeConfig>>,
+    /// Targets scraped here.
+    pub active: Vec<ActiveTarget>,
+    /// Targets dropped by relabelling, at most `keep_dropped_targets` of them.
+    pub dropped: Vec<DroppedTarget>,
+    /// Number of all dropped targets.
+    pub dropped_count: usize,
+    /// Slots that are now assigned to another node and scraped here until that node has started.
+    pub lingering: Vec<ActiveTarget>,
+    /// All targets that service discovery found.
+    pub known: Arc<TargetSet>,
+    /// Name of this machine in `globalUrl`.
+    pub external_host: String,
+    /// Why the job lacks targets.
+    pub warning: Option<String>,
+}
+
+/// The different metadata entries of each family.
+pub type MetadataByFamily = BTreeMap<String, BTreeSet<MetricMetadata>>;
+
+fn to_metadata(f: &FamilyMetadata) -> MetricMetadata {
+    MetricMetadata { kind: f.kind, help: f.help.clone(), unit: f.unit.clone() }
+}
+
+/// The targets of all jobs.
+#[derive(Default)]
+pub struct TargetRegistry {
+    jobs: Mutex<BTreeMap<String, JobTargets>>,
+    /// Of sources that fail, and of invalid objects of the Prometheus operator.
+    warnings: Mutex<BTreeSet<String>>,
+    pub(super) metrics: ScrapeMetrics,
+}
+
+impl TargetRegistry {
+    /// Sets the targets of a job.
+    pub fn set_job(&self, job: &str, board: JobTargets) {
+        self.jobs.lock().insert(job.to_owned(), board);
+    }
+
+    /// Replaces the warnings of discovery and logs the new ones.
+    pub(super) fn set_warnings(&self, warnings: BTreeSet<String>) {
+        let mut shown = self.warnings.lock();
+        warnings.difference(&shown).for_each(|warning| tracing::warn!("{warning}"));
+        *shown = warnings;
+    }
+
+    /// Writes the metrics of scraping.
+    pub fn export(&self, e: &mut MetricWriter) {
+        self.metrics.export(e, &self.jobs.lock());
+    }
+
+    /// The settings of a job; `None` if this node does not have it.
+    pub fn job_config(&self, job: &str) -> Option<Arc<ScrapeConfig>> {
+        self.jobs.lock().get(job)?.config.clone()
+    }
+
+    /// Removes a job that no longer exists.
+    pub fn remove(&self, job: &str) {
+        self.jobs.lock().remove(job);
+    }
+
+    /// Number of targets scraped here.
+    pub fn active(&self) -> usize {
+        self.jobs.lock().values().map(|j| j.active.len()).sum()
+    }
+
+    /// Number of slots that are scraped here only until their new owner has started.
+    pub fn lingering(&self) -> usize {
+        self.jobs.lock().values().map(|j| j.lingering.len()).sum()
+    }
+
+    /// Whether no target of a job is scraped here.
+    pub fn is_idle(&self, job: &str) -> bool {
+        self.jobs.lock().get(job).is_none_or(|j| j.active.is_empty() && j.lingering.is_empty())
+    }
+
+    /// Entries as in `to_json` for those of the targets `keys` that this node knows, whichever node scrapes
+    /// them.
+    pub fn known_json(&self, keys: &TargetKeys) -> Value {
+        let jobs = self.jobs.lock();
+        let targets = jobs.values().flat_map(|j| j.known.active.iter().map(|t| (t, &j.external_host)));
+        let wanted = targets.filter(|(t, _)| keys.contains(t.key));
+        wanted.map(|(t, host)| entry(&TargetStatus::new(t, host), t.key)).collect()
+    }
+
+    /// Metadata of all targets by family, without duplicates, sorted. For one family or all; at most `limit`
+    /// families with `per_metric` entries each.
+    pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
+        let mut out = MetadataByFamily::new();
+        for target in self.targets() {
+            let families = target.families.lock();
+            let mut say = |name: &str, family: &FamilyMetadata| {
+                if let Some(said) = out.get_mut(name) {
+                    if said.len() < per_metric {
+                        said.insert(to_metadata(family));
+                    }
+                } else if out.len() < limit && per_metric > 0 {
+                    out.insert(name.to_owned(), [to_metadata(family)].into());
+                }
+            };
+            match metric {
+                Some(name) => families.get(name).into_iter().for_each(|f| say(name, f)),
+                None => families.iter().for_each(|(name, f)| say(name, f)),
+            }
+        }
+        out
+    }
+
+    /// Metadata by target, of one family or of all, for the targets whose labels match all matchers; at most
+    /// `limit` entries.
+    pub fn target_metadata(
+        &self,
+        matchers: &[Matcher],
+        metric: Option<&str>,
+        limit: usize,
+    ) -> Vec<TargetMetadata> {
+        let mut out = Vec::new();
+        for target in self.targets() {
+            let labels = target.status.lock().labels.clone();
+            if !matchers.iter().all(|m| m.matches(labels.value(&m.name))) {
+                continue;
+            }
+            let families = target.families.lock();
+            let mut said: Vec<(&str, &FamilyMetadata)> = match metric {
+                Some(name) => families.get(name).map(|f| (name, f)).into_iter().collect(),
+                None => families.iter().collect(),
+            };
+            said.sort_unstable_by_key(|(name, _)| *name);
+            out.extend(said.into_iter().take(limit - out.len()).map(|(name, f)| TargetMetadata {
+                target: labels.clone(),
+                metric: name.to_owned(),
+                metadata: to_metadata(f),
+            }));
+        }
+        out
+    }
+
+    fn targets(&self) -> Vec<ActiveTarget> {
+        self.jobs.lock().values().flat_map(|j| j.active.iter().cloned()).collect()
+    }
+
+    /// Slots scraped here with their targets: `[{"key","slot","job","url","labels","health","lastError"}]`.
+    /// Keys are in hexadecimal. `taken` returns the node from which a slot was taken, and until when
+    /// (milliseconds); such a slot also has `takenFrom` and `takenUntil`.
+    pub fn slots_json(&self, taken: impl Fn(u64, ReplicaSlot) -> Option<(String, i64)>) -> String {
+        let line = |t: ActiveTarget| {
+            let s = t.status.lock();
+            let labels: Map<String, Value> =
+                s.labels.iter().map(|(n, v)| (n.to_owned(), Value::from(v))).collect();
+            let mut entry = json!({
+                "key": format!("{:016x}", t.key),
+                "slot": t.slot.0,
+                "job": s.scrape_pool,
+                "url": s.scrape_url,
+                "labels": labels,
+                "health": s.health,
+                "lastError": s.last_error,
+            });
+            if let Some((from, until)) = taken(t.key, t.slot) {
+                entry["takenFrom"] = Value::from(from);
+                entry["takenUntil"] = Value::from(rfc3339(until));
+            }
+            entry
+        };
+        self.targets().into_iter().map(line).collect::<Value>().to_string()
+    }
+
+    /// Number of targets scraped here by slot number, and number of slots scraped here by job.
+    pub fn slot_counts(&self) -> (BTreeMap<u8, usize>, BTreeMap<String, usize>) {
+        let (mut slots, mut jobs) = (BTreeMap::new(), BTreeMap::new());
+        for (name, job) in self.jobs.lock().iter() {
+            job.active.iter().for_each(|t| *slots.entry(t.slot.0).or_default() += 1);
+            jobs.insert(name.clone(), job.active.len());
+        }
+        (slots, jobs)
+    }
+
+    /// `{"active":[…],"dropped":[…],"droppedCounts":{…},"warnings":[…]}`. Slots that are now assigned to
+    /// another node have `"lingering": true`.
+    pub fn to_json(&self) -> String {
+        let jobs = self.jobs.lock().clone();
+        let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), Map::new());
+        let mut warnings = self.warnings.lock().clone();
+        warnings.extend(jobs.values().filter_map(|job| job.warning.clone()));
+        for (name, job) in jobs {
+            for (targets, lingering) in [(job.active, false), (job.lingering, true)] {
+                for target in targets {
+                    let mut entry = entry(&target.status.lock(), target.key);
+                    entry["slot"] = Value::from(target.slot.0);
+                    if lingering {
+                        entry["lingering"] = Value::from(true);
+                    }
+                    active.push(entry);
+                }
+            }
+            dropped.extend(job.dropped.iter().filter_map(|d| serde_json::to_value(d).ok()));
+            counts.insert(name, Value::from(job.dropped_count));
+        }
+        json!({ "active": active, "dropped": dropped, "droppedCounts": counts, "warnings": warnings })
+            .to_string()
+    }
+}
+
+fn entry(status: &TargetStatus, key: u64) -> Value {
+    let mut entry = serde_json::to_value(status).unwrap_or_else(|_| json!({}));
+    entry["key"] = Value::from(format!("{key:016x}"));
+    entry
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use koios_scrape::parse::ExpositionFormat;
+    use koios_scrape::{IngestSettings, ScrapeBody, ScrapeLoopState};
+
+    fn target(job: &str, body: &str) -> ActiveTarget {
+        let config = koios_config::ScrapeConfig::named(job, &koios_config::Config::default().global);
+        let group = [("__address__", "h:1"), ("job", job)];
+        let labels = Labels::from_pairs(group);
+        let made = koios_scrape::populate_labels(&labels, &Labels::empty(), &config).unwrap().unwrap();
+        let mut state = ScrapeLoopState::new(made.labels.clone(), IngestSettings::from_job(&config));
+        let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
+        assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
+        let status = Arc::new(Mutex::new(TargetStatus::new(&made, "h")));
+        ActiveTarget { key: made.key, slot: ReplicaSlot(0), status, families: state.families().clone() }
+    }
+
+    #[test]
+    fn sayings_are_joined_and_bounded() {
+        let target_registry = TargetRegistry::default();
+        let said = ["# HELP a one\n# HELP b x\n", "# HELP a two\n", "# HELP a one\n# TYPE c gauge\n"];
+        for (i, body) in said.iter().enumerate() {
+            let job = format!("j{i}");
+            target_registry
+                .set_job(&job, JobTargets { active: vec![target(&job, body)], ..JobTargets::default() });
+        }
+        let all = target_registry.metadata(None, 10, 10);
+        assert_eq!(
+            all.iter().map(|(n, s)| (n.as_str(), s.len())).collect::<Vec<_>>(),
+            [("a", 2), ("b", 1), ("c", 1)]
+        );
+        assert_eq!(target_registry.metadata(Some("a"), 10, 1)["a"].len(), 1);
+        assert_eq!(
+            (target_registry.metadata(None, 2, 9).len(), target_registry.metadata(Some("no"), 9, 9).len()),
+            (2, 0)
+        );
+        let one = target_registry.target_metadata(&[Matcher::equal("job", "j0")], None, 9);
+        assert_eq!(one.iter().map(|t| t.metric.as_str()).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(target_registry.target_metadata(&[], Some("a"), 2).len(), 2);
+        assert_eq!(target_registry.target_metadata(&[], None, 0).len(), 0);
+        let slots: Value = serde_json::from_str(
+            &target_registry.slots_json(|key, _| (key == 1).then(|| ("a".to_owned(), 0))),
+        )
+        .unwrap();
+        assert_eq!((slots.as_array().unwrap().len(), &slots[0]["labels"]["job"]), (3, &Value::from("j0")));
+        assert_eq!((target_registry.slot_counts().0[&0], target_registry.slot_counts().1["j1"]), (3, 1));
+        target_registry.remove("j0");
+        assert!(!target_registry.metadata(None, 9, 9).contains_key("b"));
+    }
+}

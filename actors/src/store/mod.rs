@@ -1,0 +1,8 @@
+//! Knows what the bucket holds, and loads the blocks that this node serves.
+
+pub mod block_loader;
+pub mod bucket_mirror;
+pub mod catalogue;
+
+pub use block_loader::{BlockLoader, BlockLoaderSetup, WarmupState};
+pub use catalogue::{CatalogueActor, CatalogueHandle, Refresh, RefreshError, WithdrawBlocks};

@@ -1,0 +1,394 @@
+//! BlockUploader: writes the head to blocks and uploads them.
+//!
+//! Message: `CutAll` (at shutdown). The actor also checks regularly whether a block range is complete. The
+//! order of steps protects the samples: reject new samples for the range, write one block per `HeadPart`,
+//! upload it with `meta.json` last, wait until the block is in the list of blocks and can be opened, wait
+//! until the peers on the bucket see it too, and only then remove the samples from the head. After a crash at
+//! any earlier point the head still has the data. The id of a block is derived from node, WAL, slot, range
+//! and a digest of the samples, so a second attempt writes the same block and no duplicate, and samples that came
+//! late for a range make another block. Bound: 4 messages. After a panic the supervisor starts the actor
+//! again, and the next check continues.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
+use koios_block::{BlockMeta, BlockMetaExtras};
+use koios_model::{BlockId, Clock, Labels, Reloadable, ReplicaSlot};
+use koios_objstore::{Bucket, block_transfer};
+use koios_store::served_block::REPLICA_LABEL;
+use koios_store::{BlockPool, BucketIssue, BucketNotice};
+use koios_tsdb::{HeadView, cut_block, next_cut_range, sample_count_and_digest};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use super::head_parts::HeadPart;
+use super::recently_cut::RecentlyCutBlocks;
+use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
+use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
+use crate::ingest::{HeadViews, RefuseBefore, ShardRouter, Truncate};
+use crate::store::catalogue::CatalogueHandle;
+
+/// Bound of the mailbox.
+pub const BOUND: usize = 4;
+/// Longest time between checks whether a range is complete. With short ranges there are 20 checks per range.
+const LOOK_MAX: Duration = Duration::from_secs(5);
+const LOOK_MIN: Duration = Duration::from_millis(100);
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the uploader waits for peers to see a new block before it removes the samples from the head
+/// anyway. Peers refresh every 10 s, and a dead peer must not keep the samples in the head for ever.
+const PEERS_PATIENCE: Duration = Duration::from_secs(45);
+
+/// Number of ids tried per block. An id cannot be used again after its upload was treated as abandoned.
+const ATTEMPTS: u32 = 8;
+
+/// Dependencies of the uploader.
+pub struct BlockUploaderSetup {
+    /// Counts failed attempts.
+    pub failures: Arc<AtomicU64>,
+    /// Read-only views of all shards.
+    pub heads: Arc<HeadViews>,
+    /// Shards whose head is truncated after the upload.
+    pub distributor: ShardRouter,
+    /// Bucket for the blocks.
+    pub bucket: Bucket,
+    /// The list of blocks, to check that an uploaded block is visible.
+    pub catalogue: CatalogueHandle,
+    /// Opens uploaded blocks.
+    pub block_pool: Arc<BlockPool>,
+    /// Runs the writing of blocks.
+    pub pool: ComputePool,
+    /// Runtime for uploads.
+    pub net: Handle,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// Name of this node and number of its WAL. Both are part of block ids, so a node that lost its disk
+    /// writes different blocks.
+    pub node: String,
+    /// External labels of this cluster.
+    pub external: Reloadable<Labels>,
+    /// Length of a block, milliseconds.
+    pub block_range_ms: i64,
+    /// Directory where blocks are written before the upload.
+    pub out_dir: PathBuf,
+    /// Whether all peers on the bucket see the same blocks as this node.
+    pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The blocks that the head was written to recently, for the responses of the head.
+    pub moved: Arc<RecentlyCutBlocks>,
+    /// Allows one upload at a time, whoever requests it.
+    pub change_lock: Arc<Mutex<()>>,
+    /// Whether other nodes clean up the bucket. A block then becomes valid through its commit record.
+    pub shared: bool,
+}
+
+/// Result of writing the head to blocks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CutReport {
+    /// Ids of the blocks, which are in the bucket now.
+    pub blocks: Vec<BlockId>,
+    /// Number of samples in them.
+    pub samples: u64,
+}
+
+/// The actor; see the module documentation.
+pub struct BlockUploader {
+    setup: Arc<BlockUploaderSetup>,
+    _exit_guard: ExitGuard,
+}
+
+impl BlockUploader {
+    /// An uploader with these dependencies.
+    pub fn new(setup: Arc<BlockUploaderSetup>, exit_guard: ExitGuard) -> Self {
+        Self { setup, _exit_guard: exit_guard }
+    }
+}
+
+impl Actor for BlockUploader {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        schedule_upload(self, ctx);
+    }
+}
+
+fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
+    let every = Duration::from_millis((me.setup.block_range_ms / 20).max(0) as u64);
+    ctx.run_later(every.clamp(LOOK_MIN, LOOK_MAX), |me, ctx| {
+        let setup = me.setup.clone();
+        let work = me.setup.net.clone().spawn(async move { setup.cut_complete_ranges().await });
+        let done = work.into_actor(me).map(|joined, me, ctx| {
+            match joined {
+                Ok(Ok(report)) if !report.blocks.is_empty() => {
+                    tracing::info!(
+                        blocks = report.blocks.len(),
+                        samples = report.samples,
+                        "head written to a block and uploaded"
+                    );
+                }
+                Ok(Ok(_)) => {}
+                Ok(Err(why)) => {
+                    me.setup.failures.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(
+                        err = why,
+                        "could not write the head to a block, will retry. No samples are lost"
+                    );
+                }
+                Err(e) => tracing::error!(err = %e, "internal error while writing the head to a block"),
+            }
+            schedule_upload(me, ctx);
+        });
+        ctx.spawn(done);
+    });
+}
+
+/// Writes the whole head to blocks and uploads them. The node must have stopped accepting samples.
+pub struct CutAll;
+
+impl Message for CutAll {
+    type Result = Result<CutReport, String>;
+}
+
+impl Handler<BoundedMessage<CutAll>> for BlockUploader {
+    type Result = ResponseFuture<Result<CutReport, String>>;
+
+    fn handle(&mut self, m: BoundedMessage<CutAll>, _: &mut Context<Self>) -> Self::Result {
+        let setup = self.setup.clone();
+        let work = self.setup.net.spawn(async move { setup.cut_everything().await });
+        Box::pin(async move {
+            let _held = m.permit;
+            work.await.map_err(|e| e.to_string())?
+        })
+    }
+}
+
+impl BlockUploaderSetup {
+    async fn cut_complete_ranges(&self) -> Result<CutReport, String> {
+        let _turn = self.change_lock.lock().await;
+        let mut report = CutReport::default();
+        while let Some((mint, maxt)) = self.next_range() {
+            self.cut(mint, maxt, false, &mut report).await?;
+        }
+        Ok(report)
+    }
+
+    fn next_range(&self) -> Option<(i64, i64)> {
+        let stats = self.heads.stats()?;
+        // A sample from a fast clock must not end a range for all others.
+        let newest = stats.max_time.min(self.clock.now_ms());
+        next_cut_range(stats.min_time, newest, self.block_range_ms, stats.out_of_order_window_ms)
+    }
+
+    async fn cut_everything(&self) -> Result<CutReport, String> {
+        let _turn = self.change_lock.lock().await;
+        let mut report = CutReport::default();
+        while let Some(stats) = self.heads.stats().filter(|s| s.min_time <= s.max_time) {
+            let start = stats.min_time.div_euclid(self.block_range_ms) * self.block_range_ms;
+            let end = start.saturating_add(self.block_range_ms).min(stats.max_time.saturating_add(1));
+            self.cut(start, end, true, &mut report).await?;
+        }
+        Ok(report)
+    }
+
+    /// Writes a range to blocks and reports on the status page whether that works.
+    async fn cut(
+        &self,
+        mint: i64,
+        maxt: i64,
+        is_stopping: bool,
+        report: &mut CutReport,
+    ) -> Result<(), String> {
+        // While the bucket is known to be away, the head stays as it is and goes on accepting late samples.
+        let done = match self.bucket.check_writable() {
+            Ok(()) => self.cut_and_upload(mint, maxt, is_stopping, report).await,
+            Err(e) => Err(e.to_string()),
+        };
+        let notice = done.as_ref().err().map(|why| BucketNotice {
+            cause: format!("blocks cannot be written to the bucket {}: {why}", self.bucket.place()),
+            advice:
+                "make it writable again. Until then, their samples stay in the memory and the WAL of this \
+                     node, which answers queries for them"
+                    .to_owned(),
+        });
+        self.catalogue.view.load().status().set(BucketIssue::Write, notice);
+        done
+    }
+
+    async fn cut_and_upload(
+        &self,
+        mint: i64,
+        maxt: i64,
+        is_stopping: bool,
+        report: &mut CutReport,
+    ) -> Result<(), String> {
+        for shard in self.distributor.shards() {
+            shard
+                .ask(RefuseBefore(maxt), PATIENCE)
+                .await
+                .map_err(|e| e.to_string())?
+                .map_err(|e| e.to_string())?;
+        }
+        let views = self.heads.all()?;
+        let mut made = Vec::new();
+        for part in HeadPart::all(&views) {
+            if let Some((id, samples)) = self.cut_part(&views, &part, mint, maxt).await? {
+                made.push(id);
+                report.samples += samples;
+            }
+        }
+        self.wait_until_visible(&made).await?;
+        self.wait_for_peers().await;
+        self.moved.add(&made, (mint, maxt))?;
+        for shard in self.distributor.shards() {
+            let truncate = Truncate { before: maxt, is_stopping };
+            let truncated = shard.ask(truncate, PATIENCE).await.map_err(|e| e.to_string())?;
+            let (_, checkpoint) = truncated.map_err(|e| e.to_string())?;
+            let written = self.pool.run(move || checkpoint.run()).await.map_err(|e| e.to_string())?;
+            self.heads.wal_metrics.count_truncation(written.is_ok());
+            if let Err(e) = written {
+                tracing::warn!(err = %e, "could not truncate the WAL; will retry after the next block");
+            }
+        }
+        report.blocks.extend(made);
+        Ok(())
+    }
+
+    async fn cut_part(
+        &self,
+        views: &[Arc<HeadView>],
+        part: &HeadPart,
+        mint: i64,
+        maxt: i64,
+    ) -> Result<Option<(BlockId, u64)>, String> {
+        let (counted, series) = (views.to_vec(), part.series());
+        let count = self.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt)).await;
+        let (samples, digest) = count.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        if samples == 0 {
+            return Ok(None);
+        }
+        let origin = part.origin(&format!("{}/{samples}/{digest}", self.node));
+        for attempt in 0..ATTEMPTS {
+            let id = block_id(&origin, part.slot, (mint, maxt), attempt);
+            // Written before a crash. It may have been compacted since.
+            if self.catalogue.view.load().contains_samples_of(id) {
+                return Ok(Some((id, 0)));
+            }
+            let dir = self.out_dir.join(id.to_string());
+            let _ = std::fs::remove_dir_all(&dir);
+            std::fs::create_dir_all(&self.out_dir).map_err(|e| format!("{}: {e}", self.out_dir.display()))?;
+            let (series, views, out_dir) = (part.series(), views.to_vec(), self.out_dir.clone());
+            let mut extras = part.extras(&self.external.get());
+            let (own, writer) =
+                (self.block_pool.own_blocks(), self.node.split('/').next().unwrap_or_default());
+            let thanos = extras.thanos.get_or_insert_default();
+            own.describe(thanos, (mint, maxt), writer, self.catalogue.view.load().blocks());
+            let cut =
+                self.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
+            let Some(meta) = cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else {
+                return Ok(None);
+            };
+            let outcome = self.upload(&dir, &meta).await?;
+            let _ = std::fs::remove_dir_all(&dir);
+            if outcome == PublishOutcome::Published {
+                return Ok(Some((id, meta.stats.num_samples)));
+            }
+        }
+        Err(format!(
+            "{ATTEMPTS} uploads of this block were aborted from outside. Check which program deletes \
+             objects in the bucket"
+        ))
+    }
+
+    async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, String> {
+        if self.shared {
+            let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
+            return publish(&self.bucket, dir, meta, &origin).await.map(|(outcome, _)| outcome);
+        }
+        let uploaded = block_transfer::upload_block(&self.bucket, dir, meta.ulid).await;
+        uploaded.map(|_| PublishOutcome::Published).map_err(|e| e.to_string())
+    }
+
+    /// Waits until this node can serve the blocks.
+    async fn wait_until_visible(&self, ids: &[BlockId]) -> Result<(), String> {
+        let mut view = self.catalogue.view.load_full();
+        if !ids.iter().all(|id| view.contains_samples_of(*id)) {
+            view = self.catalogue.refresh().await?;
+        }
+        for id in ids {
+            if view.blocks().contains_key(id) {
+                self.block_pool
+                    .get(*id)
+                    .await
+                    .map_err(|e| format!("uploaded block cannot be opened: {e}"))?;
+            } else if !view.contains_samples_of(*id) {
+                return Err(format!("uploaded block {id} is not in the bucket"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_peers(&self) {
+        if !wait_for_peers(&*self.peers_see, PEERS_PATIENCE).await {
+            tracing::warn!(
+                "some peers have not seen the new blocks yet; removing their samples from the head anyway"
+            );
+        }
+    }
+}
+
+/// Waits until the peers see the blocks that this node sees. False if they do not within `timeout`.
+pub(super) async fn wait_for_peers(peers_see: &(dyn Fn() -> bool + Send + Sync), timeout: Duration) -> bool {
+    let seen = async {
+        while !peers_see() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(timeout, seen).await.is_ok()
+}
+
+/// Thanos section of `meta.json`: the external labels of the cluster and the replica slot.
+pub fn block_meta_extras(external: &Labels, slot: ReplicaSlot) -> BlockMetaExtras {
+    let mut labels: std::collections::BTreeMap<String, String> =
+        external.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
+    labels.insert(REPLICA_LABEL.to_owned(), slot.to_string());
+    let thanos = ThanosMeta { labels, source: KOIOS_SOURCE.to_owned(), ..ThanosMeta::default() };
+    BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() }
+}
+
+/// Id of a block. The same origin, slot, range and attempt always give the same id.
+pub fn block_id(origin: &str, slot: ReplicaSlot, (mint, maxt): (i64, i64), attempt: u32) -> BlockId {
+    let mut text = format!("{origin}\n{slot}\n{mint}\n{maxt}");
+    if attempt > 0 {
+        text = format!("{text}\n{attempt}");
+    }
+    derived_block_id(maxt, "cut", &text)
+}
+
+/// An id made of a time and a hash of `what`: the same input gives the same id.
+pub(super) fn derived_block_id(ms: i64, what: &str, text: &str) -> BlockId {
+    let hash = |name| u128::from(Labels::from_pairs([(name, text)]).hash64());
+    BlockId::from_parts(ms.max(0) as u64, hash(what) << 64 | hash("again"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_depend_on_all_that_makes_a_cut() {
+        let id = block_id("a", ReplicaSlot(0), (0, 7_200_000), 0);
+        assert_eq!(id, block_id("a", ReplicaSlot(0), (0, 7_200_000), 0));
+        assert_eq!(id.timestamp_ms(), 7_200_000);
+        for other in [
+            block_id("b", ReplicaSlot(0), (0, 7_200_000), 0),
+            block_id("a", ReplicaSlot(1), (0, 7_200_000), 0),
+            block_id("a", ReplicaSlot(0), (1, 7_200_000), 0),
+            block_id("a", ReplicaSlot(0), (0, 7_200_001), 0),
+            block_id("a", ReplicaSlot(0), (0, 7_200_000), 1),
+        ] {
+            assert_ne!(id, other);
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Gets data into the bucket: blocks that are cut from the head, the archive of the WAL, blocks from elsewhere.
+
+pub mod block_uploader;
+pub mod former_buckets;
+pub mod head_parts;
+pub mod recently_cut;
+pub mod wal_archive;
+pub mod wal_archiver;
+pub mod wal_recovery;
+
+pub use block_uploader::{BlockUploader, BlockUploaderSetup, CutAll, CutReport};
+pub use former_buckets::{FormerBuckets, FormerBucketsSetup, FormerSource};
+pub use wal_archiver::{FinishArchive, WalArchiveStats, WalArchiver, WalArchiverSetup};
+pub use wal_recovery::{WalRecovery, WalRecoverySetup, WalRecoveryStats};

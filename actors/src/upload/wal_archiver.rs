@@ -1,0 +1,412 @@
+//! WalArchiver: keeps a copy of this node's WAL in the bucket.
+//!
+//! Message: `FinishArchive` (at shutdown). Every second the actor checks whether an upload is due: after the
+//! configured interval, or when 8 MiB are waiting. It uploads only data that has been synced, in numbered
+//! objects created with create-if-absent. It does so only while the last decision about the WAL is this
+//! process' own `resumed`. If a peer has recovered the WAL, the archiver leaves the old objects to that peer
+//! and starts a new archive with everything that the head still has. It deletes objects that an archived
+//! checkpoint replaces. Bound: 4 messages. After a panic the supervisor starts the actor again, and the state
+//! file next to the WAL says where to continue.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
+use koios_block::crc32c;
+use koios_cluster::ClusterId;
+use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS};
+use koios_config::WalArchiveMode;
+use koios_model::{Clock, Labels, Reloadable};
+use koios_objstore::{Bucket, ObjstoreError};
+use koios_placement::wal_recovery::{RecoveryDecision, RecoveryVerdict, ResumeAction, WalId, resume_action};
+use koios_tsdb::{WalFile, WalSyncer};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use super::wal_archive::archive_object::{self, ArchiveObjectIndex, ArchivePart};
+use super::wal_archive::archive_state::{ArchiveState, BUNDLE_BYTES, PendingPart};
+use super::wal_archive::decisions;
+use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
+use crate::ingest::{GetWalSyncer, HeadViews, ShardRouter};
+
+/// Bound of the mailbox.
+pub const BOUND: usize = 4;
+/// Time between checks whether an upload is due.
+const LOOK: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(30);
+/// If the chain of decisions was read longer ago than this, it is read again before an upload.
+const CHAIN_NS: u64 = 60_000_000_000;
+
+/// Dependencies of the archiver.
+pub struct WalArchiverSetup {
+    /// Shards whose WALs are archived.
+    pub distributor: ShardRouter,
+    /// The head, for the time of its oldest sample.
+    pub heads: Arc<HeadViews>,
+    /// Bucket for the archive.
+    pub bucket: Bucket,
+    /// Runs the reading of files.
+    pub pool: ComputePool,
+    /// Runtime for uploads.
+    pub net: Handle,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// Name of this node.
+    pub node: String,
+    /// Generation of this process: the number of the node's start.
+    pub generation: u64,
+    /// Generation of the first process on this disk. Other nodes take WALs with lower numbers for lost ones.
+    pub born: u64,
+    /// External labels of this node.
+    pub external: Reloadable<Labels>,
+    /// Directory of the WALs. The state of the archive is saved there.
+    pub dir: PathBuf,
+    /// When to archive the WAL.
+    pub mode: WalArchiveMode,
+    /// Time between uploads, milliseconds.
+    pub interval_ms: i64,
+    /// Whether this node is ready, so that its member list can be trusted.
+    pub ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Identity of this node's cluster, once it has one.
+    pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
+    /// Counters and status.
+    pub stats: Arc<WalArchiveStats>,
+}
+
+/// Counters and status of the WAL archive.
+#[derive(Debug, Default)]
+pub struct WalArchiveStats {
+    /// Number of this node's current WAL; 0 before it is known.
+    pub log: AtomicU64,
+    /// Bytes uploaded.
+    pub bytes: AtomicU64,
+    /// Objects uploaded.
+    pub objects: AtomicU64,
+    /// Objects deleted.
+    pub removed: AtomicU64,
+    /// Failed attempts.
+    pub failures: AtomicU64,
+    /// When all durable data was last in the bucket, monotonic nanoseconds; `None` while nothing is archived.
+    current_ns: parking_lot::Mutex<Option<u64>>,
+}
+
+impl WalArchiveStats {
+    /// Time since all durable data was in the bucket. It grows also while an upload hangs.
+    pub fn lag(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos(self.current_ns.lock().map_or(0, |at| now_ns.saturating_sub(at)))
+    }
+}
+
+/// State between checks.
+#[derive(Default)]
+struct ArchiverState {
+    ledger: Option<ArchiveState>,
+    /// When the last decision in the chain was last found to be this process' own.
+    checked_ns: Option<u64>,
+    shipped_ns: Option<u64>,
+    written: Vec<u64>,
+}
+
+/// The actor; see the module documentation.
+pub struct WalArchiver {
+    setup: Arc<WalArchiverSetup>,
+    memory: Arc<Mutex<ArchiverState>>,
+    _exit_guard: ExitGuard,
+}
+
+impl WalArchiver {
+    /// An archiver with these dependencies.
+    pub fn new(setup: Arc<WalArchiverSetup>, exit_guard: ExitGuard) -> Self {
+        Self { setup, memory: Arc::default(), _exit_guard: exit_guard }
+    }
+}
+
+impl Actor for WalArchiver {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        schedule_archive(self, ctx);
+    }
+}
+
+fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
+    let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(LOOK);
+    ctx.run_later(every, |me, ctx| {
+        let (setup, memory) = (me.setup.clone(), me.memory.clone());
+        let work = me.setup.net.spawn(async move { setup.archive_if_due(&mut *memory.lock().await).await });
+        ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
+            let outcome = joined.unwrap_or_else(|e| Err(e.to_string()));
+            if let Err(why) = outcome {
+                me.setup.stats.failures.fetch_add(1, Relaxed);
+                tracing::warn!(err = why, "WAL archive failed, will retry");
+            }
+            schedule_archive(me, ctx);
+        }));
+    });
+}
+
+/// Sent at the end of a shutdown. Deletes the archive if the head is in the bucket, otherwise uploads the
+/// rest of the WAL.
+pub struct FinishArchive;
+
+impl Message for FinishArchive {
+    type Result = Result<(), String>;
+}
+
+impl Handler<BoundedMessage<FinishArchive>> for WalArchiver {
+    type Result = ResponseFuture<Result<(), String>>;
+
+    fn handle(&mut self, m: BoundedMessage<FinishArchive>, _: &mut Context<Self>) -> Self::Result {
+        let (setup, memory) = (self.setup.clone(), self.memory.clone());
+        let work = self.setup.net.spawn(async move { setup.finish(&mut *memory.lock().await).await });
+        Box::pin(async move {
+            let _held = m.permit;
+            work.await.map_err(|e| e.to_string())?
+        })
+    }
+}
+
+impl WalArchiverSetup {
+    fn log(&self, ledger: &ArchiveState) -> WalId {
+        WalId { node: self.node.clone(), log: ledger.log }
+    }
+
+    /// The saved state of the archive, or that of a new one.
+    fn ledger<'a>(&self, memory: &'a mut ArchiverState) -> &'a mut ArchiveState {
+        if memory.ledger.is_none() {
+            let ledger = ArchiveState::load(&self.dir).filter(|ledger| ledger.log >= self.born);
+            let ledger = ledger.unwrap_or_else(|| ArchiveState::new(self.generation));
+            self.stats.log.store(ledger.log, Relaxed);
+            memory.ledger = Some(ledger);
+        }
+        memory.ledger.as_mut().expect("BUG: the state was set above")
+    }
+
+    /// Whether the WAL belongs into the bucket now. One without samples would only look like missing data to others.
+    fn is_enabled(&self) -> bool {
+        match self.mode {
+            _ if self.heads.stats().is_some_and(|s| s.min_time > s.max_time) => false,
+            WalArchiveMode::Always => true,
+            WalArchiveMode::Never => false,
+            // No node could recover the archive.
+            WalArchiveMode::Auto => self.bucket.is_conditional(),
+        }
+    }
+
+    async fn archive_if_due(&self, memory: &mut ArchiverState) -> Result<(), String> {
+        if !(self.ready)() {
+            return Ok(());
+        }
+        self.ledger(memory);
+        if !self.is_enabled() {
+            *self.stats.current_ns.lock() = None;
+            return self.remove_archive(memory).await;
+        }
+        let now = self.clock.mono_ns();
+        self.stats.current_ns.lock().get_or_insert(now);
+        let syncers = self.syncers().await?;
+        if self.is_due(memory, &syncers, now) { self.archive(memory, &syncers).await } else { Ok(()) }
+    }
+
+    async fn finish(&self, memory: &mut ArchiverState) -> Result<(), String> {
+        self.ledger(memory);
+        if !self.is_enabled() {
+            return self.remove_archive(memory).await;
+        }
+        let syncers = self.syncers().await?;
+        self.archive(memory, &syncers).await
+    }
+
+    async fn syncers(&self) -> Result<Vec<WalSyncer>, String> {
+        let mut all = Vec::new();
+        for shard in self.distributor.shards() {
+            let asked = shard.ask(GetWalSyncer, PATIENCE).await.map_err(|e| e.to_string())?;
+            all.push(asked.map_err(|e| e.to_string())?);
+        }
+        Ok(all)
+    }
+
+    /// Whether an upload is due: after the interval, or when enough was written since the last one.
+    fn is_due(&self, memory: &ArchiverState, syncers: &[WalSyncer], now: u64) -> bool {
+        let interval = self.interval_ms.unsigned_abs() * 1_000_000;
+        if memory.shipped_ns.is_none_or(|at| now.saturating_sub(at) >= interval) {
+            return true;
+        }
+        let grown = |(i, s): (usize, &WalSyncer)| {
+            let (before, written) = (memory.written.get(i).copied().unwrap_or(0), s.written().0);
+            // A position has the segment number in the upper 32 bits and the offset in the lower 32.
+            if before >> 32 == written >> 32 { written - before } else { written & u64::from(u32::MAX) }
+        };
+        syncers.iter().enumerate().map(grown).sum::<u64>() >= BUNDLE_BYTES
+    }
+
+    async fn archive(&self, memory: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), String> {
+        let begun = self.clock.mono_ns();
+        let window = self.heads.stats().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
+        let settled = HeadSummary::min_time_bound(None, self.clock.now_ms(), window, 1);
+        memory.shipped_ns = Some(begun);
+        memory.written = syncers.iter().map(|s| s.written().0).collect();
+        let files = self.files(syncers).await?;
+        if self.ledger(memory).pending(&files) > 0 {
+            self.confirm_ownership(memory, CHAIN_NS).await?;
+        }
+        loop {
+            let todo = self.ledger(memory).next_object(&files);
+            if todo.is_empty() {
+                break;
+            }
+            let Some(parts) = self.read(syncers, todo).await? else { return Ok(()) };
+            let ledger = self.ledger(memory);
+            let is_last =
+                parts.iter().map(|(_, own)| own.len() as u64).sum::<u64>() == ledger.pending(&files);
+            self.upload(ledger, parts, is_last.then_some(settled)).await?;
+        }
+        *self.stats.current_ns.lock() = Some(begun);
+        self.remove(memory, ArchiveState::obsolete_objects).await
+    }
+
+    async fn files(&self, syncers: &[WalSyncer]) -> Result<Vec<(u16, WalFile)>, String> {
+        let syncers = syncers.to_vec();
+        let list = move || {
+            let mut all = Vec::new();
+            for (shard, syncer) in syncers.iter().enumerate() {
+                let files = syncer.durable_files().map_err(|e| e.to_string())?;
+                all.extend(files.into_iter().map(|f| (shard as u16, f)));
+            }
+            Ok(all)
+        };
+        self.pool.run(list).await.map_err(|e| e.to_string())?
+    }
+
+    /// Reads the parts from the WAL. `None` when a checkpoint replaced one of the files meanwhile.
+    async fn read(
+        &self,
+        syncers: &[WalSyncer],
+        todo: Vec<PendingPart>,
+    ) -> Result<Option<Vec<(ArchivePart, Vec<u8>)>>, String> {
+        let syncers = syncers.to_vec();
+        let read = move || {
+            let mut parts = Vec::with_capacity(todo.len());
+            for (file, offset, bytes, last) in todo {
+                let syncer =
+                    syncers.get(usize::from(file.shard)).ok_or("BUG: the file belongs to no shard")?;
+                let own = syncer.read_file(file.kind(), file.number, offset, bytes as usize);
+                let Some(own) = own.map_err(|e| e.to_string())? else { return Ok(None) };
+                parts.push((ArchivePart { file, offset, bytes, last, crc: crc32c(&own) }, own));
+            }
+            Ok(Some(parts))
+        };
+        self.pool.run(read).await.map_err(|e| e.to_string())?
+    }
+
+    async fn upload(
+        &self,
+        ledger: &mut ArchiveState,
+        parts: Vec<(ArchivePart, Vec<u8>)>,
+        settled: Option<i64>,
+    ) -> Result<(), String> {
+        let (parts, stretches): (Vec<ArchivePart>, Vec<Vec<u8>>) = parts.into_iter().unzip();
+        let external = self.external.get().iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
+        let index = ArchiveObjectIndex { external, parts, settled };
+        let object = archive_object::encode(&index, &stretches);
+        let (bytes, key) = (object.len() as u64, self.log(ledger).segment_key(ledger.next));
+        match self.bucket.create_if_absent(&key, object).await {
+            Ok(()) => {
+                ledger.record_archived(&index.parts);
+                self.stats.bytes.fetch_add(bytes, Relaxed);
+                self.stats.objects.fetch_add(1, Relaxed);
+            }
+            // The response to an earlier upload, or its entry in the state file, was lost. The object belongs
+            // to this WAL.
+            Err(ObjstoreError::Exists(_)) => {
+                let there = self.bucket.get(&key).await.map_err(|e| e.to_string())?;
+                let index = archive_object::decode(&there).map(|(index, _)| index).unwrap_or_default();
+                ledger.record_archived(&index.parts);
+            }
+            Err(e) => return Err(e.to_string()),
+        }
+        ledger.save(&self.dir)
+    }
+
+    /// Makes sure that the last decision in the chain is this process' own. Starts a new archive if a peer
+    /// recovered this one, and from the beginning if objects of it are gone.
+    async fn confirm_ownership(&self, memory: &mut ArchiverState, fresh_ns: u64) -> Result<(), String> {
+        let now = self.clock.mono_ns();
+        if memory.checked_ns.is_some_and(|at| now.saturating_sub(at) < fresh_ns) {
+            return Ok(());
+        }
+        let log = self.log(self.ledger(memory));
+        let seen = decisions::read_wal_state(&self.bucket, &log).await?;
+        match resume_action(&log, self.generation, &seen) {
+            ResumeAction::Continue => {}
+            ResumeAction::Resume { term } => self.resume(&log, term).await?,
+            ResumeAction::AcceptRecovery { through, .. } => {
+                let ledger = ArchiveState::new(self.generation.max(log.log + 1));
+                tracing::info!(
+                    wal = log.log,
+                    through,
+                    next = ledger.log,
+                    "another node recovered the archived WAL of this node; starting a new upload"
+                );
+                ledger.save(&self.dir)?;
+                self.stats.log.store(ledger.log, Relaxed);
+                let new = self.log(&ledger);
+                memory.ledger = Some(ledger);
+                let seen = decisions::read_wal_state(&self.bucket, &new).await?;
+                self.resume(&new, seen.next_term()).await?;
+            }
+        }
+        let ledger = self.ledger(memory);
+        if !ledger.is_empty() {
+            let present = decisions::list_object_numbers(&self.bucket, &self.log(ledger)).await?;
+            if ledger.compare_with_bucket(&present) {
+                tracing::warn!("another program deleted objects of the archived WAL; uploading it again");
+                ledger.save(&self.dir)?;
+            }
+        }
+        memory.checked_ns = Some(now);
+        Ok(())
+    }
+
+    async fn resume(&self, log: &WalId, term: u64) -> Result<(), String> {
+        let mine = RecoveryDecision {
+            verdict: RecoveryVerdict::Resumed,
+            by: self.node.clone(),
+            generation: self.generation,
+            cluster: (self.cluster)(),
+        };
+        if decisions::create_decision(&self.bucket, log, term, &mine).await? {
+            Ok(())
+        } else {
+            Err(format!("another node changed the archived WAL {} at the same time", log.log))
+        }
+    }
+
+    async fn remove_archive(&self, memory: &mut ArchiverState) -> Result<(), String> {
+        self.remove(memory, ArchiveState::object_numbers).await
+    }
+
+    /// Deletes the objects that `select` names, unless a peer recovered the WAL: then that peer deletes them.
+    async fn remove(
+        &self,
+        memory: &mut ArchiverState,
+        select: fn(&ArchiveState) -> Vec<u64>,
+    ) -> Result<(), String> {
+        if select(self.ledger(memory)).is_empty() {
+            return Ok(());
+        }
+        self.confirm_ownership(memory, 0).await?;
+        let log = self.log(self.ledger(memory));
+        for number in select(self.ledger(memory)) {
+            self.bucket.delete(&log.segment_key(number)).await.map_err(|e| e.to_string())?;
+            self.ledger(memory).record_removed(number);
+            self.stats.removed.fetch_add(1, Relaxed);
+        }
+        self.ledger(memory).save(&self.dir)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,239 @@
+//! Archiving and recovery with a bucket in a directory, real WAL files, and manually advanced clocks.
+
+use std::collections::BTreeMap;
+
+use koios_block::Block;
+use koios_model::{ManualClock, ReplicaSlot};
+use koios_objstore::BucketConfig;
+use koios_placement::wal_recovery::SILENCE_NS;
+use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard, ShardOptions};
+
+use super::*;
+use crate::upload::wal_recovery::{RecoveryState as Watching, WalRecoverySetup, WalRecoveryStats};
+
+const T0: i64 = 1_700_000_000_000;
+
+struct World {
+    dir: tempfile::TempDir,
+    bucket: Bucket,
+    clock: Arc<ManualClock>,
+    shard: Shard,
+}
+
+impl World {
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let config = BucketConfig::directory(dir.path().join("bucket"));
+        let bucket = Bucket::open(&config, koios_model::BlockId::from_parts(1, 1)).await.unwrap();
+        let clock = ManualClock::at(T0);
+        let shard = open(&dir.path().join("head/shard-0"), &clock);
+        Self { dir, bucket, clock, shard }
+    }
+
+    fn shipper(&self, generation: u64) -> WalArchiverSetup {
+        WalArchiverSetup {
+            distributor: ShardRouter::new(Vec::new()),
+            heads: Arc::new(HeadViews::new(0)),
+            bucket: self.bucket.clone(),
+            pool: ComputePool::new(1, 16),
+            net: Handle::current(),
+            clock: self.clock.clone(),
+            node: "a".to_owned(),
+            generation,
+            born: 7,
+            external: Labels::from_pairs([("site", "x")]).into(),
+            dir: self.dir.path().join("head"),
+            mode: WalArchiveMode::Always,
+            interval_ms: 15_000,
+            ready: Arc::new(|| true),
+            cluster: Arc::new(|| None),
+            stats: Arc::default(),
+        }
+    }
+
+    fn adopter(&self, node: &str) -> WalRecoverySetup {
+        let shipper = WalArchiveStats::default();
+        shipper.log.store(99, Relaxed);
+        WalRecoverySetup {
+            bucket: self.bucket.clone(),
+            catalogue: None,
+            own_blocks: koios_store::OwnBlocks::none(Default::default()),
+            pool: ComputePool::new(1, 16),
+            net: Handle::current(),
+            clock: self.clock.clone(),
+            node: node.to_owned(),
+            generation: 5,
+            scratch: self.dir.path().join(node),
+            shard: ShardOptions::new("", 0),
+            silence_ns: SILENCE_NS,
+            ready: Arc::new(|| true),
+            urgent_silence_ns: SILENCE_NS,
+            view: Arc::new(Arc::default),
+            cluster: Arc::new(|| None),
+            shipper: Arc::new(shipper),
+            stats: Arc::new(WalRecoveryStats::default()),
+        }
+    }
+
+    /// Appends `count` samples of one series at intervals of one second.
+    fn append(&mut self, count: i64) {
+        for _ in 0..count {
+            self.clock.advance_ms(1000);
+            self.append_at(self.clock.now_ms());
+        }
+    }
+
+    fn append_at(&mut self, t: i64) {
+        let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
+        let entries = vec![SampleEntry { series, t, v: (t as f64).into() }];
+        assert!(self.shard.append(&AppendBatch { entries }).unwrap().rejected.is_empty());
+    }
+
+    async fn ship(&self, shipper: &WalArchiverSetup, memory: &mut ArchiverState) {
+        shipper.archive(memory, &[self.shard.syncer()]).await.unwrap();
+    }
+
+    /// Number of samples in the existing blocks.
+    async fn in_blocks(&self) -> (usize, u64) {
+        let (mut blocks, mut samples) = (0, 0);
+        for id in self.bucket.list_blocks().await.unwrap() {
+            let dir = self.bucket.local_block_dir(id).unwrap();
+            if dir.join("meta.json").exists() {
+                let block = Block::open(&dir).unwrap();
+                assert_eq!(block.meta().thanos.as_ref().unwrap().labels["site"], "x");
+                blocks += 1;
+                samples += block.meta().stats.num_samples;
+            }
+        }
+        (blocks, samples)
+    }
+
+    async fn objects(&self) -> usize {
+        self.bucket.list(decisions::WAL_FOLDER).await.unwrap().len()
+    }
+}
+
+fn open(dir: &std::path::Path, clock: &Arc<ManualClock>) -> Shard {
+    Shard::open(ShardOptions::new(dir, 0), clock.clone()).unwrap().0
+}
+
+#[tokio::test]
+async fn a_silent_log_becomes_one_set_of_blocks() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    // One sample from 1970: the empty time range in between must cost nothing.
+    world.append_at(1000);
+    world.append(99);
+    world.ship(&shipper, &mut memory).await;
+    world.append(50);
+    assert_eq!(
+        shipper.stats.lag(world.clock.mono_ns()).as_secs(),
+        50,
+        "it grows without an upload that ends"
+    );
+    world.ship(&shipper, &mut memory).await;
+    assert_eq!(world.objects().await, 2);
+    let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
+
+    let (b, c) = (world.adopter("b"), world.adopter("c"));
+    let (mut of_b, mut of_c) = (Watching::new(SILENCE_NS), Watching::new(SILENCE_NS));
+    b.scan_archives(&mut of_b).await.unwrap();
+    world.clock.advance_ms(SILENCE_NS / 1_000_000 - 1);
+    b.scan_archives(&mut of_b).await.unwrap();
+    assert_eq!(world.in_blocks().await, (0, 0), "not a moment before the silence is over");
+    // `b` takes over the WAL and dies. `c` sees the decision, waits for its turn and does the recovery.
+    let log = WalId { node: "a".to_owned(), log: 7 };
+    let adopted = RecoveryDecision {
+        verdict: RecoveryVerdict::Adopted { through: 1 },
+        by: "b".to_owned(),
+        generation: 5,
+        cluster: None,
+    };
+    assert!(decisions::create_decision(&world.bucket, &log, 1, &adopted).await.unwrap());
+    c.scan_archives(&mut of_c).await.unwrap();
+    world.clock.advance_ms(SILENCE_NS / 1_000_000);
+    c.scan_archives(&mut of_c).await.unwrap();
+    assert_eq!(world.in_blocks().await, (2, 150));
+    assert_eq!(world.objects().await, 0);
+    for (node, memory) in [(&c, &mut of_c), (&b, &mut of_b)] {
+        node.scan_archives(memory).await.unwrap();
+        assert_eq!(node.stats.coverage.load().recovered_until, settled, "every node finds out");
+    }
+    // `b` was only paused and does the recovery too. The committed blocks stay, and it leaves none of its
+    // own.
+    let before = world.bucket.list_blocks().await.unwrap();
+    b.adopt(&log, 1).await.unwrap();
+    assert_eq!(world.bucket.list_blocks().await.unwrap(), before);
+    assert_eq!(world.in_blocks().await, (2, 150));
+}
+
+#[tokio::test]
+async fn a_node_whose_log_was_adopted_begins_another() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    world.append(10);
+    world.ship(&shipper, &mut memory).await;
+    let log = WalId { node: "a".to_owned(), log: 7 };
+    let adopted = RecoveryDecision {
+        verdict: RecoveryVerdict::Adopted { through: 0 },
+        by: "b".to_owned(),
+        generation: 5,
+        cluster: None,
+    };
+    assert!(decisions::create_decision(&world.bucket, &log, 1, &adopted).await.unwrap());
+    // Paused for longer than the interval at which the chain of decisions must be read.
+    world.append(61);
+    world.ship(&shipper, &mut memory).await;
+    assert_eq!(memory.ledger.as_ref().unwrap().log, 8);
+    let shipped = decisions::list_archived_objects(&world.bucket).await.unwrap();
+    assert_eq!(shipped.into_values().map(|o| o.numbers).collect::<Vec<_>>(), [vec![0], vec![0]]);
+    // The second archive has everything. The recovered one is left to the node that recovered it.
+    let second = WalId { log: 8, ..log };
+    let seen = decisions::read_wal_state(&world.bucket, &second).await.unwrap();
+    assert_eq!(resume_action(&second, 7, &seen), ResumeAction::Continue);
+    world.adopter("c").adopt(&second, 0).await.unwrap();
+    assert_eq!(world.in_blocks().await, (1, 71));
+}
+
+#[tokio::test]
+async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    let ledger = world.dir.path().join("head/shipped.json");
+    world.append(10);
+    world.ship(&shipper, &mut memory).await;
+    let old = std::fs::read(&ledger).unwrap();
+    world.append(10);
+    world.ship(&shipper, &mut memory).await;
+    // The process ends before the second object is in the state file; the next process continues.
+    std::fs::write(&ledger, old).unwrap();
+    let (shipper, mut memory) = (world.shipper(8), ArchiverState::default());
+    world.append(10);
+    world.ship(&shipper, &mut memory).await;
+    assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [0, 1, 2]);
+    assert_eq!(shipper.stats.objects.load(Relaxed), 1);
+    world.shard.begin_checkpoint().unwrap().run().unwrap();
+    world.append(1);
+    world.ship(&shipper, &mut memory).await;
+    assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [3]);
+    assert_eq!(world.objects().await, 1);
+    let log = WalId { node: "a".to_owned(), log: 7 };
+    world.adopter("b").adopt(&log, 3).await.unwrap();
+    assert_eq!(world.in_blocks().await, (1, 31));
+}
+
+#[tokio::test]
+async fn an_archive_that_another_program_deleted_is_uploaded_again() {
+    let mut world = World::new().await;
+    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    let log = WalId { node: "a".to_owned(), log: 7 };
+    for _ in 0..2 {
+        world.append(10);
+        world.ship(&shipper, &mut memory).await;
+    }
+    world.bucket.delete(&log.segment_key(0)).await.unwrap();
+    world.append(60);
+    world.ship(&shipper, &mut memory).await;
+    world.adopter("b").adopt(&log, 2).await.unwrap();
+    assert_eq!(world.in_blocks().await, (1, 80));
+}

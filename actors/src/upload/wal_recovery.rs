@@ -1,0 +1,561 @@
+//! WalRecovery: turns archived WALs of dead nodes into blocks.
+//!
+//! Takes no messages; it checks the bucket regularly, and tells queries which WALs have samples that they lack
+//! (`koios_placement::archived_wals`). If the node of an archived WAL shows no sign of life,
+//! another node takes over the WAL by a record in its chain of decisions (`koios_placement::wal_recovery`
+//! decides when). It restores the files in a temporary directory, replays them, writes one block per replica
+//! slot and block range, and uploads them with new ids. If two nodes do this, the commit record decides whose
+//! blocks are valid. Then their `meta.json` is written and the archived objects are deleted. An archived WAL
+//! of this node that is not on its disk is recovered at once, because no other process will continue it.
+//! Bound: 1 message, never used. After a panic the supervisor starts the actor again. Unfinished work is in
+//! the bucket, and this node or another one finds it at the next checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
+use arc_swap::ArcSwap;
+use koios_block::{BlockMeta, BlockMetaExtras};
+use koios_cluster::{ClusterId, ClusterView, ranked};
+use koios_model::{BlockId, Clock, Labels};
+use koios_objstore::{Bucket, ObjstoreError, block_transfer};
+use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
+use koios_placement::wal_recovery::{
+    ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
+    RecoveryWatcher, WalId,
+};
+use koios_store::OwnBlocks;
+use koios_tsdb::{Shard, ShardOptions, cut_block};
+use tokio::runtime::Handle;
+
+use super::block_uploader::derived_block_id;
+use super::head_parts::HeadPart;
+use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
+use super::wal_archive::restore::ArchiveRestorer;
+use super::wal_archiver::WalArchiveStats;
+use crate::actix_ext::{ComputePool, ExitGuard};
+use crate::compaction::shared_bucket::delete_series::recorded_deletions;
+use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
+use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
+
+/// Bound of the mailbox.
+pub const BOUND: usize = 1;
+/// Time between checks whether the bucket should be listed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Longest time between listings while a WAL is urgent or the last listing failed, nanoseconds.
+const URGENT_INTERVAL_NS: u64 = 3_000_000_000;
+/// The shards of a WAL are replayed in this many batches, so that a recovery needs a part of a head's memory.
+const BATCHES: usize = 4;
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Dependencies of the WAL recovery.
+pub struct WalRecoverySetup {
+    /// The bucket with the archived WALs, which also receives the blocks.
+    pub bucket: Bucket,
+    /// The list of blocks, to check that new blocks are visible.
+    pub catalogue: Option<CatalogueHandle>,
+    /// Names the slots of new blocks.
+    pub own_blocks: OwnBlocks,
+    /// Runs the replay and the writing of blocks.
+    pub pool: ComputePool,
+    /// Runtime for downloads and uploads.
+    pub net: Handle,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// Name of this node.
+    pub node: String,
+    /// Generation of this process: the number of the node's start.
+    pub generation: u64,
+    /// Temporary directory for restored files. Its content may be deleted at any time.
+    pub scratch: PathBuf,
+    /// Options for opening a restored shard; the directory is replaced.
+    pub shard: ShardOptions,
+    /// Time without a sign of life after which a WAL is recovered, nanoseconds.
+    pub silence_ns: u64,
+    /// The same for a WAL that is needed soon.
+    pub urgent_silence_ns: u64,
+    /// Whether this node is ready, so that its member list can be trusted.
+    pub ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The nodes of the cluster.
+    pub view: Arc<dyn Fn() -> Arc<ClusterView> + Send + Sync>,
+    /// Identity of this node's cluster, once it has one.
+    pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
+    /// The number of this node's current WAL.
+    pub shipper: Arc<WalArchiveStats>,
+    /// Counters and results.
+    pub stats: Arc<WalRecoveryStats>,
+}
+
+/// Counters and results of the WAL recovery.
+#[derive(Debug, Default)]
+pub struct WalRecoveryStats {
+    /// Number of recovered WALs.
+    pub logs: AtomicU64,
+    /// Number of blocks written from them.
+    pub blocks: AtomicU64,
+    /// Number of failed checks.
+    pub failures: AtomicU64,
+    /// What was last sent to the catalogue.
+    pub coverage: ArcSwap<ArchiveCoverage>,
+}
+
+/// State between checks.
+pub(super) struct RecoveryState {
+    watch: RecoveryWatcher,
+    origins: WalOrigins,
+    /// When the bucket was last listed, monotonic nanoseconds.
+    listed_ns: Option<u64>,
+    /// Whether the last listing was acted on. It is not before this node is ready, or after an error.
+    has_acted: bool,
+    /// Whether the last listing had a WAL with a commit record.
+    has_recoveries: bool,
+    /// Cached decisions; a decision never changes.
+    decisions: BTreeMap<(WalId, u64), RecoveryDecision>,
+    /// WALs that had a commit record and still had objects at the last check.
+    unfinished: BTreeSet<WalId>,
+    /// Recovered WALs, and the time until which their blocks have all acknowledged samples.
+    done: BTreeMap<WalId, Option<i64>>,
+}
+
+/// The actor; see the module documentation.
+pub struct WalRecovery {
+    setup: Arc<WalRecoverySetup>,
+    memory: Option<RecoveryState>,
+    _exit_guard: ExitGuard,
+}
+
+impl WalRecovery {
+    /// A recovery actor with these dependencies.
+    pub fn new(setup: Arc<WalRecoverySetup>, exit_guard: ExitGuard) -> Self {
+        let memory = Some(RecoveryState::new(setup.silence_ns));
+        Self { setup, memory, _exit_guard: exit_guard }
+    }
+}
+
+impl RecoveryState {
+    pub(super) fn new(silence_ns: u64) -> Self {
+        Self {
+            watch: RecoveryWatcher::new(silence_ns),
+            origins: WalOrigins::default(),
+            listed_ns: None,
+            has_acted: false,
+            has_recoveries: false,
+            decisions: BTreeMap::new(),
+            unfinished: BTreeSet::new(),
+            done: BTreeMap::new(),
+        }
+    }
+}
+
+impl Actor for WalRecovery {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        schedule_scan(ctx, Duration::ZERO);
+    }
+}
+
+fn schedule_scan(ctx: &mut Context<WalRecovery>, after: Duration) {
+    ctx.run_later(after, |me, ctx| {
+        if me.memory.as_ref().is_some_and(|memory| !me.setup.is_due(memory)) {
+            return schedule_scan(ctx, CHECK_INTERVAL);
+        }
+        let (setup, silence_ns) = (me.setup.clone(), me.setup.silence_ns);
+        let mut memory = me.memory.take().unwrap_or_else(|| RecoveryState::new(silence_ns));
+        let work = me.setup.net.spawn(async move {
+            let outcome = setup.scan_archives(&mut memory).await;
+            (memory, outcome)
+        });
+        ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
+            let outcome = match joined {
+                Ok((memory, outcome)) => {
+                    me.memory = Some(memory);
+                    outcome
+                }
+                Err(e) => Err(e.to_string()),
+            };
+            if let Err(why) = outcome {
+                me.setup.stats.failures.fetch_add(1, Relaxed);
+                tracing::warn!(err = why, "could not check for archived WALs of dead nodes, will retry");
+            }
+            schedule_scan(ctx, CHECK_INTERVAL);
+        }));
+    });
+}
+
+/// A block on disk: its directory, its id, its `meta.json`.
+type CutBlock = (PathBuf, BlockId, String);
+
+impl WalRecoverySetup {
+    fn is_due(&self, memory: &RecoveryState) -> bool {
+        let Some(listed_ns) = memory.listed_ns else { return true };
+        let age_ns = self.clock.mono_ns().saturating_sub(listed_ns);
+        let is_urgent = || !memory.has_acted || memory.origins.has_urgent(&(self.view)());
+        age_ns >= self.silence_ns / 10 || age_ns >= URGENT_INTERVAL_NS && is_urgent()
+    }
+
+    pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), String> {
+        (memory.listed_ns, memory.has_acted) = (Some(self.clock.mono_ns()), false);
+        let decided = decisions::list_decisions(&self.bucket).await?;
+        let shipped = decisions::list_archived_objects(&self.bucket).await?;
+        let known = |log: &WalId| shipped.contains_key(log) || decided.contains_key(log);
+        memory.has_recoveries = decided.values().any(|d| d.committed);
+        memory.watch.retain(known);
+        memory.decisions.retain(|(log, _), _| known(log));
+        memory.done.retain(|log, _| known(log));
+        let failed = |log: &WalId, e| format!("archived WAL {} of {}: {e}", log.log, log.node);
+        let (mut states, mut listed, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+        for log in shipped.keys().chain(decided.keys()).collect::<BTreeSet<_>>() {
+            let objects = shipped.get(log).cloned().unwrap_or_default();
+            let read = self.read_wal_state(memory, log, &objects.numbers, decided.get(log)).await;
+            if let Some(&last_segment) = objects.numbers.last() {
+                let cluster = read.as_ref().ok().and_then(|seen| seen.last.as_ref()?.1.cluster);
+                listed.push(ListedWal {
+                    log: log.clone(),
+                    last_segment,
+                    written_ms: objects.written_ms,
+                    cluster,
+                });
+            }
+            match read {
+                Ok(seen) => states.push((log, objects.numbers, seen)),
+                Err(e) => outcome = outcome.and(Err(failed(log, e))),
+            }
+        }
+        let unknown = memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.clock.now_ms());
+        // Before the recoveries, which take long.
+        self.publish_coverage(memory, &unknown).await?;
+        let current = self.shipper.log.load(Relaxed);
+        if !(self.ready)() || current == 0 {
+            return outcome;
+        }
+        memory.has_acted = true;
+        // Without conditional writes, two nodes could recover the same WAL.
+        if self.bucket.check_writable().is_err() || !self.bucket.is_conditional() {
+            return outcome;
+        }
+        for (log, numbers, seen) in states {
+            if log.node != self.node || log.log != current {
+                let done = self.check_wal(memory, log, &numbers, seen).await;
+                outcome = outcome.and(done.map_err(|e| failed(log, e)));
+            }
+        }
+        outcome.and(self.publish_coverage(memory, &unknown).await)
+    }
+
+    /// Publishes the result after a refresh of the list of blocks, so that whoever reads it sees the blocks
+    /// too.
+    async fn publish_coverage(
+        &self,
+        memory: &RecoveryState,
+        unknown: &BTreeMap<WalId, i64>,
+    ) -> Result<(), String> {
+        let mut coverage = ArchiveCoverage::default();
+        if self.bucket.is_conditional() {
+            coverage.unknown.clone_from(unknown);
+        }
+        for (log, until) in memory.done.iter().filter_map(|(log, until)| Some((log, (*until)?))) {
+            let of_node = coverage.recovered_until.entry(log.node.clone()).or_insert(until);
+            *of_node = until.max(*of_node);
+        }
+        let coverage = Arc::new(coverage);
+        if let Some(catalogue) = self.catalogue.as_ref().filter(|c| *c.view.load().archives() != coverage) {
+            // Only a recovery makes blocks that the list may lack.
+            if memory.has_recoveries || !catalogue.view.load().archives().unknown.is_empty() {
+                catalogue.refresh().await?;
+            }
+            let told = catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), PATIENCE).await;
+            told.map_err(|e| e.to_string())?;
+        }
+        self.stats.coverage.store(coverage);
+        Ok(())
+    }
+
+    /// How long this node waits for a sign of life before it recovers the WAL of another one, nanoseconds.
+    fn wait_ns(&self, memory: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
+        let ready: Vec<_> = view.members.values().filter(|m| m.is_ready()).cloned().collect();
+        let key = Labels::from_pairs([("log", log.folder().as_str())]).hash64();
+        let rank = ranked(&ready, key).iter().position(|m| m.name == self.node).unwrap_or(ready.len());
+        let is_urgent = memory.origins.is_urgent(view, log);
+        rank as u64 * RANK_NS + if is_urgent { self.urgent_silence_ns } else { self.silence_ns }
+    }
+
+    async fn check_wal(
+        &self,
+        memory: &mut RecoveryState,
+        log: &WalId,
+        numbers: &[u64],
+        seen: ArchivedWalState,
+    ) -> Result<(), String> {
+        if seen.commit.is_some() {
+            return self.finish(memory, log, numbers).await;
+        }
+        let view = (self.view)();
+        let (author, process) = match &seen.last {
+            Some((_, RecoveryDecision { verdict: RecoveryVerdict::Adopted { .. }, by, .. })) => {
+                (by, view.members.get(by).map(|m| &**m))
+            }
+            _ => (&log.node, writer(&view, log)),
+        };
+        let own = *author == self.node;
+        let alive = !own && process.is_some_and(|m| m.is_alive());
+        let wait_ns = if own { 0 } else { self.wait_ns(memory, &view, log) };
+        match memory.watch.update_with_wait(self.clock.mono_ns(), log, seen, alive, wait_ns) {
+            Some(RecoveryAction::Adopt { term, through }) => {
+                let verdict = RecoveryVerdict::Adopted { through };
+                let (by, generation) = (self.node.clone(), self.generation);
+                let mine = RecoveryDecision { verdict, by, generation, cluster: None };
+                if decisions::create_decision(&self.bucket, log, term, &mine).await? {
+                    tracing::info!(
+                        node = log.node,
+                        wal = log.log,
+                        through,
+                        "recovering the archived WAL of a dead node"
+                    );
+                    self.adopt(log, through).await?;
+                }
+                Ok(())
+            }
+            Some(RecoveryAction::FinishRecovery { through }) => self.adopt(log, through).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn read_wal_state(
+        &self,
+        memory: &mut RecoveryState,
+        log: &WalId,
+        numbers: &[u64],
+        decided: Option<&WalDecisions>,
+    ) -> Result<ArchivedWalState, String> {
+        let mut seen =
+            ArchivedWalState { last_segment: numbers.last().copied(), ..ArchivedWalState::default() };
+        let Some(decided) = decided else { return Ok(seen) };
+        if let Some(term) = decided.last {
+            let key = (log.clone(), term);
+            if !memory.decisions.contains_key(&key)
+                && let Some(decision) = decisions::read_decision(&self.bucket, log, term).await?
+            {
+                memory.decisions.insert(key.clone(), decision);
+            }
+            seen.last = memory.decisions.get(&key).map(|d| (term, d.clone()));
+        }
+        if decided.committed && numbers.is_empty() && memory.done.contains_key(log) {
+            seen.commit = Some(RecoveredBlocks::new(Vec::new(), "", None).first);
+        } else if decided.committed {
+            seen.commit = decisions::read_recovered_blocks(&self.bucket, log).await?.map(|c| c.first);
+        }
+        Ok(seen)
+    }
+
+    /// Finishes a recovery whose commit record exists but whose objects are still there at a second check:
+    /// the other node stopped before it was done.
+    async fn finish(&self, memory: &mut RecoveryState, log: &WalId, numbers: &[u64]) -> Result<(), String> {
+        if numbers.is_empty() {
+            memory.unfinished.remove(log);
+            // The objects were deleted after all `meta.json` files had been written.
+            if !memory.done.contains_key(log)
+                && let Some(committed) = decisions::read_recovered_blocks(&self.bucket, log).await?
+            {
+                memory.done.insert(log.clone(), committed.settled);
+            }
+            // The node has started another WAL, so the decisions about this one are no longer needed.
+            return if log.node == self.node {
+                decisions::remove_decisions(&self.bucket, log).await
+            } else {
+                Ok(())
+            };
+        }
+        if memory.unfinished.insert(log.clone()) {
+            return Ok(());
+        }
+        let Some(committed) = decisions::read_recovered_blocks(&self.bucket, log).await? else {
+            return Ok(());
+        };
+        self.publish(&committed).await?;
+        self.remove_archive(log, numbers).await
+    }
+
+    /// Turns the objects up to `through` into blocks, unless another node has done so.
+    pub(super) async fn adopt(&self, log: &WalId, through: u64) -> Result<(), String> {
+        let numbers = decisions::list_object_numbers(&self.bucket, log).await?;
+        let (mut assembly, mut damaged) = (ArchiveRestorer::new(&self.scratch)?, false);
+        for number in numbers.iter().filter(|n| **n <= through) {
+            match self.bucket.get(&log.segment_key(*number)).await {
+                Ok(object) => {
+                    if let Err(why) = assembly.restore_object(&object) {
+                        damaged = true;
+                        tracing::error!(
+                            node = log.node,
+                            wal = log.log,
+                            number,
+                            err = why,
+                            "skipped a corrupted object of an archived WAL"
+                        );
+                    }
+                }
+                // The node deleted the object because a block has its samples.
+                Err(ObjstoreError::NotFound(_)) => {}
+                Err(e) => return Err(e.to_string()),
+            }
+        }
+        let settled = assembly.settled.filter(|_| !damaged);
+        let (made, complete) = self.cut_blocks(log, assembly).await?;
+        let settled = settled.filter(|_| complete);
+        for (dir, id, meta) in &made {
+            block_transfer::upload_data(&self.bucket, dir, *id).await.map_err(|e| e.to_string())?;
+            // From here on no node treats the upload as abandoned, however long the rest takes.
+            let described = BlockMeta::parse(meta.as_bytes())?;
+            let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
+            if commit_block(&self.bucket, &described, &origin).await? != PublishOutcome::Published {
+                return Err(format!("another node aborted the upload of block {id}; will upload it again"));
+            }
+        }
+        let blocks = made.iter().map(|(_, id, meta)| (id.to_string(), meta.clone())).collect();
+        let mine = RecoveredBlocks::new(blocks, &self.node, settled);
+        let committed = decisions::commit_recovered_blocks(&self.bucket, log, &mine).await?;
+        if committed == mine {
+            self.publish(&committed).await?;
+            self.remove_archive(log, &numbers).await?;
+            self.stats.logs.fetch_add(1, Relaxed);
+            self.stats.blocks.fetch_add(made.len() as u64, Relaxed);
+            tracing::info!(
+                node = log.node,
+                wal = log.log,
+                blocks = made.len(),
+                "recovered the WAL of a dead node into blocks"
+            );
+        } else {
+            // Blocks without a `meta.json` are never visible.
+            for (_, id, _) in &made {
+                block_transfer::delete_block(&self.bucket, *id).await.map_err(|e| e.to_string())?;
+            }
+        }
+        let _ = std::fs::remove_dir_all(&self.scratch);
+        Ok(())
+    }
+
+    /// Writes the blocks. The second value says whether all WALs could be read completely.
+    async fn cut_blocks(
+        &self,
+        log: &WalId,
+        assembly: ArchiveRestorer,
+    ) -> Result<(Vec<CutBlock>, bool), String> {
+        let pairs = assembly.external.iter().map(|(n, v)| (n.as_str(), v.as_str()));
+        let (external, shards) = (Labels::from_pairs(pairs), assembly.finish()?);
+        let (clock, options, out) = (self.clock.clone(), self.shard.clone(), self.scratch.join("blocks"));
+        let attempt = format!("{}\n{}\n{}\n{}", log.folder(), self.node, self.generation, clock.mono_ns());
+        // The dead node did not hear of the last ones.
+        let deletions = recorded_deletions(&self.bucket).await?;
+        let (own, view) = (
+            self.own_blocks.clone(),
+            self.catalogue.as_ref().map(|c| c.view.load_full()).unwrap_or_default(),
+        );
+        let describe = move |part: &HeadPart, id| {
+            let mut extras = part.extras(&external);
+            own.name_slot(extras.thanos.get_or_insert_default(), id, view.blocks());
+            extras
+        };
+        let work = move || {
+            let open = |(shard, dir)| {
+                let options = ShardOptions { dir, shard, ..options.clone() };
+                let (mut shard, report) = Shard::open(options, clock.clone()).map_err(|e| e.to_string())?;
+                for deletion in &deletions {
+                    shard.apply_deletion(deletion).map_err(|e| e.to_string())?;
+                }
+                if report.lost_data() {
+                    tracing::error!(
+                        damaged = ?report.damaged,
+                        "parts of an archived WAL are corrupted and skipped"
+                    );
+                }
+                Ok((shard, !report.lost_data()))
+            };
+            let (mut made, mut is_complete) = (Vec::new(), true);
+            for (n, batch) in shards.chunks(shards.len().div_ceil(BATCHES).max(1)).enumerate() {
+                let opened =
+                    batch.iter().cloned().map(&open).collect::<Result<Vec<(Shard, bool)>, String>>()?;
+                is_complete &= opened.iter().all(|(_, complete)| *complete);
+                let shards = opened.into_iter().map(|(shard, _)| shard).collect();
+                made.extend(cut_all(
+                    shards,
+                    options.block_range_ms,
+                    &out,
+                    &describe,
+                    &format!("{attempt}\n{n}"),
+                )?);
+            }
+            Ok((made, is_complete))
+        };
+        self.pool.run(work).await.map_err(|e| e.to_string())?
+    }
+
+    /// Writes the missing `meta.json` files of committed blocks and waits until this node sees the blocks.
+    async fn publish(&self, committed: &RecoveredBlocks) -> Result<(), String> {
+        let blocks = committed.all().filter_map(|c: &RecoveryCommit| Some((c.block_id()?, &c.meta)));
+        for (id, meta) in blocks {
+            let known = self.catalogue.as_ref().is_some_and(|c| c.view.load().contains_samples_of(id));
+            if known {
+                continue;
+            }
+            let path = format!("{id}/{}", block_transfer::META);
+            match self.bucket.create_if_absent(&path, meta.clone().into_bytes()).await {
+                Ok(()) | Err(ObjstoreError::Exists(_)) => {}
+                Err(e) => return Err(e.to_string()),
+            }
+        }
+        match &self.catalogue {
+            Some(catalogue) => catalogue.refresh().await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), String> {
+        for number in numbers {
+            self.bucket.delete(&log.segment_key(*number)).await.map_err(|e| e.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a block per part and range and removes each range from memory, so that periods without samples cost
+/// nothing.
+fn cut_all(
+    mut shards: Vec<Shard>,
+    range_ms: i64,
+    out: &Path,
+    describe: &dyn Fn(&HeadPart, BlockId) -> BlockMetaExtras,
+    attempt: &str,
+) -> Result<Vec<CutBlock>, String> {
+    let (mut made, mut next) = (Vec::new(), i64::MIN);
+    let views: Vec<_> = shards.iter().map(Shard::view).collect();
+    let parts = HeadPart::all(&views);
+    loop {
+        let stats = views.iter().map(|v| v.stats()).filter(|s| s.min_time <= s.max_time);
+        let Some(oldest) = stats.map(|s| s.min_time).min() else { return Ok(made) };
+        let start = (oldest.div_euclid(range_ms) * range_ms).max(next);
+        let end = start.saturating_add(range_ms);
+        for part in &parts {
+            let id =
+                derived_block_id(end, "adopted", &part.origin(&format!("{attempt}\n{}\n{start}", part.slot)));
+            let cut = cut_block(&views, part.series(), start, end, out, id, describe(part, id));
+            if let Some(meta) = cut.map_err(|e| e.to_string())? {
+                made.push(new_cut_block(out, id, &meta));
+            }
+        }
+        for shard in &mut shards {
+            shard.truncate_memory(end).map_err(|e| e.to_string())?;
+        }
+        if end == i64::MAX {
+            return Ok(made);
+        }
+        next = end;
+    }
+}
+
+fn new_cut_block(out: &Path, id: BlockId, meta: &BlockMeta) -> CutBlock {
+    (out.join(id.to_string()), id, String::from_utf8_lossy(&meta.to_json()).into_owned())
+}

@@ -1,0 +1,89 @@
+//! Node records that travel over TCP connections, for networks that let no UDP datagrams through.
+//!
+//! A node that is configured as a static peer is asked for its record over the RPC between nodes, once per gossip
+//! interval. Each answer is a sign of life, and the record enters the same view as a gossiped one (`gossip`). Owns the
+//! JSON format: `{"node","generation","gossip","pairs":{…}}`, with the pairs of `gossip_keys`. A wrong record has the
+//! same effect as a wrong record in gossip.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::gossip::gossip_keys::NodeRecord;
+use crate::view::cluster_view::{ClusterView, Member};
+
+/// Name of the report that holds a node's record.
+pub const RECORD_REPORT: &str = "record";
+
+/// The record that a node sent, with its identity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerRecord {
+    /// Unique name of the node.
+    pub name: String,
+    /// Generation of its process; grows with every start.
+    pub generation: u64,
+    /// Its gossip address.
+    pub gossip: SocketAddr,
+    /// Record of the node.
+    pub record: NodeRecord,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PeerRecordJson {
+    node: String,
+    generation: u64,
+    gossip: SocketAddr,
+    pairs: BTreeMap<String, String>,
+}
+
+/// The record of the node that owns `view`, as JSON; `None` before the node is in its own view.
+pub fn encode(view: &ClusterView) -> Option<String> {
+    let me: &Member = view.local_member()?;
+    let pairs = me.record.encode().into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
+    let words = PeerRecordJson { node: me.name.clone(), generation: me.generation, gossip: me.gossip, pairs };
+    serde_json::to_string(&words).ok()
+}
+
+/// Parses a record.
+///
+/// # Errors
+/// What is missing or invalid.
+pub fn decode(said: &[u8]) -> Result<PeerRecord, String> {
+    let words: PeerRecordJson = serde_json::from_slice(said).map_err(|e| e.to_string())?;
+    crate::join::identity::check_name("node name", &words.node).map_err(|e| e.to_string())?;
+    let record = NodeRecord::decode(|k| words.pairs.get(k).map(String::as_str));
+    let record = record.ok_or("the node record is incomplete")?;
+    Ok(PeerRecord { name: words.node, generation: words.generation, gossip: words.gossip, record })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ownership::tests::member;
+    use std::sync::Arc;
+
+    #[test]
+    fn what_is_said_is_heard() {
+        let me = member("a", "z", 7);
+        let view = ClusterView {
+            me: "a".into(),
+            members: [("a".to_owned(), Arc::new(me.clone()))].into(),
+            ..ClusterView::default()
+        };
+        let peer_record = decode(encode(&view).unwrap().as_bytes()).unwrap();
+        assert_eq!(
+            (peer_record.name, peer_record.generation, peer_record.gossip, peer_record.record),
+            (me.name, me.generation, me.gossip, me.record)
+        );
+        assert_eq!(encode(&ClusterView::default()), None);
+        for bad in [
+            "",
+            "{}",
+            r#"{"node":"a/b","generation":1,"gossip":"1.1.1.1:1","pairs":{}}"#,
+            r#"{"node":"a","generation":1,"gossip":"1.1.1.1:1","pairs":{}}"#,
+        ] {
+            assert!(decode(bad.as_bytes()).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! The handshake: a short exchange over TCP on the cluster port that tells a joining node whether it fits, and if not,
+//! why.
+//!
+//! Gossip frames that do not fit are dropped silently, for security. The handshake gives a clear answer instead: which
+//! node this is, which cluster, whether a secret is needed, and whether it is the same one. Each side proves the secret
+//! over the other's nonce; the secret itself is never sent. The response also says where another node with the caller's
+//! name was seen (`duplicate_name`) and the responder's cluster membership (`cluster_id`). If the caller names the
+//! addresses that it advertises, the response says whether they can be reached from here. Bounds: one line of 512 bytes
+//! each way, 3 s, 32 callers at a time.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use crate::error::JoinProblem;
+use crate::gossip::dual_stack::canonical;
+use crate::gossip::key_ring::{KeyRing, hex};
+use crate::join::cluster_id::Membership;
+use crate::join::own_addresses::is_private;
+use crate::join::received_calls::{Callers, ReceivedCall};
+
+/// Maximum length of a line in either direction, in bytes.
+pub const LINE_BYTES_MAX: u64 = 512;
+/// Time limit of one exchange.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for an address of the caller to answer.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(1_500);
+const CALLERS_MAX: usize = 32;
+
+/// The node that starts a handshake.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// Its name.
+    pub node: String,
+    /// Generation of its process.
+    pub generation: u64,
+    /// Whether it calls because its seed list contains the other node.
+    pub by_seed: bool,
+    /// Its advertised cluster and gRPC addresses, if they are to be tested.
+    pub addresses: Option<(SocketAddr, SocketAddr)>,
+}
+
+impl Caller {
+    /// A caller without addresses to test.
+    pub fn new(node: &str, generation: u64) -> Self {
+        Self { node: node.to_owned(), generation, ..Self::default() }
+    }
+}
+
+/// What the caller sends. Older versions leave out newer fields.
+#[derive(Serialize, Deserialize)]
+struct HandshakeRequest {
+    koios: u32,
+    nonce: String,
+    #[serde(default)]
+    node: String,
+    #[serde(default)]
+    generation: u64,
+    #[serde(default)]
+    by_seed: bool,
+    #[serde(default)]
+    membership: Membership,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    addresses: Option<(SocketAddr, SocketAddr)>,
+    /// Proof of the cluster's secret, over the other fields.
+    #[serde(default)]
+    proof: String,
+}
+
+impl HandshakeRequest {
+    fn signed(caller: &Caller, nonce: &str, keys: &KeyRing) -> Self {
+        let mut ask = Self {
+            koios: 1,
+            nonce: nonce.to_owned(),
+            node: caller.node.clone(),
+            generation: caller.generation,
+            by_seed: caller.by_seed,
+            membership: keys.membership(),
+            addresses: caller.addresses,
+            proof: String::new(),
+        };
+        ask.proof = keys.proof(&[b"caller", ask.text().as_bytes()]);
+        ask
+    }
+
+    fn is_proven(&self, keys: &KeyRing) -> bool {
+        keys.verify_proof(&[b"caller", self.text().as_bytes()], &self.proof)
+    }
+
+    fn text(&self) -> String {
+        let (membership, addresses) = (&self.membership, &self.addresses);
+        format!(
+            "{} {} {} {} {membership:?} {addresses:?}",
+            self.nonce, self.node, self.generation, self.by_seed
+        )
+    }
+}
+
+/// What the other node replies.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HandshakeResponse {
+    koios: u32,
+    /// Node name.
+    pub node: String,
+    /// Cluster name.
+    pub cluster: String,
+    /// Whether the cluster requires a secret.
+    pub secret: bool,
+    /// Generation of the node's process; 0 when it does not send it.
+    #[serde(default)]
+    pub generation: u64,
+    /// Last known address of a node with the caller's name.
+    #[serde(default, rename = "namesake")]
+    pub name_holder: Option<SocketAddr>,
+    /// Its cluster membership.
+    #[serde(default)]
+    pub membership: Membership,
+    /// Whether the caller's addresses were tested.
+    #[serde(default)]
+    pub tried: bool,
+    /// The caller's address that does not answer.
+    #[serde(default)]
+    pub unreached: Option<SocketAddr>,
+    /// Its gRPC port, if it accepts only nodes with a certificate. Left out when addresses were tested, for lack of room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_port: Option<u16>,
+    proof: String,
+}
+
+/// Finds the last known address of a node by its name.
+pub type NodeAddressLookup = Arc<dyn Fn(&str) -> Option<SocketAddr> + Send + Sync>;
+
+/// The node that answers handshakes.
+#[derive(Clone)]
+pub struct Host {
+    /// Its name.
+    pub node: String,
+    /// Generation of its process.
+    pub generation: u64,
+    /// Its cluster name and keys.
+    pub ring: Arc<KeyRing>,
+    /// Finds addresses of nodes that it knows.
+    pub known: NodeAddressLookup,
+    /// Records who called.
+    pub callers: Arc<Callers>,
+    /// Gives `HandshakeResponse::tls_port`.
+    pub tls_port: Arc<dyn Fn() -> Option<u16> + Send + Sync>,
+}
+
+/// Answers handshakes until the task of the listener is dropped.
+pub async fn serve(listener: TcpListener, host: Host) {
+    let permits = Arc::new(Semaphore::new(CALLERS_MAX));
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        // Without a secret the cluster port is for private networks only.
+        if !host.ring.has_secret() && !is_private(from.ip()) {
+            continue;
+        }
+        let Ok(permit) = permits.clone().try_acquire_owned() else { continue };
+        let host = host.clone();
+        tokio::spawn(async move {
+            let _permit = permit;
+            let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, respond(stream, &host)).await;
+        });
+    }
+}
+
+async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
+    let here = canonical(stream.local_addr().ok()?).ip();
+    let (read, mut write) = stream.into_split();
+    let mut line = String::new();
+    BufReader::new(read.take(LINE_BYTES_MAX)).read_line(&mut line).await.ok()?;
+    let ask: HandshakeRequest = serde_json::from_str(&line).ok()?;
+    let ring = &host.ring;
+    let is_peer = ask.node != host.node && ask.is_proven(ring);
+    let mut unreached = None;
+    if is_peer {
+        let (generation, membership, by_seed) = (ask.generation, ask.membership, ask.by_seed);
+        host.callers.note(&ask.node, ReceivedCall { here, generation, membership, by_seed });
+        if let Some(addresses) = ask.addresses {
+            unreached = try_back(host, &ask, addresses).await;
+        }
+    }
+    let answer = HandshakeResponse {
+        koios: 1,
+        node: host.node.clone(),
+        cluster: ring.cluster().to_owned(),
+        secret: ring.has_secret(),
+        generation: host.generation,
+        name_holder: (host.known)(&ask.node),
+        membership: ring.membership(),
+        tried: is_peer && ask.addresses.is_some(),
+        unreached,
+        tls_port: (host.tls_port)().filter(|_| ask.addresses.is_none()),
+        proof: ring.proof(&[b"doorbell", ask.nonce.as_bytes(), host.node.as_bytes()]),
+    };
+    let mut text = serde_json::to_string(&answer).ok()?;
+    text.push('\n');
+    write.write_all(text.as_bytes()).await.ok()
+}
+
+/// Connects to the caller's advertised addresses and returns the one that does not lead to the caller.
+async fn try_back(
+    host: &Host,
+    ask: &HandshakeRequest,
+    (gossip, rpc): (SocketAddr, SocketAddr),
+) -> Option<SocketAddr> {
+    let is_allowed = |a: SocketAddr| host.ring.has_secret() || is_private(a.ip());
+    let me = Caller::new(&host.node, host.generation);
+    let leads_there = async {
+        let answer = Box::pin(handshake(gossip, "", &me, &host.ring)).await;
+        answer.is_ok_and(|a| a.node == ask.node && a.generation == ask.generation)
+    };
+    let answers = |a: SocketAddr| TcpStream::connect(a);
+    if !is_allowed(gossip) || !tokio::time::timeout(CHECK_TIMEOUT, leads_there).await.unwrap_or(false) {
+        return Some(gossip);
+    }
+    // The cluster port has proved that the caller owns this IP address. Never connect to another IP address because a
+    // caller names it.
+    let is_elsewhere = rpc.ip() != gossip.ip();
+    let is_reached =
+        is_elsewhere || tokio::time::timeout(CHECK_TIMEOUT, answers(rpc)).await.is_ok_and(|r| r.is_ok());
+    (!is_reached).then_some(rpc)
+}
+
+/// Does a handshake with the node at `addr` and checks that the caller fits into its cluster.
+///
+/// # Errors
+/// The step that failed, as a `JoinProblem`.
+pub async fn handshake(
+    addr: SocketAddr,
+    seed: &str,
+    caller: &Caller,
+    keys: &KeyRing,
+) -> Result<HandshakeResponse, JoinProblem> {
+    let connect = |detail: String| JoinProblem::Connect { seed: seed.to_owned(), addr, detail };
+    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(addr))
+        .await
+        .map_err(|_| connect("no answer within 3s".into()))?
+        .map_err(|e| connect(e.to_string()))?;
+    let mut nonce = [0u8; 16];
+    aws_lc_rs::rand::fill(&mut nonce)
+        .map_err(|_| connect("the operating system provides no random numbers".into()))?;
+    let nonce = hex(&nonce);
+    let stranger = |detail: &str| JoinProblem::NotKoios { addr, detail: detail.to_owned() };
+    let line = tokio::time::timeout(
+        HANDSHAKE_TIMEOUT,
+        exchange(stream, HandshakeRequest::signed(caller, &nonce, keys)),
+    )
+    .await
+    .map_err(|_| stranger("it does not respond"))?
+    .map_err(|e| stranger(&e.to_string()))?;
+    let answer: HandshakeResponse =
+        serde_json::from_str(&line).map_err(|_| stranger("it uses another protocol"))?;
+    verify_response(addr, &answer, &nonce, keys)?;
+    Ok(answer)
+}
+
+async fn exchange(stream: TcpStream, ask: HandshakeRequest) -> std::io::Result<String> {
+    let (read, mut write) = stream.into_split();
+    let mut ask = serde_json::to_string(&ask)?;
+    ask.push('\n');
+    write.write_all(ask.as_bytes()).await?;
+    let mut line = String::new();
+    BufReader::new(read.take(LINE_BYTES_MAX)).read_line(&mut line).await?;
+    Ok(line)
+}
+
+fn verify_response(
+    addr: SocketAddr,
+    answer: &HandshakeResponse,
+    nonce: &str,
+    keys: &KeyRing,
+) -> Result<(), JoinProblem> {
+    let cluster = answer.cluster.clone();
+    if answer.cluster != keys.cluster() {
+        return Err(JoinProblem::WrongCluster { addr, ours: keys.cluster().to_owned(), theirs: cluster });
+    }
+    match (answer.secret, keys.has_secret()) {
+        (true, false) => Err(JoinProblem::SecretMissing { addr, cluster }),
+        (false, true) => Err(JoinProblem::SecretUnexpected { addr, cluster }),
+        _ if keys.verify_proof(&[b"doorbell", nonce.as_bytes(), answer.node.as_bytes()], &answer.proof) => {
+            Ok(())
+        }
+        _ => Err(JoinProblem::WrongSecret { addr, cluster }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn me() -> Caller {
+        Caller::new("me", 1)
+    }
+
+    fn host(node: &str, ring: Arc<KeyRing>) -> Host {
+        let callers = Arc::new(Callers::new(koios_model::SystemClock::shared()));
+        Host {
+            node: node.into(),
+            generation: 1,
+            ring,
+            known: Arc::new(|_: &str| None),
+            callers,
+            tls_port: Arc::new(|| None),
+        }
+    }
+
+    async fn start_server(cluster: &str, secrets: &[&str]) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let secrets: Vec<String> = secrets.iter().map(|s| (*s).to_owned()).collect();
+        tokio::spawn(serve(listener, host("host", Arc::new(KeyRing::new(cluster, &secrets)))));
+        addr
+    }
+
+    #[tokio::test]
+    async fn every_misfit_is_named() {
+        let good = "0123456789abcdef".to_owned();
+        let addr = start_server("prod", &[&good]).await;
+        let ring_with = |cluster: &str, secret: &[String]| KeyRing::new(cluster, secret);
+        assert_eq!(
+            handshake(addr, "s", &me(), &ring_with("prod", std::slice::from_ref(&good))).await.unwrap().node,
+            "host"
+        );
+        let e =
+            handshake(addr, "s", &me(), &ring_with("test", std::slice::from_ref(&good))).await.unwrap_err();
+        assert!(e.to_string().contains("--cluster.name=prod"), "{e}");
+        let e = handshake(addr, "s", &me(), &ring_with("prod", &[])).await.unwrap_err();
+        assert!(matches!(e, JoinProblem::SecretMissing { .. }), "{e}");
+        let e =
+            handshake(addr, "s", &me(), &ring_with("prod", &["another secret 16".into()])).await.unwrap_err();
+        assert!(matches!(e, JoinProblem::WrongSecret { .. }) && !e.may_heal(), "{e}");
+        let open = start_server("prod", &[]).await;
+        let e = handshake(open, "s", &me(), &ring_with("prod", &[good])).await.unwrap_err();
+        assert!(matches!(e, JoinProblem::SecretUnexpected { .. }), "{e}");
+    }
+
+    #[tokio::test]
+    async fn the_addresses_of_a_caller_are_tried() {
+        let keys = Arc::new(KeyRing::new("prod", &[]));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mine = listener.local_addr().unwrap();
+        tokio::spawn(serve(listener, host("me", keys.clone())));
+        let other = start_server("prod", &[]).await;
+        let nobody = "127.0.0.1:1".parse().unwrap();
+        for (gossip, rpc, unreached) in [
+            (mine, mine, None),
+            (mine, nobody, Some(nobody)),
+            (nobody, mine, Some(nobody)),
+            (other, mine, Some(other)),
+        ] {
+            let caller = Caller { addresses: Some((gossip, rpc)), ..me() };
+            let answer = handshake(other, "s", &caller, &keys).await.unwrap();
+            assert_eq!((answer.tried, answer.unreached), (true, unreached), "{gossip} {rpc}");
+        }
+        assert!(!handshake(other, "s", &me(), &keys).await.unwrap().tried);
+    }
+
+    #[test]
+    fn lines_fit_into_what_older_versions_read() {
+        let (long, wide) =
+            ("n".repeat(63), "[fd77:1111:2222:3333:4444:5555:6666:7777]:65535".parse().unwrap());
+        let keys = KeyRing::new(&long, &["0123456789abcdef".into()]);
+        let id = crate::ClusterId::found(i64::MAX >> 20, std::slice::from_ref(&long)).unwrap();
+        keys.set_membership(Membership::Member(id));
+        let caller = Caller { by_seed: true, addresses: Some((wide, wide)), ..Caller::new(&long, u64::MAX) };
+        let ask = HandshakeRequest::signed(&caller, &"0".repeat(32), &keys);
+        assert!(ask.is_proven(&keys) && !ask.is_proven(&KeyRing::new(&long, &[])));
+        let answer = HandshakeResponse {
+            koios: 1,
+            node: long.clone(),
+            cluster: long,
+            secret: false,
+            generation: u64::MAX,
+            name_holder: Some(wide),
+            membership: keys.membership(),
+            tried: false,
+            unreached: Some(wide),
+            tls_port: None,
+            proof: ask.proof.clone(),
+        };
+        let lengths =
+            [serde_json::to_string(&ask).unwrap().len(), serde_json::to_string(&answer).unwrap().len()];
+        assert!(lengths.iter().all(|l| *l < LINE_BYTES_MAX as usize), "{lengths:?}");
+    }
+
+    #[tokio::test]
+    async fn strangers_and_absent_seeds_are_named() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let stranger = tokio::spawn(async move {
+            let (mut s, _) = listener.accept().await.unwrap();
+            let _ = s.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
+        });
+        let keys = KeyRing::new("prod", &[]);
+        let e = handshake(addr, "s", &me(), &keys).await.unwrap_err();
+        assert!(matches!(e, JoinProblem::NotKoios { .. }), "{e}");
+        stranger.await.unwrap();
+        let e = handshake(addr, "s", &me(), &keys).await.unwrap_err();
+        assert!(matches!(e, JoinProblem::Connect { .. }) && e.may_heal(), "{e}");
+    }
+}

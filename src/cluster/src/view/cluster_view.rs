@@ -1,0 +1,133 @@
+//! The cluster view: an immutable snapshot of the members, which a query uses for its whole run.
+//!
+//! Owns the list of members, alive and dead, with their records. It is only the viewpoint of one node (`me`), never the
+//! truth, and may decide nothing but which nodes are asked.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use xxhash_rust::xxh64::xxh64;
+
+use crate::gossip::gossip_keys::{NodeRecord, NodeState};
+use crate::view::known_targets::KnownTargets;
+use crate::view::notice::Notice;
+
+/// Result of the failure detector for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Liveness {
+    /// The node is alive.
+    Alive,
+    /// The node is dead.
+    Dead {
+        /// Since when this node thinks so, wall-clock milliseconds.
+        since: i64,
+    },
+}
+
+/// One node as seen from this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Unique name of the node.
+    pub name: String,
+    /// Generation of its process; grows with every start.
+    pub generation: u64,
+    /// Its gossip address.
+    pub gossip: SocketAddr,
+    /// Whether it is alive.
+    pub liveness: Liveness,
+    /// Its last known record.
+    pub record: NodeRecord,
+}
+
+impl Member {
+    /// Identifies the head of this process of the node, in blocks that are copies of it.
+    pub fn head_id(&self) -> String {
+        format!("{}/{}", self.name, self.generation)
+    }
+
+    /// Whether another node reads the same bucket.
+    pub fn shares_bucket_with(&self, other: &Self) -> bool {
+        other.name != self.name && !self.record.bucket.is_empty() && other.record.bucket == self.record.bucket
+    }
+
+    /// Whether the node is alive.
+    pub fn is_alive(&self) -> bool {
+        self.liveness == Liveness::Alive
+    }
+
+    /// Whether the node is alive and ready.
+    pub fn is_ready(&self) -> bool {
+        self.is_alive() && self.record.state == NodeState::Ready
+    }
+
+    /// Whether the node is alive and can answer queries.
+    pub fn can_answer(&self) -> bool {
+        self.is_alive() && self.record.state.can_answer()
+    }
+
+    /// Whether the node is alive and can answer queries for its local data.
+    pub fn serves_own_data(&self) -> bool {
+        self.is_alive() && self.record.state.serves_own_data()
+    }
+
+    /// State as shown to users: the node's own state, `dead`, or `left` after a drain.
+    pub fn shown_state(&self) -> &'static str {
+        match (self.liveness, self.record.state) {
+            (Liveness::Alive, state) => state.as_str(),
+            (Liveness::Dead { .. }, NodeState::Leaving) => "left",
+            (Liveness::Dead { .. }, _) => "dead",
+        }
+    }
+}
+
+/// An immutable view of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterView {
+    /// Number of the view; grows with each view of this process.
+    pub seq: u64,
+    /// Name of the node that has this view.
+    pub me: String,
+    /// Cluster name.
+    pub cluster: String,
+    /// All known nodes by name, including this one.
+    pub members: BTreeMap<String, Arc<Member>>,
+    /// Targets that the nodes know.
+    pub known: Arc<KnownTargets>,
+    /// Notices about this node's own place in the cluster.
+    pub notices: Vec<Notice>,
+}
+
+impl ClusterView {
+    /// Whether the cluster may have data of tenants. Nodes that are down count, because others have copies of theirs.
+    pub fn has_tenants(&self) -> bool {
+        self.members.values().any(|member| member.record.protection.has_tenants)
+    }
+
+    /// This node itself.
+    pub fn local_member(&self) -> Option<&Arc<Member>> {
+        self.members.get(&self.me)
+    }
+
+    /// Ready nodes with the role `role`, in name order.
+    pub fn ready_members(&self, role: &str) -> Vec<Arc<Member>> {
+        self.members.values().filter(|m| m.is_ready() && m.record.roles.has(role)).cloned().collect()
+    }
+
+    /// Hash of (name, generation, zone, weight) of all ready nodes: equal hashes mean equal ownership.
+    pub fn ring_hash(&self) -> u64 {
+        let mut text = String::new();
+        for m in self.members.values().filter(|m| m.is_ready()) {
+            let r = &m.record;
+            text.push_str(&format!(
+                "{}\n{}\n{}\n{}\n{}\n",
+                m.name,
+                m.generation,
+                r.zone,
+                r.weight,
+                r.roles.names().join(",")
+            ));
+        }
+        xxh64(text.as_bytes(), 0)
+    }
+}

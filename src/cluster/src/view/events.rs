@@ -1,0 +1,315 @@
+//! Recent cluster events, as this node saw them.
+//!
+//! Owns a log of the last `EVENTS_MAX` events in memory, each with an increasing number, and the function that derives
+//! events from two views (`diff`, pure). Readers take a copy, or wait for newer events. At most `READERS_MAX` wait at a
+//! time, so that open browser pages cannot exhaust a node. Nothing is kept over a restart; the log files of the process
+//! serve that purpose.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use koios_model::Clock;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::view::cluster_view::{ClusterView, Member};
+
+/// Maximum number of events kept.
+pub const EVENTS_MAX: usize = 512;
+/// Maximum number of readers that wait for events at a time.
+pub const READERS_MAX: usize = 64;
+
+/// Category of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    /// A node joined, left or changed its state.
+    Member,
+    /// A node can or cannot be reached from here.
+    Reach,
+    /// Targets moved to other nodes.
+    Ownership,
+    /// Data was lost, or a block damaged.
+    Data,
+    /// Something that this node itself did or failed to do.
+    Node,
+}
+
+impl EventKind {
+    /// Name of the category in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            EventKind::Member => "member",
+            EventKind::Reach => "reach",
+            EventKind::Ownership => "ownership",
+            EventKind::Data => "data",
+            EventKind::Node => "node",
+        }
+    }
+}
+
+/// An event without number and time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventDetails {
+    /// Category.
+    pub kind: EventKind,
+    /// Node that the event is about.
+    pub node: String,
+    /// Description of the event.
+    pub what: String,
+    /// Reason, as far as this node knows it; may be empty.
+    pub why: String,
+}
+
+/// An event in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterEvent {
+    /// Grows by one with every event of this process.
+    pub seq: u64,
+    /// Wall-clock time of this node, milliseconds.
+    pub at_ms: i64,
+    /// What happened.
+    pub details: EventDetails,
+}
+
+/// The recent events of the cluster, as this node has seen them.
+pub struct EventLog {
+    clock: Arc<dyn Clock>,
+    kept: Mutex<VecDeque<ClusterEvent>>,
+    newest: watch::Sender<u64>,
+    readers: Arc<Semaphore>,
+}
+
+/// Waits for new events. Dropping it frees one of the `READERS_MAX` places.
+pub struct EventReader {
+    log: Arc<EventLog>,
+    newest: watch::Receiver<u64>,
+    seen: u64,
+    _place: OwnedSemaphorePermit,
+}
+
+/// Value of `newest` after the log was closed.
+const CLOSED: u64 = u64::MAX;
+
+impl EventLog {
+    /// An empty log.
+    pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        let (newest, _) = watch::channel(0);
+        let readers = Arc::new(Semaphore::new(READERS_MAX));
+        Arc::new(Self { clock, kept: Mutex::default(), newest, readers })
+    }
+
+    /// Adds an event.
+    pub fn push(&self, details: EventDetails) {
+        tracing::info!(
+            kind = details.kind.as_str(),
+            member = details.node,
+            reason = details.why,
+            "{}",
+            details.what
+        );
+        let mut kept = self.kept.lock();
+        let seq = kept.back().map_or(1, |e| e.seq + 1);
+        kept.push_back(ClusterEvent { seq, at_ms: self.clock.now_ms(), details });
+        if kept.len() > EVENTS_MAX {
+            kept.pop_front();
+        }
+        drop(kept);
+        self.newest.send_if_modified(|n| *n != CLOSED && std::mem::replace(n, seq) != seq);
+    }
+
+    /// Events with a number above `seq`, oldest first.
+    pub fn events_since(&self, seq: u64) -> Vec<ClusterEvent> {
+        self.kept.lock().iter().filter(|e| e.seq > seq).cloned().collect()
+    }
+
+    /// Number of the last event; 0 when there was none.
+    pub fn last_seq(&self) -> u64 {
+        self.kept.lock().back().map_or(0, |e| e.seq)
+    }
+
+    /// Ends all readers and accepts no new ones.
+    pub fn close(&self) {
+        self.newest.send_replace(CLOSED);
+    }
+
+    /// A reader of all events after number `seq`; `None` when there are `READERS_MAX` readers already or the log is
+    /// closed.
+    pub fn read_from(self: &Arc<Self>, seq: u64) -> Option<EventReader> {
+        let place = self.readers.clone().try_acquire_owned().ok()?;
+        let newest = self.newest.subscribe();
+        let open = *newest.borrow() != CLOSED;
+        open.then(|| EventReader { log: self.clone(), newest, seen: seq, _place: place })
+    }
+}
+
+impl EventReader {
+    /// Waits for events that this reader has not returned yet, oldest first; `None` when the log was closed. Safe to
+    /// cancel and call again.
+    pub async fn next(&mut self) -> Option<Vec<ClusterEvent>> {
+        loop {
+            if *self.newest.borrow_and_update() == CLOSED {
+                return None;
+            }
+            let new = self.log.events_since(self.seen);
+            if let Some(last) = new.last() {
+                self.seen = last.seq;
+                return Some(new);
+            }
+            self.newest.changed().await.ok()?;
+        }
+    }
+}
+
+/// The view `new` as far as events may speak of it. A process of a peer counts as dead until its first heartbeats
+/// arrive, and so do the peers that a node remembers at its start. They keep what the `old` result says of them.
+pub fn observed(old: &ClusterView, new: &ClusterView) -> ClusterView {
+    let known = |(name, m): (&String, &Arc<Member>)| {
+        let before = old.members.get(name);
+        let is_observed = m.is_alive() || before.is_some_and(|b| b.generation == m.generation);
+        Some((name.clone(), if is_observed { m } else { before? }.clone()))
+    };
+    ClusterView { members: new.members.iter().filter_map(known).collect(), ..new.clone() }
+}
+
+/// The events between two views of the same node, ordered by node name.
+pub fn diff(old: &ClusterView, new: &ClusterView) -> Vec<EventDetails> {
+    let mut out = Vec::new();
+    let mut names: Vec<&String> = old.members.keys().chain(new.members.keys()).collect();
+    names.sort();
+    names.dedup();
+    for name in names {
+        let member = |what: String, why: String| EventDetails {
+            kind: EventKind::Member,
+            node: name.clone(),
+            what,
+            why,
+        };
+        match (old.members.get(name), new.members.get(name)) {
+            (None, Some(b)) => {
+                out.push(member(format!("{name} is new and {}", b.shown_state()), place(b)));
+            }
+            (Some(a), None) => {
+                let why = "no heartbeats for too long".to_owned();
+                out.push(member(format!("{name} is forgotten, it was {}", a.shown_state()), why));
+            }
+            (Some(a), Some(b)) if a.generation != b.generation => {
+                out.push(member(format!("{name} started again and is {}", b.shown_state()), place(b)));
+            }
+            (Some(a), Some(b)) => {
+                let (before, after) = (a.shown_state(), b.shown_state());
+                if before != after {
+                    out.push(member(format!("{name} {before} → {after}"), reason(b).to_owned()));
+                }
+            }
+            (None, None) => {}
+        }
+        let holes = |v: &ClusterView| v.members.get(name).map_or(0, |m| m.record.head.holes.len());
+        if holes(new) > holes(old) {
+            out.push(EventDetails {
+                kind: EventKind::Data,
+                node: name.clone(),
+                what: format!("{name} lost a part of what it had stored"),
+                why: "its disk or part of its WAL is gone; other nodes have copies".to_owned(),
+            });
+        }
+    }
+    out
+}
+
+fn place(m: &Member) -> String {
+    format!("zone {}, version {}, {}", m.record.zone, m.record.version, m.record.http)
+}
+
+fn reason(m: &Member) -> &'static str {
+    match m.shown_state() {
+        "dead" => "no heartbeats",
+        "left" => "clean shutdown",
+        "ready" => "startup finished",
+        "draining" => "shutdown requested; it hands over its targets",
+        "leaving" => "handover finished",
+        "joining" => "WAL replayed; it joins the cluster",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::gossip_keys::{NodeState, TimeRange};
+    use crate::ownership::tests::member;
+    use crate::view::cluster_view::Liveness;
+    use koios_model::ManualClock;
+
+    fn view(members: Vec<Member>) -> ClusterView {
+        let members = members.into_iter().map(|m| (m.name.clone(), Arc::new(m))).collect();
+        ClusterView { members, ..ClusterView::default() }
+    }
+
+    fn news(n: &str) -> EventDetails {
+        EventDetails { kind: EventKind::Node, node: n.into(), what: n.into(), why: String::new() }
+    }
+
+    #[test]
+    fn changes_become_sentences() {
+        let a = member("a", "z1", 1);
+        let mut dead = a.clone();
+        dead.liveness = Liveness::Dead { since: 1 };
+        let mut left = dead.clone();
+        left.record.state = NodeState::Leaving;
+        let mut again = a.clone();
+        again.generation += 1;
+        again.record.head.holes = vec![TimeRange { from: 0, until: 1 }];
+        let said = |x: Vec<Member>, y: Vec<Member>| -> Vec<String> {
+            diff(&view(x), &view(y)).into_iter().map(|n| n.what).collect()
+        };
+        assert_eq!(said(vec![], vec![a.clone()]), ["a is new and ready"]);
+        assert_eq!(said(vec![a.clone()], vec![dead.clone()]), ["a ready → dead"]);
+        assert_eq!(said(vec![dead.clone()], vec![left]), ["a dead → left"]);
+        assert_eq!(said(vec![dead.clone()], vec![]), ["a is forgotten, it was dead"]);
+        let back = said(vec![dead], vec![again.clone()]);
+        assert_eq!(back, ["a started again and is ready", "a lost a part of what it had stored"]);
+        assert!(said(vec![again.clone()], vec![again]).is_empty());
+    }
+
+    #[test]
+    fn a_peer_is_not_called_dead_before_it_was_seen_alive() {
+        let state = |generation, liveness| Member { generation, liveness, ..member("a", "z1", 1) };
+        let (alive, dead) = (Liveness::Alive, Liveness::Dead { since: 1 });
+        let (mut told, mut said) = (view(vec![]), Vec::new());
+        for next in [state(1, dead), state(1, alive), state(1, dead), state(2, dead), state(2, alive)] {
+            let next = observed(&told, &view(vec![next]));
+            said.extend(diff(&told, &next).into_iter().map(|n| n.what));
+            told = next;
+        }
+        assert_eq!(said, ["a is new and ready", "a ready → dead", "a started again and is ready"]);
+    }
+
+    #[test]
+    fn the_log_is_bounded_and_numbers_go_on() {
+        let clock = ManualClock::at(5);
+        let log = EventLog::new(clock);
+        (0..EVENTS_MAX + 3).for_each(|i| log.push(news(&i.to_string())));
+        let all = log.events_since(0);
+        assert_eq!((all.len(), all[0].seq, log.last_seq()), (EVENTS_MAX, 4, EVENTS_MAX as u64 + 3));
+        assert_eq!(log.events_since(log.last_seq() - 1).len(), 1);
+        assert_eq!(all[0].at_ms, 5);
+    }
+
+    #[tokio::test]
+    async fn readers_wait_have_a_bound_and_end() {
+        let log = EventLog::new(ManualClock::at(0));
+        log.push(news("one"));
+        let mut reader = log.read_from(0).unwrap();
+        assert_eq!(reader.next().await.unwrap()[0].details.what, "one");
+        let adder = log.clone();
+        let (got, ()) = tokio::join!(reader.next(), async { adder.push(news("two")) });
+        assert_eq!(got.unwrap()[0].seq, 2);
+        let more: Vec<EventReader> = std::iter::from_fn(|| log.read_from(0)).collect();
+        assert_eq!(more.len(), READERS_MAX - 1);
+        drop(more);
+        log.close();
+        assert!(reader.next().await.is_none() && log.read_from(0).is_none());
+        log.push(news("three"));
+        assert!(reader.next().await.is_none(), "closed for good");
+    }
+}

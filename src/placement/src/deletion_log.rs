@@ -1,0 +1,285 @@
+//! Deletions of series that a node knows, and how far it has come with each.
+//!
+//! Nodes exchange their lists, so that one that was away applies what it missed. Pure except for loading and saving.
+//! Bounds: 30 days, 1,000 deletions, 1 MiB. To make room, only deletions that every node has applied are forgotten;
+//! otherwise the new one is refused. A node that is away for more than 30 days brings deleted series back.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use koios_cluster::error::ClusterError;
+use koios_cluster::join::identity::replace_file;
+
+/// How long a deletion is known, milliseconds. Longer than peers remember a dead node.
+const KEPT_MS: i64 = 30 * 86_400_000;
+/// No copy of a block takes longer, milliseconds.
+const COPY_MS: i64 = 86_400_000;
+/// Maximum number of deletions.
+pub const DELETIONS_MAX: usize = 1000;
+/// Maximum size of all selectors together, bytes. A single deletion may be larger.
+pub const BYTES_MAX: usize = 1 << 20;
+/// Name of the file.
+pub const FILE: &str = "deletion-log.json";
+/// The file of earlier versions, which is only read.
+const EARLIER_FILE: &str = "deletions.json";
+
+/// A deletion, as all nodes know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownDeletion {
+    /// The same on all nodes.
+    pub id: String,
+    /// When it was requested, milliseconds.
+    pub at: i64,
+    /// Selectors of the series; one must match.
+    #[serde(rename = "match")]
+    pub selectors: Vec<String>,
+    /// First deleted time, milliseconds.
+    pub mint: i64,
+    /// Last deleted time, milliseconds.
+    pub maxt: i64,
+}
+
+impl KnownDeletion {
+    /// Size of the selectors.
+    pub fn bytes(&self) -> usize {
+        self.selectors.iter().map(String::len).sum()
+    }
+}
+
+/// A deletion on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletionEntry {
+    /// What is deleted.
+    #[serde(flatten)]
+    pub deletion: KnownDeletion,
+    /// Whether this node has applied it.
+    pub done: bool,
+    /// When the request reached this node, by its own clock in milliseconds. `None` if it missed the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_ms: Option<i64>,
+    /// Set when the head is done: the source blocks from which the samples are still to be deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocks: Option<BTreeSet<String>>,
+    /// Whether it was added by this process.
+    #[serde(skip)]
+    is_recent: bool,
+}
+
+impl DeletionEntry {
+    /// A deletion that this node has not begun.
+    pub fn new(deletion: KnownDeletion, received_ms: Option<i64>) -> Self {
+        Self { deletion, done: false, received_ms, blocks: None, is_recent: true }
+    }
+
+    /// Last deleted time on this node, milliseconds. If it begins late, samples with a newer timestamp than the request
+    /// stay, because a block does not tell when they arrived.
+    pub fn maxt(&self) -> i64 {
+        let is_on_time = self.received_ms.is_some() && (self.is_recent || self.blocks.is_some());
+        self.deletion.maxt.min(if is_on_time { i64::MAX } else { self.deletion.at })
+    }
+}
+
+/// The deletions that a node has applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedDeletions {
+    /// Those that it still knows.
+    pub ids: BTreeSet<String>,
+    /// And all that were requested until this time, milliseconds.
+    pub until_ms: i64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct LogContent {
+    /// Deletions until this time were applied by all nodes, and are not taken from their lists again. Milliseconds.
+    forgotten_until_ms: i64,
+    /// By time of the request.
+    entries: Vec<DeletionEntry>,
+}
+
+impl LogContent {
+    fn insert(&mut self, entry: DeletionEntry) {
+        let order = |e: &DeletionEntry| (e.deletion.at, e.deletion.id.clone());
+        match self.entries.binary_search_by_key(&order(&entry), order) {
+            // The list of a peer was faster than the request, which still has to reach a shared bucket.
+            Ok(at) if entry.received_ms.is_some() && self.entries[at].received_ms.is_none() => {
+                self.entries[at] = entry
+            }
+            Ok(_) => {}
+            Err(at) => self.entries.insert(at, entry),
+        }
+    }
+
+    /// Forgets the oldest deletions up to `settled_until_ms` while `new` does not fit. Returns whether it fits.
+    fn make_room(&mut self, new: &KnownDeletion, settled_until_ms: i64) -> bool {
+        self.entries.retain(|e| !e.done || new.at - e.deletion.at < KEPT_MS);
+        let mut bytes = new.bytes() + self.entries.iter().map(|e| e.deletion.bytes()).sum::<usize>();
+        while !self.entries.is_empty() && (self.entries.len() >= DELETIONS_MAX || bytes > BYTES_MAX) {
+            if !self.entries[0].done || self.entries[0].deletion.at > settled_until_ms {
+                return false;
+            }
+            let oldest = self.entries.remove(0).deletion;
+            (bytes, self.forgotten_until_ms) =
+                (bytes - oldest.bytes(), self.forgotten_until_ms.max(oldest.at));
+        }
+        true
+    }
+}
+
+/// The known deletions of a node and their file.
+#[derive(Debug)]
+pub struct DeletionLog {
+    path: PathBuf,
+    content: LogContent,
+    /// Deletions from before this time find no data here, milliseconds.
+    born_ms: i64,
+    revision: u64,
+}
+
+impl DeletionLog {
+    /// Reads the file in `dir`. A damaged one counts as empty; the peers know the deletions too. `born_ms`: when the
+    /// storage of the node was first used.
+    pub fn open(dir: &Path, born_ms: i64) -> Self {
+        let path = dir.join(FILE);
+        let content = match std::fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|e| {
+                tracing::warn!(file = %path.display(), err = %e, "the list of deletions is damaged; asking the peers for theirs");
+                LogContent::default()
+            }),
+            Err(_) => {
+                let text = std::fs::read(dir.join(EARLIER_FILE)).unwrap_or_default();
+                let mut entries: Vec<DeletionEntry> = serde_json::from_slice(&text).unwrap_or_default();
+                // Earlier versions also kept refused deletions. One that was accepted comes again from a peer.
+                entries.retain(|e| e.done);
+                LogContent { entries, forgotten_until_ms: 0 }
+            }
+        };
+        Self { path, content, born_ms, revision: 0 }
+    }
+
+    /// The time until which this node and all `peers` have applied every deletion, milliseconds.
+    pub fn settled_until(&self, peers: &[AppliedDeletions]) -> i64 {
+        let is_settled = |e: &&DeletionEntry| {
+            e.done && peers.iter().all(|p| e.deletion.at <= p.until_ms || p.ids.contains(&e.deletion.id))
+        };
+        let open = self.content.entries.iter().find(|e| !is_settled(e));
+        open.map_or(self.all().last().map_or(0, |d| d.at), |e| e.deletion.at - 1)
+    }
+
+    /// Whether a new deletion can be remembered without forgetting one that a node still needs.
+    pub fn has_room(&self, new: &KnownDeletion, settled_until_ms: i64) -> bool {
+        self.content.clone().make_room(new, settled_until_ms)
+    }
+
+    /// Whether a tenant's deletions that a node still needs leave as much room to the other tenants as they take.
+    pub fn has_share(
+        &self,
+        new: &KnownDeletion,
+        settled_until_ms: i64,
+        is_own: impl Fn(&KnownDeletion) -> bool,
+    ) -> bool {
+        let needed = || self.content.entries.iter().map(|e| &e.deletion).filter(|d| d.at > settled_until_ms);
+        let size = |d: &KnownDeletion| d.bytes().max(BYTES_MAX / DELETIONS_MAX) as u64;
+        let (own, all): (u64, u64) =
+            (needed().filter(|d| is_own(d)).map(size).sum(), needed().map(size).sum());
+        koios_tenant::is_within_share(own + size(new), all + size(new), BYTES_MAX as u64)
+    }
+
+    /// Adds a deletion that was just requested. The node that accepted it has checked `has_room`.
+    ///
+    /// # Errors
+    /// When the file cannot be written. Nothing is changed then.
+    pub fn begin(&mut self, entry: DeletionEntry, settled_until_ms: i64) -> Result<(), ClusterError> {
+        let mut content = self.content.clone();
+        content.make_room(&entry.deletion, settled_until_ms);
+        content.insert(entry);
+        replace_file(&self.path, &serde_json::to_string(&content).unwrap_or_default())?;
+        (self.content, self.revision) = (content, self.revision + 1);
+        Ok(())
+    }
+
+    /// Adds the deletions of another list that are not known yet. `now_ms` is the current time.
+    ///
+    /// # Errors
+    /// When the file cannot be written; the deletions are then known to this process only.
+    pub fn learn(&mut self, deletions: Vec<KnownDeletion>, now_ms: i64) -> Result<(), ClusterError> {
+        let (born_ms, oldest_ms) = (self.born_ms, self.content.forgotten_until_ms.max(now_ms - KEPT_MS));
+        self.change(|content| {
+            for deletion in deletions.into_iter().filter(|d| d.at > oldest_ms) {
+                content.insert(DeletionEntry {
+                    done: deletion.at < born_ms,
+                    ..DeletionEntry::new(deletion, None)
+                });
+            }
+        })
+    }
+
+    /// Notes that the head is done, and which source blocks remain.
+    ///
+    /// # Errors
+    /// When the file cannot be written; only this process knows it then.
+    pub fn set_blocks(&mut self, id: &str, blocks: BTreeSet<String>) -> Result<(), ClusterError> {
+        self.change_entry(id, |entry| entry.blocks = Some(blocks))
+    }
+
+    /// Notes that this node has applied a deletion.
+    ///
+    /// # Errors
+    /// When the file cannot be written. The next start then applies it again, to the same samples.
+    pub fn finish(&mut self, id: &str) -> Result<(), ClusterError> {
+        self.change_entry(id, |entry| (entry.done, entry.blocks) = (true, None))
+    }
+
+    /// The deletions that a block lacks whose sender had `applied` only some when it read the block. Those that the sender
+    /// may have forgotten by their age are left out.
+    pub fn missed_by_copy(&self, applied: &BTreeSet<String>, now_ms: i64) -> Vec<KnownDeletion> {
+        self.all().filter(|d| !applied.contains(&d.id) && now_ms - d.at < COPY_MS).cloned().collect()
+    }
+
+    /// The deletions that this node has applied.
+    pub fn applied(&self) -> AppliedDeletions {
+        let ids = self.content.entries.iter().filter(|e| e.done).map(|e| e.deletion.id.clone()).collect();
+        AppliedDeletions { ids, until_ms: self.content.forgotten_until_ms }
+    }
+
+    /// Deletions that this node has not applied yet, oldest first.
+    pub fn unfinished(&self) -> Vec<DeletionEntry> {
+        self.content.entries.iter().filter(|e| !e.done).cloned().collect()
+    }
+
+    /// All deletions, oldest first.
+    pub fn all(&self) -> impl Iterator<Item = &KnownDeletion> {
+        self.content.entries.iter().map(|e| &e.deletion)
+    }
+
+    /// Grows with each change in this process.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn change_entry(
+        &mut self,
+        id: &str,
+        change: impl FnOnce(&mut DeletionEntry),
+    ) -> Result<(), ClusterError> {
+        self.change(|content| {
+            if let Some(entry) = content.entries.iter_mut().find(|e| e.deletion.id == id) {
+                change(entry);
+            }
+        })
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut LogContent)) -> Result<(), ClusterError> {
+        let before = self.content.clone();
+        change(&mut self.content);
+        if self.content == before {
+            return Ok(());
+        }
+        self.revision += 1;
+        replace_file(&self.path, &serde_json::to_string(&self.content).unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests;

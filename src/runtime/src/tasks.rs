@@ -1,0 +1,205 @@
+//! The long-lived loops and actors of a node: starts a loop again after a panic, and counts both by name.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
+
+use crate::Backoff;
+
+const RESTART_PAUSE_MIN: Duration = Duration::from_millis(20);
+const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// After an instance has run this long, the pause before its next restart is short again.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// The state of all loops or actors with one name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskStatus {
+    /// The label `actor` in metrics.
+    pub name: &'static str,
+    /// Instances that run now.
+    pub running: usize,
+    /// Restarts of all instances.
+    pub restarts: u64,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    running: AtomicUsize,
+    restarts: AtomicU64,
+    panic_requests: Notify,
+}
+
+/// The network runtime of a node, and everything long-lived on it and on the threads of actors. Clones share the list.
+#[derive(Clone, Debug)]
+pub struct Tasks {
+    net: Handle,
+    by_name: Arc<Mutex<BTreeMap<&'static str, Arc<Counters>>>>,
+}
+
+impl Tasks {
+    /// An empty list for loops that run on `net`.
+    pub fn new(net: Handle) -> Self {
+        Self { net, by_name: Arc::default() }
+    }
+
+    /// An empty list for the runtime of the caller.
+    pub fn current() -> Self {
+        Self::new(Handle::current())
+    }
+
+    /// The runtime, for work that ends by itself.
+    pub fn net(&self) -> &Handle {
+        &self.net
+    }
+
+    /// Runs `work` with a clone of `state`, and with a new clone after each panic. Work that returns is done.
+    pub fn supervise<S, F>(
+        &self,
+        name: &'static str,
+        state: S,
+        work: impl Fn(S) -> F + Send + 'static,
+    ) -> TaskHandle
+    where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut instance = self.instance(name);
+        let supervisor = self.net.spawn(async move {
+            loop {
+                let (run, panic) = (work(state.clone()), instance.panic_on_request());
+                // The set aborts the work when the supervisor is stopped.
+                let mut set = JoinSet::new();
+                set.spawn(async move {
+                    tokio::select! {
+                        () = run => {}
+                        () = panic => {}
+                    }
+                });
+                match set.join_next().await {
+                    Some(Err(error)) if error.is_panic() => instance.wait_before_restart().await,
+                    _ => return,
+                }
+            }
+        });
+        TaskHandle(supervisor.abort_handle())
+    }
+
+    /// Counts an instance as running until the result is dropped. For the supervisor of actors.
+    pub fn instance(&self, name: &'static str) -> Instance {
+        let counters = self.by_name.lock().entry(name).or_default().clone();
+        counters.running.fetch_add(1, Ordering::Relaxed);
+        let backoff = Backoff::new(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX);
+        Instance { name, counters, backoff, started: Some(Instant::now()) }
+    }
+
+    /// Everything that has run so far, by name.
+    pub fn statuses(&self) -> Vec<TaskStatus> {
+        let status = |(&name, counters): (&&'static str, &Arc<Counters>)| TaskStatus {
+            name,
+            running: counters.running.load(Ordering::Relaxed),
+            restarts: counters.restarts.load(Ordering::Relaxed),
+        };
+        self.by_name.lock().iter().map(status).collect()
+    }
+
+    /// Makes one instance with this name panic. For tests.
+    pub fn request_panic(&self, name: &str) {
+        if let Some(counters) = self.by_name.lock().get(name) {
+            counters.panic_requests.notify_one();
+        }
+    }
+}
+
+/// A supervised loop. Dropping the handle leaves the loop running.
+#[derive(Debug)]
+pub struct TaskHandle(AbortHandle);
+
+impl TaskHandle {
+    /// Ends the loop at its next `await`.
+    pub fn stop(&self) {
+        self.0.abort();
+    }
+}
+
+/// One loop or actor through all its restarts.
+#[derive(Debug)]
+pub struct Instance {
+    name: &'static str,
+    counters: Arc<Counters>,
+    backoff: Backoff,
+    /// `None` between a failure and the restart.
+    started: Option<Instant>,
+}
+
+impl Instance {
+    /// Counts and logs a failure. The pause grows while failures follow each other quickly.
+    pub async fn wait_before_restart(&mut self) {
+        if let Some(started) = self.started.take() {
+            self.counters.running.fetch_sub(1, Ordering::Relaxed);
+            if started.elapsed() > STABLE_AFTER {
+                self.backoff.reset();
+            }
+        }
+        self.counters.restarts.fetch_add(1, Ordering::Relaxed);
+        let pause = self.backoff.next_pause();
+        let pause_ms = pause.as_millis() as u64;
+        tracing::error!(actor = self.name, pause_ms, "internal task failed; restarting it");
+        tokio::time::sleep(pause).await;
+        self.counters.running.fetch_add(1, Ordering::Relaxed);
+        self.started = Some(Instant::now());
+    }
+
+    /// Never returns, and panics after `Tasks::request_panic`.
+    pub fn panic_on_request(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (name, counters) = (self.name, self.counters.clone());
+        async move {
+            counters.panic_requests.notified().await;
+            panic!("failpoint {name}: this task panics here");
+        }
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        if self.started.is_some() {
+            self.counters.running.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::mpsc;
+
+    #[tokio::test]
+    async fn a_loop_is_started_again_after_a_panic_until_it_is_stopped() {
+        let tasks = Tasks::current();
+        let (started, mut starts) = mpsc::channel(1);
+        let handle = tasks.supervise("loop", started, |started| async move {
+            started.send(()).await.unwrap();
+            std::future::pending().await
+        });
+        starts.recv().await.unwrap();
+        tasks.request_panic("loop");
+        starts.recv().await.unwrap();
+        assert_eq!(tasks.statuses(), [TaskStatus { name: "loop", running: 1, restarts: 1 }]);
+        handle.stop();
+        assert_eq!(starts.recv().await, None);
+        assert_eq!(tasks.statuses()[0].running, 0);
+    }
+
+    #[tokio::test]
+    async fn work_that_returns_is_not_started_again() {
+        let (started, mut starts) = mpsc::channel(2);
+        Tasks::current().supervise("once", started, |started| async move { started.send(()).await.unwrap() });
+        assert_eq!((starts.recv().await, starts.recv().await), (Some(()), None));
+    }
+}
