@@ -80,11 +80,11 @@ struct RetiredBlock {
 
 /// The local bucket and its pending changes. One instance per process.
 pub struct LocalBucket {
-    pub(super) setup: LocalBucketSetup,
+    pub(crate) setup: LocalBucketSetup,
     /// Counters.
     pub stats: LocalBucketStats,
     /// Allows one change at a time.
-    pub(super) change_lock: tokio::sync::Mutex<()>,
+    pub(crate) change_lock: tokio::sync::Mutex<()>,
     /// Number of changes that wait for the lock. A running merge stops for them.
     waiting: AtomicUsize,
     stopped: AtomicBool,
@@ -120,7 +120,7 @@ impl LocalBucket {
     }
 
     /// Reads the bucket again and returns the new list of blocks.
-    pub(super) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, String> {
+    pub(crate) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, String> {
         self.setup.catalogue.refresh().await
     }
 
@@ -153,7 +153,7 @@ impl LocalBucket {
 
     /// Retires blocks without a replacement: queries that start later do not see them. Blocks that they had
     /// replaced are retired too, because they would become visible again.
-    pub(super) async fn retire(&self, ids: &[BlockId]) -> Result<(), String> {
+    pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), String> {
         let (since, view) = (self.setup.clock.mono_ns(), self.setup.catalogue.view.load_full());
         let gone: Vec<_> = ids.iter().filter_map(|id| view.blocks().get(id)).collect();
         let replaced =

@@ -80,7 +80,7 @@ fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
 }
 
 impl LocalBucket {
-    pub(super) fn round_interval(&self) -> Duration {
+    pub(crate) fn round_interval(&self) -> Duration {
         let block_ms = self.setup.policy.ranges_ms.first().copied().unwrap_or(i64::MAX);
         Duration::from_millis(block_ms.max(0) as u64 / 4).clamp(LOOK_MIN, LOOK_MAX)
     }

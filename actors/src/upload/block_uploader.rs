@@ -339,7 +339,7 @@ impl BlockUploaderSetup {
 }
 
 /// Waits until the peers see the blocks that this node sees. False if they do not within `timeout`.
-pub(super) async fn wait_for_peers(peers_see: &(dyn Fn() -> bool + Send + Sync), timeout: Duration) -> bool {
+pub(crate) async fn wait_for_peers(peers_see: &(dyn Fn() -> bool + Send + Sync), timeout: Duration) -> bool {
     let seen = async {
         while !peers_see() {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -367,7 +367,7 @@ pub fn block_id(origin: &str, slot: ReplicaSlot, (mint, maxt): (i64, i64), attem
 }
 
 /// An id made of a time and a hash of `what`: the same input gives the same id.
-pub(super) fn derived_block_id(ms: i64, what: &str, text: &str) -> BlockId {
+pub(crate) fn derived_block_id(ms: i64, what: &str, text: &str) -> BlockId {
     let hash = |name| u128::from(Labels::from_pairs([(name, text)]).hash64());
     BlockId::from_parts(ms.max(0) as u64, hash(what) << 64 | hash("again"))
 }

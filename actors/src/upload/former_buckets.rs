@@ -326,7 +326,7 @@ impl FormerBuckets {
 
 /// The `meta.json` for a shared bucket. A block without external labels gets those of `own`. A block of Koios becomes
 /// one of `cluster`, unless that is empty.
-pub(super) fn for_shared_bucket(
+pub(crate) fn for_shared_bucket(
     meta: &BlockMeta,
     own: &OwnBlocks,
     cluster: &str,

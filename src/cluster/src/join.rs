@@ -20,7 +20,6 @@ use futures::future::join_all;
 
 use crate::error::{ClusterError, JoinProblem};
 use crate::gossip::key_ring::KeyRing;
-use crate::join::handshake;
 use crate::join::handshake::{Caller, HandshakeResponse};
 use crate::join::own_addresses::is_private;
 

@@ -14,6 +14,7 @@ pub mod error;
 pub mod gossip;
 pub mod join;
 pub mod ownership;
+pub mod testing;
 pub mod view;
 
 pub use error::{ClusterError, JoinProblem};

@@ -49,25 +49,10 @@ fn score(name: &str, weight: u16, key: u64) -> f64 {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-    use crate::gossip::gossip_keys::{NodeRecord, NodeState};
-    use crate::view::cluster_view::Liveness;
+    use crate::testing::member;
     use proptest::prelude::*;
-
-    pub(crate) fn member(name: &str, zone: &str, weight: u16) -> Member {
-        Member {
-            name: name.into(),
-            generation: 1,
-            gossip: ([127, 0, 0, 1], 1).into(),
-            liveness: Liveness::Alive,
-            record: NodeRecord {
-                weight,
-                state: NodeState::Ready,
-                ..NodeRecord::new(zone, ([127, 0, 0, 1], 2).into(), ([127, 0, 0, 1], 3).into())
-            },
-        }
-    }
 
     fn nodes(n: usize, zones: usize) -> Vec<Arc<Member>> {
         (0..n).map(|i| Arc::new(member(&format!("n{i}"), &format!("z{}", i % zones), 1))).collect()

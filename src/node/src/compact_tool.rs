@@ -1,7 +1,7 @@
 //! `koios bucket compact --once`: compacts, downsamples and cleans up a bucket until nothing is left to do.
 //!
 //! Works like `thanos compact` without `--wait`, with the same flags. `koios_compact::bucket_plan` plans the
-//! steps and `koios_actors::blocks` executes them, as in a node. This module has the flags, the order of the
+//! steps and `koios_actors::compaction` executes them, as in a node. This module has the flags, the order of the
 //! phases and the summary. A block that cannot be read is marked and skipped; the rest continues. The command
 //! takes over the lease of each group, even if a node holds it, and nodes that compact the same bucket leave
 //! the group to it. Limits: one step at a time, 100,000 steps per group.

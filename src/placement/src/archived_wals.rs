@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
     use koios_cluster::gossip::gossip_keys::TimeRange;
-    use koios_cluster::ownership::tests::member;
+    use koios_cluster::testing::member;
     use koios_cluster::view::cluster_view::Liveness;
     use koios_cluster::view::removed_nodes::RemovedNode;
 

@@ -157,7 +157,7 @@ impl SdLeadership {
 mod tests {
     use super::*;
     use koios_cluster::gossip::gossip_keys::NodeState;
-    use koios_cluster::ownership::tests::member;
+    use koios_cluster::testing::member;
     use proptest::prelude::*;
 
     const S: u64 = 1_000_000_000;

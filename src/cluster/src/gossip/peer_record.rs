@@ -60,7 +60,7 @@ pub fn decode(said: &[u8]) -> Result<PeerRecord, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::tests::member;
+    use crate::testing::member;
     use std::sync::Arc;
 
     #[test]

@@ -203,7 +203,7 @@ impl PeerBook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::tests::member;
+    use crate::testing::member;
 
     #[test]
     fn remembers_across_restarts_and_forgets_by_age() {

@@ -115,7 +115,7 @@ impl OwnershipFreeze {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::tests::member;
+    use crate::testing::member;
     use crate::view::cluster_view::Liveness;
 
     const S: u64 = 1_000_000_000;

@@ -179,11 +179,7 @@ pub fn place_series(
 
 /// Takes the best spare to replace a node of `zone`, in addition to the replicas in `held`: one of the same zone, else
 /// of a zone without a replica, else any; each in rank order.
-pub(crate) fn next_spare(
-    spares: &mut Vec<Arc<Member>>,
-    zone: &str,
-    held: &[Arc<Member>],
-) -> Option<Arc<Member>> {
+pub fn next_spare(spares: &mut Vec<Arc<Member>>, zone: &str, held: &[Arc<Member>]) -> Option<Arc<Member>> {
     let same = || spares.iter().position(|m| m.record.zone == zone);
     let fresh = || spares.iter().position(|m| held.iter().all(|h| h.record.zone != m.record.zone));
     let at = same().or_else(fresh).or(if spares.is_empty() { None } else { Some(0) })?;
@@ -215,7 +211,7 @@ fn zones_of(nodes: &[Arc<Member>]) -> usize {
 mod tests {
     use super::*;
     use crate::ownership::owners;
-    use crate::ownership::tests::member;
+    use crate::testing::member;
     use proptest::prelude::*;
 
     fn nodes(zones: &[&str]) -> Vec<Arc<Member>> {

@@ -236,7 +236,7 @@ fn reason(m: &Member) -> &'static str {
 mod tests {
     use super::*;
     use crate::gossip::gossip_keys::{NodeState, TimeRange};
-    use crate::ownership::tests::member;
+    use crate::testing::member;
     use crate::view::cluster_view::Liveness;
     use koios_model::ManualClock;
 

@@ -44,7 +44,7 @@ pub fn diff(old: &ClusterView, new: &ClusterView) -> Vec<MemberChange> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::tests::member;
+    use crate::testing::member;
     use crate::view::cluster_view::Liveness;
 
     fn view(members: Vec<Member>) -> ClusterView {

@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::blocks;
 use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_actors::compaction::shared_bucket::LeaseManager;
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
@@ -100,7 +99,7 @@ impl BlockComponents {
             bucket,
             catalogue: CatalogueHandle {
                 view,
-                mailbox: Mailbox::new("catalogue", blocks::catalogue::BOUND),
+                mailbox: Mailbox::new("catalogue", koios_actors::store::catalogue::BOUND),
                 refresh_flag: Arc::default(),
             },
             block_pool: Arc::new(block_pool),
@@ -129,7 +128,7 @@ impl BlockComponents {
             self.runtime.net.clone(),
         );
         let selector = settings.selector.clone();
-        let selects: blocks::catalogue::BlockFilter =
+        let selects: koios_actors::store::catalogue::BlockFilter =
             Arc::new(move |meta, now_ms| selector.selects(meta, now_ms));
         let (known, refresh_flag) = (self.known_blocks.clone(), self.catalogue.refresh_flag.clone());
         self.runtime.start_actor(&self.catalogue.mailbox, "background", move |exit_guard| {
@@ -159,7 +158,7 @@ impl BlockComponents {
             net: self.runtime.net.clone(),
             clock: self.runtime.clock.clone(),
         };
-        let mailbox = Mailbox::new("store", blocks::block_loader::BOUND);
+        let mailbox = Mailbox::new("store", koios_actors::store::block_loader::BOUND);
         self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
             BlockLoader::new(setup.clone(), exit_guard)
         });
@@ -193,7 +192,7 @@ impl BlockComponents {
             failures: self.cuts_failed.clone(),
             shared: !settings.own_bucket,
         });
-        let mailbox = Mailbox::new("uploader", blocks::block_uploader::BOUND);
+        let mailbox = Mailbox::new("uploader", koios_actors::upload::block_uploader::BOUND);
         self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
             BlockUploader::new(setup.clone(), exit_guard)
         });

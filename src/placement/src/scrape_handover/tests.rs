@@ -2,7 +2,7 @@
 
 use super::*;
 use koios_cluster::gossip::gossip_keys::NodeState;
-use koios_cluster::ownership::tests::member;
+use koios_cluster::testing::member;
 use koios_cluster::view::known_targets::{KnownTargets, TargetKeys};
 use proptest::prelude::*;
 

@@ -229,7 +229,7 @@ proptest! {
 
 #[test]
 fn who_has_left_or_is_back_needs_no_vote() {
-    use koios_cluster::ownership::tests::member;
+    use koios_cluster::testing::member;
     let view_of = |change: &dyn Fn(&mut Member)| {
         let mut m = member("a", "z", 1);
         m.generation = 5;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::gossip::gossip_keys::NodeState;
-use crate::ownership::tests::member;
+use crate::testing::member;
 
 const FILE: ConfigurationSource = ConfigurationSource::File;
 const CLUSTER: ConfigurationSource = ConfigurationSource::Cluster;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::gossip::gossip_keys::{NodeRoles, NodeState};
-use crate::ownership::tests::member;
+use crate::testing::member;
 use crate::view::cluster_view::Liveness;
 use proptest::prelude::*;
 

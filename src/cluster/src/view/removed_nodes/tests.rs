@@ -1,7 +1,7 @@
 //! Removing nodes step by step, in views of three nodes.
 
 use super::*;
-use crate::ownership::tests::member;
+use crate::testing::member;
 
 const NOW: i64 = 1_800_000_000_000;
 const AFTER: i64 = 600_000;
