@@ -47,7 +47,7 @@ impl FileReader {
         }
         let text = match size {
             Ok(size) if size as u64 > FILE_MAX => Err(format!("it has more than {} MiB", FILE_MAX >> 20)),
-            Ok(_) => koios_model::decode_text(bytes),
+            Ok(_) => koios_model::decode_text(bytes).map_err(String::from),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => {
                 // The cause may pass without a change of the file, as a lack of file descriptors does.

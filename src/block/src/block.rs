@@ -177,22 +177,6 @@ impl Block {
         Ok((entry.labels, chunks))
     }
 
-    /// Like `series_chunks`, for reading a block series by series. Pass the same `last` to every call. Returns
-    /// `None` for a series without chunks.
-    ///
-    /// # Errors
-    /// `BlockError` for the first damaged part.
-    pub fn next_series_chunks<'a>(
-        &'a self,
-        number: u32,
-        last: &mut LastLabels<'a>,
-    ) -> Result<Option<(Labels, Vec<Chunk>)>, BlockError> {
-        let mut refs = Vec::new();
-        let found = self.index.series_in_range(number, i64::MIN, i64::MAX, &mut refs, last)?;
-        let Some(labels) = found else { return Ok(None) };
-        Ok(Some((labels, self.read_chunks(number, &refs)?)))
-    }
-
     /// The deleted ranges of the block.
     pub fn tombstones(&self) -> &Tombstones {
         &self.tombstones

@@ -11,6 +11,8 @@ use crate::error::BlockError;
 pub(crate) const CREATION_SUFFIX: &str = ".tmp-for-creation";
 /// Suffix of a directory that is being removed.
 pub(crate) const DELETION_SUFFIX: &str = ".tmp-for-deletion";
+/// The failpoint before the sync of a directory.
+pub(crate) const DIRECTORY_SYNC: &str = "block directory sync";
 
 /// A directory whose name is a block id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,7 +127,7 @@ fn link_file(from: &Path, to: &Path) -> Result<(), BlockError> {
 /// # Errors
 /// `BlockError::Io`.
 pub fn sync_dir(dir: &Path) -> Result<(), BlockError> {
-    koios_model::failpoint::crash_point("block directory sync");
+    koios_model::failpoint::crash_point(DIRECTORY_SYNC);
     File::open(dir).and_then(|d| d.sync_all()).map_err(BlockError::io("sync", dir))
 }
 

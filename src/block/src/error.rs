@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use koios_chunk::ChunkError;
+use koios_model::atomic_file::AtomicWriteError;
 use koios_model::{ErrorCode, HasErrorCode};
 
 /// Why a block cannot be read or written.
@@ -63,6 +64,12 @@ pub enum BlockError {
     /// A writer was called in a wrong way, or a limit of the format was reached.
     #[error("cannot write the block: {0}")]
     Write(String),
+}
+
+impl From<AtomicWriteError> for BlockError {
+    fn from(error: AtomicWriteError) -> Self {
+        Self::Io { what: error.step, path: error.step_path, source: error.source }
+    }
 }
 
 impl BlockError {

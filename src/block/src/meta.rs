@@ -4,14 +4,15 @@
 //! back, so Koios loses nothing that another program added.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::Path;
 
-use koios_model::{BlockId, ReplicaSlot, failpoint};
+use koios_model::atomic_file::{AtomicFile, CrashPoints};
+use koios_model::{BlockId, ReplicaSlot};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
+use crate::block_dir::DIRECTORY_SYNC;
 use crate::error::BlockError;
 
 /// File name in a block directory.
@@ -297,16 +298,13 @@ impl BlockMeta {
     /// # Errors
     /// `BlockError::Io`.
     pub fn write(&self, dir: &Path) -> Result<(), BlockError> {
-        let tmp = dir.join("meta.json.tmp");
-        let mut file = File::create(&tmp).map_err(BlockError::io("create", &tmp))?;
-        failpoint::write_with_crash_point("meta write", &self.to_json(), |part| file.write_all(part))
-            .map_err(BlockError::io("write", &tmp))?;
-        failpoint::crash_point("meta sync");
-        file.sync_all().map_err(BlockError::io("sync", &tmp))?;
-        let path = dir.join(META_FILE);
-        failpoint::crash_point("meta rename");
-        fs::rename(&tmp, &path).map_err(BlockError::io("rename", &tmp))?;
-        crate::block_dir::sync_dir(dir)
+        let crash_points = CrashPoints {
+            write: "meta write",
+            sync: "meta sync",
+            rename: "meta rename",
+            directory_sync: DIRECTORY_SYNC,
+        };
+        Ok(AtomicFile::new(&dir.join(META_FILE)).crash_points(crash_points).write(&self.to_json())?)
     }
 
     /// See `ThanosMeta::slot_label`.

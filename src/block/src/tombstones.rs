@@ -9,8 +9,9 @@ use std::fs;
 use std::path::Path;
 
 use koios_chunk::varint;
-use koios_model::failpoint;
+use koios_model::atomic_file::{AtomicFile, CrashPoints};
 
+use crate::block_dir::DIRECTORY_SYNC;
 use crate::crc::crc32c;
 use crate::decoder::{BlockDecoder, damaged};
 use crate::error::BlockError;
@@ -92,14 +93,13 @@ impl Tombstones {
     /// # Errors
     /// `BlockError::Io`. The old file is still there then.
     pub fn write(&self, dir: &Path) -> Result<(), BlockError> {
-        let (tmp, path) = (dir.join("tombstones.tmp"), dir.join(FILE));
-        failpoint::write_with_crash_point("deletion write", &self.encode(), |part| fs::write(&tmp, part))
-            .map_err(BlockError::io("write", &tmp))?;
-        failpoint::crash_point("deletion sync");
-        fs::File::open(&tmp).and_then(|f| f.sync_all()).map_err(BlockError::io("sync", &tmp))?;
-        failpoint::crash_point("deletion rename");
-        fs::rename(&tmp, &path).map_err(BlockError::io("rename", &tmp))?;
-        crate::block_dir::sync_dir(dir)
+        let crash_points = CrashPoints {
+            write: "deletion write",
+            sync: "deletion sync",
+            rename: "deletion rename",
+            directory_sync: DIRECTORY_SYNC,
+        };
+        Ok(AtomicFile::new(&dir.join(FILE)).crash_points(crash_points).write(&self.encode())?)
     }
 
     /// Decodes the content of the file.

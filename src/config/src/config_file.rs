@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_model::{Labels, decode_text};
+use koios_model::Labels;
 
 use crate::alerting::AlertingConfig;
 use crate::cluster_part::{self, ClusterPart, SharedJob};
@@ -225,7 +225,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     if size > FILE_MAX {
         return Err(format!("the file has {size} bytes, the limit is {FILE_MAX}"));
     }
-    decode_text(fs::read(path).map_err(|e| e.to_string())?)
+    Ok(koios_model::read_text(path)?)
 }
 
 fn unreadable(path: &Path, why: &str) -> ConfigError {

@@ -104,6 +104,17 @@ impl HasErrorCode for ConfigError {
     }
 }
 
+/// Why a generated job cannot be read. The message does not quote the job, which may have secrets.
+#[derive(Debug, thiserror::Error)]
+pub enum GeneratedJobError {
+    /// The job has mistakes.
+    #[error("{}", Vec::from_iter(.0.iter().map(|e| format!("{}; {}", e.cause, e.fix))).join(". "))]
+    Invalid(#[source] ConfigErrors),
+    /// There is no job.
+    #[error("the job is empty")]
+    Empty,
+}
+
 /// All errors in one configuration, in file order. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<ConfigError>);

@@ -49,7 +49,7 @@ pub use alerting::{AlertingConfig, AlertmanagerConfig};
 pub use cluster_part::{ClusterPart, SharedJob};
 pub use compaction::CompactSection;
 pub use config_file::{Config, load, parse, parse_with_env};
-pub use error::{ConfigError, ConfigErrors, RelatedLocation, SourceLocation};
+pub use error::{ConfigError, ConfigErrors, GeneratedJobError, RelatedLocation, SourceLocation};
 pub use glob::expand_globs;
 pub use global::{GlobalConfig, ScrapeLimits};
 pub use http_client::{

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::document::read_document;
+use crate::error::GeneratedJobError;
 use crate::global::{GlobalConfig, ScrapeLimits, default_protocols, protocols, timeout_too_long};
 use crate::http_client::HttpClientConfig;
 use crate::kubernetes_sd::{self, KubernetesSd};
@@ -164,13 +165,10 @@ impl ScrapeConfig {
     ///
     /// # Errors
     /// Cause and fix of each mistake, without the text, which may have secrets.
-    pub fn parse(text: &str, global: &GlobalConfig) -> Result<Self, String> {
+    pub fn parse(text: &str, global: &GlobalConfig) -> Result<Self, GeneratedJobError> {
         let read =
             read_document(&format!("scrape_configs: [{text}]"), "generated", |s| jobs(s, global).pop());
-        let job = read.map_err(|errors| {
-            Vec::from_iter(errors.iter().map(|e| format!("{}; {}", e.cause, e.fix))).join(". ")
-        })?;
-        job.ok_or_else(|| "the job is empty".to_owned())
+        read.map_err(GeneratedJobError::Invalid)?.ok_or(GeneratedJobError::Empty)
     }
 
     /// Reads one job.

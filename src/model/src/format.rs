@@ -8,7 +8,7 @@ mod fast_float;
 
 use std::fmt::Write as _;
 
-pub use fast_float::{FLOAT_ROOM, append_json_float, put_json_float};
+pub use fast_float::{FLOAT_ROOM, put_json_float};
 
 /// Below this, a number with three decimals has at most 15 digits.
 const THOUSANDTHS_MAX: f64 = 999_999_999_999.0;

@@ -6,13 +6,15 @@
 //! - millisecond timestamps (`i64`), Prometheus durations, the clock trait, the points where computations give way
 //! - protobuf fields read in place
 //! - the memory that all requests share, and settings that a reload replaces
+//! - the atomic write of a file, and failpoints
 //! - block ids, error codes, text encodings, and numbers formatted exactly like Go
 //!
-//! Has no files, sockets, async code or configuration, and does not know chunks or blocks.
+//! Has no sockets, async code or configuration, and does not know chunks or blocks.
 //!
 //! Invariants: a `Labels` value is sorted by name, has no empty value and no repeated name; a timestamp is
 //! milliseconds since the Unix epoch; only `clock::SystemClock` reads the wall clock.
 
+pub mod atomic_file;
 pub mod clock;
 pub mod cooperative;
 pub mod duration;
@@ -38,7 +40,7 @@ pub mod timestamp;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use error_code::{ErrorCode, HasErrorCode};
 pub use exemplar::Exemplar;
-pub use histogram::{CounterReset, FloatHistogram};
+pub use histogram::{CounterReset, FloatHistogram, InvalidHistogram};
 pub use ids::{BlockId, ReplicaSlot};
 pub use labels::{Labels, LabelsBuilder, METRIC_NAME};
 pub use matcher::{MatchType, Matcher};
@@ -46,4 +48,4 @@ pub use regexp::{MatcherBudget, Regexp};
 pub use reloadable::Reloadable;
 pub use request_memory::{MemoryUse, NoMemory, RequestMemory};
 pub use sample::{STALE_NAN_BITS, Sample, SampleColumns, is_stale, stale_nan};
-pub use text_encoding::decode_text;
+pub use text_encoding::{TextError, decode_text, read_text};

@@ -8,8 +8,8 @@ use clap::Args;
 use koios_config::{
     AlertmanagerConfig, Config, ConfigErrors, Secret, parse_relabel_list, parse_thanos_alertmanagers,
 };
-use koios_model::decode_text;
 use koios_model::duration::{format_duration, parse_duration};
+use koios_model::read_text;
 use koios_notifier::{NotifierConfig, QueueOptions};
 
 use crate::cli::RunArgs;
@@ -154,7 +154,7 @@ fn read_yaml<T>(
     let Some(file) = file else {
         return parse(text.as_deref().unwrap_or_default(), flag).map_err(|e| e.to_string());
     };
-    let text = std::fs::read(file).map_err(|e| e.to_string()).and_then(decode_text);
+    let text = read_text(file);
     let text = text.map_err(|why| format!("{flag}-file: cannot read {}: {why}", file.display()))?;
     parse(&text, &file.to_string_lossy()).map_err(|e| e.to_string())
 }

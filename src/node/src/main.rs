@@ -7,7 +7,6 @@
 mod admin_actions;
 mod advertised_addresses;
 mod alerting;
-mod allocator;
 mod api_resources;
 mod backfill;
 mod banner;
@@ -30,7 +29,6 @@ mod endpoints;
 mod event_watcher;
 mod features;
 mod flags;
-mod free_memory;
 mod gossip;
 mod grpc_server;
 mod grpc_snappy;
@@ -82,7 +80,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 #[global_allocator]
-static ALLOCATOR: allocator::ReserveAllocator = allocator::ReserveAllocator;
+static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;
 
 fn main() -> ExitCode {
     let line = match flags::accept(std::env::args_os().collect(), &cli::Cli::command()) {
@@ -96,7 +94,7 @@ fn main() -> ExitCode {
     cli.run.ignored_flags = line.notes;
     cli.run.replaces_thanos = line.is_of_thanos;
     open_files::raise_limit();
-    allocator::start();
+    koios_runtime::allocator::start();
     #[cfg(debug_assertions)]
     koios_model::failpoint::arm_from_environment();
     // Two crypto providers may be compiled in through dependencies; without a default rustls would panic.

@@ -118,7 +118,7 @@ impl FrontendArgs {
     fn cache(&self) -> Result<CacheConfig, String> {
         let (source, yaml) = match &self.response_cache_file {
             Some(file) => {
-                let text = std::fs::read(file).map_err(|e| e.to_string()).and_then(koios_model::decode_text);
+                let text = koios_model::read_text(file).map_err(String::from);
                 (format!("--query-range.response-cache-config-file={}", file.display()), text)
             }
             None => (

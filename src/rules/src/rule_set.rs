@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_model::{Labels, decode_text};
+use koios_model::{Labels, read_text};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use xxhash_rust::xxh64::xxh64;
@@ -42,7 +42,7 @@ impl RuleText {
                 FILE_BYTES_MAX >> 20
             )));
         }
-        let text = std::fs::read(path).map_err(|e| e.to_string()).and_then(decode_text).map_err(fault)?;
+        let text = read_text(path).map_err(|e| fault(e.to_string()))?;
         let age = metadata.modified().ok().and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());
         Ok(Self { file, text, modified_ms: age.map_or(0, |age| age.as_millis() as i64) })
     }

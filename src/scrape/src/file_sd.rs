@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use koios_config::{FileSd, ScrapeConfig, StaticGroup, expand_globs};
-use koios_model::{Labels, LabelsBuilder, decode_text};
+use koios_model::{Labels, LabelsBuilder, read_text};
 use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use serde::de::{Error, MapAccess, Visitor};
 
@@ -149,7 +149,7 @@ fn read(path: &Path, shown: &Path) -> Result<Vec<TargetGroup>, String> {
     if size > FILE_MAX {
         return Err(format!("{size} bytes, more than {FILE_MAX}"));
     }
-    let text = decode_text(fs::read(path).map_err(|e| e.to_string())?)?;
+    let text = read_text(path)?;
     let json = path.extension().is_some_and(|e| e.eq_ignore_ascii_case("json"));
     let groups = if json {
         parse_json(&text).map_err(|e| e.to_string())?

@@ -28,7 +28,7 @@ impl NativeHistogram {
     ///
     /// # Errors
     /// What is wrong.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), koios_model::InvalidHistogram> {
         match self {
             Self::Int(h) => h.validate(),
             Self::Float(h) => h.validate(),

@@ -18,7 +18,7 @@ mod registry;
 mod render;
 mod summary;
 
-pub use logging::{LogError, LogFormat, LogHandle, init_logging};
+pub use logging::{LogError, LogFormat, init_logging};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
 pub use panics::{install_panic_hook, panic_count};
 pub use process::process_collector;

@@ -16,7 +16,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
+use tracing_subscriber::{EnvFilter, Layer};
 
 /// Crates of which only warnings and errors are logged.
 const QUIET: &[&str] =
@@ -46,7 +46,7 @@ impl FromStr for LogFormat {
     }
 }
 
-/// Why logging cannot be started or changed.
+/// Why logging cannot be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogError {
     /// Unknown format.
@@ -75,20 +75,6 @@ impl HasErrorCode for LogError {
     }
 }
 
-/// Changes the log level of a running process.
-#[derive(Clone)]
-pub struct LogHandle(reload::Handle<EnvFilter, Registry>);
-
-impl LogHandle {
-    /// Sets the log level.
-    ///
-    /// # Errors
-    /// An unknown level.
-    pub fn set_level(&self, level: &str) -> Result<(), LogError> {
-        self.0.reload(filter(level)?).map_err(|_| LogError::Level(level.to_owned()))
-    }
-}
-
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
     let parsed = Level::from_str(level).map_err(|_| LogError::Level(level.to_owned()))?;
     let mut text = parsed.to_string().to_lowercase();
@@ -102,16 +88,15 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
 ///
 /// # Errors
 /// An unknown level, or logging was started before.
-pub fn init_logging(format: LogFormat, level: &str, node: &str) -> Result<LogHandle, LogError> {
-    let (filter, handle) = reload::Layer::new(filter(level)?);
+pub fn init_logging(format: LogFormat, level: &str, node: &str) -> Result<(), LogError> {
+    let filter = filter(level)?;
     let write = |line: &str| {
         // Errors of standard error are ignored, for example when it is closed.
         let _ = std::io::stderr().lock().write_all(line.as_bytes());
     };
     let lines =
         LogLineLayer { format, node: node.to_owned(), clock: SystemClock::shared(), write: Box::new(write) };
-    tracing_subscriber::registry().with(filter).with(lines).try_init().map_err(|_| LogError::Twice)?;
-    Ok(LogHandle(handle))
+    tracing_subscriber::registry().with(filter).with(lines).try_init().map_err(|_| LogError::Twice)
 }
 
 type WriteLine = Box<dyn Fn(&str) + Send + Sync>;

@@ -30,7 +30,6 @@ pub struct IndexWriter {
     symbols: HashMap<Box<str>, u32>,
     spool: BufWriter<File>,
     series: u64,
-    bytes: u64,
     last: Option<Labels>,
     entry: Vec<u8>,
 }
@@ -48,7 +47,6 @@ impl IndexWriter {
             symbols: HashMap::from([("".into(), 0)]),
             spool: BufWriter::with_capacity(1 << 18, spool),
             series: 0,
-            bytes: 0,
             last: None,
             entry: Vec::new(),
         })
@@ -77,16 +75,10 @@ impl IndexWriter {
             .write_all(&len)
             .and_then(|()| self.spool.write_all(&entry))
             .map_err(BlockError::io("write", &path))?;
-        self.bytes += entry.len() as u64 + SERIES_ALIGN;
         self.entry = entry;
         self.series += 1;
         self.last = Some(labels.clone());
         Ok(())
-    }
-
-    /// Approximate size of the series so far, bytes.
-    pub fn series_bytes(&self) -> u64 {
-        self.bytes
     }
 
     fn symbol(&mut self, text: &str) -> Result<u32, BlockError> {

@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram};
+use koios_model::histogram::{
+    BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, InvalidHistogram,
+};
 
 /// A native histogram with integer counts.
 #[derive(Clone, Debug, Default)]
@@ -82,13 +84,13 @@ impl IntHistogram {
     /// Checks that the spans match the buckets and that the schema is supported. A staleness marker is valid.
     ///
     /// # Errors
-    /// A text that says what is invalid.
-    pub fn validate(&self) -> Result<(), String> {
+    /// The first rule that is broken.
+    pub fn validate(&self) -> Result<(), InvalidHistogram> {
         if self.is_stale() {
             return Ok(());
         }
         if absolute(&self.positive).chain(absolute(&self.negative)).any(|c| c < 0) {
-            return Err("histogram has a bucket whose observation count is negative".to_owned());
+            return Err(InvalidHistogram::NegativeCount);
         }
         self.to_float().validate()
     }

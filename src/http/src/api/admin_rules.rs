@@ -73,7 +73,8 @@ async fn post(
     body: web::Bytes,
 ) -> Result<HttpResponse, ApiError> {
     let namespace = stored_namespace(&request, &namespace);
-    let (rules, yaml) = (state.node.rules(), decode_text(body.to_vec()).map_err(ApiError::bad_data)?);
+    let (rules, yaml) =
+        (state.node.rules(), decode_text(body.to_vec()).map_err(|e| ApiError::bad_data(e.to_string()))?);
     state.run_on_network(async move { rules.put(&namespace, &yaml).await }).await.map(|()| accepted())
 }
 

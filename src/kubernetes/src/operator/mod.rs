@@ -135,7 +135,7 @@ impl OperatorObjects {
     }
 
     fn read_job(&self, generated: &Value) -> Result<Arc<ScrapeConfig>, String> {
-        let mut job = ScrapeConfig::parse(&generated.to_string(), &self.global)?;
+        let mut job = ScrapeConfig::parse(&generated.to_string(), &self.global).map_err(|e| e.to_string())?;
         for sd in job.kubernetes_sd_configs.iter_mut().filter(|sd| sd.connection.api_server.is_none()) {
             sd.connection = self.connection.clone();
         }

@@ -8,7 +8,7 @@ use super::*;
 fn job(resource: Resource, spec: &Value) -> Result<ScrapeConfig, String> {
     let jobs =
         jobs::generate(resource, "ns/a", spec, &mut |r| Ok([r.kind, r.namespace, r.name, r.key].join("/")))?;
-    ScrapeConfig::parse(&jobs[0].to_string(), &GlobalConfig::default())
+    ScrapeConfig::parse(&jobs[0].to_string(), &GlobalConfig::default()).map_err(|e| e.to_string())
 }
 
 #[test]

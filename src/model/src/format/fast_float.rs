@@ -5,7 +5,7 @@
 //! path's range are left to that function. Eight digits are computed at once in one register: halves, then pairs,
 //! then digits, with multiplications instead of divisions (P. Khuong, "How to print integers really fast", 2017).
 
-use super::{THOUSANDTHS_MAX, push_json_float};
+use super::THOUSANDTHS_MAX;
 
 /// Size of the buffer for a number. The bytes after the number's end are undefined afterwards.
 pub const FLOAT_ROOM: usize = 32;
@@ -47,19 +47,6 @@ pub fn put_json_float(room: &mut [u8; FLOAT_ROOM], v: f64) -> Option<usize> {
         _ => unsigned.get_mut(..text.len())?.copy_from_slice(text),
     }
     Some(sign + text.len())
-}
-
-/// Appends the same text as `push_json_float`.
-pub fn append_json_float(out: &mut Vec<u8>, v: f64) {
-    let mut room = [0; FLOAT_ROOM];
-    match put_json_float(&mut room, v) {
-        Some(len) => out.extend_from_slice(&room[..len]),
-        None => {
-            let mut text = String::new();
-            push_json_float(&mut text, v);
-            out.extend_from_slice(text.as_bytes());
-        }
-    }
 }
 
 /// Writes a point and up to three digits without trailing zeros. `n` is 1 to 999.
@@ -121,9 +108,6 @@ mod tests {
         if let Some(len) = put_json_float(&mut room, v) {
             assert_eq!(std::str::from_utf8(&room[..len]).unwrap(), float_json(v));
         }
-        let mut out = b"a".to_vec();
-        append_json_float(&mut out, v);
-        assert_eq!(out, format!("a{}", float_json(v)).into_bytes());
     }
 
     #[test]

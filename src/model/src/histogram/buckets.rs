@@ -3,6 +3,8 @@
 //! Invariant: `from_sorted` keeps no empty buckets and merges adjacent spans. Spans from other sources may be split
 //! or contain empty buckets, and all readers handle that.
 
+use super::InvalidHistogram;
+
 /// A run of consecutive buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BucketSpan {
@@ -92,16 +94,13 @@ impl Buckets {
         full(self) == full(other)
     }
 
-    pub(super) fn validate(&self, side: &str) -> Result<(), String> {
+    pub(super) fn validate(&self, side: &'static str) -> Result<(), InvalidHistogram> {
         let need: u64 = self.spans.iter().map(|s| u64::from(s.length)).sum();
         if need != self.counts.len() as u64 {
-            return Err(format!(
-                "{side} side: spans need {need} buckets, have {} buckets",
-                self.counts.len()
-            ));
+            return Err(InvalidHistogram::BucketCount { side, need, have: self.counts.len() });
         }
         if self.spans.iter().skip(1).any(|s| s.offset < 0) {
-            return Err(format!("{side} side: span with a negative offset after the first one"));
+            return Err(InvalidHistogram::NegativeOffset(side));
         }
         Ok(())
     }

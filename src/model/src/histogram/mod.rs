@@ -29,6 +29,42 @@ pub const SCHEMA_MAX: i32 = 8;
 /// Coarsest exponential schema.
 pub const SCHEMA_MIN: i32 = -4;
 
+/// The rule of the layout that a histogram breaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidHistogram {
+    /// Custom bounds are not sorted, or repeat.
+    #[error("histogram custom bounds must be in strictly increasing order")]
+    UnorderedBounds,
+    /// Custom bounds together with negative buckets.
+    #[error("histogram with custom bounds must not have negative buckets")]
+    NegativeCustomBuckets,
+    /// The schema is not supported.
+    #[error("histogram has an invalid schema {0}")]
+    Schema(i32),
+    /// The spans of a side do not match its buckets.
+    #[error("{side} side: spans need {need} buckets, have {have} buckets")]
+    BucketCount {
+        /// `positive` or `negative`.
+        side: &'static str,
+        /// Sum of the lengths of the spans.
+        need: u64,
+        /// Number of buckets.
+        have: usize,
+    },
+    /// Spans of this side overlap.
+    #[error("{0} side: span with a negative offset after the first one")]
+    NegativeOffset(&'static str),
+    /// The deltas of an integer histogram lead below zero.
+    #[error("histogram has a bucket whose observation count is negative")]
+    NegativeCount,
+}
+
+impl From<InvalidHistogram> for String {
+    fn from(error: InvalidHistogram) -> Self {
+        error.to_string()
+    }
+}
+
 /// Counter reset hint: whether the counter was reset between the previous sample and this histogram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum CounterReset {
@@ -80,17 +116,17 @@ impl FloatHistogram {
     /// Checks counts, order and sign of the buckets and the zero bucket against the layout rules.
     ///
     /// # Errors
-    /// A text that says what is invalid.
-    pub fn validate(&self) -> Result<(), String> {
+    /// The first rule that is broken.
+    pub fn validate(&self) -> Result<(), InvalidHistogram> {
         if self.uses_custom_buckets() {
             if self.custom_values.windows(2).any(|w| w[0] >= w[1]) {
-                return Err("histogram custom bounds must be in strictly increasing order".to_owned());
+                return Err(InvalidHistogram::UnorderedBounds);
             }
             if !self.negative.counts.is_empty() {
-                return Err("histogram with custom bounds must not have negative buckets".to_owned());
+                return Err(InvalidHistogram::NegativeCustomBuckets);
             }
         } else if !(SCHEMA_MIN..=SCHEMA_MAX).contains(&self.schema) {
-            return Err(format!("histogram has an invalid schema {}", self.schema));
+            return Err(InvalidHistogram::Schema(self.schema));
         }
         self.positive.validate("positive")?;
         self.negative.validate("negative")

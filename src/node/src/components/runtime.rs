@@ -9,9 +9,8 @@ use koios_actors::ingest::scrape::polled_sources::{LEADER_TIMEOUT, RequestReport
 use koios_model::{Clock, RequestMemory};
 use koios_query::PeerClients;
 use koios_runtime::Tasks;
+use koios_runtime::free_memory::FreeMemory;
 use tokio::runtime::Handle;
-
-use crate::free_memory::FreeMemory;
 
 /// In debug builds: a directory. A file in it makes the loop or actor with the file's name panic once.
 const PANIC_DIRECTORY_VARIABLE: &str = "KOIOS_PANIC_DIRECTORY";

@@ -112,8 +112,7 @@ impl TenantArgs {
     }
 
     fn texts(&self) -> LimitTexts {
-        let read =
-            |file| std::fs::read(file).map_err(|e| format!("{e}. Check the path")).and_then(decode_text);
+        let read = |file| Ok(decode_text(std::fs::read(file).map_err(|e| format!("{e}. Check the path"))?)?);
         self.tenant_limit_files.iter().map(read).collect()
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::executor::block_on;
 use koios_model::duration::format_duration;
-use koios_model::{Labels, ManualClock, decode_text};
+use koios_model::{Labels, ManualClock, read_text};
 use koios_promql::promqltest::read_series;
 
 use crate::backend::{RuleBackend, RuleOptions, RuleQuery};
@@ -53,7 +53,7 @@ pub fn run_selected(path: &Path, is_selected: &dyn Fn(&str) -> bool) -> UnitRepo
 }
 
 fn run(path: &Path, is_selected: &dyn Fn(&str) -> bool, report: &mut UnitReport) -> Result<(), String> {
-    let text = decode_text(std::fs::read(path).map_err(|e| e.to_string())?)?;
+    let text = read_text(path)?;
     let raw: RawFile = from_yaml(&text)?;
     let patterns: Vec<_> = raw.rule_files.iter().map(|p| path.with_file_name("").join(p)).collect();
     let mut groups = Vec::new();

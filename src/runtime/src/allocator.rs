@@ -39,7 +39,7 @@ static SHORT: AtomicBool = AtomicBool::new(false);
 /// Memory is short, so free memory should go back to the system at once.
 static WANTED: AtomicBool = AtomicBool::new(false);
 
-/// The allocator; see the module documentation.
+/// The allocator of the system, which falls back on the reserve when memory is refused.
 pub struct ReserveAllocator;
 
 // SAFETY: every call goes to the allocator of the system with the same arguments. A second call follows only
@@ -97,12 +97,12 @@ fn retry(allocate: impl Fn() -> *mut u8) -> *mut u8 {
 }
 
 /// Whether the system refused memory lately.
-pub fn is_short() -> bool {
+pub(crate) fn is_short() -> bool {
     SHORT.load(Ordering::Relaxed)
 }
 
 /// Has the free memory of the process returned to the system soon.
-pub fn return_free_memory() {
+pub(crate) fn return_free_memory() {
     WANTED.store(true, Ordering::Relaxed);
 }
 
