@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
-use koios_query::cluster_status::safe_to_stop;
+use koios_status::safe_to_stop;
 
 use crate::api_state::{ApiState, Readiness, Refusal};
 use crate::codec::response::ApiError;
@@ -27,14 +27,14 @@ pub async fn safe_to_stop(state: web::Data<ApiState>, request: HttpRequest) -> H
 
 async fn check_safe_to_stop(state: &web::Data<ApiState>, returns: bool) -> (StatusCode, String) {
     let reasons = if returns { safe_to_stop::reasons_to_return } else { safe_to_stop::blocking_reasons };
-    let found = state.querier.with_status_input(state.clock.now_ms(), reasons);
+    let found = koios_status::with_status_input(&state.querier, state.clock.now_ms(), reasons);
     if !found.is_empty() {
         return (StatusCode::CONFLICT, found.iter().map(|r| format!("no: {r}\n")).collect());
     }
     let node = state.node.clone();
     let asked = state.run_on_network(async move { Ok::<_, ApiError>(node.may_stop(returns).await) }).await;
     let say = |refusal: &Refusal| {
-        state.querier.with_status_input(state.clock.now_ms(), |facts| match refusal {
+        koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| match refusal {
             Refusal::Held(by) => safe_to_stop::held(facts.view, by),
             Refusal::AllStop => "all other nodes are stopping, so no node would remain".to_owned(),
             Refusal::Unknown => "too few nodes respond to agree on it. Try again, or see /cluster".to_owned(),
@@ -42,9 +42,9 @@ async fn check_safe_to_stop(state: &web::Data<ApiState>, returns: bool) -> (Stat
     };
     match asked {
         Ok(Ok(())) => {
-            let yes = state
-                .querier
-                .with_status_input(state.clock.now_ms(), |facts| safe_to_stop::safe_text(facts.view));
+            let yes = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| {
+                safe_to_stop::safe_text(facts.view)
+            });
             (StatusCode::OK, format!("{yes}\n"))
         }
         Ok(Err(refusal)) => (StatusCode::CONFLICT, format!("no: {}\n", say(&refusal))),

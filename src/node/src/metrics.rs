@@ -73,7 +73,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
         cluster(e, &s.gossip);
         s.targets.export(e);
         scales(e, &s.scrape_load);
-        crate::cluster_status_metrics::export(e, &s.querier, s.clock.now_ms());
+        koios_status::metrics::export(e, &s.querier, s.clock.now_ms());
         let help = "Replica slots that this node scrapes only until the new node has started.";
         e.gauge("koios_scrape_replica_slots_in_handover", help, &[], s.target_registry.lingering() as f64);
         for (slot, targets) in s.target_registry.slot_counts().0 {

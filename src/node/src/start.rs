@@ -46,13 +46,10 @@ use crate::deletions::Deletions;
 use crate::departure::NodeDeparture;
 use crate::event_watcher::EventWatcher;
 use crate::gossip::{self, GossipStart};
-use crate::grpc_server::{self, GrpcServices};
 use crate::handshake_server;
-use crate::http_server::{self, Signals};
 use crate::identity::{Identity, hostname, wait_for_duplicate};
 use crate::join::{self, JoinResult, Joining};
 use crate::limit_watcher;
-use crate::listeners::Listeners;
 use crate::local_membership::LocalMembership;
 use crate::metrics::{self, MetricSources};
 use crate::node_api::NodeApiHandler;
@@ -61,6 +58,10 @@ use crate::peer_reports::LocalReports;
 use crate::rules::NodeRules;
 use crate::security::{self, NodeSecurity};
 use crate::seed_calls::SeedCaller;
+use crate::servers;
+use crate::servers::grpc::GrpcServices;
+use crate::servers::http::Signals;
+use crate::servers::listeners::Listeners;
 use crate::settings::Settings;
 use crate::shutdown::DrainContext;
 use crate::static_peers;
@@ -256,9 +257,11 @@ impl RunningNode {
             replicas: s.config.koios.scrape.replicas,
             ownership_view: f.cluster.ownership_view.subscribe(),
             receiver,
-            shares: koios_http::tenants::RequestShares::new(crate::open_files::http_connections_max()),
+            shares: koios_http::tenants::RequestShares::new(
+                crate::servers::open_files::http_connections_max(),
+            ),
         });
-        let http = http_server::http(web, state.clone(), s, f.cluster.security.clone())?;
+        let http = servers::http::start(web, state.clone(), s, f.cluster.security.clone())?;
         self.start_grpc(grpc, reports, &state)?;
         Ok(NodeServers { http, port })
     }
@@ -287,7 +290,6 @@ impl RunningNode {
             ),
             writes: RequestAdmission::new(WRITES_MAX, 1, f.runtime.clock.clone()),
         };
-        let readiness = f.runtime.readiness.clone();
         let services = GrpcServices {
             peer: service.into_server(),
             sources: ApiSources {
@@ -302,10 +304,9 @@ impl RunningNode {
                 sidecar: f.queries.endpoints.local_sidecar(),
             },
             querier: state.querier.clone(),
-            ready: Arc::new(move || readiness.load(Ordering::Acquire) == Readiness::Ready as u8),
         };
         let security = f.cluster.security.clone();
-        grpc_server::serve(&f.runtime.net, grpc, services, security, f.cluster.peer_bytes.clone())?;
+        servers::grpc::start(&f.runtime, grpc, services, security, f.cluster.peer_bytes.clone())?;
         crate::endpoints::start(&f.runtime.net, &f.queries.endpoints, &self.gossiping.gossip);
         Ok(())
     }

@@ -2,14 +2,13 @@
 //!
 //! Data flows one way: HTTP, rules and the adapters to Thanos (`thanos`) call the coordinator (`coordinator`), which asks the
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
-//! `cluster_status` shows what a query would lack now. Levels beside and above are reached through `traits`.
+//! Levels beside and above are reached through `traits`.
 //!
 //! Refuses PromQL semantics (crate `promql`), block formats and JSON.
 //!
 //! Invariants: a response is complete or names what is missing and why; the same query over settled data gives the same bits
 //! on every node; a partial response is never presented as complete.
 
-pub mod cluster_status;
 pub mod coordinator;
 pub mod leaf;
 pub mod pause_hook;

@@ -13,7 +13,7 @@ pub mod queries;
 
 use actix_web::{HttpResponse, web};
 use koios_model::timestamp::rfc3339;
-use koios_query::cluster_status::{self, ClusterHealth, HealthLevel, StatusInput};
+use koios_status::{ClusterHealth, HealthLevel, StatusInput};
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
@@ -28,7 +28,7 @@ pub const HOUR_MS: i64 = 3_600_000;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let mut data = state.querier.with_status_input(state.clock.now_ms(), describe);
+    let mut data = koios_status::with_status_input(&state.querier, state.clock.now_ms(), describe);
     data["configuration"] = configuration::of(&*state.node);
     data["security"] = security(&state);
     data["lastEvent"] = Value::from(state.events.last_seq());
@@ -43,8 +43,8 @@ pub fn security(state: &ApiState) -> Value {
 /// The state of the cluster as JSON.
 fn describe(facts: &StatusInput<'_>) -> Value {
     let view = facts.view;
-    let agreement = cluster_status::health::agreement(view);
-    let coverage = cluster_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS);
+    let agreement = koios_status::health::agreement(view);
+    let coverage = koios_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS);
     let count = |cover| coverage.columns.iter().filter(|c| c.cover == cover).count();
     json!({
         "observer": view.me,
@@ -52,7 +52,7 @@ fn describe(facts: &StatusInput<'_>) -> Value {
         "cluster": view.cluster,
         "epoch": view.seq,
         "ringHash": format!("{:016x}", view.ring_hash()),
-        "health": health(&cluster_status::health::health(facts), &agreement.differing),
+        "health": health(&koios_status::health::health(facts), &agreement.differing),
         "agreement": {
             "line": agreement.line,
             "ready": agreement.ready,
@@ -63,15 +63,15 @@ fn describe(facts: &StatusInput<'_>) -> Value {
         "coverage": {
             "hours": HOURS,
             "strip": coverage.columns.iter().map(|c| c.cover.glyph()).collect::<String>(),
-            "missing": count(cluster_status::CoverageLevel::Missing),
-            "single": count(cluster_status::CoverageLevel::SingleCopy),
+            "missing": count(koios_status::CoverageLevel::Missing),
+            "single": count(koios_status::CoverageLevel::SingleCopy),
         },
         "nodes": nodes::list(facts),
     })
 }
 
 fn health(h: &ClusterHealth, differing: &[String]) -> Value {
-    let issue = |i: &cluster_status::HealthIssue| json!({ "level": level(i.level), "cause": i.cause, "advice": i.advice });
+    let issue = |i: &koios_status::HealthIssue| json!({ "level": level(i.level), "cause": i.cause, "advice": i.advice });
     json!({
         "state": h.level.colour(),
         "level": level(h.level),

@@ -7,7 +7,7 @@
 use koios_cluster::ClusterView;
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_placement::scrape_handover::candidates;
-use koios_query::cluster_status::health::unscraped_cause;
+use koios_status::health::unscraped_cause;
 use serde_json::{Value, json};
 
 use crate::api_resources::ClusterApiResources;

@@ -11,7 +11,7 @@ use koios_cluster::Member;
 use koios_cluster::view::events::ClusterEvent;
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
-use koios_query::cluster_status::{self, ClusterHealth, Coverage, StatusInput, ViewAgreement};
+use koios_status::{ClusterHealth, Coverage, StatusInput, ViewAgreement};
 
 use super::app;
 use crate::api::cluster::{HOUR_MS, HOURS, configuration, jobs, security};
@@ -52,7 +52,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
     let jobs = jobs::list_jobs(&*state.node).iter().take(JOBS_SHOWN).map(jobs::line).collect();
     let configuration = configuration::lines(&configuration::of(&*state.node));
     let security = serde_json::from_value(security(&state)["lines"].take()).unwrap_or_default();
-    let shown = state.querier.with_status_input(state.clock.now_ms(), |facts| ClusterPage {
+    let shown = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| ClusterPage {
         security,
         ..ClusterPage::of(facts, (configuration, jobs), events)
     });
@@ -120,7 +120,7 @@ impl NodeRow {
             name: m.name.clone(),
             state: m.shown_state(),
             notes,
-            age: format_duration((facts.now_ms - cluster_status::since(m)).max(0) / 1000 * 1000),
+            age: format_duration((facts.now_ms - koios_status::since(m)).max(0) / 1000 * 1000),
             zone: m.record.zone.clone(),
             http: m.record.http.to_string(),
             grpc: m.record.rpc.to_string(),
@@ -146,9 +146,9 @@ impl ClusterPage {
             me: facts.view.me.clone(),
             epoch: facts.view.seq,
             now: facts.now_ms,
-            health: cluster_status::health::health(facts),
-            agreement: cluster_status::health::agreement(facts.view),
-            coverage: cluster_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS),
+            health: koios_status::health::health(facts),
+            agreement: koios_status::health::agreement(facts.view),
+            coverage: koios_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS),
             rows,
             configuration,
             security: Vec::new(),
@@ -159,8 +159,8 @@ impl ClusterPage {
 
     /// Time ranges with problems and their reasons, as text.
     fn weak(&self) -> Vec<String> {
-        let line = |w: &cluster_status::coverage::UncoveredRange| {
-            let what = if w.cover == cluster_status::CoverageLevel::Missing {
+        let line = |w: &koios_status::coverage::UncoveredRange| {
+            let what = if w.cover == koios_status::CoverageLevel::Missing {
                 "may be incomplete"
             } else {
                 "only one copy"
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
     use koios_cluster::ClusterView;
     use koios_cluster::view::events::{EventDetails, EventKind};
-    use koios_query::cluster_status::StatusInput;
+    use koios_status::StatusInput;
 
     fn shown() -> ClusterPage {
         let view = ClusterView { cluster: "<script>\u{1b}[2J".into(), ..ClusterView::default() };

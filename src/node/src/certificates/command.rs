@@ -8,7 +8,8 @@ use koios_model::SystemClock;
 use koios_model::timestamp::rfc3339;
 use koios_tls::{Authority, Certificate, NodeName, Revocations, generate_key, random_token};
 
-use super::files::{self, CA_KEY, CAS, CERTIFICATE, JOIN_TOKEN, REVOKED};
+use koios_security::certificates::files;
+use koios_security::certificates::files::{CA_KEY, CAS, CERTIFICATE, JOIN_TOKEN, REVOKED};
 
 /// The key of a CA that is trusted and does not sign yet.
 const NEXT_KEY: &str = "ca-next.key";
@@ -242,7 +243,8 @@ fn replace_authority(dir: &Path, step: AuthorityStep) -> Result<&'static str, St
             )
         }
         (AuthorityStep::Retire, false) => {
-            files::write(dir, CAS, &authority.pem).map(|()| "The CA is replaced")
+            files::write(dir, CAS, &authority.pem)?;
+            Ok("The CA is replaced")
         }
         (_, true) => Err("a new CA was added. The next step is --authority=switch".to_owned()),
         (_, false) => Err("there is no new CA. The first step is --authority=add".to_owned()),

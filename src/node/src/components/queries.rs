@@ -9,7 +9,6 @@ use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::Frontend;
 use koios_model::Reloadable;
 use koios_promql::EvalLimits;
-use koios_query::cluster_status::self_check;
 use koios_query::coordinator::health_calls;
 use koios_query::leaf::peer_server::REQUESTS_MAX;
 use koios_query::leaf::request_admission::RequestAdmission;
@@ -18,6 +17,7 @@ use koios_query::{
     Coordinator, FragmentLimits, Hedger, LocalQuerier, PeerClients, Querier, QuerierLimits, ServedStats,
 };
 use koios_remote::read::client::ReadResponseLimits;
+use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;
@@ -196,7 +196,7 @@ impl QueryComponents {
         );
         if k.query.self_check_interval_ms > 0 {
             let interval = Duration::from_millis(k.query.self_check_interval_ms.unsigned_abs());
-            self.runtime.net.spawn(self_check::run(querier.clone(), interval));
+            self_check::start(&self.runtime.tasks, querier.clone(), self.runtime.clock.clone(), interval);
         }
         (querier, peers)
     }

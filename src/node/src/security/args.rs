@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use koios_config::{ClientAuth, MinTlsVersion, SecretSource, ServerTlsConfig};
+use koios_security::certificates::Source;
 
 /// See the module documentation.
 #[derive(clap::Args, Clone, Debug)]
@@ -77,6 +78,17 @@ impl SecurityArgs {
             curves: self.grpc_tls_curves.clone(),
             ..ServerTlsConfig::default()
         })
+    }
+
+    /// The directory with the certificate of the node, and who fills it. `None` without any of the flags.
+    pub fn certificate_directory(&self, storage: &Path) -> Option<(PathBuf, Source)> {
+        let own = storage.join("cluster").join("tls");
+        match (&self.cluster_tls_dir, &self.cluster_ca_dir, &self.cluster_join_token_file) {
+            (Some(dir), ..) => Some((dir.clone(), Source::Users)),
+            (_, Some(ca), _) => Some((own, Source::OwnAuthority(ca.clone()))),
+            (.., Some(token)) => Some((own, Source::Peer(token.clone()))),
+            _ => None,
+        }
     }
 
     /// Whether TLS of the gRPC server is restricted, but not turned on.

@@ -24,9 +24,9 @@ use tower::Service;
 
 use super::links::Link;
 use super::{NodeSecurity, client_certificate};
-use crate::certificates::frames;
 use crate::tagged_stream::{StreamTag, TLS_HANDSHAKE, TaggedStream};
 use crate::tenants;
+use koios_security::certificates::frames;
 
 /// What requests know of their connection.
 #[derive(Clone)]

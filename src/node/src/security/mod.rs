@@ -1,7 +1,7 @@
 //! The protection of a node: TLS and logins for clients (`http`, `grpc`), and the zone policy for peers (`peers`).
 //!
 //! This module has the settings in force. `status` reports on them. The certificate of the node comes from
-//! `crate::certificates`.
+//! `koios_security::certificates`.
 
 pub mod args;
 mod excluded_nodes;
@@ -26,11 +26,11 @@ use koios_model::Clock;
 use koios_telemetry::Registry;
 use koios_tls::{Certificate, ServerTls};
 
-use crate::certificates::NodeCertificates;
 use crate::cli::RunArgs;
 use crate::configuration::NodeConfiguration;
 use crate::settings::Settings;
 use excluded_nodes::ExcludedNodes;
+use koios_security::certificates::NodeCertificates;
 use parking_lot::Mutex;
 use peers::PeerSecurity;
 use refusals::RefusalLog;
@@ -72,7 +72,22 @@ impl NodeSecurity {
             })
         });
         grpc_tls.as_ref().map(FileValue::current).transpose()?;
-        let certificates = NodeCertificates::open(settings, node, clock.clone())?;
+        let name = koios_tls::NodeName {
+            cluster: settings.ring.cluster().to_owned(),
+            zone: settings.zone.clone(),
+            node: node.to_owned(),
+        };
+        let open = |(dir, source)| {
+            NodeCertificates::open(
+                name,
+                dir,
+                source,
+                settings.peers.clone(),
+                settings.ring.clone(),
+                clock.clone(),
+            )
+        };
+        let certificates = args.certificate_directory(&settings.args.storage_path).map(open).transpose()?;
         let security = Self {
             web: WebFile::open(args.web_config_file()).map_err(|why| format!("--web.config.file: {why}"))?,
             peers: Arc::new(PeerSecurity::new(certificates, settings.ring.clone(), clock.clone())),

@@ -18,7 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{StartHandshake, TlsConnector};
 
 use super::links::CertifiedPeer;
-use crate::certificates::{explain, frames};
+use koios_security::certificates::explain;
+use koios_security::certificates::frames;
 
 type Stream = Box<dyn ByteStream>;
 
@@ -108,7 +109,7 @@ impl PeerHandshake<'_> {
             return Err("the nodes have different cluster names or secrets".to_owned());
         }
         let claimed = NodeName { node: theirs.node.clone(), zone: theirs.zone.clone(), ..self.name.clone() };
-        crate::certificates::check_name(&certificate, &claimed)?;
+        koios_security::certificates::check_name(&certificate, &claimed)?;
         Ok(self.policy.between(&self.name.zone, &theirs.zone) == Transport::Mtls)
     }
 }

@@ -21,8 +21,8 @@ use tokio_rustls::StartHandshake;
 
 use super::links::{Link, LinkState, Links};
 use super::peer_handshake::PeerHandshake;
-use crate::certificates::NodeCertificates;
 use crate::tagged_stream::TaggedStream;
+use koios_security::certificates::NodeCertificates;
 
 pub const NO_CERTIFICATE: &str = "this node has no certificate. Run `koios certs init`, and start it with \
                                   --cluster.tls-dir, --cluster.ca-dir or --cluster.join-token-file";

@@ -44,7 +44,7 @@ pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<R
         }
     });
     if let Some(certificates) = security.peers.certificates.clone() {
-        components.runtime.net.spawn(certificates.keep_current(gossip.clone()));
+        certificates.start_renewal(&components.runtime.tasks, gossip.clone());
     }
     let gossip = gossip.clone();
     components.runtime.net.spawn(async move {

@@ -28,4 +28,4 @@ pub mod querier;
 pub mod remote_read;
 pub mod select;
 mod tenants;
-pub(crate) mod unread_bucket;
+pub mod unread_bucket;

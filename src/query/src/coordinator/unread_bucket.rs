@@ -14,7 +14,7 @@ use crate::request::missing_range::{MissingRange, Remedy};
 const ROUNDED_MS: i64 = 300_000 + SKEW_MS;
 
 /// The part of the inclusive range `[mint, maxt]` for which blocks may exist that this node does not know.
-pub(crate) fn unread_bucket(
+pub fn unread_bucket(
     view: &ClusterView,
     catalogue: &CatalogueView,
     (mint, maxt): (i64, i64),

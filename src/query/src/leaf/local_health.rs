@@ -7,7 +7,7 @@ use crate::leaf::local_querier::LocalQuerier;
 
 impl LocalQuerier {
     /// Waiting requests and problems, those of the bucket included.
-    pub(crate) fn health(&self) -> HealthReport {
+    pub fn health(&self) -> HealthReport {
         let of_bucket = self.catalogue.load().status().notices().into_iter().map(|(issue, notice)| Problem {
             is_failing: matches!(issue, BucketIssue::Read | BucketIssue::Former),
             cause: notice.cause,

@@ -6,7 +6,7 @@ pub(crate) const REASON_SEPARATOR: &str = "; ";
 /// Maximum number of holders in a text, if there are at least two more.
 const HOLDERS_SHOWN: usize = 3;
 /// What helps a node that has too much to do.
-pub(crate) const REDUCE_LOAD: &str = "run fewer or smaller queries at a time, or add nodes";
+pub const REDUCE_LOAD: &str = "run fewer or smaller queries at a time, or add nodes";
 
 /// What a user can do about missing data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,7 @@
 
 use actix_web::{HttpResponse, web};
 use koios_model::timestamp::rfc3339;
-use koios_query::cluster_status::coverage::{COLUMNS_MAX, compute};
+use koios_status::coverage::{COLUMNS_MAX, compute};
 use serde_json::{Value, json};
 
 use super::field_names;
@@ -23,10 +23,10 @@ const COLUMNS: i64 = 96;
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let hours = number(&params, "hours", HOURS, HOURS_MAX)?;
     let columns = number(&params, "columns", COLUMNS, COLUMNS_MAX as i64)?;
-    let c = state
-        .querier
-        .with_status_input(state.clock.now_ms(), |f| compute(f, hours * HOUR_MS, columns as usize));
-    let column = |c: &koios_query::cluster_status::CoverageInterval| json!({ "from": c.from, "until": c.until, "cover": c.cover.as_str() });
+    let c = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |f| {
+        compute(f, hours * HOUR_MS, columns as usize)
+    });
+    let column = |c: &koios_status::CoverageInterval| json!({ "from": c.from, "until": c.until, "cover": c.cover.as_str() });
     let data = json!({
         "observer": state.facts.node,
         "hours": hours,

@@ -6,8 +6,8 @@
 
 use actix_web::{HttpResponse, web};
 use koios_model::timestamp::rfc3339;
-use koios_query::cluster_status::{PlanExplanation, explain};
 use koios_query::{QueryOptions, QueryRequest};
+use koios_status::{PlanExplanation, explain};
 use serde_json::{Value, json};
 
 use super::field_names;
@@ -48,9 +48,9 @@ fn explain_query(state: &ApiState, params: &Params, query: String) -> Result<Htt
     let request = QueryRequest { query, start_ms, end_ms, step_ms, lookback_ms, timeout_ms, partial, terms };
     let (mut selects, mut lines) = (Vec::new(), Vec::new());
     for s in state.querier.plan_selects(&request)? {
-        let e = state
-            .querier
-            .with_status_input(now, |facts| explain::explain_range(facts, s.min_time_ms, s.max_time_ms));
+        let e = koios_status::with_status_input(&state.querier, now, |facts| {
+            explain::explain_range(facts, s.min_time_ms, s.max_time_ms)
+        });
         let matchers: Vec<String> = s.matchers.iter().map(ToString::to_string).collect();
         let (from, until) = (rfc3339(s.min_time_ms), rfc3339(s.max_time_ms));
         lines.push(format!("{{{}}} from {from} to {until}", matchers.join(",")));

@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, web};
 use koios_cluster::{Member, TimeRange};
 use koios_model::timestamp::rfc3339;
-use koios_query::cluster_status::{self, StatusInput};
+use koios_status::StatusInput;
 use serde_json::{Value, json};
 
 use super::field_names;
@@ -12,7 +12,8 @@ use crate::codec::response::ResponseNotes;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let data = state.querier.with_status_input(
+    let data = koios_status::with_status_input(
+        &state.querier,
         state.clock.now_ms(),
         |facts| json!({ "observer": facts.view.me, "nodes": list(facts) }),
     );
@@ -29,7 +30,7 @@ fn node(facts: &StatusInput<'_>, m: &Member) -> Value {
     json!({
         "name": m.name,
         "state": m.shown_state(),
-        "since": rfc3339(cluster_status::since(m)),
+        "since": rfc3339(koios_status::since(m)),
         "departure": m.record.departure.to_text(),
         "reachable": !facts.is_unreached(m) && (m.can_answer() || m.name == facts.view.me),
         "waitingRequests": (facts.queue)(m).waiting,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
 use koios_cluster::ClusterView;
-use koios_query::cluster_status::explain;
+use koios_status::explain;
 use serde_json::{Value, json};
 
 use super::coverage::number;

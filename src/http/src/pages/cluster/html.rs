@@ -1,7 +1,7 @@
 //! The HTML page. All information that colors show is also there as text or symbols.
 
 use koios_model::timestamp::rfc3339;
-use koios_query::cluster_status::CoverageLevel;
+use koios_status::CoverageLevel;
 
 use super::{ClusterPage, NodeRow, event_line, mark};
 use crate::api::cluster::HOURS;

@@ -151,7 +151,7 @@ fn an_unread_bucket_may_have_all_that_is_older_than_the_node() {
     let v = agreed(vec![a]);
     let unread = CatalogueView::default();
     let (ejected, queue) = (&|_: &Member| false, &|_: &Member| QueueLength::default());
-    let facts = StatusInput {
+    let input = StatusInput {
         view: &v,
         catalogue: &unread,
         ejected,
@@ -160,11 +160,11 @@ fn an_unread_bucket_may_have_all_that_is_older_than_the_node() {
         problems: &[],
         now_ms: NOW,
     };
-    let c = coverage::compute(&facts, HOUR, 4);
+    let c = coverage::compute(&input, HOUR, 4);
     let missing = |at: usize| c.columns[at].cover == CoverageLevel::Missing;
     assert_eq!((missing(0), missing(3)), (true, false));
-    assert_eq!(coverage::compute(&facts, HOUR, usize::MAX).columns.len(), coverage::COLUMNS_MAX);
-    assert_eq!(coverage::compute(&facts, 0, 0).columns.len(), 1);
+    assert_eq!(coverage::compute(&input, HOUR, usize::MAX).columns.len(), coverage::COLUMNS_MAX);
+    assert_eq!(coverage::compute(&input, 0, 0).columns.len(), 1);
 }
 
 #[test]
@@ -238,9 +238,9 @@ fn a_busy_node_is_busy_and_not_away() {
         };
         let (ejected, queue) = (&|_: &Member| false, &queue);
         let catalogue = &catalogue;
-        let facts =
+        let input =
             StatusInput { view: &v, catalogue, ejected, queue, endpoints: &[], problems: &[], now_ms: NOW };
-        health::health(&facts)
+        health::health(&input)
     };
     assert_eq!(told(40, 900).level, HealthLevel::Healthy, "they have their turn soon");
     let health = told(40, 3100);
@@ -259,7 +259,7 @@ fn a_prometheus_that_is_away_is_named() {
         let (name, error) = ("the Prometheus of sidecar b".to_owned(), "connection refused".to_owned());
         let away = [AbsentEndpoint { name, error, last_seen_ms: Some(NOW - 180_000), is_covered }];
         let catalogue = read();
-        let facts = StatusInput {
+        let input = StatusInput {
             view: &v,
             catalogue: &catalogue,
             ejected: &|_| false,
@@ -268,7 +268,7 @@ fn a_prometheus_that_is_away_is_named() {
             problems: &[],
             now_ms: NOW,
         };
-        let health = health::health(&facts);
+        let health = health::health(&input);
         (health.level, health.issues[0].cause.clone())
     };
     let (level, cause) = told(true);

@@ -9,7 +9,7 @@ use super::health::format_seconds;
 const UNITS: [(&str, u64); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1000)];
 
 /// What happens with the data that only `m` holds; empty if nothing can be said.
-pub fn outlook(facts: &StatusInput<'_>, m: &Member) -> String {
+pub fn outlook(input: &StatusInput<'_>, m: &Member) -> String {
     if m.record.departure == Departure::Unsupported || m.record.copies.is_none() {
         return String::new();
     }
@@ -17,7 +17,7 @@ pub fn outlook(facts: &StatusInput<'_>, m: &Member) -> String {
     let takes = |o: &Member| o.name != m.name && o.is_ready() && helps(o);
     let backlog = m.record.copies.as_ref().and_then(|c| c.backlog);
     match backlog {
-        _ if !facts.view.members.values().any(|o| takes(o)) => {
+        _ if !input.view.members.values().any(|o| takes(o)) => {
             "; start another node to get a second copy".to_owned()
         }
         Some(b) => format!(
@@ -57,7 +57,7 @@ mod tests {
             let a = node("a");
             let v = view("a", others.iter().map(|n| node(n)).chain([a.clone()]).collect());
             let catalogue = Default::default();
-            let facts = StatusInput {
+            let input = StatusInput {
                 view: &v,
                 catalogue: &catalogue,
                 ejected: &|_| false,
@@ -66,7 +66,7 @@ mod tests {
                 problems: &[],
                 now_ms: 0,
             };
-            outlook(&facts, &a)
+            outlook(&input, &a)
         };
         let backlog = Some(CopyBacklog { bytes: 2_500_000_000, seconds: 90 });
         assert!(of(Departure::Stays, backlog, &["b"]).contains("2.5 GB are being copied"));

@@ -11,11 +11,14 @@
 pub mod coverage;
 pub mod explain;
 pub mod health;
+pub mod metrics;
 mod pair_check;
 pub mod safe_to_stop;
 pub mod second_copies;
 pub mod self_check;
 mod storage_check;
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;
 
@@ -29,10 +32,10 @@ pub use coverage::{Coverage, CoverageInterval, CoverageLevel};
 pub use explain::{NodeFragments, PlanExplanation};
 pub use health::{ClusterHealth, HealthIssue, HealthLevel, ViewAgreement};
 
-use crate::coordinator::completeness::AbsentNode;
-use crate::coordinator::endpoints::{AbsentEndpoint, absent_endpoints};
-use crate::coordinator::fragment_plan;
-use crate::coordinator::querier::Querier;
+use koios_query::coordinator::completeness::AbsentNode;
+use koios_query::coordinator::endpoints::{AbsentEndpoint, absent_endpoints};
+use koios_query::coordinator::fragment_plan;
+use koios_query::coordinator::querier::Querier;
 
 /// A node is busy when requests have waited there this long, milliseconds.
 const BUSY_MS: u64 = 1000;
@@ -84,28 +87,32 @@ impl StatusInput<'_> {
     }
 }
 
-impl Querier {
-    /// Computes something from the state that a query would use now.
-    pub fn with_status_input<T>(&self, now_ms: i64, see: impl FnOnce(&StatusInput<'_>) -> T) -> T {
-        let (view, mut catalogue) = (self.view(), self.coordinator.parts.catalogue.load_full());
-        let silent = self.coordinator.parts.block_pool.silent();
-        if !silent.is_empty() {
-            catalogue = Arc::new(catalogue.with_silent_blocks(silent));
-        }
-        let reach = self.coordinator.peers.reachability();
-        let ejected = |m: &Member| reach.is_ejected(&m.name, m.generation);
-        let queue = |m: &Member| match m.name == view.me {
-            true => self.coordinator.parts.peer_requests.length(),
-            false => reach.report(&m.name, m.generation).queue,
-        };
-        let (all, replica_labels) = (&self.coordinator.endpoints, &self.limits().replica_labels.names);
-        let endpoints = &absent_endpoints(all, replica_labels, &catalogue, now_ms)[..];
-        let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
-        let of_peers = peers.map(|m| (m.name.as_str(), reach.report(&m.name, m.generation).problems));
-        let problems = &all_problems(self.coordinator.parts.health().problems, of_peers)[..];
-        let (view, catalogue, ejected, queue) = (&view, &catalogue, &ejected, &queue);
-        see(&StatusInput { view, catalogue, ejected, queue, endpoints, problems, now_ms })
+/// Computes something from the state that a query would use now.
+pub fn with_status_input<T>(
+    querier: &Querier,
+    now_ms: i64,
+    compute: impl FnOnce(&StatusInput<'_>) -> T,
+) -> T {
+    let coordinator = querier.coordinator();
+    let local = &coordinator.parts;
+    let (view, mut catalogue) = (querier.view(), local.catalogue.load_full());
+    let silent = local.block_pool.silent();
+    if !silent.is_empty() {
+        catalogue = Arc::new(catalogue.with_silent_blocks(silent));
     }
+    let reach = coordinator.peers.reachability();
+    let ejected = |m: &Member| reach.is_ejected(&m.name, m.generation);
+    let queue = |m: &Member| match m.name == view.me {
+        true => local.peer_requests.length(),
+        false => reach.report(&m.name, m.generation).queue,
+    };
+    let (all, replica_labels) = (&coordinator.endpoints, &querier.limits().replica_labels.names);
+    let endpoints = &absent_endpoints(all, replica_labels, &catalogue, now_ms)[..];
+    let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+    let of_peers = peers.map(|m| (m.name.as_str(), reach.report(&m.name, m.generation).problems));
+    let problems = &all_problems(local.health().problems, of_peers)[..];
+    let (view, catalogue, ejected, queue) = (&view, &catalogue, &ejected, &queue);
+    compute(&StatusInput { view, catalogue, ejected, queue, endpoints, problems, now_ms })
 }
 
 /// The problems of this node and of its peers. One that several nodes have, such as an absent bucket, comes once.

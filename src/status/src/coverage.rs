@@ -12,9 +12,9 @@ use koios_cluster::{Member, TimeRange};
 use koios_store::CatalogueView;
 
 use super::{StatusInput, second_copies};
-use crate::coordinator::completeness::missing_ranges;
-use crate::coordinator::unread_bucket::unread_bucket;
-use crate::request::missing_range::{MissingRange, Remedy, join_ranges};
+use koios_query::coordinator::completeness::missing_ranges;
+use koios_query::coordinator::unread_bucket::unread_bucket;
+use koios_query::request::missing_range::{MissingRange, Remedy, join_ranges};
 
 /// Maximum number of columns.
 pub const COLUMNS_MAX: usize = 500;
@@ -104,14 +104,14 @@ pub(super) fn unreadable_blocks(catalogue: &CatalogueView) -> Vec<MissingRange> 
 }
 
 /// The last `window_ms` milliseconds in `columns` columns (at least one, at most `COLUMNS_MAX`).
-pub fn compute(facts: &StatusInput<'_>, window_ms: i64, columns: usize) -> Coverage {
+pub fn compute(input: &StatusInput<'_>, window_ms: i64, columns: usize) -> Coverage {
     let columns = columns.clamp(1, COLUMNS_MAX) as i64;
     let step = (window_ms / columns).max(1);
     // Aligned to the step, so that columns do not move until the next one begins.
-    let end = facts.now_ms.div_euclid(step).saturating_add(1).saturating_mul(step);
+    let end = input.now_ms.div_euclid(step).saturating_add(1).saturating_mul(step);
     let start = end.saturating_sub(step * columns);
-    let stored = stored_ranges(facts);
-    let weak = uncovered_ranges(facts, (start, facts.now_ms), &stored);
+    let stored = stored_ranges(input);
+    let weak = uncovered_ranges(input, (start, input.now_ms), &stored);
     let column = |i: i64| {
         let (from, until) = (start + i * step, start + (i + 1) * step - 1);
         let worst = weak.iter().filter(|w| w.from <= until && w.until >= from).map(|w| w.cover).max();
@@ -123,33 +123,33 @@ pub fn compute(facts: &StatusInput<'_>, window_ms: i64, columns: usize) -> Cover
 }
 
 /// Time ranges for which any node or the bucket claims to have data.
-fn stored_ranges(facts: &StatusInput<'_>) -> Vec<(i64, i64)> {
-    let blocks = facts.catalogue.active_blocks().map(|m| (m.min_time, m.max_time - 1));
+fn stored_ranges(input: &StatusInput<'_>) -> Vec<(i64, i64)> {
+    let blocks = input.catalogue.active_blocks().map(|m| (m.min_time, m.max_time - 1));
     let heads =
-        facts.view.members.values().filter_map(|m| Some((m.record.head.min_time?, last_held(facts, m))));
+        input.view.members.values().filter_map(|m| Some((m.record.head.min_time?, last_held(input, m))));
     blocks.chain(heads).collect()
 }
 
-fn last_held(facts: &StatusInput<'_>, m: &Member) -> i64 {
+fn last_held(input: &StatusInput<'_>, m: &Member) -> i64 {
     match m.liveness {
-        koios_cluster::Liveness::Alive => facts.now_ms,
+        koios_cluster::Liveness::Alive => input.now_ms,
         koios_cluster::Liveness::Dead { since } => since,
     }
 }
 
 fn uncovered_ranges(
-    facts: &StatusInput<'_>,
+    input: &StatusInput<'_>,
     (mint, maxt): (i64, i64),
     stored: &[(i64, i64)],
 ) -> Vec<UncoveredRange> {
     // Where nothing was stored no copy is missing, whatever an absent node may have had.
     let first = stored.iter().map(|s| s.0).min().unwrap_or(i64::MAX).max(mint);
     let mut out = Vec::new();
-    let absent = facts.absent();
+    let absent = input.absent();
     let mut missing = missing_ranges(&absent, mint, maxt);
     missing
-        .extend(unreadable_blocks(facts.catalogue).into_iter().filter(|g| g.from <= maxt && g.until >= mint));
-    missing.extend(unread_bucket(facts.view, facts.catalogue, (mint, maxt)));
+        .extend(unreadable_blocks(input.catalogue).into_iter().filter(|g| g.from <= maxt && g.until >= mint));
+    missing.extend(unread_bucket(input.view, input.catalogue, (mint, maxt)));
     for gap in missing {
         let cause = gap.reason_text();
         push(
@@ -165,10 +165,10 @@ fn uncovered_ranges(
             push(&mut out, UncoveredRange { from, until, cover: CoverageLevel::SingleCopy, cause });
         }
     }
-    for m in facts.view.members.values().filter(|m| m.can_answer()) {
+    for m in input.view.members.values().filter(|m| m.can_answer()) {
         for r in &m.record.head.unreplicated {
             let Some(mut w) = single_copy_range(m, r, mint, maxt) else { continue };
-            w.cause.push_str(&second_copies::outlook(facts, m));
+            w.cause.push_str(&second_copies::outlook(input, m));
             push(&mut out, w);
         }
     }

@@ -11,10 +11,17 @@ use koios_cluster::gossip::key_ring::SECRET_CHARS_MIN;
 use koios_tls::{Authority, KeyedChain, NodeTls, Revocations};
 use serde::{Deserialize, Serialize};
 
+use crate::SecurityError;
+
+/// The certificates of the trusted CAs.
 pub const CAS: &str = "ca.crt";
+/// The key of the CA that signs.
 pub const CA_KEY: &str = "ca.key";
+/// The join tokens that the CA accepts.
 pub const JOIN_TOKEN: &str = "join-token";
+/// The list of revoked nodes.
 pub const REVOKED: &str = "revoked.txt";
+/// The certificate of a node.
 pub const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
 const CRLS: &str = "ca.crl";
@@ -27,23 +34,32 @@ const LAYOUTS: [[&str; 3]; 3] = [
 ];
 
 /// Reads the directory of a node.
-pub fn read_node(dir: &Path, files: &mut FileReader) -> Result<NodeTls, String> {
+pub(super) fn read_node(dir: &Path, files: &mut FileReader) -> Result<NodeTls, SecurityError> {
     let layout = LAYOUTS.iter().find(|names| dir.join(names[0]).exists()).unwrap_or(&LAYOUTS[0]);
-    let [chain, key, cas] = layout.map(|name| files.text(&dir.join(name)));
-    let [crls, revoked] =
-        [CRLS, REVOKED].map(|name| files.optional(&dir.join(name)).map(Option::unwrap_or_default));
-    let located = |why| format!("{}: {why}", dir.display());
-    let own = KeyedChain::parse(&chain?, &key?).map_err(located)?;
-    NodeTls::new(own, &cas?, &crls?, Revocations::parse(&revoked?).map_err(located)?).map_err(located)
+    let [chain, key, cas] = layout.map(|name| read(files, &dir.join(name)));
+    let [crls, revoked] = [CRLS, REVOKED].map(|name| read_or_empty(files, &dir.join(name)));
+    let own = KeyedChain::parse(&chain?, &key?).map_err(|e| SecurityError::in_path(dir, e))?;
+    let (cas, crls) = (cas?, crls?);
+    let revoked = Revocations::parse(&revoked?).map_err(|e| SecurityError::in_path(dir, e))?;
+    NodeTls::new(own, &cas, &crls, revoked).map_err(|e| SecurityError::in_path(dir, e))
+}
+
+fn read(files: &mut FileReader, path: &Path) -> Result<String, SecurityError> {
+    files.text(path).map_err(SecurityError::unusable)
+}
+
+fn read_or_empty(files: &mut FileReader, path: &Path) -> Result<String, SecurityError> {
+    files.optional(path).map(Option::unwrap_or_default).map_err(SecurityError::unusable)
 }
 
 /// Reads join tokens, one on each line. The first one is sent, and all are accepted.
-pub fn read_tokens(path: &Path) -> Result<Vec<KeyRing>, String> {
-    let text = FileReader::default().text(path)?;
+pub(super) fn read_tokens(path: &Path) -> Result<Vec<KeyRing>, SecurityError> {
+    let text = read(&mut FileReader::default(), path)?;
     let tokens =
         Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')));
     if tokens.is_empty() || tokens.iter().any(|token| token.len() < SECRET_CHARS_MIN) {
-        return Err(format!("{}: a join token has at least {SECRET_CHARS_MIN} characters", path.display()));
+        let reason = format!("a join token has at least {SECRET_CHARS_MIN} characters");
+        return Err(SecurityError::in_path(path, reason));
     }
     Ok(tokens.into_iter().map(|token| KeyRing::new(JOIN_TOKEN, &[token.to_owned()])).collect())
 }
@@ -58,15 +74,15 @@ pub struct Trust {
 }
 
 /// Reads the directory of a CA.
-pub fn read_authority(dir: &Path) -> Result<(Authority, Trust), String> {
+pub fn read_authority(dir: &Path) -> Result<(Authority, Trust), SecurityError> {
     let mut files = FileReader::default();
-    let (key, cas) = (files.text(&dir.join(CA_KEY))?, files.text(&dir.join(CAS))?);
-    let authority = Authority::open(&cas, &key).map_err(|why| format!("{}: {why}", dir.display()))?;
-    Ok((authority, Trust { cas, revoked: files.optional(&dir.join(REVOKED))?.unwrap_or_default() }))
+    let (key, cas) = (read(&mut files, &dir.join(CA_KEY))?, read(&mut files, &dir.join(CAS))?);
+    let authority = Authority::open(&cas, &key).map_err(|e| SecurityError::in_path(dir, e))?;
+    Ok((authority, Trust { cas, revoked: read_or_empty(&mut files, &dir.join(REVOKED))? }))
 }
 
 /// Updates the directory of a node. `own` is a new certificate and its key.
-pub fn write_node(dir: &Path, trust: &Trust, own: Option<(String, String)>) -> Result<(), String> {
+pub fn write_node(dir: &Path, trust: &Trust, own: Option<(String, String)>) -> Result<(), SecurityError> {
     write(dir, CAS, &trust.cas)?;
     add_revoked(dir, &trust.revoked)?;
     own.map_or(Ok(()), |(certificate, key)| {
@@ -75,13 +91,14 @@ pub fn write_node(dir: &Path, trust: &Trust, own: Option<(String, String)>) -> R
 }
 
 /// The list only grows, so an outdated copy of the CA's directory takes no revocation back.
-pub fn add_revoked(dir: &Path, lines: &str) -> Result<(), String> {
-    let known = FileReader::default().optional(&dir.join(REVOKED))?.unwrap_or_default();
-    write(dir, REVOKED, &Revocations::parse(&format!("{known}\n{lines}"))?.text())
+pub fn add_revoked(dir: &Path, lines: &str) -> Result<(), SecurityError> {
+    let known = read_or_empty(&mut FileReader::default(), &dir.join(REVOKED))?;
+    let all = Revocations::parse(&format!("{known}\n{lines}")).map_err(SecurityError::unusable)?;
+    write(dir, REVOKED, &all.text())
 }
 
 /// Replaces a file unless it has this text. It keeps its owner and permissions, so root can renew a node's files.
-pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), String> {
+pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), SecurityError> {
     let (path, temporary) = (dir.join(name), dir.join(format!(".{name}.new")));
     if fs::read(&path).is_ok_and(|known| known == text.as_bytes()) {
         return Ok(());
@@ -100,5 +117,5 @@ pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), String> {
         fs::rename(&temporary, &path)?;
         File::open(dir)?.sync_all()
     };
-    replace().map_err(|e| format!("cannot write {}: {e}", path.display()))
+    replace().map_err(|e| SecurityError::Write(path.clone(), e))
 }

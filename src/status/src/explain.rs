@@ -7,9 +7,9 @@ use koios_cluster::{ClusterView, Member, ranked};
 use koios_placement::scrape_handover;
 
 use super::StatusInput;
-use crate::coordinator::completeness::missing_ranges;
-use crate::coordinator::fragment_plan;
-use crate::request::missing_range::MissingRange;
+use koios_query::coordinator::completeness::missing_ranges;
+use koios_query::coordinator::fragment_plan;
+use koios_query::request::missing_range::MissingRange;
 
 /// A node and the data it is asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +38,10 @@ pub struct PlanExplanation {
 }
 
 /// The plan for samples in `[mint, maxt]`.
-pub fn explain_range(facts: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExplanation {
-    let cover = facts.catalogue.covering_blocks(mint, maxt);
+pub fn explain_range(input: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExplanation {
+    let cover = input.catalogue.covering_blocks(mint, maxt);
     let first =
-        fragment_plan::plan_fragments(facts.view, facts.catalogue, &cover, facts.ejected, (mint, maxt));
+        fragment_plan::plan_fragments(input.view, input.catalogue, &cover, input.ejected, (mint, maxt));
     let asked: Vec<NodeFragments> = first
         .ask
         .iter()
@@ -50,10 +50,10 @@ pub fn explain_range(facts: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExpla
             own: f.own,
             blocks: f.blocks.iter().map(ToString::to_string).collect(),
             whole_bucket: f.whole_bucket,
-            why: why_asked(facts, f),
+            why: why_asked(input, f),
         })
         .collect();
-    let not_asked = facts
+    let not_asked = input
         .view
         .members
         .values()
@@ -62,18 +62,18 @@ pub fn explain_range(facts: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExpla
         .collect();
     let mut missing = missing_ranges(&first.absent, mint, maxt);
     missing.extend(
-        super::coverage::unreadable_blocks(facts.catalogue)
+        super::coverage::unreadable_blocks(input.catalogue)
             .into_iter()
             .filter(|g| g.from <= maxt && g.until >= mint),
     );
     PlanExplanation { asked, not_asked, gaps: missing }
 }
 
-fn why_asked(facts: &StatusInput<'_>, f: &fragment_plan::NodeFragment) -> Vec<String> {
+fn why_asked(input: &StatusInput<'_>, f: &fragment_plan::NodeFragment) -> Vec<String> {
     let mut why = Vec::new();
     if f.own {
         why.push(match f.node.record.head.min_time {
-            _ if f.node.name == facts.view.me => "this node reads its own data locally".to_owned(),
+            _ if f.node.name == input.view.me => "this node reads its own data locally".to_owned(),
             Some(_) => "its head has samples in this time range".to_owned(),
             None => {
                 "it had no samples of this time range at its last report, but may have received some since"
@@ -85,9 +85,9 @@ fn why_asked(facts: &StatusInput<'_>, f: &fragment_plan::NodeFragment) -> Vec<St
         why.push("it is the preferred node for these blocks".to_owned());
     }
     if f.whole_bucket {
-        why.push(format!("it reads bucket {}, which {} does not read", f.node.record.bucket, facts.view.me));
+        why.push(format!("it reads bucket {}, which {} does not read", f.node.record.bucket, input.view.me));
     }
-    if facts.is_unreached(&f.node) {
+    if input.is_unreached(&f.node) {
         why.push("it could not be reached lately and is asked because nobody else has its head".to_owned());
     }
     why

@@ -15,20 +15,20 @@ use koios_store::BucketIssue;
 
 use super::health::quorum;
 use super::{StatusInput, second_copies};
-use crate::coordinator::completeness::{AbsentNode, missing_ranges};
+use koios_query::coordinator::completeness::{AbsentNode, missing_ranges};
 
 /// Why this node should not leave now; empty when it may.
-pub fn blocking_reasons(facts: &StatusInput<'_>) -> Vec<String> {
-    reasons_to_wait(facts, false)
+pub fn blocking_reasons(input: &StatusInput<'_>) -> Vec<String> {
+    reasons_to_wait(input, false)
 }
 
 /// The same for a node that will be back with its disk and copies no blocks.
-pub fn reasons_to_return(facts: &StatusInput<'_>) -> Vec<String> {
-    reasons_to_wait(facts, true)
+pub fn reasons_to_return(input: &StatusInput<'_>) -> Vec<String> {
+    reasons_to_wait(input, true)
 }
 
-fn reasons_to_wait(facts: &StatusInput<'_>, returns: bool) -> Vec<String> {
-    let view = facts.view;
+fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
+    let view = input.view;
     let Some(me) = view.local_member() else {
         return vec!["this node has not joined the cluster yet; wait until it is ready".to_owned()];
     };
@@ -36,7 +36,7 @@ fn reasons_to_wait(facts: &StatusInput<'_>, returns: bool) -> Vec<String> {
     let others: Vec<&Arc<Member>> = view
         .members
         .values()
-        .filter(|m| m.name != view.me && m.is_ready() && !facts.is_unreached(m))
+        .filter(|m| m.name != view.me && m.is_ready() && !input.is_unreached(m))
         .collect();
     if others.is_empty() {
         out.push(
@@ -50,7 +50,7 @@ fn reasons_to_wait(facts: &StatusInput<'_>, returns: bool) -> Vec<String> {
             out.push(format!("no other ready node has the role {role}: start one that has"));
         }
     }
-    if let Err(why) = quorum(facts, &|m| m.name != view.me) {
+    if let Err(why) = quorum(input, &|m| m.name != view.me) {
         out.push(format!(
             "remote write would be refused: {} of {} nodes would take writes, {} in {} zones are needed; bring the \
              missing nodes back first",
@@ -59,8 +59,8 @@ fn reasons_to_wait(facts: &StatusInput<'_>, returns: bool) -> Vec<String> {
     }
     let copies = |m: &Member| m.record.departure != Departure::Unsupported;
     // A node with a shared bucket accepts copies, but sends none when it stops.
-    if returns || facts.catalogue.status().is_shared() || !copies(me) || !others.iter().any(|m| copies(m)) {
-        out.extend(newly_missing(facts, me, &others));
+    if returns || input.catalogue.status().is_shared() || !copies(me) || !others.iter().any(|m| copies(m)) {
+        out.extend(newly_missing(input, me, &others));
     }
     out
 }
@@ -77,12 +77,12 @@ pub fn held(view: &ClusterView, by: &str) -> String {
 }
 
 /// Time ranges that would be missing from responses in addition to those missing anyway.
-fn newly_missing(facts: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Member>]) -> Vec<String> {
+fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Member>]) -> Vec<String> {
     let shared = others.iter().any(|m| m.record.bucket == me.record.bucket && m.record.roles.has("store"));
-    if let Some(notice) = facts.catalogue.status().notices().get(&BucketIssue::Moving).filter(|_| shared) {
+    if let Some(notice) = input.catalogue.status().notices().get(&BucketIssue::Moving).filter(|_| shared) {
         return vec![format!("{}. Wait and try again", notice.cause)];
     }
-    if shared && facts.catalogue.was_read() {
+    if shared && input.catalogue.was_read() {
         return Vec::new();
     }
     if shared {
@@ -91,17 +91,17 @@ fn newly_missing(facts: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
                 .to_owned(),
         ];
     }
-    let mut absent = facts.absent();
-    let now = missing_ranges(&absent, i64::MIN, facts.now_ms);
-    absent.push(as_absent(facts, me));
-    let later = missing_ranges(&absent, i64::MIN, facts.now_ms).into_iter().filter(|g| !now.contains(g));
+    let mut absent = input.absent();
+    let now = missing_ranges(&absent, i64::MIN, input.now_ms);
+    absent.push(as_absent(input, me));
+    let later = missing_ranges(&absent, i64::MIN, input.now_ms).into_iter().filter(|g| !now.contains(g));
     let word = |from: i64| if from < 0 { "the beginning".to_owned() } else { rfc3339(from) };
     later
         .map(|g| {
             let with: Vec<&str> = g.holders.iter().map(String::as_str).filter(|h| *h != me.name).collect();
             let why = match with.is_empty() {
                 true => {
-                    format!("this node has the only copy of some of it{}", second_copies::outlook(facts, me))
+                    format!("this node has the only copy of some of it{}", second_copies::outlook(input, me))
                 }
                 false => format!("{} {} too", with.join(" and "), "is away"),
             };
@@ -115,10 +115,10 @@ fn newly_missing(facts: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
 }
 
 /// This node as it would look after it stopped.
-fn as_absent(facts: &StatusInput<'_>, me: &Member) -> AbsentNode {
+fn as_absent(input: &StatusInput<'_>, me: &Member) -> AbsentNode {
     let mut gone = me.clone();
-    gone.liveness = Liveness::Dead { since: facts.now_ms };
-    AbsentNode::from_member(facts.view, &gone, "is stopped", facts.catalogue)
+    gone.liveness = Liveness::Dead { since: input.now_ms };
+    AbsentNode::from_member(input.view, &gone, "is stopped", input.catalogue)
 }
 
 /// The text when the node may stop.
@@ -145,7 +145,7 @@ mod tests {
             };
             let v = view("a", vec![of("a"), of("b"), of("c")]);
             let catalogue = CatalogueView::default();
-            let facts = StatusInput {
+            let input = StatusInput {
                 view: &v,
                 catalogue: &catalogue,
                 ejected: &|_| false,
@@ -154,7 +154,7 @@ mod tests {
                 problems: &[],
                 now_ms: 100,
             };
-            (blocking_reasons(&facts).len(), reasons_to_return(&facts).len())
+            (blocking_reasons(&input).len(), reasons_to_return(&input).len())
         };
         assert_eq!(with(Departure::Unsupported), (1, 1), "only it holds some of it");
         assert_eq!(with(Departure::Stays), (0, 1), "a node that will be back copies nothing");

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::{CoverageLevel, HealthLevel, StatusInput};
 use koios_cluster::gossip::gossip_keys::{KEYS_MAX, VALUE_BYTES_MAX};
 use koios_query::Querier;
-use koios_query::cluster_status::{self, CoverageLevel, HealthLevel, StatusInput};
 use koios_query::coordinator::hedge::HedgeDenied;
 use koios_telemetry::MetricWriter;
 
@@ -14,9 +14,9 @@ const COLUMNS: usize = 360;
 
 /// Exports all of them.
 pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
-    querier.with_status_input(now_ms, |facts| {
-        state(e, facts);
-        health(e, facts);
+    crate::with_status_input(querier, now_ms, |input| {
+        state(e, input);
+        health(e, input);
     });
     let stats = &querier.coordinator().stats;
     for (reason, n) in stats.by_reason() {
@@ -134,8 +134,8 @@ fn hedging(e: &mut MetricWriter, querier: &Querier) {
 }
 
 /// Size of the gossip state, and its limits.
-fn state(e: &mut MetricWriter, facts: &StatusInput<'_>) {
-    let members = || facts.view.members.values();
+fn state(e: &mut MetricWriter, input: &StatusInput<'_>) {
+    let members = || input.view.members.values();
     let (mut bytes, mut largest, mut keys) = (0, 0, 0);
     for m in members() {
         let pairs = m.record.encode();
@@ -159,8 +159,8 @@ fn state(e: &mut MetricWriter, facts: &StatusInput<'_>) {
     }
 }
 
-fn health(e: &mut MetricWriter, facts: &StatusInput<'_>) {
-    let level = cluster_status::health::health(facts).level;
+fn health(e: &mut MetricWriter, input: &StatusInput<'_>) {
+    let level = crate::health::health(input).level;
     for l in [HealthLevel::Healthy, HealthLevel::Degraded, HealthLevel::Broken] {
         let labels = [("state", l.as_str())];
         e.gauge(
@@ -170,19 +170,19 @@ fn health(e: &mut MetricWriter, facts: &StatusInput<'_>) {
             f64::from(u8::from(l == level)),
         );
     }
-    let unreached = facts.view.members.values().filter(|m| facts.is_unreached(m)).count();
+    let unreached = input.view.members.values().filter(|m| input.is_unreached(m)).count();
     let help = "Number of live peers that this node cannot connect to.";
     e.gauge("koios_cluster_peers_unreached", help, &[], unreached as f64);
-    let blocks = cluster_status::health::agreement(facts.view).other_blocks.len();
+    let blocks = crate::health::agreement(input.view).other_blocks.len();
     let help = "Number of ready peers that see a different set of blocks in the same bucket.";
     e.gauge("koios_cluster_nodes_with_different_blocks", help, &[], blocks as f64);
-    let columns = cluster_status::coverage::compute(facts, WINDOW_MS, COLUMNS).columns;
+    let columns = crate::coverage::compute(input, WINDOW_MS, COLUMNS).columns;
     for cover in [CoverageLevel::Missing, CoverageLevel::SingleCopy] {
         let n = columns.iter().filter(|c| c.cover == cover).count();
         let help = "Time of the last six hours for which data may be missing, or has only one copy.";
         e.gauge("koios_cluster_coverage_minutes", help, &[("cover", cover.as_str())], n as f64);
     }
     let help = "Whether this node can be stopped without missing data or failing writes.";
-    let safe = cluster_status::safe_to_stop::blocking_reasons(facts).is_empty();
+    let safe = crate::safe_to_stop::blocking_reasons(input).is_empty();
     e.gauge("koios_safe_to_stop", help, &[], f64::from(u8::from(safe)));
 }

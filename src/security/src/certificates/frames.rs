@@ -12,11 +12,13 @@ pub const FIRST_BYTE: u8 = 0;
 /// Largest greeting or request, bytes.
 pub const SMALL: u32 = 4096;
 
+/// Writes one message.
 pub async fn write(stream: &mut impl ByteStream, content: &[u8]) -> io::Result<()> {
     stream.write_all(&[&(content.len() as u32).to_be_bytes()[..], content].concat()).await?;
     stream.flush().await
 }
 
+/// Reads one message.
 pub async fn read(stream: &mut impl ByteStream, bytes_max: u32) -> io::Result<Vec<u8>> {
     let length = stream.read_u32().await?;
     if length > bytes_max {

@@ -1,7 +1,7 @@
 //! How a node gets its certificate, the trusted CAs and the revocations from the CA.
 //!
-//! One request and one reply on the gRPC port, both encrypted with the cluster secret and signed with the join token.
-//! The reply is bound to the request, whose public key is always new. Neither the token nor a private key is sent.
+//! One request and one response on the gRPC port, both encrypted with the cluster secret and signed with the join token.
+//! The response is bound to the request, whose public key is always new. Neither the token nor a private key is sent.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,11 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{self, Trust};
 use super::{NodeCertificates, Source, frames};
+use crate::SecurityError;
 
 /// A certificate is renewed after half of this time, long before the warning. Seconds.
 const VALIDITY_S: i64 = 180 * 86_400;
-const PATIENCE: Duration = Duration::from_secs(5);
-const REPLY_BYTES_MAX: u32 = 4 << 20;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: u32 = 4 << 20;
 const PURPOSE: &str = "certificate request";
 
 #[derive(Serialize, Deserialize)]
@@ -41,53 +42,63 @@ type Signed = (String, String);
 
 impl NodeCertificates {
     /// A request and its private key.
-    fn request(&self) -> Result<(CertificateRequest, String), String> {
-        let (key, public_key) = koios_tls::generate_key()?;
+    fn request(&self) -> Result<(CertificateRequest, String), SecurityError> {
+        let (key, public_key) = koios_tls::generate_key().map_err(SecurityError::unusable)?;
         let fresh = self.valid().ok().filter(|c| self.now_s() < c.not_before.midpoint(c.not_after));
         let NodeName { node, zone, .. } = self.name.clone();
         Ok((CertificateRequest { node, zone, public_key, has_one_from: fresh.map(|c| c.issuer) }, key))
     }
 
-    fn issue(&self, ca: &Path, request: CertificateRequest) -> Result<Issued, String> {
+    fn issue(&self, ca: &Path, request: CertificateRequest) -> Result<Issued, SecurityError> {
         let (authority, trust) = files::read_authority(ca)?;
         let name = NodeName { cluster: self.name.cluster.clone(), zone: request.zone, node: request.node };
-        check_name("node name", &name.node).and(check_name("zone", &name.zone)).map_err(|e| e.to_string())?;
-        if Revocations::parse(&trust.revoked)?.has_node(&name.node) {
-            return Err(format!("node {} is revoked. A machine that comes back needs a new name", name.node));
+        check_name("node name", &name.node)
+            .and(check_name("zone", &name.zone))
+            .map_err(SecurityError::unusable)?;
+        if Revocations::parse(&trust.revoked).map_err(SecurityError::unusable)?.has_node(&name.node) {
+            return Err(SecurityError::Revoked(name.node));
         }
         if request.has_one_from.as_ref() == Some(&authority.certificate.common_name) {
             return Ok((trust, None));
         }
-        let certificate =
-            authority.issue(&name, &[], &request.public_key, self.now_s()..self.now_s() + VALIDITY_S)?;
+        let certificate = authority
+            .issue(&name, &[], &request.public_key, self.now_s()..self.now_s() + VALIDITY_S)
+            .map_err(SecurityError::unusable)?;
         tracing::info!(to = name.node, zone = name.zone, "certificate issued");
         Ok((trust, Some(certificate)))
     }
 
-    pub(super) fn update_from_directory(&self, ca: &Path) -> Result<(), String> {
+    pub(super) fn update_from_directory(&self, ca: &Path) -> Result<(), SecurityError> {
         let (request, key) = self.request()?;
         let (trust, certificate) = self.issue(ca, request)?;
         files::write_node(&self.dir, &trust, certificate.zip(Some(key)))
     }
 
     /// Asks one peer after the other. It is no error if none answers.
-    pub(super) async fn update_from_peers(&self, token: &Path, peers: &[SocketAddr]) -> Result<(), String> {
+    pub(super) async fn update_from_peers(
+        &self,
+        token: &Path,
+        peers: &[SocketAddr],
+    ) -> Result<(), SecurityError> {
         let _updating = self.updating.lock().await;
-        let (tokens, (request, key), mut result) = (files::read_tokens(token)?, self.request()?, Ok(()));
+        let tokens = files::read_tokens(token)?;
+        let (request, key) = self.request()?;
+        let mut result = Ok(());
         for peer in peers {
-            match tokio::time::timeout(PATIENCE, self.ask(*peer, &tokens[0], &request)).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, self.request_from(*peer, &tokens[0], &request)).await
+            {
                 Ok(Some(Ok((trust, certificate)))) => {
                     return files::write_node(&self.dir, &trust, certificate.zip(Some(key)));
                 }
-                Ok(Some(Err(why))) => result = Err(format!("{peer} issues no certificate: {why}")),
+                Ok(Some(Err(why))) => result = Err(SecurityError::NotIssued(*peer, why)),
                 _ => {}
             }
         }
         result
     }
 
-    /// `None` without a valid reply.
-    async fn ask(
+    /// `None` without a valid response.
+    async fn request_from(
         &self,
         peer: SocketAddr,
         token: &KeyRing,
@@ -95,10 +106,11 @@ impl NodeCertificates {
     ) -> Option<Result<Issued, String>> {
         let text = serde_json::to_string(request).ok()?;
         let signed = serde_json::to_vec(&(&text, token.proof(&[text.as_bytes()]))).ok()?;
-        let mut stream = Dialer::new(peer, PATIENCE).dial().await.ok()?;
+        let mut stream = Dialer::new(peer, REQUEST_TIMEOUT).dial().await.ok()?;
         frames::write(&mut stream, &sealed::seal(&self.ring, PURPOSE, &signed)?).await.ok()?;
-        let reply = sealed::open(&self.ring, &text, &frames::read(&mut stream, REPLY_BYTES_MAX).await.ok()?)?;
-        match serde_json::from_slice::<Result<Signed, String>>(&reply).ok()? {
+        let response =
+            sealed::open(&self.ring, &text, &frames::read(&mut stream, RESPONSE_BYTES_MAX).await.ok()?)?;
+        match serde_json::from_slice::<Result<Signed, String>>(&response).ok()? {
             Ok((issued, proof)) if token.verify_proof(&[text.as_bytes(), issued.as_bytes()], &proof) => {
                 serde_json::from_str(&issued).ok().map(Ok)
             }
@@ -114,16 +126,16 @@ impl NodeCertificates {
             .ok_or_else(|| io::Error::other("a request for a certificate has another cluster secret"))?;
         let (text, proof): Signed = serde_json::from_slice(&request)?;
         let request = serde_json::from_str(&text)?;
-        let reply = files::read_tokens(&ca.join(files::JOIN_TOKEN)).and_then(|tokens| {
+        let response = files::read_tokens(&ca.join(files::JOIN_TOKEN)).and_then(|tokens| {
             let token = tokens.iter().find(|token| token.verify_proof(&[text.as_bytes()], &proof));
-            let token = token
-                .ok_or("the join token is wrong. Copy the file join-token from the directory of the CA")?;
-            let issued = serde_json::to_string(&self.issue(ca, request)?).map_err(|e| e.to_string())?;
+            let token = token.ok_or(SecurityError::WrongJoinToken)?;
+            let issued = serde_json::to_string(&self.issue(ca, request)?).map_err(SecurityError::unusable)?;
             let proof = token.proof(&[text.as_bytes(), issued.as_bytes()]);
             Ok((issued, proof))
         });
-        let sealed = sealed::seal(&self.ring, &text, &serde_json::to_vec(&reply)?).unwrap_or_default();
+        let response: Result<Signed, String> = response.map_err(String::from);
+        let sealed = sealed::seal(&self.ring, &text, &serde_json::to_vec(&response)?).unwrap_or_default();
         frames::write(&mut stream, &sealed).await?;
-        reply.map(drop).map_err(io::Error::other)
+        response.map(drop).map_err(io::Error::other)
     }
 }

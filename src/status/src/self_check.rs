@@ -8,46 +8,52 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::Problem;
-use koios_model::{ErrorCode, HasErrorCode};
+use koios_model::{Clock, ErrorCode, HasErrorCode};
+use koios_runtime::Tasks;
 
 use super::health;
 use super::storage_check::{SingleCopyWatch, other_bucket};
-use crate::coordinator::querier::{Querier, QueryRequest};
-use crate::request::error::QueryError;
-use crate::request::missing_range::REDUCE_LOAD;
-use crate::request::query_options::QueryOptions;
+use koios_query::coordinator::querier::{Querier, QueryRequest};
+use koios_query::request::error::QueryError;
+use koios_query::request::missing_range::REDUCE_LOAD;
+use koios_query::request::query_options::QueryOptions;
 
 /// No series has this name, but every holder of recent data has to be asked to know that.
 const QUERY: &str = "koios_self_check";
 const TIMEOUT_MS: u64 = 5000;
 /// Pause after a failure. A problem is shown from the second failure in a row until the next success.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks until the runtime ends.
-pub async fn run(querier: Arc<Querier>, interval: Duration) {
+/// Starts the check, with a pause of `interval` between two queries.
+pub fn start(tasks: &Tasks, querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
+    tasks.supervise("self-check", (querier, clock), move |(querier, clock)| run(querier, clock, interval));
+}
+
+async fn run(querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
     let mut pairs = super::pair_check::PairCheck::default();
     let (mut has_failed, mut single_copy) = (false, SingleCopyWatch::default());
     loop {
-        tokio::time::sleep(if has_failed { AGAIN.min(interval) } else { interval }).await;
-        let (view, parts) = (querier.view(), &querier.coordinator.parts);
-        parts.problems.set("single copy", single_copy.update(&view, querier.clock.now_ms()));
-        parts.problems.set(
+        tokio::time::sleep(if has_failed { RETRY_INTERVAL.min(interval) } else { interval }).await;
+        let view = querier.view();
+        let local = &querier.coordinator().parts;
+        local.problems.set("single copy", single_copy.update(&view, clock.now_ms()));
+        local.problems.set(
             "shared bucket",
-            other_bucket(&view).filter(|_| parts.catalogue.load().status().is_shared()),
+            other_bucket(&view).filter(|_| local.catalogue.load().status().is_shared()),
         );
-        let problem = check(&querier).await;
+        let problem = check(&querier, clock.now_ms()).await;
         let is_repeated = std::mem::replace(&mut has_failed, problem.is_some());
-        parts.problems.set("self check", problem.filter(|_| is_repeated));
-        pairs.update(&querier).await;
+        local.problems.set("self check", problem.filter(|_| is_repeated));
+        pairs.update(&querier, &clock).await;
     }
 }
 
-async fn check(querier: &Querier) -> Option<Problem> {
-    let (view, now_ms) = (querier.view(), querier.clock.now_ms());
+async fn check(querier: &Querier, now_ms: i64) -> Option<Problem> {
+    let view = querier.view();
     let me = &view.local_member().filter(|m| m.is_ready())?.name;
     // The status names these causes itself, and more exactly.
-    let is_explained = querier.with_status_input(now_ms, |facts| {
-        !health::missing(facts).is_empty() || facts.endpoints.iter().any(|e| !e.is_covered)
+    let is_explained = crate::with_status_input(querier, now_ms, |input| {
+        !health::missing(input).is_empty() || input.endpoints.iter().any(|e| !e.is_covered)
     });
     if is_explained {
         return None;

@@ -5,13 +5,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use koios_cluster::Problem;
-use koios_model::{Labels, MatchType, Matcher};
+use koios_model::{Clock, Labels, MatchType, Matcher};
 
-use crate::coordinator::querier::Querier;
-use crate::samples::replica_labels::USUAL_NAMES;
-use crate::traits::HeadReader;
+use koios_query::coordinator::querier::Querier;
+use koios_query::samples::replica_labels::USUAL_NAMES;
+use koios_query::traits::HeadReader;
 
 /// Most series that are remembered in one check.
 const SERIES_MAX: usize = 10_000;
@@ -26,23 +27,24 @@ pub(super) struct PairCheck {
 
 impl PairCheck {
     /// Sets or removes the note, unless the last check was too recent.
-    pub async fn update(&mut self, querier: &Querier) {
-        if querier.clock.mono_ns() < self.next_ns {
+    pub async fn update(&mut self, querier: &Querier, clock: &Arc<dyn Clock>) {
+        if clock.mono_ns() < self.next_ns {
             return;
         }
-        let (labels, parts) = (&querier.limits().replica_labels, &querier.coordinator.parts);
+        let labels = &querier.limits().replica_labels;
+        let local = &querier.coordinator().parts;
         // An operator who has named replica labels has decided what `replica` is.
         let is_decided =
             |name: &str| labels.is_named && (name == "replica" || labels.names.iter().any(|n| n == name));
         let open = Vec::from_iter(USUAL_NAMES.into_iter().filter(|name| !is_decided(name)));
-        let (head, clock) = (parts.head.clone(), querier.clock.clone());
+        let (head, clock) = (local.head.clone(), clock.clone());
         let check = move || {
             let begun_ns = clock.mono_ns();
             let found = open.into_iter().find(|name| has_pair(&*head, name));
             (found, begun_ns + (clock.mono_ns() - begun_ns) * PAUSE_FACTOR)
         };
         if let Ok((found, next_ns)) = querier.run_on_pool(check).await {
-            parts.problems.set("replica label", found.map(note));
+            local.problems.set("replica label", found.map(note));
             self.next_ns = next_ns;
         }
     }

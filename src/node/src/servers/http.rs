@@ -29,9 +29,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::http_connection::{ClientConnection, ClientStream, ConnectionServer};
 use crate::node_api::NodeApiHandler;
 use crate::open_connections::{OpenConnections, RequestGuard};
-use crate::open_files;
 use crate::security::NodeSecurity;
 use crate::security::http::{authenticate, authorize};
+use crate::servers::open_files;
 use crate::settings::Settings;
 
 /// Seconds that open connections have to finish at shutdown.
@@ -45,13 +45,14 @@ const HTTP_IDLE: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// If the listener cannot be used.
-pub fn http(
+pub fn start(
     listeners: Vec<TcpListener>,
     state: web::Data<ApiState>,
     settings: &Settings,
     security: Arc<NodeSecurity>,
 ) -> Result<ServerHandle, String> {
     let (prefix, origins) = (settings.route_prefix(), settings.args.web_cors_origin.clone());
+    let readiness = state.readiness.clone();
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let connections_max = open_files::http_connections_max();
     let connections = OpenConnections::new(connections_max);
@@ -99,11 +100,7 @@ pub fn http(
     }
     let server = server.run();
     let handle = server.handle();
-    actix::spawn(async move {
-        if let Err(e) = server.await {
-            tracing::error!(err = %e, "HTTP server ended");
-        }
-    });
+    actix::spawn(super::serve_or_exit("HTTP", readiness, server));
     Ok(handle)
 }
 

@@ -2,15 +2,18 @@
 //!
 //! `security::grpc` makes the handshake of each connection and checks each request.
 //!
-//! A connection that sends nothing is closed after `FIRST_WORD`. Active connections are checked with
-//! keepalive pings every `ALIVE`. At most `open_files::grpc_connections_max` are open; then the one that was
+//! A connection that sends nothing is closed after `FIRST_BYTE_TIMEOUT`. Active connections are checked with
+//! keepalive pings every `KEEPALIVE_INTERVAL`. At most `open_files::grpc_connections_max` are open; then the one that was
 //! not used for longest is closed.
 
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use futures::{StreamExt, TryFutureExt};
+use futures::StreamExt;
+use koios_actors::actix_ext::NodeRuntime;
+use koios_http::Readiness;
 use koios_proto::DESCRIPTORS;
 use koios_proto::peer::peer_server::PeerServer;
 use koios_query::thanos::thanos_query::QueryService;
@@ -20,7 +23,6 @@ use koios_store::storeapi::api_resources::ApiResourceService;
 use koios_store::storeapi::cancelled_calls::accept_cancelled;
 use koios_store::storeapi::info::InfoService;
 use koios_store::storeapi::server::StoreService;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
@@ -31,17 +33,17 @@ use tonic_health::server::HealthReporter;
 use crate::counted_stream::{CountedStream, PeerBytes};
 use crate::grpc_snappy::SnappyService;
 use crate::open_connections::OpenConnections;
-use crate::open_files;
 use crate::security::NodeSecurity;
 use crate::security::grpc::{AuthorizedService, GrpcConnection};
+use crate::servers::open_files;
 use crate::tagged_stream::TaggedStream;
 
-const FIRST_WORD: Duration = Duration::from_secs(5);
-const ALIVE: Duration = Duration::from_secs(20);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Time limit of a handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the health status is updated.
-const HEALTH: Duration = Duration::from_millis(500);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of accepted connections that wait to be served.
 const BACKLOG: usize = 64;
 
@@ -66,52 +68,58 @@ pub struct GrpcServices {
     pub sources: ApiSources,
     /// Evaluates queries of other clients.
     pub querier: Arc<Querier>,
-    /// Whether the node is ready.
-    pub ready: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Serves until the runtime ends.
 ///
 /// # Errors
 /// If the listener cannot be used.
-pub fn serve(
-    net: &Handle,
+pub fn start(
+    runtime: &NodeRuntime,
     listener: TcpListener,
     services: GrpcServices,
     security: Arc<NodeSecurity>,
     bytes: Arc<PeerBytes>,
 ) -> Result<(), String> {
-    let _entered = net.enter();
+    let _entered = runtime.net.enter();
     let listener = tokio::net::TcpListener::from_std(listener).map_err(|e| format!("gRPC listener: {e}"))?;
     let (accepted, incoming) = mpsc::channel(BACKLOG);
     let checking = security.clone();
-    net.spawn(accept(listener, FIRST_WORD, bytes, move |stream, first| {
+    let accepting = accept(listener, FIRST_BYTE_TIMEOUT, bytes, move |stream, first| {
         handshake(stream, first, checking.clone(), accepted.clone())
-    }));
+    });
     let (reporter, health) = tonic_health::server::health_reporter();
-    net.spawn(report_health(reporter, services.ready));
+    runtime.tasks.supervise("grpc-health", (reporter, runtime.readiness.clone()), |(reporter, readiness)| {
+        report_health(reporter, readiness)
+    });
     let described =
         || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
     let wrong = |e: tonic_reflection::server::Error| format!("gRPC reflection: {e}");
     let reflection = described().build_v1().map_err(wrong)?;
     let reflection_alpha = described().build_v1alpha().map_err(wrong)?;
-    let facts = ApiResourceService::new(services.sources.clone());
+    let resources = ApiResourceService::new(services.sources.clone());
     let server = with_limits(Server::builder())
         .layer(tower::layer::layer_fn(move |inner| AuthorizedService { security: security.clone(), inner }))
         .add_service(services.peer)
         .add_service(SnappyService(StoreService::new(services.sources.clone()).into_server()))
         .add_service(SnappyService(InfoService::new(services.sources).into_server()))
-        .add_service(SnappyService(facts.rules()))
-        .add_service(SnappyService(facts.targets()))
-        .add_service(SnappyService(facts.metadata()))
-        .add_service(SnappyService(facts.exemplars()))
-        .add_service(SnappyService(facts.status()))
+        .add_service(SnappyService(resources.rules()))
+        .add_service(SnappyService(resources.targets()))
+        .add_service(SnappyService(resources.metadata()))
+        .add_service(SnappyService(resources.exemplars()))
+        .add_service(SnappyService(resources.status()))
         .add_service(SnappyService(QueryService::new(services.querier).into_server()))
         .add_service(SnappyService(health))
         .add_service(SnappyService(reflection))
         .add_service(SnappyService(reflection_alpha))
         .serve_with_incoming(ReceiverStream::new(incoming).map(Ok::<_, std::io::Error>));
-    net.spawn(server.inspect_err(|e| tracing::error!(err = %e, "gRPC server ended")));
+    let serving = async move {
+        tokio::select! {
+            () = accepting => Ok(()),
+            ended = server => ended,
+        }
+    };
+    runtime.net.spawn(super::serve_or_exit("gRPC", runtime.readiness.clone(), serving));
     Ok(())
 }
 
@@ -120,8 +128,8 @@ const REQUESTS_MAX: u32 = 1024;
 
 fn with_limits(server: Server) -> Server {
     accept_cancelled(server)
-        .http2_keepalive_interval(Some(ALIVE))
-        .http2_keepalive_timeout(Some(ALIVE))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))
         .max_concurrent_streams(Some(REQUESTS_MAX))
 }
 
@@ -133,7 +141,9 @@ async fn handshake(
 ) {
     let addresses = stream.stream.connect_info();
     let client = addresses.remote_addr();
-    match tokio::time::timeout(HANDSHAKE, security.accept_grpc(Box::new(stream), first, addresses)).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, security.accept_grpc(Box::new(stream), first, addresses))
+        .await
+    {
         Ok(Ok(Some(stream))) => drop(accepted.send(stream).await),
         Ok(Err(why)) => security.refusals.handshake("grpc", client, &why),
         _ => {}
@@ -141,18 +151,18 @@ async fn handshake(
 }
 
 /// Reports over gRPC what `/-/ready` reports over HTTP, for the node as a whole and for each service.
-async fn report_health(reporter: HealthReporter, ready: Arc<dyn Fn() -> bool + Send + Sync>) {
+async fn report_health(reporter: HealthReporter, readiness: Arc<AtomicU8>) {
     let mut shown = None;
     loop {
-        let now = ready();
-        if shown != Some(now) {
-            let status = if now { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let is_ready = readiness.load(Ordering::Acquire) == Readiness::Ready as u8;
+        if shown != Some(is_ready) {
+            let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
             for service in SERVICES {
                 reporter.set_service_status(service, status).await;
             }
-            shown = Some(now);
+            shown = Some(is_ready);
         }
-        tokio::time::sleep(HEALTH).await;
+        tokio::time::sleep(HEALTH_INTERVAL).await;
     }
 }
 
@@ -173,8 +183,8 @@ async fn accept<F: Future<Output = ()> + Send>(
         let (pass_on, bytes) = (pass_on.clone(), bytes.clone());
         tokio::spawn(async move {
             let mut first = [0];
-            let speaks = tokio::time::timeout(timeout, stream.peek(&mut first)).await;
-            if matches!(speaks, Ok(Ok(n)) if n > 0) && stream.set_nodelay(true).is_ok() {
+            let peeked = tokio::time::timeout(timeout, stream.peek(&mut first)).await;
+            if matches!(peeked, Ok(Ok(n)) if n > 0) && stream.set_nodelay(true).is_ok() {
                 pass_on(CountedStream { stream, guard, bytes }, first[0]).await;
             }
         });

@@ -11,9 +11,9 @@ use koios_cluster::{ClusterView, Member, Notice, Problem};
 use koios_model::timestamp::rfc3339;
 
 use super::StatusInput;
-use crate::coordinator::completeness::missing_ranges;
-use crate::coordinator::endpoints::AbsentEndpoint;
-use crate::request::missing_range::{MissingRange, REDUCE_LOAD};
+use koios_query::coordinator::completeness::missing_ranges;
+use koios_query::coordinator::endpoints::AbsentEndpoint;
+use koios_query::request::missing_range::{MissingRange, REDUCE_LOAD};
 
 /// How bad the state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,8 +119,8 @@ pub fn agreement(view: &ClusterView) -> ViewAgreement {
 }
 
 /// The health of the cluster.
-pub fn health(facts: &StatusInput<'_>) -> ClusterHealth {
-    let view = facts.view;
+pub fn health(input: &StatusInput<'_>) -> ClusterHealth {
+    let view = input.view;
     let present = view.members.values().filter(|m| m.shown_state() != "left").count();
     let ready = view.members.values().filter(|m| m.is_ready()).count();
     let (waits, place): (Vec<&Notice>, Vec<&Notice>) = view.notices.iter().partition(|n| n.is_waiting);
@@ -135,16 +135,16 @@ pub fn health(facts: &StatusInput<'_>) -> ClusterHealth {
                     .to_owned(),
         });
     }
-    issues.extend(missing(facts));
-    issues.extend(facts.endpoints.iter().filter(|e| !e.is_covered).map(|e| absent_endpoint(facts, e)));
-    issues.extend(writes(facts).filter(|_| ready > 0));
+    issues.extend(missing(input));
+    issues.extend(input.endpoints.iter().filter(|e| !e.is_covered).map(|e| absent_endpoint(input, e)));
+    issues.extend(writes(input).filter(|_| ready > 0));
     let complete = issues.is_empty();
-    issues.extend(facts.problems.iter().map(reported));
+    issues.extend(input.problems.iter().map(reported));
     issues.extend(place.into_iter().map(own_place));
     issues.extend(view.known.unscraped().iter().map(unscraped));
-    issues.extend(members(facts, complete));
-    issues.extend(view.members.values().filter(|m| facts.is_busy(m)).map(|m| busy(facts, m)));
-    issues.extend(facts.endpoints.iter().filter(|e| e.is_covered).map(|e| absent_endpoint(facts, e)));
+    issues.extend(members(input, complete));
+    issues.extend(view.members.values().filter(|m| input.is_busy(m)).map(|m| busy(input, m)));
+    issues.extend(input.endpoints.iter().filter(|e| e.is_covered).map(|e| absent_endpoint(input, e)));
     issues.extend(views(view));
     issues.sort_by_key(|i| std::cmp::Reverse(i.level));
     let level = issues.first().map_or(HealthLevel::Healthy, |i| i.level);
@@ -179,8 +179,8 @@ fn reported(problem: &Problem) -> HealthIssue {
 }
 
 /// The issue for an endpoint, or the Prometheus of a sidecar, that does not respond.
-fn absent_endpoint(facts: &StatusInput<'_>, e: &AbsentEndpoint) -> HealthIssue {
-    let duration = |at: i64| format!(" for {}", format_seconds((facts.now_ms - at).max(0) / 1000));
+fn absent_endpoint(input: &StatusInput<'_>, e: &AbsentEndpoint) -> HealthIssue {
+    let duration = |at: i64| format!(" for {}", format_seconds((input.now_ms - at).max(0) / 1000));
     let duration = e.last_seen_ms.map(duration).unwrap_or_default();
     let (level, effect) = match e.is_covered {
         true => (HealthLevel::Degraded, "its replica answers"),
@@ -194,17 +194,17 @@ fn absent_endpoint(facts: &StatusInput<'_>, e: &AbsentEndpoint) -> HealthIssue {
 }
 
 /// Data that a query would lack, by the nodes that would have to serve it.
-pub(super) fn missing(facts: &StatusInput<'_>) -> Vec<HealthIssue> {
+pub(super) fn missing(input: &StatusInput<'_>) -> Vec<HealthIssue> {
     let mut by_holders: BTreeMap<(Vec<String>, String), MissingRange> = BTreeMap::new();
-    let mut found = missing_ranges(&facts.absent(), i64::MIN, facts.now_ms);
-    found.extend(super::coverage::unreadable_blocks(facts.catalogue));
+    let mut found = missing_ranges(&input.absent(), i64::MIN, input.now_ms);
+    found.extend(super::coverage::unreadable_blocks(input.catalogue));
     for gap in found {
         let all = by_holders.entry((gap.holders.clone(), gap.reason.clone())).or_insert_with(|| gap.clone());
         (all.from, all.until) = (all.from.min(gap.from), all.until.max(gap.until));
     }
     let issue = |gap: MissingRange| {
         let from = if gap.from < 0 { "the beginning".to_owned() } else { rfc3339(gap.from) };
-        let is_recent = facts.now_ms - gap.until < RECENT_MS / 60;
+        let is_recent = input.now_ms - gap.until < RECENT_MS / 60;
         let until = if is_recent { "now".to_owned() } else { rfc3339(gap.until) };
         HealthIssue {
             level: HealthLevel::Broken,
@@ -240,8 +240,8 @@ fn unscraped(found: &UnscrapedTarget) -> HealthIssue {
 }
 
 /// Whether writes reach their quorum.
-fn writes(facts: &StatusInput<'_>) -> impl Iterator<Item = HealthIssue> + use<> {
-    let refused = quorum(facts, &|_| true).err();
+fn writes(input: &StatusInput<'_>) -> impl Iterator<Item = HealthIssue> + use<> {
+    let refused = quorum(input, &|_| true).err();
     refused.into_iter().map(|why| HealthIssue {
         level: HealthLevel::Broken,
         cause: format!(
@@ -254,25 +254,25 @@ fn writes(facts: &StatusInput<'_>) -> impl Iterator<Item = HealthIssue> + use<> 
 
 /// Whether writes would reach their quorum if only nodes that pass `also` took them. Ignores nodes without the role.
 pub(super) fn quorum(
-    facts: &StatusInput<'_>,
+    input: &StatusInput<'_>,
     also: &dyn Fn(&Member) -> bool,
 ) -> Result<(), replica_placement::QuorumUnavailable> {
-    let ring = replica_placement::write_ring(facts.view, facts.now_ms);
+    let ring = replica_placement::write_ring(input.view, input.now_ms);
     if ring.is_empty() {
         return Ok(());
     }
     // The key only decides the order; the quorum is the same for all keys.
-    let usable = |m: &Member| m.is_ready() && !facts.is_unreached(m) && also(m);
+    let usable = |m: &Member| m.is_ready() && !input.is_unreached(m) && also(m);
     replica_placement::place_series(&ring, 0, &usable).map(|_| ())
 }
 
 /// Issues of single nodes. `complete` says that no data is missing because of them.
-fn members(facts: &StatusInput<'_>, complete: bool) -> Vec<HealthIssue> {
+fn members(input: &StatusInput<'_>, complete: bool) -> Vec<HealthIssue> {
     let degraded =
         |cause: String, advice: String| HealthIssue { level: HealthLevel::Degraded, cause, advice };
     let mut issues = Vec::new();
-    for m in facts.view.members.values() {
-        let for_s = (facts.now_ms - super::since(m)).max(0) / 1000;
+    for m in input.view.members.values() {
+        let for_s = (input.now_ms - super::since(m)).max(0) / 1000;
         match m.shown_state() {
             "dead" => issues.push(degraded(
                 format!(
@@ -300,8 +300,8 @@ fn members(facts: &StatusInput<'_>, complete: bool) -> Vec<HealthIssue> {
                 format!("{} was told to stop and goes on until it may", m.name),
                 "wait until it has left".to_owned(),
             )),
-            _ if facts.is_unreached(m) => issues.push(degraded(
-                format!("{} is alive but cannot be reached from {}", m.name, facts.view.me),
+            _ if input.is_unreached(m) => issues.push(degraded(
+                format!("{} is alive but cannot be reached from {}", m.name, input.view.me),
                 format!("check network and firewall between the two nodes (address {})", m.record.rpc),
             )),
             _ => {}
@@ -313,8 +313,8 @@ fn members(facts: &StatusInput<'_>, complete: bool) -> Vec<HealthIssue> {
 }
 
 /// The issue for a node that answers late because it has too much to do.
-fn busy(facts: &StatusInput<'_>, m: &Member) -> HealthIssue {
-    let queue = (facts.queue)(m);
+fn busy(input: &StatusInput<'_>, m: &Member) -> HealthIssue {
+    let queue = (input.queue)(m);
     let seconds = format_seconds((queue.oldest_ms / 1000) as i64);
     let cause = match queue.waiting {
         1 => format!("{} is busy: a request of another node has waited there for {seconds}", m.name),

@@ -1,0 +1,6 @@
+//! The protection of a node.
+
+pub mod certificates;
+mod error;
+
+pub use error::SecurityError;
