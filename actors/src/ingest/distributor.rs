@@ -23,9 +23,9 @@ use koios_cluster::ownership::replica_placement::{
 };
 use koios_cluster::{ClusterView, Member, ReplicaPlacement, UnreplicatedTracker};
 use koios_model::Clock;
+use koios_peer::PeerClients;
 use koios_placement::QuorumWrite;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite as ToSend};
-use koios_query::PeerClients;
 use koios_remote::encode_v2::encode;
 use koios_remote::replica_messages::read_outcome;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};

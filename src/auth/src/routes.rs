@@ -156,6 +156,8 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/koios.peer.v1.Peer/Report", Rule::Nodes),
     ("/koios.peer.v1.Peer/Act", Rule::Nodes),
     ("/koios.peer.v1.Peer/Write", Rule::Nodes),
+    ("/koios.peer.v1.Peer/Call", Rule::Nodes),
+    ("/koios.peer.v1.Peer/CallStream", Rule::Nodes),
 ];
 
 impl Rule {

@@ -1,10 +1,13 @@
 //! What the query frontends of a cluster ask of each other, as JSON. A node of an earlier version refuses all of it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_cluster::Member;
+use koios_peer::{CallError, CallRefusal, PeerCalls, Raw};
+use koios_query::QueryServer;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,6 +21,11 @@ use crate::version::VersionRequest;
 
 /// How long an operator's request waits for a node.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+koios_peer::peer_call! {
+    /// A request to the frontend of another node.
+    FrontendCall = Query("frontend", PeerRequest) -> Raw;
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
@@ -49,15 +57,21 @@ fn to_json(value: &impl Serialize) -> Result<Vec<u8>, String> {
 }
 
 impl Frontend {
-    /// Answers the frontend of another node.
-    ///
-    /// # Errors
-    /// Why there is no answer.
-    pub async fn answer_peer(&self, request: &str) -> Result<Vec<u8>, String> {
+    /// Answers the frontends of other nodes, as soon as `server` may read the data of this node.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls, server: Arc<QueryServer>) {
+        let frontend = self.clone();
+        calls.register::<FrontendCall, _>(move |request| {
+            let (frontend, server) = (frontend.clone(), server.clone());
+            async move {
+                server.wait_until_caught_up().await?;
+                frontend.answer_peer(request).await.map(Raw).map_err(CallRefusal::Failed)
+            }
+        });
+    }
+
+    async fn answer_peer(&self, request: PeerRequest) -> Result<Vec<u8>, String> {
         let data = &self.querier.coordinator().parts;
-        match serde_json::from_str(request)
-            .map_err(|e| format!("request of another version of Koios: {e}"))?
-        {
+        match request {
             PeerRequest::Version(VersionRequest { steps, .. }) | PeerRequest::Extent(_, steps)
                 if !steps.is_valid() =>
             {
@@ -85,13 +99,11 @@ impl Frontend {
         request: &PeerRequest,
         timeout: Duration,
     ) -> Result<Vec<u8>, String> {
-        let request = serde_json::to_string(request).map_err(|e| e.to_string())?;
-        self.querier.coordinator().peers.ask_frontend(node, &request, timeout).await.map_err(|e| {
-            match e.message().contains("no report") {
-                true => format!("{} runs an earlier version of Koios", node.name),
-                false => e.message().to_owned(),
-            }
-        })
+        match self.querier.coordinator().peers.call::<FrontendCall>(node, request, timeout).await {
+            Ok(Raw(body)) => Ok(body),
+            Err(CallError::Unknown(_)) => Err(format!("{} runs an earlier version of Koios", node.name)),
+            Err(e) => Err(e.to_string()),
+        }
     }
 
     pub(crate) async fn ask<T: DeserializeOwned>(

@@ -7,7 +7,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use koios_peer::api_calls::{Exemplars, Metadata, Targets, Tsdb, TsdbRequest};
+use koios_peer::{CallError, PeerCall, PeerCalls, Raw};
 use koios_proto::thanos::RulesRequest;
 use koios_query::Querier;
 use koios_query::coordinator::endpoint_resources::{
@@ -27,14 +30,18 @@ use crate::tenants::visible;
 
 /// Number of entries in each list of head statistics if the request has no limit.
 const TOP: i32 = 10;
+/// Timeout for a report. `koios_peer::health_calls` detects a silent peer earlier.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Collects data from all nodes and external endpoints.
 #[derive(Clone)]
 pub struct ClusterApiResources {
     /// Has the external endpoints.
     pub querier: Arc<Querier>,
-    /// Access to the reports of this node and its peers.
+    /// Has the rules.
     pub node: Arc<dyn NodeApi>,
+    /// Makes the reports of this node.
+    pub calls: PeerCalls,
     /// Name of this node.
     pub me: String,
     /// Whose rules, metadata and exemplars are shown; `None` if the node has no tenants.
@@ -55,19 +62,34 @@ impl ClusterApiResources {
 
     /// Reports of all nodes with the node names, this node first. If a node does not report, a warning names
     /// it.
-    pub async fn reports(&self, kind: &str) -> (Vec<(String, Value)>, Vec<String>) {
-        let read = |json: String| serde_json::from_str::<Value>(&json).map_err(|e| e.to_string());
-        let own = self.node.report(kind).and_then(|json| read(json).ok());
+    pub async fn reports<C: PeerCall<Response = Raw>>(
+        &self,
+        request: &C::Request,
+    ) -> (Vec<(String, Value)>, Vec<String>) {
+        let own = self.calls.call::<C>(request).await.ok().and_then(|json| json.parse().ok());
         let mut reports: Vec<(String, Value)> = own.into_iter().map(|v| (self.me.clone(), v)).collect();
         let mut warnings = Vec::new();
-        let word = kind.split(' ').next().unwrap_or_default().replace('_', " ");
-        for (name, report) in self.node.peer_reports(kind).await {
-            match report.and_then(read) {
+        let word = C::NAME.replace('_', " ");
+        for (name, report) in self.peer_reports::<C>(request).await {
+            match report.map_err(|e| e.to_string()).and_then(|json| json.parse().map_err(|e| e.to_string())) {
                 Ok(value) => reports.push((name, value)),
                 Err(why) => warnings.push(format!("no {word} from node {name}: {why}")),
             }
         }
         (reports, warnings)
+    }
+
+    /// The response of each other node that can answer, with its name.
+    pub(crate) async fn peer_reports<C: PeerCall>(
+        &self,
+        request: &C::Request,
+    ) -> Vec<(String, Result<C::Response, CallError>)> {
+        let view = self.querier.view();
+        let others = Vec::from_iter(view.members.values().filter(|m| m.name != view.me && m.can_answer()));
+        let peers = &self.querier.coordinator().peers;
+        let calls = Vec::from_iter(others.iter().map(|m| peers.call::<C>(m, request, REPORT_TIMEOUT)));
+        let responses = futures::future::join_all(calls).await;
+        others.iter().map(|m| m.name.clone()).zip(responses).collect()
     }
 
     /// Responses of the external endpoints, one entry per endpoint.
@@ -96,15 +118,15 @@ impl ClusterApiResources {
         report
     }
 
-    /// Reports of the given kind and responses of the external endpoints to `ask`, without names.
-    pub async fn fetch_all(
+    /// The reports of all nodes and responses of the external endpoints to `ask`, without names.
+    pub async fn fetch_all<C: PeerCall<Response = Raw>>(
         &self,
-        kind: &str,
+        request: &C::Request,
         ask: &ApiResourceRequest,
         via: &[String],
     ) -> WithWarnings<Value> {
         let ((reports, mut warnings), outside) =
-            futures::future::join(self.reports(kind), self.endpoint_resources(ask, via)).await;
+            futures::future::join(self.reports::<C>(request), self.endpoint_resources(ask, via)).await;
         let shown = |(_, report)| match self.tenants() {
             Some(scope) => visible::report(scope, ask, report),
             None => vec![report],
@@ -165,7 +187,7 @@ impl ClusterApiResources {
         via: &[String],
     ) -> WithWarnings<(String, Value)> {
         let ((mut found, mut warnings), outside) =
-            futures::future::join(self.reports("targets"), self.endpoint_resources(ask, via)).await;
+            futures::future::join(self.reports::<Targets>(&()), self.endpoint_resources(ask, via)).await;
         let of_jobs = found.iter().filter_map(|(_, report)| report["warnings"].as_array()).flatten();
         warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
         let (known, unscraped) = unscraped::report(self, &found).await;
@@ -179,9 +201,9 @@ impl ClusterApiResources {
     }
 
     async fn head_sizes(&self, limit: i32, ask: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
-        let kind = format!("tsdb {}", json!({ "limit": limit }));
+        let request = TsdbRequest { limit: limit.unsigned_abs() as usize };
         let ((reports, mut warnings), outside) =
-            futures::future::join(self.reports(&kind), self.endpoint_resources(ask, via)).await;
+            futures::future::join(self.reports::<Tsdb>(&request), self.endpoint_resources(ask, via)).await;
         let own = reports.into_iter().map(|(node, sizes)| (format!("node {node}"), sizes));
         let mut all: Map<String, Value> = own.collect();
         for (name, head) in outside.found.iter().filter_map(Value::as_object).flatten() {
@@ -215,13 +237,13 @@ impl ClusterApiResources {
             ApiResourceRequest::Metadata(r) => {
                 let limit = usize::try_from(r.limit).unwrap_or(metadata::FAMILIES_MAX);
                 let metric = Some(&r.metric).filter(|m| !m.is_empty());
-                let kind = metadata::report(
+                let request = metadata::request(
                     metric.map(String::as_str),
                     limit,
                     metadata::METADATA_PER_FAMILY_MAX,
                     self.tenants(),
                 );
-                let told = self.fetch_all(&kind, &ask, &via).await;
+                let told = self.fetch_all::<Metadata>(&request, &ask, &via).await;
                 one(metadata::merge(&told.found, limit, metadata::METADATA_PER_FAMILY_MAX), told.warnings)
             }
             ApiResourceRequest::Exemplars(r) => {
@@ -229,8 +251,8 @@ impl ClusterApiResources {
                 let told = match without_external_matchers(&r.query, &external)? {
                     Some(query) => {
                         let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;
-                        let kind = query_exemplars::report(&expr, r.start, r.end, self.tenants());
-                        self.fetch_all(&kind, &ask, &via).await
+                        let request = query_exemplars::request(&expr, r.start, r.end, self.tenants());
+                        self.fetch_all::<Exemplars>(&request, &ask, &via).await
                     }
                     None => self.endpoint_resources(&ask, &via).await,
                 };

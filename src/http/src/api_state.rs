@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use koios_cluster::{ClusterView, EventLog};
 use koios_frontend::Frontend;
 use koios_model::{Clock, Labels, Reloadable};
+use koios_peer::{PeerCall, PeerCalls, Raw};
 use koios_query::Querier;
 use koios_remote::Receiver;
+use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -72,20 +74,11 @@ pub trait NodeApi: Send + Sync + 'static {
     fn metrics(&self) -> String;
     /// Reloads the configuration. The error is a message for the user.
     async fn reload(&self) -> Result<(), String>;
-    /// The report `kind` of this node. `None` if there is no such report.
-    fn report(&self, kind: &str) -> Option<String>;
-    /// The report `kind` of each other node, as node name and JSON.
-    async fn peer_reports(&self, kind: &str) -> Vec<(String, Result<String, String>)>;
     /// Deletes series on all nodes. A deletion that has begun is finished, also if this call is dropped.
     ///
     /// # Errors
     /// `unavailable` if it is refused and nothing is deleted, `internal` if a node has not finished it yet.
     async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError>;
-    /// Runs an admin action on all nodes, on this node first.
-    ///
-    /// # Errors
-    /// The nodes that failed, and why.
-    async fn run_admin_action(&self, body: &str) -> Result<(), String>;
     /// Why `/-/ready` reports this node as not ready although it has started.
     fn not_ready_reason(&self) -> Option<String>;
     /// Asks the other nodes for permission to stop. `returns` means that this node will restart with its
@@ -145,6 +138,8 @@ pub struct ApiState {
     pub downstream: Option<Downstream>,
     /// All other functions of the node.
     pub node: Arc<dyn NodeApi>,
+    /// The handlers of this node for the calls that go to all nodes.
+    pub calls: PeerCalls,
     /// Constant properties of the process.
     pub facts: NodeInfo,
     /// The network runtime, on which queries run.
@@ -195,11 +190,19 @@ impl ApiState {
         }
     }
 
+    /// The response of this node to a call, or the default if it has none.
+    pub(crate) fn own_report<C: PeerCall<Request = (), Response = Raw>, T: DeserializeOwned + Default>(
+        &self,
+    ) -> T {
+        self.calls.call_blocking::<C>(&()).unwrap_or_default().parse().unwrap_or_default()
+    }
+
     /// Access to the data of all nodes and external endpoints.
     pub fn api_resources(&self) -> ClusterApiResources {
         ClusterApiResources {
             querier: self.querier.clone(),
             node: self.node.clone(),
+            calls: self.calls.clone(),
             me: self.facts.node.clone(),
             is_external: false,
             access: self

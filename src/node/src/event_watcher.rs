@@ -15,7 +15,7 @@ use koios_actors::ingest::scrape::TargetRegistry;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog, diff, observed};
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use koios_store::CatalogueView;
 use tokio::runtime::Handle;
 use tokio::sync::watch;

@@ -7,7 +7,7 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::ingest::ha_routing::{HaRouter, HaSettings};
 use koios_actors::ingest::ha_tracker::{HaElections, HaTracker};
 use koios_cluster::Gossip;
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use koios_remote::WriteBackend;
 use koios_remote::ha_pairs::HaLabels;
 use koios_telemetry::{MetricWriter, Registry};

@@ -17,7 +17,7 @@ use koios_cluster::join::received_calls::Callers;
 use koios_cluster::ownership::replica_placement::{is_known_by_majority, write_ring};
 use koios_cluster::{ClusterId, Gossip, JoinProblem, LostRanges, Membership, Notice, TimeRange};
 use koios_model::Clock;
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use parking_lot::Mutex;
 
 use crate::local_membership::LocalMembership;

@@ -18,7 +18,7 @@ use koios_http::NodeApi;
 use koios_http::api_state::{DeletionRequest, Refusal, RuntimeInfo};
 use koios_http::codec::response::ApiError;
 use koios_model::Clock;
-use koios_query::{NodeReports, PeerClients};
+use koios_peer::PeerClients;
 use koios_telemetry::Registry;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
@@ -32,10 +32,7 @@ use crate::peer_reports::LocalReports;
 use crate::settings::Settings;
 use crate::{tsdb_status, unsupported_config};
 
-/// Timeout for a report. `koios_query::coordinator::health_calls` detects a silent peer earlier.
-const PEER_PATIENCE: Duration = Duration::from_secs(30);
 const APPLY_PATIENCE: Duration = Duration::from_secs(10);
-const ACT_PATIENCE: Duration = Duration::from_secs(120);
 
 /// Everything except queries that the node offers to the HTTP API.
 pub struct NodeApiHandler {
@@ -223,36 +220,8 @@ impl NodeApi for NodeApiHandler {
         self.told_to_drain.notify_one();
     }
 
-    fn report(&self, kind: &str) -> Option<String> {
-        self.reports.report(kind)
-    }
-
     async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError> {
         self.reports.admin.deletions.request(request).await
-    }
-
-    /// Runs the action on this node first. If it fails here, no other node has changed anything.
-    async fn run_admin_action(&self, body: &str) -> Result<(), String> {
-        self.reports.run_admin_action(body.as_bytes()).await?;
-        let view = self.gossip.view();
-        let asks = view.members.values().filter(|m| m.name != view.me).map(|m| async move {
-            let done = if m.can_answer() {
-                self.peers.run_admin_action(m, body, ACT_PATIENCE).await.map_err(|e| e.message().to_owned())
-            } else {
-                Err(format!("is {}", m.shown_state()))
-            };
-            done.map_err(|why| format!("{}: {why}", m.name))
-        });
-        let faults: Vec<String> =
-            futures::future::join_all(asks).await.into_iter().filter_map(Result::err).collect();
-        match faults.is_empty() {
-            true => Ok(()),
-            false => Err(format!(
-                "done on {}, failed on {}. It is safe to repeat the request",
-                view.me,
-                faults.join(", ")
-            )),
-        }
     }
 
     async fn snapshot(&self, head: bool) -> Result<String, String> {
@@ -266,19 +235,5 @@ impl NodeApi for NodeApiHandler {
         let min = found.iter().map(|f| f.0).min().unwrap_or(0);
         let max = found.iter().map(|f| f.1).max().unwrap_or(0);
         (min, max, if self.heads.all().is_ok() { max } else { min })
-    }
-
-    async fn peer_reports(&self, kind: &str) -> Vec<(String, Result<String, String>)> {
-        let view = self.gossip.view();
-        let others: Vec<_> =
-            view.members.values().filter(|m| m.name != view.me && m.can_answer()).cloned().collect();
-        let asks = others.into_iter().map(|m| async move {
-            let report = self.peers.report(&m, kind, PEER_PATIENCE).await;
-            let text = report
-                .map_err(|e| e.message().to_owned())
-                .and_then(|b| String::from_utf8(b).map_err(|e| e.to_string()));
-            (m.name.clone(), text)
-        });
-        futures::future::join_all(asks).await
     }
 }

@@ -23,7 +23,7 @@ use koios_cluster::view::known_targets::TargetKeys;
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, format};
-use koios_query::NodeReports;
+use koios_peer::NodeReports;
 use koios_store::BlockPool;
 use koios_tenant::names::split_name;
 use serde_json::{Map, Value, json};
@@ -136,10 +136,6 @@ impl NodeReports for LocalReports {
 
     async fn slow_report(&self, kind: &str) -> Option<Result<Vec<u8>, String>> {
         self.departure.report_holdings(kind).await
-    }
-
-    async fn answer_frontend(&self, request: &str) -> Result<Vec<u8>, String> {
-        self.admin.components.queries.frontend.get().ok_or("it is starting")?.answer_peer(request).await
     }
 
     async fn run_admin_action(&self, body: &[u8]) -> Result<(), String> {

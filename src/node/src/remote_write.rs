@@ -11,8 +11,8 @@ use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, declare_unr
 use koios_cluster::{Gossip, UnreplicatedTracker};
 use koios_config::ReceiveSection;
 use koios_model::{Clock, RequestMemory};
-use koios_query::PeerClients;
-use koios_query::traits::ReplicaWriter;
+use koios_peer::PeerClients;
+use koios_peer::ReplicaWriter;
 use koios_remote::ha_pairs::Sender;
 use koios_remote::receiver_counters::RequestOutcome;
 use koios_remote::{PushRejectReason, Receiver, WriteBackend, WriteLimits, WriteProtocol, replica_messages};

@@ -23,10 +23,10 @@ use koios_http::api_state::RuntimeInfo;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
 use koios_objstore::{Bucket, BucketAccess};
-use koios_query::leaf::peer_server::WRITES_MAX;
-use koios_query::leaf::request_admission::RequestAdmission;
+use koios_peer::request_admission::RequestAdmission;
+use koios_peer::{Addressee, PeerClients, PeerService, WRITES_MAX};
 use koios_query::thanos::store_api_source::StoreApiSource;
-use koios_query::{PeerClients, PeerService, Querier};
+use koios_query::{Querier, QueryServer};
 use koios_remote::Receiver;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
@@ -213,6 +213,7 @@ impl RunningNode {
         metrics::register(&registry, self.sources(&runtime, &receiver, &querier, &sources));
         metrics::register_components(&registry, f.clone(), s.args.storage_path.clone());
         let reports = self.reports(&sources, &peers, rules);
+        f.cluster.calls.set_fallback(reports.clone());
         reports.departure.export(&registry);
         let removal = reports.departure.start_second_copies(s);
         let watched = (gossip.clone(), peers.clone(), events.clone());
@@ -245,6 +246,7 @@ impl RunningNode {
             frontend,
             downstream: crate::query_frontend::downstream(s)?,
             node: port.clone(),
+            calls: f.cluster.calls.clone(),
             facts: self.facts(&hostname, now),
             net: f.runtime.net.clone(),
             clock: f.runtime.clock.clone(),
@@ -274,14 +276,16 @@ impl RunningNode {
         state: &ApiState,
     ) -> Result<(), String> {
         let (f, s) = (&self.components, &self.settings);
+        let addressee = Addressee { node: self.me.name.clone(), generation: self.me.generation.value };
+        let (parts, calls) = (f.queries.local_querier(s, &f.ingest, &f.blocks), f.cluster.calls.clone());
+        let queries = QueryServer::new(addressee.clone(), parts, reports.admin.deletions.caught_up(), &calls);
+        state.frontend.register(&calls, queries.clone());
         let service = PeerService {
-            node: self.me.name.clone(),
-            generation: self.me.generation.value,
+            addressee,
             ring: s.ring.clone(),
             clock: f.runtime.clock.clone(),
-            parts: f.queries.local_querier(s, &f.ingest, &f.blocks),
-            caught_up: reports.admin.deletions.caught_up(),
-            reports,
+            queries,
+            calls,
             replica_writer: crate::remote_write::replica_writer(
                 s,
                 &f.ingest,

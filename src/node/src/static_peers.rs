@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use koios_cluster::gossip::peer_record;
 use koios_cluster::{Gossip, Liveness, Member, NodeRecord};
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use tokio::runtime::Handle;
 
 /// Timeout for one response.

@@ -22,7 +22,6 @@ pub mod traits;
 
 pub use coordinator::fragment_scheduler::FragmentScheduler;
 pub use coordinator::hedge::Hedger;
-pub use coordinator::peer_client::PeerClients;
 pub use coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
 pub use coordinator::querier::{
     MetadataRequest, Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings,
@@ -31,7 +30,7 @@ pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
 pub use koios_store::SeriesShard;
 pub use leaf::local_querier::LocalQuerier;
-pub use leaf::peer_server::PeerService;
+pub use leaf::query_server::QueryServer;
 pub use request::error::QueryError;
 pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
 pub use request::fragment_limits::FragmentLimits;
@@ -42,4 +41,4 @@ pub use request::select_params::SelectParams;
 pub use samples::replica_labels::ReplicaLabels;
 pub use samples::sample_reader::SampleReader;
 pub use stats::{CoordinatorStats, ServedStats};
-pub use traits::{CpuPool, HeadReader, NodeReports, QueryAdmission, QueryPermit};
+pub use traits::{CpuPool, HeadReader, QueryAdmission, QueryPermit};

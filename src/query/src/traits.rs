@@ -1,7 +1,7 @@
 //! What the query crate needs from the levels beside and above it.
 //!
-//! Owns small traits only. `node` implements them with the head, the compute pool, the limit on concurrent queries,
-//! and the node's reports.
+//! Owns small traits only. `node` implements them with the head, the compute pool and the limit on concurrent
+//! queries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -272,41 +272,4 @@ pub trait QueryAdmission: Send + Sync + 'static {
 
     /// Records the durations of an answered query, and the number of its samples.
     fn record_answer(&self, fetch_ns: u64, eval_ns: u64, samples: u64);
-}
-
-/// Writes copies of pushed samples for other nodes.
-#[async_trait]
-pub trait ReplicaWriter: Send + Sync + 'static {
-    /// Writes a batch. The formats of batch and result belong to `koios-remote`. If all copies may lie in `one_zone`,
-    /// that is recorded first.
-    ///
-    /// # Errors
-    /// Why this node cannot write now.
-    async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String>;
-}
-
-/// What a node reports to peers as JSON, and does for them.
-#[async_trait]
-pub trait NodeReports: Send + Sync + 'static {
-    /// The report called `kind`; `None` when there is no such report.
-    fn report(&self, kind: &str) -> Option<String>;
-
-    /// A report that takes long to make, or why it cannot be made; `None` when `kind` is no such report.
-    async fn slow_report(&self, _kind: &str) -> Option<Result<Vec<u8>, String>> {
-        None
-    }
-
-    /// The answer of this node's query frontend to that of a peer.
-    ///
-    /// # Errors
-    /// Why there is none.
-    async fn answer_frontend(&self, _request: &str) -> Result<Vec<u8>, String> {
-        Err("it has no query frontend".to_owned())
-    }
-
-    /// Does this node's part of an administrative action on the cluster.
-    ///
-    /// # Errors
-    /// A message for the operator.
-    async fn run_admin_action(&self, body: &[u8]) -> Result<(), String>;
 }

@@ -3,15 +3,22 @@
 //! Every node of the cluster deletes and cleans. If a node fails, the error names it.
 //! A snapshot contains only the data of the node that received the request.
 
+use std::time::Duration;
+
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, web};
+use koios_cluster::ClusterView;
 use koios_model::{ErrorCode, Matcher};
+use koios_peer::PeerClients;
+use koios_peer::api_calls::CleanTombstones;
 use koios_tenant::TenantScope;
 use serde_json::json;
 
 use crate::api_state::{ApiState, DeletionRequest};
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
+
+const CLEAN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Selectors for the stored series of these tenants as PromQL text, for requests to other nodes.
 pub(super) fn selector_texts(sets: &[&[Matcher]], tenants: Option<&TenantScope>) -> Vec<String> {
@@ -32,12 +39,22 @@ fn disabled() -> HttpResponse {
     HttpResponse::build(StatusCode::INTERNAL_SERVER_ERROR).content_type("application/json").body(body)
 }
 
-async fn act(state: &ApiState, body: String) -> Result<HttpResponse, ApiError> {
-    let node = state.node.clone();
-    let done =
-        state.run_on_network(async move { Ok::<_, ApiError>(node.run_admin_action(&body).await) }).await?;
-    done.map_err(|message| ApiError { code: ErrorCode::Unavailable, message })?;
-    Ok(HttpResponse::NoContent().finish())
+/// Cleans the other nodes of `view`. The error names the nodes that failed.
+async fn clean_peers(peers: &PeerClients, view: &ClusterView) -> Result<(), String> {
+    let calls = view.members.values().filter(|m| m.name != view.me).map(|m| async move {
+        let done = if m.can_answer() {
+            peers.call::<CleanTombstones>(m, &(), CLEAN_TIMEOUT).await.map_err(|e| e.to_string())
+        } else {
+            Err(format!("is {}", m.shown_state()))
+        };
+        done.map_err(|why| format!("{}: {why}", m.name))
+    });
+    let results = futures::future::join_all(Vec::from_iter(calls)).await;
+    let faults = Vec::from_iter(results.into_iter().filter_map(Result::err));
+    if faults.is_empty() {
+        return Ok(());
+    }
+    Err(format!("done on {}, failed on {}. It is safe to repeat the request", view.me, faults.join(", ")))
 }
 
 /// Deletes the samples of the matching series in a time range.
@@ -68,7 +85,15 @@ pub async fn clean_tombstones(state: web::Data<ApiState>) -> Result<HttpResponse
     if !state.admin {
         return Ok(disabled());
     }
-    act(&state, json!({ "clean_tombstones": {} }).to_string()).await
+    let (calls, querier) = (state.calls.clone(), state.querier.clone());
+    let unavailable = |message| ApiError { code: ErrorCode::Unavailable, message };
+    let clean = async move {
+        // This node is first: if it fails, no other node has changed anything.
+        calls.call::<CleanTombstones>(&()).await.map_err(|e| unavailable(e.to_string()))?;
+        clean_peers(&querier.coordinator().peers, &querier.view()).await.map_err(unavailable)
+    };
+    state.run_on_network(clean).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 /// Copies the local data of this node into a new directory.

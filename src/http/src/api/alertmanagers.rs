@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use actix_web::{HttpResponse, web};
+use koios_peer::api_calls::Alertmanagers;
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
@@ -15,7 +16,7 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 pub async fn handle(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
     let resources = state.api_resources();
     let (reports, warnings) = state
-        .run_on_network(async move { Ok::<_, ApiError>(resources.reports("alertmanagers").await) })
+        .run_on_network(async move { Ok::<_, ApiError>(resources.reports::<Alertmanagers>(&()).await) })
         .await?;
     let list = |field: &str| -> Value {
         let urls = reports.iter().filter_map(|(_, report)| report[field].as_array()).flatten();

@@ -29,7 +29,7 @@ pub const HOUR_MS: i64 = 3_600_000;
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
     let mut data = koios_status::with_status_input(&state.querier, state.clock.now_ms(), describe);
-    data["configuration"] = configuration::of(&*state.node);
+    data["configuration"] = configuration::of(&state);
     data["security"] = security(&state);
     data["lastEvent"] = Value::from(state.events.last_seq());
     field_names::answer(data, ResponseNotes::default())
@@ -37,7 +37,7 @@ pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
 
 /// How this node and its connections to peers are protected. `lines` says the same for people.
 pub fn security(state: &ApiState) -> Value {
-    serde_json::from_str(&state.node.report("security").unwrap_or_default()).unwrap_or_default()
+    state.own_report::<koios_peer::api_calls::Security, _>()
 }
 
 /// The state of the cluster as JSON.

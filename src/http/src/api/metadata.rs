@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
+use koios_peer::api_calls::{Metadata, MetadataRequest};
 use koios_proto::thanos::MetricMetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::TenantScope;
@@ -31,37 +32,29 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         limit: i32::try_from(limit).unwrap_or(-1),
         ..MetricMetadataRequest::default()
     });
-    let (reports, notes) = super::api_resource_reports(
+    let (reports, notes) = super::api_resource_reports::<Metadata>(
         &state,
         &params,
-        report(metric, limit, per_metric, params.tenants()),
+        request(metric, limit, per_metric, params.tenants()),
         ask,
     )
     .await?;
     Ok(success(&merge(&reports, limit, per_metric).to_string(), notes))
 }
 
-/// The name and parameters of the report that each node is asked for.
-pub(crate) fn report(
+/// The request that each node gets.
+pub(crate) fn request(
     metric: Option<&str>,
     limit: usize,
     per_metric: usize,
     tenants: Option<&TenantScope>,
-) -> String {
-    // The marks of the tenants; `null` for the default tenant.
+) -> MetadataRequest {
+    // The marks of the tenants; `None` for the default tenant.
     let marks = tenants.map(|scope| {
-        Vec::from_iter(
-            scope
-                .names()
-                .into_iter()
-                .flatten()
-                .map(|name| Some(name).filter(|name| *name != scope.default_tenant())),
-        )
+        let names = scope.names().into_iter().flatten();
+        names.map(|name| (name != scope.default_tenant()).then(|| name.to_owned())).collect()
     });
-    format!(
-        "metadata {}",
-        json!({ "metric": metric, "limit": limit, "per_metric": per_metric, "tenants": marks })
-    )
+    MetadataRequest { metric: metric.map(str::to_owned), limit, per_metric, tenants: marks }
 }
 
 /// Reads a limit. As in Prometheus, a negative number means no limit; the result is then `none`.

@@ -38,6 +38,7 @@ pub mod targets;
 pub mod targets_metadata;
 pub(crate) mod unscraped;
 
+use koios_peer::{PeerCall, Raw};
 use koios_query::MetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::Value;
@@ -71,9 +72,13 @@ pub(crate) fn metadata_request(
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub(crate) async fn reports(state: &ApiState, kind: String) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
+pub(crate) async fn reports<C: PeerCall<Response = Raw>>(
+    state: &ApiState,
+    request: C::Request,
+) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let facts = state.api_resources();
-    let told = state.run_on_network(async move { Ok::<_, ApiError>(facts.reports(&kind).await) }).await?;
+    let told =
+        state.run_on_network(async move { Ok::<_, ApiError>(facts.reports::<C>(&request).await) }).await?;
     let (reports, warnings) = told;
     Ok((
         reports.into_iter().map(|(_, v)| v).collect(),
@@ -85,15 +90,15 @@ pub(crate) async fn reports(state: &ApiState, kind: String) -> Result<(Vec<Value
 ///
 /// # Errors
 /// `internal` if the task panicked.
-pub(crate) async fn api_resource_reports(
+pub(crate) async fn api_resource_reports<C: PeerCall<Response = Raw>>(
     state: &ApiState,
     params: &Params,
-    kind: String,
+    request: C::Request,
     ask: ApiResourceRequest,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let facts = state.api_resources().for_request(params);
     let told = state
-        .run_on_network(async move { Ok::<_, ApiError>(facts.fetch_all(&kind, &ask, &[]).await) })
+        .run_on_network(async move { Ok::<_, ApiError>(facts.fetch_all::<C>(&request, &ask, &[]).await) })
         .await?;
     Ok((told.found, ResponseNotes { warnings: told.warnings, ..ResponseNotes::default() }))
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
+use koios_peer::api_calls::{self, Exemplars};
 use koios_proto::thanos::ExemplarsRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::TenantScope;
@@ -34,25 +35,24 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         return Ok(HttpResponse::NoContent().finish());
     }
     let ask = ExemplarsRequest { query: query.to_owned(), start, end, ..ExemplarsRequest::default() };
-    let (reports, notes) = super::api_resource_reports(
+    let (reports, notes) = super::api_resource_reports::<Exemplars>(
         &state,
         &params,
-        report(&expr, start, end, params.tenants()),
+        request(&expr, start, end, params.tenants()),
         ApiResourceRequest::Exemplars(ask),
     )
     .await?;
     Ok(success(&merge(&reports).to_string(), notes))
 }
 
-/// The name and parameters of the report that each node is asked for.
-pub(crate) fn report(
+/// The request that each node gets.
+pub(crate) fn request(
     expr: &koios_promql::Expr,
     start: i64,
     end: i64,
     tenants: Option<&TenantScope>,
-) -> String {
-    let texts = selector_texts(&expr.selectors(), tenants);
-    format!("exemplars {}", json!({ "match": texts, "start": start, "end": end }))
+) -> api_calls::ExemplarsRequest {
+    api_calls::ExemplarsRequest { selectors: selector_texts(&expr.selectors(), tenants), start, end }
 }
 
 /// Merges the reports. Each exemplar appears once, sorted by series and time.

@@ -3,6 +3,8 @@
 //! `/api/v1/targets` lists the jobs of all nodes, so peers are asked about a job that this node does not have.
 
 use actix_web::{HttpResponse, web};
+use koios_peer::api_calls::{JobSettings, JobSettingsRequest, RelabelSteps, RelabelStepsRequest};
+use koios_peer::{PeerCall, Raw};
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
@@ -14,8 +16,9 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 /// # Errors
 /// `bad_data` for an unknown job, or labels that are not a JSON object of strings.
 pub async fn relabel_steps(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let ask = json!({ "job": params.required("scrapePool")?, "labels": params.label_set()? });
-    let steps = job_report(&state, "relabel_steps", &ask).await?;
+    let job = params.required("scrapePool")?;
+    let request = RelabelStepsRequest { job: job.to_owned(), labels: params.label_set()? };
+    let steps = job_report::<RelabelSteps>(&state, job, request).await?;
     Ok(success(&json!({ "steps": steps }).to_string(), ResponseNotes::default()))
 }
 
@@ -27,19 +30,25 @@ pub async fn config(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let job = params.required("scrapePool")?;
     let yaml = match job_yaml(&state.node.config_yaml(), job) {
         Some(yaml) => yaml,
-        None => serde_saphyr::to_string(&job_report(&state, "job_settings", &json!({ "job": job })).await?)
-            .map_err(|e| ApiError::internal(&e.to_string()))?,
+        None => {
+            let settings =
+                job_report::<JobSettings>(&state, job, JobSettingsRequest { job: job.to_owned() }).await?;
+            serde_saphyr::to_string(&settings).map_err(|e| ApiError::internal(&e.to_string()))?
+        }
     };
     Ok(success(&json!({ "yaml": yaml }).to_string(), ResponseNotes::default()))
 }
 
-async fn job_report(state: &ApiState, word: &str, ask: &Value) -> Result<Value, ApiError> {
-    let kind = format!("{word} {ask}");
-    if let Some(own) = state.node.report(&kind).and_then(|json| serde_json::from_str(&json).ok()) {
+async fn job_report<C: PeerCall<Response = Raw>>(
+    state: &ApiState,
+    job: &str,
+    request: C::Request,
+) -> Result<Value, ApiError> {
+    if let Some(own) = state.calls.call::<C>(&request).await.ok().and_then(|json| json.parse().ok()) {
         return Ok(own);
     }
-    super::reports(state, kind).await?.0.pop().ok_or_else(|| {
-        ApiError::bad_data(format!("error retrieving scrape config: scrape pool {} not found", ask["job"]))
+    super::reports::<C>(state, request).await?.0.pop().ok_or_else(|| {
+        ApiError::bad_data(format!("error retrieving scrape config: scrape pool {} not found", json!(job)))
     })
 }
 

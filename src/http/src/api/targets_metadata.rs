@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use actix_web::{HttpResponse, web};
-use serde_json::{Value, json};
+use koios_peer::api_calls::{TargetMetadata, TargetMetadataRequest};
+use serde_json::Value;
 
 use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
@@ -22,9 +23,9 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     if let Some(text) = target {
         koios_promql::parse_selector(text).map_err(|e| invalid("match_target", &e.to_string()))?;
     }
-    let metric = params.first("metric");
-    let ask = json!({ "target": target, "metric": metric, "limit": limit });
-    let (reports, notes) = super::reports(&state, format!("target_metadata {ask}")).await?;
+    let metric = params.first("metric").map(str::to_owned);
+    let request = TargetMetadataRequest { target: target.map(str::to_owned), metric, limit };
+    let (reports, notes) = super::reports::<TargetMetadata>(&state, request).await?;
     let mut seen = BTreeSet::new();
     let lines =
         reports.into_iter().filter_map(|r| if let Value::Array(lines) = r { Some(lines) } else { None });

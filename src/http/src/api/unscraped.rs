@@ -6,6 +6,7 @@
 
 use koios_cluster::ClusterView;
 use koios_cluster::view::known_targets::TargetKeys;
+use koios_peer::api_calls::{Known, KnownRequest};
 use koios_placement::scrape_handover::candidates;
 use koios_status::health::unscraped_cause;
 use serde_json::{Value, json};
@@ -29,7 +30,7 @@ pub(crate) async fn report(facts: &ClusterApiResources, reports: &[(String, Valu
         ));
     }
     let missing: TargetKeys = missing.iter().take(SHOWN_MAX).collect();
-    let (told, _) = facts.reports(&format!("known {}", json!({ "keys": missing.to_text() }))).await;
+    let (told, _) = facts.reports::<Known>(&KnownRequest { keys: missing.to_text() }).await;
     let mut left: std::collections::BTreeSet<u64> = missing.iter().collect();
     let mut active = Vec::new();
     for mut entry in

@@ -49,8 +49,8 @@ struct ClusterPage {
 pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpResponse {
     let mut events = state.events.events_since(state.events.last_seq().saturating_sub(EVENTS_SHOWN as u64));
     events.reverse();
-    let jobs = jobs::list_jobs(&*state.node).iter().take(JOBS_SHOWN).map(jobs::line).collect();
-    let configuration = configuration::lines(&configuration::of(&*state.node));
+    let jobs = jobs::list_jobs(&state).iter().take(JOBS_SHOWN).map(jobs::line).collect();
+    let configuration = configuration::lines(&configuration::of(&state));
     let security = serde_json::from_value(security(&state)["lines"].take()).unwrap_or_default();
     let shown = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| ClusterPage {
         security,

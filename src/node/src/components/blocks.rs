@@ -17,8 +17,8 @@ use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::Retention;
 use koios_model::{Labels, Reloadable};
 use koios_objstore::Bucket;
+use koios_peer::PeerClients;
 use koios_placement::archived_wals::ArchiveCoverage;
-use koios_query::PeerClients;
 use koios_store::{BlockPool, CatalogueView, OwnBlocks};
 
 use super::runtime::{NodeRuntime, report_requester};

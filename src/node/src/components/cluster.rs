@@ -7,6 +7,7 @@ use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::{self, Membership, MembershipSetup};
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
 use koios_cluster::{ClusterView, Gossip, LostRanges, UnreplicatedTracker};
+use koios_peer::PeerCalls;
 use koios_placement::scrape_handover::overlap_ms;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -20,6 +21,8 @@ use crate::settings::Settings;
 pub struct ClusterComponents {
     pub runtime: Arc<NodeRuntime>,
     pub security: Arc<NodeSecurity>,
+    /// The calls of peers that this node answers.
+    pub calls: PeerCalls,
     /// Time ranges for which only this node has data.
     pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     /// Data that this node lost with its disk or a part of its WAL.
@@ -47,6 +50,7 @@ impl ClusterComponents {
             zone_unreplicated: Arc::new(Mutex::new(zone_unreplicated)),
             ownership_view: watch::Sender::default(),
             peer_bytes: Arc::default(),
+            calls: PeerCalls::default(),
             security,
             runtime,
         }

@@ -15,7 +15,7 @@ use koios_actors::ingest::scrape::{
 use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -8,20 +8,19 @@ use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, Track
 use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::Frontend;
 use koios_model::Reloadable;
+use koios_peer::PeerClients;
+use koios_peer::health_calls;
+use koios_peer::peer_auth;
+use koios_peer::peer_connector::PeerConnector;
+use koios_peer::request_admission::RequestAdmission;
 use koios_promql::EvalLimits;
-use koios_query::coordinator::health_calls;
-use koios_query::leaf::peer_server::REQUESTS_MAX;
-use koios_query::leaf::request_admission::RequestAdmission;
-use koios_query::request::peer_auth;
-use koios_query::{
-    Coordinator, FragmentLimits, Hedger, LocalQuerier, PeerClients, Querier, QuerierLimits, ServedStats,
-};
+use koios_query::leaf::query_server::REQUESTS_MAX;
+use koios_query::{Coordinator, FragmentLimits, Hedger, LocalQuerier, Querier, QuerierLimits, ServedStats};
 use koios_remote::read::client::ReadResponseLimits;
 use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;
-use koios_store::storeapi::peer_connector::PeerConnector;
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
@@ -155,7 +154,7 @@ impl QueryComponents {
         local: LocalQuerier,
     ) -> (Arc<Querier>, Arc<PeerClients>) {
         let peers = Arc::new(self.peer_clients(settings));
-        health_calls::start(&self.runtime.net, peers.clone(), gossip.subscribe());
+        health_calls::start(&self.runtime.tasks, peers.clone(), gossip.subscribe());
         let mailbox: Mailbox<ActiveQueryTracker> = Mailbox::new("query-desk", admission::BOUND);
         let (inner, places) = (mailbox.clone(), settings.query_concurrency);
         self.runtime.start_actor(&mailbox, "control", move |exit_guard| {

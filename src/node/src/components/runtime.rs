@@ -7,7 +7,7 @@ use std::time::Duration;
 pub use koios_actors::actix_ext::NodeRuntime;
 use koios_actors::ingest::scrape::polled_sources::{LEADER_TIMEOUT, RequestReport};
 use koios_model::{Clock, RequestMemory};
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use koios_runtime::Tasks;
 use koios_runtime::free_memory::FreeMemory;
 use tokio::runtime::Handle;

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use koios_actors::store::bucket_mirror::BucketMirror;
 use koios_cluster::Gossip;
 use koios_model::BlockId;
+use koios_peer::PeerClients;
 use koios_placement::deletion_log::{BYTES_MAX, DELETIONS_MAX, DeletionLog};
-use koios_query::PeerClients;
 use tokio::sync::{Notify, watch};
 
 use crate::components::NodeComponents;

@@ -11,9 +11,9 @@ use koios_cluster::Member;
 use koios_http::api_state::DeletionRequest;
 use koios_http::codec::response::ApiError;
 use koios_model::BlockId;
+use koios_peer::CallError;
 use koios_placement::KnownDeletion;
 use koios_placement::deletion_log::{AppliedDeletions, DeletionEntry};
-use koios_query::coordinator::peer_client::CallError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_cluster::view::departure::Departure;
+use koios_peer::CallError;
 use koios_placement::stop_permission::{Vote, VoteIntent, VoteOutcome, VoteRequest, VoteRound, voters};
-use koios_query::coordinator::peer_client::CallError;
 
 use super::{NodeDeparture, VOTE};
 

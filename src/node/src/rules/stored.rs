@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use koios_actors::store::bucket_mirror::{BucketMirror, MirroredContent};
 use koios_cluster::join::identity::replace_file;
 use koios_model::Clock;
-use koios_query::coordinator::peer_client::CallError;
+use koios_peer::CallError;
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
 use parking_lot::Mutex;

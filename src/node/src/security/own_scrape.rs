@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_cluster::{Gossip, Protection};
-use koios_query::PeerClients;
+use koios_peer::PeerClients;
 use koios_scrape::Target;
 use koios_scrape::fetcher::DirectFetch;
 use parking_lot::Mutex;

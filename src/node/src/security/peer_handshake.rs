@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use koios_cluster::KeyRing;
 use koios_config::{Transport, ZonePolicy};
-use koios_store::storeapi::peer_connector::ByteStream;
+use koios_peer::peer_connector::ByteStream;
 use koios_tls::{NodeName, NodeTls};
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, ConnectionCommon};

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use koios_cluster::{Gossip, KeyRing};
 use koios_config::ZonePolicy;
 use koios_model::Clock;
-use koios_store::storeapi::peer_connector::{ByteStream, Dialer, PeerConnector};
+use koios_peer::peer_connector::{ByteStream, Dialer, PeerConnector};
 use koios_tls::NodeTls;
 use parking_lot::Mutex;
 use tokio_rustls::StartHandshake;

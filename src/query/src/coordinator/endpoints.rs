@@ -22,7 +22,7 @@ use koios_tenant::names::{BLOCK_LABEL, STORED_LABEL, renamed, selects_tenant, wi
 
 use crate::coordinator::endpoint_copies::EndpointCopies;
 use crate::coordinator::partly_shared_labels::PartlySharedLabels;
-use crate::coordinator::peer_client::FetchBudget;
+use crate::coordinator::query_client::FetchBudget;
 use crate::request::fragment::{FragmentResponse, SeriesForm};
 use crate::request::missing_range::{MissingRange, Remedy};
 use crate::request::query_options::ADDRESS_LABEL;

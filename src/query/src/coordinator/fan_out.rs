@@ -21,9 +21,9 @@ use koios_model::BlockId;
 
 use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
 use crate::coordinator::hedge::{Hedger, RequestClass, count};
-use crate::coordinator::peer_client::CallError;
 use crate::coordinator::select::FRAGMENT_TIMEOUT;
 use crate::request::fragment::{FragmentRequest, MissingPart};
+use koios_peer::CallError;
 
 /// Maximum number of requests that run at a time.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 128;

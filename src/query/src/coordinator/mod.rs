@@ -1,11 +1,10 @@
 //! The coordinator: plans a query, asks the nodes that hold its data, and merges what they answer.
 //!
 //! Owns the life of a query (`querier`) and of each of its selects (`select`): which node is asked for what
-//! (`fragment_plan`, `fragment_scheduler`), sending the requests (`fan_out`, `hedge`, `peer_client`, `channels`), which peers can
-//! be reached (`health_calls`), endpoints beside the cluster (`endpoints`), parts that other nodes evaluate (`pushdown`), and
+//! (`fragment_plan`, `fragment_scheduler`), sending the requests (`fan_out`, `hedge`, `query_client`),
+//! endpoints beside the cluster (`endpoints`), parts that other nodes evaluate (`pushdown`), and
 //! whether the response is complete (`completeness`, `unread_bucket`). Reads local data through `leaf` alone.
 
-mod channels;
 pub mod completeness;
 mod endpoint_copies;
 pub mod endpoint_resources;
@@ -16,15 +15,14 @@ mod finest_samples;
 pub mod fragment_plan;
 pub mod fragment_scheduler;
 mod group_shards;
-pub mod health_calls;
 pub mod hedge;
 mod memory_queue;
 mod outdated_ranges;
 mod partly_shared_labels;
-pub mod peer_client;
 pub mod prepared_query;
 pub mod pushdown;
 pub mod querier;
+pub mod query_client;
 pub mod remote_read;
 pub mod select;
 mod tenants;

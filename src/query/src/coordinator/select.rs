@@ -19,7 +19,7 @@ use crate::coordinator::endpoints;
 use crate::coordinator::fan_out::{FanOut, FragmentResult, FragmentTrailer, SendFragment};
 use crate::coordinator::fragment_scheduler::FragmentScheduler;
 use crate::coordinator::hedge::Hedger;
-use crate::coordinator::peer_client::{CallError, FetchBudget, PeerClients};
+use crate::coordinator::query_client::FetchBudget;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
@@ -31,6 +31,7 @@ use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::samples::merge::{ListContent, MergedList, MergedSeries, merge_lists};
 use crate::samples::sample_reader::SampleReader;
 use crate::stats::CoordinatorStats;
+use koios_peer::{CallError, PeerClients};
 
 /// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
 /// take as long as the query: `channels` and `health_calls` detect when it is silent.
@@ -105,7 +106,7 @@ impl Coordinator {
                 } else {
                     let matchers = &select.matchers;
                     let asked =
-                        self.peers.select(&node, ring_hash, &scope, matchers, labels_only, (left(), budget));
+                        self.select_at(&node, ring_hash, &scope, matchers, labels_only, (left(), budget));
                     asked.await.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?
                 };
                 let cost = SourceCost::of_response(&answer, self.micros_since(begun));
@@ -189,7 +190,7 @@ impl Coordinator {
                     let own = self.parts.label_values(&scope, name.to_owned(), select.matchers.clone()).await;
                     own.map_err(own_failure)?
                 } else {
-                    self.peers.label_values(&node, ring_hash, &scope, name, &select.matchers, left()).await?
+                    self.label_values_at(&node, ring_hash, &scope, name, &select.matchers, left()).await?
                 };
                 let (missing, moved) = (std::mem::take(&mut words.missing), std::mem::take(&mut words.moved));
                 Ok((words, FragmentTrailer { missing, moved, split: 0 }))

@@ -7,11 +7,12 @@ use tonic::{Status, Streaming};
 
 use crate::leaf::head_copies::HeldSeries;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::leaf::peer_server::{row_batches, series_batches};
-use crate::leaf::request_admission::RequestPermit;
+use crate::leaf::query_server::{row_batches, series_batches};
 use crate::request::copies_pb::copies_to_pb;
-use crate::request::peer_protocol::{overloaded_status, status};
 use crate::request::pushdown::{CopyBits, CopyChoice, PushdownRequest};
+use crate::request::status::status;
+use koios_peer::protocol::overloaded_status;
+use koios_peer::request_admission::RequestPermit;
 
 type Replies = Vec<Result<pb::HeadsReply, Status>>;
 

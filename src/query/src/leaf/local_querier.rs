@@ -19,8 +19,6 @@ use koios_store::{
 use tokio::time::Instant;
 
 use crate::leaf::fragment_reader::{FragmentReader, StopReason, parts_needed};
-use crate::leaf::request_admission::RequestAdmission;
-use crate::leaf::request_queue::RequestKind;
 use crate::request::error::QueryError;
 use crate::request::fragment::{
     DataPart, FragmentRequest, FragmentResponse, FragmentShard, LabelValues, MissingPart, MissingReason,
@@ -30,6 +28,8 @@ use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::stats::{CoordinatorStats, ServedStats};
 use crate::traits::{CpuPool, HeadReader, run_cancellable};
+use koios_peer::request_admission::RequestAdmission;
+use koios_peer::request_queue::RequestKind;
 
 /// This node's data.
 #[derive(Clone)]

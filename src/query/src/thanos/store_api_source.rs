@@ -22,9 +22,9 @@ use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
-use crate::request::peer_protocol::status;
 use crate::request::query_options::EndpointOptions;
 use crate::request::select_params::SelectParams;
+use crate::request::status::status;
 use crate::samples::merge::{MergedSeries, merge_equal};
 use crate::samples::replica_labels::{ReplicaLabels, remove_labels};
 

@@ -22,8 +22,8 @@ use tonic::{Request, Response, Status};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse};
 use crate::request::missing_range::MissingRange;
-use crate::request::peer_protocol::status;
 use crate::request::query_options::{MaxResolution, QueryOptions};
+use crate::request::status::status;
 
 /// Maximum number of steps of a range query.
 const POINTS_MAX: i64 = 11_000;

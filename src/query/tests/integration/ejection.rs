@@ -8,13 +8,16 @@ use std::time::Duration;
 use koios_cluster::{ClusterView, KeyRing, Liveness, Member, NodeRecord, NodeState, Reachability};
 use koios_model::BlockId;
 use koios_model::clock::SystemClock;
+use koios_peer::CallError;
+use koios_peer::PeerClients;
+use koios_peer::Raw;
+use koios_peer::api_calls::CleanTombstones;
+use koios_peer::health_calls;
 use koios_placement::scrape_handover::slot_owners;
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::{Peer, PeerServer};
-use koios_query::PeerClients;
 use koios_query::coordinator::fragment_plan::block_candidates;
-use koios_query::coordinator::health_calls;
-use koios_query::coordinator::peer_client::CallError;
+use koios_runtime::Tasks;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -32,7 +35,11 @@ fn view(members: &[Member]) -> ClusterView {
     ClusterView { seq: 1, me: "a".into(), cluster: "test".into(), members, ..ClusterView::default() }
 }
 
-/// Answers reports and nothing else.
+koios_peer::peer_call! {
+    Members = Read("members", ()) -> Raw;
+}
+
+/// Answers reports and nothing else, as a node without the method `Call` does.
 struct Reporter;
 
 type Nothing<T> = std::pin::Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
@@ -65,6 +72,17 @@ impl Peer for Reporter {
         Err(Status::unavailable("not here"))
     }
 
+    async fn call(&self, _: Request<pb::CallRequest>) -> Result<Response<pb::CallReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn call_stream(
+        &self,
+        _: Request<tonic::Streaming<pb::CallRequest>>,
+    ) -> Result<Response<pb::CallReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn report(&self, _: Request<pb::ReportRequest>) -> Result<Response<pb::ReportReply>, Status> {
         Ok(Response::new(pb::ReportReply { body: b"[]".to_vec() }))
     }
@@ -81,7 +99,7 @@ impl Peer for Reporter {
 /// Has `peers` find out about everybody in `view`, until the sender is dropped.
 fn calls(peers: &Arc<PeerClients>, view: &ClusterView) -> watch::Sender<Arc<ClusterView>> {
     let (views, seen) = watch::channel(Arc::new(view.clone()));
-    health_calls::start(&tokio::runtime::Handle::current(), peers.clone(), seen);
+    health_calls::start(&Tasks::current(), peers.clone(), seen);
     views
 }
 
@@ -105,11 +123,11 @@ async fn who_does_not_answer_health_calls_is_asked_last_and_keeps_what_it_owns()
     let block = (0..1_000).map(|i| BlockId::from_parts(i, 1)).find(|id| best(*id) == "silent").unwrap();
     let hash = view.ring_hash();
 
-    let answer = peers.report(&silent, "members", PATIENCE).await;
+    let answer = peers.call::<Members>(&silent, &(), PATIENCE).await;
     assert!(matches!(answer, Err(CallError::Late(_))), "{answer:?}");
     assert_eq!(best(block), "silent", "what becomes of a request ejects nobody");
     let _views = calls(&peers, &view);
-    let waiting = peers.report(&silent, "members", Duration::from_secs(60));
+    let waiting = peers.call::<Members>(&silent, &(), Duration::from_secs(60));
     let answer = within("who waits is released", Duration::from_secs(10), waiting).await;
     assert!(
         matches!(&answer, Err(CallError::Unreachable(why)) if why.contains("health calls")),
@@ -150,8 +168,8 @@ async fn an_answer_brings_a_peer_back_at_once() {
         }
     };
     within("it is back", Duration::from_secs(5), back).await;
-    assert_eq!(peers.report(&b, "members", Duration::from_secs(5)).await, Ok(b"[]".to_vec()));
-    let refused = peers.run_admin_action(&b, "{}", Duration::from_secs(5)).await;
+    assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Raw(b"[]".to_vec())));
+    let refused = peers.call::<CleanTombstones>(&b, &(), Duration::from_secs(5)).await;
     assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
 }
 
@@ -181,5 +199,5 @@ async fn a_request_survives_the_end_of_its_connection() {
     let reach = Arc::new(Reachability::new(clock.clone()));
     let peers = PeerClients::new(Arc::new(KeyRing::new("test", &[])), clock, reach);
     let b = member("b", closes_the_first(serve(None).await).await);
-    assert_eq!(peers.report(&b, "members", Duration::from_secs(5)).await, Ok(b"[]".to_vec()));
+    assert_eq!(peers.call::<Members>(&b, &(), Duration::from_secs(5)).await, Ok(Raw(b"[]".to_vec())));
 }

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_query::leaf::request_queue::RequestKind;
+use koios_peer::request_queue::RequestKind;
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
 use koios_query::{FragmentLimits, FragmentRequest, QueryError};
 use nodes::{Cluster, Found, HOUR, Head, made, want};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use koios_cluster::KeyRing;
 use koios_cluster::gossip::sealed;
 use koios_cluster::join::identity::check_name;
-use koios_store::storeapi::peer_connector::{ByteStream, Dialer};
+use koios_peer::peer_connector::{ByteStream, Dialer};
 use koios_tls::{NodeName, Revocations};
 use serde::{Deserialize, Serialize};
 

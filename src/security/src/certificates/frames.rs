@@ -2,7 +2,7 @@
 
 use std::io;
 
-use koios_store::storeapi::peer_connector::ByteStream;
+use koios_peer::peer_connector::ByteStream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

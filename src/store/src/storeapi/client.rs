@@ -22,12 +22,13 @@ use tonic::{Request, Status, Streaming};
 
 use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::api_resources::{ApiResource, ApiResourceRequest};
-use crate::storeapi::cancelled_calls::may_cancel;
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
 use crate::storeapi::{
     PeerAccess, RequestSigner, SIDECAR_HEADER, SINCE_HEADER, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest,
-    SidecarSource, VIA_HEADER, WithWarnings, api_resources_pb, matchers_to_pb, peer_connector::Dialer,
+    SidecarSource, VIA_HEADER, WithWarnings, api_resources_pb, matchers_to_pb,
 };
+use koios_peer::cancelled_calls::may_cancel;
+use koios_peer::peer_connector::Dialer;
 
 const CONNECT: Duration = Duration::from_secs(5);
 /// Keepalive interval, and how long its answer may take before the connection is closed.

@@ -2,7 +2,7 @@
 //!
 //! Owns the meaning of its messages: how matchers on external labels are evaluated, how replica labels are removed and
 //! series sorted, shards, and the partial response strategies (`server`, `info`). Also owns series as frames of chunks
-//! (`series_frames`), requests to other endpoints (`client`, `cancelled_calls`), and API resources such as rules and targets
+//! (`series_frames`), requests to other endpoints (`client`), and API resources such as rules and targets
 //! (`api_resources`). The data of the cluster comes through `ClusterSource`, so one endpoint serves the data of all
 //! nodes. A node asks a peer for the peer's sidecar through `SidecarSource`.
 //!
@@ -12,10 +12,8 @@
 
 pub mod api_resources;
 mod api_resources_pb;
-pub mod cancelled_calls;
 pub mod client;
 pub mod info;
-pub mod peer_connector;
 pub mod series_frames;
 pub mod server;
 
@@ -52,7 +50,7 @@ pub struct PeerAccess {
     /// For each request.
     pub signer: RequestSigner,
     /// For each connection.
-    pub connector: Arc<dyn peer_connector::PeerConnector>,
+    pub connector: Arc<dyn koios_peer::peer_connector::PeerConnector>,
 }
 
 /// Metadata key with which a node asks a peer for its sidecar only. In the response it means that the peer has a

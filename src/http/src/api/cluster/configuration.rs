@@ -1,14 +1,14 @@
 //! The field `configuration` of `/api/v1/cluster`: the source of this node's configuration, and the nodes
 //! with a different one.
 
+use koios_peer::api_calls::Configurations;
 use serde_json::Value;
 
-use crate::api_state::NodeApi;
+use crate::api_state::ApiState;
 
 /// The report of the node: `{"source","from","digest","others":[…],"lines":[…],…}`.
-pub fn of(node: &dyn NodeApi) -> Value {
-    let report = node.report("configurations").unwrap_or_default();
-    serde_json::from_str(&report).unwrap_or_default()
+pub fn of(state: &ApiState) -> Value {
+    state.own_report::<Configurations, _>()
 }
 
 /// Lines for the page `/cluster`: the source of the configuration, then further messages.

@@ -6,22 +6,22 @@
 
 use actix_web::{HttpResponse, web};
 use koios_model::duration::format_duration;
+use koios_peer::api_calls::Jobs;
 use serde_json::{Value, json};
 
 use super::field_names;
-use crate::api_state::{ApiState, NodeApi};
+use crate::api_state::ApiState;
 use crate::codec::response::ResponseNotes;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let data = json!({ "observer": state.facts.node, "jobs": list_jobs(&*state.node) });
+    let data = json!({ "observer": state.facts.node, "jobs": list_jobs(&state) });
     field_names::answer(data, ResponseNotes::default())
 }
 
 /// Compaction groups with pending work.
-pub fn list_jobs(node: &dyn NodeApi) -> Vec<Value> {
-    let report = node.report("jobs").unwrap_or_default();
-    serde_json::from_str(&report).unwrap_or_default()
+pub fn list_jobs(state: &ApiState) -> Vec<Value> {
+    state.own_report::<Jobs, _>()
 }
 
 /// One compaction group as text.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpResponse, web};
 use koios_cluster::ClusterView;
+use koios_peer::api_calls::Slots;
 use koios_status::explain;
 use serde_json::{Value, json};
 
@@ -45,14 +46,16 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 /// # Errors
 /// `internal` if the task panicked.
 pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, Value)>, ResponseNotes), ApiError> {
-    let node = state.node.clone();
-    let peers =
-        state.run_on_network(async move { Ok::<_, ApiError>(node.peer_reports("slots").await) }).await?;
-    let own = state.node.report("slots").ok_or_else(|| "no such report".to_owned());
+    let resources = state.api_resources();
+    let peers = state
+        .run_on_network(async move { Ok::<_, ApiError>(resources.peer_reports::<Slots>(&()).await) })
+        .await?;
+    let peers = peers.into_iter().map(|(name, report)| (name, report.map_err(|e| e.to_string())));
+    let own = state.calls.call::<Slots>(&()).await.map_err(|e| e.to_string());
     let mut notes = ResponseNotes::default();
     let mut out = Vec::new();
     for (name, report) in [(state.facts.node.clone(), own)].into_iter().chain(peers) {
-        match report.and_then(|json| serde_json::from_str::<Vec<Value>>(&json).map_err(|e| e.to_string())) {
+        match report.and_then(|json| json.parse::<Vec<Value>>().map_err(|e| e.to_string())) {
             Ok(list) => out.extend(list.into_iter().map(|entry| (name.clone(), entry))),
             Err(why) => notes.warnings.push(format!("no scrape assignments from node {name}: {why}")),
         }

@@ -7,6 +7,7 @@ mod score;
 
 use actix_web::{HttpResponse, web};
 use koios_model::METRIC_NAME;
+use koios_peer::api_calls::Metadata;
 use koios_proto::thanos::MetricMetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
 use serde_json::{Value, json};
@@ -108,10 +109,10 @@ async fn all_metadata(
     warnings: &mut Vec<String>,
 ) -> Result<Value, ApiError> {
     let ask = ApiResourceRequest::Metadata(MetricMetadataRequest { limit: -1, ..Default::default() });
-    let (reports, notes) = super::api_resource_reports(
+    let (reports, notes) = super::api_resource_reports::<Metadata>(
         state,
         params,
-        metadata::report(None, metadata::FAMILIES_MAX, 1, params.tenants()),
+        metadata::request(None, metadata::FAMILIES_MAX, 1, params.tenants()),
         ask,
     )
     .await?;

@@ -6,23 +6,23 @@ use futures::SinkExt;
 use futures::channel::mpsc;
 use koios_chunk::SeriesCopy;
 use koios_cluster::Member;
+use koios_peer::{CallError, ChannelPurpose};
 use koios_proto::peer as pb;
 use tonic::{Status, Streaming};
 
 use super::heads::{HeadAnswer, HeadExchange};
-use crate::coordinator::channels::ChannelPurpose;
-use crate::coordinator::peer_client::{CallError, PeerClients};
+use crate::coordinator::select::Coordinator;
 use crate::request::copies_pb::copies_from_pb;
 use crate::request::fragment_pb;
 use crate::request::pushdown::{CopyChoice, PushdownRequest};
 use crate::request::pushdown_pb;
 
-impl PeerClients {
+impl Coordinator {
     /// Asks `node` which copies of series it has, then has it evaluate some and send others.
     ///
     /// # Errors
-    /// See `CallError`.
-    pub(super) async fn evaluate_heads(
+    /// Why there is no response.
+    pub(super) async fn evaluate_heads_at(
         &self,
         node: &Member,
         ring_hash: u64,
@@ -32,28 +32,30 @@ impl PeerClients {
     ) -> Result<HeadAnswer, CallError> {
         let scope = fragment_pb::scope_to_pb(&part.scope, node, ring_hash, timeout.as_millis() as u64);
         let part_pb = pushdown_pb::request_to_pb(part, scope);
-        self.call_once(node, timeout, async {
-            let mut client = self.client(node, ChannelPurpose::Queries);
-            let (mut to, requests) = mpsc::channel(1);
-            let gone = |_| Status::unavailable("the call ended");
-            to.send(pb::HeadsRequest { part: Some(part_pb), choice: None }).await.map_err(gone)?;
-            let mut replies = client.evaluate_heads(self.sign(requests, timeout)).await?.into_inner();
-            let copies = match copies(&mut replies, part.scope.series_max).await? {
-                Ok(copies) => copies,
-                Err(declined) => return Ok((Err(declined), Vec::new())),
-            };
-            // If the receiver is gone, another node declined.
-            if talk.copies.send(copies).is_err() {
-                return Ok((Err("another holder declined".to_owned()), Vec::new()));
-            }
-            let Ok(CopyChoice { evaluate, send }) = talk.choice.await else {
-                return Ok((Err("another holder declined".to_owned()), Vec::new()));
-            };
-            let choice = Some(pb::CopyChoice { evaluate: evaluate.0, send: send.0 });
-            to.send(pb::HeadsRequest { part: None, choice }).await.map_err(gone)?;
-            answer(&mut replies, part).await
-        })
-        .await
+        self.peers
+            .send_once(node, timeout, async {
+                let mut client = self.peers.client(node, ChannelPurpose::Queries);
+                let (mut to, requests) = mpsc::channel(1);
+                let gone = |_| Status::unavailable("the call ended");
+                to.send(pb::HeadsRequest { part: Some(part_pb), choice: None }).await.map_err(gone)?;
+                let mut replies =
+                    client.evaluate_heads(self.peers.sign(requests, timeout)).await?.into_inner();
+                let copies = match copies(&mut replies, part.scope.series_max).await? {
+                    Ok(copies) => copies,
+                    Err(declined) => return Ok((Err(declined), Vec::new())),
+                };
+                // If the receiver is gone, another node declined.
+                if talk.copies.send(copies).is_err() {
+                    return Ok((Err("another holder declined".to_owned()), Vec::new()));
+                }
+                let Ok(CopyChoice { evaluate, send }) = talk.choice.await else {
+                    return Ok((Err("another holder declined".to_owned()), Vec::new()));
+                };
+                let choice = Some(pb::CopyChoice { evaluate: evaluate.0, send: send.0 });
+                to.send(pb::HeadsRequest { part: None, choice }).await.map_err(gone)?;
+                answer(&mut replies, part).await
+            })
+            .await
     }
 }
 

@@ -67,7 +67,7 @@ impl Coordinator {
             told.push(copies_told);
             choices.push(choice_made);
             let talk = HeadExchange { copies, choice };
-            talks.push(self.peers.evaluate_heads(&f.node, view.ring_hash(), request, talk, timeout));
+            talks.push(self.evaluate_heads_at(&f.node, view.ring_hash(), request, talk, timeout));
         }
         let (own_copies, own_told) = oneshot::channel();
         let (own_made, own_choice) = oneshot::channel();

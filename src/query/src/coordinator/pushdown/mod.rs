@@ -198,7 +198,7 @@ impl Coordinator {
         let said = if node.name == view.me {
             tokio::time::timeout(timeout, self.parts.evaluate(request)).await.ok()?.map_err(|e| e.to_string())
         } else {
-            let asked = self.peers.evaluate(node, view.ring_hash(), request, timeout).await;
+            let asked = self.evaluate_at(node, view.ring_hash(), request, timeout).await;
             asked.map_err(|e| e.message().to_owned())
         };
         said.and_then(|evaluated| evaluated)

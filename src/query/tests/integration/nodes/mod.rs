@@ -17,14 +17,16 @@ use koios_cluster::{ClusterView, KeyRing, Liveness, Member, NodeRecord, NodeStat
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
+use koios_peer::request_admission::RequestAdmission;
+use koios_peer::{Addressee, PeerCalls};
+use koios_peer::{PeerClients, PeerService};
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::Peer;
-use koios_query::leaf::request_admission::RequestAdmission;
+use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
-use koios_query::traits::{CpuPool, HeadReader, NodeReports};
+use koios_query::traits::{CpuPool, HeadReader};
 use koios_query::{
-    Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, PeerClients, PeerService, QueryError,
-    SelectParams,
+    Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
 use koios_store::endpoints::EndpointSet;
 use koios_store::{BlockPool, CatalogueView};
@@ -97,19 +99,6 @@ impl HeadReader for Head {
     }
 }
 
-struct NoReports;
-
-#[async_trait]
-impl NodeReports for NoReports {
-    fn report(&self, _: &str) -> Option<String> {
-        None
-    }
-
-    async fn run_admin_action(&self, _: &[u8]) -> Result<(), String> {
-        Err("nothing".into())
-    }
-}
-
 /// A peer that knows no call but `Select` and `Labels`.
 struct Old(PeerService);
 
@@ -137,6 +126,17 @@ impl Peer for Old {
     }
 
     async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Streamed<Self::EvaluateStream> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn call(&self, _: Request<pb::CallRequest>) -> Result<Response<pb::CallReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn call_stream(
+        &self,
+        _: Request<tonic::Streaming<pb::CallRequest>>,
+    ) -> Result<Response<pb::CallReply>, Status> {
         Err(Status::unimplemented(""))
     }
 
@@ -245,14 +245,15 @@ impl Cluster {
                 memory: koios_model::RequestMemory::unlimited(),
                 peer_requests: RequestAdmission::new(8, 2, clock.clone()),
             };
+            let (addressee, calls) =
+                (Addressee { node: name.to_owned(), generation: 1 }, PeerCalls::default());
+            let caught_up = tokio::sync::watch::channel(true).1;
             let service = PeerService {
-                node: name.to_owned(),
-                generation: 1,
+                queries: QueryServer::new(addressee.clone(), parts.clone(), caught_up, &calls),
+                addressee,
                 ring: ring.clone(),
                 clock: clock.clone(),
-                parts: parts.clone(),
-                caught_up: tokio::sync::watch::channel(true).1,
-                reports: Arc::new(NoReports),
+                calls,
                 replica_writer: None,
                 writes: RequestAdmission::new(1, 1, clock.clone()),
             };

@@ -13,7 +13,7 @@ use koios_model::Clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::leaf::request_queue::{QueueFull, RequestKind, RequestQueue};
+use crate::request_queue::{QueueFull, RequestKind, RequestQueue};
 
 /// The part of its time that a request may wait. Afterwards an answer would hardly come in time.
 const WAIT_SHARE: f64 = 0.9;

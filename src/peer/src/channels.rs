@@ -14,31 +14,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::cancelled_calls::may_cancel;
+use crate::peer_connector::{ByteStream, Dialer, PeerConnector};
 use koios_model::Clock;
 use koios_proto::peer::peer_client::PeerClient;
-use koios_store::storeapi::cancelled_calls::may_cancel;
-use koios_store::storeapi::peer_connector::{ByteStream, Dialer, PeerConnector};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::request::peer_protocol::MESSAGE_BYTES_MAX;
+use crate::protocol::MESSAGE_BYTES_MAX;
 
 const CONNECT: Duration = Duration::from_secs(1);
 const PING_AFTER: Duration = Duration::from_secs(2);
 /// On a slow link a ping waits behind data that is being sent.
 const PING_PATIENCE: Duration = Duration::from_secs(8);
-const PEERS_MAX: usize = 4096;
+pub(crate) const PEERS_MAX: usize = 4096;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ChannelPurpose {
+pub enum ChannelPurpose {
     /// Fragments of queries.
     Queries,
     /// Copies of pushed samples.
     Writes,
-    /// Reports and administrative actions.
+    /// Typed calls.
     Control,
     /// Health calls.
     Health,

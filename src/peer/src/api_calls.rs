@@ -1,0 +1,108 @@
+//! The calls with which the HTTP API collects the parts of its responses from all nodes.
+//!
+//! They are declared here because their handlers are in crates beside and above the HTTP crate. Responses are JSON text.
+//! The handlers of `Configurations`, `Security` and `Jobs` must be registered with `register_blocking`, because the API
+//! calls them with `call_blocking`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Raw;
+
+crate::peer_call! {
+    /// The targets of a node: `{"active":[…],"dropped":[…],"droppedCounts":{…}}`.
+    pub Targets = Read("targets", ()) -> Raw;
+    /// The replica slots that a node scrapes.
+    pub Slots = Read("slots", ()) -> Raw;
+    /// Targets that a node knows, no matter which node scrapes them.
+    pub Known = Read("known", KnownRequest) -> Raw;
+    /// The labels after each relabel rule of a job. A node without the job has no answer.
+    pub RelabelSteps = Read("relabel_steps", RelabelStepsRequest) -> Raw;
+    /// The settings of a job. A node without the job has no answer.
+    pub JobSettings = Read("job_settings", JobSettingsRequest) -> Raw;
+    /// Metadata of metric families for each target.
+    pub TargetMetadata = Read("target_metadata", TargetMetadataRequest) -> Raw;
+    /// Metadata of scraped and pushed metric families.
+    pub Metadata = Read("metadata", MetadataRequest) -> Raw;
+    /// Exemplars in the head.
+    pub Exemplars = Read("exemplars", ExemplarsRequest) -> Raw;
+    /// Statistics of the head.
+    pub Tsdb = Read("tsdb", TsdbRequest) -> Raw;
+    /// The Alertmanagers of a node: `{"active":[…],"dropped":[…]}`.
+    pub Alertmanagers = Read("alertmanagers", ()) -> Raw;
+    /// The source of a node's configuration, and the nodes with a different one.
+    pub Configurations = Read("configurations", ()) -> Raw;
+    /// How a node and its connections are protected.
+    pub Security = Read("security", ()) -> Raw;
+    /// Compaction groups of the shared bucket with pending work.
+    pub Jobs = Read("jobs", ()) -> Raw;
+    /// Removes deleted samples from the blocks of a node.
+    pub CleanTombstones = Action("clean_tombstones", ()) -> ();
+}
+
+/// The request of `Known`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct KnownRequest {
+    /// The targets, as the text of `TargetKeys`.
+    pub keys: String,
+}
+
+/// The request of `RelabelSteps`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RelabelStepsRequest {
+    /// Name of the job.
+    pub job: String,
+    /// The labels before the first rule.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// The request of `JobSettings`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct JobSettingsRequest {
+    /// Name of the job.
+    pub job: String,
+}
+
+/// The request of `TargetMetadata`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TargetMetadataRequest {
+    /// A selector of targets; `None` for all.
+    pub target: Option<String>,
+    /// Name of a family; `None` for all.
+    pub metric: Option<String>,
+    /// Maximum number of entries.
+    pub limit: usize,
+}
+
+/// The request of `Metadata`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MetadataRequest {
+    /// Name of a family; `None` for all.
+    pub metric: Option<String>,
+    /// Maximum number of families.
+    pub limit: usize,
+    /// Maximum number of entries for each family.
+    pub per_metric: usize,
+    /// The marks of the tenants whose families are wanted, with `None` for families without a mark. `None` for all.
+    pub tenants: Option<Vec<Option<String>>>,
+}
+
+/// The request of `Exemplars`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExemplarsRequest {
+    /// Selectors of series.
+    #[serde(rename = "match")]
+    pub selectors: Vec<String>,
+    /// Time of the first exemplar, milliseconds.
+    pub start: i64,
+    /// Time of the last exemplar, milliseconds.
+    pub end: i64,
+}
+
+/// The request of `Tsdb`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TsdbRequest {
+    /// Maximum number of entries in each list.
+    pub limit: usize,
+}

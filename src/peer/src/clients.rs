@@ -1,0 +1,426 @@
+//! Calls to peers over gRPC.
+//!
+//! Owns the timeout of a call and the meaning of its error. Calls do not find out whether a peer can be reached:
+//! `health_calls` does, and calls to an ejected peer end at once. Until then a call lasts as long as the caller has
+//! time. If the connection ends meanwhile (`channels`), the call is repeated once on a new one: others share the
+//! connection, and the reason may be theirs. Limit: the size of a response is that of its request.
+
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, stream};
+use koios_cluster::{HealthReport, KeyRing, Member, Reachability};
+use koios_model::{Clock, NoMemory};
+use koios_proto::peer as pb;
+use koios_proto::peer::peer_client::PeerClient;
+use parking_lot::Mutex;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, TimeoutExpired};
+
+use crate::call::{Body, CallKind, CallRefusal, PeerCall};
+use crate::channels::{ChannelPurpose, PEERS_MAX, PeerChannels};
+use crate::health_calls::{Health, HealthResponse};
+use crate::peer_connector::PeerConnector;
+use crate::protocol::{OVERLOADED_HEADER, RESPONSE_BYTES_MAX};
+use crate::{legacy, peer_auth};
+
+/// Why a call failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
+pub enum CallError {
+    /// The peer cannot be reached.
+    Unreachable(String),
+    /// The peer did not answer within the time of this call. That says nothing about other calls.
+    Late(String),
+    /// The peer refused.
+    Refused(String),
+    /// The peer does not know this typed call, or has no answer to its request.
+    Unknown(String),
+    /// The response to a typed call cannot be read.
+    Malformed(String),
+    /// The response would exceed a limit.
+    Limit(String),
+    /// The peer is overloaded; another node may not be.
+    Full(String),
+    /// This node has no memory for the response.
+    NoMemory(NoMemory),
+}
+
+impl CallError {
+    /// The text of the error.
+    pub fn message(&self) -> &str {
+        match self {
+            CallError::NoMemory(_) => "no memory for the response",
+            CallError::Unreachable(t)
+            | CallError::Late(t)
+            | CallError::Refused(t)
+            | CallError::Unknown(t)
+            | CallError::Malformed(t)
+            | CallError::Limit(t)
+            | CallError::Full(t) => t,
+        }
+    }
+}
+
+/// Clients of all peers.
+pub struct PeerClients {
+    ring: Arc<KeyRing>,
+    clock: Arc<dyn Clock>,
+    reachability: Arc<Reachability>,
+    channels: PeerChannels,
+    /// Address and generation of the peers that lack the method `Call`.
+    old_peers: Mutex<HashSet<(SocketAddr, u64)>>,
+}
+
+impl PeerClients {
+    /// Without open connections.
+    pub fn new(ring: Arc<KeyRing>, clock: Arc<dyn Clock>, reach: Arc<Reachability>) -> Self {
+        let channels = PeerChannels::new(clock.clone());
+        Self { ring, clock, reachability: reach, channels, old_peers: Mutex::default() }
+    }
+
+    /// Opens all connections with `connector`.
+    #[must_use]
+    pub fn with_connector(mut self, connector: Arc<dyn PeerConnector>) -> Self {
+        self.channels.connector = Some(connector);
+        self
+    }
+
+    /// Which peers can be reached.
+    pub fn reachability(&self) -> &Reachability {
+        &self.reachability
+    }
+
+    /// Calls the handler of `C` on `node`.
+    ///
+    /// # Errors
+    /// Why there is no response. An action may have been done nevertheless.
+    pub fn call<'a, C: PeerCall>(
+        &'a self,
+        node: &'a Member,
+        request: &C::Request,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<C::Response, CallError>> + Send + use<'a, C> {
+        let call = encode::<C>(request);
+        async move {
+            let call = call?;
+            let purpose =
+                if C::KIND == CallKind::Query { ChannelPurpose::Queries } else { ChannelPurpose::Control };
+            let send = || self.send_call(node, purpose, &call, timeout);
+            let work = async {
+                let response =
+                    if C::KIND == CallKind::Action { send().await } else { repeat_once(send).await };
+                found(&node.name, response)
+            };
+            decode(&node.name, self.send_once(node, timeout, work).await??)
+        }
+    }
+
+    /// Sends `request` and then `frames` to the handler that `node` has registered with `register_stream`, at most once.
+    /// A frame is smaller than `MESSAGE_BYTES_MAX`. The timeout is for the whole call.
+    ///
+    /// # Errors
+    /// Why there is no response. `Unknown` if `node` lacks the call; some frames may have been read even then.
+    pub fn stream<'a, C: PeerCall, S: Stream<Item = Vec<u8>> + Send + 'static>(
+        &'a self,
+        node: &'a Member,
+        request: &C::Request,
+        frames: S,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<C::Response, CallError>> + Send + use<'a, C, S> {
+        let frames = frames.map(|body| pb::CallRequest { name: String::new(), body });
+        let messages = encode::<C>(request).map(|call| stream::iter([call]).chain(frames));
+        async move {
+            let request = self.sign(messages?, timeout);
+            let work = async { found(&node.name, self.send_stream(node, C::NAME, request).await) };
+            decode(&node.name, self.send_once(node, timeout, work).await??)
+        }
+    }
+
+    async fn send_stream(
+        &self,
+        node: &Member,
+        name: &str,
+        request: Request<impl Stream<Item = pb::CallRequest> + Send + 'static>,
+    ) -> Result<Vec<u8>, Status> {
+        if !self.is_old(node) {
+            match self.client(node, ChannelPurpose::Control).call_stream(request).await {
+                Err(status) if legacy::lacks_method(&status) => {}
+                response => return Ok(response?.into_inner().body),
+            }
+        }
+        Err(CallRefusal::NoAnswer.into_status(name))
+    }
+
+    /// Sends a call once, in the form that `node` understands.
+    async fn send_call(
+        &self,
+        node: &Member,
+        purpose: ChannelPurpose,
+        call: &pb::CallRequest,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, Status> {
+        let mut client = self.client(node, purpose).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        if !self.is_old(node) {
+            match client.call(self.sign(call.clone(), timeout)).await {
+                Err(status) if legacy::lacks_method(&status) => self.remember_old(node),
+                response => return Ok(response?.into_inner().body),
+            }
+        }
+        legacy::send(self, client, call, timeout).await
+    }
+
+    fn is_old(&self, node: &Member) -> bool {
+        self.old_peers.lock().contains(&(node.record.rpc, node.generation))
+    }
+
+    fn remember_old(&self, node: &Member) {
+        let mut old_peers = self.old_peers.lock();
+        if old_peers.len() >= PEERS_MAX {
+            old_peers.clear();
+        }
+        old_peers.insert((node.record.rpc, node.generation));
+    }
+
+    /// A report of `node`, as JSON.
+    ///
+    /// # Errors
+    /// Why there is no response.
+    pub async fn report(&self, node: &Member, kind: &str, timeout: Duration) -> Result<Vec<u8>, CallError> {
+        self.send(node, ChannelPurpose::Control, timeout, |client| {
+            let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+            let request = self.sign(pb::ReportRequest { kind: kind.to_owned() }, timeout);
+            async move { Ok(client.report(request).await?.into_inner().body) }
+        })
+        .await
+    }
+
+    /// Has `node` do its part of an administrative action.
+    ///
+    /// # Errors
+    /// See `CallError`.
+    pub async fn run_admin_action(
+        &self,
+        node: &Member,
+        body: impl Into<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<(), CallError> {
+        let request = pb::ActRequest { body: body.into() };
+        self.send_once(node, timeout, async {
+            let mut client = self.client(node, ChannelPurpose::Control);
+            client.act(self.sign(request, timeout)).await.map(drop)
+        })
+        .await
+    }
+
+    /// Has `node` write a copy of pushed samples. All copies may be in `one_zone`. Returns the result, or why the
+    /// node cannot write now.
+    ///
+    /// # Errors
+    /// Why there is no response; the samples may have been written nevertheless.
+    pub async fn write(
+        &self,
+        node: &Member,
+        batch: Vec<u8>,
+        one_zone: bool,
+        timeout: Duration,
+    ) -> Result<Result<Vec<u8>, String>, CallError> {
+        let (name, generation) = (node.name.clone(), node.generation);
+        let request = pb::WriteRequest { node: name, generation, batch, one_zone };
+        // Samples that are written twice count once.
+        self.send(node, ChannelPurpose::Writes, timeout, |mut client| {
+            let request = self.sign(request.clone(), timeout);
+            async move {
+                let reply = client.write(request).await?.into_inner();
+                Ok(if reply.not_now.is_empty() { Ok(reply.outcome) } else { Err(reply.not_now) })
+            }
+        })
+        .await
+    }
+
+    /// Checks whether `node` can be reached. Any answer counts, and so does any other data that came from it
+    /// meanwhile. After a failure the connection is replaced, because on the old one an answer might come late.
+    /// Returns how many requests wait at the node, if it says so.
+    ///
+    /// # Errors
+    /// Why the node seems unreachable.
+    pub(crate) async fn check(
+        &self,
+        node: &Member,
+        timeout: Duration,
+    ) -> Result<Option<HealthReport>, String> {
+        let (addr, sent_ns) = (node.record.rpc, self.clock.mono_ns());
+        let call = encode::<Health>(&()).map_err(|e| e.to_string())?;
+        let response = self.send_call(node, ChannelPurpose::Health, &call, timeout * 2);
+        let why = match tokio::time::timeout(timeout, response).await {
+            Ok(Ok(body)) => return Ok(Some(HealthResponse::decode(body).unwrap_or_default().into())),
+            Ok(Err(status)) if is_from_peer(&status) => return Ok(None),
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => format!("no answer within {} ms", timeout.as_millis()),
+        };
+        self.channels.renew(addr, ChannelPurpose::Health);
+        if self.channels.received_since(addr, sent_ns) { Ok(None) } else { Err(why) }
+    }
+
+    /// Replaces all connections to `node`.
+    pub(crate) fn renew(&self, node: &Member) {
+        self.channels.renew_all(node.record.rpc);
+    }
+
+    /// Sends a request that may be repeated.
+    ///
+    /// # Errors
+    /// Why there is no response.
+    pub async fn send<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        node: &Member,
+        purpose: ChannelPurpose,
+        timeout: Duration,
+        send: impl Fn(PeerClient<Channel>) -> F,
+    ) -> Result<T, CallError> {
+        self.send_once(node, timeout, repeat_once(|| send(self.client(node, purpose)))).await
+    }
+
+    /// Runs `work`, which sends one request, until the timeout or until `node` is ejected.
+    ///
+    /// # Errors
+    /// Why there is no response.
+    pub async fn send_once<T>(
+        &self,
+        node: &Member,
+        timeout: Duration,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, CallError> {
+        let name = node.name.as_str();
+        let result = tokio::select! {
+            biased;
+            () = self.reachability.until_ejected(name, node.generation) => {
+                return Err(CallError::Unreachable(format!("{name}: does not answer health calls on {}", node.record.rpc)));
+            }
+            result = tokio::time::timeout(timeout, work) => result,
+        };
+        let late = || CallError::Late(format!("{name}: no response within {} ms", timeout.as_millis()));
+        match result {
+            Ok(Err(status)) if is_timeout(&status) => Err(late()),
+            Ok(answer) => answer.map_err(|status| failure(name, &status)),
+            Err(_) => Err(late()),
+        }
+    }
+
+    /// A client for a request that cannot be repeated.
+    pub fn client(&self, node: &Member, purpose: ChannelPurpose) -> PeerClient<Channel> {
+        self.channels.client(node.record.rpc, purpose)
+    }
+
+    /// A request with the timeout and the credentials of this node.
+    pub fn sign<T>(&self, message: T, timeout: Duration) -> Request<T> {
+        let mut request = Request::new(message);
+        request.set_timeout(timeout);
+        peer_auth::sign(&self.ring, self.clock.now_ms(), request.metadata_mut());
+        request
+    }
+}
+
+/// Sends a request again if its connection ended.
+async fn repeat_once<T, F: Future<Output = Result<T, Status>>>(send: impl Fn() -> F) -> Result<T, Status> {
+    match send().await {
+        Err(status) if !is_from_peer(&status) && !is_timeout(&status) => send().await,
+        result => result,
+    }
+}
+
+/// Keeps `NotFound` apart from other refusals.
+fn found(name: &str, response: Result<Vec<u8>, Status>) -> Result<Result<Vec<u8>, CallError>, Status> {
+    match response {
+        Err(status) if status.code() == Code::NotFound && is_from_peer(&status) => {
+            Ok(Err(CallError::Unknown(format!("{name}: {}", status.message()))))
+        }
+        response => response.map(Ok),
+    }
+}
+
+fn encode<C: PeerCall>(request: &C::Request) -> Result<pb::CallRequest, CallError> {
+    let body = request.encode().map_err(|e| CallError::Refused(format!("invalid request: {e}")))?;
+    Ok(pb::CallRequest { name: C::NAME.to_owned(), body })
+}
+
+fn decode<T: Body>(name: &str, body: Vec<u8>) -> Result<T, CallError> {
+    T::decode(body).map_err(|e| CallError::Malformed(format!("{name}: {e}")))
+}
+
+/// Whether the status came from the peer. The transport creates statuses of its own: HTTP/2's ENHANCE_YOUR_CALM is
+/// not a limit of the query. Such a status has a source.
+pub(crate) fn is_from_peer(status: &Status) -> bool {
+    std::error::Error::source(status).is_none()
+}
+
+/// Whether the time of the call was over, on either side.
+fn is_timeout(status: &Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |e| e.source());
+    causes.any(|e| e.is::<TimeoutExpired>())
+        || is_from_peer(status) && matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+}
+
+fn failure(name: &str, status: &Status) -> CallError {
+    let text = format!("{name}: {}", status.message());
+    if status.metadata().contains_key(OVERLOADED_HEADER) {
+        return CallError::Full(text);
+    }
+    match status.code() {
+        Code::ResourceExhausted if is_from_peer(status) => CallError::Limit(status.message().to_owned()),
+        Code::Unauthenticated
+        | Code::PermissionDenied
+        | Code::InvalidArgument
+        | Code::FailedPrecondition
+        | Code::NotFound
+        | Code::Unimplemented
+            if is_from_peer(status) =>
+        {
+            CallError::Refused(text)
+        }
+        _ => CallError::Unreachable(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_cluster::{Liveness, NodeRecord};
+    use koios_model::SystemClock;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A peer that ends every connection with ENHANCE_YOUR_CALM (RFC 9113, 7), as some do when many cancelled
+    /// requests arrive at once after a network partition.
+    async fn annoyed() -> SocketAddr {
+        const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        const GOAWAY: [u8; 17] = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 11];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.write_all(&SETTINGS).await;
+                let _ = stream.read(&mut [0; 4096]).await;
+                let _ = stream.write_all(&GOAWAY).await;
+                let _ = stream.read(&mut [0; 4096]).await;
+            }
+        });
+        addr
+    }
+
+    #[tokio::test]
+    async fn what_the_transport_says_is_no_limit_of_the_query() {
+        let clock = SystemClock::shared();
+        let reach = Arc::new(Reachability::new(clock.clone()));
+        let peers = PeerClients::new(Arc::new(KeyRing::new("c", &[])), clock, reach);
+        let rpc = annoyed().await;
+        let record = NodeRecord::new("z", rpc, rpc);
+        let member =
+            Member { name: "n".into(), generation: 1, gossip: rpc, liveness: Liveness::Alive, record };
+        let answer = peers.call::<crate::api_calls::Targets>(&member, &(), Duration::from_secs(5)).await;
+        assert!(matches!(answer, Err(CallError::Unreachable(_))), "{answer:?}");
+    }
+}

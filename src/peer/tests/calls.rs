@@ -1,0 +1,135 @@
+//! Typed calls over gRPC, and the forms in which nodes of version c2685d54 send them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream;
+use koios_cluster::{KeyRing, Liveness, Member, NodeRecord, Reachability};
+use koios_model::SystemClock;
+use koios_peer::request_admission::RequestAdmission;
+use koios_peer::{
+    Addressee, CallError, CallRefusal, ChannelPurpose, PeerCalls, PeerClients, PeerService, QueryService,
+    Replies, WithData,
+};
+use koios_proto::peer as pb;
+use tonic::transport::server::{Server, TcpIncoming};
+use tonic::{Code, Request, Status, Streaming};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+koios_peer::peer_call! {
+    Halve = Read("vote", u32) -> u32;
+    HalveText = Read("vote", String) -> u32;
+    HalveToText = Read("vote", u32) -> String;
+    Part = Action("copy_part", WithData<usize>) -> ();
+    Count = Action("count", usize) -> usize;
+}
+
+struct NoQueries;
+
+#[tonic::async_trait]
+impl QueryService for NoQueries {
+    async fn select(&self, _: Request<pb::SelectRequest>) -> Result<Replies<pb::SelectReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Result<Replies<pb::EvaluateReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn evaluate_heads(
+        &self,
+        _: Request<Streaming<pb::HeadsRequest>>,
+    ) -> Result<Replies<pb::HeadsReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn labels(&self, _: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
+        Err(Status::unimplemented(""))
+    }
+}
+
+fn handlers() -> PeerCalls {
+    let calls = PeerCalls::default();
+    calls.register_blocking::<Halve>(|number| match number {
+        0 => Err(CallRefusal::NoAnswer),
+        1 => Err(CallRefusal::failed("it is odd")),
+        3 => panic!("the handler fails"),
+        _ => Ok(number / 2),
+    });
+    calls.register::<Part, _>(|part| async move {
+        if part.header == part.data.len() { Ok(()) } else { Err(CallRefusal::failed("wrong length")) }
+    });
+    calls.register_stream::<Count, _>(|mut count, mut frames| async move {
+        while let Some(frame) = frames.next().await? {
+            count += frame.len();
+        }
+        Ok(count)
+    });
+    calls
+}
+
+/// Serves `calls` on a free port of this machine.
+fn serve(calls: PeerCalls) -> (PeerClients, Member) {
+    let clock = SystemClock::shared();
+    let ring = Arc::new(KeyRing::new("test", &[]));
+    let service = PeerService {
+        addressee: Addressee { node: "b".to_owned(), generation: 1 },
+        ring: ring.clone(),
+        clock: clock.clone(),
+        queries: Arc::new(NoQueries),
+        calls,
+        replica_writer: None,
+        writes: RequestAdmission::new(1, 1, clock.clone()),
+    };
+    let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let rpc = incoming.local_addr().unwrap();
+    tokio::spawn(Server::builder().add_service(service.into_server()).serve_with_incoming(incoming));
+    let record = NodeRecord::new("z", rpc, rpc);
+    let member = Member { name: "b".into(), generation: 1, gossip: rpc, liveness: Liveness::Alive, record };
+    (PeerClients::new(ring, clock.clone(), Arc::new(Reachability::new(clock))), member)
+}
+
+#[tokio::test]
+async fn a_caller_can_tell_failures_apart() {
+    let (peers, b) = serve(handlers());
+    assert_eq!(peers.call::<Halve>(&b, &8, TIMEOUT).await, Ok(4));
+    assert!(matches!(peers.call::<Halve>(&b, &0, TIMEOUT).await, Err(CallError::Unknown(_))));
+    assert_eq!(peers.call::<Halve>(&b, &1, TIMEOUT).await, Err(CallError::Refused("b: it is odd".into())));
+    assert!(matches!(peers.call::<Halve>(&b, &3, TIMEOUT).await, Err(CallError::Unreachable(_))));
+    assert!(matches!(peers.call::<HalveToText>(&b, &8, TIMEOUT).await, Err(CallError::Malformed(_))));
+    let invalid = peers.call::<HalveText>(&b, &"8".to_owned(), TIMEOUT).await;
+    assert!(matches!(invalid, Err(CallError::Refused(why)) if why.starts_with("b: invalid request: ")));
+}
+
+#[tokio::test]
+async fn frames_follow_the_request_of_a_stream() {
+    let frames = || stream::iter([vec![0; 3], vec![0; 1 << 20]]);
+    let (peers, b) = serve(handlers());
+    assert_eq!(peers.stream::<Count, _>(&b, &1, frames(), TIMEOUT).await, Ok(4 + (1 << 20)));
+    let (peers, b) = serve(PeerCalls::default());
+    assert!(matches!(peers.stream::<Count, _>(&b, &1, frames(), TIMEOUT).await, Err(CallError::Unknown(_))));
+}
+
+#[tokio::test]
+async fn old_requests_reach_the_same_handlers() {
+    let (peers, b) = serve(handlers());
+    let report = async |kind: &str| {
+        let request = peers.sign(pb::ReportRequest { kind: kind.to_owned() }, TIMEOUT);
+        let response = peers.client(&b, ChannelPurpose::Control).report(request).await;
+        response.map(|response| response.into_inner().body).map_err(|status| status.code())
+    };
+    assert_eq!(report("vote 8").await, Ok(b"4".to_vec()));
+    assert_eq!(report("vote 1").await, Err(Code::FailedPrecondition));
+    for kind in ["vote 0", "vote {}", "members", "other"] {
+        assert_eq!(report(kind).await, Err(Code::NotFound), "{kind}");
+    }
+    let act = async |body: &str| {
+        let request = peers.sign(pb::ActRequest { body: body.into() }, TIMEOUT);
+        peers.client(&b, ChannelPurpose::Control).act(request).await.map(drop).map_err(|status| status.code())
+    };
+    assert_eq!(act("{\"copy_part\":3}\na\nb").await, Ok(()));
+    for body in ["{\"copy_part\":2}\na", "{\"copy_part\":{}}", "{\"other\":{}}"] {
+        assert_eq!(act(body).await, Err(Code::FailedPrecondition), "{body}");
+    }
+}

@@ -1,0 +1,209 @@
+//! Serves the parts of queries for peers, over gRPC.
+//!
+//! Cuts responses into messages. Does not plan: it serves the requested fragment and says what it could not serve. When
+//! many requests come at once they wait for their turn (`request_admission`), as long as their senders do.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_chunk::SeriesChunks;
+use koios_model::Matcher;
+use koios_peer::protocol::overloaded_status;
+use koios_peer::request_admission::RequestPermit;
+use koios_peer::request_queue::RequestKind;
+use koios_peer::{Addressee, CallRefusal, PeerCalls, QueryService, Replies, health_calls, sender};
+use koios_proto::peer as pb;
+use tokio::sync::watch;
+use tonic::{Request, Status, Streaming};
+
+use crate::leaf::head_server;
+use crate::leaf::local_querier::LocalQuerier;
+use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
+use crate::request::pushdown::PushdownResult;
+use crate::request::status::status;
+use crate::request::{fragment_pb, pushdown_pb};
+use crate::stats::CoordinatorStats;
+
+/// A message is sent when it has this many bytes of chunks.
+const BATCH_BYTES: usize = 1 << 20;
+const BATCH_SERIES: usize = 2000;
+/// How long a request waits until this node has applied the deletions that it missed. It takes a moment after
+/// the node has found its peers.
+const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
+/// Requests of peers served at the same time. Others wait.
+pub const REQUESTS_MAX: usize = 64;
+/// The most time that a peer can give a request.
+const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+
+/// Serves the parts of queries for peers.
+pub struct QueryServer {
+    addressee: Addressee,
+    parts: LocalQuerier,
+    caught_up: watch::Receiver<bool>,
+}
+
+impl QueryServer {
+    /// Serves the data of `parts`, and answers health calls with its state. `caught_up` is true as soon as this node
+    /// has deleted what its peers deleted while it was away.
+    pub fn new(
+        addressee: Addressee,
+        parts: LocalQuerier,
+        caught_up: watch::Receiver<bool>,
+        calls: &PeerCalls,
+    ) -> Arc<Self> {
+        let reporter = parts.clone();
+        health_calls::register(calls, move || reporter.health());
+        Arc::new(Self { addressee, parts, caught_up })
+    }
+
+    /// Waits for the turn of a request. If it does not come in time another node may be free. Nodes of older versions
+    /// take that for an unreachable peer.
+    async fn admit(
+        &self,
+        peer: SocketAddr,
+        kind: RequestKind,
+        timeout: Duration,
+    ) -> Result<RequestPermit, Status> {
+        self.parts.peer_requests.admit(peer, kind, timeout).await.map_err(|why| {
+            CoordinatorStats::count(&self.parts.served.full);
+            overloaded_status(format!("{} is overloaded: {why}", self.addressee.node))
+        })
+    }
+
+    /// Waits until this node's data may be read.
+    ///
+    /// # Errors
+    /// `Unavailable` if the node does not catch up in time.
+    pub async fn wait_until_caught_up(&self) -> Result<(), CallRefusal> {
+        let mut caught_up = self.caught_up.clone();
+        let waited = tokio::time::timeout(CATCH_UP_PATIENCE, caught_up.wait_for(|done| *done)).await;
+        waited.map(drop).map_err(|_| {
+            CallRefusal::Unavailable(format!(
+                "{} is starting and does not know yet which series were deleted meanwhile",
+                self.addressee.node
+            ))
+        })
+    }
+
+    fn decode_request(
+        &self,
+        scope: Option<pb::Scope>,
+        matchers: &[pb::Matcher],
+    ) -> Result<(FragmentRequest, Vec<Matcher>, Duration), Status> {
+        let scope = scope.ok_or_else(|| Status::invalid_argument("no scope"))?;
+        self.addressee.check(&scope.node, scope.generation)?;
+        let timeout = Duration::from_millis(scope.deadline_ms).min(TIMEOUT_MAX);
+        let scope = fragment_pb::scope_from_pb(&scope).map_err(Status::invalid_argument)?;
+        let matchers = fragment_pb::matchers_from_pb(matchers).map_err(Status::invalid_argument)?;
+        Ok((scope, matchers, timeout))
+    }
+}
+
+fn unavailable(refusal: CallRefusal) -> Status {
+    Status::unavailable(refusal.to_string())
+}
+
+#[tonic::async_trait]
+impl QueryService for QueryServer {
+    async fn select(&self, request: Request<pb::SelectRequest>) -> Result<Replies<pb::SelectReply>, Status> {
+        self.wait_until_caught_up().await.map_err(unavailable)?;
+        let (peer, request) = (sender(&request), request.into_inner());
+        let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
+        let permit = self.admit(peer, self.parts.request_kind(&scope, &matchers), timeout).await?;
+        scope.timeout = permit.time_left();
+        let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
+        let answer = self.parts.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
+        let replies = response_messages(answer).map(move |r| {
+            let _held = &permit;
+            Ok(r)
+        });
+        Ok(Box::pin(futures::stream::iter(replies)))
+    }
+
+    async fn evaluate(
+        &self,
+        request: Request<pb::EvaluateRequest>,
+    ) -> Result<Replies<pb::EvaluateReply>, Status> {
+        self.wait_until_caught_up().await.map_err(unavailable)?;
+        let (peer, mut request) = (sender(&request), request.into_inner());
+        let (scope, _, timeout) = self.decode_request(request.scope.take(), &[])?;
+        let part = pushdown_pb::request_from_pb(request, scope).map_err(Status::invalid_argument)?;
+        let permit = self.admit(peer, RequestKind::Blocks, timeout).await?;
+        let evaluated = self.parts.evaluate(&part).await.map_err(|e| status(&e))?;
+        let replies = row_batches(evaluated).map(move |r| {
+            let _held = &permit;
+            Ok(r)
+        });
+        Ok(Box::pin(futures::stream::iter(replies)))
+    }
+
+    async fn evaluate_heads(
+        &self,
+        request: Request<Streaming<pb::HeadsRequest>>,
+    ) -> Result<Replies<pb::HeadsReply>, Status> {
+        self.wait_until_caught_up().await.map_err(unavailable)?;
+        let (peer, mut requests) = (sender(&request), request.into_inner());
+        let first = requests.message().await?.and_then(|r| r.part);
+        let mut part = first.ok_or_else(|| Status::invalid_argument("no part of a query"))?;
+        let (scope, _, timeout) = self.decode_request(part.scope.take(), &[])?;
+        let part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
+        // Only selectors of many series are evaluated in this way.
+        let permit = self.admit(peer, RequestKind::Head, timeout).await?;
+        Ok(Box::pin(head_server::serve(self.parts.clone(), part, requests, permit).await?))
+    }
+
+    async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
+        self.wait_until_caught_up().await.map_err(unavailable)?;
+        let (peer, request) = (sender(&request), request.into_inner());
+        let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
+        let permit = self.admit(peer, self.parts.request_kind(&scope, &matchers), timeout).await?;
+        scope.timeout = permit.time_left();
+        let words = self.parts.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
+        let trailer = fragment_pb::trailer_to_pb(&words.served, &words.missing, &words.moved, Vec::new());
+        Ok(pb::LabelsReply { values: words.values, trailer: Some(trailer) })
+    }
+}
+
+/// Splits rows into messages; the last one has the end marker.
+pub(crate) fn row_batches(evaluated: PushdownResult) -> impl Iterator<Item = pb::EvaluateReply> {
+    let (rows, end) = pushdown_pb::end_to_pb(evaluated);
+    let (mut rows, mut end) = (rows.into_iter().peekable(), Some(end));
+    std::iter::from_fn(move || {
+        end.as_ref()?;
+        let mut reply = pb::EvaluateReply::default();
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES && reply.rows.len() < BATCH_SERIES {
+            let Some(row) = rows.next() else { break };
+            bytes += row.values.len() * 8 + 16;
+            reply.rows.push(pushdown_pb::row_to_pb(row));
+        }
+        if rows.peek().is_none() {
+            reply.end = end.take();
+        }
+        Some(reply)
+    })
+}
+
+/// Splits a response into messages; the last one has the trailer.
+fn response_messages(answer: FragmentResponse) -> impl Iterator<Item = pb::SelectReply> {
+    let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
+    let trailer = pb::Trailer { split_into: answer.split, ..trailer };
+    let replies = series_batches(answer.series).map(|series| pb::SelectReply { series, trailer: None });
+    replies.chain(std::iter::once(pb::SelectReply { series: Vec::new(), trailer: Some(trailer) }))
+}
+
+/// Splits series into messages.
+pub(crate) fn series_batches(series: Vec<SeriesChunks>) -> impl Iterator<Item = Vec<pb::Series>> {
+    let mut series = series.into_iter().peekable();
+    std::iter::from_fn(move || {
+        series.peek()?;
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES && batch.len() < BATCH_SERIES {
+            let Some(s) = series.next() else { break };
+            bytes += s.chunks.iter().map(|c| c.data.len() + 16).sum::<usize>();
+            batch.push(fragment_pb::series_to_pb(s));
+        }
+        Some(batch)
+    })
+}
