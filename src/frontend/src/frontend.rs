@@ -7,9 +7,9 @@ use std::time::Duration;
 use koios_model::Clock;
 use koios_model::duration::format_duration;
 use koios_query::{PreparedQuery, Querier, QueryError, QueryRequest, QueryResponse, QueryTrace};
+use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
-use tokio::runtime::Handle;
 
 use crate::cache::ResultCache;
 use crate::caller::{Caller, RecentCallers};
@@ -22,6 +22,7 @@ use crate::settings::FrontendSettings;
 
 /// Longest wait for a version, an estimate or a cached result of a peer. The query then goes on without.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// With less memory left for requests the cache is emptied, bytes.
 const MEMORY_LOW: u64 = 64 << 20;
 
@@ -65,20 +66,20 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// Logs the queries that the last process left unfinished, and starts to look after the cache on `net`.
+    /// Logs the queries that the last process left unfinished, and starts the loop that expires cached results.
     pub fn start(
         querier: Arc<Querier>,
         settings: FrontendSettings,
         clock: Arc<dyn Clock>,
-        net: &Handle,
+        tasks: &Tasks,
     ) -> Arc<Self> {
         let cache =
             Arc::new(ResultCache::open(&settings.cache, &settings.dir.join("query-cache"), clock.clone()));
-        let (watched, memory) = (cache.clone(), querier.coordinator().parts.memory.clone());
-        net.spawn(async move {
+        let memory = querier.coordinator().parts.memory.clone();
+        tasks.supervise("query-cache-expiry", (cache.clone(), memory), |(cache, memory)| async move {
             loop {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                watched.expire(watched.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
+                tokio::time::sleep(EXPIRY_INTERVAL).await;
+                cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
             }
         });
         let running = RunningQueries::start(settings.dir.join("queries.active"));

@@ -175,7 +175,7 @@ pub fn start(
         labels_split_ms: a.labels_split_ms,
         slow_ms: Some(a.slow_query_ms).filter(|ms| *ms != 0),
     };
-    let frontend = Frontend::start(querier.clone(), own, runtime.clock.clone(), &runtime.net);
+    let frontend = Frontend::start(querier.clone(), own, runtime.clock.clone(), &runtime.tasks);
     frontend.set_query_log(settings.config.global.query_log_file.as_deref());
     Ok(components.queries.frontend.get_or_init(|| frontend).clone())
 }

@@ -1,12 +1,14 @@
 //! An extent as bytes, for peers, the disk, Memcached and Redis. Pure.
 //!
-//! A checksum that also covers the key, then the fields compressed with Snappy. Each number takes eight bytes, little
-//! endian; texts and lists begin with their length. Floats keep their bits.
+//! A checksum that also covers the key, then a `StoredExtent` in bincode, compressed with Snappy. Floats keep their
+//! bits. The stored types have a parameter `F` for lists of floats, which are borrowed to encode and owned when decoded.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
+use bincode::{BorrowDecode, Encode};
 use koios_model::histogram::{BucketSpan, Buckets};
-use koios_model::protobuf::{fixed64, take};
 use koios_model::{CounterReset, FloatHistogram, Labels};
 use koios_promql::{FloatPoints, MatrixSeries, QueryStats};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -15,162 +17,142 @@ use super::CacheKey;
 use super::extent::{Annotations, Extent};
 use crate::steps::Steps;
 
+/// Limits what a false length can make the decoder allocate, bytes.
+const DECODED_MAX: usize = 1 << 30;
+const BINCODE: Configuration<LittleEndian, Fixint, Limit<DECODED_MAX>> =
+    bincode::config::legacy().with_limit();
 const HINTS: [CounterReset; 4] =
     [CounterReset::Unknown, CounterReset::Reset, CounterReset::NotReset, CounterReset::Gauge];
 
-struct ExtentWriter(Vec<u8>);
+#[derive(Encode, BorrowDecode)]
+struct StoredExtent<'a, F> {
+    steps: [i64; 3],
+    whole_version: u64,
+    text: u64,
+    versions: Vec<u64>,
+    stats: Option<[u64; 4]>,
+    notes: [BTreeMap<String, (i64, i64)>; 2],
+    series: Vec<StoredSeries<'a, F>>,
+}
 
-impl ExtentWriter {
-    fn numbers(&mut self, numbers: &[u64]) {
-        numbers.iter().for_each(|n| self.0.extend_from_slice(&n.to_le_bytes()));
-    }
+#[derive(Encode, BorrowDecode)]
+struct StoredSeries<'a, F> {
+    labels: Vec<(&'a str, &'a str)>,
+    /// A value for each step. If it is empty, `points` has times and values.
+    dense: F,
+    points: Vec<(i64, f64)>,
+    histograms: Vec<(i64, StoredHistogram<F>)>,
+}
 
-    fn text(&mut self, text: &str) {
-        self.numbers(&[text.len() as u64]);
-        self.0.extend_from_slice(text.as_bytes());
-    }
-
-    fn list<T>(&mut self, items: impl IntoIterator<Item = T>, write: impl Fn(&mut Self, T)) {
-        let (at, mut count) = (self.0.len(), 0u64);
-        self.numbers(&[0]);
-        for item in items {
-            write(self, item);
-            count += 1;
-        }
-        self.0[at..at + 8].copy_from_slice(&count.to_le_bytes());
-    }
-
-    fn floats(&mut self, values: &[f64]) {
-        self.list(values, |w, v| w.numbers(&[v.to_bits()]));
-    }
-
-    fn series(&mut self, series: &MatrixSeries) {
-        self.list(series.labels.iter(), |w, (name, value)| {
-            [name, value].into_iter().for_each(|text| w.text(text))
-        });
-        // A value for each step, or times and values.
-        let dense = series.floats.steps().map(|(.., values)| values);
-        self.floats(dense.unwrap_or_default());
-        self.list(series.floats.iter().take_while(|_| dense.is_none()), |w, (t, v)| {
-            w.numbers(&[t as u64, v.to_bits()])
-        });
-        self.list(&series.histograms, |w, (t, h)| {
-            let hint = HINTS.iter().position(|hint| *hint == h.reset_hint).unwrap_or(0);
-            w.numbers(&[*t as u64, hint as u64, h.schema as u64]);
-            w.numbers(&[h.zero_threshold, h.zero_count, h.count, h.sum].map(f64::to_bits));
-            for buckets in [&h.positive, &h.negative] {
-                w.list(&buckets.spans, |w, span| w.numbers(&[span.offset as u64, span.length.into()]));
-                w.floats(&buckets.counts);
-            }
-            w.floats(&h.custom_values);
-        });
-    }
+#[derive(Encode, BorrowDecode)]
+struct StoredHistogram<F> {
+    /// Index in `HINTS`.
+    reset_hint: usize,
+    schema: i32,
+    totals: [f64; 4],
+    /// Spans and counts of the positive and the negative side.
+    sides: [(Vec<(i32, u32)>, F); 2],
+    custom_values: F,
 }
 
 pub(crate) fn encode(key: CacheKey, extent: &Extent) -> Vec<u8> {
-    let (mut w, Steps { start, end, step }) = (ExtentWriter(Vec::new()), extent.steps);
-    w.numbers(&[start as u64, end as u64, step as u64, extent.whole_version, extent.text]);
-    w.list(&extent.versions, |w, version| w.numbers(&[*version]));
-    w.list(extent.stats, |w, s| w.numbers(&[s.samples_read, s.samples_queryable, s.samples_peak, s.series]));
-    for notes in [&extent.notes.warnings, &extent.notes.infos] {
-        w.list(notes, |w, (note, (from, until))| {
-            w.text(note);
-            w.numbers(&[*from as u64, *until as u64]);
-        });
-    }
-    w.list(&extent.series, ExtentWriter::series);
+    let stored = StoredExtent {
+        steps: [extent.steps.start, extent.steps.end, extent.steps.step],
+        whole_version: extent.whole_version,
+        text: extent.text,
+        versions: extent.versions.clone(),
+        stats: extent.stats.map(|s| [s.samples_read, s.samples_queryable, s.samples_peak, s.series]),
+        notes: [extent.notes.warnings.clone(), extent.notes.infos.clone()],
+        series: extent.series.iter().map(store_series).collect(),
+    };
+    let plain = bincode::encode_to_vec(&stored, BINCODE).unwrap_or_default();
     // Fails only above 4 GiB. Nothing is then decoded from it.
-    let body = snap::raw::Encoder::new().compress_vec(&w.0).unwrap_or_default();
+    let body = snap::raw::Encoder::new().compress_vec(&plain).unwrap_or_default();
     [&xxh3_64_with_seed(&body, key.0 as u64).to_le_bytes()[..], &body].concat()
 }
 
-struct ExtentReader<'a>(&'a [u8]);
-
-impl<'a> ExtentReader<'a> {
-    fn number(&mut self) -> Option<u64> {
-        fixed64(&mut self.0).ok()
+fn store_series(series: &MatrixSeries) -> StoredSeries<'_, &[f64]> {
+    let dense = series.floats.steps().map(|(.., values)| values);
+    StoredSeries {
+        labels: series.labels.iter().collect(),
+        dense: dense.unwrap_or_default(),
+        points: if dense.is_none() { series.floats.iter().collect() } else { Vec::new() },
+        histograms: series.histograms.iter().map(|(time, h)| (*time, store_histogram(h))).collect(),
     }
+}
 
-    fn time(&mut self) -> Option<i64> {
-        self.number().map(|n| n as i64)
-    }
-
-    fn float(&mut self) -> Option<f64> {
-        self.number().map(f64::from_bits)
-    }
-
-    fn text(&mut self) -> Option<&'a str> {
-        let length = self.number()?;
-        std::str::from_utf8(take(&mut self.0, length).ok()?).ok()
-    }
-
-    fn list<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        let mut items = (0..self.number()?).map(|_| read(self)).collect::<Option<Vec<T>>>()?;
-        items.shrink_to_fit();
-        Some(items)
-    }
-
-    fn buckets(&mut self) -> Option<Buckets> {
-        let spans =
-            self.list(|r| Some(BucketSpan { offset: r.number()? as i32, length: r.number()? as u32 }))?;
-        Some(Buckets { spans, counts: self.list(Self::float)? })
-    }
-
-    fn histogram(&mut self) -> Option<FloatHistogram> {
-        Some(FloatHistogram {
-            reset_hint: *HINTS.get(self.number()? as usize)?,
-            schema: self.number()? as i32,
-            zero_threshold: self.float()?,
-            zero_count: self.float()?,
-            count: self.float()?,
-            sum: self.float()?,
-            positive: self.buckets()?,
-            negative: self.buckets()?,
-            custom_values: self.list(Self::float)?.into(),
-        })
-    }
-
-    fn series(&mut self, steps: Steps) -> Option<MatrixSeries> {
-        let labels = Labels::from_pairs(self.list(|r| Some((r.text()?, r.text()?)))?);
-        let (dense, points) = (self.list(Self::float)?, self.list(|r| Some((r.time()?, r.float()?)))?);
-        let floats = match dense.is_empty() {
-            true => points.into_iter().collect(),
-            false => FloatPoints::at_steps(steps.start, steps.step, dense),
-        };
-        Some(MatrixSeries {
-            labels,
-            floats,
-            histograms: self.list(|r| Some((r.time()?, Arc::new(r.histogram()?))))?,
-        })
+fn store_histogram(h: &FloatHistogram) -> StoredHistogram<&[f64]> {
+    StoredHistogram {
+        reset_hint: HINTS.iter().position(|hint| *hint == h.reset_hint).unwrap_or(0),
+        schema: h.schema,
+        totals: [h.zero_threshold, h.zero_count, h.count, h.sum],
+        sides: [&h.positive, &h.negative]
+            .map(|side| (side.spans.iter().map(|s| (s.offset, s.length)).collect(), &side.counts[..])),
+        custom_values: &h.custom_values[..],
     }
 }
 
 /// `None` if the bytes are damaged, belong to another key, or would be more than `bytes_max` without compression.
-pub(crate) fn decode(key: CacheKey, mut bytes: &[u8], bytes_max: u64) -> Option<Extent> {
-    let checksum = fixed64(&mut bytes).ok()?;
-    if checksum != xxh3_64_with_seed(bytes, key.0 as u64)
-        || snap::raw::decompress_len(bytes).ok()? as u64 > bytes_max
+pub(crate) fn decode(key: CacheKey, bytes: &[u8], bytes_max: u64) -> Option<Extent> {
+    let (checksum, body) = bytes.split_first_chunk()?;
+    if u64::from_le_bytes(*checksum) != xxh3_64_with_seed(body, key.0 as u64)
+        || snap::raw::decompress_len(body).ok()? as u64 > bytes_max
     {
         return None;
     }
-    let body = snap::raw::Decoder::new().decompress_vec(bytes).ok()?;
-    let r = &mut ExtentReader(&body);
-    let steps =
-        Some(Steps { start: r.time()?, end: r.time()?, step: r.time()? }).filter(|steps| steps.is_valid())?;
-    let (whole_version, text, versions) = (r.number()?, r.number()?, r.list(ExtentReader::number)?);
-    let mut stats = r.list(|r| {
-        Some(QueryStats {
-            samples_read: r.number()?,
-            samples_queryable: r.number()?,
-            samples_peak: r.number()?,
-            series: r.number()?,
-        })
-    })?;
-    let mut notes =
-        || Some(r.list(|r| Some((r.text()?.to_owned(), (r.time()?, r.time()?))))?.into_iter().collect());
-    let notes = Annotations { warnings: notes()?, infos: notes()? };
-    let series = r.list(|r| r.series(steps))?;
-    Some(Extent { steps, versions, whole_version, text, series, notes, stats: stats.pop(), unsaved_steps: 0 })
+    let plain = snap::raw::Decoder::new().decompress_vec(body).ok()?;
+    let stored: StoredExtent<'_, Vec<f64>> = bincode::borrow_decode_from_slice(&plain, BINCODE).ok()?.0;
+    let [start, end, step] = stored.steps;
+    let steps = Some(Steps { start, end, step }).filter(|steps| steps.is_valid())?;
+    let [warnings, infos] = stored.notes;
+    let mut series = Vec::with_capacity(stored.series.len());
+    series.extend(stored.series.into_iter().map(|series| load_series(series, steps)));
+    Some(Extent {
+        steps,
+        versions: stored.versions,
+        whole_version: stored.whole_version,
+        text: stored.text,
+        series,
+        notes: Annotations { warnings, infos },
+        stats: stored.stats.map(|[samples_read, samples_queryable, samples_peak, series]| QueryStats {
+            samples_read,
+            samples_queryable,
+            samples_peak,
+            series,
+        }),
+        unsaved_steps: 0,
+    })
+}
+
+fn load_series(stored: StoredSeries<'_, Vec<f64>>, steps: Steps) -> MatrixSeries {
+    let floats = if stored.dense.is_empty() {
+        stored.points.into_iter().collect()
+    } else {
+        FloatPoints::at_steps(steps.start, steps.step, stored.dense)
+    };
+    // Not `collect`, which would keep the larger allocation of the stored form.
+    let mut histograms = Vec::with_capacity(stored.histograms.len());
+    histograms.extend(stored.histograms.into_iter().map(|(time, h)| (time, Arc::new(load_histogram(h)))));
+    MatrixSeries { labels: Labels::from_pairs(stored.labels), floats, histograms }
+}
+
+fn load_histogram(stored: StoredHistogram<Vec<f64>>) -> FloatHistogram {
+    let [zero_threshold, zero_count, count, sum] = stored.totals;
+    let [positive, negative] = stored.sides.map(|(spans, counts)| Buckets {
+        spans: spans.into_iter().map(|(offset, length)| BucketSpan { offset, length }).collect(),
+        counts,
+    });
+    FloatHistogram {
+        reset_hint: HINTS.get(stored.reset_hint).copied().unwrap_or(CounterReset::Unknown),
+        schema: stored.schema,
+        zero_threshold,
+        zero_count,
+        count,
+        sum,
+        positive,
+        negative,
+        custom_values: stored.custom_values.into(),
+    }
 }
 
 #[cfg(test)]
@@ -209,5 +191,14 @@ mod tests {
             damaged[at] ^= 1;
             assert!(decode(key, &damaged, 1000).is_none() && decode(key, &bytes[..at], 1000).is_none());
         }
+    }
+
+    #[test]
+    fn a_false_length_is_refused() {
+        // The length of `versions` follows the steps and two hashes.
+        let plain = [0, 0, 1, 0, 0, 1u64 << 40].map(u64::to_le_bytes).concat();
+        let body = snap::raw::Encoder::new().compress_vec(&plain).unwrap();
+        let bytes = [&xxh3_64_with_seed(&body, 1).to_le_bytes()[..], &body].concat();
+        assert!(decode(CacheKey(1), &bytes, 1000).is_none());
     }
 }

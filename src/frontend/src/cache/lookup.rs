@@ -92,7 +92,7 @@ impl Frontend {
         tier: CacheTier,
         key: CacheKey,
         question: &ExtentQuestion<'_>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<CachedSteps> {
         let begun_ns = self.clock.mono_ns();
         let (source, bytes) = match tier {
@@ -100,7 +100,7 @@ impl Frontend {
                 let node = question.version.holder.as_ref()?;
                 (
                     Some(node.name.clone()),
-                    self.ask_bytes(node, &PeerRequest::Extent(key, question.steps), patience).await.ok()?,
+                    self.ask_bytes(node, &PeerRequest::Extent(key, question.steps), timeout).await.ok()?,
                 )
             }
             CacheTier::Disk => {

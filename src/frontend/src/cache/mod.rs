@@ -31,7 +31,8 @@ use lru::Lru;
 use remote::RemoteCache;
 
 /// Results of another release or format are not used. The number changes with `codec`, and with what a query returns.
-const FORMAT: &str = concat!(env!("CARGO_PKG_VERSION"), "/1");
+/// It is part of every key, so peers and shared servers never give a node bytes of another format.
+const FORMAT: &str = concat!(env!("CARGO_PKG_VERSION"), "/2");
 /// Ranges that are kept for one key, such as the last hour, the last day, and a day of last week.
 const EXTENTS_MAX: usize = 4;
 /// One result may take this part of the memory budget.
