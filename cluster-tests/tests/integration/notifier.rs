@@ -23,7 +23,7 @@ fn config(alerting: &Value) -> NotifierConfig {
 
 fn start(config: NotifierConfig) -> Arc<Notifier> {
     let options = QueueOptions { capacity: 4, batch_size: 2, drain: true };
-    Notifier::new(options, config, SystemClock::shared(), tokio::runtime::Handle::current())
+    Notifier::new(options, config, SystemClock::shared(), koios_runtime::Tasks::current())
 }
 
 fn discover(notifier: &Notifier) {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::DecodingKey;
+use koios_client::HttpClient;
+use koios_client::body::read_body;
+use koios_client::http_client::reason;
 use koios_config::{MaskedUrl, OidcConfig};
 use koios_model::Clock;
-use koios_scrape::HttpClient;
-use koios_scrape::fetcher::read_body;
-use koios_scrape::http_client::reason;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -143,7 +143,7 @@ impl ProviderKeys {
             if !response.status().is_success() {
                 return Err(format!("status {}", response.status()));
             }
-            let body = read_body(response, BODY_BYTES_MAX).await.map_err(|failure| failure.cause)?;
+            let body = read_body(response, BODY_BYTES_MAX).await.map_err(|e| e.to_string())?;
             serde_json::from_slice(&body).map_err(|e| format!("not JSON: {e}"))
         };
         get.await.map_err(|why| format!("{}: {why}", MaskedUrl::new(url)))

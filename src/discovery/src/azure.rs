@@ -1,11 +1,11 @@
 //! Azure: one target per virtual machine, also of scale sets, at the private address of its primary interface.
 
+use koios_client::api::{Api, Paging, concurrently};
+use koios_client::credentials::{Token, env, metadata_client, or_env, read_file};
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use serde_json::Value;
 
-use crate::api::{Api, Paging, concurrently};
-use crate::credentials::{Token, env, metadata_client, or_env, read_file};
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
@@ -35,7 +35,8 @@ fn cloud(name: &str) -> Result<(&'static str, &'static str)> {
         }
         _ => Err(format!(
             "unknown `environment` {name:?}: use AzurePublicCloud, AzureChinaCloud or AzureUSGovernment"
-        )),
+        )
+        .into()),
     }
 }
 

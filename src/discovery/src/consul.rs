@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use koios_client::api::{Api, Query, Reply, concurrently, encode, with_scheme};
+use koios_client::credentials::{env, non_empty, or_env, read_file};
+use koios_client::document::Document;
 use koios_config::{BasicAuth, HttpClientConfig, ProviderConfig, Secret, SecretSource, StaticGroup};
 use serde_json::Value;
 
-use crate::api::{Api, Query, Reply, concurrently, encode, with_scheme};
-use crate::credentials::{env, non_empty, or_env, read_file};
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets, Watch};
 

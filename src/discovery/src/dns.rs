@@ -46,7 +46,7 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         }
     }
     if failures.len() == names.len() {
-        return Err(failures.join("; "));
+        return Err(failures.join("; ").into());
     }
     for error in failures {
         tracing::warn!(%error, "a DNS name keeps its last targets");
@@ -93,7 +93,7 @@ impl Resolver {
                 }
                 Err(error) if error.is_nx_domain() => {}
                 Err(error) if error.is_no_records_found() => return Ok(Vec::new()),
-                Err(error) => result = Err(error.to_string()),
+                Err(error) => result = Err(error.to_string().into()),
             }
         }
         result

@@ -4,18 +4,19 @@
 
 use std::path::Path;
 
+use koios_client::api::{Api, Paging};
+use koios_client::credentials::{Token, env, in_home, metadata_client, parse_json, read_file};
+use koios_client::document::Document;
+use koios_client::google::{ExternalAccount, LIFETIME_S, PLATFORM_SCOPE, impersonate};
 use koios_config::{JwtGrant, Secret, SecretSource};
 use serde_json::{Value, json};
 
-use crate::api::{Api, Paging};
-use crate::credentials::{Token, env, in_home, metadata_client, parse_json, read_file};
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
 const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
-/// Default lifetime of the token of an impersonated service account.
-const IMPERSONATION_S: u64 = 3600;
+/// Lifetime of a federated token for which the server states none.
+const UNSTATED_LIFETIME_S: u64 = 60;
 
 const LABELS: &Fields = &[
     ("instance_id", "id"),
@@ -62,21 +63,17 @@ async fn login(provider: &Provider) -> Result<Token> {
     let Some(path) = env("GOOGLE_APPLICATION_CREDENTIALS").or(of_gcloud) else {
         let fix =
             "no Google credentials: set GOOGLE_APPLICATION_CREDENTIALS, or give the host a service account";
-        return token_of_host(provider).await.map_err(|why| format!("{fix} ({why})"));
+        return token_of_host(provider).await.map_err(|why| format!("{fix} ({why})").into());
     };
     let file = parse_json(&read_file(&path)?, &path)?;
     let Some(url) = file.first_text(&["service_account_impersonation_url"]) else {
         return token_of_file(provider, &file, SCOPE).await;
     };
     let source = file.get("source_credentials").unwrap_or(&file);
-    let (token, _) =
-        token_of_file(provider, source, "https://www.googleapis.com/auth/cloud-platform").await?;
-    let api = provider.api(url).header("authorization", token);
-    let answer = api
-        .send(api.post("").await?.json(&json!({ "scope": [SCOPE], "delegates": file.items("delegates") })))
-        .await?
-        .object()?;
-    Ok((format!("Bearer {}", answer.text("accessToken")), IMPERSONATION_S))
+    let (authorization, _) = token_of_file(provider, source, PLATFORM_SCOPE).await?;
+    let body = json!({ "scope": [SCOPE], "delegates": file.items("delegates") });
+    let token = impersonate(provider, &url, &authorization, &body).await.map_err(|e| e.to_string())?;
+    Ok((format!("Bearer {token}"), LIFETIME_S))
 }
 
 async fn token_of_host(provider: &Provider) -> Result<Token> {
@@ -92,8 +89,8 @@ async fn token_of_file(provider: &Provider, file: &Value, scope: &str) -> Result
         .first_text(&["token_uri", "token_url"])
         .unwrap_or_else(|| "https://oauth2.googleapis.com/token".into());
     let field = |name: &'static str| (name, file[name].as_str().unwrap_or_default());
-    match (&*file.text("type"), file.first_text(&["credential_source.file"])) {
-        ("service_account", _) => {
+    match &*file.text("type") {
+        "service_account" => {
             let jwt = JwtGrant {
                 key: Some(SecretSource::Inline(Secret::new(file.text("private_key")))),
                 key_id: file.first_text(&["private_key_id"]),
@@ -104,7 +101,7 @@ async fn token_of_file(provider: &Provider, file: &Value, scope: &str) -> Result
             };
             provider.token_by_jwt(url, file.text("client_email"), jwt).await
         }
-        ("authorized_user", _) => {
+        "authorized_user" => {
             let fields = [
                 ("grant_type", "refresh_token"),
                 field("refresh_token"),
@@ -113,24 +110,21 @@ async fn token_of_file(provider: &Provider, file: &Value, scope: &str) -> Result
             ];
             provider.token_by_form(url, &fields).await
         }
-        ("external_account", Some(path)) => {
-            let mut subject = read_file(&path)?;
-            if let Some(name) = file.first_text(&["credential_source.format.subject_token_field_name"]) {
-                subject = parse_json(&subject, &path)?[name].text("");
+        "external_account" => {
+            // Unlike a bucket, discovery accepts a file without these fields.
+            let mut complete = file.clone();
+            complete["token_url"] = url.as_str().into();
+            for name in ["audience", "subject_token_type"] {
+                complete[name] = file.text(name).into();
             }
-            let fields = [
-                ("grant_type", "urn:ietf:params:oauth:grant-type:token-exchange"),
-                ("requested_token_type", "urn:ietf:params:oauth:token-type:access_token"),
-                ("scope", scope),
-                ("subject_token", &subject),
-                field("subject_token_type"),
-                field("audience"),
-            ];
-            provider.token_by_form(url, &fields).await
+            let account = ExternalAccount::parse(complete).map_err(|e| format!("external_account: {e}"))?;
+            let (token, lifetime) = account.exchange(provider, scope).await.map_err(|e| e.to_string())?;
+            Ok((format!("Bearer {token}"), lifetime.unwrap_or(UNSTATED_LIFETIME_S)))
         }
-        (other, _) => Err(format!(
+        other => Err(format!(
             "Google credentials of type {other:?} cannot be used: use service_account, authorized_user, or \
              external_account with a token file"
-        )),
+        )
+        .into()),
     }
 }

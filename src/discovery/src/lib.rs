@@ -1,24 +1,22 @@
 //! Service discovery by DNS, clouds and registries, with the targets and `__meta_` labels of Prometheus 3.14.
 //!
-//! Each mechanism is one function that lists all targets. They share `api` for requests, `document` for reading answers
+//! Each mechanism is one function that lists all targets. They share `koios_client` for requests and responses,
 //! and `target` for labels. The caller decides when to refresh, and keeps the last list when a refresh fails.
 //!
 //! Invariants: a list is whole, or the refresh fails. Equal targets give equal lists. No error contains a secret.
 
-mod api;
-pub mod aws;
+mod aws;
 mod azure;
 mod consul;
 mod counters;
-mod credentials;
 mod dns;
 mod docker;
-mod document;
 mod gce;
 mod hosting;
 mod openstack;
 mod registries;
 mod target;
+mod tokens;
 mod zookeeper;
 
 use std::sync::Arc;
@@ -26,23 +24,23 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use koios_client::api::Api;
+use koios_client::aws::Signer;
+use koios_client::credentials::CredentialCache;
+use koios_client::http_client::read_secret;
+use koios_client::{ApiError, HttpClient};
 use koios_config::{ProviderConfig, StaticGroup};
 use koios_model::Clock;
-use koios_scrape::HttpClient;
-use koios_scrape::http_client::read_secret;
 use parking_lot::Mutex;
 
 pub use counters::counters;
-
-use api::Api;
-use credentials::CredentialCache;
 
 /// Time for all requests of one refresh.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
 /// A request may take one refresh interval, but within these limits, milliseconds.
 const REQUEST_TIMEOUT_MS: (i64, i64) = (10_000, 120_000);
 
-type Result<T> = std::result::Result<T, String>;
+type Result<T> = std::result::Result<T, ApiError>;
 type Targets = Result<Vec<StaticGroup>>;
 
 /// One source of targets, with what it keeps between refreshes.
@@ -52,7 +50,7 @@ pub struct Provider {
     http: HttpClient,
     /// Value of `Authorization` from a token endpoint.
     token: CredentialCache<String>,
-    signer: std::sync::OnceLock<aws::Signer>,
+    signer: std::sync::OnceLock<Signer>,
     dns_answers: dns::LastAnswers,
     /// Left by the last refresh, if its server can report changes.
     watch: Mutex<Option<Watch>>,
@@ -90,14 +88,14 @@ impl Provider {
     /// Which request failed and why, as a log message.
     pub async fn refresh(&self) -> Targets {
         let listed = tokio::time::timeout(REFRESH_TIMEOUT, self.list()).await;
-        let listed =
-            listed.unwrap_or_else(|_| Err(format!("no whole list within {} s", REFRESH_TIMEOUT.as_secs())));
+        let listed = listed
+            .unwrap_or_else(|_| Err(format!("no whole list within {} s", REFRESH_TIMEOUT.as_secs()).into()));
         let mut targets = listed.inspect_err(|_| {
             counters::count_failure(self.config.mechanism);
             // The credentials may have been revoked.
             self.token.clear();
             if let Some(signer) = self.signer.get() {
-                signer.credentials.clear();
+                signer.forget_credentials();
             }
         })?;
         targets.sort_by(|a, b| (&a.targets, &a.labels).cmp(&(&b.targets, &b.labels)));
@@ -148,7 +146,7 @@ impl Provider {
             "triton" => hosting::triton::targets(self).boxed(),
             "uyuni" => registries::uyuni::targets(self).boxed(),
             "vultr" => hosting::vultr::targets(self).boxed(),
-            other => std::future::ready(Err(format!("unknown service discovery {other:?}"))).boxed(),
+            other => std::future::ready(Err(format!("unknown service discovery {other:?}").into())).boxed(),
         }
     }
 
@@ -163,8 +161,6 @@ impl Provider {
 
     /// Empty if it is not set.
     fn secret(&self, key: &'static str) -> Result<String> {
-        self.config
-            .secret(key)
-            .map_or(Ok(String::new()), |source| read_secret(source, key).map_err(|e| e.to_string()))
+        self.config.secret(key).map_or(Ok(String::new()), |source| Ok(read_secret(source, key)?))
     }
 }

@@ -2,11 +2,10 @@
 
 use std::fmt::Display;
 
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use koios_model::Labels;
 use serde_json::Value;
-
-use crate::document::Document;
 
 /// A table of label names, each with the path of its value in an answer. A list becomes `,a,b,`. A name that ends in
 /// `*` stands for one label per entry of an object.

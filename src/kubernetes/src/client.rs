@@ -11,10 +11,10 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use http::header::{ACCEPT, HeaderMap, HeaderValue, USER_AGENT};
 use http_body_util::BodyExt;
+use koios_client::HttpClient;
+use koios_client::http_client::reason;
 use koios_config::{KubernetesConnection, KubernetesRole, KubernetesSd};
 use koios_model::Clock;
-use koios_scrape::HttpClient;
-use koios_scrape::http_client::reason;
 use kube::client::AuthError;
 use kube::config::{Kubeconfig, KubeconfigError};
 use serde_json::Value;
@@ -53,7 +53,7 @@ impl RequestError {
     }
 }
 
-/// See the module documentation.
+/// The connection to one API server.
 pub struct ApiClient {
     /// How it connects.
     pub connection: KubernetesConnection,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use koios_runtime::Backoff;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -74,9 +75,9 @@ impl Collection {
 
     /// Follows the API server until the future is dropped.
     pub async fn watch(self, client: Arc<ApiClient>) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
-            let Err(error) = self.list_and_watch(&client, &mut pause).await;
+            let Err(error) = self.list_and_watch(&client, &mut backoff).await;
             match error.status {
                 Some(410) => {}
                 // The custom resource is not installed.
@@ -88,15 +89,14 @@ impl Collection {
                     self.state.lock().health = WatchHealth::Failed(error.message);
                 }
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff.wait().await;
         }
     }
 
     async fn list_and_watch(
         &self,
         client: &ApiClient,
-        pause: &mut Duration,
+        backoff: &mut Backoff,
     ) -> Result<Infallible, RequestError> {
         let mut version = String::new();
         loop {
@@ -107,7 +107,7 @@ impl Collection {
             let (next_watch, before) = (sleep(PAUSE_MIN), version.clone());
             let ended = self.watch_once(client, &mut version).await;
             if ended.is_ok() || version != before {
-                *pause = PAUSE_MIN;
+                backoff.reset();
             }
             ended?;
             next_watch.await;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use koios_config::{AlertmanagerConfig, RelabelRule};
 use koios_model::{Clock, Labels};
+use koios_runtime::{TaskHandle, Tasks};
 use koios_scrape::TargetGroup;
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
-use tokio::task::JoinSet;
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::alert::Alert;
 use crate::delivery::{self, SetDelivery, Undeliverable};
@@ -73,26 +72,39 @@ struct NotifierState {
     sets: Vec<AlertmanagerSet>,
     /// By URL, which several sets may have.
     metrics: BTreeMap<String, Arc<DeliveryMetrics>>,
-    tasks: JoinSet<()>,
+    /// Also those of closed senders that still have alerts.
+    running: Vec<SenderTask>,
 }
 
-/// See the documentation of the crate.
+/// The supervised loop of a sender. Dropping it ends the loop.
+struct SenderTask {
+    handle: TaskHandle,
+    finished: CancellationToken,
+}
+
+impl Drop for SenderTask {
+    fn drop(&mut self) {
+        self.handle.stop();
+    }
+}
+
+/// Queues alerts for each Alertmanager and sends them.
 pub struct Notifier {
     options: QueueOptions,
     clock: Arc<dyn Clock>,
-    net: Handle,
+    tasks: Tasks,
     state: Mutex<NotifierState>,
 }
 
 impl Notifier {
-    /// A notifier that knows no Alertmanager before `set_targets`. Its requests run on `net`.
+    /// A notifier that knows no Alertmanager before `set_targets`. Its senders run under `tasks`.
     pub fn new(
         options: QueueOptions,
         config: NotifierConfig,
         clock: Arc<dyn Clock>,
-        net: Handle,
+        tasks: Tasks,
     ) -> Arc<Self> {
-        let notifier = Arc::new(Self { options, clock, net, state: Mutex::default() });
+        let notifier = Arc::new(Self { options, clock, tasks, state: Mutex::default() });
         notifier.apply(config);
         notifier
     }
@@ -132,7 +144,7 @@ impl Notifier {
         groups: impl Iterator<Item = &'a TargetGroup>,
     ) {
         let urls = AlertmanagerUrls::of(config, groups);
-        let NotifierState { sets, metrics, tasks, .. } = &mut *self.state.lock();
+        let NotifierState { sets, metrics, running, .. } = &mut *self.state.lock();
         let Some(set) = sets.iter_mut().find(|set| Arc::ptr_eq(&set.config, config)) else { return };
         set.senders.retain(|url, _| urls.active.contains(url));
         for url in urls.active.difference(&set.urls.active) {
@@ -145,8 +157,7 @@ impl Notifier {
                 pushed: Default::default(),
                 closed: Default::default(),
             });
-            let task = sender.clone().run(set.client.clone(), self.options.batch_size, self.clock.clone());
-            tasks.spawn_on(task, &self.net);
+            running.push(self.start_sender(sender.clone(), set.client.clone()));
             set.senders.insert(url.clone(), (sender.clone(), sender.closed.clone().drop_guard()));
         }
         set.urls = urls;
@@ -154,7 +165,22 @@ impl Notifier {
         let (backlog, _) = set.backlog.take_batch(usize::MAX, self.clock.now_ms());
         set.push(&backlog);
         metrics.retain(|_, of_url| Arc::strong_count(of_url) > 1);
-        while tasks.try_join_next().is_some() {}
+        running.retain(|task| !task.finished.is_cancelled());
+    }
+
+    fn start_sender(&self, sender: Arc<AlertSender>, client: Arc<AlertClient>) -> SenderTask {
+        let batch_size = self.options.batch_size;
+        let finished = CancellationToken::new();
+        let state = (sender, client, self.clock.clone(), finished.clone());
+        let handle = self.tasks.supervise(
+            "alert-sender",
+            state,
+            move |(sender, client, clock, finished)| async move {
+                sender.run(client, batch_size, clock).await;
+                finished.cancel();
+            },
+        );
+        SenderTask { handle, finished }
     }
 
     /// Queues alerts for every Alertmanager.
@@ -223,8 +249,13 @@ impl Notifier {
 
     /// Takes no more alerts and sends those that wait. Dropping the future ends all requests.
     pub async fn stop(&self) {
-        let mut tasks = std::mem::take(&mut *self.state.lock()).tasks;
-        while self.options.drain && tasks.join_next().await.is_some() {}
+        // Dropping the rest of the state closes the senders.
+        let running = std::mem::take(&mut *self.state.lock()).running;
+        if self.options.drain {
+            for task in &running {
+                task.finished.cancelled().await;
+            }
+        }
     }
 
     /// Writes the metrics.

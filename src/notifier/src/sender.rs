@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use koios_client::HttpClient;
+use koios_client::aws::Signer;
+use koios_client::body::read_body;
+use koios_client::http_client::reason;
 use koios_config::AlertmanagerConfig;
-use koios_discovery::aws::Signer;
 use koios_model::Clock;
-use koios_scrape::HttpClient;
-use koios_scrape::fetcher::read_body;
-use koios_scrape::http_client::reason;
+use koios_runtime::Backoff;
 use parking_lot::Mutex;
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, USER_AGENT};
@@ -73,7 +74,7 @@ impl AlertClient {
         let mut request = request.map_err(|e| SendError::Rejected(reason(&e)))?;
         if let Some(signer) = &self.signer {
             // The default service of Prometheus: Amazon's managed one.
-            signer.sign(&mut request, "aps").await.map_err(SendError::Temporary)?;
+            signer.sign(&mut request, "aps").await.map_err(|e| SendError::Temporary(e.to_string()))?;
         }
         let response = client.execute(request).await.map_err(|e| SendError::Temporary(reason(&e)))?;
         let status = response.status();
@@ -145,7 +146,8 @@ impl AlertSender {
     }
 
     pub async fn run(self: Arc<Self>, client: Arc<AlertClient>, batch_size: usize, clock: Arc<dyn Clock>) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut is_retrying = false;
         loop {
             // Read before the queue, so that no alert from before the close is missed.
             let was_closed = self.closed.is_cancelled();
@@ -166,7 +168,8 @@ impl AlertSender {
             let Err(error) = self.send(&client, &batch, &*clock).await else {
                 self.metrics.record_latency((clock.mono_ns() - start_ns) as f64 / 1e9);
                 self.metrics.sent.inc_by(count as u64);
-                pause = PAUSE_MIN;
+                backoff.reset();
+                is_retrying = false;
                 continue;
             };
             self.metrics.errors.inc_by(count as u64);
@@ -176,13 +179,12 @@ impl AlertSender {
                     return self.count_dropped(count + self.queue.lock().len(), &err);
                 }
                 SendError::Temporary(err) => {
-                    if pause == PAUSE_MIN {
+                    if !std::mem::replace(&mut is_retrying, true) {
                         tracing::warn!(alertmanager = self.url, count, err, "cannot send alerts; retrying");
                     }
                     let dropped = self.queue.lock().put_back(batch, clock.now_ms());
                     self.count_dropped(dropped, &err);
-                    self.closed.run_until_cancelled(tokio::time::sleep(pause)).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    self.closed.run_until_cancelled(backoff.wait()).await;
                 }
             }
         }

@@ -1,38 +1,26 @@
 //! Fetches one scrape over the network, with limits for everything.
 //!
-//! Owns request headers, the deadline, checks of status and content type, decompression, and three limits for the body:
-//! the job's `body_size_limit`, the hard limit `BODY_MAX`, and the compression ratio `RATIO_MAX`. All three count
-//! decompressed bytes while they arrive, so a decompression bomb is stopped early. Invariant: a malicious response only
-//! fails its own scrape.
+//! Owns request headers, the deadline, and checks of status and content type. The body is read by `koios_client::body`
+//! within the job's `body_size_limit`. Invariant: a malicious response only fails its own scrape.
 
 use std::collections::HashMap;
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flate2::write::MultiGzDecoder;
 use futures::future::BoxFuture;
+use koios_client::body::{BodyError, read_into};
+use koios_client::http_client::{HttpClient, reason};
 use koios_config::{EscapingScheme, ScrapeConfig, ScrapeProtocol};
 use koios_model::Clock;
-use koios_model::size::format_size;
 use parking_lot::Mutex;
-use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
-use reqwest::{Method, Response};
+use reqwest::Method;
+use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 
-use crate::http_client::{HttpClient, reason};
 use crate::ingest::ScrapeFailure;
 use crate::parse::ExpositionFormat;
 use crate::target::Target;
 
-/// Maximum size of any decompressed body in bytes, whatever the job allows.
-pub const BODY_MAX: u64 = 256 << 20;
-/// Maximum number of decompressed bytes per compressed byte, once a body is larger than `RATIO_FLOOR`. Real bodies stay
-/// below 100; a decompression bomb reaches 1,000.
-const RATIO_MAX: u64 = 250;
-const RATIO_FLOOR: u64 = 8 << 20;
-/// Maximum capacity of the buffer that is kept for the next scrape, in bytes.
-const BUFFER_KEEP: usize = 4 << 20;
 /// Maximum number of Unix sockets of a job whose connections are kept.
 const SOCKETS_MAX: usize = 1024;
 /// Prometheus' header that tells the target the scrape timeout.
@@ -147,93 +135,9 @@ fn failed(cause: String) -> ScrapeFailure {
     ScrapeFailure { cause, too_big: false }
 }
 
-/// Reads and decompresses a body of at most `limit` bytes (0: only the hard limit applies).
-///
-/// # Errors
-/// Too large, a decompression bomb, invalid gzip, or truncated.
-pub async fn read_body(response: Response, limit: u64) -> Result<Vec<u8>, ScrapeFailure> {
-    read_into(response, limit, Vec::new()).await
-}
-
-async fn read_into(
-    mut response: Response,
-    limit: u64,
-    mut buffer: Vec<u8>,
-) -> Result<Vec<u8>, ScrapeFailure> {
-    buffer.clear();
-    buffer.shrink_to(BUFFER_KEEP);
-    let gzip =
-        response.headers().get(CONTENT_ENCODING).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"gzip"));
-    let mut sink = BoundedBody { bytes: buffer, limit, received: 0, broken: None };
-    if gzip {
-        let mut decoder = MultiGzDecoder::new(sink);
-        while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
-            decoder.get_mut().received += chunk.len() as u64;
-            let done = decoder.write_all(&chunk);
-            explain(done, decoder.get_mut())?;
-        }
-        let done = decoder.try_finish();
-        explain(done, decoder.get_mut())?;
-        sink = decoder.finish().map_err(|e| failed(format!("gzip: {e}")))?;
-    } else {
-        while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
-            sink.received += chunk.len() as u64;
-            let done = sink.write_all(&chunk);
-            explain(done, &mut sink)?;
-        }
-    }
-    Ok(sink.bytes)
-}
-
-fn cut_off(e: reqwest::Error) -> ScrapeFailure {
-    failed(format!("reading the body: {}", reason(&e)))
-}
-
-/// Returns our own error if there is one, instead of the decoder's.
-fn explain(done: io::Result<()>, sink: &mut BoundedBody) -> Result<(), ScrapeFailure> {
-    match (done, sink.broken.take()) {
-        (_, Some(broken)) => Err(broken),
-        (Err(e), None) => Err(failed(format!("gzip: {e}"))),
-        (Ok(()), None) => Ok(()),
-    }
-}
-
-/// Collects decompressed bytes until a limit is reached.
-struct BoundedBody {
-    bytes: Vec<u8>,
-    limit: u64,
-    /// Bytes received over the network.
-    received: u64,
-    broken: Option<ScrapeFailure>,
-}
-
-impl Write for BoundedBody {
-    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
-        let total = (self.bytes.len() + part.len()) as u64;
-        let cause = if self.limit > 0 && total >= self.limit {
-            Some("body size limit exceeded".to_owned())
-        } else if total > BODY_MAX {
-            Some(format!(
-                "body size limit exceeded: more than {}, the maximum for any scrape",
-                format_size(BODY_MAX)
-            ))
-        } else if total > RATIO_FLOOR && total / self.received.max(1) > RATIO_MAX {
-            Some(format!(
-                "body size limit exceeded: it decompresses to more than {RATIO_MAX} times its compressed size"
-            ))
-        } else {
-            None
-        };
-        if let Some(cause) = cause {
-            self.broken = Some(ScrapeFailure { cause, too_big: true });
-            return Err(io::Error::other("bound met"));
-        }
-        self.bytes.extend_from_slice(part);
-        Ok(part.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+impl From<BodyError> for ScrapeFailure {
+    fn from(error: BodyError) -> Self {
+        Self { cause: error.to_string(), too_big: error.is_too_big() }
     }
 }
 

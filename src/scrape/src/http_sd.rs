@@ -6,23 +6,22 @@
 //!
 //! Bounds: `ANSWER_MAX` bytes per response, the refresh interval per request.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use koios_client::api::ANSWER_MAX;
+use koios_client::body::read_body;
+use koios_client::http_client::{HttpClient, reason};
 use koios_config::{HttpSd, StaticGroup};
 use koios_model::{Clock, decode_text};
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value, json};
-use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::fetcher::read_body;
 use crate::file_sd::{group, parse_json};
-use crate::http_client::{HttpClient, reason};
 use crate::target::TargetGroup;
 
-/// Maximum size of a decompressed response, in bytes.
-pub const ANSWER_MAX: u64 = 64 << 20;
 /// Prometheus' header that tells the server the refresh interval.
 const REFRESH_HEADER: HeaderName = HeaderName::from_static("x-prometheus-refresh-interval-seconds");
 /// Label with the URL of the server that returned a target.
@@ -78,7 +77,7 @@ impl HttpSdClient {
         if !is_json(kind) {
             return Err(format!("unsupported content type {kind:?}, expected \"application/json\""));
         }
-        let body = read_body(response, ANSWER_MAX).await.map_err(|e| e.cause)?;
+        let body = read_body(response, ANSWER_MAX).await.map_err(|e| e.to_string())?;
         parse(&decode_text(body)?)
     }
 

@@ -7,16 +7,14 @@
 //! fetch, passes the result to `ScrapeLoopState::ingest` and appends the output.
 //!
 //! Invariants: two nodes with the same configuration compute the same target keys and the same scheduled times. A
-//! failing scrape never affects another target. Whatever a target sends, memory stays within `fetcher::BODY_MAX` and
+//! failing scrape never affects another target. Whatever a target sends, memory stays within `koios_client::body::BODY_MAX` and
 //! the job's limits.
 
 pub mod fetcher;
 pub mod file_sd;
-pub mod http_client;
 pub mod http_sd;
 pub mod ingest;
 pub mod native_histogram;
-pub mod oauth2;
 pub mod parse;
 pub mod schedule;
 pub mod target;
@@ -25,12 +23,12 @@ pub mod target_status;
 
 pub use fetcher::{FetchResult, Fetcher};
 pub use file_sd::{FileDiscovery, FileProblem, FileUpdate, FileWatch, static_groups};
-pub use http_client::{HttpClient, HttpError};
 pub use http_sd::{HttpSdClient, SourceTargetList, source_key};
 pub use ingest::{
     CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLoopState, ScrapeReport, ScrapedExemplar,
     ScrapedHistogram, ScrapedSample, SharedFamilies,
 };
+pub use koios_client::{HttpClient, http_client}; // MOVED
 pub use native_histogram::NativeHistogram;
 pub use schedule::{current_due, due_after, next_due, schedule_offset, timeout_when_late};
 pub use target::{Target, TargetError, TargetGroup, TargetSet, populate_labels};

@@ -68,7 +68,7 @@ impl PolledClient {
     pub async fn fetch(&self) -> Result<Vec<StaticGroup>, String> {
         match self {
             Self::Http(client) => client.fetch_groups().await,
-            Self::Provider(provider) => provider.refresh().await,
+            Self::Provider(provider) => provider.refresh().await.map_err(|e| e.to_string()),
         }
     }
 

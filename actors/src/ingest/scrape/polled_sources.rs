@@ -6,7 +6,7 @@
 //! same source share it. A changed list is saved to disk at once, so that a restart while the source is down
 //! loses no target. Requests run on the network runtime, one at a time per source. An error keeps the last list.
 //!
-//! Bound: a list over HTTP has at most `koios_scrape::http_sd::ANSWER_MAX` bytes; a list from a peer must fit into one
+//! Bound: a list over HTTP has at most `koios_client::api::ANSWER_MAX` bytes; a list from a peer must fit into one
 //! report.
 
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use koios_auth::routes::{GRPC_METHODS, HTTP_ROUTES, Rule};
+use koios_client::HttpClient;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::scratch;
 use koios_model::SystemClock;
-use koios_scrape::HttpClient;
 use koios_testing::certs::authority;
 use koios_tls::{Authority, NodeName};
 use prost::Message;

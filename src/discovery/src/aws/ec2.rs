@@ -1,11 +1,11 @@
 //! EC2: one target per instance, at its private IPv4 address, else at its first IPv6 address.
 
+use koios_client::api::{Cursor, Reply};
+use koios_client::document::{Document, parse_xml};
 use koios_config::StaticGroup;
 use serde_json::Value;
 
 use super::Service;
-use crate::api::{Cursor, Reply};
-use crate::document::{Document, parse_xml};
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 

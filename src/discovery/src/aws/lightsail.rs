@@ -1,10 +1,10 @@
 //! Lightsail: one target per instance, at its private address.
 
+use koios_client::api::Cursor;
+use koios_client::document::Document;
 use serde_json::json;
 
 use super::Service;
-use crate::api::Cursor;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

@@ -1,9 +1,9 @@
 //! Docker: one target per network and TCP port of a running container. Without such a port, `port` is used.
 
+use koios_client::document::{Document, Index};
 use serde_json::Value;
 
 use super::{list, tcp_ports, with_network};
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

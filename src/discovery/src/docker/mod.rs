@@ -5,9 +5,9 @@ pub(crate) mod swarm;
 
 use std::path::Path;
 
+use koios_client::document::Document;
 use serde_json::Value;
 
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result};
 
@@ -32,7 +32,7 @@ async fn list(provider: &Provider, path: &str, filters: &[(String, Vec<String>)]
     let client = provider.http.through_socket(Path::new(socket));
     let mut api = provider.api("http://localhost");
     api.client = &client;
-    api.get(path, &query).await.and_then(|reply| reply.list()).map_err(|why| format!("{host}: {why}"))
+    api.get(path, &query).await.and_then(|reply| reply.list()).map_err(|why| why.context(host))
 }
 
 fn with_network(labels: MetaLabels, network: &Value) -> MetaLabels {

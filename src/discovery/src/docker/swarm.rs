@@ -1,10 +1,10 @@
 //! Docker Swarm: one target per node, or per address and published TCP port of a service or task.
 
+use koios_client::document::{Document, Index};
 use koios_config::StaticGroup;
 use serde_json::Value;
 
 use super::{list, tcp_ports, with_network};
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels, without_prefix_length};
 use crate::{Provider, Targets};
 

@@ -1,10 +1,10 @@
 //! DigitalOcean: one target per droplet at its public IPv4 address, or per managed database.
 
+use koios_client::api::Paging;
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use serde_json::Value;
 
-use crate::api::Paging;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

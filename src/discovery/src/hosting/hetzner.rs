@@ -1,9 +1,9 @@
 //! Hetzner: one target per cloud server (`hcloud`) or dedicated server (`robot`), at its public IPv4 address.
 
+use koios_client::api::Paging;
+use koios_client::document::{Document, Index};
 use serde_json::Value;
 
-use crate::api::Paging;
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

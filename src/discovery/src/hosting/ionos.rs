@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use koios_client::api::Paging;
+use koios_client::document::Document;
 use serde_json::Value;
 
-use crate::api::Paging;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

@@ -1,10 +1,10 @@
 //! Linode: one target per instance, at its first public IPv4 address.
 
+use koios_client::api::{Api, Paging};
+use koios_client::credentials::non_empty;
+use koios_client::document::{Document, Index};
 use serde_json::{Value, json};
 
-use crate::api::{Api, Paging};
-use crate::credentials::non_empty;
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels, without_prefix_length};
 use crate::{Provider, Result, Targets};
 

@@ -1,11 +1,11 @@
 //! Outscale: one target per virtual machine, at its private address, else at its public one.
 
+use koios_client::api::Cursor;
+use koios_client::aws::{Credentials, Signature};
+use koios_client::credentials::non_empty;
+use koios_client::document::Document;
 use serde_json::json;
 
-use crate::api::Cursor;
-use crate::aws::signature::{Credentials, Signature};
-use crate::credentials::non_empty;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use koios_client::api::{Api, Reply, concurrently, encode};
+use koios_client::credentials::hex;
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use reqwest::Method;
 
-use crate::api::{Api, Reply, concurrently, encode};
-use crate::credentials::hex;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 

@@ -1,11 +1,11 @@
 //! Scaleway: one target per instance or bare metal server. Private IPv4 comes before public IPv4, and that before IPv6.
 
+use koios_client::api::{Api, Paging, Query, Reply, concurrently};
+use koios_client::credentials::non_empty;
+use koios_client::document::{Document, Index};
 use koios_config::StaticGroup;
 use serde_json::Value;
 
-use crate::api::{Api, Paging, Query, Reply, concurrently};
-use crate::credentials::non_empty;
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels, without_prefix_length};
 use crate::{Provider, Result, Targets};
 

@@ -1,10 +1,10 @@
 //! STACKIT: one target per server, at its first public address, else at its first private one.
 
+use koios_client::credentials::{Token, env, non_empty, parse_json, read_file};
+use koios_client::document::Document;
 use koios_config::{JwtGrant, Secret, SecretSource};
 use serde_json::{Map, Value};
 
-use crate::credentials::{Token, env, non_empty, parse_json, read_file};
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 

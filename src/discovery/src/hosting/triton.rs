@@ -1,8 +1,8 @@
 //! Triton: one target per container or compute node, at its name in the Container Monitor.
 
+use koios_client::document::Document;
 use serde_json::Value;
 
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

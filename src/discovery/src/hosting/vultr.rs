@@ -1,9 +1,9 @@
 //! Vultr: one target per instance, at its main address.
 
+use koios_client::api::Paging;
+use koios_client::document::Document;
 use serde_json::Value;
 
-use crate::api::Paging;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

@@ -2,11 +2,11 @@
 //!
 //! Without `identity_endpoint`, all credentials come from the `OS_` variables of the environment.
 
+use koios_client::api::{Paging, Query};
+use koios_client::credentials::{env, non_empty};
+use koios_client::document::Document;
 use serde_json::{Map, Value, json};
 
-use crate::api::{Paging, Query};
-use crate::credentials::{env, non_empty};
-use crate::document::Document;
 use crate::{Provider, Result};
 
 pub(super) struct Session<'a> {
@@ -47,7 +47,7 @@ impl<'a> Session<'a> {
         let found = endpoints
             .find(|e| e["interface"] == interface && (e["region"] == region || e["region_id"] == region));
         found.map(|endpoint| endpoint.text("url")).ok_or_else(|| {
-            format!("OpenStack lists no {interface} {service} endpoint in {region:?}; check `region`, `availability` and the project")
+            format!("OpenStack lists no {interface} {service} endpoint in {region:?}; check `region`, `availability` and the project").into()
         })
     }
 }

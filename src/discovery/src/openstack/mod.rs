@@ -5,9 +5,9 @@ mod keystone;
 
 use std::collections::{HashMap, HashSet};
 
+use koios_client::document::{Document, Index};
 use serde_json::Value;
 
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 use keystone::Session;

@@ -1,9 +1,9 @@
 //! Eureka: one target per instance of an application. `instance` is the id of the instance.
 
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use serde_json::Value;
 
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use koios_client::credentials::non_empty;
+use koios_client::document::Document;
 use serde_json::json;
 
-use crate::credentials::non_empty;
-use crate::document::Document;
 use crate::target::MetaLabels;
 use crate::{Provider, Targets};
 

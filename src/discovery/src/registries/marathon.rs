@@ -1,10 +1,10 @@
 //! Marathon: one target per port of each task. The servers are tried in their order.
 
+use koios_client::credentials::non_empty;
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use serde_json::Value;
 
-use crate::credentials::non_empty;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 
@@ -18,10 +18,10 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         let api = provider.api(server).header("authorization", &token);
         match api.get("/v2/apps/", &[("embed", "apps.tasks")]).await.and_then(|reply| reply.object()) {
             Ok(answer) => return Ok(answer.items("apps").iter().flat_map(app_targets).collect()),
-            Err(why) => failures.push(why),
+            Err(why) => failures.push(why.to_string()),
         }
     }
-    Err(failures.join("; "))
+    Err(failures.join("; ").into())
 }
 
 fn app_targets(app: &Value) -> Vec<StaticGroup> {

@@ -1,11 +1,11 @@
 //! Nomad: one target per registration of a service. The namespace `*` stands for all.
 
+use koios_client::api::{Api, concurrently, encode, with_scheme};
+use koios_client::credentials::env;
+use koios_client::document::Document;
 use koios_config::ProviderConfig;
 use serde_json::Value;
 
-use crate::api::{Api, concurrently, encode, with_scheme};
-use crate::credentials::env;
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 

@@ -1,9 +1,9 @@
 //! PuppetDB: one target per resource that a query returns, at the name of its node.
 
+use koios_client::document::Document;
 use koios_model::format::float_g;
 use serde_json::{Value, json};
 
-use crate::document::Document;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 

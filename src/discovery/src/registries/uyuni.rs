@@ -1,9 +1,9 @@
 //! Uyuni: one target per monitoring endpoint of a managed system. The API is XML-RPC.
 
+use koios_client::api::Api;
+use koios_client::document::{Document, Index};
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::document::{Document, Index};
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
@@ -62,7 +62,8 @@ async fn call(api: &Api<'_>, method: &str, parameters: Value) -> Result<Value> {
         return Err(format!(
             "{}: {method} failed with code {code:.10}; check the account and `entitlement`",
             reply.place
-        ));
+        )
+        .into());
     }
     Ok(decode(answer.at("params.param.value")))
 }

@@ -5,10 +5,10 @@ mod session;
 use std::io;
 use std::time::Duration;
 
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use serde_json::Value;
 
-use crate::document::Document;
 use crate::target::MetaLabels;
 use crate::{Provider, Targets, Watch};
 
@@ -50,7 +50,7 @@ pub(crate) async fn targets(provider: &Provider, format: Format) -> Targets {
             Err(why) => failures.push(format!("ZooKeeper {server}: {why}")),
         }
     }
-    Err(failures.join("; "))
+    Err(failures.join("; ").into())
 }
 
 async fn read_trees(provider: &Provider, server: &str, format: Format) -> io::Result<Vec<StaticGroup>> {

@@ -36,7 +36,7 @@ pub fn provider(case: &Value) -> Provider {
 }
 
 pub async fn refresh(provider: &Provider) -> Result<Targets, String> {
-    let groups = provider.refresh().await?;
+    let groups = provider.refresh().await.map_err(|e| e.to_string())?;
     let labels = groups.iter().map(|group| group.labels.iter().chain([("__address__", &*group.targets[0])]));
     Ok(labels.map(|pairs| pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()).collect())
 }

@@ -102,7 +102,13 @@ fn consul_services() {
         assert_eq!(count(&filtered).await, Some(1));
         notices(&all, &register("n3", "Service: new", "")).await;
         drop(consul);
-        assert!(all.refresh().await.unwrap_err().contains("http://localhost:8500/v1/catalog/services"));
+        assert!(
+            all.refresh()
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("http://localhost:8500/v1/catalog/services")
+        );
         assert!(
             koios_discovery::counters().iter().any(|(name, _, value)| name.contains("consul") && *value > 0)
         );
@@ -181,7 +187,7 @@ fn zookeeper_members() {
         let nerve = provider(&cases[0]);
         notices(&nerve, &create(&[r#"/later {"host":"d.test","port":1}"#])).await;
         drop(zookeeper);
-        assert!(nerve.refresh().await.unwrap_err().contains("ZooKeeper 127.0.0.1"));
+        assert!(nerve.refresh().await.unwrap_err().to_string().contains("ZooKeeper 127.0.0.1"));
     });
 }
 

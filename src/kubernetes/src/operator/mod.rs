@@ -46,7 +46,7 @@ struct ObjectJobs {
     error: Option<String>,
 }
 
-/// See the module documentation.
+/// The objects of the operator that a node reads, with the jobs and rule files made from them.
 pub struct OperatorObjects {
     collections: Vec<Arc<Collection>>,
     connection: KubernetesConnection,

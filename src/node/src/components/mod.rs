@@ -50,7 +50,7 @@ impl NodeComponents {
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
         crate::alerting::check_external_labels(&config, settings.node_name.as_deref());
         Self {
-            notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.net.clone()),
+            notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.tasks.clone()),
             ingest: IngestComponents::open(settings, runtime.clone()),
             blocks: BlockComponents::open(settings, runtime.clone(), bucket),
             cluster: ClusterComponents::open(settings, runtime.clone(), security.clone()),

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use koios_kubernetes::own_pod::{self, AfterStop, LookupError};
 use koios_model::SystemClock;
 use reqwest::{Method, StatusCode};
 
-use crate::kubernetes_pod::{self, AfterStop, LookupError};
 use crate::tool_client::ClientArgs;
 
 /// Timeout for one response.
@@ -46,7 +46,7 @@ pub async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> Result<bool, Str
     let mut restart = args.restart && !args.statefulset;
     loop {
         if args.statefulset {
-            match kubernetes_pod::after_stop().await {
+            match own_pod::after_stop(&crate::identity::hostname()).await {
                 Ok(AfterStop::NoOtherPod) => {
                     println!("yes: the StatefulSet keeps no other pod to wait for");
                     return Ok(true);

@@ -14,7 +14,7 @@ use crate::config::environment::GOOGLE_ACCOUNT;
 use crate::error::ObjstoreError;
 use crate::listing_filter::FilteringConnector;
 use crate::open_store::{StorePair, refused, retry, store_pair};
-use external_account::ExternalAccount;
+use external_account::AccountTokens;
 
 const DEFAULT_CREDENTIALS: &str = ".config/gcloud/application_default_credentials.json";
 
@@ -51,7 +51,7 @@ fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, Objstore
     } else {
         return Ok(builder);
     };
-    Ok(match ExternalAccount::parse(&json, &c.http)? {
+    Ok(match AccountTokens::parse(&json, &c.http)? {
         Some(account) => GoogleCloudStorageBuilder::new().with_credentials(Arc::new(account)),
         None => builder,
     })

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use koios_client::aws::profiles;
 use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use object_store::{CredentialProvider, StaticCredentialProvider};
 use parking_lot::Mutex;
@@ -91,14 +92,10 @@ impl CredentialProvider for CredentialsFile {
 }
 
 fn read_profile(text: &str, profile: &str) -> Option<AwsCredential> {
-    let is_header = |line: &str| Some(line.strip_prefix('[')?.split_once(']')?.0.trim() == profile);
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let lines = lines.skip_while(|l| is_header(l) != Some(true)).skip(1).take_while(|l| !l.starts_with('['));
-    let pairs: Vec<_> = lines.filter_map(|line| line.split_once('=')).collect();
+    let pairs = Vec::from_iter(profiles::entries(text, |section| section == profile));
     let value = |name: &str| {
-        let (_, value) = pairs.iter().find(|(n, _)| n.trim().eq_ignore_ascii_case(name))?;
-        // A comment may follow.
-        Some(value.split_whitespace().next()?.trim_matches('"'))
+        let (_, value) = pairs.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        value.split_whitespace().next()
     };
     credential(value("aws_access_key_id"), value("aws_secret_access_key"), value("aws_session_token"))
 }

@@ -4,7 +4,6 @@
 //! `credential_process` or single sign-on are refused.
 
 use koios_model::timestamp::parse_rfc3339;
-use koios_scrape::http_client::read_secret;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -14,6 +13,7 @@ use crate::Result;
 use crate::api::{Api, Reply};
 use crate::credentials::{env, metadata_client, non_empty, read_file};
 use crate::document::Document;
+use crate::http_client::read_secret;
 
 /// Credentials without expiry are read again after half of this, because their files may change.
 const STATIC_LIFETIME_S: u64 = 120;
@@ -61,7 +61,7 @@ impl Signer {
         let region = identity.and_then(|identity| {
             identity.first_text(&["region"]).ok_or_else(|| "the instance has none".into())
         });
-        region.map_err(|why| format!("no AWS region: set `region` ({why})"))
+        region.map_err(|why| format!("no AWS region: set `region` ({why})").into())
     }
 
     pub(super) async fn find_credentials(&self) -> Result<Expiring> {
@@ -76,7 +76,7 @@ impl Signer {
 
     async fn own_credentials(&self) -> Result<Expiring> {
         if let (Some(key_id), Some(secret)) = (option(&self.config.access_key), &self.config.secret_key) {
-            let secret = read_secret(secret, "secret key").map_err(|e| e.to_string())?;
+            let secret = read_secret(secret, "secret key")?;
             return Ok((Credentials { key_id, secret, session_token: None }, STATIC_LIFETIME_S));
         }
         if option(&self.config.profile).is_none() {
@@ -106,7 +106,8 @@ impl Signer {
             if is_unsupported || roles.len() == PROFILES_MAX || (profile.is_empty() && name != "default") {
                 return Err(format!(
                     "the AWS profile {name:?} does not exist, or leads neither to keys nor to a web identity"
-                ));
+                )
+                .into());
             }
             roles.extend(get("role_arn").map(|role| (role, get("external_id"))));
             match get("role_arn").and(get("source_profile")) {

@@ -17,7 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
-use crate::fetcher::read_body;
+use crate::body::read_body;
 use crate::http_client::{HttpError, read_secret, reason};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,7 +54,7 @@ pub async fn fetch_token(client: &Client, oauth: &OAuth2, now_ms: i64) -> Result
     if !response.status().is_success() {
         return Err(fail(format!("server returned HTTP status {}", response.status())));
     }
-    let body = read_body(response, RESPONSE_MAX).await.map_err(|e| fail(e.cause))?;
+    let body = read_body(response, RESPONSE_MAX).await.map_err(|e| fail(e.to_string()))?;
     read_token(&body).ok_or_else(|| fail("no access_token in the answer".into()))
 }
 

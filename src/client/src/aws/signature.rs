@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use aws_lc_rs::{digest, hmac};
 use koios_model::timestamp::rfc3339;
-use koios_scrape::http_client::reason;
 use reqwest::header::HeaderValue;
 use reqwest::{Request, RequestBuilder};
 
@@ -14,30 +13,39 @@ use crate::credentials::hex;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
+/// The keys of an account or a role.
 #[derive(Clone)]
-pub(crate) struct Credentials {
+pub struct Credentials {
+    /// The access key id.
     pub key_id: String,
+    /// The secret access key.
     pub secret: String,
+    /// Set for temporary credentials.
     pub session_token: Option<String>,
 }
 
 /// All that a signature depends on besides the request.
-pub(crate) struct Signature<'a> {
+pub struct Signature<'a> {
+    /// Who signs.
     pub credentials: Credentials,
+    /// Such as `eu-west-1`.
     pub region: &'a str,
+    /// Such as `ec2`.
     pub service: &'a str,
+    /// The time of the request.
     pub now_ms: i64,
 }
 
 impl Signature<'_> {
-    pub(crate) fn signed(&self, request: RequestBuilder) -> Result<RequestBuilder> {
+    /// Builds the request and signs it.
+    pub fn signed(&self, request: RequestBuilder) -> Result<RequestBuilder> {
         let (client, request) = request.build_split();
-        let mut request = request.map_err(|e| reason(&e))?;
+        let mut request = request?;
         self.sign(&mut request)?;
         Ok(RequestBuilder::from_parts(client, request))
     }
 
-    pub(crate) fn sign(&self, request: &mut Request) -> Result<()> {
+    pub(super) fn sign(&self, request: &mut Request) -> Result<()> {
         let Credentials { key_id, secret, session_token } = &self.credentials;
         let time = format!("{:.15}Z", rfc3339(self.now_ms).replace(['-', ':'], ""));
         set_header(request, "x-amz-date", &time)?;

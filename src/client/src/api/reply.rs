@@ -4,11 +4,11 @@ use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
 use serde_json::Value;
 
-use crate::Result;
 use crate::document::{Document, parse_xml};
+use crate::{ApiError, Result};
 
 /// Its readers fail unless the status is a success.
-pub(crate) struct Reply {
+pub struct Reply {
     /// Method and URL, for messages.
     pub place: String,
     pub(super) status: StatusCode,
@@ -17,13 +17,14 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    pub(crate) fn is_not_found(&self) -> bool {
+    /// Whether the status is 404.
+    pub fn is_not_found(&self) -> bool {
         self.status == StatusCode::NOT_FOUND
     }
 
     /// For what an account may not be allowed to read: a refusal gives an empty value. A passing failure stays an
     /// error, because it must not change the targets.
-    pub(crate) fn optional<T: Default>(&self, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+    pub fn optional<T: Default>(&self, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         if self.status.is_client_error() && !self.is_throttled() { Ok(T::default()) } else { read(self) }
     }
 
@@ -33,12 +34,13 @@ impl Reply {
                 && self.error_code().as_deref() == Some("RequestLimitExceeded"))
     }
 
-    pub(crate) fn header(&self, name: &str) -> &str {
+    /// The value of a header; empty if there is none.
+    pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
     /// The provider's name of the error, such as `UnauthorizedOperation`.
-    pub(crate) fn error_code(&self) -> Option<String> {
+    pub fn error_code(&self) -> Option<String> {
         let body = serde_json::from_slice(&self.body).ok().or_else(|| parse_xml(&self.body).ok())?;
         let paths = [
             "error.status",
@@ -54,7 +56,8 @@ impl Reply {
         paths.iter().map(|path| body.text(path)).find(is_name)
     }
 
-    pub(crate) fn bytes(&self) -> Result<&[u8]> {
+    /// The body as it is.
+    pub fn bytes(&self) -> Result<&[u8]> {
         let fix = match self.status.as_u16() {
             200..300 => return Ok(&self.body),
             400 | 404 | 422 => "; check the address, names and filters of this service discovery",
@@ -63,30 +66,32 @@ impl Reply {
             _ => "",
         };
         let code = self.error_code().map(|code| format!(" ({code})")).unwrap_or_default();
-        Err(format!("{}: server returned HTTP status {}{code}{fix}", self.place, self.status))
+        Err(ApiError::Status { status: self.status, advice: code + fix }.context(&self.place))
     }
 
-    pub(crate) fn text(&self) -> Result<String> {
+    /// The body as text, trimmed.
+    pub fn text(&self) -> Result<String> {
         Ok(String::from_utf8_lossy(self.bytes()?).trim().to_owned())
     }
 
-    fn unexpected(&self, expected: &str) -> String {
-        format!("{}: the answer is not {expected}; check the address of the server", self.place)
+    fn unexpected(&self, expected: &str) -> ApiError {
+        format!("{}: the answer is not {expected}; check the address of the server", self.place).into()
     }
 
-    pub(crate) fn object(&self) -> Result<Value> {
+    /// The body as a JSON object.
+    pub fn object(&self) -> Result<Value> {
         serde_json::from_slice(self.bytes()?).map(Value::Object).map_err(|_| self.unexpected("a JSON object"))
     }
 
     /// Servers written in Go send `null` for an empty list.
-    pub(crate) fn list(&self) -> Result<Vec<Value>> {
+    pub fn list(&self) -> Result<Vec<Value>> {
         serde_json::from_slice(self.bytes()?)
             .map(Option::unwrap_or_default)
             .map_err(|_| self.unexpected("a JSON list"))
     }
 
     /// The content of the root element, which must have this name.
-    pub(crate) fn xml(&self, root: &str) -> Result<Value> {
+    pub fn xml(&self, root: &str) -> Result<Value> {
         let content =
             parse_xml(self.bytes()?).ok().and_then(|mut document| document.get_mut(root).map(Value::take));
         content.ok_or_else(|| self.unexpected(&format!("an XML document <{root}>")))

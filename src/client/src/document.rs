@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 /// As in the JSON parser. Values are freed recursively.
 const DEPTH_MAX: usize = 128;
 
-pub(crate) trait Document {
+/// A tree of JSON values that is read by paths.
+pub trait Document {
     /// The empty path is the value itself.
     fn at(&self, path: &str) -> &Value;
 
@@ -29,10 +30,12 @@ pub(crate) trait Document {
         paths.iter().map(|path| self.text(path)).find(|text| !text.is_empty())
     }
 
+    /// A whole number; 0 for anything else.
     fn number(&self, path: &str) -> u64 {
         self.text(path).trim().parse().unwrap_or(0)
     }
 
+    /// Whether the value is `true` or `1`.
     fn flag(&self, path: &str) -> bool {
         matches!(&*self.text(path), "true" | "1")
     }
@@ -72,26 +75,28 @@ impl Document for Value {
 }
 
 /// The items of a list by one of their fields.
-pub(crate) struct Index(HashMap<String, Value>);
+pub struct Index(HashMap<String, Value>);
 
 impl Index {
-    pub(crate) fn by(field: &str, items: Vec<Value>) -> Self {
+    /// Indexes the items that have `field`.
+    pub fn by(field: &str, items: Vec<Value>) -> Self {
         Self(items.into_iter().filter_map(|item| Some((item.first_text(&[field])?, item))).collect())
     }
 
     /// Null if there is no such item.
-    pub(crate) fn get(&self, key: &str) -> &Value {
+    pub fn get(&self, key: &str) -> &Value {
         self.0.get(key).unwrap_or(&Value::Null)
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Value> {
+    /// All items, in any order.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
         self.0.values()
     }
 }
 
 /// An element with nothing but text becomes that text. Others become objects with their children, `@attribute` and
 /// `#text`. Children of one name become a list.
-pub(crate) fn parse_xml(bytes: &[u8]) -> Result<Value, Box<dyn Error>> {
+pub fn parse_xml(bytes: &[u8]) -> Result<Value, Box<dyn Error>> {
     let mut reader = quick_xml::Reader::from_reader(bytes);
     reader.config_mut().expand_empty_elements = true;
     let (mut parents, mut fields, mut text) = (Vec::new(), Map::new(), String::new());

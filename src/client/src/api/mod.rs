@@ -2,6 +2,7 @@
 //!
 //! Invariant: a message has neither the password and query of a URL nor the text of an answer, which may repeat secrets.
 
+mod error;
 mod reply;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,20 +10,20 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use koios_scrape::HttpClient;
-use koios_scrape::fetcher::read_body;
-use koios_scrape::http_client::reason;
-use koios_scrape::http_sd::ANSWER_MAX;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use url::{Url, form_urlencoded};
 
-use crate::Result;
+use crate::body::read_body;
 use crate::document::Document;
+use crate::{HttpClient, Result};
 
-pub(crate) use reply::Reply;
+pub use error::ApiError;
+pub use reply::Reply;
 
+/// Maximum size of one decompressed response, bytes.
+pub const ANSWER_MAX: u64 = 64 << 20;
 /// Sum of all answers of one API in one refresh, bytes.
 const RECEIVED_MAX: u64 = 256 << 20;
 const PAGES_MAX: usize = 5000;
@@ -33,10 +34,11 @@ const RETRIES: u64 = 3;
 const RETRY_AFTER_MAX_S: u64 = 30;
 
 /// Parameters of a URL or a form. Those with an empty value are left out.
-pub(crate) type Query<'a> = [(&'a str, &'a str)];
+pub type Query<'a> = [(&'a str, &'a str)];
 
 /// One server during one refresh.
-pub(crate) struct Api<'a> {
+pub struct Api<'a> {
+    /// Sends the requests.
     pub client: &'a HttpClient,
     base: String,
     headers: Vec<(&'static str, String)>,
@@ -46,7 +48,7 @@ pub(crate) struct Api<'a> {
 
 /// How an answer names the next page. Fields are paths in the answer.
 #[derive(Clone, Copy)]
-pub(crate) enum Paging<'a> {
+pub enum Paging<'a> {
     /// A URL, or a list of `rel` and `href`. Only its query is used, so credentials go to no other server.
     Link(&'a str),
     /// A field, and the parameter that takes its value.
@@ -58,7 +60,8 @@ pub(crate) enum Paging<'a> {
 }
 
 impl<'a> Api<'a> {
-    pub(crate) fn new(client: &'a HttpClient, base: impl Into<String>) -> Self {
+    /// The API below the URL `base`.
+    pub fn new(client: &'a HttpClient, base: impl Into<String>) -> Self {
         Self {
             client,
             base: base.into(),
@@ -72,16 +75,18 @@ impl<'a> Api<'a> {
     }
 
     /// Sets a header of all requests, unless the value is empty.
-    pub(crate) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.headers.push((name, value.into()));
         self
     }
 
-    pub(crate) fn timeout(self, timeout: Duration) -> Self {
+    /// Sets the time limit of each request.
+    pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    pub(crate) fn url(&self, path: &str, query: &Query<'_>) -> Result<Url> {
+    /// The URL of a path below the base.
+    pub fn url(&self, path: &str, query: &Query<'_>) -> Result<Url> {
         let mut url =
             Url::parse(&self.base).map_err(|e| format!("the address of the server is not a URL: {e}"))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -96,7 +101,8 @@ impl<'a> Api<'a> {
         Ok(url)
     }
 
-    pub(crate) async fn request(&self, method: Method, url: Url) -> Result<RequestBuilder> {
+    /// A request with the headers and the time limit of this API.
+    pub async fn request(&self, method: Method, url: Url) -> Result<RequestBuilder> {
         let mut headers = HeaderMap::new();
         for (name, value) in self.headers.iter().filter(|(_, value)| !value.is_empty()) {
             let mut value = HeaderValue::from_str(value)
@@ -104,22 +110,24 @@ impl<'a> Api<'a> {
             value.set_sensitive(true);
             headers.insert(*name, value);
         }
-        let request = self.client.request(method, url.as_str()).await.map_err(|e| e.to_string())?;
+        let request = self.client.request(method, url.as_str()).await?;
         Ok(request.headers(headers).timeout(self.timeout))
     }
 
-    pub(crate) async fn post(&self, path: &str) -> Result<RequestBuilder> {
+    /// A POST request without a body yet.
+    pub async fn post(&self, path: &str) -> Result<RequestBuilder> {
         self.request(Method::POST, self.url(path, &[])?).await
     }
 
-    pub(crate) async fn form(&self, path: &str, fields: &Query<'_>) -> Result<RequestBuilder> {
+    /// A POST request with a form as its body.
+    pub async fn form(&self, path: &str, fields: &Query<'_>) -> Result<RequestBuilder> {
         let request = self.post(path).await?.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let fields = fields.iter().filter(|(_, value)| !value.is_empty());
         Ok(request.body(form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()))
     }
 
     /// The reply, whatever its status.
-    pub(crate) async fn send(&self, mut request: RequestBuilder) -> Result<Reply> {
+    pub async fn send(&self, mut request: RequestBuilder) -> Result<Reply> {
         let mut attempt = 0;
         loop {
             attempt += 1;
@@ -134,31 +142,33 @@ impl<'a> Api<'a> {
 
     async fn send_once(&self, request: RequestBuilder) -> Result<Reply> {
         let (client, request) = request.build_split();
-        let request = request.map_err(|e| reason(&e))?;
+        let request = request?;
         let place = format!(
             "{} {}{}",
             request.method(),
             request.url().origin().ascii_serialization(),
             request.url().path()
         );
-        let response = client.execute(request).await.map_err(|e| format!("{place}: {}", reason(&e)))?;
+        let response = client.execute(request).await.map_err(|e| ApiError::from(e).context(&place))?;
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = read_body(response, ANSWER_MAX).await.map_err(|e| format!("{place}: {}", e.cause))?;
+        let body = read_body(response, ANSWER_MAX).await.map_err(|e| ApiError::from(e).context(&place))?;
         if self.received.fetch_add(body.len() as u64, Ordering::Relaxed) + body.len() as u64 > RECEIVED_MAX {
             return Err(format!(
                 "{place}: the answers exceed {} MiB; narrow the list with filters",
                 RECEIVED_MAX >> 20
-            ));
+            )
+            .into());
         }
         Ok(Reply { place, status, headers, body })
     }
 
-    pub(crate) async fn get(&self, path: &str, query: &Query<'_>) -> Result<Reply> {
+    /// Sends a GET request.
+    pub async fn get(&self, path: &str, query: &Query<'_>) -> Result<Reply> {
         self.send(self.request(Method::GET, self.url(path, query)?).await?).await
     }
 
     /// The items in the field `list` of all pages.
-    pub(crate) async fn pages(
+    pub async fn pages(
         &self,
         path: &str,
         query: &Query<'_>,
@@ -182,7 +192,7 @@ impl<'a> Api<'a> {
             if let Value::Array(more) = page[list].take() {
                 items.extend(more);
             }
-            if !cursor.advance(next).map_err(|why| format!("{path}: {why}"))? {
+            if !cursor.advance(next).map_err(|why| why.context(path))? {
                 return Ok(items);
             }
             let with = |name| self.url(path, &[query, &[(name, cursor.token.as_str())]].concat());
@@ -197,7 +207,7 @@ impl<'a> Api<'a> {
 
 /// The position in a list of many pages.
 #[derive(Default)]
-pub(crate) struct Cursor {
+pub struct Cursor {
     /// Empty for the first page.
     pub token: String,
     pages: usize,
@@ -205,10 +215,12 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// Takes the token from a page. Returns whether another page follows.
-    pub(crate) fn advance(&mut self, token: String) -> Result<bool> {
+    pub fn advance(&mut self, token: String) -> Result<bool> {
         self.pages += 1;
         if !token.is_empty() && (token == self.token || self.pages >= PAGES_MAX) {
-            return Err(format!("the list does not end: a page repeats, or there are more than {PAGES_MAX}"));
+            return Err(
+                format!("the list does not end: a page repeats, or there are more than {PAGES_MAX}").into()
+            );
         }
         self.token = token;
         Ok(!self.token.is_empty())
@@ -216,14 +228,14 @@ impl Cursor {
 }
 
 /// Runs some requests at a time. The results keep their order.
-pub(crate) fn concurrently<'a, T: Send + 'a>(
+pub fn concurrently<'a, T: Send + 'a>(
     requests: impl Iterator<Item = impl Future<Output = Result<T>> + Send + 'a>,
 ) -> BoxFuture<'a, Result<Vec<T>>> {
     futures::stream::iter(requests.collect::<Vec<_>>()).buffered(CONCURRENT_REQUESTS).try_collect().boxed()
 }
 
 /// Percent-encodes all but the unreserved characters of RFC 3986.
-pub(crate) fn encode(text: &str) -> String {
+pub fn encode(text: &str) -> String {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     text.bytes()
         .map(|byte| if is_unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
@@ -231,6 +243,6 @@ pub(crate) fn encode(text: &str) -> String {
 }
 
 /// Adds `scheme://` to an address that has no scheme.
-pub(crate) fn with_scheme(scheme: &str, address: &str) -> String {
+pub fn with_scheme(scheme: &str, address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") }
 }

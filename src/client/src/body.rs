@@ -1,0 +1,130 @@
+//! Reads the body of a response and decompresses it, within three limits: the caller's, the hard limit `BODY_MAX`, and
+//! the compression ratio. All three count decompressed bytes while they arrive, so a decompression bomb is stopped early.
+
+use std::io::{self, Write};
+
+use flate2::write::MultiGzDecoder;
+use koios_model::size::format_size;
+use reqwest::Response;
+use reqwest::header::CONTENT_ENCODING;
+
+use crate::http_client::reason;
+
+/// Maximum size of any decompressed body in bytes, whatever the caller allows.
+pub const BODY_MAX: u64 = 256 << 20;
+/// Maximum number of decompressed bytes per compressed byte, once a body is larger than `RATIO_FLOOR`. Real bodies stay
+/// below 100; a decompression bomb reaches 1,000.
+const RATIO_MAX: u64 = 250;
+const RATIO_FLOOR: u64 = 8 << 20;
+/// Maximum capacity of the buffer that is kept for the next response, in bytes.
+const BUFFER_KEEP: usize = 4 << 20;
+
+/// Why a body cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum BodyError {
+    /// The connection failed.
+    #[error("reading the body: {}", reason(.0))]
+    CutOff(#[source] reqwest::Error),
+    /// The compressed data is invalid.
+    #[error("gzip: {0}")]
+    Gzip(#[source] io::Error),
+    /// The body reaches the limit of the caller.
+    #[error("body size limit exceeded")]
+    Limit,
+    /// The body exceeds `BODY_MAX`.
+    #[error("body size limit exceeded: more than {}, the maximum for any scrape", format_size(BODY_MAX))]
+    HardLimit,
+    /// The body is a decompression bomb.
+    #[error("body size limit exceeded: it decompresses to more than {} times its compressed size", RATIO_MAX)]
+    Ratio,
+}
+
+impl BodyError {
+    /// Whether one of the three limits was the cause.
+    pub fn is_too_big(&self) -> bool {
+        matches!(self, Self::Limit | Self::HardLimit | Self::Ratio)
+    }
+}
+
+/// Reads and decompresses a body of at most `limit` bytes (0: only the hard limit applies).
+///
+/// # Errors
+/// Too large, a decompression bomb, invalid gzip, or truncated.
+pub async fn read_body(response: Response, limit: u64) -> Result<Vec<u8>, BodyError> {
+    read_into(response, limit, Vec::new()).await
+}
+
+/// Like `read_body`, and reuses the memory of `buffer`.
+///
+/// # Errors
+/// Those of `read_body`.
+pub async fn read_into(
+    mut response: Response,
+    limit: u64,
+    mut buffer: Vec<u8>,
+) -> Result<Vec<u8>, BodyError> {
+    buffer.clear();
+    buffer.shrink_to(BUFFER_KEEP);
+    let gzip =
+        response.headers().get(CONTENT_ENCODING).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"gzip"));
+    let mut sink = BoundedBody { bytes: buffer, limit, received: 0, exceeded: None };
+    if gzip {
+        let mut decoder = MultiGzDecoder::new(sink);
+        while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
+            decoder.get_mut().received += chunk.len() as u64;
+            let written = decoder.write_all(&chunk);
+            decoder.get_mut().check(written)?;
+        }
+        let written = decoder.try_finish();
+        decoder.get_mut().check(written)?;
+        sink = decoder.finish().map_err(BodyError::Gzip)?;
+    } else {
+        while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
+            sink.received += chunk.len() as u64;
+            let written = sink.write_all(&chunk);
+            sink.check(written)?;
+        }
+    }
+    Ok(sink.bytes)
+}
+
+fn cut_off(error: reqwest::Error) -> BodyError {
+    BodyError::CutOff(error.without_url())
+}
+
+/// Collects decompressed bytes until a limit is reached.
+struct BoundedBody {
+    bytes: Vec<u8>,
+    limit: u64,
+    /// Bytes received over the network.
+    received: u64,
+    exceeded: Option<BodyError>,
+}
+
+impl BoundedBody {
+    /// An exceeded limit takes precedence over the error of the decoder.
+    fn check(&mut self, written: io::Result<()>) -> Result<(), BodyError> {
+        self.exceeded.take().map_or(written.map_err(BodyError::Gzip), Err)
+    }
+}
+
+impl Write for BoundedBody {
+    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
+        let total = (self.bytes.len() + part.len()) as u64;
+        self.exceeded = Some(if self.limit > 0 && total >= self.limit {
+            BodyError::Limit
+        } else if total > BODY_MAX {
+            BodyError::HardLimit
+        } else if total > RATIO_FLOOR && total / self.received.max(1) > RATIO_MAX {
+            BodyError::Ratio
+        } else {
+            self.bytes.extend_from_slice(part);
+            return Ok(part.len());
+        });
+        Err(io::Error::other("bound met"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
