@@ -25,8 +25,8 @@ use crate::api::{metadata, query_exemplars, targets, unscraped};
 use crate::api_state::NodeApi;
 use crate::codec::params::Params;
 use crate::rule_api::GroupDetail;
-use crate::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 use crate::tenants::visible;
+use koios_query::thanos::rule_groups::{add_external_labels, each, merged_groups, pick_groups};
 
 /// Number of entries in each list of head statistics if the request has no limit.
 const TOP: i32 = 10;

@@ -20,7 +20,6 @@ pub mod request_metrics;
 pub mod route_prefix;
 pub mod routes;
 pub mod rule_api;
-pub mod rule_groups;
 pub mod tenants;
 
 pub use api_state::{ApiState, NodeApi, NodeInfo, Readiness};

@@ -11,7 +11,7 @@ use crate::api_state::ApiState;
 use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::rule_api::GroupDetail;
-use crate::rule_groups::{each, group_key};
+use koios_query::thanos::rule_groups::{each, group_key};
 
 /// Registers the routes of rules below `/api/v1`.
 pub fn configure(config: &mut web::ServiceConfig) {

@@ -6,7 +6,7 @@ use koios_store::storeapi::api_resources::ApiResourceRequest;
 use koios_tenant::TenantScope;
 use serde_json::{Value, json};
 
-use crate::rule_groups::each;
+use koios_query::thanos::rule_groups::each;
 
 /// The entries of an object that belong to the tenants, by their visible names.
 pub(crate) fn entries<'a>(

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use koios_chunk::{SeriesChunks, encode_xor};
-use koios_http::rule_groups::pick_groups;
 use koios_model::{Clock, Labels, MatchType, Matcher, Reloadable, ReplicaSlot, SampleColumns, stale_nan};
 use koios_query::coordinator::endpoint_resources::{
     put_external_labels, selector_text, without_external_matchers,
 };
+use koios_query::thanos::rule_groups::pick_groups;
 use koios_remote::read::ReadQuery;
 use koios_remote::read::client::ReadResponseLimits;
 use koios_store::served_block::{match_external_labels, override_external_labels};

@@ -12,7 +12,7 @@ pub fn each(list: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 /// File and name of a group, by which groups are sorted.
-pub(crate) fn group_key(group: &Value) -> (String, String) {
+pub fn group_key(group: &Value) -> (String, String) {
     ["file", "name"].map(|field| group[field].as_str().unwrap_or_default().to_owned()).into()
 }
 
@@ -27,7 +27,7 @@ fn change_labels(rule: &mut Value, change: impl Fn(&mut serde_json::Map<String, 
 }
 
 /// Gives rules and alerts the external labels that they do not have, as Thanos Ruler does in its Rules API.
-pub(crate) fn add_external_labels(groups: &mut [Value], external: &Labels) {
+pub fn add_external_labels(groups: &mut [Value], external: &Labels) {
     for rule in groups.iter_mut().flat_map(|group| each(&mut group["rules"])) {
         change_labels(rule, |labels| {
             for (name, value) in external {
@@ -38,7 +38,7 @@ pub(crate) fn add_external_labels(groups: &mut [Value], external: &Labels) {
 }
 
 /// Merges several lists of groups into one sorted list in which each file and name appears once.
-pub(crate) fn merged_groups(mut answers: Vec<Value>, replica_labels: &[String]) -> Value {
+pub fn merged_groups(mut answers: Vec<Value>, replica_labels: &[String]) -> Value {
     let mut merged: BTreeMap<_, Value> = BTreeMap::new();
     for group in answers.iter_mut().flat_map(each).filter(|group| group["rules"].is_array()) {
         match merged.get_mut(&group_key(group)).and_then(|first| first["rules"].as_array_mut()) {
