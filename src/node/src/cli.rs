@@ -242,7 +242,7 @@ pub struct RunArgs {
     pub rules: crate::rules::args::RuleArgs,
     /// The sidecar role.
     #[command(flatten)]
-    pub sidecar: crate::sidecar::SidecarArgs,
+    pub sidecar: koios_sidecar::SidecarArgs,
     /// error, warn, info, debug or trace.
     #[arg(long = "log.level", default_value = "info", value_name = "LEVEL")]
     pub log_level: String,

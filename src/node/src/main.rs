@@ -58,7 +58,6 @@ mod servers;
 mod settings;
 mod shared_bucket;
 mod shutdown;
-mod sidecar;
 mod start;
 mod static_peers;
 mod storage_metrics;

@@ -25,7 +25,7 @@ use koios_store::storeapi::PeerAccess;
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
 use crate::settings::Settings;
-use crate::sidecar;
+use koios_sidecar as sidecar;
 
 /// Queries of this node, and requests from other nodes.
 pub struct QueryComponents {
