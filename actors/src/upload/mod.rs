@@ -4,6 +4,7 @@ pub mod block_uploader;
 pub mod former_buckets;
 pub mod head_parts;
 pub mod recently_cut;
+pub mod sidecar;
 pub mod wal_archive;
 pub mod wal_archiver;
 pub mod wal_recovery;

@@ -7,8 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use koios_cluster::join::identity::replace_file;
-use koios_model::Labels;
+use koios_model::{Labels, atomic_file};
 use serde::{Deserialize, Serialize};
 
 /// Name of the file.
@@ -32,7 +31,7 @@ struct Former {
     until_ms: i64,
 }
 
-/// See the module documentation.
+/// The current and former external labels of the Prometheus, kept on disk.
 pub struct FormerLabels {
     path: PathBuf,
     record: Record,
@@ -48,7 +47,7 @@ impl FormerLabels {
         Self { path, record: record.unwrap_or_else(empty) }
     }
 
-    /// Takes the labels that the Prometheus has at `now_ms`. Returns whether they have changed.
+    /// Records the labels that the Prometheus has at `now_ms`. Returns whether they have changed.
     pub fn observe(&mut self, labels: &Labels, now_ms: i64) -> bool {
         let now: Pairs = labels.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
         if now == self.record.current {
@@ -61,7 +60,7 @@ impl FormerLabels {
         let excess = self.record.former.len().saturating_sub(FORMER_MAX);
         self.record.former.drain(..excess);
         let text = serde_json::to_string_pretty(&self.record).expect("BUG: the record is always valid JSON");
-        if let Err(e) = replace_file(&self.path, &text) {
+        if let Err(e) = atomic_file::write(&self.path, text.as_bytes()) {
             tracing::warn!(err = %e, "could not save the external labels of the Prometheus");
         }
         true

@@ -22,7 +22,7 @@ pub struct LabelSpan {
     pub maxt: i64,
 }
 
-/// See the module documentation.
+/// The external labels of the Prometheus for every point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LabelHistory {
     /// Former label sets in time order, each with the exclusive end of its time, milliseconds.

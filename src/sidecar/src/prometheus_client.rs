@@ -1,7 +1,7 @@
 //! HTTP client for the API of the Prometheus.
 //!
-//! Limits the size, time and number of requests, and creates readable error messages. It does not handle
-//! external labels.
+//! Limits the size, time and number of requests, and creates readable error messages. External labels are
+//! handled in `source`.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const ERROR_CHARS_MAX: usize = 500;
 /// Maximum number of concurrent requests. By default, Prometheus serves ten remote reads at a time.
 const REQUESTS_MAX: usize = 16;
 /// Timeout for a response. The timeout of the caller is usually shorter.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The client for one Prometheus.
 pub struct PrometheusClient {
@@ -38,7 +38,7 @@ fn error_text(e: reqwest::Error) -> String {
 
 impl PrometheusClient {
     /// Creates the client without sending a request.
-    pub fn new(base: String, client: HttpClient) -> Self {
+    pub(crate) fn new(base: String, client: HttpClient) -> Self {
         Self { base, client, permits: Semaphore::new(REQUESTS_MAX) }
     }
 
@@ -46,29 +46,33 @@ impl PrometheusClient {
     ///
     /// # Errors
     /// The error of the Prometheus, or why it does not respond.
-    pub async fn get(&self, path: &str, params: &[(&str, String)]) -> Result<(Value, Vec<String>), String> {
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        params: &[(&str, String)],
+    ) -> Result<(Value, Vec<String>), String> {
         let base = format!("{}{path}", self.base);
         let url = reqwest::Url::parse_with_params(&base, params).map_err(|e| e.to_string())?;
         let request = self.client.request(Method::GET, url.as_str()).await.map_err(|e| e.to_string())?;
-        let _place = self.permits.acquire().await.map_err(|e| e.to_string())?;
+        let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
         let response = self.send(request).await?;
         let (status, body) = (response.status(), body(response, JSON_BYTES_MAX).await?);
-        let mut answer: Value =
+        let mut json: Value =
             serde_json::from_slice(&body).map_err(|_| format!("{path} returned {status} without JSON"))?;
-        if answer["status"] != "success" {
-            let why = answer["error"].as_str().unwrap_or("no error message");
+        if json["status"] != "success" {
+            let why = json["error"].as_str().unwrap_or("no error message");
             return Err(format!("{path} returned status {status}: {why}"));
         }
-        let texts = answer["warnings"].as_array().into_iter().flatten();
+        let texts = json["warnings"].as_array().into_iter().flatten();
         let warnings = texts.filter_map(Value::as_str).map(str::to_owned).collect();
-        Ok((answer["data"].take(), warnings))
+        Ok((json["data"].take(), warnings))
     }
 
-    /// The time of its oldest sample, milliseconds. `None` if it has none or does not say.
-    pub async fn oldest_sample(&self) -> Option<i64> {
+    /// The time of the oldest sample, milliseconds. `None` if there is none or the Prometheus does not report it.
+    pub(crate) async fn oldest_sample(&self) -> Option<i64> {
         let url = format!("{}/metrics", self.base);
         let request = self.client.request(Method::GET, &url).await.ok()?;
-        let _place = self.permits.acquire().await.ok()?;
+        let _permit = self.permits.acquire().await.ok()?;
         let bytes = body(self.send(request).await.ok()?, JSON_BYTES_MAX).await.ok()?;
         parse_oldest_sample(&String::from_utf8_lossy(&bytes))
     }
@@ -77,7 +81,7 @@ impl PrometheusClient {
     ///
     /// # Errors
     /// The error of the Prometheus, why it does not respond, or that a limit was exceeded.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         query: &ReadQuery,
         limits: ReadResponseLimits,
@@ -89,32 +93,33 @@ impl PrometheusClient {
             .header("Content-Encoding", "snappy")
             .header("X-Prometheus-Remote-Read-Version", "0.1.0")
             .body(encode_request(query, ResponseType::Chunks));
-        let _place = self.permits.acquire().await.map_err(|e| e.to_string())?;
+        let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
         let response = self.send(request).await?;
         if !response.status().is_success() {
             let status = response.status();
-            let said = body(response, JSON_BYTES_MAX).await?;
-            let said: String = String::from_utf8_lossy(&said).trim().chars().take(ERROR_CHARS_MAX).collect();
-            return Err(format!("/api/v1/read returned status {status}: {said}"));
+            let message = body(response, JSON_BYTES_MAX).await?;
+            let message: String =
+                String::from_utf8_lossy(&message).trim().chars().take(ERROR_CHARS_MAX).collect();
+            return Err(format!("/api/v1/read returned status {status}: {message}"));
         }
         let kind = response.headers().get("content-type").and_then(|v| v.to_str().ok()).unwrap_or("");
         // Some proxies change the spaces in the header, so only the type is compared.
         let streamed = CONTENT_TYPE.split(';').next() == kind.split(';').next();
         if !streamed {
-            let most = usize::try_from(limits.bytes).unwrap_or(usize::MAX);
-            let bytes = body(response, most).await?;
+            let bytes_max = usize::try_from(limits.bytes).unwrap_or(usize::MAX);
+            let bytes = body(response, bytes_max).await?;
             return decode_sampled(&bytes, &limits).map_err(|e| e.to_string());
         }
         let mut reader = FrameReader::new(limits);
-        let mut pieces = response.bytes_stream();
-        while let Some(piece) = pieces.next().await {
-            reader.push(&piece.map_err(error_text)?).map_err(|e| e.to_string())?;
+        let mut chunks = response.bytes_stream();
+        while let Some(chunk) = chunks.next().await {
+            reader.push(&chunk.map_err(error_text)?).map_err(|e| e.to_string())?;
         }
         reader.finish().map_err(|e| e.to_string())
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, String> {
-        request.timeout(PATIENCE).send().await.map_err(error_text)
+        request.timeout(RESPONSE_TIMEOUT).send().await.map_err(error_text)
     }
 }
 
@@ -127,12 +132,12 @@ fn parse_oldest_sample(metrics: &str) -> Option<i64> {
 }
 
 /// Reads the body up to a maximum size.
-async fn body(response: Response, most: usize) -> Result<Vec<u8>, String> {
-    let (mut all, mut pieces) = (Vec::new(), response.bytes_stream());
-    while let Some(piece) = pieces.next().await {
-        all.extend_from_slice(&piece.map_err(error_text)?);
-        if all.len() > most {
-            return Err(format!("the response has more than {most} bytes"));
+async fn body(response: Response, bytes_max: usize) -> Result<Vec<u8>, String> {
+    let (mut all, mut chunks) = (Vec::new(), response.bytes_stream());
+    while let Some(chunk) = chunks.next().await {
+        all.extend_from_slice(&chunk.map_err(error_text)?);
+        if all.len() > bytes_max {
+            return Err(format!("the response has more than {bytes_max} bytes"));
         }
     }
     Ok(all)

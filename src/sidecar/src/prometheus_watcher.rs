@@ -1,8 +1,7 @@
 //! Checks the Prometheus of this sidecar: whether it is up, its external labels and its flags.
 //!
-//! Every `CHECK_INTERVAL`, it reads the configuration for the external labels, the flags for the block
-//! durations, and the time of its start. The last state is kept while the Prometheus is down, so that it is known which query results
-//! lack its data.
+//! A check reads the configuration for the external labels, the flags for the block durations, and the start time. The
+//! last state is kept while the Prometheus is down, so that queries know which results lack its data.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -20,39 +19,36 @@ use super::SidecarArgs;
 use super::prometheus_client::PrometheusClient;
 use super::uploaded_blocks::UploadedBlocks;
 
-/// Interval between two checks.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of checks between two looks at the time of the oldest sample.
-const OLDEST_EVERY: u32 = 30;
-/// Timeout for that look. A Prometheus with a slow `/metrics` still counts as running.
-const OLDEST_PATIENCE: Duration = Duration::from_secs(2);
-/// Timeout for one check.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time of the oldest sample is read in one of this many checks.
+const CHECKS_PER_OLDEST_SAMPLE: u32 = 30;
+/// Timeout for reading that time. A Prometheus with a slow `/metrics` still counts as running.
+const OLDEST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Result of the last check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PrometheusState {
-    /// Its external labels, once they are known.
+pub(crate) struct PrometheusState {
+    /// External labels of the Prometheus, once they are known.
     pub external: Option<Labels>,
-    /// Why its blocks are not uploaded.
+    /// Why blocks are not uploaded.
     pub no_upload: Option<String>,
-    /// Why it is not available.
-    pub away: Option<String>,
-    /// When its process started, wall-clock milliseconds. `None` if it does not say.
+    /// Why the Prometheus is not available.
+    pub unavailable: Option<String>,
+    /// When the process started, wall-clock milliseconds. `None` if the Prometheus does not report it.
     pub started: Option<i64>,
-    /// Time of its oldest sample, milliseconds. `None` if it has none or does not say.
+    /// Time of the oldest sample, milliseconds. `None` if there is none or the Prometheus does not report it.
     pub oldest: Option<i64>,
 }
 
-/// Checks the Prometheus regularly.
+/// Checks the Prometheus, and keeps the last result for readers.
 pub struct PrometheusWatcher {
     prometheus: Arc<PrometheusClient>,
     args: SidecarArgs,
     uploaded: Arc<UploadedBlocks>,
     clock: Arc<dyn Clock>,
     state: RwLock<PrometheusState>,
-    rounds: AtomicU32,
-    looked: watch::Sender<bool>,
+    checks: AtomicU32,
+    checked: watch::Sender<bool>,
 }
 
 #[derive(Deserialize, Default)]
@@ -83,7 +79,7 @@ fn external_labels(yaml: &str) -> Result<Labels, String> {
     }
 }
 
-/// The path without `.` and `..`. It may be one of another container, so the file system is not asked.
+/// The path without `.` and `..`. The path may be in another container, so the file system is not used.
 fn cleaned(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components().filter(|part| *part != Component::CurDir) {
@@ -94,8 +90,8 @@ fn cleaned(path: &Path) -> PathBuf {
     clean
 }
 
-/// Returns why blocks cannot be uploaded, based on the flags of the Prometheus. If it compacts its own
-/// blocks, it may replace blocks that are not uploaded yet. `cwd` is its working directory.
+/// Returns why blocks cannot be uploaded, based on the flags of the Prometheus. One that compacts its own
+/// blocks may replace blocks that are not uploaded yet. `cwd` is its working directory.
 fn no_upload(flags: &BTreeMap<String, String>, cwd: &Path, args: &SidecarArgs) -> Option<String> {
     let flag = |name: &str| flags.get(name).map_or("", String::as_str);
     let (min, max) = (flag("storage.tsdb.min-block-duration"), flag("storage.tsdb.max-block-duration"));
@@ -107,8 +103,9 @@ fn no_upload(flags: &BTreeMap<String, String>, cwd: &Path, args: &SidecarArgs) -
         // A container may have the data directory at another path than this node.
         let theirs = cwd.join(flag("storage.tsdb.path")).join(&args.shipper_meta_file_name);
         let ours = args.prometheus_data_dir.as_ref().map(|dir| dir.join(&args.shipper_meta_file_name));
-        let is_ledger = ours.iter().chain([&theirs]).any(|file| cleaned(file) == cleaned(&cwd.join(awaited)));
-        return (!is_ledger).then(|| {
+        let is_meta_file =
+            ours.iter().chain([&theirs]).any(|file| cleaned(file) == cleaned(&cwd.join(awaited)));
+        return (!is_meta_file).then(|| {
             format!(
                 "Prometheus looks for the list of uploaded blocks in {awaited}, which this sidecar does not write. \
                  Start it with --storage.tsdb.delay-compact-file.path={}",
@@ -125,40 +122,44 @@ fn no_upload(flags: &BTreeMap<String, String>, cwd: &Path, args: &SidecarArgs) -
 }
 
 impl PrometheusWatcher {
-    /// Creates the watcher without a first check. It tells `uploaded` about changed labels.
-    pub fn new(
+    /// Creates the watcher without a first check. Changed labels are passed to `uploaded`.
+    pub(crate) fn new(
         prometheus: Arc<PrometheusClient>,
         args: SidecarArgs,
         uploaded: Arc<UploadedBlocks>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let known =
-            PrometheusState { away: Some("not contacted yet".to_owned()), ..PrometheusState::default() };
-        let (state, rounds, looked) = (RwLock::new(known), AtomicU32::new(0), watch::Sender::new(false));
-        Self { prometheus, args, uploaded, clock, state, rounds, looked }
+        let unavailable = Some("not contacted yet".to_owned());
+        let state = RwLock::new(PrometheusState { unavailable, ..PrometheusState::default() });
+        Self {
+            prometheus,
+            args,
+            uploaded,
+            clock,
+            state,
+            checks: AtomicU32::new(0),
+            checked: watch::Sender::new(false),
+        }
     }
 
     /// The last known state.
-    pub fn state(&self) -> PrometheusState {
+    pub(crate) fn state(&self) -> PrometheusState {
         self.state.read().clone()
     }
 
     /// Waits for the first check.
-    pub async fn wait_first_check(&self) {
-        let _ = self.looked.subscribe().wait_for(|looked| *looked).await;
+    pub(crate) async fn wait_first_check(&self) {
+        let _ = self.checked.subscribe().wait_for(|checked| *checked).await;
     }
 
-    /// Checks until the runtime ends.
-    pub async fn run(self: Arc<Self>) {
-        loop {
-            let looked = tokio::time::timeout(PATIENCE, self.check()).await;
-            self.update_state(looked.unwrap_or_else(|_| Err(format!("no response within {PATIENCE:?}"))));
-            self.looked.send_replace(true);
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
+    /// Checks the Prometheus once, publishes the result and logs what has changed.
+    pub async fn check(&self) {
+        let result = tokio::time::timeout(CHECK_TIMEOUT, self.read_state()).await;
+        self.update_state(result.unwrap_or_else(|_| Err(format!("no response within {CHECK_TIMEOUT:?}"))));
+        self.checked.send_replace(true);
     }
 
-    async fn check(&self) -> Result<PrometheusState, String> {
+    async fn read_state(&self) -> Result<PrometheusState, String> {
         let (config, _) = self.prometheus.get("/api/v1/status/config", &[]).await?;
         let external = external_labels(config["yaml"].as_str().unwrap_or_default())?;
         let (flags, _) = self.prometheus.get("/api/v1/status/flags", &[]).await?;
@@ -168,26 +169,27 @@ impl PrometheusWatcher {
         let started = info["startTime"].as_str().and_then(parse_time);
         let no_upload = no_upload(&flags, Path::new(info["CWD"].as_str().unwrap_or("")), &self.args);
         let mut oldest = self.state().oldest;
-        if self.rounds.fetch_add(1, Ordering::Relaxed).is_multiple_of(OLDEST_EVERY)
-            && let Ok(found) = tokio::time::timeout(OLDEST_PATIENCE, self.prometheus.oldest_sample()).await
+        if self.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(CHECKS_PER_OLDEST_SAMPLE)
+            && let Ok(found) =
+                tokio::time::timeout(OLDEST_SAMPLE_TIMEOUT, self.prometheus.oldest_sample()).await
         {
             oldest = found;
         }
-        Ok(PrometheusState { external: Some(external), no_upload, away: None, started, oldest })
+        Ok(PrometheusState { external: Some(external), no_upload, unavailable: None, started, oldest })
     }
 
-    fn update_state(&self, looked: Result<PrometheusState, String>) {
-        if let Some(external) = looked.as_ref().ok().and_then(|known| known.external.as_ref()) {
+    fn update_state(&self, result: Result<PrometheusState, String>) {
+        if let Some(external) = result.as_ref().ok().and_then(|known| known.external.as_ref()) {
             self.uploaded.observe(external, self.clock.now_ms());
         }
         let mut known = self.state.write();
         let before = known.clone();
-        match looked {
+        match result {
             Ok(state) => *known = state,
-            Err(why) => known.away = Some(why),
+            Err(why) => known.unavailable = Some(why),
         }
-        if known.away != before.away {
-            match &known.away {
+        if known.unavailable != before.unavailable {
+            match &known.unavailable {
                 Some(why) => tracing::warn!(
                     err = why,
                     "cannot reach the Prometheus (--prometheus.url). Query results carry a warning"

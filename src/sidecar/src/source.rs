@@ -36,29 +36,29 @@ use super::uploaded_blocks::UploadedBlocks;
 /// Samples are requested up to this time in the future, milliseconds.
 const FUTURE_MS: i64 = 366 * 86_400_000;
 
-/// The data source.
-pub struct Sidecar {
-    prometheus: Arc<PrometheusClient>,
-    watch: Arc<PrometheusWatcher>,
-    uploaded: Arc<UploadedBlocks>,
-    visible: VisibleLabels,
-    since: FirstSampleTime,
-    limits: ReadResponseLimits,
-    clock: Arc<dyn Clock>,
+/// Serves the data of the Prometheus. Requests go straight to the Prometheus, through no mailbox.
+pub struct PrometheusSource {
+    pub(crate) prometheus: Arc<PrometheusClient>,
+    pub(crate) watcher: Arc<PrometheusWatcher>,
+    pub(crate) uploaded: Arc<UploadedBlocks>,
+    pub(crate) visible: VisibleLabels,
+    pub(crate) since: FirstSampleTime,
+    pub(crate) limits: ReadResponseLimits,
+    pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// Which external labels results of queries show.
-pub(super) struct VisibleLabels {
+pub(crate) struct VisibleLabels {
     /// External labels of the cluster. Results do not show equal ones.
-    pub own: Reloadable<Labels>,
+    pub cluster: Reloadable<Labels>,
     /// Labels of replicas. Results do not show them.
     pub replica: Arc<[String]>,
 }
 
 impl VisibleLabels {
     fn of(&self, labels: &Labels) -> Labels {
-        let own = self.own.get();
-        let hidden = |n: &str, v: &str| own.get(n) == Some(v) || self.replica.iter().any(|r| r == n);
+        let cluster = self.cluster.get();
+        let hidden = |n: &str, v: &str| cluster.get(n) == Some(v) || self.replica.iter().any(|r| r == n);
         Labels::from_pairs(labels.iter().filter(|(n, v)| !hidden(n, v)))
     }
 }
@@ -92,40 +92,29 @@ fn strings(v: &Value) -> Vec<String> {
     v.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-impl Sidecar {
-    /// Creates the source for a Prometheus that is checked regularly.
-    pub(super) fn new(
-        prometheus: Arc<PrometheusClient>,
-        (watch, uploaded): (Arc<PrometheusWatcher>, Arc<UploadedBlocks>),
-        visible: VisibleLabels,
-        (since, limits): (FirstSampleTime, ReadResponseLimits),
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self { prometheus, watch, uploaded, visible, since, limits, clock }
-    }
-
-    /// Time of the oldest sample that it serves, milliseconds.
-    fn oldest(&self, known: &PrometheusState) -> i64 {
-        self.since.at(self.clock.now_ms()).max(known.oldest.unwrap_or(0))
+impl PrometheusSource {
+    /// Time of the oldest sample that is served, milliseconds.
+    fn oldest(&self, state: &PrometheusState) -> i64 {
+        self.since.at(self.clock.now_ms()).max(state.oldest.unwrap_or(0))
     }
 
     fn external(&self) -> Result<Labels, Status> {
-        let known = self.watch.state();
-        known.external.ok_or_else(|| unavailable(known.away.unwrap_or_default()))
+        let state = self.watcher.state();
+        state.external.ok_or_else(|| unavailable(state.unavailable.unwrap_or_default()))
     }
 
     /// One request for each label set. None if the request does not match this Prometheus.
-    fn to_prometheus(&self, ask: &SeriesRequest) -> Result<Vec<PrometheusRequest>, Status> {
+    fn to_prometheus(&self, request: &SeriesRequest) -> Result<Vec<PrometheusRequest>, Status> {
         let history = self.uploaded.history(&self.external()?);
         let now = self.clock.now_ms();
-        let mint = ask.mint.max(self.since.at(now)).max(0);
-        let maxt = ask.maxt.min(now.saturating_add(FUTURE_MS));
-        let request = |span: LabelSpan| {
+        let mint = request.mint.max(self.since.at(now)).max(0);
+        let maxt = request.maxt.min(now.saturating_add(FUTURE_MS));
+        let for_span = |span: LabelSpan| {
             let LabelSpan { labels: external, mint, maxt } = span;
-            let matchers = at_least_one(match_external_labels(&external, &ask.matchers)?);
+            let matchers = at_least_one(match_external_labels(&external, &request.matchers)?);
             Some(PrometheusRequest { external, matchers, mint, maxt })
         };
-        Ok(history.spans(mint, maxt).into_iter().filter_map(request).collect())
+        Ok(history.spans(mint, maxt).into_iter().filter_map(for_span).collect())
     }
 
     /// Series without external labels.
@@ -145,7 +134,7 @@ impl Sidecar {
         };
         let mut found = self.prometheus.read(&query, self.limits).await?;
         // Remote read adds the labels that the Prometheus has now. Earlier labels may lack some of them.
-        let added = self.watch.state().external.unwrap_or_default();
+        let added = self.watcher.state().external.unwrap_or_default();
         if added != inner.external {
             for s in &mut found {
                 s.labels = Labels::from_pairs(s.labels.iter().filter(|(n, v)| added.get(n) != Some(v)));
@@ -203,20 +192,21 @@ impl Sidecar {
 
     async fn api_resource(
         &self,
-        ask: ApiResourceRequest,
+        request: ApiResourceRequest,
         external: &Labels,
     ) -> Result<(Value, Vec<String>), String> {
-        let p = &self.prometheus;
-        Ok(match ask {
+        let prometheus = &self.prometheus;
+        Ok(match request {
             ApiResourceRequest::Rules(r) => {
-                let (data, warnings) = p.get("/api/v1/rules", &[]).await?;
+                let (data, warnings) = prometheus.get("/api/v1/rules", &[]).await?;
                 let mut groups = data["groups"].clone();
                 put_external_labels(ApiResource::Rules, &mut groups, external);
                 (pick_groups(groups, &r)?, warnings)
             }
             ApiResourceRequest::Targets(r) => {
                 let state = ["any", "active", "dropped"].get(r.state as usize).copied().unwrap_or("any");
-                let (data, warnings) = p.get("/api/v1/targets", &[("state", state.to_owned())]).await?;
+                let (data, warnings) =
+                    prometheus.get("/api/v1/targets", &[("state", state.to_owned())]).await?;
                 let mut targets =
                     json!({ "active": data["activeTargets"], "dropped": data["droppedTargets"] });
                 put_external_labels(ApiResource::Targets, &mut targets, external);
@@ -226,7 +216,7 @@ impl Sidecar {
                 let limit = if r.limit < 0 { String::new() } else { r.limit.to_string() };
                 let params: Vec<_> = [("metric", r.metric), ("limit", limit)].into();
                 let params: Vec<_> = params.into_iter().filter(|(_, v)| !v.is_empty()).collect();
-                p.get("/api/v1/metadata", &params).await?
+                prometheus.get("/api/v1/metadata", &params).await?
             }
             ApiResourceRequest::Exemplars(r) => {
                 let Some(query) = without_external_matchers(&r.query, external)? else {
@@ -234,13 +224,14 @@ impl Sidecar {
                 };
                 let (start, end) = (r.start.max(0), r.end.min(self.clock.now_ms().saturating_add(FUTURE_MS)));
                 let params = [("query", query), ("start", seconds(start)), ("end", seconds(end.max(start)))];
-                let (mut data, warnings) = p.get("/api/v1/query_exemplars", &params).await?;
+                let (mut data, warnings) = prometheus.get("/api/v1/query_exemplars", &params).await?;
                 put_external_labels(ApiResource::Exemplars, &mut data, external);
                 (data, warnings)
             }
             ApiResourceRequest::Status(r) => {
                 let limit = if r.limit > 0 { r.limit } else { 10 };
-                let (data, warnings) = p.get("/api/v1/status/tsdb", &[("limit", limit.to_string())]).await?;
+                let (data, warnings) =
+                    prometheus.get("/api/v1/status/tsdb", &[("limit", limit.to_string())]).await?;
                 (json!({ external.to_string(): data }), warnings)
             }
         })
@@ -273,48 +264,52 @@ fn join<T>(results: Vec<WithWarnings<T>>) -> WithWarnings<T> {
 }
 
 #[async_trait]
-impl ClusterSource for Sidecar {
-    async fn series(&self, ask: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
-        let requests = self.to_prometheus(&ask)?;
-        let all = requests.iter().map(|inner| self.read_series(inner, ask.labels_only));
-        let mut told = try_join_all(all).await.map_err(unavailable)?;
+impl ClusterSource for PrometheusSource {
+    async fn series(&self, request: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
+        let requests = self.to_prometheus(&request)?;
+        let all = requests.iter().map(|inner| self.read_series(inner, request.labels_only));
+        let mut responses = try_join_all(all).await.map_err(unavailable)?;
         for (i, pair) in requests.windows(2).enumerate() {
             if self.visible.of(&pair[0].external) != self.visible.of(&pair[1].external) {
-                let (before, after) = told.split_at_mut(i + 1);
+                let (before, after) = responses.split_at_mut(i + 1);
                 end_series(&mut before[i].found, &after[0].found, &pair[1].external);
             }
         }
-        for (inner, told) in requests.iter().zip(&mut told) {
-            told.found.iter_mut().for_each(|s| {
+        for (inner, response) in requests.iter().zip(&mut responses) {
+            response.found.iter_mut().for_each(|s| {
                 s.labels = override_external_labels(&inner.external, std::mem::take(&mut s.labels))
             });
         }
-        Ok(join(told))
+        Ok(join(responses))
     }
 
-    async fn label_values(&self, ask: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
-        let requests = self.to_prometheus(&ask)?;
-        let all = requests.iter().map(|inner| Sidecar::label_values(self, inner, name));
-        let mut told = try_join_all(all).await.map(join).map_err(unavailable)?;
-        told.found.sort_unstable();
-        told.found.dedup();
-        Ok(told)
+    async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
+        let requests = self.to_prometheus(&request)?;
+        let all = requests.iter().map(|inner| PrometheusSource::label_values(self, inner, name));
+        let mut values = try_join_all(all).await.map(join).map_err(unavailable)?;
+        values.found.sort_unstable();
+        values.found.dedup();
+        Ok(values)
     }
 
     fn tsdb_infos(&self) -> Vec<TsdbInfo> {
-        let known = self.watch.state();
-        let mint = self.oldest(&known);
-        let sets = known.external.map(|now| self.uploaded.history(&now).label_sets());
+        let state = self.watcher.state();
+        let mint = self.oldest(&state);
+        let sets = state.external.map(|now| self.uploaded.history(&now).label_sets());
         sets.into_iter().flatten().map(|labels| TsdbInfo { labels, mint, maxt: i64::MAX }).collect()
     }
 }
 
 #[async_trait]
-impl ApiResourceSource for Sidecar {
-    async fn fetch(&self, ask: ApiResourceRequest, _: Vec<String>) -> Result<WithWarnings<Value>, Status> {
+impl ApiResourceSource for PrometheusSource {
+    async fn fetch(
+        &self,
+        request: ApiResourceRequest,
+        _: Vec<String>,
+    ) -> Result<WithWarnings<Value>, Status> {
         let external = self.external()?;
-        let (fact, warnings) = self.api_resource(ask, &external).await.map_err(unavailable)?;
-        Ok(WithWarnings { found: vec![fact], warnings })
+        let (resource, warnings) = self.api_resource(request, &external).await.map_err(unavailable)?;
+        Ok(WithWarnings { found: vec![resource], warnings })
     }
 
     fn available(&self) -> Vec<ApiResource> {
@@ -323,22 +318,22 @@ impl ApiResourceSource for Sidecar {
 }
 
 #[async_trait]
-impl SidecarSource for Sidecar {
+impl SidecarSource for PrometheusSource {
     async fn info(&self) -> Result<EndpointInfo, Status> {
-        self.watch.wait_first_check().await;
-        let known = self.watch.state();
-        let (Some(external), None) = (known.external.clone(), &known.away) else {
-            return Err(unavailable(known.away.unwrap_or_default()));
+        self.watcher.wait_first_check().await;
+        let state = self.watcher.state();
+        let (Some(external), None) = (state.external.clone(), &state.unavailable) else {
+            return Err(unavailable(state.unavailable.unwrap_or_default()));
         };
         Ok(EndpointInfo {
             kind: "sidecar".to_owned(),
             label_sets: self.uploaded.history(&external).label_sets(),
-            mint: self.oldest(&known),
+            mint: self.oldest(&state),
             maxt: i64::MAX,
             has_store: true,
             slot_label: None,
             offers: self.available(),
-            continuous_since: known.started,
+            continuous_since: state.started,
         })
     }
 }
@@ -362,16 +357,16 @@ mod tests {
     }
 
     #[test]
-    fn a_question_for_exemplars_loses_external_labels() {
+    fn a_query_for_exemplars_loses_external_labels() {
         let external = Labels::from_pairs([("cluster", "eu")]);
-        let asked = |q| without_external_matchers(q, &external).unwrap();
+        let sent = |q| without_external_matchers(q, &external).unwrap();
         assert_eq!(
-            asked("rate(a_bucket{cluster=\"eu\", le=~\"1|2\"}[5m])").as_deref(),
+            sent("rate(a_bucket{cluster=\"eu\", le=~\"1|2\"}[5m])").as_deref(),
             Some("{le=~\"1|2\",__name__=\"a_bucket\"}")
         );
-        assert_eq!(asked("a{cluster=\"us\"} + b").as_deref(), Some("{__name__=\"b\"}"));
-        assert_eq!(asked("{cluster=\"eu\"}").as_deref(), Some("{__name__!=\"\"}"));
-        assert_eq!(asked("a{cluster!=\"eu\"}"), None);
+        assert_eq!(sent("a{cluster=\"us\"} + b").as_deref(), Some("{__name__=\"b\"}"));
+        assert_eq!(sent("{cluster=\"eu\"}").as_deref(), Some("{__name__!=\"\"}"));
+        assert_eq!(sent("a{cluster!=\"eu\"}"), None);
         assert!(without_external_matchers("(", &external).is_err());
         assert_eq!(seconds(1_234), "1.234");
     }

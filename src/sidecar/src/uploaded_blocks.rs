@@ -1,9 +1,10 @@
 //! Which blocks of the bucket have data of the Prometheus, and with which external labels.
 //!
-//! The node's list of blocks has the labels. With access to the data directory the ids there say which blocks are from
-//! this Prometheus, also after a compactor merged them. Otherwise its labels say it (`former_labels`). Uploads that have
-//! begun count too, because other nodes may see a new block before this one does. Bound: the number of blocks in the data
-//! directory.
+//! The catalogue has the external labels of every block in the bucket. A block belongs to this Prometheus if its id, or
+//! the id of a block that it was compacted from, is known from the data directory. Without `--prometheus.data-dir`, a
+//! block belongs to the Prometheus if it has the current or former external labels (`former_labels`). Uploads that have
+//! begun count too, because other nodes may see a new block before this node does. Bound: the number of blocks in the
+//! data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,22 +22,22 @@ use super::label_history::{BlockLabels, LabelHistory};
 /// Value of `source` in blocks that a compactor of Thanos wrote.
 const COMPACTOR: &str = "compactor";
 
-/// See the module documentation.
+/// Derives the `LabelHistory` of the Prometheus from its blocks in the bucket.
 pub struct UploadedBlocks {
     catalogue: Arc<ArcSwap<CatalogueView>>,
     state: Mutex<State>,
 }
 
 struct State {
-    /// Blocks of the data directory with the blocks that they were compacted from; `None` without access to it.
+    /// Blocks of the data directory with the blocks that they were compacted from; `None` without that directory.
     local: Option<BTreeMap<BlockId, Vec<BlockId>>>,
-    /// Uploads that have begun and that the list of blocks does not show yet.
+    /// Uploads that have begun and that the catalogue does not show yet.
     uploads: BTreeMap<BlockId, BlockLabels>,
     former: FormerLabels,
     last: Option<LastHistory>,
 }
 
-/// The last result, and the list of blocks and the labels that it was made from.
+/// The last history, with the catalogue and the labels that it was derived from.
 struct LastHistory {
     view: Arc<CatalogueView>,
     current: Labels,
@@ -56,18 +57,19 @@ impl UploadedBlocks {
         let known = self.state.lock().local.clone().unwrap_or_default();
         let sources = |id: BlockId, path: &Path| match known.get(&id) {
             Some(sources) => Some(sources.clone()),
-            // It may be being written, or deleted.
+            // A block that is being written or deleted has no readable meta.json.
             None => BlockMeta::read(path).ok().map(|meta| meta.compaction.sources),
         };
         let local = found.iter().filter_map(|b| Some((b.id, sources(b.id, &b.path)?))).collect();
         let mut state = self.state.lock();
         if state.local.as_ref() != Some(&local) {
             state.uploads.retain(|id, _| local.contains_key(id));
-            (state.local, state.last) = (Some(local), None);
+            state.local = Some(local);
+            state.last = None;
         }
     }
 
-    /// Takes the labels that the Prometheus has at `now_ms`. Call it before they are used.
+    /// Records the labels that the Prometheus has at `now_ms`. Must be called before `history` gets these labels.
     pub fn observe(&self, labels: &Labels, now_ms: i64) {
         let mut state = self.state.lock();
         if state.former.observe(labels, now_ms) {
@@ -86,7 +88,8 @@ impl UploadedBlocks {
 
     /// The labels of all samples, if the Prometheus has the labels `current` now.
     pub fn history(&self, current: &Labels) -> Arc<LabelHistory> {
-        let (view, mut state) = (self.catalogue.load_full(), self.state.lock());
+        let view = self.catalogue.load_full();
+        let mut state = self.state.lock();
         if let Some(last) = &state.last
             && Arc::ptr_eq(&last.view, &view)
             && last.current == *current
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_directory_says_which_blocks_are_of_this_prometheus() {
+    fn blocks_are_recognized_by_the_ids_in_the_data_directory() {
         let dir = tempfile::tempdir().unwrap();
         let catalogue = Arc::new(ArcSwap::new(view(vec![])));
         let blocks = UploadedBlocks::new(catalogue.clone(), FormerLabels::open(dir.path(), "http://p"));
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_directory_the_labels_say_it() {
+    fn without_the_directory_blocks_are_recognized_by_their_labels() {
         let dir = tempfile::tempdir().unwrap();
         let catalogue = view(vec![in_bucket(1, 2, &[1], "old"), in_bucket(2, 8, &[2], "old")]);
         let former = FormerLabels::open(dir.path(), "http://p");

@@ -1,8 +1,8 @@
-//! Every sample as a line of text.
+//! `koios tsdb dump`: prints every sample as a line of text.
 //!
-//! Blocks that another one supersedes and downsampled ones are left out. Where the blocks come from several producers
-//! (other external labels), each one's samples are shown apart and carry those labels; of one producer they do not, as
-//! in promtool.
+//! Superseded and downsampled blocks are left out. If all blocks have the same external labels, the output is that of
+//! promtool, without these labels. Otherwise the blocks are grouped by their external labels, and the groups are printed
+//! one after the other with the external labels added to each series.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -35,7 +35,7 @@ pub struct DumpOptions {
     pub min_time: i64,
     /// Last time, inclusive.
     pub max_time: i64,
-    /// Sets of matchers; a series is shown when it satisfies all of one. None shows everything.
+    /// Sets of matchers; a series is shown if it satisfies all matchers of one set. No set: all series.
     pub sets: Vec<Vec<Matcher>>,
     /// Format of the lines.
     pub format: DumpFormat,
@@ -52,11 +52,11 @@ impl Default for DumpOptions {
 /// # Errors
 /// `InspectError`. Lines that were written before it are valid.
 pub fn dump(shown: &InspectedBlocks, options: &DumpOptions, out: &mut dyn Write) -> Result<(), InspectError> {
-    let counts = |b: &&Block| {
+    let is_dumped = |b: &&Block| {
         b.meta().resolution() == 0 && !shown.blocks.iter().any(|o| o.meta().supersedes(b.meta()))
     };
     let mut streams: BTreeMap<BTreeMap<String, String>, Vec<&Block>> = BTreeMap::new();
-    for block in shown.blocks.iter().filter(counts) {
+    for block in shown.blocks.iter().filter(is_dumped) {
         if block.meta().overlaps(options.min_time, options.max_time) {
             streams.entry(block.meta().external_labels()).or_default().push(block);
         }
@@ -83,17 +83,17 @@ fn stream(
         [only] => only,
         _ => &[],
     };
-    let mut walk = SeriesIterator::new_unmapped(blocks, single)?;
-    while walk.advance()? {
-        let labels = walk.label_set()?;
+    let mut series = SeriesIterator::new_unmapped(blocks, single)?;
+    while series.advance()? {
+        let labels = series.label_set()?;
         let fits = |set: &Vec<Matcher>| set.iter().all(|m| m.matches(labels.value(&m.name)));
         if options.sets.len() > 1 && !options.sets.iter().any(fits) {
             continue;
         }
-        let of = CompactError::source_error(
-            walk.blocks_with_series().next().map_or(blocks[0], BlockCursor::block).meta().ulid,
+        let source_error = CompactError::source_error(
+            series.blocks_with_series().next().map_or(blocks[0], BlockCursor::block).meta().ulid,
         );
-        let mut chunks = merged_chunks(&walk, DedupMode::Exact, &mut FloatMerger::default())?;
+        let mut chunks = merged_chunks(&series, DedupMode::Exact, &mut FloatMerger::default())?;
         chunks.retain(|c| c.overlaps(options.min_time, options.max_time));
         let mut shown = LabelsBuilder::from_labels(&labels);
         external.iter().for_each(|(n, v)| {
@@ -103,7 +103,7 @@ fn stream(
         for chunk in chunks {
             let samples = chunk
                 .stored_values()
-                .map_err(|source| of(koios_block::BlockError::Chunk { reference: 0, source }))?;
+                .map_err(|source| source_error(koios_block::BlockError::Chunk { reference: 0, source }))?;
             for (t, v) in samples {
                 if (options.min_time..=options.max_time).contains(&t) {
                     line(&head, t, &v, options.format, out)?;

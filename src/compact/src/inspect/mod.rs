@@ -27,18 +27,18 @@ pub enum InspectError {
     /// The output cannot be written.
     #[error("output: {0}")]
     Output(#[from] std::io::Error),
-    /// The block asked for is not there.
+    /// The requested block is not in the directory.
     #[error("block {0} is not in {dir}. `koios tsdb ls` names the blocks", dir = .1.display())]
     NoBlock(String, PathBuf),
 }
 
 /// The blocks of a directory.
 pub struct InspectedBlocks {
-    /// Where they were found.
+    /// The directory of the blocks.
     pub dir: PathBuf,
-    /// Those that open, by time.
+    /// The readable blocks, sorted by time.
     pub blocks: Vec<Block>,
-    /// Those that do not, and why.
+    /// The blocks that cannot be opened, with the reason.
     pub damaged: Vec<(BlockId, String)>,
 }
 

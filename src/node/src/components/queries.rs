@@ -17,6 +17,7 @@ use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{Coordinator, FragmentLimits, Hedger, LocalQuerier, Querier, QuerierLimits, ServedStats};
 use koios_remote::read::client::ReadResponseLimits;
+use koios_sidecar::{Sidecar, SidecarSetup};
 use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
@@ -25,7 +26,6 @@ use koios_store::storeapi::PeerAccess;
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
 use crate::settings::Settings;
-use koios_sidecar as sidecar;
 
 /// Queries of this node, and requests from other nodes.
 pub struct QueryComponents {
@@ -86,7 +86,7 @@ impl QueryComponents {
         blocks: &BlockComponents,
         me: ClusterPeer,
     ) -> Result<(), String> {
-        let started = sidecar::start(sidecar::SidecarSetup {
+        let opened = Sidecar::open(SidecarSetup {
             args: &settings.args.sidecar,
             limits: ReadResponseLimits {
                 series: settings.config.koios.query.max_series,
@@ -95,13 +95,13 @@ impl QueryComponents {
             bucket: &blocks.bucket,
             catalogue: &blocks.catalogue.view,
             storage: &settings.args.storage_path,
-            own: &blocks.external,
+            cluster_labels: &blocks.external,
             replica_labels: &settings.replica_labels().names,
             clock: &self.runtime.clock,
-            net: &self.runtime.net,
         });
-        if let Some(source) = started? {
-            self.endpoints.set_local_sidecar(me, source);
+        if let Some(sidecar) = opened.map_err(|e| e.to_string())? {
+            koios_actors::upload::sidecar::start(&self.runtime, &sidecar);
+            self.endpoints.set_local_sidecar(me, sidecar.source);
         }
         Ok(())
     }
