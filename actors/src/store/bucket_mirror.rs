@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_model::Clock;
 use koios_objstore::{Bucket, ObjstoreError};
+use koios_runtime::Tasks;
 
 /// Folder of the objects.
 const FOLDER: &str = "_koios/stored";
@@ -41,7 +42,7 @@ struct MirrorState {
     written_ns: Option<u64>,
 }
 
-/// One object; see the module documentation.
+/// Keeps one object of the bucket and its content on this node the same.
 pub struct BucketMirror {
     bucket: Bucket,
     key: String,
@@ -60,6 +61,11 @@ impl BucketMirror {
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
         Arc::new(Self { bucket, key: format!("{FOLDER}/{name}"), content, clock, state: Default::default() })
+    }
+
+    /// Starts to synchronize after each change and at intervals, as the loop `name`.
+    pub fn start(self: &Arc<Self>, tasks: &Tasks, name: &'static str) {
+        tasks.supervise(name, self.clone(), Self::run);
     }
 
     /// Synchronizes after each change and at intervals, until the runtime ends.

@@ -27,6 +27,7 @@ use super::recently_cut::RecentlyCutBlocks;
 use crate::store::catalogue::CatalogueHandle;
 
 mod copy_block;
+pub mod start;
 
 /// Pause while there is nothing to do, or after an error.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -169,7 +170,7 @@ pub struct FormerBucketsSetup {
     pub on_empty: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
-/// See the module documentation.
+/// Copies the blocks of all former buckets, one at a time.
 pub struct FormerBuckets {
     setup: FormerBucketsSetup,
     sources: Vec<FormerSource>,
@@ -184,7 +185,7 @@ impl FormerBuckets {
     }
 
     /// Runs until nothing is left.
-    pub async fn run(mut self) {
+    pub async fn run(&mut self) {
         while !self.sources.is_empty() {
             let pause = match self.round().await {
                 Ok(true) => Duration::ZERO,

@@ -15,7 +15,6 @@ use koios_compact::retention::Retention;
 use koios_config::Config;
 use koios_model::duration::{format_duration, parse_duration};
 use koios_model::size::{format_size, parse_size};
-use koios_objstore::Bucket;
 
 use crate::cli::RunArgs;
 use crate::components::BlockComponents;
@@ -65,18 +64,6 @@ pub fn retention(args: &RunArgs, config: &Config) -> Result<Retention, String> {
         }
     };
     Ok(Retention { time_ms, bytes, percentage: 0.0 })
-}
-
-/// Deletes the remains of interrupted writes and deletions. Only before anything writes to the bucket: a block that is
-/// being copied into it looks the same.
-pub fn remove_unfinished_blocks(settings: &Settings, bucket: &Bucket) {
-    match bucket.local_root().filter(|_| settings.own_bucket).map(koios_block::remove_leftovers) {
-        None | Some(Ok(0)) => {}
-        Some(Ok(directories)) => tracing::info!(directories, "deleted unfinished blocks of the last run"),
-        Some(Err(e)) => {
-            tracing::warn!(err = %e, "unfinished blocks of the last run stay until the next start")
-        }
-    }
 }
 
 /// The retention as `/api/v1/status/runtimeinfo` shows it, e.g. `15d or 10GiB`.

@@ -85,7 +85,7 @@ impl BlockComponents {
             .with_cache_bytes(cache_bytes(settings))
             .with_memory_bytes(settings.args.index_cache_size.unwrap_or(store.index_cache_size));
         if bucket.local_root().is_none() {
-            runtime.net.spawn(block_pool.clone().give_way());
+            runtime.tasks.supervise("block-cache", block_pool.clone(), BlockPool::give_way);
         }
         let view: Arc<ArcSwap<CatalogueView>> = Arc::default();
         if !settings.own_bucket {
@@ -104,7 +104,7 @@ impl BlockComponents {
             },
             block_pool: Arc::new(block_pool),
             warmup_state: Arc::default(),
-            known_blocks: storage.join(crate::bucket::KNOWN_BLOCKS),
+            known_blocks: storage.join(koios_actors::store::node_bucket::KNOWN_BLOCKS),
             external,
             retention: settings.retention.into(),
             cutting: Arc::default(),

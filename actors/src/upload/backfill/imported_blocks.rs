@@ -12,7 +12,8 @@ use koios_block::{BlockEntry, BlockMeta, list_blocks};
 use koios_cluster::join::identity::replace_file;
 use koios_model::BlockId;
 
-use crate::prometheus_import::MARKER;
+use crate::store::StorageError;
+use crate::upload::prometheus_import::MARKER;
 
 const FILE: &str = "imported-blocks";
 
@@ -34,11 +35,11 @@ impl ImportedBlocks {
     ///
     /// # Errors
     /// What cannot be read.
-    pub fn read(root: &Path) -> Result<Self, String> {
-        let fault = |why: String| format!("{}: {why}", root.join(FILE).display());
-        match std::fs::read_to_string(root.join(FILE)) {
+    pub fn read(root: &Path) -> Result<Self, StorageError> {
+        let path = root.join(FILE);
+        match std::fs::read_to_string(&path) {
             Ok(text) => {
-                let id = |line: &str| line.parse().map_err(|_| fault(format!("{line:?} is no block id")));
+                let id = |line: &str| line.parse().map_err(|_| format!("{}: {line:?} is no block id", path.display()));
                 Ok(Self {
                     root: root.to_owned(),
                     ids: text.split_whitespace().map(id).collect::<Result<_, _>>()?,
@@ -47,11 +48,11 @@ impl ImportedBlocks {
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let marked = root.join(MARKER).metadata().and_then(|m| m.modified()).ok();
                 let marked_ms = marked.and_then(|t| t.duration_since(UNIX_EPOCH).ok()).map(|d| d.as_millis());
-                let mut blocks = list_blocks(root).map_err(|e| e.to_string())?;
+                let mut blocks = list_blocks(root)?;
                 blocks.retain(|b| marked_ms.is_some_and(|ms| u128::from(b.id.timestamp_ms()) <= ms));
                 Ok(Self::of(root, &blocks))
             }
-            Err(e) => Err(fault(e.to_string())),
+            Err(source) => Err(StorageError::File { path, source }),
         }
     }
 
@@ -64,19 +65,19 @@ impl ImportedBlocks {
     ///
     /// # Errors
     /// Those of the file system.
-    pub fn save(&self) -> Result<(), String> {
+    pub fn save(&self) -> Result<(), StorageError> {
         let text: String = self.ids.iter().map(|id| id.to_string() + "\n").collect();
-        replace_file(&self.root.join(FILE), &text).map_err(|e| e.to_string())
+        Ok(replace_file(&self.root.join(FILE), &text).map_err(|e| e.to_string())?)
     }
 
     /// The blocks with new samples. A block that Prometheus has compacted from imported ones has none.
     ///
     /// # Errors
     /// When the directory cannot be listed.
-    pub fn pending(&self) -> Result<Vec<BlockEntry>, String> {
+    pub fn pending(&self) -> Result<Vec<BlockEntry>, StorageError> {
         let is_new =
             |sources: Vec<BlockId>| sources.is_empty() || sources.iter().any(|s| !self.ids.contains(s));
-        let mut blocks = list_blocks(&self.root).map_err(|e| e.to_string())?;
+        let mut blocks = list_blocks(&self.root)?;
         blocks.retain(|block| !self.ids.contains(&block.id) && is_new(sources(block)));
         Ok(blocks)
     }

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::StorageError;
+
 const FILE: &str = "buckets.json";
 /// File with the acceptance of an operator.
 const ACCEPTED: &str = "accept-bucket";
@@ -89,7 +91,7 @@ impl BucketMemory {
     ///
     /// # Errors
     /// The path and the error of the file system.
-    pub fn save(&self, storage: &Path) -> Result<(), String> {
+    pub fn save(&self, storage: &Path) -> Result<(), StorageError> {
         let dir = storage.join("cluster");
         let (path, tmp) = (dir.join(FILE), dir.join("buckets.tmp"));
         let write = || -> std::io::Result<()> {
@@ -101,7 +103,7 @@ impl BucketMemory {
             std::fs::rename(&tmp, &path)?;
             File::open(&dir)?.sync_all()
         };
-        write().map_err(|e| format!("{}: {e}", path.display()))
+        write().map_err(StorageError::file(&path))
     }
 
     /// Compares this with the configured bucket.
@@ -146,14 +148,14 @@ pub fn acceptance(storage: &Path) -> Acceptance {
 ///
 /// # Errors
 /// The path and the error of the file system.
-pub fn set_acceptance(storage: &Path, accepted: Option<Acceptance>) -> Result<(), String> {
+pub fn set_acceptance(storage: &Path, accepted: Option<Acceptance>) -> Result<(), StorageError> {
     let path = storage.join("cluster").join(ACCEPTED);
     let done = match accepted {
         Some(a) => std::fs::write(&path, if a.forget_former { FORGET_FORMER } else { "" }),
         None if !path.exists() => Ok(()),
         None => std::fs::remove_file(&path),
     };
-    done.map_err(|e| format!("{}: {e}", path.display()))
+    done.map_err(StorageError::file(&path))
 }
 
 #[cfg(test)]

@@ -2,38 +2,55 @@
 //!
 //! This happens once, before the node serves requests. Blocks get a Koios meta.json and are linked into the
 //! node's own bucket directory. If an object store is configured, they are copied from there in the
-//! background (`bucket::former`), so the start does not wait for it. The WAL goes into the head shards, without
+//! background (`former_buckets`), so the start does not wait for it. The WAL goes into the head shards, without
 //! what blocks have, and late samples go into blocks. The files of Prometheus are not changed. A marker file
 //! records the import. After a crash during the import, the next start deletes the incomplete head and imports
 //! again.
 
 use std::path::{Path, PathBuf};
 
-use koios_actors::upload::block_uploader::block_meta_extras;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockEntry, BlockMetaExtras, sync_dir};
 use koios_model::{BlockId, Labels, ReplicaSlot};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_tsdb::Shard;
+use koios_tsdb::{Shard, ShardOptions};
 use koios_tsdb::prometheus_import::{
     BlockTimes, PrometheusWal, WalImport, import_block, importable_blocks, is_prometheus_dir,
 };
 
-use crate::backfill::imported_blocks::ImportedBlocks;
-use crate::components::{IngestComponents, NodeComponents, shard_options};
-use crate::settings::Settings;
+use super::ImportedBlocks;
+use super::block_uploader::block_meta_extras;
+use crate::actix_ext::NodeRuntime;
+use crate::ingest::ShardRouter;
+use crate::store::StorageError;
 
 /// File with the state of the import.
-pub const MARKER: &str = "moved-in";
+pub(super) const MARKER: &str = "moved-in";
 const BEGUN: &str = "begun\n";
 const DONE: &str = "done\n";
+
+/// Where the data of a Prometheus is, and where it goes.
+pub struct PrometheusImport {
+    /// The storage directory of the node.
+    pub root: PathBuf,
+    /// The bucket of the node, unless an object store is configured.
+    pub own_bucket: Option<Bucket>,
+    /// External labels of the configuration.
+    pub external: Labels,
+    /// The options of all shards, none of which is open yet.
+    pub shards: Vec<ShardOptions>,
+    /// Assigns series to shards.
+    pub router: ShardRouter,
+    /// Length of a block, milliseconds.
+    pub block_range_ms: i64,
+}
 
 /// Imports the directory if it belongs to a Prometheus and was not imported before.
 ///
 /// # Errors
 /// What could not be read or written. The next start tries again.
-pub async fn run(settings: &Settings, components: &NodeComponents) -> Result<(), String> {
-    let root = settings.args.storage_path.clone();
+pub async fn run(import: PrometheusImport, runtime: &NodeRuntime) -> Result<(), StorageError> {
+    let root = import.root.clone();
     let state = std::fs::read_to_string(root.join(MARKER)).unwrap_or_default();
     if state == DONE || !is_prometheus_dir(&root) {
         return Ok(());
@@ -45,33 +62,33 @@ pub async fn run(settings: &Settings, components: &NodeComponents) -> Result<(),
     }
     tracing::info!(path = %root.display(), "found the data of a Prometheus; importing it");
     if state == BEGUN && head.exists() {
-        std::fs::remove_dir_all(&head).map_err(|e| format!("{}: {e}", head.display()))?;
+        std::fs::remove_dir_all(&head).map_err(StorageError::file(&head))?;
     }
     if head.exists() {
         return Err(format!(
             "{} has data of a Prometheus and samples of Koios, so an import would mix them. Move wal, wbl and \
              chunks_head elsewhere to import only the blocks, or use an empty --storage.path",
             root.display()
-        ));
+        ).into());
     }
     write_marker(&root, BEGUN)?;
     let staging = root.join("cut");
-    std::fs::create_dir_all(&staging).map_err(|e| format!("{}: {e}", staging.display()))?;
-    let thanos = thanos_section(&components.blocks.external.get());
-    let (sound, damaged) = importable_blocks(&root).map_err(|e| e.to_string())?;
+    std::fs::create_dir_all(&staging).map_err(StorageError::file(&staging))?;
+    let thanos = thanos_section(&import.external);
+    let (sound, damaged) = importable_blocks(&root)?;
     let times = BlockTimes::new(&sound, &damaged);
     for (block, why) in damaged {
         tracing::error!(block = %block.id, err = %why, "block cannot be read and is not imported");
     }
     let adopted = sound.len();
-    let own = own_bucket(settings, components).await?;
+    let own = own_bucket(&import, runtime).await?;
     for block in &sound {
-        import_block(block, &own, &thanos).map_err(|e| e.to_string())?;
+        import_block(block, &own, &thanos)?;
     }
-    let late = import_wal(settings, &components.ingest, &staging, (&thanos, times)).await?;
+    let late = import_wal(import, runtime, staging, thanos, times).await?;
     for block in &late {
-        koios_block::link_block(block, &own).map_err(|e| e.to_string())?;
-        std::fs::remove_dir_all(&block.path).map_err(|e| format!("{}: {e}", block.path.display()))?;
+        koios_block::link_block(block, &own)?;
+        std::fs::remove_dir_all(&block.path).map_err(StorageError::file(&block.path))?;
     }
     ImportedBlocks::of(&root, &sound).save()?;
     write_marker(&root, DONE)?;
@@ -84,60 +101,52 @@ pub async fn run(settings: &Settings, components: &NodeComponents) -> Result<(),
 }
 
 /// What an imported block gets to count as own data.
-pub fn thanos_section(external: &Labels) -> ThanosMeta {
+pub(super) fn thanos_section(external: &Labels) -> ThanosMeta {
     block_meta_extras(external, ReplicaSlot(0)).thanos.unwrap_or_default()
 }
 
 /// The directory of the node's own bucket, which becomes a bucket if it is none.
-async fn own_bucket(settings: &Settings, components: &NodeComponents) -> Result<PathBuf, String> {
-    let config = BucketConfig::directory(settings.args.storage_path.join("bucket"));
-    let fresh = BlockId::from_parts(components.runtime.clock.now_ms().max(0) as u64, 0);
-    let bucket = match settings.own_bucket {
-        true => components.blocks.bucket.clone(),
-        false => {
-            let open = async move { Bucket::open(&config, fresh).await.map_err(|e| e.to_string()) };
-            components.runtime.net.spawn(open).await.map_err(|e| e.to_string())??
-        }
+async fn own_bucket(import: &PrometheusImport, runtime: &NodeRuntime) -> Result<PathBuf, StorageError> {
+    let config = BucketConfig::directory(import.root.join("bucket"));
+    let fresh = BlockId::from_parts(runtime.clock.now_ms().max(0) as u64, 0);
+    let bucket = match import.own_bucket.clone() {
+        Some(bucket) => bucket,
+        None => runtime.net.spawn(async move { Bucket::open(&config, fresh).await }).await??,
     };
-    bucket.check_writable().map_err(|e| e.to_string())?;
-    bucket
-        .local_root()
-        .map(Path::to_path_buf)
-        .ok_or_else(|| "the node's own bucket is no directory".to_owned())
+    bucket.check_writable()?;
+    let root = bucket.local_root().ok_or_else(|| "the node's own bucket is no directory".to_owned())?;
+    Ok(root.to_path_buf())
 }
 
 /// Imports the WAL into the shards, without what the blocks have or had. Returns the blocks with late
 /// samples.
 async fn import_wal(
-    settings: &Settings,
-    ingest: &IngestComponents,
-    staging: &Path,
-    (thanos, times): (&ThanosMeta, BlockTimes),
-) -> Result<Vec<BlockEntry>, String> {
-    let (root, out_dir): (PathBuf, PathBuf) = (settings.args.storage_path.clone(), staging.to_path_buf());
-    let options: Vec<_> = (0..ingest.heads.shards()).map(|n| shard_options(settings, n)).collect();
+    import: PrometheusImport,
+    runtime: &NodeRuntime,
+    out_dir: PathBuf,
+    thanos: ThanosMeta,
+    times: BlockTimes,
+) -> Result<Vec<BlockEntry>, StorageError> {
     let extras = BlockMetaExtras {
-        thanos: Some(thanos.clone()),
+        thanos: Some(thanos),
         hints: vec!["from-out-of-order".to_owned()],
         ..BlockMetaExtras::default()
     };
-    let (clock, distributor) = (ingest.runtime.clock.clone(), ingest.distributor.clone());
-    let range_ms = settings.config.koios.storage.block_range_ms;
-    let work = move || -> Result<Vec<BlockEntry>, String> {
-        let mut log = PrometheusWal::open(&root).map_err(|e| e.to_string())?.without_blocks(times);
-        let open = |o| Shard::open(o, clock.clone()).map(|(s, _)| s).map_err(|e| e.to_string());
-        let mut shards = options.into_iter().map(open).collect::<Result<Vec<Shard>, String>>()?;
+    let clock = runtime.clock.clone();
+    let work = move || -> Result<Vec<BlockEntry>, StorageError> {
+        let mut log = PrometheusWal::open(&import.root)?.without_blocks(times);
+        let open = |o| Shard::open(o, clock.clone()).map(|(shard, _)| shard);
+        let mut shards = import.shards.into_iter().map(open).collect::<Result<Vec<Shard>, _>>()?;
         let report = WalImport {
             shards: &mut shards,
-            route: &|slot, labels| distributor.shard_of(slot, labels),
+            route: &|slot, labels| import.router.shard_of(slot, labels),
             out_dir: &out_dir,
-            range_ms,
+            range_ms: import.block_range_ms,
             extras,
         }
-        .run(&mut log)
-        .map_err(|e| e.to_string())?;
+        .run(&mut log)?;
         for shard in &mut shards {
-            shard.begin_checkpoint().and_then(|job| job.run()).map_err(|e| e.to_string())?;
+            shard.begin_checkpoint().and_then(|job| job.run())?;
         }
         let found = &log.report;
         tracing::info!(
@@ -162,17 +171,17 @@ async fn import_wal(
         }
         Ok(report.blocks.iter().map(|&id| BlockEntry { id, path: out_dir.join(id.to_string()) }).collect())
     };
-    ingest.runtime.pool.run(work).await.map_err(|e| e.to_string())?
+    runtime.pool.run(work).await?
 }
 
 /// Writes the marker file durably.
-fn write_marker(root: &Path, state: &str) -> Result<(), String> {
+fn write_marker(root: &Path, state: &str) -> Result<(), StorageError> {
     let tmp = root.join("moved-in.tmp");
     let write = || -> std::io::Result<()> {
         std::fs::write(&tmp, state)?;
         std::fs::File::open(&tmp)?.sync_all()?;
         std::fs::rename(&tmp, root.join(MARKER))
     };
-    write().map_err(|e| format!("{}: {e}", tmp.display()))?;
-    sync_dir(root).map_err(|e| e.to_string())
+    write().map_err(StorageError::file(&tmp))?;
+    Ok(sync_dir(root)?)
 }

@@ -2,24 +2,24 @@
 //! blocks.
 //!
 //! A former bucket is the directory `bucket` below the storage path, if an object store is configured now, or
-//! one of `memory`. Its notes are in `former-buckets/<identity>` below the storage path.
+//! one of `store::bucket_memory`. Its notes are in `former-buckets/<identity>` below the storage path.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_actors::upload::former_buckets::CopierRank;
-use koios_actors::upload::{FormerBuckets, FormerBucketsSetup, FormerSource};
 use koios_cluster::{Gossip, Member, owners};
+use koios_model::{Clock, Labels, Reloadable};
 use koios_objstore::{Bucket, BucketConfig};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};
-use koios_store::{BlockPool, Catalogue, CatalogueView, FormerBucket, bucket_of_cache_file, recall_blocks};
+use koios_runtime::Tasks;
+use koios_store::{
+    BlockPool, Catalogue, CatalogueView, FormerBucket, OwnBlocks, VisibilityDelays, bucket_of_cache_file, recall_blocks,
+};
 
-use super::KNOWN_BLOCKS;
-use super::memory::{BucketChoice, BucketMemory, KnownBucket};
-use crate::components::BlockComponents;
-use crate::settings::{Settings, parse_bucket};
+use super::{CopierRank, FormerBuckets, FormerBucketsSetup, FormerSource};
+use crate::store::bucket_memory::{BucketChoice, BucketMemory, KnownBucket};
+use crate::store::node_bucket::KNOWN_BLOCKS;
 
 const NOTES: &str = "former-buckets";
 /// How long the start waits for the lists of blocks.
@@ -37,13 +37,13 @@ fn own_directory(storage: &Path) -> PathBuf {
 }
 
 /// Identity of the bucket in the node's own directory.
-pub fn own_directory_id(storage: &Path) -> Option<String> {
+pub(crate) fn own_directory_id(storage: &Path) -> Option<String> {
     let text = std::fs::read_to_string(own_directory(storage).join("_koios/bucket-id")).ok()?;
     Some(text.trim().to_owned())
 }
 
 /// Puts the lists of known blocks where the current and the former buckets look for theirs.
-pub fn sort_lists(storage: &Path, choice: &BucketChoice) {
+pub(crate) fn sort_lists(storage: &Path, choice: &BucketChoice) {
     let current = storage.join(KNOWN_BLOCKS);
     let listed = bucket_of_cache_file(&current);
     if listed.as_ref() == Some(&choice.known_id) {
@@ -81,31 +81,36 @@ fn config(storage: &Path, known: &KnownBucket) -> BucketConfig {
     if known.private {
         return BucketConfig::directory(own_directory(storage));
     }
-    parse_bucket(&known.yaml, &known.base).unwrap_or_else(|e| {
+    BucketConfig::parse(&known.yaml, &known.base, &|name| std::env::var(name).ok()).unwrap_or_else(|e| {
         tracing::warn!(bucket = known.place, err = %e, "cannot open the former bucket with its configuration");
         BucketConfig::directory(&known.place)
     })
 }
 
-impl BlockComponents {
-    /// Has queries read the former buckets and starts to copy their blocks into the current one.
-    pub async fn open_former_buckets(
-        &self,
-        settings: &Settings,
-        known: &[KnownBucket],
-        node: &str,
-        gossip: &Arc<Gossip>,
-    ) {
-        let (storage, clock) = (&settings.args.storage_path, &self.runtime.clock);
+/// How queries read former buckets.
+pub struct FormerReaders {
+    /// The storage directory of the node.
+    pub storage: PathBuf,
+    /// External labels of the configuration.
+    pub external: Reloadable<Labels>,
+    /// Size of the node's disk cache, bytes.
+    pub cache_bytes: u64,
+    /// When new and marked blocks count.
+    pub visibility: VisibilityDelays,
+}
+
+impl FormerReaders {
+    /// Has queries read the `known` buckets and starts to copy their blocks into the current one.
+    pub async fn start(&self, tasks: &Tasks, known: &[KnownBucket], setup: FormerBucketsSetup) {
         let mut sources = Vec::new();
-        for known in with_own_directory(storage, settings.own_bucket, known) {
-            let mut source = self.former_source(settings, &known);
-            let (reads, time) = (clock.clone(), FIRST_PATIENCE);
+        for known in with_own_directory(&self.storage, !setup.shared, known) {
+            let mut source = self.source(&known, &setup);
+            let clock = setup.clock.clone();
             let read = async move {
-                let read = tokio::time::timeout(time, source.refresh(&*reads)).await;
+                let read = tokio::time::timeout(FIRST_PATIENCE, source.refresh(&*clock)).await;
                 (read.is_ok_and(|read| read.is_ok()), source)
             };
-            let Ok((is_read, source)) = self.runtime.net.spawn(read).await else { continue };
+            let Ok((is_read, source)) = tasks.net().spawn(read).await else { continue };
             let blocks = source.former().left().blocks().len();
             tracing::info!(bucket = known.id, blocks, is_read, "this node has blocks in a former bucket");
             sources.push(source);
@@ -113,43 +118,24 @@ impl BlockComponents {
         if sources.is_empty() {
             return;
         }
-        let status = self.catalogue.view.load().status().clone();
-        status.set_former(sources.iter().map(|s| s.former().clone()).collect());
-        let identity = self.block_pool.own_blocks().clone();
-        let setup = FormerBucketsSetup {
-            status,
-            bucket: self.bucket.clone(),
-            catalogue: self.catalogue.clone(),
-            moved: self.moved.clone(),
-            peers_see: peers_have_catalogue_now(gossip, &self.catalogue.view),
-            clock: clock.clone(),
-            node: node.to_owned(),
-            cluster: Arc::new(move || identity.cluster().unwrap_or_default()),
-            own_blocks: self.block_pool.own_blocks().clone(),
-            shared: !settings.own_bucket,
-            keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
-            rank: rank(settings, self, gossip),
-            on_empty: {
-                let storage = storage.clone();
-                Arc::new(move |id| note_empty(&storage, id))
-            },
-        };
-        self.runtime.net.spawn(FormerBuckets::new(setup, sources).run());
+        setup.status.set_former(sources.iter().map(|source| source.former().clone()).collect());
+        let buckets = Arc::new(tokio::sync::Mutex::new(FormerBuckets::new(setup, sources)));
+        tasks.supervise("former-buckets", buckets, |buckets| async move { buckets.lock().await.run().await });
     }
 
-    fn former_source(&self, settings: &Settings, known: &KnownBucket) -> FormerSource {
-        let (storage, clock) = (&settings.args.storage_path, self.runtime.clock.clone());
-        let dir = notes(storage, &known.id);
-        let bucket = Bucket::closed(config(storage, known), &known.id);
+    fn source(&self, known: &KnownBucket, setup: &FormerBucketsSetup) -> FormerSource {
+        let dir = notes(&self.storage, &known.id);
+        let bucket = Bucket::closed(config(&self.storage, known), &known.id);
         recall_blocks(&dir.join(KNOWN_BLOCKS), &bucket);
-        let own = match known.private {
-            true => koios_store::OwnBlocks::of_cluster(self.external.clone(), Arc::new(String::new)),
-            false => self.block_pool.own_blocks().clone(),
+        let own = if known.private {
+            OwnBlocks::of_cluster(self.external.clone(), Arc::new(String::new))
+        } else {
+            setup.own_blocks.clone()
         };
         let block_pool = BlockPool::new(bucket.clone(), dir.join("cache"), self.external.get())
             .with_own_blocks(own)
-            .with_cache_bytes(settings.config.koios.store.disk_cache_size / CACHE_SHARE);
-        let catalogue = Catalogue::new(bucket.clone(), clock, settings.visibility)
+            .with_cache_bytes(self.cache_bytes / CACHE_SHARE);
+        let catalogue = Catalogue::new(bucket.clone(), setup.clock.clone(), self.visibility)
             .with_cache_file(dir.join(KNOWN_BLOCKS));
         let former = FormerBucket::new(bucket, Arc::new(block_pool), CatalogueView::default());
         FormerSource::new(Arc::new(former), catalogue, dir, known.private)
@@ -158,32 +144,30 @@ impl BlockComponents {
 
 /// Which of several nodes copies a block first. Nobody does while a node still uses the former bucket. Into
 /// directories of single nodes, `BLOCK_OWNERS` nodes copy it, if its samples are within the retention.
-fn rank(settings: &Settings, blocks: &BlockComponents, gossip: &Arc<Gossip>) -> CopierRank {
-    let (own, keep_ms) = (settings.own_bucket, settings.retention.time_ms);
-    let (gossip, clock) = (gossip.clone(), blocks.runtime.clock.clone());
+pub fn copier_rank(gossip: Arc<Gossip>, clock: Arc<dyn Clock>, own_bucket: bool, retention_ms: i64) -> CopierRank {
     Arc::new(move |former, meta| {
         let view = gossip.view();
         let uses = |m: &Arc<Member>| m.name != view.me && m.is_alive() && m.record.bucket == former;
         let is_used = view.members.values().any(uses);
-        let is_expired = own && keep_ms > 0 && meta.max_time <= clock.now_ms().saturating_sub(keep_ms);
+        let is_expired = own_bucket && retention_ms > 0 && meta.max_time <= clock.now_ms().saturating_sub(retention_ms);
         if is_used || is_expired {
             return None;
         }
-        let stores = match own {
+        let stores = match own_bucket {
             true => view.ready_members("store"),
             false => nodes_on_bucket(&view, &view.local_member()?.record.bucket),
         };
         let order = owners(&stores, block_key(meta.ulid), stores.len());
         let place = order.iter().position(|m| m.name == view.me)?;
-        (!own || place < BLOCK_OWNERS).then_some(place)
+        (!own_bucket || place < BLOCK_OWNERS).then_some(place)
     })
 }
 
 /// Notes that nothing of this node is left in a former bucket.
-fn note_empty(storage: &Path, id: &str) {
+pub fn note_empty(storage: &Path, id: &str) {
     let mut memory = BucketMemory::load(storage);
     memory.former.iter_mut().filter(|k| k.id == id).for_each(|k| k.empty = true);
     if let Err(why) = memory.save(storage) {
-        tracing::warn!(err = why, "could not note that the former bucket is empty");
+        tracing::warn!(err = %why, "could not note that the former bucket is empty");
     }
 }

@@ -1,0 +1,88 @@
+//! Errors of the work on blocks and buckets, in `upload`, `store` and `compaction`.
+
+use std::path::{Path, PathBuf};
+
+use koios_block::BlockError;
+use koios_compact::CompactError;
+use koios_objstore::ObjstoreError;
+use koios_store::StoreError;
+use koios_tsdb::TsdbError;
+
+use crate::actix_ext::AskError;
+use crate::actix_ext::compute_pool::ComputeError;
+
+/// Why work on a bucket, a block or an archived WAL failed.
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    /// A request to the bucket failed.
+    #[error(transparent)]
+    Bucket(#[from] ObjstoreError),
+    /// A local block cannot be read or written.
+    #[error(transparent)]
+    Block(#[from] BlockError),
+    /// A block of the bucket, or the list of blocks, cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A head or its WAL failed.
+    #[error(transparent)]
+    Head(#[from] TsdbError),
+    /// Compaction failed.
+    #[error(transparent)]
+    Compact(#[from] CompactError),
+    /// Another actor did not respond.
+    #[error(transparent)]
+    Actor(#[from] AskError),
+    /// The compute pool is full, or a job on it panicked.
+    #[error(transparent)]
+    Compute(#[from] ComputeError),
+    /// A task panicked or was cancelled.
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    /// A record cannot be encoded or decoded.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// A local file cannot be read or written.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// The file or directory.
+        path: PathBuf,
+        /// The error of the file system.
+        source: std::io::Error,
+    },
+    /// Another error, with the object or step that failed.
+    #[error("{context}: {source}")]
+    Context {
+        /// The object or step, such as `block 01H…`.
+        context: String,
+        /// What went wrong with it.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The state of the bucket or the node does not allow the work. The text is for the operator.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl StorageError {
+    /// For `map_err` after an operation on the file `path`.
+    pub fn file(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| Self::File { path: path.to_owned(), source }
+    }
+
+    /// Puts `context` in front of `source`.
+    pub fn context(context: impl ToString, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Context { context: context.to_string(), source: source.into() }
+    }
+}
+
+impl From<String> for StorageError {
+    fn from(text: String) -> Self {
+        Self::Failed(text)
+    }
+}
+
+/// For callers that only show the error: the terminal, HTTP responses and responses to peers.
+impl From<StorageError> for String {
+    fn from(error: StorageError) -> Self {
+        error.to_string()
+    }
+}
