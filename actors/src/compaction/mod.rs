@@ -6,6 +6,7 @@ pub mod local_bucket;
 pub mod local_compactor;
 mod local_deletion;
 mod local_retention;
+pub mod policy;
 pub mod shared_bucket;
 
 pub use local_bucket::{LocalBucket, LocalBucketSetup, LocalBucketStats};

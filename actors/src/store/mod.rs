@@ -4,7 +4,9 @@ pub mod block_loader;
 pub mod bucket_memory;
 pub mod bucket_mirror;
 pub mod catalogue;
+pub mod endpoints;
 mod error;
+pub mod metrics;
 pub mod node_bucket;
 
 pub use block_loader::{BlockLoader, BlockLoaderSetup, WarmupState};

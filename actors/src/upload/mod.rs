@@ -14,5 +14,6 @@ pub mod wal_recovery;
 pub use backfill::{BlockImporter, ImportedBlocks};
 pub use block_uploader::{BlockUploader, BlockUploaderSetup, CutAll, CutReport};
 pub use former_buckets::{FormerBuckets, FormerBucketsSetup, FormerSource};
+pub use wal_archive::metrics::WalArchivingStats;
 pub use wal_archiver::{FinishArchive, WalArchiveStats, WalArchiver, WalArchiverSetup};
-pub use wal_recovery::{WalRecovery, WalRecoverySetup, WalRecoveryStats};
+pub use wal_recovery::{WalRecovery, WalRecoveryStats};

@@ -5,8 +5,7 @@
 //! objects created with create-if-absent. It does so only while the last decision about the WAL is this
 //! process' own `resumed`. If a peer has recovered the WAL, the archiver leaves the old objects to that peer
 //! and starts a new archive with everything that the head still has. It deletes objects that an archived
-//! checkpoint replaces. Bound: 4 messages. After a panic the supervisor starts the actor again, and the state
-//! file next to the WAL says where to continue.
+//! checkpoint replaces. Bound: 4 messages. The state file next to the WAL says where the next process continues.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,11 +27,11 @@ use tokio::sync::Mutex;
 use super::wal_archive::archive_object::{self, ArchiveObjectIndex, ArchivePart};
 use super::wal_archive::archive_state::{ArchiveState, BUNDLE_BYTES, PendingPart};
 use super::wal_archive::decisions;
-use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
+use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::{GetWalSyncer, HeadViews, ShardRouter};
 
 /// Bound of the mailbox.
-pub const BOUND: usize = 4;
+const BOUND: usize = 4;
 /// Time between checks whether an upload is due.
 const LOOK: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -109,17 +108,26 @@ struct ArchiverState {
     written: Vec<u64>,
 }
 
-/// The actor; see the module documentation.
+/// Uploads the WAL at intervals.
 pub struct WalArchiver {
     setup: Arc<WalArchiverSetup>,
+    /// Outlives a restart, so that the next upload waits for one that still runs.
     memory: Arc<Mutex<ArchiverState>>,
     _exit_guard: ExitGuard,
 }
 
 impl WalArchiver {
-    /// An archiver with these dependencies.
-    pub fn new(setup: Arc<WalArchiverSetup>, exit_guard: ExitGuard) -> Self {
-        Self { setup, memory: Arc::default(), _exit_guard: exit_guard }
+    /// Starts the actor.
+    pub fn start(runtime: &NodeRuntime, setup: WalArchiverSetup) -> Mailbox<Self> {
+        let setup = Arc::new(setup);
+        let memory = Arc::new(Mutex::default());
+        let mailbox = Mailbox::new("shipper", BOUND);
+        runtime.start_actor(&mailbox, "background", move |exit_guard| Self {
+            setup: setup.clone(),
+            memory: memory.clone(),
+            _exit_guard: exit_guard,
+        });
+        mailbox
     }
 }
 

@@ -1,14 +1,13 @@
 //! WalRecovery: turns archived WALs of dead nodes into blocks.
 //!
-//! Takes no messages; it checks the bucket regularly, and tells queries which WALs have samples that they lack
+//! A supervised loop. It checks the bucket regularly, and tells queries which WALs have samples that they lack
 //! (`koios_placement::archived_wals`). If the node of an archived WAL shows no sign of life,
 //! another node takes over the WAL by a record in its chain of decisions (`koios_placement::wal_recovery`
 //! decides when). It restores the files in a temporary directory, replays them, writes one block per replica
 //! slot and block range, and uploads them with new ids. If two nodes do this, the commit record decides whose
 //! blocks are valid. Then their `meta.json` is written and the archived objects are deleted. An archived WAL
 //! of this node that is not on its disk is recovered at once, because no other process will continue it.
-//! Bound: 1 message, never used. After a panic the supervisor starts the actor again. Unfinished work is in
-//! the bucket, and this node or another one finds it at the next checks.
+//! After a panic, unfinished work is in the bucket, and this node or another one finds it at the next checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,33 +15,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use arc_swap::ArcSwap;
 use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_cluster::{ClusterId, ClusterView, ranked};
 use koios_model::{BlockId, Clock, Labels};
-use koios_objstore::{Bucket, ObjstoreError, block_transfer};
+use koios_objstore::{Bucket, BucketAccess, ObjstoreError, block_transfer};
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_placement::wal_recovery::{
     ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
-    RecoveryWatcher, WalId,
+    RecoveryWatcher, SILENCE_NS, WalId,
 };
+use koios_runtime::Tasks;
 use koios_store::OwnBlocks;
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 use tokio::runtime::Handle;
+use tokio::sync::Mutex;
 
 use super::block_uploader::derived_block_id;
 use super::head_parts::HeadPart;
 use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
 use super::wal_archive::restore::ArchiveRestorer;
 use super::wal_archiver::WalArchiveStats;
-use crate::actix_ext::{ComputePool, ExitGuard};
+use crate::actix_ext::ComputePool;
 use crate::compaction::shared_bucket::delete_series::recorded_deletions;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
 use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
 
-/// Bound of the mailbox.
-pub const BOUND: usize = 1;
 /// Time between checks whether the bucket should be listed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest time between listings while a WAL is urgent or the last listing failed, nanoseconds.
@@ -51,8 +49,8 @@ const URGENT_INTERVAL_NS: u64 = 3_000_000_000;
 const BATCHES: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Dependencies of the WAL recovery.
-pub struct WalRecoverySetup {
+/// The WAL recovery, with its dependencies.
+pub struct WalRecovery {
     /// The bucket with the archived WALs, which also receives the blocks.
     pub bucket: Bucket,
     /// The list of blocks, to check that new blocks are visible.
@@ -120,21 +118,6 @@ pub(super) struct RecoveryState {
     done: BTreeMap<WalId, Option<i64>>,
 }
 
-/// The actor; see the module documentation.
-pub struct WalRecovery {
-    setup: Arc<WalRecoverySetup>,
-    memory: Option<RecoveryState>,
-    _exit_guard: ExitGuard,
-}
-
-impl WalRecovery {
-    /// A recovery actor with these dependencies.
-    pub fn new(setup: Arc<WalRecoverySetup>, exit_guard: ExitGuard) -> Self {
-        let memory = Some(RecoveryState::new(setup.silence_ns));
-        Self { setup, memory, _exit_guard: exit_guard }
-    }
-}
-
 impl RecoveryState {
     pub(super) fn new(silence_ns: u64) -> Self {
         Self {
@@ -150,46 +133,52 @@ impl RecoveryState {
     }
 }
 
-impl Actor for WalRecovery {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Context<Self>) {
-        schedule_scan(ctx, Duration::ZERO);
+/// The WAL of a node is recovered after this time without uploads. The variable exists for tests, which
+/// cannot wait ten minutes.
+pub fn silence_ns() -> u64 {
+    #[cfg(debug_assertions)]
+    if let Some(ms) = std::env::var("KOIOS_ADOPT_AFTER_MS").ok().and_then(|ms| ms.parse::<u64>().ok()) {
+        return ms * 1_000_000;
     }
-}
-
-fn schedule_scan(ctx: &mut Context<WalRecovery>, after: Duration) {
-    ctx.run_later(after, |me, ctx| {
-        if me.memory.as_ref().is_some_and(|memory| !me.setup.is_due(memory)) {
-            return schedule_scan(ctx, CHECK_INTERVAL);
-        }
-        let (setup, silence_ns) = (me.setup.clone(), me.setup.silence_ns);
-        let mut memory = me.memory.take().unwrap_or_else(|| RecoveryState::new(silence_ns));
-        let work = me.setup.net.spawn(async move {
-            let outcome = setup.scan_archives(&mut memory).await;
-            (memory, outcome)
-        });
-        ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
-            let outcome = match joined {
-                Ok((memory, outcome)) => {
-                    me.memory = Some(memory);
-                    outcome
-                }
-                Err(e) => Err(e.to_string()),
-            };
-            if let Err(why) = outcome {
-                me.setup.stats.failures.fetch_add(1, Relaxed);
-                tracing::warn!(err = why, "could not check for archived WALs of dead nodes, will retry");
-            }
-            schedule_scan(ctx, CHECK_INTERVAL);
-        }));
-    });
+    SILENCE_NS
 }
 
 /// A block on disk: its directory, its id, its `meta.json`.
 type CutBlock = (PathBuf, BlockId, String);
 
-impl WalRecoverySetup {
+impl WalRecovery {
+    /// Starts the checks when the bucket is readable.
+    pub fn start(self, tasks: &Tasks) {
+        let tasks = tasks.clone();
+        self.net.clone().spawn(async move {
+            self.bucket.wait_for_access(BucketAccess::Readable).await;
+            let state = Arc::new(Mutex::new(RecoveryState::new(self.silence_ns)));
+            tasks.supervise("adopter", (Arc::new(self), state), |(this, state)| this.run(state));
+        });
+    }
+
+    /// A scan is a task that holds the lock. So it is never cut off, and a restarted loop waits for its end.
+    async fn run(self: Arc<Self>, state: Arc<Mutex<RecoveryState>>) {
+        loop {
+            let mut memory = state.clone().lock_owned().await;
+            if self.is_due(&memory) {
+                let this = self.clone();
+                let outcome = match self.net.spawn(async move { this.scan_archives(&mut memory).await }).await {
+                    Ok(outcome) => outcome,
+                    Err(panic) => {
+                        *state.lock().await = RecoveryState::new(self.silence_ns);
+                        Err(panic.to_string())
+                    }
+                };
+                if let Err(why) = outcome {
+                    self.stats.failures.fetch_add(1, Relaxed);
+                    tracing::warn!(err = %why, "could not check for archived WALs of dead nodes, will retry");
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
     fn is_due(&self, memory: &RecoveryState) -> bool {
         let Some(listed_ns) = memory.listed_ns else { return true };
         let age_ns = self.clock.mono_ns().saturating_sub(listed_ns);

@@ -25,7 +25,7 @@ use self::block_opening::OpeningBlocks;
 use self::tombstone_tokens::TombstoneTokens;
 use crate::block_visibility::TOMBSTONES;
 use crate::catalogue::CatalogueView;
-use crate::disk_cache::{CacheOwner, DiskCache};
+use crate::disk_cache::{CacheOwner, BlockFileCache};
 use crate::disk_room::{DiskRoom, RoomProbe};
 use crate::error::StoreError;
 use crate::fetch_stats::FetchStats;
@@ -60,7 +60,7 @@ struct DamageRecord {
 #[derive(Clone)]
 pub struct BlockPool {
     way: RangeFetcher,
-    cache: Arc<DiskCache>,
+    cache: Arc<BlockFileCache>,
     index_cache: Arc<IndexCache>,
     own: Arc<OwnBlocks>,
     open: Arc<Mutex<HashMap<BlockId, PooledBlock>>>,
@@ -81,7 +81,7 @@ impl BlockPool {
     pub fn new(bucket: Bucket, cache_dir: PathBuf, own_labels: Labels) -> Self {
         Self {
             way: RangeFetcher::new(bucket, DiskRoom::below(cache_dir.clone())),
-            cache: Arc::new(DiskCache::new(cache_dir, CACHE_BYTES)),
+            cache: Arc::new(BlockFileCache::new(cache_dir, CACHE_BYTES)),
             index_cache: IndexCache::new(INDEX_CACHE_BYTES),
             own: Arc::new(OwnBlocks::none(own_labels)),
             open: Arc::default(),
@@ -99,7 +99,7 @@ impl BlockPool {
     /// The same pool with another limit for the bytes of fetched blocks on disk.
     #[must_use]
     pub fn with_cache_bytes(self, bytes_max: u64) -> Self {
-        let cache = Arc::new(DiskCache::new(self.cache.dir().to_path_buf(), bytes_max));
+        let cache = Arc::new(BlockFileCache::new(self.cache.dir().to_path_buf(), bytes_max));
         Self { cache, ..self }
     }
 

@@ -31,14 +31,14 @@ pub(crate) trait CacheOwner {
 }
 
 /// The cache directory of one bucket.
-pub(crate) struct DiskCache {
+pub(crate) struct BlockFileCache {
     dir: PathBuf,
     pub(crate) bytes_max: u64,
     /// `None` until the directory was read.
     held: Mutex<Option<BTreeMap<BlockId, CachedBlock>>>,
 }
 
-impl DiskCache {
+impl BlockFileCache {
     pub(crate) fn new(dir: PathBuf, bytes_max: u64) -> Self {
         Self { dir, bytes_max, held: Mutex::default() }
     }

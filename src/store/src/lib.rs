@@ -11,6 +11,7 @@
 mod block_memory;
 pub mod block_pool;
 pub mod block_ranges;
+pub mod block_selector;
 pub mod block_visibility;
 pub mod bucket_status;
 pub mod catalogue;
@@ -35,6 +36,7 @@ pub mod write_marks;
 
 pub use block_pool::BlockPool;
 pub use block_ranges::{BlockRanges, PREFER_RAW};
+pub use block_selector::BlockSelector;
 pub use block_visibility::{BlockMarks, VisibilityDelays};
 pub use bucket_status::{BucketIssue, BucketNotice, BucketStatus, FormerBucket};
 pub use catalogue::{Catalogue, CatalogueView};

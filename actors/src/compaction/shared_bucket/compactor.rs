@@ -1,40 +1,110 @@
 //! SharedCompactor: schedules the compaction rounds on a bucket that other nodes use too.
 //!
-//! Takes no messages. A round runs every minute, and more often if blocks are short. The work on groups runs
-//! on the network runtime and the compute pool and may take longer than a round. After a panic the supervisor
-//! starts the actor again. Running work continues with its leases, and the next round finds unfinished work.
+//! Messages: `RoundDue` from its timer, and `RoundFinished`. A round runs every minute, and more often if blocks are
+//! short. The work on groups runs on the network runtime and the compute pool and may take longer than a round. After
+//! a panic the supervisor starts the actor again. Running work continues with its leases and still counts for the
+//! limit of groups, and the next round finds unfinished work.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
-use tokio::runtime::Handle;
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
+use koios_cluster::{Gossip, ranked};
+use koios_model::Labels;
+use koios_objstore::BucketAccess;
+use tokio::task::JoinError;
 
-use super::scheduler::CompactionScheduler;
-use crate::actix_ext::ExitGuard;
+use super::scheduler::{CompactionScheduler, RunningWork, round_interval_ms};
+use super::{CompactionConfig, CompactionStats, LeaderRank, LeaseManager, WorkerContext};
+use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
+use crate::store::StorageError;
 
-/// Bound of the mailbox, which is not used.
-pub const BOUND: usize = 1;
+/// Bound of the mailbox. Only the actor itself sends messages.
+const BOUND: usize = 1;
 
-/// The actor; see the module documentation.
+/// Dependencies of the shared compactor.
+pub struct SharedCompactorSetup {
+    /// What the work on each group uses.
+    pub worker: WorkerContext,
+    /// Takes the leases over groups.
+    pub leases: Arc<LeaseManager>,
+    /// The policies.
+    pub config: CompactionConfig,
+    /// Spaces out the nodes that try to take a lease.
+    pub rank: LeaderRank,
+    /// Receives status and counters.
+    pub stats: Arc<CompactionStats>,
+    /// Length of a block that is cut from the head, milliseconds.
+    pub block_range_ms: i64,
+    /// Age that a block must have before it is compacted, milliseconds.
+    pub consistency_delay_ms: i64,
+    /// Whether this is the only node that compacts, so that it needs no conditional writes.
+    pub is_only_node: bool,
+}
+
+/// Stops the compaction of the shared bucket.
+#[derive(Clone, Default)]
+pub struct CompactionStop(Arc<AtomicBool>);
+
+impl CompactionStop {
+    /// Stops running merges after the current series and releases the leases.
+    pub fn stop(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Rank of this node among the nodes that may compact a group.
+pub fn leader_rank(gossip: &Arc<Gossip>) -> LeaderRank {
+    let gossip = gossip.clone();
+    Arc::new(move |group| {
+        let view = gossip.view();
+        let Some(me) = view.local_member() else { return 0 };
+        let mut able = view.ready_members("compact");
+        able.retain(|m| m.record.bucket == me.record.bucket);
+        let key = Labels::from_pairs([("group", group)]).hash64();
+        ranked(&able, key).iter().position(|m| m.name == me.name).unwrap_or(able.len())
+    })
+}
+
+/// Owns what a node has seen of the blocks and leases in the bucket, and lends it to one round at a time.
 pub struct SharedCompactor {
-    /// `None` while a round is running.
-    lead: Option<CompactionScheduler>,
-    make: Arc<dyn Fn() -> CompactionScheduler + Send + Sync>,
-    every: Duration,
-    net: Handle,
+    setup: Arc<SharedCompactorSetup>,
+    running: Arc<RunningWork>,
+    /// `None` before the first round, during a round, and after one that panicked.
+    scheduler: Option<CompactionScheduler>,
     _exit_guard: ExitGuard,
 }
 
 impl SharedCompactor {
-    /// A compactor that starts a round each `every`.
-    pub fn new(
-        make: Arc<dyn Fn() -> CompactionScheduler + Send + Sync>,
-        every: Duration,
-        net: Handle,
-        exit_guard: ExitGuard,
-    ) -> Self {
-        Self { lead: None, make, every, net, _exit_guard: exit_guard }
+    /// Starts the actor when the bucket is writable. Only then is it known whether the store has conditional writes.
+    pub fn start(runtime: Arc<NodeRuntime>, setup: SharedCompactorSetup) -> CompactionStop {
+        let _ = std::fs::remove_dir_all(&setup.worker.scratch);
+        let stop = CompactionStop(setup.worker.stop.clone());
+        actix::spawn(async move {
+            let bucket = &setup.worker.bucket;
+            bucket.wait_for_access(BucketAccess::Writable).await;
+            if !bucket.is_conditional() && !setup.is_only_node {
+                let why = "the object store does not support conditional writes. Set koios.compact.only_node to \
+                     the one node that should compact";
+                tracing::warn!(err = why, "compaction is off on this node");
+            } else if !setup.worker.stop.load(Ordering::Relaxed) {
+                let running = Arc::new(RunningWork::new(setup.config.at_once));
+                let setup = Arc::new(setup);
+                runtime.start_actor(&Mailbox::new("leader", BOUND), "background", move |exit_guard| Self {
+                    setup: setup.clone(),
+                    running: running.clone(),
+                    scheduler: None,
+                    _exit_guard: exit_guard,
+                });
+            }
+        });
+        stop
+    }
+
+    fn schedule_round(&self, ctx: &mut Context<Self>) {
+        let interval_ms = round_interval_ms(self.setup.block_range_ms, self.setup.leases.ttl_ms);
+        ctx.notify_later(RoundDue, Duration::from_millis(interval_ms));
     }
 }
 
@@ -42,28 +112,51 @@ impl Actor for SharedCompactor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        tick(self, ctx);
+        self.schedule_round(ctx);
     }
 }
 
-fn tick(me: &SharedCompactor, ctx: &mut Context<SharedCompactor>) {
-    ctx.run_later(me.every, |me, ctx| {
-        let mut lead = me.lead.take().unwrap_or_else(|| (me.make)());
-        let work = me.net.spawn(async move {
-            let outcome = lead.run_round().await;
-            (lead, outcome)
+/// The pause after the last round is over.
+struct RoundDue;
+
+impl Message for RoundDue {
+    type Result = ();
+}
+
+impl Handler<RoundDue> for SharedCompactor {
+    type Result = ();
+
+    fn handle(&mut self, _: RoundDue, ctx: &mut Context<Self>) {
+        let new = || CompactionScheduler::new(self.setup.clone(), self.running.clone());
+        let mut scheduler = self.scheduler.take().unwrap_or_else(new);
+        let round = self.setup.leases.net.spawn(async move {
+            let outcome = scheduler.run_round().await;
+            (scheduler, outcome)
         });
-        ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
-            match joined {
-                Ok((lead, outcome)) => {
-                    me.lead = Some(lead);
-                    if let Err(why) = outcome {
-                        tracing::warn!(err = why, "compaction round failed, will retry");
-                    }
+        ctx.spawn(round.into_actor(self).map(|joined, _, ctx| ctx.notify(RoundFinished(joined))));
+    }
+}
+
+/// A round has started the work on its groups, and returns the scheduler unless it panicked.
+struct RoundFinished(Result<(CompactionScheduler, Result<(), StorageError>), JoinError>);
+
+impl Message for RoundFinished {
+    type Result = ();
+}
+
+impl Handler<RoundFinished> for SharedCompactor {
+    type Result = ();
+
+    fn handle(&mut self, RoundFinished(joined): RoundFinished, ctx: &mut Context<Self>) {
+        match joined {
+            Ok((scheduler, outcome)) => {
+                self.scheduler = Some(scheduler);
+                if let Err(why) = outcome {
+                    tracing::warn!(err = %why, "compaction round failed, will retry");
                 }
-                Err(e) => tracing::error!(err = %e, "internal error in a compaction round"),
             }
-            tick(me, ctx);
-        }));
-    });
+            Err(e) => tracing::error!(err = %e, "internal error in a compaction round"),
+        }
+        self.schedule_round(ctx);
+    }
 }

@@ -4,7 +4,7 @@
 //! `leases` decides which node works on a group. `plan_claims` and `resume_merge` let a node continue the
 //! interrupted work of another one. `block_merger` and `upload_stream` write an output block to the bucket,
 //! `publish` makes it visible, and `pending_deletions` applies series deletions that arrived meanwhile.
-//! `shared_backend` combines these for the worker (`blocks::group_worker`), which runs the steps of a plan
+//! `shared_backend` combines these for the worker (`group_worker`), which runs the steps of a plan
 //! one after the other. `cleanup` deletes what interrupted processes left behind. `compactor` is the actor of
 //! a node that runs the rounds of `scheduler`. The command `koios bucket compact --once` uses the same code.
 //! Any number of processes may do this at the same time.
@@ -15,6 +15,7 @@ pub mod cleanup;
 pub mod compactor;
 pub mod delete_series;
 pub mod leases;
+mod metrics;
 mod pending_deletions;
 mod plan_claims;
 pub mod publish;
@@ -24,10 +25,10 @@ mod shared_backend;
 mod upload_stream;
 
 pub use bucket_scanner::{BucketScanner, BucketSnapshot};
-pub use compactor::SharedCompactor;
+pub use compactor::{CompactionStop, SharedCompactor, SharedCompactorSetup, leader_rank};
 pub use leases::{LeaseGuard, LeaseManager};
 pub use publish::{BlockOrigin, PublishOutcome};
-pub use scheduler::{CompactionConfig, CompactionJob, CompactionScheduler, CompactionStats, LeaderRank};
+pub use scheduler::{CompactionConfig, CompactionJob, CompactionStats, LeaderRank};
 pub use shared_backend::{SharedBackend, WorkerContext};
 
 pub use super::group_worker::{GroupWorker, WorkReport, WorkStopped};

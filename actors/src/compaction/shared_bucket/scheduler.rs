@@ -20,16 +20,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::bucket_scanner::{BucketScanner, BucketSnapshot};
 use super::cleanup::remove_partial_uploads;
-use super::leases::{LeaseGuard, LeaseManager};
+use super::compactor::SharedCompactorSetup;
+use super::leases::LeaseGuard;
 use super::shared_backend::{SharedBackend, WorkerContext};
 use crate::compaction::group_worker::{GroupWorker, WorkReport, WorkStopped};
 
 /// Most groups per round.
 const GROUPS_MAX: usize = 10_000;
 /// Lease group of the cleanup of partial uploads.
-const REMAINS: &str = "uploads";
+const CLEANUP_GROUP: &str = "uploads";
 /// Time between two cleanups: one hour, in nanoseconds.
-const REMAINS_NS: u64 = 3_600_000_000_000;
+const CLEANUP_INTERVAL_NS: u64 = 3_600_000_000_000;
 
 /// Compaction settings of a bucket.
 #[derive(Clone, Debug)]
@@ -88,18 +89,28 @@ pub struct CompactionStats {
     pub clean: AtomicBool,
 }
 
-/// Runs the rounds of one node.
-pub struct CompactionScheduler {
-    site: WorkerContext,
-    leases: Arc<LeaseManager>,
-    wanted: CompactionConfig,
-    rank: LeaderRank,
-    stats: Arc<CompactionStats>,
-    looker: BucketScanner,
-    watches: HashMap<String, LeaseWatcher>,
+/// The work that runs outside the actor. It outlives a restart of the actor, so that no work is started twice.
+pub(super) struct RunningWork {
+    /// Held during a round.
+    round: tokio::sync::Mutex<()>,
     permits: Arc<Semaphore>,
     /// Groups that this node is working on.
-    busy: Arc<Mutex<BTreeSet<String>>>,
+    groups: Mutex<BTreeSet<String>>,
+}
+
+impl RunningWork {
+    pub(super) fn new(groups_max: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(groups_max.max(1)));
+        Self { round: Default::default(), permits, groups: Mutex::default() }
+    }
+}
+
+/// Runs the rounds of one node.
+pub(super) struct CompactionScheduler {
+    setup: Arc<SharedCompactorSetup>,
+    running: Arc<RunningWork>,
+    scanner: BucketScanner,
+    watches: HashMap<String, LeaseWatcher>,
     cleaned_ns: Option<u64>,
     /// Groups that were left to a Thanos compactor in the last round. Each is logged once.
     left_to_thanos: BTreeSet<String>,
@@ -115,10 +126,10 @@ struct CompactionGroup {
 
 impl CompactionConfig {
     /// All groups of a scanned bucket.
-    fn groups(&self, picture: &BucketSnapshot) -> Vec<CompactionGroup> {
+    fn groups(&self, snapshot: &BucketSnapshot) -> Vec<CompactionGroup> {
         let of = |policy: &CompactionPolicy, foreign: bool| -> Vec<CompactionGroup> {
             let wanted = |m: &BlockMeta| m.is_foreign() == foreign;
-            let blocks = picture.blocks.values().filter(|s| wanted(&s.meta)).cloned();
+            let blocks = snapshot.blocks.values().filter(|s| wanted(&s.meta)).cloned();
             let group = |(family, blocks): (koios_compact::coordination::plan_claim::GroupLabels, _)| {
                 CompactionGroup { id: family.id(), about: family.text(), blocks, policy: policy.clone() }
             };
@@ -133,52 +144,36 @@ impl CompactionConfig {
 
 impl CompactionScheduler {
     /// A scheduler that has not scanned the bucket yet.
-    pub fn new(
-        site: WorkerContext,
-        leases: Arc<LeaseManager>,
-        (wanted, looker): (CompactionConfig, BucketScanner),
-        rank: LeaderRank,
-        stats: Arc<CompactionStats>,
-    ) -> Self {
-        let permits = Arc::new(Semaphore::new(wanted.at_once.max(1)));
-        let (watches, busy) = (HashMap::new(), Arc::default());
-        Self {
-            site,
-            leases,
-            wanted,
-            rank,
-            stats,
-            looker,
-            watches,
-            permits,
-            busy,
-            cleaned_ns: None,
-            left_to_thanos: BTreeSet::new(),
-        }
+    pub(super) fn new(setup: Arc<SharedCompactorSetup>, running: Arc<RunningWork>) -> Self {
+        let WorkerContext { bucket, clock, .. } = &setup.worker;
+        let scanner = BucketScanner::new(bucket.clone(), clock.clone(), setup.consistency_delay_ms);
+        Self { setup, running, scanner, watches: HashMap::new(), cleaned_ns: None, left_to_thanos: BTreeSet::new() }
     }
 
     /// Scans the bucket and starts the work on groups whose lease this node can take.
     ///
     /// # Errors
     /// The error of the object store.
-    pub async fn run_round(&mut self) -> Result<(), String> {
-        let picture = self.looker.scan().await?;
-        let chains = self.leases.list_terms().await?;
-        let now_ms = self.site.clock.now_ms();
+    pub(super) async fn run_round(&mut self) -> Result<(), String> {
+        let running = self.running.clone();
+        let _round = running.round.lock().await;
+        let snapshot = self.scanner.scan().await?;
+        let chains = self.setup.leases.list_terms().await?;
+        let now_ms = self.setup.worker.clock.now_ms();
         let mut jobs = Vec::new();
-        let clean = self.stats.clean.load(Ordering::Acquire);
+        let clean = self.setup.stats.clean.load(Ordering::Acquire);
         if clean
-            && picture.blocks.values().all(|s| s.deletion_ms.is_some() || s.meta.stats.num_tombstones == 0)
+            && snapshot.blocks.values().all(|s| s.deletion_ms.is_some() || s.meta.stats.num_tombstones == 0)
         {
-            self.stats.clean.store(false, Ordering::Release);
+            self.setup.stats.clean.store(false, Ordering::Release);
         }
-        let mut groups = self.wanted.groups(&picture);
-        if self.wanted.others.is_none() {
-            self.leave_streams_to_thanos(&mut groups, &picture, clean);
+        let mut groups = self.setup.config.groups(&snapshot);
+        if self.setup.config.others.is_none() {
+            self.leave_streams_to_thanos(&mut groups, &snapshot, clean);
         }
         for mut group in groups {
             group.policy.clean = clean;
-            let short = picture.short.clone();
+            let short = snapshot.short.clone();
             let Some(step) = group.policy.next_step(&group.blocks, &short, now_ms) else { continue };
             let terms = chains.get(&group.id).map_or(&[][..], Vec::as_slice);
             let mut job = CompactionJob {
@@ -190,10 +185,10 @@ impl CompactionScheduler {
             self.start_group(group, short, terms, &mut job).await?;
             jobs.push(job);
         }
-        let known = |group: &String| group == REMAINS || jobs.iter().any(|j| j.group == *group);
+        let known = |group: &String| group == CLEANUP_GROUP || jobs.iter().any(|j| j.group == *group);
         self.watches.retain(|group, _| known(group));
-        self.stats.jobs.store(Arc::new(jobs));
-        self.run_cleanup(chains.get(REMAINS).map_or(&[][..], Vec::as_slice)).await
+        self.setup.stats.jobs.store(Arc::new(jobs));
+        self.run_cleanup(chains.get(CLEANUP_GROUP).map_or(&[][..], Vec::as_slice)).await
     }
 
     /// Removes the groups that a Thanos compactor works on. With `clean` their blocks with deletions are still
@@ -201,10 +196,10 @@ impl CompactionScheduler {
     fn leave_streams_to_thanos(
         &mut self,
         groups: &mut Vec<CompactionGroup>,
-        picture: &BucketSnapshot,
+        snapshot: &BucketSnapshot,
         clean: bool,
     ) {
-        let streams = ThanosStreams::find(picture.blocks.values().map(|s| &*s.meta));
+        let streams = ThanosStreams::find(snapshot.blocks.values().map(|s| &*s.meta));
         let logged = std::mem::take(&mut self.left_to_thanos);
         groups.retain_mut(|group| {
             let Some(block) = group.blocks.values().find_map(|s| streams.compacted_block(&s.meta)) else { return true };
@@ -229,7 +224,7 @@ impl CompactionScheduler {
         terms: &[u64],
         job: &mut CompactionJob,
     ) -> Result<Option<lease::LeaseState>, String> {
-        let seen = self.leases.read_state(group, terms).await?;
+        let seen = self.setup.leases.read_state(group, terms).await?;
         if let Some(seen) = &seen {
             let beat = seen.beat.clone().unwrap_or_default();
             if !beat.released {
@@ -250,14 +245,14 @@ impl CompactionScheduler {
     ) -> Result<Option<LeaseGuard>, String> {
         let seen = self.read_lease_state(&job.group.clone(), terms, job).await?;
         // The nodes try one after the other, at intervals of a sixth of the lease duration.
-        let wait_ns = (self.rank)(&job.group) as u64 * self.leases.ttl_ms * 1_000_000 / 6;
+        let wait_ns = (self.setup.rank)(&job.group) as u64 * self.setup.leases.ttl_ms * 1_000_000 / 6;
         let watch = self.watches.entry(job.group.clone()).or_default();
-        let Some(term) = watch.update(self.site.clock.mono_ns(), seen, wait_ns) else { return Ok(None) };
-        let grip = self.leases.try_acquire(&job.group, term, &job.about).await?;
-        if grip.is_some() {
-            (job.leader, job.term) = (self.leases.owner.clone(), term);
+        let Some(term) = watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns) else { return Ok(None) };
+        let guard = self.setup.leases.try_acquire(&job.group, term, &job.about).await?;
+        if guard.is_some() {
+            (job.leader, job.term) = (self.setup.leases.owner.clone(), term);
         }
-        Ok(grip)
+        Ok(guard)
     }
 
     async fn start_group(
@@ -267,23 +262,23 @@ impl CompactionScheduler {
         terms: &[u64],
         job: &mut CompactionJob,
     ) -> Result<(), String> {
-        let place = match self.busy.lock().contains(&group.id) {
+        let place = match self.running.groups.lock().contains(&group.id) {
             true => None,
-            false => self.permits.clone().try_acquire_owned().ok(),
+            false => self.running.permits.clone().try_acquire_owned().ok(),
         };
         let Some(place) = place else {
             "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
             return self.read_lease_state(&group.id, terms, job).await.map(drop);
         };
-        let Some(grip) = self.try_acquire_lease(job, terms).await? else {
+        let Some(guard) = self.try_acquire_lease(job, terms).await? else {
             "another node will take it".clone_into(&mut job.waits);
             return Ok(());
         };
-        let turn = GroupPermit::begin(&self.busy, &group.id, place);
+        let turn = GroupPermit::begin(&self.running, &group.id, place);
         let work =
-            GroupWorker::new(self.site.clone(), group.policy, (group.id, grip), (group.blocks, short))?;
-        let stats = self.stats.clone();
-        self.leases.net.spawn(async move {
+            GroupWorker::new(self.setup.worker.clone(), group.policy, (group.id, guard), (group.blocks, short))?;
+        let stats = self.setup.stats.clone();
+        self.setup.leases.net.spawn(async move {
             run_group(work, &group.about, &stats).await;
             drop(turn);
         });
@@ -292,41 +287,41 @@ impl CompactionScheduler {
 
     /// Deletes partial uploads and old records. One node of the cluster does this, once per hour.
     async fn run_cleanup(&mut self, terms: &[u64]) -> Result<(), String> {
-        let now_ns = self.site.clock.mono_ns();
-        let pause_ns = REMAINS_NS.min(self.wanted.abandoned_ms.max(0) as u64 * 1_000_000);
+        let now_ns = self.setup.worker.clock.mono_ns();
+        let pause_ns = CLEANUP_INTERVAL_NS.min(self.setup.config.abandoned_ms.max(0) as u64 * 1_000_000);
         if self.cleaned_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns) {
             return Ok(());
         }
-        let (group, about) = (REMAINS.to_owned(), "partial uploads".to_owned());
+        let (group, about) = (CLEANUP_GROUP.to_owned(), "partial uploads".to_owned());
         let mut job = CompactionJob { group, about, ..CompactionJob::default() };
-        let Some(grip) = self.try_acquire_lease(&mut job, terms).await? else { return Ok(()) };
+        let Some(guard) = self.try_acquire_lease(&mut job, terms).await? else { return Ok(()) };
         self.cleaned_ns = Some(now_ns);
         let removed =
-            remove_partial_uploads(&self.leases, &self.site.scratch.join(REMAINS), self.wanted.abandoned_ms)
+            remove_partial_uploads(&self.setup.leases, &self.setup.worker.scratch.join(CLEANUP_GROUP), self.setup.config.abandoned_ms)
                 .await;
-        grip.release().await;
-        self.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
+        guard.release().await;
+        self.setup.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
         Ok(())
     }
 }
 
 /// Marks a group as being worked on. Its drop frees the slot, however the work ends.
 struct GroupPermit {
-    busy: Arc<Mutex<BTreeSet<String>>>,
+    running: Arc<RunningWork>,
     group: String,
     _place: OwnedSemaphorePermit,
 }
 
 impl GroupPermit {
-    fn begin(busy: &Arc<Mutex<BTreeSet<String>>>, group: &str, place: OwnedSemaphorePermit) -> Self {
-        busy.lock().insert(group.to_owned());
-        Self { busy: busy.clone(), group: group.to_owned(), _place: place }
+    fn begin(running: &Arc<RunningWork>, group: &str, place: OwnedSemaphorePermit) -> Self {
+        running.groups.lock().insert(group.to_owned());
+        Self { running: running.clone(), group: group.to_owned(), _place: place }
     }
 }
 
 impl Drop for GroupPermit {
     fn drop(&mut self) {
-        self.busy.lock().remove(&self.group);
+        self.running.groups.lock().remove(&self.group);
     }
 }
 
@@ -361,6 +356,6 @@ async fn run_group(mut work: GroupWorker<SharedBackend>, about: &str, stats: &Co
 }
 
 /// Time between rounds, milliseconds: short enough to notice an expired lease and a new short block.
-pub fn round_interval_ms(cut_ms: i64, ttl_ms: u64) -> u64 {
+pub(super) fn round_interval_ms(cut_ms: i64, ttl_ms: u64) -> u64 {
     (cut_ms.max(0) as u64 / 4).min(ttl_ms).clamp(250, lease::TTL_MS)
 }

@@ -7,6 +7,7 @@
 pub mod archive_object;
 pub mod archive_state;
 pub mod decisions;
+pub mod metrics;
 pub mod restore;
 
 /// Identifies a file of a WAL by shard, kind and number.

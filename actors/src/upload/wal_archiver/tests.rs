@@ -9,7 +9,7 @@ use koios_placement::wal_recovery::SILENCE_NS;
 use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard, ShardOptions};
 
 use super::*;
-use crate::upload::wal_recovery::{RecoveryState as Watching, WalRecoverySetup, WalRecoveryStats};
+use crate::upload::wal_recovery::{RecoveryState as Watching, WalRecovery, WalRecoveryStats};
 
 const T0: i64 = 1_700_000_000_000;
 
@@ -51,10 +51,10 @@ impl World {
         }
     }
 
-    fn adopter(&self, node: &str) -> WalRecoverySetup {
+    fn adopter(&self, node: &str) -> WalRecovery {
         let shipper = WalArchiveStats::default();
         shipper.log.store(99, Relaxed);
-        WalRecoverySetup {
+        WalRecovery {
             bucket: self.bucket.clone(),
             catalogue: None,
             own_blocks: koios_store::OwnBlocks::none(Default::default()),

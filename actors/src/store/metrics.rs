@@ -4,14 +4,22 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
+use koios_compact::retention::Retention;
+use koios_store::{BlockPool, CatalogueView};
 use koios_telemetry::MetricWriter;
 
-use crate::components::NodeComponents;
+use crate::ingest::HeadViews;
 
-/// Writes the metrics of the node whose storage directory is `storage`.
-pub fn export(e: &mut MetricWriter, node: &NodeComponents, storage: &Path) {
-    let (catalogue, heads) = (node.blocks.catalogue.view.load(), &node.ingest.heads);
-    let loads = &node.blocks.block_pool.fetch_stats().loads;
+/// Writes the metrics of the node whose storage directory is `storage`. Only a node's own bucket has a `retention`.
+pub fn export(
+    e: &mut MetricWriter,
+    catalogue: &CatalogueView,
+    block_pool: &BlockPool,
+    heads: &HeadViews,
+    storage: &Path,
+    retention: Option<Retention>,
+) {
+    let loads = &block_pool.fetch_stats().loads;
     let help = "Attempts to read the list of blocks.";
     e.counter("prometheus_tsdb_reloads_total", help, &[], loads.listings.load(Relaxed) as f64);
     let (help, failed) = ("Failures to read the list of blocks.", loads.listings_failed.load(Relaxed));
@@ -31,9 +39,7 @@ pub fn export(e: &mut MetricWriter, node: &NodeComponents, storage: &Path) {
     if let Some(last) = wals.iter().filter_map(|dir| Some(koios_tsdb::segment_numbers(dir)?.1)).max() {
         gauge("wal_segment_current", "Highest number of a WAL segment in any shard.", last as f64);
     }
-    // The retention applies only to the node's own bucket.
-    if node.blocks.compactor.get().is_some() {
-        let retention = node.blocks.retention.get();
+    if let Some(retention) = retention {
         gauge(
             "retention_limit_seconds",
             "Retention by time; 0 means none.",

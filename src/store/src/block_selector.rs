@@ -3,30 +3,34 @@
 //!
 //! Blocks of Koios are always read: a head drops its samples only when their block is in the catalogue.
 
-use std::path::PathBuf;
-
-use clap::Args;
 use koios_block::BlockMeta;
 use koios_config::{RelabelAction, RelabelRule};
 use koios_model::Labels;
 use koios_model::duration::parse_duration;
 use koios_model::timestamp::parse_time;
 
-/// Flags that select blocks.
-#[derive(Args, Clone, Debug, Default)]
-pub struct SelectorArgs {
-    /// File with relabel rules (keep, drop, hashmod) that select blocks of Thanos by external labels and __block_id.
-    #[arg(long = "selector.relabel-config-file", value_name = "FILE")]
-    pub selector_file: Option<PathBuf>,
-    /// The same as YAML text instead of a file.
-    #[arg(long = "selector.relabel-config", value_name = "YAML", conflicts_with = "selector_file")]
-    pub selector: Option<String>,
-    /// Do not read blocks of Thanos that end before this time: RFC 3339, or relative to now, e.g. -2w.
-    #[arg(long = "min-time", value_name = "TIME")]
-    pub min_time: Option<String>,
-    /// Do not read blocks of Thanos that begin after this time.
-    #[arg(long = "max-time", value_name = "TIME")]
-    pub max_time: Option<String>,
+/// Why the flags that select blocks are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectorError {
+    /// The rules cannot be parsed.
+    #[error(transparent)]
+    Rules(Box<dyn std::error::Error + Send + Sync>),
+    /// A rule changes labels instead of selecting blocks.
+    #[error("{origin}: action {action} does not select blocks. Use keep, drop or hashmod")]
+    Action {
+        /// Where the rules come from.
+        origin: String,
+        /// The action of the rule.
+        action: String,
+    },
+    /// A time is invalid.
+    #[error("--{flag}: {text:?} is not a valid time. Write 2026-01-31T00:00:00Z, or -2w for two weeks ago")]
+    Time {
+        /// Name of the flag.
+        flag: &'static str,
+        /// Its value.
+        text: String,
+    },
 }
 
 /// A point in time, in milliseconds.
@@ -37,15 +41,11 @@ enum TimeBound {
 }
 
 impl TimeBound {
-    fn parse(flag: &str, text: Option<&str>, default: i64) -> Result<Self, String> {
+    fn parse(flag: &'static str, text: Option<&str>, default: i64) -> Result<Self, SelectorError> {
         let Some(text) = text else { return Ok(Self::At(default)) };
         let (sign, length) = text.strip_prefix('-').map_or((1, text), |length| (-1, length));
         let relative = parse_duration(length).ok().map(|ms| Self::FromNow(sign * ms));
-        relative.or_else(|| parse_time(text).map(Self::At)).ok_or_else(|| {
-            format!(
-                "--{flag}: {text:?} is not a valid time. Write 2026-01-31T00:00:00Z, or -2w for two weeks ago"
-            )
-        })
+        relative.or_else(|| parse_time(text).map(Self::At)).ok_or_else(|| SelectorError::Time { flag, text: text.to_owned() })
     }
 
     fn at(self, now_ms: i64) -> i64 {
@@ -56,7 +56,7 @@ impl TimeBound {
     }
 }
 
-/// See the module documentation.
+/// Selects blocks by relabel rules and by time.
 #[derive(Clone, Debug)]
 pub struct BlockSelector {
     rules: Vec<RelabelRule>,
@@ -65,30 +65,20 @@ pub struct BlockSelector {
 }
 
 impl BlockSelector {
-    /// Reads the flags and the file.
+    /// Parses the rules in `yaml`, which errors call `origin`, and the times.
     ///
     /// # Errors
     /// The flag, the cause and the fix.
-    pub fn read(args: &SelectorArgs) -> Result<Self, String> {
-        let (name, text) = match &args.selector_file {
-            Some(file) => {
-                let name = format!("--selector.relabel-config-file {}", file.display());
-                let text =
-                    std::fs::read_to_string(file).map_err(|e| format!("{name}: {e}. Check the path"))?;
-                (name, text)
-            }
-            None => ("--selector.relabel-config".to_owned(), args.selector.clone().unwrap_or_default()),
-        };
-        let rules = koios_config::parse_relabel_list(&text, &name).map_err(|e| e.to_string())?;
+    pub fn parse(yaml: &str, origin: &str, min_time: Option<&str>, max_time: Option<&str>) -> Result<Self, SelectorError> {
+        let rules = koios_config::parse_relabel_list(yaml, origin).map_err(|e| SelectorError::Rules(e.into()))?;
         let allowed = [RelabelAction::Keep, RelabelAction::Drop, RelabelAction::HashMod];
         if let Some(rule) = rules.iter().find(|rule| !allowed.contains(&rule.action)) {
-            let action = rule.action.as_str();
-            return Err(format!("{name}: action {action} does not select blocks. Use keep, drop or hashmod"));
+            return Err(SelectorError::Action { origin: origin.to_owned(), action: rule.action.as_str().to_owned() });
         }
         Ok(Self {
             rules,
-            min_time: TimeBound::parse("min-time", args.min_time.as_deref(), i64::MIN)?,
-            max_time: TimeBound::parse("max-time", args.max_time.as_deref(), i64::MAX)?,
+            min_time: TimeBound::parse("min-time", min_time, i64::MIN)?,
+            max_time: TimeBound::parse("max-time", max_time, i64::MAX)?,
         })
     }
 
@@ -118,7 +108,7 @@ mod tests {
     }
 
     fn of_rules(yaml: &str) -> Result<BlockSelector, String> {
-        BlockSelector::read(&SelectorArgs { selector: Some(yaml.into()), ..SelectorArgs::default() })
+        BlockSelector::parse(yaml, "test", None, None).map_err(|e| e.to_string())
     }
 
     #[test]
@@ -143,12 +133,8 @@ mod tests {
     #[test]
     fn times_are_fixed_or_move_with_the_clock() {
         let selects = |min: &str, max: &str, now_ms| {
-            let args = SelectorArgs {
-                min_time: Some(min.into()),
-                max_time: Some(max.into()),
-                ..SelectorArgs::default()
-            };
-            BlockSelector::read(&args).map(|s| s.selects(&meta(1, "sidecar"), now_ms))
+            let selector = BlockSelector::parse("", "test", Some(min), Some(max)).map_err(|e| e.to_string());
+            selector.map(|s| s.selects(&meta(1, "sidecar"), now_ms))
         };
         assert_eq!(selects("0000-01-01T00:00:00Z", "9999-12-31T23:59:59Z", 0), Ok(true));
         assert_eq!(

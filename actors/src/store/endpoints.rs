@@ -1,0 +1,62 @@
+//! Keeps the metadata of endpoints fresh: those outside the cluster, and the sidecars of its nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::{Gossip, Member};
+use koios_runtime::Tasks;
+use koios_store::endpoints::sidecars::ClusterPeer;
+use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
+
+/// How often the list of nodes is checked.
+const LOOK: Duration = Duration::from_millis(250);
+/// Longest wait at the start for the nodes to report their sidecars.
+const MEET_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Refreshes the endpoints until the runtime ends.
+pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) {
+    tasks.supervise("endpoints", endpoints.clone(), |endpoints| async move {
+        loop {
+            if !endpoints.is_empty() {
+                endpoints.refresh().await;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    });
+    tasks.supervise("peer-sidecars", (endpoints.clone(), gossip.clone()), |(endpoints, gossip)| async move {
+        let mut reported = None;
+        loop {
+            let peers = cluster_peers(&gossip);
+            if reported.as_ref() != Some(&peers) {
+                let have_all_reported = endpoints.update_peers(peers.clone()).await;
+                reported = have_all_reported.then_some(peers);
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    });
+}
+
+/// Waits until all live nodes have reported whether they are a sidecar.
+pub async fn wait_for_sidecars(endpoints: &EndpointSet, gossip: &Gossip) {
+    let met = async {
+        while !endpoints.update_peers(cluster_peers(gossip)).await {
+            tokio::time::sleep(LOOK).await;
+        }
+        endpoints.refresh().await;
+    };
+    if tokio::time::timeout(MEET_PATIENCE, met).await.is_err() {
+        tracing::warn!("some nodes have not reported yet whether they are a sidecar");
+    }
+}
+
+fn cluster_peers(gossip: &Gossip) -> Vec<ClusterPeer> {
+    let view = gossip.view();
+    let others = view.members.values().filter(|m| m.name != view.me);
+    let neighbour = |m: &Arc<Member>| ClusterPeer {
+        name: m.name.clone(),
+        generation: m.generation,
+        address: m.record.rpc.to_string(),
+        alive: m.can_answer(),
+    };
+    others.map(neighbour).collect()
+}

@@ -1,0 +1,74 @@
+//! Starts the WAL archive: the upload of this node's WAL, and the recovery of the WALs of dead nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use koios_actors::actix_ext::Mailbox;
+use koios_actors::upload::wal_recovery::silence_ns;
+use koios_actors::upload::{WalArchiver, WalArchiverSetup, WalRecovery};
+use koios_cluster::Gossip;
+use koios_http::Readiness;
+use koios_placement::wal_recovery::URGENT_SILENCE_NS;
+
+use super::{BlockComponents, IngestComponents, shard_options};
+use crate::identity::Identity;
+use crate::settings::Settings;
+
+impl BlockComponents {
+    /// Starts both. Returns `None` if the bucket belongs to this node alone: a copy on the same disk does not help.
+    pub fn open_wal_archive(
+        &self,
+        settings: &Settings,
+        me: &Identity,
+        ingest: &IngestComponents,
+        gossip: &Arc<Gossip>,
+    ) -> Option<Mailbox<WalArchiver>> {
+        if settings.own_bucket {
+            return None;
+        }
+        let readiness = self.runtime.readiness.clone();
+        let ring = settings.ring.clone();
+        let interval_ms = settings.config.koios.storage.wal_archive_interval_ms;
+        let archiver = WalArchiverSetup {
+            distributor: ingest.distributor.clone(),
+            heads: ingest.heads.clone(),
+            bucket: self.bucket.clone(),
+            pool: self.runtime.pool.clone(),
+            net: self.runtime.net.clone(),
+            clock: self.runtime.clock.clone(),
+            node: me.name.clone(),
+            generation: me.generation.value,
+            born: me.generation.born,
+            external: self.external.clone(),
+            dir: settings.args.storage_path.join("head"),
+            mode: settings.config.koios.storage.wal_archive,
+            interval_ms,
+            ready: Arc::new(move || readiness.load(Ordering::Acquire) == Readiness::Ready as u8),
+            cluster: Arc::new(move || ring.membership().cluster()),
+            stats: self.shipping.archiver.clone(),
+        };
+        let gossip = gossip.clone();
+        let interval_ns = interval_ms.unsigned_abs() * 1_000_000;
+        let recovery = WalRecovery {
+            bucket: self.bucket.clone(),
+            catalogue: Some(self.catalogue.clone()),
+            own_blocks: self.block_pool.own_blocks().clone(),
+            pool: self.runtime.pool.clone(),
+            net: self.runtime.net.clone(),
+            clock: self.runtime.clock.clone(),
+            node: me.name.clone(),
+            generation: me.generation.value,
+            scratch: settings.args.storage_path.join("adopting"),
+            shard: shard_options(settings, 0),
+            silence_ns: silence_ns(),
+            urgent_silence_ns: URGENT_SILENCE_NS.max(interval_ns.saturating_mul(3)).min(silence_ns()),
+            ready: archiver.ready.clone(),
+            view: Arc::new(move || gossip.view()),
+            cluster: archiver.cluster.clone(),
+            shipper: archiver.stats.clone(),
+            stats: self.shipping.recovery.clone(),
+        };
+        recovery.start(&self.runtime.tasks);
+        Some(WalArchiver::start(&self.runtime, archiver))
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads the flags for retention, the selection of blocks, and endpoints.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use koios_compact::retention::Retention;
+use koios_config::Config;
+use koios_model::duration::parse_duration;
+use koios_model::size::parse_size;
+use koios_store::BlockSelector;
+use koios_store::endpoints::spec::{EndpointSpec, EndpointTls, read_yaml};
+
+use crate::cli::RunArgs;
+
+/// Flags that select blocks.
+#[derive(Args, Clone, Debug, Default)]
+pub struct SelectorArgs {
+    /// File with relabel rules (keep, drop, hashmod) that select blocks of Thanos by external labels and __block_id.
+    #[arg(long = "selector.relabel-config-file", value_name = "FILE")]
+    pub selector_file: Option<PathBuf>,
+    /// The same as YAML text instead of a file.
+    #[arg(long = "selector.relabel-config", value_name = "YAML", conflicts_with = "selector_file")]
+    pub selector: Option<String>,
+    /// Do not read blocks of Thanos that end before this time: RFC 3339, or relative to now, e.g. -2w.
+    #[arg(long = "min-time", value_name = "TIME")]
+    pub min_time: Option<String>,
+    /// Do not read blocks of Thanos that begin after this time.
+    #[arg(long = "max-time", value_name = "TIME")]
+    pub max_time: Option<String>,
+}
+
+impl SelectorArgs {
+    /// Reads the flags and the file.
+    ///
+    /// # Errors
+    /// The flag, the cause and the fix.
+    pub fn read(&self) -> Result<BlockSelector, String> {
+        let (origin, yaml) = match &self.selector_file {
+            Some(file) => {
+                let origin = format!("--selector.relabel-config-file {}", file.display());
+                let yaml = std::fs::read_to_string(file).map_err(|e| format!("{origin}: {e}. Check the path"))?;
+                (origin, yaml)
+            }
+            None => ("--selector.relabel-config".to_owned(), self.selector.clone().unwrap_or_default()),
+        };
+        BlockSelector::parse(&yaml, &origin, self.min_time.as_deref(), self.max_time.as_deref()).map_err(|e| e.to_string())
+    }
+}
+
+/// The retention from flags and configuration file. As in Prometheus 3, `storage.tsdb.retention` in the file replaces the
+/// flags, also those that it does not set. Then come the flags, `koios.storage.retention` and 15 days. If only a size is
+/// set, there is no limit of time.
+///
+/// # Errors
+/// An error message for the terminal.
+pub fn retention(args: &RunArgs, config: &Config) -> Result<Retention, String> {
+    let file = &config.storage.tsdb;
+    if file.retention_time_ms.is_some()
+        || file.retention_size.is_some()
+        || file.retention_percentage.is_some()
+    {
+        return Ok(Retention {
+            time_ms: file.retention_time_ms.unwrap_or(0),
+            bytes: file.retention_size.unwrap_or(0),
+            percentage: file.retention_percentage.unwrap_or(0.0),
+        });
+    }
+    let bytes = match &args.retention_size {
+        Some(text) => parse_size(text)
+            .map_err(|e| format!("--storage.tsdb.retention.size: {e}. Write a size like 512MB"))?,
+        None => 0,
+    };
+    let time_ms = match &args.retention_time {
+        Some(text) => parse_duration(text)
+            .map_err(|e| format!("--storage.tsdb.retention.time: {e}. Write a duration like 15d"))?,
+        None => {
+            let own = config.koios.storage.retention_ms;
+            let default = Config::default().koios.storage.retention_ms;
+            if own == default && bytes > 0 { 0 } else { own }
+        }
+    };
+    Ok(Retention { time_ms, bytes, percentage: 0.0 })
+}
+
+/// The endpoints that the flags configure.
+///
+/// # Errors
+/// The flag, the error and how to fix it.
+pub fn endpoint_specs(args: &RunArgs) -> Result<Vec<EndpointSpec>, String> {
+    let mut all = Vec::new();
+    for (flag, addresses, strict) in
+        [("endpoint", &args.endpoint, false), ("endpoint-strict", &args.endpoint_strict, true)]
+    {
+        for address in addresses {
+            all.push(EndpointSpec::parse(address, strict).map_err(|e| format!("--{flag}: {e}"))?);
+        }
+    }
+    for (flag, addresses, strict) in [
+        ("endpoint-group", &args.endpoint_group, false),
+        ("endpoint-group-strict", &args.endpoint_group_strict, true),
+    ] {
+        for address in addresses {
+            let text = if address.contains('+') { address.clone() } else { format!("dns+{address}") };
+            let spec = EndpointSpec::parse(&text, false).map_err(|e| format!("--{flag}: {e}"))?;
+            all.push(EndpointSpec { strict, ..spec });
+        }
+    }
+    let tls = &args.endpoint_tls;
+    for (flag, file) in [("ca", &tls.ca), ("cert", &tls.cert), ("key", &tls.key)] {
+        let Some(file) = file else { continue };
+        std::fs::read(file)
+            .map_err(|e| format!("--grpc-client-tls-{flag} {}: {e}. Check the path", file.display()))?;
+    }
+    if let Some(text) = &args.endpoint_sd_config {
+        all.extend(read_yaml(text, Path::new(".")).map_err(|e| format!("--endpoint.sd-config: {e}"))?);
+    }
+    if let Some(file) = &args.endpoint_sd_config_file {
+        let named = |e: String| format!("--endpoint.sd-config-file {}: {e}", file.display());
+        let text = std::fs::read_to_string(file).map_err(|e| named(format!("{e}. Check the path")))?;
+        all.extend(read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(named)?);
+    }
+    Ok(all)
+}
+
+/// TLS settings for endpoints that have none of their own.
+pub fn endpoint_tls(args: &RunArgs) -> Option<EndpointTls> {
+    let tls = args.endpoint_tls.clone();
+    tls.secure.then_some(EndpointTls {
+        ca_file: tls.ca,
+        cert_file: tls.cert,
+        key_file: tls.key,
+        server_name: tls.server_name,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser as _;
+    use koios_actors::compaction::policy::retention_text;
+
+    fn read(flags: &[&str], yaml: &str) -> Result<String, String> {
+        let args = crate::cli::Cli::parse_from([&["koios"], flags].concat()).run;
+        let config = koios_config::parse(yaml, "test").map_err(|e| e.to_string())?;
+        retention(&args, &config).map(|r| retention_text(&r))
+    }
+
+    #[test]
+    fn file_before_flag_before_default() {
+        let file = "storage: {tsdb: {retention: {time: 30d, size: 100GB}}}";
+        let share = "storage: {tsdb: {retention: {size: 1GB, percentage: 80}}}";
+        for (flags, yaml, want) in [
+            (&[][..], "", "15d"),
+            (&[], "koios: {storage: {retention: 3d}}", "3d"),
+            (&[], file, "30d or 100GiB"),
+            (&["--storage.tsdb.retention.time=2h"], file, "30d or 100GiB"),
+            (&["--storage.tsdb.retention.time=2h"], "storage: {tsdb: {retention: {size: 1GB}}}", "1GiB"),
+            (&["--storage.tsdb.retention.time=0s", "--storage.tsdb.retention.size=0"], "", ""),
+            (&["--storage.tsdb.retention.size=512MB"], "", "512MiB"),
+            (&[], share, "80%"),
+            (&["--storage.tsdb.retention.size=512MB"], share, "80%"),
+            (&["--storage.tsdb.retention.size=512MB"], "koios: {storage: {retention: 3d}}", "3d or 512MiB"),
+        ] {
+            assert_eq!(read(flags, yaml).as_deref(), Ok(want), "{flags:?} {yaml}");
+        }
+        for flag in ["--storage.tsdb.retention.time=soon", "--storage.tsdb.retention.size=10"] {
+            assert!(read(&[flag], "").unwrap_err().contains("Write a"));
+        }
+    }
+
+}
