@@ -22,6 +22,8 @@ use koios_store::write_marks::{BlockMark, MarkDetails, requests_data_removal};
 
 use super::shared_bucket::publish::list_block_objects;
 
+use crate::store::StorageError;
+
 /// Most steps per run.
 const STEPS_MAX: usize = 100_000;
 /// How often and how long a merge waits for memory.
@@ -73,19 +75,19 @@ impl WorkReport {
 }
 
 /// Why a run ended before all steps were done.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum WorkStopped {
     /// The process is shutting down, or another change is waiting.
     Stopped,
     /// The lease expired, or another node took it over.
     LeaseLost,
     /// The object store or the disk failed.
-    Failed(String),
+    Failed(StorageError),
 }
 
-impl From<String> for WorkStopped {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+impl<E: Into<StorageError>> From<E> for WorkStopped {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
     }
 }
 
@@ -221,9 +223,9 @@ impl<B: CompactionBackend> GroupWorker<B> {
                 return Ok(());
             }
         }
-        Err(WorkStopped::Failed(format!(
+        Err(format!(
             "stopped after {STEPS_MAX} steps. Run the compaction again for the rest"
-        )))
+        ).into())
     }
 
     /// Runs the next step of the plan, if there is one.
@@ -444,7 +446,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
                 self.unmark(block);
                 return Ok(());
             }
-            Err(e) => return Err(e.to_string().into()),
+            Err(e) => return Err(e.into()),
         };
         let files = list_block_objects(&bucket, block).await?.check_files(Some(&meta));
         let replaced = !ordered && self.is_replaced(&meta).await?;
@@ -460,7 +462,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
                     %block,
                     "block was marked for deletion, but no other block has its data. Removing the mark"
                 );
-                bucket.delete(&path).await.map_err(|e| e.to_string())?;
+                bucket.delete(&path).await?;
                 self.unmark(block);
             }
             MarkedBlockAction::Keep => {
@@ -517,7 +519,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
         // If the disk is full, no block is at fault.
         let is_disk = matches!(e, CompactError::Output(BlockError::Io { .. }));
         let only = blocks.first().copied().filter(|_| blocks.len() == 1 && !is_disk);
-        let Some(culprit) = e.culprit().or(only) else { return Err(e.to_string().into()) };
+        let Some(culprit) = e.culprit().or(only) else { return Err(e.into()) };
         self.backend.check()?;
         self.backend.set_aside(mark, culprit, e).await?;
         self.failed.insert(culprit);

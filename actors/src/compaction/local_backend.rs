@@ -24,6 +24,7 @@ use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use super::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
 use super::local_bucket::LocalBucket;
 use crate::upload::block_uploader::derived_block_id;
+use crate::store::StorageError;
 
 /// A finished compaction step.
 pub(super) struct LocalStep {
@@ -51,7 +52,7 @@ impl LocalBucket {
         view: &Arc<CatalogueView>,
         policy: &CompactionPolicy,
         may_stop: bool,
-    ) -> Result<Option<LocalStep>, String> {
+    ) -> Result<Option<LocalStep>, StorageError> {
         let blocks = self.block_states(view).await?;
         let failed = self.failed.lock().iter().chain(view.damaged_blocks().keys()).copied().collect();
         let backend = LocalBackend { local: self.clone(), may_stop, replaced: Vec::new(), made: Vec::new() };
@@ -67,10 +68,10 @@ impl LocalBucket {
 
     /// The state of all visible blocks, corrupted ones included, and of blocks marked for deletion. Read from
     /// disk, because the number of deleted ranges changes.
-    async fn block_states(&self, view: &Arc<CatalogueView>) -> Result<BTreeMap<BlockId, BlockState>, String> {
+    async fn block_states(&self, view: &Arc<CatalogueView>) -> Result<BTreeMap<BlockId, BlockState>, StorageError> {
         let (root, view, retired) = (self.setup.root.clone(), view.clone(), self.retired_blocks());
         self.run_on_pool(move || {
-            let listed = list_blocks(&root).map_err(|e| e.to_string())?;
+            let listed = list_blocks(&root)?;
             let staying =
                 listed.into_iter().filter(|b| !retired.contains(&b.id) && !view.is_superseded(b.id));
             let states = staying.filter_map(|b| read_state(&b, view.blocks().contains_key(&b.id)));
@@ -170,7 +171,7 @@ impl CompactionBackend for LocalBackend {
             return Err(format!("compacted block {id} is not in the bucket").into());
         }
         let opened = local.setup.block_pool.get(id).await;
-        opened.map_err(|e| format!("compacted block cannot be opened: {e}"))?;
+        opened.map_err(|e| StorageError::context("compacted block cannot be opened", e))?;
         let is_replaced = |id: &BlockId| !view.blocks().contains_key(id) || view.is_superseded(*id);
         if !self.replaced.iter().all(is_replaced) {
             return Err(format!("compacted block {id} does not replace all its source blocks").into());
@@ -199,7 +200,7 @@ impl CompactionBackend for LocalBackend {
             return Ok(self.local.retire(&[block]).await?);
         }
         let now_ms = self.clock().now_ms();
-        put_mark(self.bucket(), mark, block, details, now_ms).await.map_err(|e| e.to_string().into())
+        put_mark(self.bucket(), mark, block, details, now_ms).await.map_err(Into::into)
     }
 
     async fn set_aside(

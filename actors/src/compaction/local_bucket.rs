@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 
 use crate::actix_ext::ComputePool;
 use crate::store::catalogue::{CatalogueHandle, WithdrawBlocks};
+use crate::store::StorageError;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -120,7 +121,7 @@ impl LocalBucket {
     }
 
     /// Reads the bucket again and returns the new list of blocks.
-    pub(crate) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, String> {
+    pub(crate) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, StorageError> {
         self.setup.catalogue.refresh().await
     }
 
@@ -138,8 +139,8 @@ impl LocalBucket {
     pub(super) async fn run_on_pool<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, String> {
-        self.setup.pool.run(job).await.map_err(|e| e.to_string())
+    ) -> Result<T, StorageError> {
+        Ok(self.setup.pool.run(job).await?)
     }
 
     /// Retires the blocks that another block in the list replaces.
@@ -153,7 +154,7 @@ impl LocalBucket {
 
     /// Retires blocks without a replacement: queries that start later do not see them. Blocks that they had
     /// replaced are retired too, because they would become visible again.
-    pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), String> {
+    pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), StorageError> {
         let (since, view) = (self.setup.clock.mono_ns(), self.setup.catalogue.view.load_full());
         let gone: Vec<_> = ids.iter().filter_map(|id| view.blocks().get(id)).collect();
         let replaced =
@@ -169,11 +170,11 @@ impl LocalBucket {
             return Ok(());
         }
         // Always sends all of them, because the catalogue loses this list when it restarts.
-        self.setup.catalogue.mailbox.ask(WithdrawBlocks(withdrawn), PATIENCE).await.map_err(|e| e.to_string())
+        Ok(self.setup.catalogue.mailbox.ask(WithdrawBlocks(withdrawn), PATIENCE).await?)
     }
 
     /// Deletes the files of blocks that were retired long enough ago. Returns their number.
-    pub(super) async fn remove_retired_files(&self, view: &CatalogueView) -> Result<usize, String> {
+    pub(super) async fn remove_retired_files(&self, view: &CatalogueView) -> Result<usize, StorageError> {
         // On a full disk new samples matter more than a running query, which keeps the blocks that it has opened.
         let is_full = FileSystemRoom::of(&self.setup.root).is_ok_and(|room| room.is_full());
         let (now, keep) =
@@ -187,7 +188,7 @@ impl LocalBucket {
         };
         for id in &due {
             let (root, id) = (self.setup.root.clone(), *id);
-            self.run_on_pool(move || remove_block(&root, id).map_err(|e| e.to_string())).await??;
+            self.run_on_pool(move || remove_block(&root, id).map_err(StorageError::from)).await??;
             // The space of a file is free only when it is no longer mapped.
             self.setup.block_pool.close_for_reload(id);
             self.leaving.lock().remove(&id);
@@ -203,7 +204,7 @@ impl LocalBucket {
     }
 
     /// Creates the directory `dir` and links all visible, intact blocks into it.
-    pub(super) async fn snapshot(self: &Arc<Self>, dir: PathBuf) -> Result<Vec<BlockId>, String> {
+    pub(super) async fn snapshot(self: &Arc<Self>, dir: PathBuf) -> Result<Vec<BlockId>, StorageError> {
         let announced = PendingChange::announce(self);
         let _turn = self.change_lock.lock().await;
         drop(announced);
@@ -212,12 +213,12 @@ impl LocalBucket {
         let ids: Vec<BlockId> = sound.map(|m| m.ulid).collect();
         let (root, linked) = (self.setup.root.clone(), ids.clone());
         self.run_on_pool(move || {
-            std::fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+            std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
             for id in linked {
                 let entry = BlockEntry { id, path: root.join(id.to_string()) };
-                koios_block::link_block(&entry, &dir).map_err(|e| e.to_string())?;
+                koios_block::link_block(&entry, &dir)?;
             }
-            Ok::<(), String>(())
+            Ok::<(), StorageError>(())
         })
         .await??;
         Ok(ids)

@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 
 use super::local_bucket::LocalBucket;
 use crate::actix_ext::{BoundedMessage, ExitGuard};
+use crate::store::StorageError;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 8;
@@ -39,7 +40,7 @@ pub struct CompactionReport {
     pub removed: usize,
 }
 
-/// The actor; see the module documentation.
+/// Runs the rounds on the local bucket, and the changes that operators request.
 pub struct LocalCompactor {
     blocks: Arc<LocalBucket>,
     net: Handle,
@@ -69,7 +70,7 @@ fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
             match joined {
                 Ok(Ok(_)) => {}
                 Ok(Err(why)) => {
-                    tracing::warn!(err = why, "compaction failed, will retry. The blocks are unchanged")
+                    tracing::warn!(err = %why, "compaction failed, will retry. The blocks are unchanged")
                 }
                 Err(e) => tracing::error!(err = %e, "internal error during compaction"),
             }
@@ -86,7 +87,7 @@ impl LocalBucket {
     }
 
     /// Runs one round, as described at the top of this module.
-    pub(super) async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, String> {
+    pub(super) async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
         let _turn = self.change_lock.lock().await;
         let view = self.refresh_view().await?;
         self.check_on_start(&view).await;
@@ -113,7 +114,7 @@ impl LocalBucket {
 pub struct CompactNow;
 
 impl Message for CompactNow {
-    type Result = Result<CompactionReport, String>;
+    type Result = Result<CompactionReport, StorageError>;
 }
 
 /// Deletes the samples in `mint..=maxt` of all series that match all matchers of at least one set, in every
@@ -131,21 +132,21 @@ pub struct DeleteSeries {
 }
 
 impl Message for DeleteSeries {
-    type Result = Result<u64, String>;
+    type Result = Result<u64, StorageError>;
 }
 
 /// Rewrites every block with deletions without the deleted samples. Returns the ids of the replaced blocks.
 pub struct CleanTombstones;
 
 impl Message for CleanTombstones {
-    type Result = Result<Vec<BlockId>, String>;
+    type Result = Result<Vec<BlockId>, StorageError>;
 }
 
 /// Creates this directory and links all visible blocks into it. Returns their ids.
 pub struct SnapshotBlocks(pub PathBuf);
 
 impl Message for SnapshotBlocks {
-    type Result = Result<Vec<BlockId>, String>;
+    type Result = Result<Vec<BlockId>, StorageError>;
 }
 
 /// Implements a handler that runs the work on the network runtime and keeps the permit until it has finished.
@@ -160,7 +161,7 @@ macro_rules! answers {
                 let work = self.net.spawn(async move { $work.await });
                 Box::pin(async move {
                     let _held = permit;
-                    work.await.map_err(|e| e.to_string())?
+                    work.await?
                 })
             }
         }

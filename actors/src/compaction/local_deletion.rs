@@ -8,10 +8,11 @@ use koios_model::{BlockId, Matcher};
 
 use super::local_bucket::{LocalBucket, PendingChange};
 use super::local_compactor::DeleteSeries;
+use crate::store::StorageError;
 
 impl LocalBucket {
     /// Deletes series in the blocks of the scope. A corrupted block is skipped and named in the error at the end.
-    pub(super) async fn delete(self: &Arc<Self>, deletion: DeleteSeries) -> Result<u64, String> {
+    pub(super) async fn delete(self: &Arc<Self>, deletion: DeleteSeries) -> Result<u64, StorageError> {
         let DeleteSeries { sets, mint, maxt, scope } = deletion;
         let announced = PendingChange::announce(self);
         let _turn = self.change_lock.lock().await;
@@ -45,7 +46,7 @@ impl LocalBucket {
     }
 
     /// Rewrites every block that has deletions. Returns the ids of the replaced blocks.
-    pub(super) async fn clean_tombstones(self: &Arc<Self>) -> Result<Vec<BlockId>, String> {
+    pub(super) async fn clean_tombstones(self: &Arc<Self>) -> Result<Vec<BlockId>, StorageError> {
         let announced = PendingChange::announce(self);
         let _turn = self.change_lock.lock().await;
         drop(announced);
@@ -66,7 +67,7 @@ impl LocalBucket {
                 return Err(format!(
                     "could not rewrite blocks {:?} without the deleted series. The log has the error",
                     step.sources
-                ));
+                ).into());
             }
             replaced.extend(step.sources);
             view = self.refresh_view().await?;

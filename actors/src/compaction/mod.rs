@@ -1,4 +1,11 @@
 //! Merges, downsamples and deletes blocks, in the own bucket of a node and in a shared one.
+//!
+//! | actor | messages from others | on its timer |
+//! |---|---|---|
+//! | `LocalCompactor` | `CompactNow`, `DeleteSeries`, `CleanTombstones`, `SnapshotBlocks` | runs a round |
+//! | `SharedCompactor` | | `RoundDue`, then `RoundFinished` |
+//!
+//! The status of the compactions is published in `CompactionStats`, and read without a message.
 
 mod group_worker;
 mod local_backend;

@@ -1,13 +1,15 @@
 //! BlockLoader: loads the blocks that this node owns before queries need them, and closes those that other
 //! nodes own.
 //!
-//! Takes no messages; it runs every second. If several nodes use the same bucket, it loads the blocks owned
+//! Messages: `RoundDue` every second, `ViewChanged`, `LoadFinished` and `OwnerResponded`. If several nodes use the same bucket, it loads the blocks owned
 //! by this node, four at a time. After a start `WarmupState` says that the node is loading, until that is
 //! done (`koios_placement::block_warmup`). It closes open blocks of other owners when membership has been
 //! unchanged for some time and the owners have confirmed that they have the blocks loaded
 //! (`koios_placement::block_unload`). Any node can still serve any block on request. Downloaded data stays in
 //! the disk cache while there is room, so it is not downloaded again when a block comes back. It asks the
-//! object store again for blocks for which that did not answer. Membership publishes the `WarmupState` by gossip. Bounds: the mailbox is unused; four loads at a time; one request
+//! object store again for blocks for which that did not answer.
+//! Membership publishes the `WarmupState` by gossip. Queries and the requests of peers read the `BlockPool` directly,
+//! so they never wait for this actor. Bounds: four loads at a time; one request
 //! per peer with at most `BLOCKS_PER_REQUEST_MAX` blocks. After a panic it starts again, but does not report
 //! itself as loading again.
 
@@ -15,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use arc_swap::ArcSwap;
 use koios_cluster::{ClusterView, Member};
 use koios_model::{BlockId, Clock};
@@ -27,11 +29,12 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::actix_ext::ExitGuard;
+use super::StorageError;
+use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::scrape::polled_sources::RequestReport;
 
-/// Most messages: none are sent.
-pub const BOUND: usize = 1;
+/// Bound of the mailbox. Only the actor itself sends messages.
+const BOUND: usize = 1;
 /// Name of the report that says which blocks a node has loaded.
 pub const LOADED_REPORT: &str = "loaded";
 /// Most blocks per request.
@@ -89,9 +92,10 @@ pub struct BlockLoaderSetup {
 /// Nodes of a bucket by name and generation, and the digest of its blocks.
 type BucketVersion = (Vec<(String, u64)>, u64);
 
-/// The actor; see the module documentation.
+/// Decides which blocks this node keeps open.
 pub struct BlockLoader {
     setup: BlockLoaderSetup,
+    view: Arc<ClusterView>,
     warmup: BlockWarmup,
     unload: BlockUnload,
     round: u64,
@@ -100,14 +104,25 @@ pub struct BlockLoader {
 }
 
 impl BlockLoader {
-    /// A loader that uses the same block pool as queries.
-    pub fn new(setup: BlockLoaderSetup, exit_guard: ExitGuard) -> Self {
-        let (warmup, unload) = (BlockWarmup::default(), BlockUnload::default());
-        Self { setup, warmup, unload, round: 0, seen: None, _exit_guard: exit_guard }
+    /// Starts the actor.
+    pub fn start(runtime: &NodeRuntime, setup: BlockLoaderSetup) {
+        runtime.start_actor(&Mailbox::new("store", BOUND), "background", move |exit_guard| {
+            let mut setup = setup.clone();
+            let view = setup.ownership_view.borrow_and_update().clone();
+            Self {
+                setup,
+                view,
+                warmup: BlockWarmup::default(),
+                unload: BlockUnload::default(),
+                round: 0,
+                seen: None,
+                _exit_guard: exit_guard,
+            }
+        });
     }
 
     fn update(&mut self, ctx: &mut Context<Self>) {
-        let view = self.setup.ownership_view.borrow().clone();
+        let view = self.view.clone();
         let catalogue = self.setup.catalogue.load_full();
         let Some(me) = view.local_member().filter(|m| m.is_ready() && catalogue.was_read()) else { return };
         let stores = nodes_on_bucket(&view, &me.record.bucket);
@@ -141,18 +156,9 @@ impl BlockLoader {
         while self.warmup.loading() < LOADS {
             let Some(id) = self.warmup.next_block() else { return };
             let block_pool = self.setup.block_pool.clone();
-            let work = self.setup.net.spawn(async move { block_pool.get(id).await.map(drop) });
-            ctx.spawn(work.into_actor(self).map(move |done, me, ctx| {
-                let why = match done {
-                    Ok(Ok(())) => None,
-                    Ok(Err(e)) => Some(e.to_string()),
-                    Err(e) => Some(e.to_string()),
-                };
-                me.warmup.record_result(me.setup.clock.mono_ns(), id, why.is_none());
-                if let Some(why) = why {
-                    tracing::warn!(block = %id, err = why, "could not preload a block, will retry");
-                }
-                me.load(ctx);
+            let work = self.setup.net.spawn(async move { Ok(block_pool.get(id).await.map(drop)?) });
+            ctx.spawn(work.into_actor(self).map(move |joined, _, ctx| {
+                ctx.notify(LoadFinished { id, result: joined.unwrap_or_else(|e| Err(e.into())) });
             }));
         }
     }
@@ -163,7 +169,7 @@ impl BlockLoader {
         let owners = |id| block_owners(stores, id);
         for step in self.unload.update(self.setup.clock.mono_ns(), me, &loaded, settled, &owners) {
             match step {
-                UnloadAction::AskOwner { node, blocks } => self.ask_loaded_blocks(node, &blocks, ctx),
+                UnloadAction::AskOwner { node, blocks } => self.request_loaded_blocks(node, &blocks, ctx),
                 UnloadAction::Unload(id) if self.setup.block_pool.close_if_unused(id) => {
                     tracing::debug!(block = %id, "block closed; other nodes serve it now");
                 }
@@ -172,13 +178,13 @@ impl BlockLoader {
         }
     }
 
-    fn ask_loaded_blocks(&self, node: Arc<Member>, blocks: &[BlockId], ctx: &mut Context<Self>) {
-        let asked = (self.setup.ask)(node.clone(), encode_request(blocks));
-        let asked = self.setup.net.spawn(asked);
-        ctx.spawn(asked.into_actor(self).map(move |said, me, _| {
+    fn request_loaded_blocks(&self, owner: Arc<Member>, blocks: &[BlockId], ctx: &mut Context<Self>) {
+        let request = self.setup.net.spawn((self.setup.ask)(owner.clone(), encode_request(blocks)));
+        ctx.spawn(request.into_actor(self).map(move |response, _, ctx| {
             // A peer that does not respond gets another request later.
-            let Ok(Ok(said)) = said else { return };
-            me.unload.record_loaded(me.setup.clock.mono_ns(), &node.name, node.generation, &ids(&said));
+            if let Ok(Ok(response)) = response {
+                ctx.notify(OwnerResponded { owner, loaded: ids(&response) });
+            }
         }));
     }
 }
@@ -205,13 +211,83 @@ impl Actor for BlockLoader {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        again(ctx);
+        let changes = futures::stream::unfold(self.setup.ownership_view.clone(), |mut views| async move {
+            views.changed().await.ok()?;
+            let view = views.borrow_and_update().clone();
+            Some((ViewChanged(view), views))
+        });
+        ctx.add_message_stream(changes);
+        ctx.notify_later(RoundDue, ROUND);
     }
 }
 
-fn again(ctx: &mut Context<BlockLoader>) {
-    ctx.run_later(ROUND, |me, ctx| {
-        me.update(ctx);
-        again(ctx);
-    });
+/// Another member list assigns the blocks now. The next round acts on it.
+struct ViewChanged(Arc<ClusterView>);
+
+impl Message for ViewChanged {
+    type Result = ();
+}
+
+impl Handler<ViewChanged> for BlockLoader {
+    type Result = ();
+
+    fn handle(&mut self, ViewChanged(view): ViewChanged, _: &mut Context<Self>) {
+        self.view = view;
+    }
+}
+
+/// It is time to compare the open blocks with the catalogue and the member list.
+struct RoundDue;
+
+impl Message for RoundDue {
+    type Result = ();
+}
+
+impl Handler<RoundDue> for BlockLoader {
+    type Result = ();
+
+    fn handle(&mut self, _: RoundDue, ctx: &mut Context<Self>) {
+        self.update(ctx);
+        ctx.notify_later(RoundDue, ROUND);
+    }
+}
+
+/// A block is open, or could not be opened.
+struct LoadFinished {
+    id: BlockId,
+    result: Result<(), StorageError>,
+}
+
+impl Message for LoadFinished {
+    type Result = ();
+}
+
+impl Handler<LoadFinished> for BlockLoader {
+    type Result = ();
+
+    fn handle(&mut self, LoadFinished { id, result }: LoadFinished, ctx: &mut Context<Self>) {
+        self.warmup.record_result(self.setup.clock.mono_ns(), id, result.is_ok());
+        if let Err(why) = result {
+            tracing::warn!(block = %id, err = %why, "could not preload a block, will retry");
+        }
+        self.load(ctx);
+    }
+}
+
+/// Another owner has these blocks open.
+struct OwnerResponded {
+    owner: Arc<Member>,
+    loaded: Vec<BlockId>,
+}
+
+impl Message for OwnerResponded {
+    type Result = ();
+}
+
+impl Handler<OwnerResponded> for BlockLoader {
+    type Result = ();
+
+    fn handle(&mut self, OwnerResponded { owner, loaded }: OwnerResponded, _: &mut Context<Self>) {
+        self.unload.record_loaded(self.setup.clock.mono_ns(), &owner.name, owner.generation, &loaded);
+    }
 }

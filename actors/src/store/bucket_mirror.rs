@@ -12,6 +12,8 @@ use koios_model::Clock;
 use koios_objstore::{Bucket, ObjstoreError};
 use koios_runtime::Tasks;
 
+use crate::store::StorageError;
+
 /// Folder of the objects.
 const FOLDER: &str = "_koios/stored";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -78,7 +80,7 @@ impl BucketMirror {
             {
                 tracing::warn!(
                     object = self.key,
-                    err = why,
+                    err = %why,
                     "cannot synchronize with the bucket, will retry"
                 );
             }
@@ -91,12 +93,12 @@ impl BucketMirror {
     ///
     /// # Errors
     /// The error of the object store or of the content.
-    pub async fn sync(&self, timeout: Duration) -> Result<(), String> {
+    pub async fn sync(&self, timeout: Duration) -> Result<(), StorageError> {
         let synced = tokio::time::timeout(timeout, self.sync_if_due()).await;
-        synced.unwrap_or_else(|_| Err(format!("the object store did not respond within {timeout:?}")))
+        synced.unwrap_or_else(|_| Err(format!("the object store did not respond within {timeout:?}").into()))
     }
 
-    async fn sync_if_due(&self) -> Result<(), String> {
+    async fn sync_if_due(&self) -> Result<(), StorageError> {
         let mut state = self.state.lock().await;
         let (revision, now_ns) = (self.content.revision(), self.clock.mono_ns());
         if state.synced.is_some_and(|(known, at_ns)| known == revision && now_ns - at_ns < SYNC_INTERVAL_NS) {
@@ -104,15 +106,15 @@ impl BucketMirror {
         }
         let object = match self.bucket.get(&self.key).await {
             Err(ObjstoreError::NotFound(_)) => Default::default(),
-            read => read.map_err(|e| e.to_string())?,
+            read => read?,
         };
         let is_complete = self.content.merge(&object).await?;
         let is_young = state.written_ns.is_some_and(|at_ns| now_ns - at_ns < REWRITE_INTERVAL_NS);
         if !(is_complete && is_young)
             && let Some(text) = self.content.encode()
         {
-            self.bucket.check_writable().map_err(|e| e.to_string())?;
-            self.bucket.put(&self.key, text).await.map_err(|e| e.to_string())?;
+            self.bucket.check_writable()?;
+            self.bucket.put(&self.key, text).await?;
             state.written_ns = Some(now_ns);
         }
         state.synced = Some((revision, now_ns));

@@ -57,6 +57,9 @@ pub enum StorageError {
         /// What went wrong with it.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// An error of a type that has no variant here.
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
     /// The state of the bucket or the node does not allow the work. The text is for the operator.
     #[error("{0}")]
     Failed(String),
@@ -68,6 +71,11 @@ impl StorageError {
         move |source| Self::File { path: path.to_owned(), source }
     }
 
+    /// Keeps an error of any type.
+    pub fn other(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Other(source.into())
+    }
+
     /// Puts `context` in front of `source`.
     pub fn context(context: impl ToString, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Context { context: context.to_string(), source: source.into() }
@@ -77,6 +85,12 @@ impl StorageError {
 impl From<String> for StorageError {
     fn from(text: String) -> Self {
         Self::Failed(text)
+    }
+}
+
+impl From<&str> for StorageError {
+    fn from(text: &str) -> Self {
+        Self::Failed(text.to_owned())
     }
 }
 

@@ -1,4 +1,12 @@
 //! Knows what the bucket holds, and loads the blocks that this node serves.
+//!
+//! | actor | messages from others | its own messages |
+//! |---|---|---|
+//! | `CatalogueActor` | `Refresh`, `WithdrawBlocks`, `SetArchiveCoverage` | `RefreshDue` |
+//! | `BlockLoader` | | `RoundDue`, `ViewChanged`, `LoadFinished`, `OwnerResponded` |
+//!
+//! Supervised loops open the bucket and keep its identity (`node_bucket`), refresh `endpoints`, and run each
+//! `bucket_mirror`. Queries read the published `CatalogueView` and the `BlockPool` without a message.
 
 pub mod block_loader;
 pub mod bucket_memory;
@@ -10,6 +18,6 @@ pub mod metrics;
 pub mod node_bucket;
 
 pub use block_loader::{BlockLoader, BlockLoaderSetup, WarmupState};
-pub use catalogue::{CatalogueActor, CatalogueHandle, Refresh, RefreshError, WithdrawBlocks};
+pub use catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup, Refresh, RefreshError, SetArchiveCoverage, WithdrawBlocks};
 pub use error::StorageError;
 pub use node_bucket::{NodeBucket, NodeBucketSetup};

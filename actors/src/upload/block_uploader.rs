@@ -31,6 +31,7 @@ use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::ingest::{HeadViews, RefuseBefore, ShardRouter, Truncate};
 use crate::store::catalogue::CatalogueHandle;
+use crate::store::StorageError;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 4;
@@ -93,7 +94,7 @@ pub struct CutReport {
     pub samples: u64,
 }
 
-/// The actor; see the module documentation.
+/// Writes each complete range of the head to blocks.
 pub struct BlockUploader {
     setup: Arc<BlockUploaderSetup>,
     _exit_guard: ExitGuard,
@@ -132,7 +133,7 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
                 Ok(Err(why)) => {
                     me.setup.failures.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(
-                        err = why,
+                        err = %why,
                         "could not write the head to a block, will retry. No samples are lost"
                     );
                 }
@@ -148,24 +149,24 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
 pub struct CutAll;
 
 impl Message for CutAll {
-    type Result = Result<CutReport, String>;
+    type Result = Result<CutReport, StorageError>;
 }
 
 impl Handler<BoundedMessage<CutAll>> for BlockUploader {
-    type Result = ResponseFuture<Result<CutReport, String>>;
+    type Result = ResponseFuture<Result<CutReport, StorageError>>;
 
     fn handle(&mut self, m: BoundedMessage<CutAll>, _: &mut Context<Self>) -> Self::Result {
         let setup = self.setup.clone();
         let work = self.setup.net.spawn(async move { setup.cut_everything().await });
         Box::pin(async move {
             let _held = m.permit;
-            work.await.map_err(|e| e.to_string())?
+            work.await?
         })
     }
 }
 
 impl BlockUploaderSetup {
-    async fn cut_complete_ranges(&self) -> Result<CutReport, String> {
+    async fn cut_complete_ranges(&self) -> Result<CutReport, StorageError> {
         let _turn = self.change_lock.lock().await;
         let mut report = CutReport::default();
         while let Some((mint, maxt)) = self.next_range() {
@@ -181,7 +182,7 @@ impl BlockUploaderSetup {
         next_cut_range(stats.min_time, newest, self.block_range_ms, stats.out_of_order_window_ms)
     }
 
-    async fn cut_everything(&self) -> Result<CutReport, String> {
+    async fn cut_everything(&self) -> Result<CutReport, StorageError> {
         let _turn = self.change_lock.lock().await;
         let mut report = CutReport::default();
         while let Some(stats) = self.heads.stats().filter(|s| s.min_time <= s.max_time) {
@@ -199,11 +200,11 @@ impl BlockUploaderSetup {
         maxt: i64,
         is_stopping: bool,
         report: &mut CutReport,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         // While the bucket is known to be away, the head stays as it is and goes on accepting late samples.
         let done = match self.bucket.check_writable() {
             Ok(()) => self.cut_and_upload(mint, maxt, is_stopping, report).await,
-            Err(e) => Err(e.to_string()),
+            Err(e) => Err(e.into()),
         };
         let notice = done.as_ref().err().map(|why| BucketNotice {
             cause: format!("blocks cannot be written to the bucket {}: {why}", self.bucket.place()),
@@ -222,13 +223,11 @@ impl BlockUploaderSetup {
         maxt: i64,
         is_stopping: bool,
         report: &mut CutReport,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         for shard in self.distributor.shards() {
             shard
                 .ask(RefuseBefore(maxt), PATIENCE)
-                .await
-                .map_err(|e| e.to_string())?
-                .map_err(|e| e.to_string())?;
+                .await??;
         }
         let views = self.heads.all()?;
         let mut made = Vec::new();
@@ -243,9 +242,9 @@ impl BlockUploaderSetup {
         self.moved.add(&made, (mint, maxt))?;
         for shard in self.distributor.shards() {
             let truncate = Truncate { before: maxt, is_stopping };
-            let truncated = shard.ask(truncate, PATIENCE).await.map_err(|e| e.to_string())?;
-            let (_, checkpoint) = truncated.map_err(|e| e.to_string())?;
-            let written = self.pool.run(move || checkpoint.run()).await.map_err(|e| e.to_string())?;
+            let truncated = shard.ask(truncate, PATIENCE).await?;
+            let (_, checkpoint) = truncated?;
+            let written = self.pool.run(move || checkpoint.run()).await?;
             self.heads.wal_metrics.count_truncation(written.is_ok());
             if let Err(e) = written {
                 tracing::warn!(err = %e, "could not truncate the WAL; will retry after the next block");
@@ -261,10 +260,10 @@ impl BlockUploaderSetup {
         part: &HeadPart,
         mint: i64,
         maxt: i64,
-    ) -> Result<Option<(BlockId, u64)>, String> {
+    ) -> Result<Option<(BlockId, u64)>, StorageError> {
         let (counted, series) = (views.to_vec(), part.series());
         let count = self.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt)).await;
-        let (samples, digest) = count.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        let (samples, digest) = count??;
         if samples == 0 {
             return Ok(None);
         }
@@ -277,7 +276,7 @@ impl BlockUploaderSetup {
             }
             let dir = self.out_dir.join(id.to_string());
             let _ = std::fs::remove_dir_all(&dir);
-            std::fs::create_dir_all(&self.out_dir).map_err(|e| format!("{}: {e}", self.out_dir.display()))?;
+            std::fs::create_dir_all(&self.out_dir).map_err(StorageError::file(&self.out_dir))?;
             let (series, views, out_dir) = (part.series(), views.to_vec(), self.out_dir.clone());
             let mut extras = part.extras(&self.external.get());
             let (own, writer) =
@@ -286,7 +285,7 @@ impl BlockUploaderSetup {
             own.describe(thanos, (mint, maxt), writer, self.catalogue.view.load().blocks());
             let cut =
                 self.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
-            let Some(meta) = cut.map_err(|e| e.to_string())?.map_err(|e| e.to_string())? else {
+            let Some(meta) = cut?? else {
                 return Ok(None);
             };
             let outcome = self.upload(&dir, &meta).await?;
@@ -298,20 +297,20 @@ impl BlockUploaderSetup {
         Err(format!(
             "{ATTEMPTS} uploads of this block were aborted from outside. Check which program deletes \
              objects in the bucket"
-        ))
+        ).into())
     }
 
-    async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, String> {
+    async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, StorageError> {
         if self.shared {
             let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
             return publish(&self.bucket, dir, meta, &origin).await.map(|(outcome, _)| outcome);
         }
         let uploaded = block_transfer::upload_block(&self.bucket, dir, meta.ulid).await;
-        uploaded.map(|_| PublishOutcome::Published).map_err(|e| e.to_string())
+        Ok(uploaded.map(|_| PublishOutcome::Published)?)
     }
 
     /// Waits until this node can serve the blocks.
-    async fn wait_until_visible(&self, ids: &[BlockId]) -> Result<(), String> {
+    async fn wait_until_visible(&self, ids: &[BlockId]) -> Result<(), StorageError> {
         let mut view = self.catalogue.view.load_full();
         if !ids.iter().all(|id| view.contains_samples_of(*id)) {
             view = self.catalogue.refresh().await?;
@@ -321,9 +320,9 @@ impl BlockUploaderSetup {
                 self.block_pool
                     .get(*id)
                     .await
-                    .map_err(|e| format!("uploaded block cannot be opened: {e}"))?;
+                    .map_err(|e| StorageError::context("uploaded block cannot be opened", e))?;
             } else if !view.contains_samples_of(*id) {
-                return Err(format!("uploaded block {id} is not in the bucket"));
+                return Err(format!("uploaded block {id} is not in the bucket").into());
             }
         }
         Ok(())

@@ -25,6 +25,7 @@ use self::copy_block::BlockCopier;
 use super::block_uploader::block_meta_extras;
 use super::recently_cut::RecentlyCutBlocks;
 use crate::store::catalogue::CatalogueHandle;
+use crate::store::StorageError;
 
 mod copy_block;
 pub mod start;
@@ -73,7 +74,7 @@ impl FormerSource {
     ///
     /// # Errors
     /// Why it cannot be read. The last list stays in use.
-    pub async fn refresh(&mut self, clock: &dyn Clock) -> Result<(), String> {
+    pub async fn refresh(&mut self, clock: &dyn Clock) -> Result<(), StorageError> {
         let now = clock.mono_ns();
         if self.read_ns.is_some_and(|at| now.saturating_sub(at) < READ_EVERY_NS) {
             return Ok(());
@@ -83,10 +84,10 @@ impl FormerSource {
                 ConnectOptions { fresh_id: BlockId::from_parts(0, 0), may_create: false, cluster: None };
             let opened = self.former.bucket.connect(&how).await;
             if self.former.bucket.access() == BucketAccess::Closed {
-                opened.map_err(|e| e.to_string())?;
+                opened?;
             }
         }
-        let view = self.catalogue.refresh().await.map_err(|e| e.to_string())?;
+        let view = self.catalogue.refresh().await?;
         self.publish(&view);
         self.read_ns = Some(now);
         Ok(())
@@ -97,7 +98,7 @@ impl FormerSource {
     }
 
     /// Notes that a block is in the current bucket, with those that it replaced.
-    fn finish(&mut self, meta: &BlockMeta) -> Result<(), String> {
+    fn finish(&mut self, meta: &BlockMeta) -> Result<(), StorageError> {
         let left = self.former.left();
         let replaced = left.blocks().values().filter(|m| meta.supersedes(m)).map(|m| m.ulid);
         let ids: Vec<BlockId> = std::iter::once(meta.ulid).chain(replaced).collect();
@@ -109,14 +110,14 @@ impl FormerSource {
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
-        note().map_err(|e| format!("{}: {e}", path.display()))?;
+        note().map_err(StorageError::file(&path))?;
         self.done.extend(ids);
         self.publish(&left);
         Ok(())
     }
 
     /// Deletes the files of blocks that are done, once no query can read them any more.
-    fn remove_files(&mut self, now: u64, keep: Duration) -> Result<(), String> {
+    fn remove_files(&mut self, now: u64, keep: Duration) -> Result<(), StorageError> {
         let Some(root) = self.former.bucket.local_root().filter(|_| self.private) else { return Ok(()) };
         let is_left = |id: &&BlockId| self.done.contains(*id) && root.join(id.to_string()).exists();
         for id in self.catalogue.view().blocks().keys().filter(is_left) {
@@ -125,7 +126,7 @@ impl FormerSource {
         let is_due = |since: &u64| now.saturating_sub(*since) >= keep.as_nanos() as u64;
         let due: Vec<BlockId> = self.leaving.iter().filter(|(_, t)| is_due(t)).map(|(id, _)| *id).collect();
         for id in due {
-            remove_block(root, id).map_err(|e| e.to_string())?;
+            remove_block(root, id)?;
             self.leaving.remove(&id);
         }
         Ok(())
@@ -191,7 +192,7 @@ impl FormerBuckets {
                 Ok(true) => Duration::ZERO,
                 Ok(false) => PAUSE,
                 Err(why) => {
-                    tracing::warn!(err = why, "could not copy a block from the former bucket, will retry");
+                    tracing::warn!(err = %why, "could not copy a block from the former bucket, will retry");
                     PAUSE
                 }
             };
@@ -201,7 +202,7 @@ impl FormerBuckets {
     }
 
     /// Moves one block. Returns whether there was one.
-    async fn round(&mut self) -> Result<bool, String> {
+    async fn round(&mut self) -> Result<bool, StorageError> {
         self.read_sources().await;
         let s = &self.setup;
         let mut todo = Vec::new();
@@ -227,7 +228,7 @@ impl FormerBuckets {
         if moved.is_err() {
             *self.failures.entry(meta.ulid).or_default() += 1;
         }
-        moved.map(|()| true).map_err(|why| format!("block {}: {why}", meta.ulid))
+        moved.map(|()| true).map_err(|why| StorageError::context(format!("block {}", meta.ulid), why))
     }
 
     /// Reads the former buckets, deletes files that are no longer needed, and drops the buckets that are
@@ -239,7 +240,7 @@ impl FormerBuckets {
             let cleaned = source.remove_files(s.clock.mono_ns(), s.keep);
             let left = source.former.left();
             let damaged = left.active_blocks().find_map(|m| left.damaged_blocks().get(&m.ulid));
-            let why = read.and(cleaned).err().or_else(|| damaged.cloned());
+            let why = read.and(cleaned).err().map(String::from).or_else(|| damaged.cloned());
             if let Some(why) = why.filter(|_| !left.blocks().is_empty()) {
                 let (place, blocks) = (source.former.bucket.place(), left.blocks().len());
                 problem = Some(BucketNotice {
@@ -281,7 +282,7 @@ impl FormerBuckets {
         self.setup.status.set(BucketIssue::Moving, notice);
     }
 
-    async fn move_block(&mut self, at: usize, meta: &Arc<BlockMeta>) -> Result<(), String> {
+    async fn move_block(&mut self, at: usize, meta: &Arc<BlockMeta>) -> Result<(), StorageError> {
         let (s, source) = (&self.setup, &mut self.sources[at]);
         let mut id = meta.ulid;
         if !has_block(&s.catalogue.view.load(), meta) {
@@ -308,7 +309,7 @@ impl FormerBuckets {
             };
             let view = s.catalogue.refresh().await?;
             if !has_block(&view, meta) && !view.blocks().contains_key(&id) {
-                return Err("it was copied, but the bucket does not show it yet".to_owned());
+                return Err("it was copied, but the bucket does not show it yet".into());
             }
         }
         let seen = async {
@@ -356,17 +357,17 @@ fn has_block(view: &CatalogueView, meta: &BlockMeta) -> bool {
 
 /// Reads a whole local block, so that no damaged one replaces it. A block of an object store is checked when
 /// it is read.
-async fn verify(former: &FormerBucket, id: BlockId) -> Result<(), String> {
+async fn verify(former: &FormerBucket, id: BlockId) -> Result<(), StorageError> {
     let Some(dir) = former.bucket.local_block_dir(id) else { return Ok(()) };
     let check = move || Block::open(&dir).and_then(|block| block.verify());
-    let checked = tokio::task::spawn_blocking(check).await.map_err(|e| e.to_string())?;
+    let checked = tokio::task::spawn_blocking(check).await?;
     if let Err(e) = &checked
         && !matches!(e, BlockError::Io { .. } | BlockError::Absent { .. })
     {
         former.block_pool.mark_damaged(id, e.to_string());
         former.set_left(former.left().without_blocks(&BTreeSet::new(), former.block_pool.damaged()));
     }
-    checked.map(drop).map_err(|e| e.to_string())
+    Ok(checked.map(drop)?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,12 @@
 //! Gets data into the bucket: blocks that are cut from the head, the archive of the WAL, blocks from elsewhere.
+//!
+//! | actor | messages from others | on its timer |
+//! |---|---|---|
+//! | `BlockUploader` | `CutAll` | writes complete ranges of the head to blocks |
+//! | `WalArchiver` | `FinishArchive` | uploads what is new in the WAL |
+//!
+//! `WalRecovery`, `FormerBuckets` and `backfill` take no requests and are supervised loops. `prometheus_import` runs
+//! once, before the shards are opened.
 
 pub mod backfill;
 pub mod block_uploader;

@@ -114,7 +114,7 @@ async fn own_bucket(import: &PrometheusImport, runtime: &NodeRuntime) -> Result<
         None => runtime.net.spawn(async move { Bucket::open(&config, fresh).await }).await??,
     };
     bucket.check_writable()?;
-    let root = bucket.local_root().ok_or_else(|| "the node's own bucket is no directory".to_owned())?;
+    let root = bucket.local_root().ok_or("the node's own bucket is no directory")?;
     Ok(root.to_path_buf())
 }
 

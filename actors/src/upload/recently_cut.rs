@@ -14,6 +14,8 @@ use koios_cluster::join::identity::replace_file;
 use koios_model::{BlockId, Clock};
 use parking_lot::Mutex;
 
+use crate::store::StorageError;
+
 /// How long a block is named, milliseconds. Longer than a node can be paused and still be trusted as a
 /// coordinator.
 const NAMED_MS: i64 = 3_600_000;
@@ -62,7 +64,7 @@ impl RecentlyCutBlocks {
     ///
     /// # Errors
     /// When the list cannot be saved. The head must keep its samples then.
-    pub fn add(&self, ids: &[BlockId], range: (i64, i64)) -> Result<(), String> {
+    pub fn add(&self, ids: &[BlockId], range: (i64, i64)) -> Result<(), StorageError> {
         let mut list = self.list.lock();
         let now = self.clock.now_ms();
         list.retain(|b| now - b.at < NAMED_MS && !ids.contains(&b.id));
@@ -77,17 +79,17 @@ impl RecentlyCutBlocks {
     ///
     /// # Errors
     /// When the list cannot be saved.
-    pub fn remove(&self, ids: &[BlockId]) -> Result<(), String> {
+    pub fn remove(&self, ids: &[BlockId]) -> Result<(), StorageError> {
         let mut list = self.list.lock();
         list.retain(|b| !ids.contains(&b.id));
         self.save(&list)
     }
 
-    fn save(&self, list: &VecDeque<CutBlock>) -> Result<(), String> {
+    fn save(&self, list: &VecDeque<CutBlock>) -> Result<(), StorageError> {
         let lines =
             |b: &CutBlock| format!("{} {}\n{RANGE} {} {} {}\n", b.at, b.id, b.id, b.range.0, b.range.1);
         let text: String = list.iter().map(lines).collect();
-        replace_file(&self.path, &text).map_err(|e| e.to_string())
+        replace_file(&self.path, &text).map_err(StorageError::other)
     }
 
     /// Blocks of the last hour with samples from `mint` to `maxt`, both inclusive.

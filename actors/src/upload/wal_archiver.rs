@@ -29,6 +29,7 @@ use super::wal_archive::archive_state::{ArchiveState, BUNDLE_BYTES, PendingPart}
 use super::wal_archive::decisions;
 use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::{GetWalSyncer, HeadViews, ShardRouter};
+use crate::store::StorageError;
 
 /// Bound of the mailbox.
 const BOUND: usize = 4;
@@ -145,10 +146,10 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
         let (setup, memory) = (me.setup.clone(), me.memory.clone());
         let work = me.setup.net.spawn(async move { setup.archive_if_due(&mut *memory.lock().await).await });
         ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
-            let outcome = joined.unwrap_or_else(|e| Err(e.to_string()));
+            let outcome = joined.unwrap_or_else(|e| Err(e.into()));
             if let Err(why) = outcome {
                 me.setup.stats.failures.fetch_add(1, Relaxed);
-                tracing::warn!(err = why, "WAL archive failed, will retry");
+                tracing::warn!(err = %why, "WAL archive failed, will retry");
             }
             schedule_archive(me, ctx);
         }));
@@ -160,18 +161,18 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
 pub struct FinishArchive;
 
 impl Message for FinishArchive {
-    type Result = Result<(), String>;
+    type Result = Result<(), StorageError>;
 }
 
 impl Handler<BoundedMessage<FinishArchive>> for WalArchiver {
-    type Result = ResponseFuture<Result<(), String>>;
+    type Result = ResponseFuture<Result<(), StorageError>>;
 
     fn handle(&mut self, m: BoundedMessage<FinishArchive>, _: &mut Context<Self>) -> Self::Result {
         let (setup, memory) = (self.setup.clone(), self.memory.clone());
         let work = self.setup.net.spawn(async move { setup.finish(&mut *memory.lock().await).await });
         Box::pin(async move {
             let _held = m.permit;
-            work.await.map_err(|e| e.to_string())?
+            work.await?
         })
     }
 }
@@ -203,7 +204,7 @@ impl WalArchiverSetup {
         }
     }
 
-    async fn archive_if_due(&self, memory: &mut ArchiverState) -> Result<(), String> {
+    async fn archive_if_due(&self, memory: &mut ArchiverState) -> Result<(), StorageError> {
         if !(self.ready)() {
             return Ok(());
         }
@@ -218,7 +219,7 @@ impl WalArchiverSetup {
         if self.is_due(memory, &syncers, now) { self.archive(memory, &syncers).await } else { Ok(()) }
     }
 
-    async fn finish(&self, memory: &mut ArchiverState) -> Result<(), String> {
+    async fn finish(&self, memory: &mut ArchiverState) -> Result<(), StorageError> {
         self.ledger(memory);
         if !self.is_enabled() {
             return self.remove_archive(memory).await;
@@ -227,11 +228,11 @@ impl WalArchiverSetup {
         self.archive(memory, &syncers).await
     }
 
-    async fn syncers(&self) -> Result<Vec<WalSyncer>, String> {
+    async fn syncers(&self) -> Result<Vec<WalSyncer>, StorageError> {
         let mut all = Vec::new();
         for shard in self.distributor.shards() {
-            let asked = shard.ask(GetWalSyncer, PATIENCE).await.map_err(|e| e.to_string())?;
-            all.push(asked.map_err(|e| e.to_string())?);
+            let asked = shard.ask(GetWalSyncer, PATIENCE).await?;
+            all.push(asked?);
         }
         Ok(all)
     }
@@ -250,7 +251,7 @@ impl WalArchiverSetup {
         syncers.iter().enumerate().map(grown).sum::<u64>() >= BUNDLE_BYTES
     }
 
-    async fn archive(&self, memory: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), String> {
+    async fn archive(&self, memory: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), StorageError> {
         let begun = self.clock.mono_ns();
         let window = self.heads.stats().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
         let settled = HeadSummary::min_time_bound(None, self.clock.now_ms(), window, 1);
@@ -275,17 +276,17 @@ impl WalArchiverSetup {
         self.remove(memory, ArchiveState::obsolete_objects).await
     }
 
-    async fn files(&self, syncers: &[WalSyncer]) -> Result<Vec<(u16, WalFile)>, String> {
+    async fn files(&self, syncers: &[WalSyncer]) -> Result<Vec<(u16, WalFile)>, StorageError> {
         let syncers = syncers.to_vec();
         let list = move || {
             let mut all = Vec::new();
             for (shard, syncer) in syncers.iter().enumerate() {
-                let files = syncer.durable_files().map_err(|e| e.to_string())?;
+                let files = syncer.durable_files()?;
                 all.extend(files.into_iter().map(|f| (shard as u16, f)));
             }
             Ok(all)
         };
-        self.pool.run(list).await.map_err(|e| e.to_string())?
+        self.pool.run(list).await?
     }
 
     /// Reads the parts from the WAL. `None` when a checkpoint replaced one of the files meanwhile.
@@ -293,7 +294,7 @@ impl WalArchiverSetup {
         &self,
         syncers: &[WalSyncer],
         todo: Vec<PendingPart>,
-    ) -> Result<Option<Vec<(ArchivePart, Vec<u8>)>>, String> {
+    ) -> Result<Option<Vec<(ArchivePart, Vec<u8>)>>, StorageError> {
         let syncers = syncers.to_vec();
         let read = move || {
             let mut parts = Vec::with_capacity(todo.len());
@@ -301,12 +302,12 @@ impl WalArchiverSetup {
                 let syncer =
                     syncers.get(usize::from(file.shard)).ok_or("BUG: the file belongs to no shard")?;
                 let own = syncer.read_file(file.kind(), file.number, offset, bytes as usize);
-                let Some(own) = own.map_err(|e| e.to_string())? else { return Ok(None) };
+                let Some(own) = own? else { return Ok(None) };
                 parts.push((ArchivePart { file, offset, bytes, last, crc: crc32c(&own) }, own));
             }
             Ok(Some(parts))
         };
-        self.pool.run(read).await.map_err(|e| e.to_string())?
+        self.pool.run(read).await?
     }
 
     async fn upload(
@@ -314,7 +315,7 @@ impl WalArchiverSetup {
         ledger: &mut ArchiveState,
         parts: Vec<(ArchivePart, Vec<u8>)>,
         settled: Option<i64>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         let (parts, stretches): (Vec<ArchivePart>, Vec<Vec<u8>>) = parts.into_iter().unzip();
         let external = self.external.get().iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
         let index = ArchiveObjectIndex { external, parts, settled };
@@ -329,18 +330,18 @@ impl WalArchiverSetup {
             // The response to an earlier upload, or its entry in the state file, was lost. The object belongs
             // to this WAL.
             Err(ObjstoreError::Exists(_)) => {
-                let there = self.bucket.get(&key).await.map_err(|e| e.to_string())?;
+                let there = self.bucket.get(&key).await?;
                 let index = archive_object::decode(&there).map(|(index, _)| index).unwrap_or_default();
                 ledger.record_archived(&index.parts);
             }
-            Err(e) => return Err(e.to_string()),
+            Err(e) => return Err(e.into()),
         }
         ledger.save(&self.dir)
     }
 
     /// Makes sure that the last decision in the chain is this process' own. Starts a new archive if a peer
     /// recovered this one, and from the beginning if objects of it are gone.
-    async fn confirm_ownership(&self, memory: &mut ArchiverState, fresh_ns: u64) -> Result<(), String> {
+    async fn confirm_ownership(&self, memory: &mut ArchiverState, fresh_ns: u64) -> Result<(), StorageError> {
         let now = self.clock.mono_ns();
         if memory.checked_ns.is_some_and(|at| now.saturating_sub(at) < fresh_ns) {
             return Ok(());
@@ -378,7 +379,7 @@ impl WalArchiverSetup {
         Ok(())
     }
 
-    async fn resume(&self, log: &WalId, term: u64) -> Result<(), String> {
+    async fn resume(&self, log: &WalId, term: u64) -> Result<(), StorageError> {
         let mine = RecoveryDecision {
             verdict: RecoveryVerdict::Resumed,
             by: self.node.clone(),
@@ -388,11 +389,11 @@ impl WalArchiverSetup {
         if decisions::create_decision(&self.bucket, log, term, &mine).await? {
             Ok(())
         } else {
-            Err(format!("another node changed the archived WAL {} at the same time", log.log))
+            Err(format!("another node changed the archived WAL {} at the same time", log.log).into())
         }
     }
 
-    async fn remove_archive(&self, memory: &mut ArchiverState) -> Result<(), String> {
+    async fn remove_archive(&self, memory: &mut ArchiverState) -> Result<(), StorageError> {
         self.remove(memory, ArchiveState::object_numbers).await
     }
 
@@ -401,14 +402,14 @@ impl WalArchiverSetup {
         &self,
         memory: &mut ArchiverState,
         select: fn(&ArchiveState) -> Vec<u64>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         if select(self.ledger(memory)).is_empty() {
             return Ok(());
         }
         self.confirm_ownership(memory, 0).await?;
         let log = self.log(self.ledger(memory));
         for number in select(self.ledger(memory)) {
-            self.bucket.delete(&log.segment_key(number)).await.map_err(|e| e.to_string())?;
+            self.bucket.delete(&log.segment_key(number)).await?;
             self.ledger(memory).record_removed(number);
             self.stats.removed.fetch_add(1, Relaxed);
         }

@@ -40,6 +40,7 @@ use crate::actix_ext::ComputePool;
 use crate::compaction::shared_bucket::delete_series::recorded_deletions;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
 use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
+use crate::store::StorageError;
 
 /// Time between checks whether the bucket should be listed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -167,7 +168,7 @@ impl WalRecovery {
                     Ok(outcome) => outcome,
                     Err(panic) => {
                         *state.lock().await = RecoveryState::new(self.silence_ns);
-                        Err(panic.to_string())
+                        Err(panic.into())
                     }
                 };
                 if let Err(why) = outcome {
@@ -186,7 +187,7 @@ impl WalRecovery {
         age_ns >= self.silence_ns / 10 || age_ns >= URGENT_INTERVAL_NS && is_urgent()
     }
 
-    pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), String> {
+    pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), StorageError> {
         (memory.listed_ns, memory.has_acted) = (Some(self.clock.mono_ns()), false);
         let decided = decisions::list_decisions(&self.bucket).await?;
         let shipped = decisions::list_archived_objects(&self.bucket).await?;
@@ -195,7 +196,7 @@ impl WalRecovery {
         memory.watch.retain(known);
         memory.decisions.retain(|(log, _), _| known(log));
         memory.done.retain(|log, _| known(log));
-        let failed = |log: &WalId, e| format!("archived WAL {} of {}: {e}", log.log, log.node);
+        let failed = |log: &WalId, e| StorageError::context(format!("archived WAL {} of {}", log.log, log.node), e);
         let (mut states, mut listed, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
         for log in shipped.keys().chain(decided.keys()).collect::<BTreeSet<_>>() {
             let objects = shipped.get(log).cloned().unwrap_or_default();
@@ -241,7 +242,7 @@ impl WalRecovery {
         &self,
         memory: &RecoveryState,
         unknown: &BTreeMap<WalId, i64>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         let mut coverage = ArchiveCoverage::default();
         if self.bucket.is_conditional() {
             coverage.unknown.clone_from(unknown);
@@ -257,7 +258,7 @@ impl WalRecovery {
                 catalogue.refresh().await?;
             }
             let told = catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), PATIENCE).await;
-            told.map_err(|e| e.to_string())?;
+            told?;
         }
         self.stats.coverage.store(coverage);
         Ok(())
@@ -278,7 +279,7 @@ impl WalRecovery {
         log: &WalId,
         numbers: &[u64],
         seen: ArchivedWalState,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         if seen.commit.is_some() {
             return self.finish(memory, log, numbers).await;
         }
@@ -319,7 +320,7 @@ impl WalRecovery {
         log: &WalId,
         numbers: &[u64],
         decided: Option<&WalDecisions>,
-    ) -> Result<ArchivedWalState, String> {
+    ) -> Result<ArchivedWalState, StorageError> {
         let mut seen =
             ArchivedWalState { last_segment: numbers.last().copied(), ..ArchivedWalState::default() };
         let Some(decided) = decided else { return Ok(seen) };
@@ -342,7 +343,7 @@ impl WalRecovery {
 
     /// Finishes a recovery whose commit record exists but whose objects are still there at a second check:
     /// the other node stopped before it was done.
-    async fn finish(&self, memory: &mut RecoveryState, log: &WalId, numbers: &[u64]) -> Result<(), String> {
+    async fn finish(&self, memory: &mut RecoveryState, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
         if numbers.is_empty() {
             memory.unfinished.remove(log);
             // The objects were deleted after all `meta.json` files had been written.
@@ -369,7 +370,7 @@ impl WalRecovery {
     }
 
     /// Turns the objects up to `through` into blocks, unless another node has done so.
-    pub(super) async fn adopt(&self, log: &WalId, through: u64) -> Result<(), String> {
+    pub(super) async fn adopt(&self, log: &WalId, through: u64) -> Result<(), StorageError> {
         let numbers = decisions::list_object_numbers(&self.bucket, log).await?;
         let (mut assembly, mut damaged) = (ArchiveRestorer::new(&self.scratch)?, false);
         for number in numbers.iter().filter(|n| **n <= through) {
@@ -381,26 +382,26 @@ impl WalRecovery {
                             node = log.node,
                             wal = log.log,
                             number,
-                            err = why,
+                            err = %why,
                             "skipped a corrupted object of an archived WAL"
                         );
                     }
                 }
                 // The node deleted the object because a block has its samples.
                 Err(ObjstoreError::NotFound(_)) => {}
-                Err(e) => return Err(e.to_string()),
+                Err(e) => return Err(e.into()),
             }
         }
         let settled = assembly.settled.filter(|_| !damaged);
         let (made, complete) = self.cut_blocks(log, assembly).await?;
         let settled = settled.filter(|_| complete);
         for (dir, id, meta) in &made {
-            block_transfer::upload_data(&self.bucket, dir, *id).await.map_err(|e| e.to_string())?;
+            block_transfer::upload_data(&self.bucket, dir, *id).await?;
             // From here on no node treats the upload as abandoned, however long the rest takes.
             let described = BlockMeta::parse(meta.as_bytes())?;
             let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
             if commit_block(&self.bucket, &described, &origin).await? != PublishOutcome::Published {
-                return Err(format!("another node aborted the upload of block {id}; will upload it again"));
+                return Err(format!("another node aborted the upload of block {id}; will upload it again").into());
             }
         }
         let blocks = made.iter().map(|(_, id, meta)| (id.to_string(), meta.clone())).collect();
@@ -420,7 +421,7 @@ impl WalRecovery {
         } else {
             // Blocks without a `meta.json` are never visible.
             for (_, id, _) in &made {
-                block_transfer::delete_block(&self.bucket, *id).await.map_err(|e| e.to_string())?;
+                block_transfer::delete_block(&self.bucket, *id).await?;
             }
         }
         let _ = std::fs::remove_dir_all(&self.scratch);
@@ -432,7 +433,7 @@ impl WalRecovery {
         &self,
         log: &WalId,
         assembly: ArchiveRestorer,
-    ) -> Result<(Vec<CutBlock>, bool), String> {
+    ) -> Result<(Vec<CutBlock>, bool), StorageError> {
         let pairs = assembly.external.iter().map(|(n, v)| (n.as_str(), v.as_str()));
         let (external, shards) = (Labels::from_pairs(pairs), assembly.finish()?);
         let (clock, options, out) = (self.clock.clone(), self.shard.clone(), self.scratch.join("blocks"));
@@ -451,9 +452,9 @@ impl WalRecovery {
         let work = move || {
             let open = |(shard, dir)| {
                 let options = ShardOptions { dir, shard, ..options.clone() };
-                let (mut shard, report) = Shard::open(options, clock.clone()).map_err(|e| e.to_string())?;
+                let (mut shard, report) = Shard::open(options, clock.clone())?;
                 for deletion in &deletions {
-                    shard.apply_deletion(deletion).map_err(|e| e.to_string())?;
+                    shard.apply_deletion(deletion)?;
                 }
                 if report.lost_data() {
                     tracing::error!(
@@ -466,7 +467,7 @@ impl WalRecovery {
             let (mut made, mut is_complete) = (Vec::new(), true);
             for (n, batch) in shards.chunks(shards.len().div_ceil(BATCHES).max(1)).enumerate() {
                 let opened =
-                    batch.iter().cloned().map(&open).collect::<Result<Vec<(Shard, bool)>, String>>()?;
+                    batch.iter().cloned().map(&open).collect::<Result<Vec<(Shard, bool)>, StorageError>>()?;
                 is_complete &= opened.iter().all(|(_, complete)| *complete);
                 let shards = opened.into_iter().map(|(shard, _)| shard).collect();
                 made.extend(cut_all(
@@ -479,11 +480,11 @@ impl WalRecovery {
             }
             Ok((made, is_complete))
         };
-        self.pool.run(work).await.map_err(|e| e.to_string())?
+        self.pool.run(work).await?
     }
 
     /// Writes the missing `meta.json` files of committed blocks and waits until this node sees the blocks.
-    async fn publish(&self, committed: &RecoveredBlocks) -> Result<(), String> {
+    async fn publish(&self, committed: &RecoveredBlocks) -> Result<(), StorageError> {
         let blocks = committed.all().filter_map(|c: &RecoveryCommit| Some((c.block_id()?, &c.meta)));
         for (id, meta) in blocks {
             let known = self.catalogue.as_ref().is_some_and(|c| c.view.load().contains_samples_of(id));
@@ -493,7 +494,7 @@ impl WalRecovery {
             let path = format!("{id}/{}", block_transfer::META);
             match self.bucket.create_if_absent(&path, meta.clone().into_bytes()).await {
                 Ok(()) | Err(ObjstoreError::Exists(_)) => {}
-                Err(e) => return Err(e.to_string()),
+                Err(e) => return Err(e.into()),
             }
         }
         match &self.catalogue {
@@ -502,9 +503,9 @@ impl WalRecovery {
         }
     }
 
-    async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), String> {
+    async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
         for number in numbers {
-            self.bucket.delete(&log.segment_key(*number)).await.map_err(|e| e.to_string())?;
+            self.bucket.delete(&log.segment_key(*number)).await?;
         }
         Ok(())
     }
@@ -518,7 +519,7 @@ fn cut_all(
     out: &Path,
     describe: &dyn Fn(&HeadPart, BlockId) -> BlockMetaExtras,
     attempt: &str,
-) -> Result<Vec<CutBlock>, String> {
+) -> Result<Vec<CutBlock>, StorageError> {
     let (mut made, mut next) = (Vec::new(), i64::MIN);
     let views: Vec<_> = shards.iter().map(Shard::view).collect();
     let parts = HeadPart::all(&views);
@@ -531,12 +532,12 @@ fn cut_all(
             let id =
                 derived_block_id(end, "adopted", &part.origin(&format!("{attempt}\n{}\n{start}", part.slot)));
             let cut = cut_block(&views, part.series(), start, end, out, id, describe(part, id));
-            if let Some(meta) = cut.map_err(|e| e.to_string())? {
+            if let Some(meta) = cut? {
                 made.push(new_cut_block(out, id, &meta));
             }
         }
         for shard in &mut shards {
-            shard.truncate_memory(end).map_err(|e| e.to_string())?;
+            shard.truncate_memory(end)?;
         }
         if end == i64::MAX {
             return Ok(made);

@@ -12,13 +12,13 @@ use koios_compact::level_ranges;
 use koios_compact::retention::Retention;
 use koios_model::{Labels, ManualClock, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_store::{BlockPool, CatalogueView, VisibilityDelays};
+use koios_store::{BlockPool, CatalogueView};
 
 use super::super::local_bucket::LocalBucketSetup;
 use super::*;
 use crate::actix_ext::{Arbiters, ComputePool, Mailbox, Supervisor};
 use crate::store::catalogue;
-use crate::store::catalogue::{CatalogueActor, CatalogueHandle};
+use crate::store::catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup};
 
 const RANGE: i64 = 20_000;
 const STEP: i64 = 100;
@@ -69,28 +69,16 @@ impl Bench {
             mailbox: Mailbox::new("catalogue", catalogue::BOUND),
             refresh_flag: Arc::default(),
         };
-        let (handle, open, runtime) = (catalogue.clone(), block_pool.clone(), net.clone());
         let clock = ManualClock::at(1_000_000);
-        let (seen, own) = (clock.clone(), bucket.clone());
         let arbiters = Arbiters::new();
         let mut supervisors = vec![Supervisor::start(
             &koios_runtime::Tasks::current(),
             catalogue.mailbox.clone(),
             arbiters.arbiter("test"),
-            move |exit_guard| {
-                let seeing: (Arc<dyn koios_model::Clock>, _) = (seen.clone(), VisibilityDelays::default());
-                CatalogueActor::new(
-                    bucket.clone(),
-                    handle.view.clone(),
-                    open.clone(),
-                    seeing,
-                    runtime.clone(),
-                    exit_guard,
-                )
-            },
+            CatalogueActor::factory(CatalogueSetup::plain(bucket.clone(), &catalogue, block_pool.clone(), clock.clone())),
         )];
         let local = LocalBucket::new(LocalBucketSetup {
-            bucket: own,
+            bucket,
             root,
             catalogue,
             block_pool,

@@ -22,6 +22,7 @@ use super::resume_merge::ResumableMerge;
 use super::shared_backend::WorkerContext;
 use super::upload_stream::upload_channel;
 use crate::compaction::group_worker::WorkStopped;
+use crate::store::StorageError;
 
 /// Result of a merge.
 pub type MergeResult<T, E = CompactError> = std::result::Result<T, E>;
@@ -60,10 +61,10 @@ impl BlockMerger {
     ///
     /// # Errors
     /// When the directory cannot be created.
-    pub fn new(site: &WorkerContext, group: &str) -> MergeResult<Self, String> {
+    pub fn new(site: &WorkerContext, group: &str) -> MergeResult<Self, StorageError> {
         let dir = site.scratch.join(group);
         let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+        std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
         Ok(Self { dir })
     }
 
@@ -122,7 +123,7 @@ impl BlockMerger {
         // The one that ends first also ends the other: the merge drops its sender, or the upload drops its
         // receiver.
         let (done, carried) = tokio::join!(site.pool.run(work), road.run());
-        let (local, blocks) = done.map_err(|e| WorkStopped::Failed(e.to_string()))?;
+        let (local, blocks) = done?;
         let (read, paused) = (local + passage.fetched_bytes(), pauses.load(Ordering::Relaxed) > 0);
         Ok(MergeOutput { blocks, read, written: carried?, paused })
     }
@@ -139,14 +140,14 @@ impl BlockMerger {
             let block = match site.bucket.local_block_dir(id) {
                 Some(dir) => {
                     let open = move || Block::open(&dir).map_err(StoreError::Block);
-                    site.pool.run(open).await.map_err(|e| WorkStopped::Failed(e.to_string()))?
+                    site.pool.run(open).await?
                 }
                 None => passage.open(&self.dir, id).await,
             };
             opened.push(match block {
                 Ok(block) => block,
                 Err(StoreError::Block(source)) => return Ok(Err(CompactError::Source { id, source })),
-                Err(e) => return Err(WorkStopped::Failed(format!("block {id}: {e}"))),
+                Err(e) => return Err(StorageError::context(format!("block {id}"), e).into()),
             });
         }
         Ok(Ok(opened))

@@ -18,6 +18,7 @@ use koios_store::write_marks::BlockMark;
 use koios_store::{Catalogue, VisibilityDelays};
 
 use super::delete_series::read_tombstones;
+use crate::store::StorageError;
 
 /// Longest time for which the copy of a head waits for that head, milliseconds.
 const HEAD_COPY_WAIT_MS: i64 = 86_400_000;
@@ -72,9 +73,9 @@ impl BucketScanner {
     ///
     /// # Errors
     /// The error of the object store.
-    pub async fn scan(&mut self) -> Result<BucketSnapshot, String> {
-        let view = self.catalogue.refresh().await.map_err(|e| e.to_string())?;
-        let objects = self.bucket.objects("").await.map_err(|e| e.to_string())?;
+    pub async fn scan(&mut self) -> Result<BucketSnapshot, StorageError> {
+        let view = self.catalogue.refresh().await?;
+        let objects = self.bucket.objects("").await?;
         let newest_ms = objects.iter().map(|(_, _, modified_ms)| *modified_ms).max().unwrap_or(0);
         let lying = block_objects::group_by_block(objects);
         let marked = |id: &BlockId| lying.get(id).is_some_and(|l| l.has(BlockMark::Deletion.file_name()));
@@ -111,7 +112,7 @@ impl BucketScanner {
         Ok(picture)
     }
 
-    async fn deleted_ranges(&mut self, id: BlockId, bytes: u64) -> Result<u64, String> {
+    async fn deleted_ranges(&mut self, id: BlockId, bytes: u64) -> Result<u64, StorageError> {
         if let Some((_, ranges)) = self.tombstones.get(&id).filter(|(known, _)| *known == bytes) {
             return Ok(*ranges);
         }
@@ -120,7 +121,7 @@ impl BucketScanner {
         Ok(ranges)
     }
 
-    async fn deletion_ms(&mut self, id: BlockId) -> Result<Option<i64>, String> {
+    async fn deletion_ms(&mut self, id: BlockId) -> Result<Option<i64>, StorageError> {
         if let Some(ms) = self.deletions.get(&id) {
             return Ok(Some(*ms));
         }
@@ -128,7 +129,7 @@ impl BucketScanner {
             // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
             Ok(bytes) => deletion_mark_time(&bytes).unwrap_or(i64::MAX),
             Err(ObjstoreError::NotFound(_)) => return Ok(None),
-            Err(e) => return Err(e.to_string()),
+            Err(e) => return Err(e.into()),
         };
         self.deletions.insert(id, ms);
         Ok(Some(ms))

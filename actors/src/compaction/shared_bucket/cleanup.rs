@@ -24,6 +24,7 @@ use super::leases::LeaseManager;
 use super::pending_deletions;
 use super::publish::{complete_publish, list_block_objects, read_decision};
 use super::resume_merge;
+use crate::store::StorageError;
 
 const DAY_MS: i64 = 86_400_000;
 /// How long an upload may make no progress, milliseconds: 48 hours, as in Thanos.
@@ -41,13 +42,13 @@ pub async fn remove_partial_uploads(
     leases: &Arc<LeaseManager>,
     dir: &Path,
     age_ms: i64,
-) -> Result<usize, String> {
+) -> Result<usize, StorageError> {
     let bucket = &leases.bucket;
     // Lists the commit records before the files. A block that already has a commit record and still lacks
     // files is incomplete for good.
-    let keys = bucket.list(decision::FOLDER).await.map_err(|e| e.to_string())?;
+    let keys = bucket.list(decision::FOLDER).await?;
     let keys: BTreeSet<BlockId> = keys.iter().filter_map(|(path, _)| decision::block_of(path)).collect();
-    let objects = bucket.objects("").await.map_err(|e| e.to_string())?;
+    let objects = bucket.objects("").await?;
     let now_ms = objects.iter().map(|o| o.2).max().unwrap_or(0);
     let own: Vec<(String, i64)> = objects
         .iter()
@@ -64,11 +65,11 @@ pub async fn remove_partial_uploads(
     }
     if bucket.local_root().is_some() {
         // Another process deleted the last file, but stopped before it deleted the directory.
-        let listed = bucket.list_blocks().await.map_err(|e| e.to_string())?;
+        let listed = bucket.list_blocks().await?;
         listed.into_iter().filter(|id| !blocks.contains_key(id)).for_each(|id| remove_empty(bucket, id));
     }
     for path in expired_keys(&own, &blocks, now_ms) {
-        bucket.delete(&path).await.map_err(|e| e.to_string())?;
+        bucket.delete(&path).await?;
     }
     Ok(removed)
 }
@@ -80,7 +81,7 @@ async fn remove_partial_block(
     id: BlockId,
     lying: &BlockObjects,
     has_key: bool,
-) -> Result<bool, String> {
+) -> Result<bool, StorageError> {
     let bucket = &leases.bucket;
     let mut decision = if has_key { read_decision(bucket, id).await? } else { None };
     let mut lying = lying.clone();
@@ -95,7 +96,7 @@ async fn remove_partial_block(
                 let abort = BlockDecision::Abort { by: leases.owner.clone() };
                 match bucket.create_if_absent(&decision::key(id), abort.to_json()).await {
                     Ok(()) | Err(ObjstoreError::Exists(_)) => {}
-                    Err(e) => return Err(e.to_string()),
+                    Err(e) => return Err(e.into()),
                 }
                 // Another process may have been first. The record in the bucket and its current files count.
                 decision = read_decision(bucket, id).await?;
@@ -111,7 +112,7 @@ async fn remove_partial_block(
             }
             PartialBlockAction::Remove => {
                 tracing::info!(block = %id, "deleted the rest of an aborted upload or deletion");
-                delete_block(bucket, id).await.map_err(|e| e.to_string())?;
+                delete_block(bucket, id).await?;
                 return Ok(true);
             }
         }

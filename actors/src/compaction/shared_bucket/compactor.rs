@@ -87,7 +87,7 @@ impl SharedCompactor {
             if !bucket.is_conditional() && !setup.is_only_node {
                 let why = "the object store does not support conditional writes. Set koios.compact.only_node to \
                      the one node that should compact";
-                tracing::warn!(err = why, "compaction is off on this node");
+                tracing::warn!(err = %why, "compaction is off on this node");
             } else if !setup.worker.stop.load(Ordering::Relaxed) {
                 let running = Arc::new(RunningWork::new(setup.config.at_once));
                 let setup = Arc::new(setup);

@@ -25,6 +25,7 @@ use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
 
 use super::leases::{LeaseGuard, LeaseManager};
+use crate::store::StorageError;
 
 /// Folder of the records.
 pub const FOLDER: &str = "_koios/deletion";
@@ -63,20 +64,20 @@ impl SeriesDeletion {
         Self { sets, own: labels, cluster: own.cluster(), range, requested_ms: None, scope: None }
     }
 
-    fn matchers(&self) -> Result<Vec<Vec<Matcher>>, String> {
+    fn matchers(&self) -> Result<Vec<Vec<Matcher>>, StorageError> {
         const KINDS: [MatchType; 4] =
             [MatchType::Equal, MatchType::NotEqual, MatchType::Regex, MatchType::NotRegex];
         let one = |(kind, name, value): &(String, String, String)| {
             let kind =
                 KINDS.into_iter().find(|k| k.as_str() == kind).ok_or(format!("{kind} compares nothing"))?;
-            Matcher::new(kind, name.as_str(), value.as_str()).map_err(|e| e.to_string())
+            Matcher::new(kind, name.as_str(), value.as_str()).map_err(StorageError::other)
         };
         self.sets.iter().map(|set| set.iter().map(one).collect()).collect()
     }
 
     /// The matchers for the series in a block. Sets that cannot match because of its external labels are left
     /// out.
-    pub(crate) fn inside(&self, meta: &BlockMeta) -> Result<Vec<Vec<Matcher>>, String> {
+    pub(crate) fn inside(&self, meta: &BlockMeta) -> Result<Vec<Vec<Matcher>>, StorageError> {
         if self.scope.as_ref().is_some_and(|scope| !scope.contains(meta)) {
             return Ok(Vec::new());
         }
@@ -94,17 +95,17 @@ impl SeriesDeletion {
 ///
 /// # Errors
 /// The error of the object store, or a record that cannot be read.
-pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, String> {
+pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, StorageError> {
     let mut all = Vec::new();
-    for (path, _) in bucket.list(FOLDER).await.map_err(|e| e.to_string())? {
+    for (path, _) in bucket.list(FOLDER).await? {
         let name = path.rsplit('/').next().and_then(|name| name.parse::<BlockId>().ok());
         let at = name.map_or(i64::MAX, |id| i64::try_from(id.timestamp_ms()).unwrap_or(i64::MAX));
         let record = match bucket.get(&path).await {
             Ok(record) => record,
             Err(ObjstoreError::NotFound(_)) => continue,
-            Err(e) => return Err(e.to_string()),
+            Err(e) => return Err(e.into()),
         };
-        let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| format!("{path}: {e}"))?;
+        let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
         let ((mint, maxt), at) = (deletion.range, deletion.requested_ms.unwrap_or(at));
         // The limit on timestamps is for a WAL without arrival times.
         all.push(HeadDeletion { sets: deletion.matchers()?, mint, maxt: maxt.min(at), arrived_until_ms: at });
@@ -116,11 +117,11 @@ pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, St
 ///
 /// # Errors
 /// When the object store does not respond, or the file is corrupted.
-pub async fn read_tombstones(bucket: &Bucket, id: BlockId) -> Result<Tombstones, String> {
+pub async fn read_tombstones(bucket: &Bucket, id: BlockId) -> Result<Tombstones, StorageError> {
     match bucket.get(&format!("{id}/{TOMBSTONES}")).await {
-        Ok(bytes) => Tombstones::decode(&bytes).map_err(|e| format!("block {id}: {e}")),
+        Ok(bytes) => Tombstones::decode(&bytes).map_err(|e| StorageError::context(format!("block {id}"), e)),
         Err(ObjstoreError::NotFound(_)) => Ok(Tombstones::default()),
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(e.into()),
     }
 }
 
@@ -132,11 +133,11 @@ pub(super) async fn write_tombstones(
     bucket: &Bucket,
     id: BlockId,
     tombstones: &Tombstones,
-) -> Result<(), String> {
+) -> Result<(), StorageError> {
     if tombstones.is_empty() {
         return Ok(());
     }
-    bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await.map_err(|e| e.to_string())
+    Ok(bucket.put(&format!("{id}/{TOMBSTONES}"), tombstones.encode()).await?)
 }
 
 /// Deletes series from the blocks of the bucket that are in its scope. Returns the number of affected series, counted per block: a
@@ -149,7 +150,7 @@ pub async fn delete_series(
     block_pool: &BlockPool,
     leases: &Arc<LeaseManager>,
     deletion: &SeriesDeletion,
-) -> Result<u64, String> {
+) -> Result<u64, StorageError> {
     let grip = acquire_deletion_lease(leases).await?;
     let mut pass = DeletionPass::default();
     // The first record is for the recovery of WALs, should this process stop. A merge that sees it may still read
@@ -157,8 +158,8 @@ pub async fn delete_series(
     for _ in 0..2 {
         let name =
             BlockId::from_parts(leases.clock.now_ms().max(0) as u64, u128::from(leases.clock.mono_ns()));
-        let record = serde_json::to_vec(deletion).map_err(|e| e.to_string())?;
-        bucket.put(&format!("{FOLDER}/{name}"), record).await.map_err(|e| e.to_string())?;
+        let record = serde_json::to_vec(deletion)?;
+        bucket.put(&format!("{FOLDER}/{name}"), record).await?;
         pass.delete_in_new_blocks(bucket, block_pool, deletion).await?;
         if pass.touched == 0 {
             break;
@@ -183,9 +184,9 @@ impl DeletionPass {
         bucket: &Bucket,
         block_pool: &BlockPool,
         deletion: &SeriesDeletion,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         loop {
-            let listed = bucket.list_blocks().await.map_err(|e| e.to_string())?;
+            let listed = bucket.list_blocks().await?;
             let fresh: Vec<BlockId> = listed.into_iter().filter(|id| self.done.insert(*id)).collect();
             if fresh.is_empty() {
                 return Ok(());
@@ -201,7 +202,7 @@ impl DeletionPass {
 }
 
 /// Waits until no other deletion is running and takes the deletion lease.
-pub(super) async fn acquire_deletion_lease(leases: &Arc<LeaseManager>) -> Result<LeaseGuard, String> {
+pub(super) async fn acquire_deletion_lease(leases: &Arc<LeaseManager>) -> Result<LeaseGuard, StorageError> {
     let mut watch = LeaseWatcher::default();
     loop {
         let terms = leases.list_terms().await?.remove(GROUP).unwrap_or_default();
@@ -223,11 +224,11 @@ pub async fn count_matching_series(
     bucket: &Bucket,
     block_pool: &BlockPool,
     deletion: &SeriesDeletion,
-) -> Result<u64, String> {
+) -> Result<u64, StorageError> {
     let mut touched = 0;
-    for id in bucket.list_blocks().await.map_err(|e| e.to_string())? {
+    for id in bucket.list_blocks().await? {
         touched +=
-            match_block(bucket, block_pool, id, deletion).await.map_err(|e| format!("block {id}: {e}"))?.0;
+            match_block(bucket, block_pool, id, deletion).await.map_err(|e| StorageError::context(format!("block {id}"), e))?.0;
     }
     Ok(touched)
 }
@@ -237,11 +238,11 @@ async fn delete_in(
     block_pool: &BlockPool,
     id: BlockId,
     deletion: &SeriesDeletion,
-) -> Result<u64, String> {
+) -> Result<u64, StorageError> {
     let (touched, tombstones) = match_block(bucket, block_pool, id, deletion).await?;
     if touched > 0 {
         write_tombstones(bucket, id, &tombstones).await?;
-        block_pool.reload_tombstones(id).await.map_err(|e| e.to_string())?;
+        block_pool.reload_tombstones(id).await?;
     }
     Ok(touched)
 }
@@ -252,19 +253,19 @@ async fn match_block(
     block_pool: &BlockPool,
     id: BlockId,
     deletion: &SeriesDeletion,
-) -> Result<(u64, Tombstones), String> {
+) -> Result<(u64, Tombstones), StorageError> {
     let nothing = (0, Tombstones::default());
     let meta = match bucket.get(&format!("{id}/{META}")).await {
         Ok(bytes) => BlockMeta::parse(&bytes)?,
         // The block is being uploaded or deleted.
         Err(ObjstoreError::NotFound(_)) => return Ok(nothing),
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     };
     let inside = deletion.inside(&meta)?;
     if inside.is_empty() || !meta.overlaps(deletion.range.0, deletion.range.1) {
         return Ok(nothing);
     }
-    let mut block = block_pool.get(id).await.map_err(|e| e.to_string())?;
+    let mut block = block_pool.get(id).await?;
     for set in deletion.matchers()? {
         let question = PrefetchRequest {
             matchers: set.into(),
@@ -276,13 +277,13 @@ async fn match_block(
             bytes_max: u64::MAX,
         };
         let fetched = block_pool.prefetch(&block, &question, deletion.range).await;
-        (block, _) = fetched.map_err(|e| e.to_string())?;
+        (block, _) = fetched?;
     }
     let (mut tombstones, range) = (read_tombstones(bucket, id).await?, deletion.range);
     let work = move || {
         let touched =
-            add_deletions(block.block(), &mut tombstones, &inside, range).map_err(|e| e.to_string())?;
-        Ok::<_, String>((touched, tombstones))
+            add_deletions(block.block(), &mut tombstones, &inside, range)?;
+        Ok::<_, StorageError>((touched, tombstones))
     };
-    tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())?
+    tokio::task::spawn_blocking(work).await?
 }

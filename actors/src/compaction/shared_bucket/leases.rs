@@ -18,6 +18,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use crate::store::StorageError;
+
 /// Takes leases for this node.
 pub struct LeaseManager {
     /// The bucket that contains them.
@@ -41,9 +43,9 @@ impl LeaseManager {
     ///
     /// # Errors
     /// The error of the object store.
-    pub async fn list_terms(&self) -> Result<BTreeMap<String, Vec<u64>>, String> {
+    pub async fn list_terms(&self) -> Result<BTreeMap<String, Vec<u64>>, StorageError> {
         let mut chains: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        for (path, _) in self.bucket.list(lease::FOLDER).await.map_err(|e| e.to_string())? {
+        for (path, _) in self.bucket.list(lease::FOLDER).await? {
             if let Some((group, term)) = lease::term_of(&path) {
                 chains.entry(group.to_owned()).or_default().push(term);
             }
@@ -55,18 +57,18 @@ impl LeaseManager {
     ///
     /// # Errors
     /// The error of the object store.
-    pub async fn read_state(&self, group: &str, terms: &[u64]) -> Result<Option<LeaseState>, String> {
+    pub async fn read_state(&self, group: &str, terms: &[u64]) -> Result<Option<LeaseState>, StorageError> {
         let Some(&term) = terms.iter().max() else { return Ok(None) };
         let Some(lease) = self.read::<Lease>(&lease::key(group, term)).await? else { return Ok(None) };
         let beat = self.read::<LeaseHeartbeat>(&lease::heartbeat_key(group, term)).await?;
         Ok(Some(LeaseState { term, lease, beat }))
     }
 
-    async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<Option<T>, String> {
+    async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<Option<T>, StorageError> {
         match self.bucket.get(path).await {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| format!("{path}: {e}")),
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| StorageError::context(path, e)),
             Err(ObjstoreError::NotFound(_)) => Ok(None),
-            Err(e) => Err(e.to_string()),
+            Err(e) => Err(e.into()),
         }
     }
 
@@ -80,7 +82,7 @@ impl LeaseManager {
         group: &str,
         term: u64,
         about: &str,
-    ) -> Result<Option<LeaseGuard>, String> {
+    ) -> Result<Option<LeaseGuard>, StorageError> {
         let begun_ns = self.clock.mono_ns();
         let tries = self.taken.fetch_add(1, Ordering::Relaxed);
         let attempt = format!("{}/{}/{begun_ns}/{tries}", self.owner, self.generation);
@@ -91,11 +93,11 @@ impl LeaseManager {
             ttl_ms: self.ttl_ms,
             about: about.to_owned(),
         };
-        let json = serde_json::to_vec(&lease).map_err(|e| e.to_string())?;
+        let json = serde_json::to_vec(&lease)?;
         match self.bucket.create_if_absent(&lease::key(group, term), json).await {
             Ok(()) => {}
             Err(ObjstoreError::Exists(_)) => return Ok(None),
-            Err(e) => return Err(e.to_string()),
+            Err(e) => return Err(e.into()),
         }
         let held = HeldLease::new(term, self.ttl_ms, begun_ns);
         let terms = self.group_terms(group).await?;
@@ -104,7 +106,7 @@ impl LeaseManager {
         }
         for old in lease::stale_terms(&terms) {
             for path in [lease::heartbeat_key(group, old), lease::key(group, old)] {
-                self.bucket.delete(&path).await.map_err(|e| e.to_string())?;
+                self.bucket.delete(&path).await?;
             }
         }
         let grip = Arc::new(LeaseRenewal {
@@ -123,8 +125,8 @@ impl LeaseManager {
         Ok(Some(LeaseGuard { state: grip, renewing }))
     }
 
-    async fn group_terms(&self, group: &str) -> Result<Vec<u64>, String> {
-        let listed = self.bucket.list(&lease::folder(group)).await.map_err(|e| e.to_string())?;
+    async fn group_terms(&self, group: &str) -> Result<Vec<u64>, StorageError> {
+        let listed = self.bucket.list(&lease::folder(group)).await?;
         Ok(listed.iter().filter_map(|(path, _)| lease::term_of(path)).map(|(_, term)| term).collect())
     }
 }
@@ -173,7 +175,7 @@ impl LeaseRenewal {
         let every = Duration::from_nanos(self.held.lock().renew_every_ns());
         loop {
             if let Err(why) = self.write_heartbeat(false).await {
-                tracing::debug!(group = self.group, err = why, "could not renew the lease, will retry");
+                tracing::debug!(group = self.group, err = %why, "could not renew the lease, will retry");
             }
             if self.lost.load(Ordering::Acquire) {
                 return;
@@ -185,17 +187,17 @@ impl LeaseRenewal {
         }
     }
 
-    async fn write_heartbeat(&self, released: bool) -> Result<(), String> {
+    async fn write_heartbeat(&self, released: bool) -> Result<(), StorageError> {
         let begun_ns = self.leases.clock.mono_ns();
         let json = {
             let mut beat = self.beat.lock();
             (beat.count, beat.released) = (beat.count + 1, released);
             beat.series.0 = self.series.load(Ordering::Relaxed);
             beat.elapsed_ms = begun_ns.saturating_sub(self.step_ns.load(Ordering::Relaxed)) / 1_000_000;
-            serde_json::to_vec(&*beat).map_err(|e| e.to_string())?
+            serde_json::to_vec(&*beat)?
         };
         let path = lease::heartbeat_key(&self.group, self.term);
-        self.leases.bucket.put(&path, json).await.map_err(|e| e.to_string())?;
+        self.leases.bucket.put(&path, json).await?;
         let terms = self.leases.group_terms(&self.group).await?;
         let mut held = self.held.lock();
         if held.is_highest(&terms) {
@@ -258,7 +260,7 @@ impl LeaseGuard {
         {
             tracing::debug!(
                 group = self.state.group,
-                err = why,
+                err = %why,
                 "could not release the lease; it will expire"
             );
         }

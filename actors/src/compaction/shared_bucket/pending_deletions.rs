@@ -19,6 +19,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 
 use super::delete_series::{self, SeriesDeletion, acquire_deletion_lease, read_tombstones, write_tombstones};
 use super::leases::LeaseManager;
+use crate::store::StorageError;
 
 /// Folder of the records of pending checks.
 pub const FOLDER: &str = "_koios/due";
@@ -31,8 +32,8 @@ fn key(id: BlockId) -> String {
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn list_deletions(bucket: &Bucket) -> Result<BTreeSet<String>, String> {
-    let listed = bucket.list(delete_series::FOLDER).await.map_err(|e| e.to_string())?;
+pub async fn list_deletions(bucket: &Bucket) -> Result<BTreeSet<String>, StorageError> {
+    let listed = bucket.list(delete_series::FOLDER).await?;
     Ok(listed.into_iter().map(|(path, _)| path).collect())
 }
 
@@ -47,7 +48,7 @@ pub async fn apply_new_deletions(
     dir: &Path,
     meta: &BlockMeta,
     known: &BTreeSet<String>,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<BTreeSet<String>, StorageError> {
     let written = list_deletions(&leases.bucket).await?;
     if written.is_subset(known) {
         return Ok(written);
@@ -63,19 +64,19 @@ async fn apply(
     dir: &Path,
     meta: &BlockMeta,
     known: &BTreeSet<String>,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<BTreeSet<String>, StorageError> {
     let (mut tombstones, written) =
         (read_tombstones(bucket, meta.ulid).await?, list_deletions(bucket).await?);
     for path in written.difference(known) {
-        let record = bucket.get(path).await.map_err(|e| e.to_string())?;
-        let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| format!("{path}: {e}"))?;
+        let record = bucket.get(path).await?;
+        let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
         let (inside, range, dir) = (deletion.inside(meta)?, deletion.range, dir.to_path_buf());
         let work = move || {
-            let block = Block::open(&dir).map_err(|e| e.to_string())?;
-            add_deletions(&block, &mut tombstones, &inside, range).map_err(|e| e.to_string())?;
-            Ok::<_, String>(tombstones)
+            let block = Block::open(&dir)?;
+            add_deletions(&block, &mut tombstones, &inside, range)?;
+            Ok::<_, StorageError>(tombstones)
         };
-        tombstones = tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())??;
+        tombstones = tokio::task::spawn_blocking(work).await??;
     }
     write_tombstones(bucket, meta.ulid, &tombstones).await?;
     Ok(written)
@@ -86,25 +87,25 @@ async fn apply(
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn mark_pending(bucket: &Bucket, id: BlockId, known: &BTreeSet<String>) -> Result<(), String> {
-    let json = serde_json::to_vec(known).map_err(|e| e.to_string())?;
-    bucket.put(&key(id), json).await.map_err(|e| e.to_string())
+pub async fn mark_pending(bucket: &Bucket, id: BlockId, known: &BTreeSet<String>) -> Result<(), StorageError> {
+    let json = serde_json::to_vec(known)?;
+    Ok(bucket.put(&key(id), json).await?)
 }
 
 /// Deletes the record of `mark_pending`.
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn clear_pending(bucket: &Bucket, id: BlockId) -> Result<(), String> {
-    bucket.delete(&key(id)).await.map_err(|e| e.to_string())
+pub async fn clear_pending(bucket: &Bucket, id: BlockId) -> Result<(), StorageError> {
+    Ok(bucket.delete(&key(id)).await?)
 }
 
 /// Blocks that need a check, whichever process published them.
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn list_pending(bucket: &Bucket) -> Result<Vec<BlockId>, String> {
-    let listed = bucket.list(FOLDER).await.map_err(|e| e.to_string())?;
+pub async fn list_pending(bucket: &Bucket) -> Result<Vec<BlockId>, StorageError> {
+    let listed = bucket.list(FOLDER).await?;
     Ok(listed.iter().filter_map(|(path, _)| path.rsplit('/').next()?.parse().ok()).collect())
 }
 
@@ -117,19 +118,19 @@ pub async fn apply_if_pending(
     leases: &Arc<LeaseManager>,
     dir: &Path,
     meta: &BlockMeta,
-) -> Result<bool, String> {
+) -> Result<bool, StorageError> {
     let (bucket, id) = (&leases.bucket, meta.ulid);
     let known: BTreeSet<String> = match bucket.get(&key(id)).await {
         Ok(json) => serde_json::from_slice(&json).map_err(|e| format!("{}: {e}", key(id)))?,
         Err(ObjstoreError::NotFound(_)) => return Ok(true),
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     };
     if list_deletions(bucket).await?.is_subset(&known) {
         return Ok(true);
     }
-    std::fs::create_dir_all(dir.join("chunks")).map_err(|e| format!("{}: {e}", dir.display()))?;
-    fetch_file(bucket, &format!("{id}/index"), &dir.join("index")).await.map_err(|e| e.to_string())?;
-    meta.write(dir).map_err(|e| e.to_string())?;
+    std::fs::create_dir_all(dir.join("chunks")).map_err(StorageError::file(dir))?;
+    fetch_file(bucket, &format!("{id}/index"), &dir.join("index")).await?;
+    meta.write(dir)?;
     let done = match Block::open(dir) {
         Ok(_) => apply_new_deletions(leases, dir, meta, &known).await.map(|_| true),
         Err(e) => {

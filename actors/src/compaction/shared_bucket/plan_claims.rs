@@ -18,6 +18,7 @@ use super::leases::LeaseManager;
 use super::publish::{BlockOrigin, complete_publish};
 use super::resume_merge::{ResumableMerge, abort_block, copy_partial_output, delete_partial_output};
 use crate::compaction::group_worker::WorkStopped;
+use crate::store::StorageError;
 
 /// How a step starts.
 pub enum ClaimResult {
@@ -93,19 +94,19 @@ pub async fn claim_plan(
 }
 
 /// Creates a claim. If there already is one, returns that; an unreadable claim is returned with number 0.
-async fn create_claim(bucket: &Bucket, plan: &str, claim: &PlanClaim) -> Result<Option<PlanClaim>, String> {
-    let (key, json) = (plan_claim::key(plan), serde_json::to_vec(claim).map_err(|e| e.to_string())?);
+async fn create_claim(bucket: &Bucket, plan: &str, claim: &PlanClaim) -> Result<Option<PlanClaim>, StorageError> {
+    let (key, json) = (plan_claim::key(plan), serde_json::to_vec(claim)?);
     match bucket.create_if_absent(&key, json).await {
         Ok(()) => return Ok(None),
         Err(ObjstoreError::Exists(_)) => {}
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     }
-    let there = bucket.get(&key).await.map_err(|e| e.to_string())?;
+    let there = bucket.get(&key).await?;
     let unreadable = || PlanClaim { term: 0, output: String::new(), ..claim.clone() };
     Ok(Some(serde_json::from_slice(&there).unwrap_or_else(|_| unreadable())))
 }
 
-async fn overwrite_claim(bucket: &Bucket, plan: &str, claim: &PlanClaim) -> Result<(), String> {
-    let json = serde_json::to_vec(claim).map_err(|e| e.to_string())?;
-    bucket.put(&plan_claim::key(plan), json).await.map_err(|e| e.to_string())
+async fn overwrite_claim(bucket: &Bucket, plan: &str, claim: &PlanClaim) -> Result<(), StorageError> {
+    let json = serde_json::to_vec(claim)?;
+    Ok(bucket.put(&plan_claim::key(plan), json).await?)
 }

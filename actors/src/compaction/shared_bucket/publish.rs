@@ -18,6 +18,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 
 use super::leases::LeaseManager;
 use super::pending_deletions;
+use crate::store::StorageError;
 
 /// Which step wrote a block, and on which node. For users, and to count how often a step was repeated.
 #[derive(Clone, Debug, Default)]
@@ -50,8 +51,8 @@ pub async fn publish(
     dir: &Path,
     meta: &BlockMeta,
     origin: &BlockOrigin,
-) -> Result<(PublishOutcome, u64), String> {
-    let bytes = block_transfer::upload_data(bucket, dir, meta.ulid).await.map_err(|e| e.to_string())?;
+) -> Result<(PublishOutcome, u64), StorageError> {
+    let bytes = block_transfer::upload_data(bucket, dir, meta.ulid).await?;
     failpoint::crash_point("compaction uploaded");
     let outcome = commit_block(bucket, meta, origin).await?;
     if outcome == PublishOutcome::Published {
@@ -69,7 +70,7 @@ pub async fn commit_block(
     bucket: &Bucket,
     meta: &BlockMeta,
     origin: &BlockOrigin,
-) -> Result<PublishOutcome, String> {
+) -> Result<PublishOutcome, StorageError> {
     let text = String::from_utf8_lossy(&meta.to_json()).into_owned();
     let BlockOrigin { plan, group, term, by } = origin.clone();
     let mine = BlockDecision::Commit { meta: text.clone(), plan, group, term, by };
@@ -79,7 +80,7 @@ pub async fn commit_block(
             Some(BlockDecision::Commit { meta, .. }) if meta == text => PublishOutcome::Published,
             _ => PublishOutcome::IdTaken,
         },
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     };
     failpoint::crash_point("compaction decided");
     Ok(outcome)
@@ -89,11 +90,11 @@ pub async fn commit_block(
 ///
 /// # Errors
 /// When the object store does not respond, or the record is invalid.
-pub async fn read_decision(bucket: &Bucket, id: BlockId) -> Result<Option<BlockDecision>, String> {
+pub async fn read_decision(bucket: &Bucket, id: BlockId) -> Result<Option<BlockDecision>, StorageError> {
     match bucket.get(&decision::key(id)).await {
-        Ok(bytes) => BlockDecision::parse(&bytes).map(Some).map_err(|e| format!("block {id}: {e}")),
+        Ok(bytes) => BlockDecision::parse(&bytes).map(Some).map_err(|e| StorageError::context(format!("block {id}"), e)),
         Err(ObjstoreError::NotFound(_)) => Ok(None),
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(e.into()),
     }
 }
 
@@ -102,8 +103,8 @@ pub async fn read_decision(bucket: &Bucket, id: BlockId) -> Result<Option<BlockD
 /// # Errors
 /// When files of the block are missing, when it is marked for deletion, or when the object store does not
 /// respond.
-pub async fn write_meta(bucket: &Bucket, id: BlockId, json: &[u8]) -> Result<(), String> {
-    let meta = BlockMeta::parse(json).map_err(|e| format!("block {id}: {e}"))?;
+pub async fn write_meta(bucket: &Bucket, id: BlockId, json: &[u8]) -> Result<(), StorageError> {
+    let meta = BlockMeta::parse(json).map_err(|e| StorageError::context(format!("block {id}"), e))?;
     let files = list_block_objects(bucket, id).await?.check_files(Some(&meta));
     if files.meta {
         return Ok(());
@@ -111,11 +112,11 @@ pub async fn write_meta(bucket: &Bucket, id: BlockId, json: &[u8]) -> Result<(),
     if !files.can_write_meta() {
         return Err(format!(
             "block {id} is incomplete after its upload. It will be deleted as a partial upload"
-        ));
+        ).into());
     }
     match bucket.create_if_absent(&format!("{id}/{META}"), json.to_vec()).await {
         Ok(()) | Err(ObjstoreError::Exists(_)) => Ok(()),
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(e.into()),
     }
 }
 
@@ -129,7 +130,7 @@ pub async fn complete_publish(
     leases: &Arc<LeaseManager>,
     dir: &Path,
     meta: &BlockMeta,
-) -> Result<bool, String> {
+) -> Result<bool, StorageError> {
     let (bucket, id) = (&leases.bucket, meta.ulid);
     let files = list_block_objects(bucket, id).await?.check_files(Some(meta));
     if files.can_write_meta() {
@@ -153,8 +154,8 @@ pub async fn complete_publish(
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn list_block_objects(bucket: &Bucket, id: BlockId) -> Result<BlockObjects, String> {
-    let objects = bucket.objects(&id.to_string()).await.map_err(|e| e.to_string())?;
+pub async fn list_block_objects(bucket: &Bucket, id: BlockId) -> Result<BlockObjects, StorageError> {
+    let objects = bucket.objects(&id.to_string()).await?;
     Ok(block_objects::group_by_block(objects).remove(&id).unwrap_or_default())
 }
 
@@ -209,7 +210,7 @@ mod tests {
         let from = dir.path().join("block");
         let meta = written(&from, 1);
         std::fs::write(from.join("index"), b"ind").unwrap();
-        let why = publish(&bucket, &from, &meta, &BlockOrigin::default()).await.unwrap_err();
+        let why = publish(&bucket, &from, &meta, &BlockOrigin::default()).await.unwrap_err().to_string();
         assert!(why.contains("is incomplete"), "{why}");
         assert!(!list_block_objects(&bucket, meta.ulid).await.unwrap().has(META));
     }

@@ -19,6 +19,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use serde::{Deserialize, Serialize};
 
 use super::publish::read_decision;
+use crate::store::StorageError;
 
 /// Folder of the checkpoints.
 pub const FOLDER: &str = "_koios/resume";
@@ -57,14 +58,14 @@ pub async fn abort_block(
     bucket: &Bucket,
     old: BlockId,
     new: BlockId,
-) -> Result<Option<BlockDecision>, String> {
+) -> Result<Option<BlockDecision>, StorageError> {
     let abort = BlockDecision::Abort { by: format!("compaction continues as block {new}") };
     match bucket.create_if_absent(&decision::key(old), abort.to_json()).await {
         Ok(()) => Ok(None),
         Err(ObjstoreError::Exists(_)) => {
             Ok(read_decision(bucket, old).await?.filter(|d| matches!(d, BlockDecision::Commit { .. })))
         }
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(e.into()),
     }
 }
 
@@ -78,7 +79,7 @@ pub async fn copy_partial_output(
     old: BlockId,
     new: BlockId,
     dir: &Path,
-) -> Result<Option<ResumableMerge>, String> {
+) -> Result<Option<ResumableMerge>, StorageError> {
     let kept: MergeCheckpoint = match bucket.get(&checkpoint_key(old)).await {
         // Written by another version in a format that this one cannot read.
         Ok(json) => match serde_json::from_slice(&json) {
@@ -86,7 +87,7 @@ pub async fn copy_partial_output(
             Err(_) => return Ok(None),
         },
         Err(ObjstoreError::NotFound(_)) => return Ok(None),
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     };
     let segments = kept.at.segments().map(|(name, _)| (format!("{old}/{name}"), format!("{new}/{name}")));
     let entries = (0..kept.entries).map(|n| (index_part_key(old, n), index_part_key(new, n)));
@@ -96,16 +97,16 @@ pub async fn copy_partial_output(
         Ok(()) => {}
         // The cleanup deleted them.
         Err(ObjstoreError::NotFound(_)) => return delete_partial_output(bucket, new).await.map(|()| None),
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     }
     let mut files = Vec::with_capacity(kept.entries as usize);
     for n in 0..kept.entries {
         let path = dir.join(format!("entries.{n:06}"));
-        fetch_file(bucket, &index_part_key(new, n), &path).await.map_err(|e| e.to_string())?;
+        fetch_file(bucket, &index_part_key(new, n), &path).await?;
         files.push(path);
     }
-    let json = serde_json::to_vec(&kept).map_err(|e| e.to_string())?;
-    bucket.put(&checkpoint_key(new), json).await.map_err(|e| e.to_string())?;
+    let json = serde_json::to_vec(&kept)?;
+    bucket.put(&checkpoint_key(new), json).await?;
     Ok(Some((kept, files)))
 }
 
@@ -117,8 +118,8 @@ async fn copy_one(bucket: Bucket, from: String, to: String) -> Result<(), Objsto
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn delete_partial_output(bucket: &Bucket, id: BlockId) -> Result<(), String> {
-    delete_block(bucket, id).await.map_err(|e| e.to_string())?;
+pub async fn delete_partial_output(bucket: &Bucket, id: BlockId) -> Result<(), StorageError> {
+    delete_block(bucket, id).await?;
     delete_checkpoint(bucket, id).await
 }
 
@@ -126,11 +127,11 @@ pub async fn delete_partial_output(bucket: &Bucket, id: BlockId) -> Result<(), S
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn delete_checkpoint(bucket: &Bucket, id: BlockId) -> Result<(), String> {
+pub async fn delete_checkpoint(bucket: &Bucket, id: BlockId) -> Result<(), StorageError> {
     // Deletes the checkpoint object first: without it, no process uses the other files.
-    bucket.delete(&checkpoint_key(id)).await.map_err(|e| e.to_string())?;
-    for (path, _) in bucket.list(&format!("{FOLDER}/{id}")).await.map_err(|e| e.to_string())? {
-        bucket.delete(&path).await.map_err(|e| e.to_string())?;
+    bucket.delete(&checkpoint_key(id)).await?;
+    for (path, _) in bucket.list(&format!("{FOLDER}/{id}")).await? {
+        bucket.delete(&path).await?;
     }
     Ok(())
 }

@@ -24,6 +24,7 @@ use super::compactor::SharedCompactorSetup;
 use super::leases::LeaseGuard;
 use super::shared_backend::{SharedBackend, WorkerContext};
 use crate::compaction::group_worker::{GroupWorker, WorkReport, WorkStopped};
+use crate::store::StorageError;
 
 /// Most groups per round.
 const GROUPS_MAX: usize = 10_000;
@@ -154,7 +155,7 @@ impl CompactionScheduler {
     ///
     /// # Errors
     /// The error of the object store.
-    pub(super) async fn run_round(&mut self) -> Result<(), String> {
+    pub(super) async fn run_round(&mut self) -> Result<(), StorageError> {
         let running = self.running.clone();
         let _round = running.round.lock().await;
         let snapshot = self.scanner.scan().await?;
@@ -223,7 +224,7 @@ impl CompactionScheduler {
         group: &str,
         terms: &[u64],
         job: &mut CompactionJob,
-    ) -> Result<Option<lease::LeaseState>, String> {
+    ) -> Result<Option<lease::LeaseState>, StorageError> {
         let seen = self.setup.leases.read_state(group, terms).await?;
         if let Some(seen) = &seen {
             let beat = seen.beat.clone().unwrap_or_default();
@@ -242,7 +243,7 @@ impl CompactionScheduler {
         &mut self,
         job: &mut CompactionJob,
         terms: &[u64],
-    ) -> Result<Option<LeaseGuard>, String> {
+    ) -> Result<Option<LeaseGuard>, StorageError> {
         let seen = self.read_lease_state(&job.group.clone(), terms, job).await?;
         // The nodes try one after the other, at intervals of a sixth of the lease duration.
         let wait_ns = (self.setup.rank)(&job.group) as u64 * self.setup.leases.ttl_ms * 1_000_000 / 6;
@@ -261,7 +262,7 @@ impl CompactionScheduler {
         short: BTreeSet<BlockId>,
         terms: &[u64],
         job: &mut CompactionJob,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         let place = match self.running.groups.lock().contains(&group.id) {
             true => None,
             false => self.running.permits.clone().try_acquire_owned().ok(),
@@ -286,7 +287,7 @@ impl CompactionScheduler {
     }
 
     /// Deletes partial uploads and old records. One node of the cluster does this, once per hour.
-    async fn run_cleanup(&mut self, terms: &[u64]) -> Result<(), String> {
+    async fn run_cleanup(&mut self, terms: &[u64]) -> Result<(), StorageError> {
         let now_ns = self.setup.worker.clock.mono_ns();
         let pause_ns = CLEANUP_INTERVAL_NS.min(self.setup.config.abandoned_ms.max(0) as u64 * 1_000_000);
         if self.cleaned_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns) {
@@ -333,12 +334,12 @@ async fn run_group(mut work: GroupWorker<SharedBackend>, about: &str, stats: &Co
         }
         Err(WorkStopped::Failed(why)) => {
             stats.failures.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(group = about, err = why, "compaction of a group failed, will retry");
+            tracing::warn!(group = about, err = %why, "compaction of a group failed, will retry");
         }
     }
     let did = work.finish().await;
     for (block, why) in &did.passed_over {
-        tracing::error!(%block, err = why, "block skipped; the other blocks of its group are compacted");
+        tracing::error!(%block, err = %why, "block skipped; the other blocks of its group are compacted");
     }
     let coarse = did.coarse[0] + did.coarse[1];
     if did.merges + coarse + did.deleted > 0 {

@@ -32,6 +32,7 @@ use crate::actix_ext::ComputePool;
 use crate::compaction::group_worker::{
     CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkReport, WorkStopped,
 };
+use crate::store::StorageError;
 
 /// Reason in the no-compact mark of a block that cannot be read, as in Thanos.
 const UNREADABLE: &str = "block-unreadable";
@@ -87,7 +88,7 @@ impl GroupWorker<SharedBackend> {
         policy: CompactionPolicy,
         (group, grip): (String, LeaseGuard),
         (blocks, failed): (BTreeMap<BlockId, BlockState>, BTreeSet<BlockId>),
-    ) -> Result<Self, String> {
+    ) -> Result<Self, StorageError> {
         let maker = BlockMerger::new(&site, &group)?;
         let (origin, deletions, begun) =
             (BlockOrigin::default(), BTreeSet::new(), (BlockId::from_parts(0, 0), false));
@@ -229,7 +230,7 @@ impl CompactionBackend for SharedBackend {
         details: &MarkDetails<'_>,
     ) -> Result<(), WorkStopped> {
         let now_ms = self.site.clock.now_ms();
-        put_mark(&self.site.bucket, mark, block, details, now_ms).await.map_err(|e| e.to_string().into())
+        put_mark(&self.site.bucket, mark, block, details, now_ms).await.map_err(Into::into)
     }
 
     async fn set_aside(
@@ -250,6 +251,6 @@ impl CompactionBackend for SharedBackend {
     }
 
     async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
-        delete_block(&self.site.bucket, block).await.map_err(|e| e.to_string().into())
+        delete_block(&self.site.bucket, block).await.map_err(Into::into)
     }
 }

@@ -19,6 +19,7 @@ use koios_objstore::{Bucket, block_transfer};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::resume_merge::{MergeCheckpoint, checkpoint_key, index_part_key};
+use crate::store::StorageError;
 
 /// An object to upload.
 #[derive(Debug)]
@@ -83,16 +84,16 @@ impl UploadTask {
     ///
     /// # Errors
     /// The error of the object store. The merge then fails too, because it cannot hand over its files.
-    pub async fn run(mut self) -> Result<u64, String> {
+    pub async fn run(mut self) -> Result<u64, StorageError> {
         let mut bytes = 0;
         while let Some(item) = self.queue.recv().await {
             match item {
                 UploadItem::File(path, file, range) => {
                     let sent = block_transfer::upload_range(&self.bucket, file, range, &path).await;
-                    bytes += sent.map_err(|e| e.to_string())?;
+                    bytes += sent?;
                 }
                 UploadItem::Checkpoint(path, json) => {
-                    self.bucket.put(&path, json).await.map_err(|e| e.to_string())?;
+                    self.bucket.put(&path, json).await?;
                     failpoint::crash_point("compaction paused");
                 }
             }

@@ -67,7 +67,7 @@ impl ImportedBlocks {
     /// Those of the file system.
     pub fn save(&self) -> Result<(), StorageError> {
         let text: String = self.ids.iter().map(|id| id.to_string() + "\n").collect();
-        Ok(replace_file(&self.root.join(FILE), &text).map_err(|e| e.to_string())?)
+        replace_file(&self.root.join(FILE), &text).map_err(StorageError::other)
     }
 
     /// The blocks with new samples. A block that Prometheus has compacted from imported ones has none.

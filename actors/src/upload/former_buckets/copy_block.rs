@@ -17,6 +17,7 @@ use crate::compaction::shared_bucket::publish::{
     BlockOrigin, PublishOutcome, commit_block, read_decision, write_meta,
 };
 use crate::upload::block_uploader::derived_block_id;
+use crate::store::StorageError;
 
 /// Rate limit, bytes per second.
 const BYTES_PER_SECOND: u64 = 32 << 20;
@@ -39,7 +40,7 @@ impl BlockCopier<'_> {
     ///
     /// # Errors
     /// The error of a bucket or the disk. It is safe to repeat the call.
-    pub async fn publish(&self, meta: BlockMeta, node: &str) -> Result<BlockId, String> {
+    pub async fn publish(&self, meta: BlockMeta, node: &str) -> Result<BlockId, StorageError> {
         let source = meta.ulid;
         let origin = BlockOrigin { by: node.to_owned(), ..BlockOrigin::default() };
         for attempt in 0..ATTEMPTS {
@@ -52,7 +53,7 @@ impl BlockCopier<'_> {
             match self.to.get(&format!("{id}/{META}")).await {
                 Ok(_) => return Ok(id),
                 Err(ObjstoreError::NotFound(_)) => {}
-                Err(e) => return Err(e.to_string()),
+                Err(e) => return Err(e.into()),
             }
             if let Some(BlockDecision::Abort { .. }) = read_decision(self.to, id).await? {
                 continue;
@@ -72,11 +73,11 @@ impl BlockCopier<'_> {
         Err(format!(
             "{ATTEMPTS} uploads of this block were aborted from outside. Check which program deletes objects in \
              the bucket"
-        ))
+        ).into())
     }
 
     /// Copies all files of a block except `meta.json` and marks.
-    async fn upload_files(&self, source: BlockId, target: BlockId) -> Result<(), String> {
+    async fn upload_files(&self, source: BlockId, target: BlockId) -> Result<(), StorageError> {
         for (path, size) in self.files(source).await? {
             let begun = self.clock.mono_ns();
             let transit = self.dir.join("part");
@@ -85,23 +86,23 @@ impl BlockCopier<'_> {
                 None => {
                     self.check_space(size)?;
                     let fetched = block_transfer::fetch_file(self.from, &path, &transit).await;
-                    fetched.map_err(|e| e.to_string())?;
+                    fetched?;
                     transit.clone()
                 }
             };
             let object = path.replacen(&source.to_string(), &target.to_string(), 1);
-            let open = std::fs::File::open(&file).map_err(|e| format!("{}: {e}", file.display()))?;
+            let open = std::fs::File::open(&file).map_err(StorageError::file(&file))?;
             let sent = block_transfer::upload_range(self.to, open, 0..size, &object).await;
             let _ = std::fs::remove_file(&transit);
-            sent.map_err(|e| e.to_string())?;
+            sent?;
             self.rest(size, begun).await;
         }
         Ok(())
     }
 
     /// Paths and sizes of the files to copy.
-    async fn files(&self, id: BlockId) -> Result<Vec<(String, u64)>, String> {
-        let mut files = self.from.list(&id.to_string()).await.map_err(|e| e.to_string())?;
+    async fn files(&self, id: BlockId) -> Result<Vec<(String, u64)>, StorageError> {
+        let mut files = self.from.list(&id.to_string()).await?;
         files.retain(|(path, _)| !path.ends_with(".json"));
         Ok(files)
     }
@@ -113,11 +114,11 @@ impl BlockCopier<'_> {
         tokio::time::sleep(Duration::from_nanos(due_ns.saturating_sub(spent_ns))).await;
     }
 
-    fn check_space(&self, bytes: u64) -> Result<(), String> {
-        std::fs::create_dir_all(self.dir).map_err(|e| format!("{}: {e}", self.dir.display()))?;
-        match has_room_for(self.dir, bytes).map_err(|e| e.to_string())? {
+    fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
+        std::fs::create_dir_all(self.dir).map_err(StorageError::file(self.dir))?;
+        match has_room_for(self.dir, bytes)? {
             true => Ok(()),
-            false => Err(format!("{} has no room for another {bytes} bytes", self.dir.display())),
+            false => Err(format!("{} has no room for another {bytes} bytes", self.dir.display()).into()),
         }
     }
 
@@ -125,7 +126,7 @@ impl BlockCopier<'_> {
     ///
     /// # Errors
     /// The error of a bucket or the disk, or damage in the block. It is safe to repeat the call.
-    pub async fn copy_to_dir(&self, meta: &BlockMeta, root: &Path) -> Result<BlockId, String> {
+    pub async fn copy_to_dir(&self, meta: &BlockMeta, root: &Path) -> Result<BlockId, StorageError> {
         let (id, root) = (meta.ulid, root.to_path_buf());
         if let Some(path) = self.from.local_block_dir(id) {
             let begun = self.clock.mono_ns();
@@ -143,13 +144,13 @@ impl BlockCopier<'_> {
             let begun = self.clock.mono_ns();
             self.check_space(size)?;
             let fetched = block_transfer::fetch_file(self.from, &object, &self.dir.join(&object)).await;
-            fetched.map_err(|e| e.to_string())?;
+            fetched?;
             self.rest(size, begun).await;
         }
-        meta.write(&path).map_err(|e| e.to_string())?;
+        meta.write(&path)?;
         let dir = path.clone();
-        let check = move || Block::open(&dir).and_then(|b| b.verify()).map(drop).map_err(|e| e.to_string());
-        tokio::task::spawn_blocking(check).await.map_err(|e| e.to_string())??;
+        let check = move || Block::open(&dir).and_then(|b| b.verify()).map(drop).map_err(StorageError::from);
+        tokio::task::spawn_blocking(check).await??;
         link(BlockEntry { id, path: path.clone() }, root).await?;
         let _ = std::fs::remove_dir_all(&path);
         Ok(id)
@@ -157,7 +158,7 @@ impl BlockCopier<'_> {
 }
 
 /// Links a local block into another directory, or copies it.
-async fn link(block: BlockEntry, root: std::path::PathBuf) -> Result<(), String> {
-    let work = move || link_block(&block, &root).map(drop).map_err(|e| e.to_string());
-    tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())?
+async fn link(block: BlockEntry, root: std::path::PathBuf) -> Result<(), StorageError> {
+    let work = move || link_block(&block, &root).map(drop).map_err(StorageError::from);
+    tokio::task::spawn_blocking(work).await?
 }

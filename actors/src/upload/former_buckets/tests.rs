@@ -9,12 +9,11 @@ use koios_model::{Labels, ManualClock, SampleColumns};
 use koios_objstore::BucketConfig;
 use koios_store::{BlockPool, VisibilityDelays};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 
 use super::*;
 use crate::actix_ext::{Arbiters, Mailbox, Supervisor};
 use crate::store::catalogue;
-use crate::store::catalogue::CatalogueActor;
+use crate::store::catalogue::{CatalogueActor, CatalogueSetup};
 
 fn id(n: u64) -> BlockId {
     BlockId::from_parts(n, 7)
@@ -49,25 +48,13 @@ impl Lab {
             mailbox: Mailbox::new("catalogue", catalogue::BOUND),
             refresh_flag: Arc::default(),
         };
-        let (view, net, arbiters, shared) =
-            (catalogue.view.clone(), Handle::current(), Arbiters::new(), bucket.clone());
+        let arbiters = Arbiters::new();
         let clock = ManualClock::at(0);
-        let time = clock.clone();
         let supervisor = Supervisor::start(
             &koios_runtime::Tasks::current(),
             catalogue.mailbox.clone(),
             arbiters.arbiter("test"),
-            move |exit_guard| {
-                let seeing = (time.clone() as Arc<dyn Clock>, VisibilityDelays::default());
-                CatalogueActor::new(
-                    shared.clone(),
-                    view.clone(),
-                    pool.clone(),
-                    seeing,
-                    net.clone(),
-                    exit_guard,
-                )
-            },
+            CatalogueActor::factory(CatalogueSetup::plain(bucket.clone(), &catalogue, pool, clock.clone())),
         );
         catalogue.refresh().await.unwrap();
         let (peers_see, empty) = (Arc::new(AtomicBool::new(true)), Arc::default());

@@ -12,6 +12,7 @@ use koios_block::crc32c;
 use serde::{Deserialize, Serialize};
 
 use super::WalFileKey;
+use crate::store::StorageError;
 
 const MAGIC: &[u8; 8] = b"KOIOSSHP";
 const VERSION: u8 = 1;
@@ -72,32 +73,32 @@ pub fn encode(index: &ArchiveObjectIndex, stretches: &[Vec<u8>]) -> Vec<u8> {
 ///
 /// # Errors
 /// What is wrong with the object.
-pub fn decode(bytes: &[u8]) -> Result<(ArchiveObjectIndex, Vec<&[u8]>), String> {
+pub fn decode(bytes: &[u8]) -> Result<(ArchiveObjectIndex, Vec<&[u8]>), StorageError> {
     let Some((head, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
-        return Err("archived WAL object is truncated".to_owned());
+        return Err("archived WAL object is truncated".into());
     };
     if head[..8] != *MAGIC || head[8] != VERSION {
-        return Err("object is not an archived WAL of a known version".to_owned());
+        return Err("object is not an archived WAL of a known version".into());
     }
     let number = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let Some((json, mut data)) = rest.split_at_checked(number(12) as usize) else {
-        return Err("index of an archived WAL object is truncated".to_owned());
+        return Err("index of an archived WAL object is truncated".into());
     };
     if crc32c(json) != number(16) {
-        return Err("index of an archived WAL object has a wrong checksum".to_owned());
+        return Err("index of an archived WAL object has a wrong checksum".into());
     }
     let index: ArchiveObjectIndex =
-        serde_json::from_slice(json).map_err(|e| format!("index of an archived WAL object: {e}"))?;
+        serde_json::from_slice(json).map_err(|e| StorageError::context("index of an archived WAL object", e))?;
     if index.parts.len() > PARTS_MAX {
-        return Err(format!("archived WAL object has more than {PARTS_MAX} parts"));
+        return Err(format!("archived WAL object has more than {PARTS_MAX} parts").into());
     }
     let mut stretches = Vec::with_capacity(index.parts.len());
     for part in &index.parts {
         let Some((own, behind)) = data.split_at_checked(part.bytes as usize) else {
-            return Err("part of an archived WAL object is truncated".to_owned());
+            return Err("part of an archived WAL object is truncated".into());
         };
         if crc32c(own) != part.crc {
-            return Err("part of an archived WAL object has a wrong checksum".to_owned());
+            return Err("part of an archived WAL object has a wrong checksum".into());
         }
         stretches.push(own);
         data = behind;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::WalFileKey;
 use super::archive_object::{ArchivePart, PARTS_MAX};
+use crate::store::StorageError;
 
 /// Name of the state file.
 pub const FILE: &str = "shipped.json";
@@ -64,12 +65,12 @@ impl ArchiveState {
     ///
     /// # Errors
     /// The error of the file system.
-    pub fn save(&self, dir: &Path) -> Result<(), String> {
+    pub fn save(&self, dir: &Path) -> Result<(), StorageError> {
         let (tmp, path) = (dir.join(format!("{FILE}.tmp")), dir.join(FILE));
         let json = serde_json::to_vec(self).expect("BUG: the state cannot be serialized as JSON");
         std::fs::write(&tmp, json)
             .and_then(|()| std::fs::rename(&tmp, &path))
-            .map_err(|e| format!("{}: {e}", path.display()))
+            .map_err(StorageError::file(&path))
     }
 
     /// Whether the bucket has no objects of this WAL.

@@ -11,6 +11,8 @@ use koios_placement::wal_recovery::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::store::StorageError;
+
 /// Folder of all archived WALs.
 pub const WAL_FOLDER: &str = "_koios/wal";
 /// Folder of the decisions about them.
@@ -48,15 +50,11 @@ impl RecoveredBlocks {
     }
 }
 
-fn text(e: &ObjstoreError) -> String {
-    e.to_string()
-}
-
-async fn get<T: for<'a> Deserialize<'a>>(bucket: &Bucket, path: &str) -> Result<Option<T>, String> {
+async fn get<T: for<'a> Deserialize<'a>>(bucket: &Bucket, path: &str) -> Result<Option<T>, StorageError> {
     match bucket.get(path).await {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| format!("{path}: {e}")),
+        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| StorageError::context(path, e)),
         Err(ObjstoreError::NotFound(_)) => Ok(None),
-        Err(e) => Err(text(&e)),
+        Err(e) => Err(e.into()),
     }
 }
 
@@ -64,7 +62,7 @@ async fn get<T: for<'a> Deserialize<'a>>(bucket: &Bucket, path: &str) -> Result<
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn read_recovered_blocks(bucket: &Bucket, log: &WalId) -> Result<Option<RecoveredBlocks>, String> {
+pub async fn read_recovered_blocks(bucket: &Bucket, log: &WalId) -> Result<Option<RecoveredBlocks>, StorageError> {
     get(bucket, &log.commit_key()).await
 }
 
@@ -72,8 +70,8 @@ pub async fn read_recovered_blocks(bucket: &Bucket, log: &WalId) -> Result<Optio
 ///
 /// # Errors
 /// When the object store does not respond, or an object is invalid.
-pub async fn read_wal_state(bucket: &Bucket, log: &WalId) -> Result<ArchivedWalState, String> {
-    let objects = bucket.list(&log.decisions()).await.map_err(|e| text(&e))?;
+pub async fn read_wal_state(bucket: &Bucket, log: &WalId) -> Result<ArchivedWalState, StorageError> {
+    let objects = bucket.list(&log.decisions()).await?;
     let last = objects.iter().filter_map(|(path, _)| path.rsplit('/').next()?.parse::<u64>().ok()).max();
     let mut seen = ArchivedWalState::default();
     if let Some(term) = last {
@@ -94,7 +92,7 @@ pub async fn create_decision(
     log: &WalId,
     term: u64,
     mine: &RecoveryDecision,
-) -> Result<bool, String> {
+) -> Result<bool, StorageError> {
     let key = log.decision_key(term);
     let body = serde_json::to_vec(mine).expect("BUG: a decision cannot be serialized as JSON");
     for _ in 0..TRIES {
@@ -108,7 +106,7 @@ pub async fn create_decision(
             DecisionOutcome::Retry => {}
         }
     }
-    Err(format!("{key}: could not write the decision, and the object store has no other one"))
+    Err(format!("{key}: could not write the decision, and the object store has no other one").into())
 }
 
 /// Writes the commit record, unless another node has. Returns the record in the bucket.
@@ -119,7 +117,7 @@ pub async fn commit_recovered_blocks(
     bucket: &Bucket,
     log: &WalId,
     mine: &RecoveredBlocks,
-) -> Result<RecoveredBlocks, String> {
+) -> Result<RecoveredBlocks, StorageError> {
     let body = serde_json::to_vec(mine).expect("BUG: a commit record cannot be serialized as JSON");
     for _ in 0..TRIES {
         if bucket.create_if_absent(&log.commit_key(), body.clone()).await.is_ok() {
@@ -132,7 +130,7 @@ pub async fn commit_recovered_blocks(
     Err(format!(
         "{}: could not write the commit record, and the object store has no other one",
         log.commit_key()
-    ))
+    ).into())
 }
 
 /// WAL and object name from the path of an object below `root`.
@@ -151,9 +149,9 @@ pub struct ArchivedObjects {
     pub written_ms: i64,
 }
 
-async fn list_objects(bucket: &Bucket, folder: &str) -> Result<BTreeMap<WalId, ArchivedObjects>, String> {
+async fn list_objects(bucket: &Bucket, folder: &str) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
     let mut logs: BTreeMap<WalId, ArchivedObjects> = BTreeMap::new();
-    for (path, _, written_ms) in bucket.objects(folder).await.map_err(|e| text(&e))? {
+    for (path, _, written_ms) in bucket.objects(folder).await? {
         if let Some((log, name)) = parse_path(&path, WAL_FOLDER)
             && let Ok(number) = name.parse()
         {
@@ -170,7 +168,7 @@ async fn list_objects(bucket: &Bucket, folder: &str) -> Result<BTreeMap<WalId, A
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn list_archived_objects(bucket: &Bucket) -> Result<BTreeMap<WalId, ArchivedObjects>, String> {
+pub async fn list_archived_objects(bucket: &Bucket) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
     list_objects(bucket, WAL_FOLDER).await
 }
 
@@ -178,7 +176,7 @@ pub async fn list_archived_objects(bucket: &Bucket) -> Result<BTreeMap<WalId, Ar
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn list_object_numbers(bucket: &Bucket, log: &WalId) -> Result<Vec<u64>, String> {
+pub async fn list_object_numbers(bucket: &Bucket, log: &WalId) -> Result<Vec<u64>, StorageError> {
     Ok(list_objects(bucket, &log.folder()).await?.remove(log).unwrap_or_default().numbers)
 }
 
@@ -195,9 +193,9 @@ pub struct WalDecisions {
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn list_decisions(bucket: &Bucket) -> Result<BTreeMap<WalId, WalDecisions>, String> {
+pub async fn list_decisions(bucket: &Bucket) -> Result<BTreeMap<WalId, WalDecisions>, StorageError> {
     let mut logs: BTreeMap<WalId, WalDecisions> = BTreeMap::new();
-    for (path, _) in bucket.list(DECISION_FOLDER).await.map_err(|e| text(&e))? {
+    for (path, _) in bucket.list(DECISION_FOLDER).await? {
         let Some((log, name)) = parse_path(&path, DECISION_FOLDER) else { continue };
         let decided = logs.entry(log).or_default();
         decided.last = decided.last.max(name.parse().ok());
@@ -214,7 +212,7 @@ pub async fn read_decision(
     bucket: &Bucket,
     log: &WalId,
     term: u64,
-) -> Result<Option<RecoveryDecision>, String> {
+) -> Result<Option<RecoveryDecision>, StorageError> {
     get(bucket, &log.decision_key(term)).await
 }
 
@@ -222,11 +220,11 @@ pub async fn read_decision(
 ///
 /// # Errors
 /// When the object store does not respond. It is safe to call it again.
-pub async fn remove_decisions(bucket: &Bucket, log: &WalId) -> Result<(), String> {
-    let objects = bucket.list(&log.decisions()).await.map_err(|e| text(&e))?;
+pub async fn remove_decisions(bucket: &Bucket, log: &WalId) -> Result<(), StorageError> {
+    let objects = bucket.list(&log.decisions()).await?;
     let terms = objects.into_iter().map(|(path, _)| path).filter(|path| *path != log.commit_key());
     for path in terms.chain([log.commit_key()]) {
-        bucket.delete(&path).await.map_err(|e| text(&e))?;
+        bucket.delete(&path).await?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::WalFileKey;
 use super::archive_object::{self, ArchivePart};
+use crate::store::StorageError;
 
 /// Largest restored file, bytes.
 const FILE_BYTES_MAX: u64 = 1 << 40;
@@ -36,9 +37,9 @@ impl ArchiveRestorer {
     ///
     /// # Errors
     /// The error of the file system.
-    pub fn new(dir: &Path) -> Result<Self, String> {
+    pub fn new(dir: &Path) -> Result<Self, StorageError> {
         let _ = std::fs::remove_dir_all(dir);
-        std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+        std::fs::create_dir_all(dir).map_err(StorageError::file(dir))?;
         Ok(Self { dir: dir.to_owned(), files: BTreeMap::new(), external: BTreeMap::new(), settled: None })
     }
 
@@ -46,7 +47,7 @@ impl ArchiveRestorer {
     ///
     /// # Errors
     /// When the object is invalid, or a file cannot be written.
-    pub fn restore_object(&mut self, object: &[u8]) -> Result<(), String> {
+    pub fn restore_object(&mut self, object: &[u8]) -> Result<(), StorageError> {
         let (index, stretches) = archive_object::decode(object)?;
         for (part, bytes) in index.parts.iter().zip(stretches) {
             self.put(part, bytes)?;
@@ -56,9 +57,9 @@ impl ArchiveRestorer {
         Ok(())
     }
 
-    fn put(&mut self, part: &ArchivePart, bytes: &[u8]) -> Result<(), String> {
+    fn put(&mut self, part: &ArchivePart, bytes: &[u8]) -> Result<(), StorageError> {
         let path = part.file.kind().in_shard(&self.shard_dir(part.file.shard), part.file.number);
-        let failed = |e: std::io::Error| format!("{}: {e}", path.display());
+        let failed = |source| StorageError::File { path: path.clone(), source };
         if !self.files.contains_key(&part.file) {
             std::fs::create_dir_all(path.parent().unwrap_or(&self.dir)).map_err(failed)?;
             let file = OpenOptions::new().write(true).create_new(true).open(&path).map_err(failed)?;
@@ -83,13 +84,13 @@ impl ArchiveRestorer {
     ///
     /// # Errors
     /// The error of the file system.
-    pub fn finish(self) -> Result<Vec<(u16, PathBuf)>, String> {
+    pub fn finish(self) -> Result<Vec<(u16, PathBuf)>, StorageError> {
         let mut shards = Vec::new();
         for (key, growing) in &self.files {
             let dir = self.shard_dir(key.shard);
             if key.checkpoint && !growing.complete {
                 let path = key.kind().in_shard(&dir, key.number);
-                std::fs::remove_file(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+                std::fs::remove_file(&path).map_err(StorageError::file(&path))?;
             }
             if !shards.contains(&(key.shard, dir.clone())) {
                 shards.push((key.shard, dir));

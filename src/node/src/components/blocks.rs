@@ -1,17 +1,20 @@
 //! The blocks of a node and their bucket: catalogue, open blocks, uploads and compaction.
 
-use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_actors::compaction::shared_bucket::LeaseManager;
+use koios_actors::compaction::policy::slot_naming;
+use koios_actors::compaction::shared_bucket::{CompactionStats, LeaseManager};
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
-use koios_actors::store::{BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, WarmupState};
+use koios_actors::store::node_bucket::KNOWN_BLOCKS;
+use koios_actors::store::{
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState, catalogue,
+};
 use koios_actors::upload::recently_cut::RecentlyCutBlocks;
-use koios_actors::upload::{BlockUploader, BlockUploaderSetup};
+use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats, block_uploader};
 use koios_cluster::Gossip;
 use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::Retention;
@@ -24,8 +27,6 @@ use koios_store::{BlockPool, CatalogueView, OwnBlocks};
 use super::runtime::{NodeRuntime, report_requester};
 use super::{ClusterComponents, IngestComponents};
 use crate::settings::Settings;
-use crate::shared_bucket::SharedCompactionStats;
-use crate::wal_archive::WalArchivingStats;
 
 /// The bucket with its blocks, and the actors that work on them.
 pub struct BlockComponents {
@@ -35,8 +36,6 @@ pub struct BlockComponents {
     pub block_pool: Arc<BlockPool>,
     /// Whether this node still loads the blocks assigned to it, and whether it may unload others.
     pub warmup_state: Arc<WarmupState>,
-    /// File with the list of blocks that the catalogue knows.
-    known_blocks: PathBuf,
     /// External labels of the configuration.
     pub external: Reloadable<Labels>,
     /// Retention of the node's own bucket.
@@ -48,7 +47,7 @@ pub struct BlockComponents {
     /// Leases over groups of a shared bucket.
     pub leases: OnceLock<Arc<LeaseManager>>,
     /// Statistics of compaction in the shared bucket.
-    pub leading: SharedCompactionStats,
+    pub leading: Arc<CompactionStats>,
     /// Blocks that contain samples which were recently removed from the head.
     pub moved: Arc<RecentlyCutBlocks>,
     /// Number of failures to write the head to a block and upload it.
@@ -80,7 +79,7 @@ impl BlockComponents {
         let block_pool = BlockPool::new(bucket.clone(), storage.join("cache"), external.get())
             .with_own_blocks(
                 OwnBlocks::of_cluster(external.clone(), identity)
-                    .with_slot_naming(crate::shared_bucket::slot_naming(settings)),
+                    .with_slot_naming(slot_naming(&settings.config, settings.own_bucket)),
             )
             .with_cache_bytes(cache_bytes(settings))
             .with_memory_bytes(settings.args.index_cache_size.unwrap_or(store.index_cache_size));
@@ -99,18 +98,17 @@ impl BlockComponents {
             bucket,
             catalogue: CatalogueHandle {
                 view,
-                mailbox: Mailbox::new("catalogue", koios_actors::store::catalogue::BOUND),
+                mailbox: Mailbox::new("catalogue", catalogue::BOUND),
                 refresh_flag: Arc::default(),
             },
             block_pool: Arc::new(block_pool),
             warmup_state: Arc::default(),
-            known_blocks: storage.join(koios_actors::store::node_bucket::KNOWN_BLOCKS),
             external,
             retention: settings.retention.into(),
             cutting: Arc::default(),
             compactor: Arc::default(),
             leases: OnceLock::new(),
-            leading: SharedCompactionStats::default(),
+            leading: Arc::default(),
             moved: Arc::new(moved),
             cuts_failed: Arc::default(),
             shipping: WalArchivingStats::default(),
@@ -120,31 +118,17 @@ impl BlockComponents {
 
     /// Starts the catalogue, which immediately reads the bucket.
     pub fn open_catalogue(&self, settings: &Settings) {
-        let (clock, visibility) = (self.runtime.clock.clone(), settings.visibility);
-        let (bucket, view, block_pool, net) = (
-            self.bucket.clone(),
-            self.catalogue.view.clone(),
-            self.block_pool.clone(),
-            self.runtime.net.clone(),
-        );
-        let selector = settings.selector.clone();
-        let selects: koios_actors::store::catalogue::BlockFilter =
-            Arc::new(move |meta, now_ms| selector.selects(meta, now_ms));
-        let (known, refresh_flag) = (self.known_blocks.clone(), self.catalogue.refresh_flag.clone());
-        self.runtime.start_actor(&self.catalogue.mailbox, "background", move |exit_guard| {
-            let seeing = (clock.clone(), visibility);
-            CatalogueActor::new(
-                bucket.clone(),
-                view.clone(),
-                block_pool.clone(),
-                seeing,
-                net.clone(),
-                exit_guard,
-            )
-            .with_filter(selects.clone())
-            .with_cache_file(known.clone())
-            .with_refresh_flag(refresh_flag.clone())
-        });
+        let setup = CatalogueSetup {
+            bucket: self.bucket.clone(),
+            handle: self.catalogue.clone(),
+            block_pool: self.block_pool.clone(),
+            clock: self.runtime.clock.clone(),
+            visibility: settings.visibility,
+            selector: Some(settings.selector.0.clone()),
+            cache_file: Some(settings.args.storage_path.join(KNOWN_BLOCKS)),
+            net: self.runtime.net.clone(),
+        };
+        self.runtime.start_actor(&self.catalogue.mailbox, "background", CatalogueActor::factory(setup));
     }
 
     /// Starts the actor that loads this node's blocks before queries need them.
@@ -158,10 +142,7 @@ impl BlockComponents {
             net: self.runtime.net.clone(),
             clock: self.runtime.clock.clone(),
         };
-        let mailbox = Mailbox::new("store", koios_actors::store::block_loader::BOUND);
-        self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
-            BlockLoader::new(setup.clone(), exit_guard)
-        });
+        BlockLoader::start(&self.runtime, setup);
     }
 
     /// Starts the uploader. `node` identifies the source of the uploaded blocks: node name and WAL
@@ -192,7 +173,7 @@ impl BlockComponents {
             failures: self.cuts_failed.clone(),
             shared: !settings.own_bucket,
         });
-        let mailbox = Mailbox::new("uploader", koios_actors::upload::block_uploader::BOUND);
+        let mailbox = Mailbox::new("uploader", block_uploader::BOUND);
         self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
             BlockUploader::new(setup.clone(), exit_guard)
         });

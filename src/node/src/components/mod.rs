@@ -7,9 +7,13 @@
 
 mod blocks;
 mod cluster;
+mod compaction;
 mod ingest;
 mod queries;
 mod runtime;
+mod storage;
+pub mod storage_flags;
+mod wal_archive;
 
 use std::sync::Arc;
 
@@ -23,6 +27,7 @@ pub use cluster::ClusterComponents;
 pub use ingest::{IngestComponents, shard_options};
 pub use queries::QueryComponents;
 pub use runtime::NodeRuntime;
+pub use storage::open_bucket;
 
 use crate::security::NodeSecurity;
 use crate::settings::Settings;

@@ -1,15 +1,19 @@
 //! Opens the bucket, and starts what brings blocks from elsewhere into it.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_actors::store::{NodeBucket, NodeBucketSetup, StorageError};
+use koios_actors::ingest::HeadViews;
+use koios_actors::store::bucket_memory::KnownBucket;
+use koios_actors::store::{NodeBucket, NodeBucketSetup, StorageError, metrics};
 use koios_actors::upload::former_buckets::start::{FormerReaders, copier_rank, note_empty};
 use koios_actors::upload::prometheus_import::{self, PrometheusImport};
 use koios_actors::upload::{BlockImporter, FormerBucketsSetup, backfill};
 use koios_cluster::Gossip;
 use koios_model::Clock;
+use koios_telemetry::MetricWriter;
 use tokio::runtime::Handle;
 
 use super::{BlockComponents, IngestComponents, shard_options};
@@ -41,7 +45,7 @@ impl BlockComponents {
     }
 
     /// Has queries read the former buckets and starts to copy their blocks into the current one.
-    pub async fn open_former_buckets(&self, settings: &Settings, opened: &NodeBucket, node: &str, gossip: &Arc<Gossip>) {
+    pub async fn open_former_buckets(&self, settings: &Settings, known: &[KnownBucket], node: &str, gossip: &Arc<Gossip>) {
         let storage = settings.args.storage_path.clone();
         let readers = FormerReaders {
             storage: storage.clone(),
@@ -66,7 +70,7 @@ impl BlockComponents {
             rank: copier_rank(gossip.clone(), clock.clone(), settings.own_bucket, settings.retention.time_ms),
             on_empty: Arc::new(move |id| note_empty(&storage, id)),
         };
-        readers.start(&self.runtime.tasks, opened.former(), setup).await;
+        readers.start(&self.runtime.tasks, known, setup).await;
     }
 
     /// The importer of the node `node`, with the directory `staging` in its storage.
@@ -81,6 +85,12 @@ impl BlockComponents {
             node: node.to_owned(),
             staging: settings.args.storage_path.join(staging),
         }
+    }
+
+    /// Writes `prometheus_tsdb_*` for the blocks and for the files below `storage`.
+    pub fn export(&self, e: &mut MetricWriter, heads: &HeadViews, storage: &Path) {
+        let retention = self.compactor.get().map(|_| self.retention.get());
+        metrics::export(e, &self.catalogue.view.load(), &self.block_pool, heads, storage, retention);
     }
 
     /// Starts to import the blocks that are put into the storage directory.

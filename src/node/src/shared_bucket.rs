@@ -1,0 +1,11 @@
+//! Old paths of moved code.
+// MOVED
+
+use koios_actors::compaction::shared_bucket::CompactionStats;
+pub use koios_actors::compaction::shared_bucket::CompactionStop;
+
+pub type SharedCompactionStats = std::sync::Arc<CompactionStats>;
+
+pub fn export(e: &mut koios_telemetry::MetricWriter, stats: &CompactionStats) {
+    stats.export(e);
+}
