@@ -223,9 +223,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
                 return Ok(());
             }
         }
-        Err(format!(
-            "stopped after {STEPS_MAX} steps. Run the compaction again for the rest"
-        ).into())
+        Err(format!("stopped after {STEPS_MAX} steps. Run the compaction again for the rest").into())
     }
 
     /// Runs the next step of the plan, if there is one.
@@ -519,7 +517,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
         // If the disk is full, no block is at fault.
         let is_disk = matches!(e, CompactError::Output(BlockError::Io { .. }));
         let only = blocks.first().copied().filter(|_| blocks.len() == 1 && !is_disk);
-        let Some(culprit) = e.culprit().or(only) else { return Err(e.into()) };
+        let Some(culprit) = e.culprit().or(only) else { return Err(e.to_string().into()) };
         self.backend.check()?;
         self.backend.set_aside(mark, culprit, e).await?;
         self.failed.insert(culprit);

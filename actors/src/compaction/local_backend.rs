@@ -23,8 +23,8 @@ use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 
 use super::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
 use super::local_bucket::LocalBucket;
-use crate::upload::block_uploader::derived_block_id;
 use crate::store::StorageError;
+use crate::upload::block_uploader::derived_block_id;
 
 /// A finished compaction step.
 pub(super) struct LocalStep {
@@ -68,7 +68,10 @@ impl LocalBucket {
 
     /// The state of all visible blocks, corrupted ones included, and of blocks marked for deletion. Read from
     /// disk, because the number of deleted ranges changes.
-    async fn block_states(&self, view: &Arc<CatalogueView>) -> Result<BTreeMap<BlockId, BlockState>, StorageError> {
+    async fn block_states(
+        &self,
+        view: &Arc<CatalogueView>,
+    ) -> Result<BTreeMap<BlockId, BlockState>, StorageError> {
         let (root, view, retired) = (self.setup.root.clone(), view.clone(), self.retired_blocks());
         self.run_on_pool(move || {
             let listed = list_blocks(&root)?;

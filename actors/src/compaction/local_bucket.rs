@@ -22,8 +22,8 @@ use koios_store::{BlockPool, CatalogueView};
 use parking_lot::Mutex;
 
 use crate::actix_ext::ComputePool;
-use crate::store::catalogue::{CatalogueHandle, WithdrawBlocks};
 use crate::store::StorageError;
+use crate::store::catalogue::{CatalogueHandle, WithdrawBlocks};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -122,7 +122,7 @@ impl LocalBucket {
 
     /// Reads the bucket again and returns the new list of blocks.
     pub(crate) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, StorageError> {
-        self.setup.catalogue.refresh().await
+        self.setup.catalogue.try_refresh().await
     }
 
     /// Runs once: opens every block to detect corruption.

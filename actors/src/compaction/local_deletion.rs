@@ -42,7 +42,7 @@ impl LocalBucket {
                 Err(e) => refused.push(e.to_string()),
             }
         }
-        if refused.is_empty() { Ok(touched) } else { Err(refused.join("; ")) }
+        if refused.is_empty() { Ok(touched) } else { Err(refused.join("; ").into()) }
     }
 
     /// Rewrites every block that has deletions. Returns the ids of the replaced blocks.
@@ -67,7 +67,8 @@ impl LocalBucket {
                 return Err(format!(
                     "could not rewrite blocks {:?} without the deleted series. The log has the error",
                     step.sources
-                ).into());
+                )
+                .into());
             }
             replaced.extend(step.sources);
             view = self.refresh_view().await?;

@@ -13,7 +13,10 @@ use crate::store::StorageError;
 
 impl LocalBucket {
     /// Retires the blocks that exceed the retention. Returns their number.
-    pub(super) async fn apply_retention(self: &Arc<Self>, view: &CatalogueView) -> Result<usize, StorageError> {
+    pub(super) async fn apply_retention(
+        self: &Arc<Self>,
+        view: &CatalogueView,
+    ) -> Result<usize, StorageError> {
         let retired = self.retired_blocks();
         let staying = view.active_blocks().filter(|m| !retired.contains(&m.ulid));
         let counting: Vec<(BlockId, i64)> = staying.map(|m| (m.ulid, m.max_time)).collect();
@@ -30,10 +33,15 @@ impl LocalBucket {
                 me.stats.bytes.store(extents.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
                 let limits = me.setup.retention.get();
                 let bytes_max = match limits.percentage > 0.0 {
-                    true => limits.bytes_max(file_system_bytes(root)?),
+                    true => limits.bytes_max(file_system_bytes(root).map_err(StorageError::other)?),
                     false => limits.bytes_max(0),
                 };
-                Ok::<_, StorageError>(expired_blocks(&extents, limits.time_ms, bytes_max, (me.setup.other_bytes)()))
+                Ok::<_, StorageError>(expired_blocks(
+                    &extents,
+                    limits.time_ms,
+                    bytes_max,
+                    (me.setup.other_bytes)(),
+                ))
             })
             .await??;
         for (id, why) in &gone {

@@ -27,7 +27,8 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, StorageErr
     let (storage, c) = (&config.koios.storage, &config.koios.compact);
     let of = |(selector, keep): &(String, [i64; 3])| {
         let set = koios_promql::parse_selector(selector);
-        set.map(|set| (set, *keep)).map_err(|e| StorageError::context(format!("koios.compact.retention_overrides: {selector}"), e))
+        set.map(|set| (set, *keep))
+            .map_err(|e| StorageError::context(format!("koios.compact.retention_overrides: {selector}"), e))
     };
     let policy = CompactionPolicy {
         // Samples of all replica slots have the same timestamps, so two replicas can be merged exactly.

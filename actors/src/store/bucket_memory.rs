@@ -7,11 +7,9 @@
 //! place is not accepted. An operator can accept it (`koios bucket accept`). Pure except for `load` and
 //! `save`. Bound: `FORMER_MAX` former buckets.
 
-use std::fs::{File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use koios_model::atomic_file;
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
@@ -93,17 +91,9 @@ impl BucketMemory {
     /// The path and the error of the file system.
     pub fn save(&self, storage: &Path) -> Result<(), StorageError> {
         let dir = storage.join("cluster");
-        let (path, tmp) = (dir.join(FILE), dir.join("buckets.tmp"));
-        let write = || -> std::io::Result<()> {
-            std::fs::create_dir_all(&dir)?;
-            let mut file =
-                OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&tmp)?;
-            file.write_all(&serde_json::to_vec_pretty(self)?)?;
-            file.sync_all()?;
-            std::fs::rename(&tmp, &path)?;
-            File::open(&dir)?.sync_all()
-        };
-        write().map_err(StorageError::file(&path))
+        let path = dir.join(FILE);
+        std::fs::create_dir_all(&dir).map_err(StorageError::file(&path))?;
+        Ok(atomic_file::write_private(&path, &serde_json::to_vec_pretty(self)?)?)
     }
 
     /// Compares this with the configured bucket.

@@ -18,7 +18,10 @@ use koios_block::BlockMeta;
 use koios_model::{BlockId, Clock};
 use koios_objstore::Bucket;
 use koios_placement::archived_wals::ArchiveCoverage;
-use koios_store::{BlockPool, BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, StoreError, VisibilityDelays};
+use koios_store::{
+    BlockPool, BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, StoreError,
+    VisibilityDelays,
+};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::{JoinError, JoinHandle};
@@ -50,7 +53,11 @@ impl CatalogueHandle {
     ///
     /// # Errors
     /// Why the bucket could not be read. The last list stays in use.
-    pub async fn refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
+    pub async fn refresh(&self) -> Result<Arc<CatalogueView>, String> {
+        Ok(self.try_refresh().await?)
+    }
+
+    pub(crate) async fn try_refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
         // A refresh that is already running may have started too early, so another one follows it.
         for _ in 0..TRIES {
             match self.mailbox.ask(Refresh, PATIENCE).await? {
@@ -141,7 +148,8 @@ impl CatalogueActor {
     /// The blocks of `view` that are withdrawn or not selected.
     fn hidden(&self, view: &CatalogueView) -> BTreeSet<BlockId> {
         let now_ms = self.setup.clock.now_ms();
-        let is_selected = |meta: &BlockMeta| self.setup.selector.as_ref().is_none_or(|s| s.selects(meta, now_ms));
+        let is_selected =
+            |meta: &BlockMeta| self.setup.selector.as_ref().is_none_or(|s| s.selects(meta, now_ms));
         let unselected = view.blocks().values().filter(|m| !is_selected(m)).map(|m| m.ulid);
         unselected.chain(self.withdrawn.iter().copied()).collect()
     }
@@ -174,7 +182,10 @@ impl CatalogueActor {
         if let Some(view) = remembered.filter(|_| !last.was_read()) {
             let view = view.without_blocks(&self.hidden(&view), BTreeMap::new());
             let archives = if is_empty { Arc::default() } else { last.archives().clone() };
-            self.setup.handle.view.store(Arc::new(view.with_archives(archives).with_status(last.status().clone())));
+            self.setup
+                .handle
+                .view
+                .store(Arc::new(view.with_archives(archives).with_status(last.status().clone())));
         }
     }
 
@@ -305,7 +316,12 @@ impl Handler<BoundedMessage<SetArchiveCoverage>> for CatalogueActor {
 #[cfg(test)]
 impl CatalogueSetup {
     /// A catalogue of all blocks, without a cache file, on the runtime of the test.
-    pub(crate) fn plain(bucket: Bucket, handle: &CatalogueHandle, block_pool: Arc<BlockPool>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn plain(
+        bucket: Bucket,
+        handle: &CatalogueHandle,
+        block_pool: Arc<BlockPool>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self {
             bucket,
             handle: handle.clone(),

@@ -4,12 +4,14 @@ use std::path::{Path, PathBuf};
 
 use koios_block::BlockError;
 use koios_compact::CompactError;
+use koios_model::atomic_file::AtomicWriteError;
 use koios_objstore::ObjstoreError;
 use koios_store::StoreError;
 use koios_tsdb::TsdbError;
 
 use crate::actix_ext::AskError;
 use crate::actix_ext::compute_pool::ComputeError;
+use crate::ingest::IngestError;
 
 /// Why work on a bucket, a block or an archived WAL failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +28,9 @@ pub enum StorageError {
     /// A head or its WAL failed.
     #[error(transparent)]
     Head(#[from] TsdbError),
+    /// A shard refused a request.
+    #[error(transparent)]
+    Shard(#[from] IngestError),
     /// Compaction failed.
     #[error(transparent)]
     Compact(#[from] CompactError),
@@ -49,6 +54,9 @@ pub enum StorageError {
         /// The error of the file system.
         source: std::io::Error,
     },
+    /// A local file cannot be replaced.
+    #[error(transparent)]
+    Write(#[from] AtomicWriteError),
     /// Another error, with the object or step that failed.
     #[error("{context}: {source}")]
     Context {
@@ -77,7 +85,10 @@ impl StorageError {
     }
 
     /// Puts `context` in front of `source`.
-    pub fn context(context: impl ToString, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+    pub fn context(
+        context: impl ToString,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Self {
         Self::Context { context: context.to_string(), source: source.into() }
     }
 }

@@ -18,6 +18,9 @@ pub mod metrics;
 pub mod node_bucket;
 
 pub use block_loader::{BlockLoader, BlockLoaderSetup, WarmupState};
-pub use catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup, Refresh, RefreshError, SetArchiveCoverage, WithdrawBlocks};
+pub use catalogue::{
+    CatalogueActor, CatalogueHandle, CatalogueSetup, Refresh, RefreshError, SetArchiveCoverage,
+    WithdrawBlocks,
+};
 pub use error::StorageError;
 pub use node_bucket::{NodeBucket, NodeBucketSetup};

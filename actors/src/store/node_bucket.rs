@@ -105,7 +105,8 @@ impl NodeBucket {
     pub async fn open(setup: NodeBucketSetup, clock: &dyn Clock, net: &Handle) -> Result<Self, StorageError> {
         let configured = configured(&setup);
         let NodeBucketSetup { storage, config, cluster, .. } = setup;
-        let choice = remembered(&storage, &configured).choose(&configured, bucket_memory::acceptance(&storage));
+        let choice =
+            remembered(&storage, &configured).choose(&configured, bucket_memory::acceptance(&storage));
         if choice.changed {
             forget_state_of_last(&storage);
         }
@@ -120,7 +121,9 @@ impl NodeBucket {
         let opened = Self { bucket: bucket.clone(), storage, choice, configured, options: options.clone() };
         let attempt = async move { tokio::time::timeout(FIRST_PATIENCE, bucket.connect(&options)).await };
         match net.spawn(attempt).await? {
-            Ok(Err(e)) if is_wrong_configuration(&e) => return Err(StorageError::context("cannot open the bucket", e)),
+            Ok(Err(e)) if is_wrong_configuration(&e) => {
+                return Err(StorageError::context("cannot open the bucket", e));
+            }
             Ok(Err(e)) => tracing::warn!(err = %e, "the bucket is not available yet; starting without it"),
             Err(_) => tracing::warn!("the bucket does not respond; starting without it"),
             Ok(Ok(())) => {}
@@ -133,7 +136,8 @@ impl NodeBucket {
     /// Deletes the remains of interrupted writes and deletions. Only before anything writes to the bucket: a block that
     /// is being copied into it looks the same.
     fn remove_unfinished_blocks(&self) {
-        match self.bucket.local_root().filter(|_| self.configured.private).map(koios_block::remove_leftovers) {
+        match self.bucket.local_root().filter(|_| self.configured.private).map(koios_block::remove_leftovers)
+        {
             None | Some(Ok(0)) => {}
             Some(Ok(directories)) => tracing::info!(directories, "deleted unfinished blocks of the last run"),
             Some(Err(e)) => {
@@ -175,7 +179,12 @@ impl NodeBucket {
     }
 
     /// Tells peers and the catalogue whenever the bucket allows more than `known`.
-    async fn connect_until_writable(&self, mut known: BucketAccess, gossip: &Gossip, catalogue: &CatalogueHandle) {
+    async fn connect_until_writable(
+        &self,
+        mut known: BucketAccess,
+        gossip: &Gossip,
+        catalogue: &CatalogueHandle,
+    ) {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let connected = tokio::time::timeout(PATIENCE, self.bucket.connect(&self.options)).await;

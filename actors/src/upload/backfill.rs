@@ -74,7 +74,8 @@ pub async fn start(tasks: &Tasks, importer: BlockImporter, root: &Path, sidecar_
         Ok(imported) => imported,
         Err(why) => return tracing::error!(err = %why, "blocks in the storage directory are not imported"),
     };
-    let backfill = Arc::new(Mutex::new(Backfill { importer, imported, sizes: None, damaged: BTreeMap::new() }));
+    let backfill =
+        Arc::new(Mutex::new(Backfill { importer, imported, sizes: None, damaged: BTreeMap::new() }));
     let checked = Arc::new(Notify::new());
     tasks.supervise("backfill", (backfill, checked.clone()), |(backfill, checked)| async move {
         loop {
@@ -148,12 +149,7 @@ impl BlockImporter {
         let mut thanos = thanos_section(&self.external.get());
         let meta = BlockMeta::read(&block.path)?;
         // Imported blocks may overlap each other, and the list of the bucket may not have the last one yet.
-        self.own_blocks.describe(
-            &mut thanos,
-            (meta.min_time, meta.max_time),
-            &id.to_string(),
-            view.blocks(),
-        );
+        self.own_blocks.describe(&mut thanos, (meta.min_time, meta.max_time), &id.to_string(), view.blocks());
         let path = self.on_pool(move || import_block(&block, &staging, &thanos)).await?;
         if let Some(root) = self.bucket.local_root().filter(|_| self.own_bucket).map(PathBuf::from) {
             return self.on_pool(move || link_block(&BlockEntry { id, path }, &root).map(drop)).await;
@@ -166,7 +162,8 @@ impl BlockImporter {
             }
             meta.ulid = block_id(&id.to_string(), ReplicaSlot(0), (meta.min_time, meta.max_time), attempt);
         }
-        Err(format!("{ATTEMPTS} uploads were aborted from outside. Check which program changes the bucket").into())
+        Err(format!("{ATTEMPTS} uploads were aborted from outside. Check which program changes the bucket")
+            .into())
     }
 
     /// Runs `work` on the compute pool.

@@ -30,8 +30,8 @@ use super::recently_cut::RecentlyCutBlocks;
 use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::ingest::{HeadViews, RefuseBefore, ShardRouter, Truncate};
-use crate::store::catalogue::CatalogueHandle;
 use crate::store::StorageError;
+use crate::store::catalogue::CatalogueHandle;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 4;
@@ -225,9 +225,7 @@ impl BlockUploaderSetup {
         report: &mut CutReport,
     ) -> Result<(), StorageError> {
         for shard in self.distributor.shards() {
-            shard
-                .ask(RefuseBefore(maxt), PATIENCE)
-                .await??;
+            shard.ask(RefuseBefore(maxt), PATIENCE).await??;
         }
         let views = self.heads.all()?;
         let mut made = Vec::new();
@@ -297,7 +295,8 @@ impl BlockUploaderSetup {
         Err(format!(
             "{ATTEMPTS} uploads of this block were aborted from outside. Check which program deletes \
              objects in the bucket"
-        ).into())
+        )
+        .into())
     }
 
     async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, StorageError> {

@@ -24,8 +24,8 @@ use koios_store::{
 use self::copy_block::BlockCopier;
 use super::block_uploader::block_meta_extras;
 use super::recently_cut::RecentlyCutBlocks;
-use crate::store::catalogue::CatalogueHandle;
 use crate::store::StorageError;
+use crate::store::catalogue::CatalogueHandle;
 
 mod copy_block;
 pub mod start;

@@ -7,16 +7,16 @@
 //! records the import. After a crash during the import, the next start deletes the incomplete head and imports
 //! again.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use koios_block::meta::ThanosMeta;
-use koios_block::{BlockEntry, BlockMetaExtras, sync_dir};
-use koios_model::{BlockId, Labels, ReplicaSlot};
+use koios_block::{BlockEntry, BlockMetaExtras};
+use koios_model::{BlockId, Labels, ReplicaSlot, atomic_file};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_tsdb::{Shard, ShardOptions};
 use koios_tsdb::prometheus_import::{
     BlockTimes, PrometheusWal, WalImport, import_block, importable_blocks, is_prometheus_dir,
 };
+use koios_tsdb::{Shard, ShardOptions};
 
 use super::ImportedBlocks;
 use super::block_uploader::block_meta_extras;
@@ -71,7 +71,7 @@ pub async fn run(import: PrometheusImport, runtime: &NodeRuntime) -> Result<(), 
             root.display()
         ).into());
     }
-    write_marker(&root, BEGUN)?;
+    atomic_file::write(&root.join(MARKER), BEGUN.as_bytes())?;
     let staging = root.join("cut");
     std::fs::create_dir_all(&staging).map_err(StorageError::file(&staging))?;
     let thanos = thanos_section(&import.external);
@@ -91,7 +91,7 @@ pub async fn run(import: PrometheusImport, runtime: &NodeRuntime) -> Result<(), 
         std::fs::remove_dir_all(&block.path).map_err(StorageError::file(&block.path))?;
     }
     ImportedBlocks::of(&root, &sound).save()?;
-    write_marker(&root, DONE)?;
+    atomic_file::write(&root.join(MARKER), DONE.as_bytes())?;
     tracing::info!(
         blocks = adopted,
         late_blocks = late.len(),
@@ -172,16 +172,4 @@ async fn import_wal(
         Ok(report.blocks.iter().map(|&id| BlockEntry { id, path: out_dir.join(id.to_string()) }).collect())
     };
     runtime.pool.run(work).await?
-}
-
-/// Writes the marker file durably.
-fn write_marker(root: &Path, state: &str) -> Result<(), StorageError> {
-    let tmp = root.join("moved-in.tmp");
-    let write = || -> std::io::Result<()> {
-        std::fs::write(&tmp, state)?;
-        std::fs::File::open(&tmp)?.sync_all()?;
-        std::fs::rename(&tmp, root.join(MARKER))
-    };
-    write().map_err(StorageError::file(&tmp))?;
-    Ok(sync_dir(root)?)
 }

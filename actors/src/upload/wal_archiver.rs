@@ -161,18 +161,18 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
 pub struct FinishArchive;
 
 impl Message for FinishArchive {
-    type Result = Result<(), StorageError>;
+    type Result = Result<(), String>;
 }
 
 impl Handler<BoundedMessage<FinishArchive>> for WalArchiver {
-    type Result = ResponseFuture<Result<(), StorageError>>;
+    type Result = ResponseFuture<Result<(), String>>;
 
     fn handle(&mut self, m: BoundedMessage<FinishArchive>, _: &mut Context<Self>) -> Self::Result {
         let (setup, memory) = (self.setup.clone(), self.memory.clone());
         let work = self.setup.net.spawn(async move { setup.finish(&mut *memory.lock().await).await });
         Box::pin(async move {
             let _held = m.permit;
-            work.await?
+            Ok(work.await.map_err(StorageError::from)??)
         })
     }
 }

@@ -39,8 +39,8 @@ use super::wal_archiver::WalArchiveStats;
 use crate::actix_ext::ComputePool;
 use crate::compaction::shared_bucket::delete_series::recorded_deletions;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
-use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
 use crate::store::StorageError;
+use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
 
 /// Time between checks whether the bucket should be listed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -164,7 +164,8 @@ impl WalRecovery {
             let mut memory = state.clone().lock_owned().await;
             if self.is_due(&memory) {
                 let this = self.clone();
-                let outcome = match self.net.spawn(async move { this.scan_archives(&mut memory).await }).await {
+                let outcome = match self.net.spawn(async move { this.scan_archives(&mut memory).await }).await
+                {
                     Ok(outcome) => outcome,
                     Err(panic) => {
                         *state.lock().await = RecoveryState::new(self.silence_ns);
@@ -196,7 +197,8 @@ impl WalRecovery {
         memory.watch.retain(known);
         memory.decisions.retain(|(log, _), _| known(log));
         memory.done.retain(|log, _| known(log));
-        let failed = |log: &WalId, e| StorageError::context(format!("archived WAL {} of {}", log.log, log.node), e);
+        let failed =
+            |log: &WalId, e| StorageError::context(format!("archived WAL {} of {}", log.log, log.node), e);
         let (mut states, mut listed, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
         for log in shipped.keys().chain(decided.keys()).collect::<BTreeSet<_>>() {
             let objects = shipped.get(log).cloned().unwrap_or_default();
@@ -343,7 +345,12 @@ impl WalRecovery {
 
     /// Finishes a recovery whose commit record exists but whose objects are still there at a second check:
     /// the other node stopped before it was done.
-    async fn finish(&self, memory: &mut RecoveryState, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
+    async fn finish(
+        &self,
+        memory: &mut RecoveryState,
+        log: &WalId,
+        numbers: &[u64],
+    ) -> Result<(), StorageError> {
         if numbers.is_empty() {
             memory.unfinished.remove(log);
             // The objects were deleted after all `meta.json` files had been written.
@@ -401,7 +408,9 @@ impl WalRecovery {
             let described = BlockMeta::parse(meta.as_bytes())?;
             let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
             if commit_block(&self.bucket, &described, &origin).await? != PublishOutcome::Published {
-                return Err(format!("another node aborted the upload of block {id}; will upload it again").into());
+                return Err(
+                    format!("another node aborted the upload of block {id}; will upload it again").into()
+                );
             }
         }
         let blocks = made.iter().map(|(_, id, meta)| (id.to_string(), meta.clone())).collect();
@@ -498,7 +507,7 @@ impl WalRecovery {
             }
         }
         match &self.catalogue {
-            Some(catalogue) => catalogue.refresh().await.map(drop),
+            Some(catalogue) => catalogue.try_refresh().await.map(drop),
             None => Ok(()),
         }
     }

@@ -25,7 +25,7 @@ use self::block_opening::OpeningBlocks;
 use self::tombstone_tokens::TombstoneTokens;
 use crate::block_visibility::TOMBSTONES;
 use crate::catalogue::CatalogueView;
-use crate::disk_cache::{CacheOwner, BlockFileCache};
+use crate::disk_cache::{BlockFileCache, CacheOwner};
 use crate::disk_room::{DiskRoom, RoomProbe};
 use crate::error::StoreError;
 use crate::fetch_stats::FetchStats;

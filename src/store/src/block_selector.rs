@@ -45,7 +45,9 @@ impl TimeBound {
         let Some(text) = text else { return Ok(Self::At(default)) };
         let (sign, length) = text.strip_prefix('-').map_or((1, text), |length| (-1, length));
         let relative = parse_duration(length).ok().map(|ms| Self::FromNow(sign * ms));
-        relative.or_else(|| parse_time(text).map(Self::At)).ok_or_else(|| SelectorError::Time { flag, text: text.to_owned() })
+        relative
+            .or_else(|| parse_time(text).map(Self::At))
+            .ok_or_else(|| SelectorError::Time { flag, text: text.to_owned() })
     }
 
     fn at(self, now_ms: i64) -> i64 {
@@ -69,11 +71,20 @@ impl BlockSelector {
     ///
     /// # Errors
     /// The flag, the cause and the fix.
-    pub fn parse(yaml: &str, origin: &str, min_time: Option<&str>, max_time: Option<&str>) -> Result<Self, SelectorError> {
-        let rules = koios_config::parse_relabel_list(yaml, origin).map_err(|e| SelectorError::Rules(e.into()))?;
+    pub fn parse(
+        yaml: &str,
+        origin: &str,
+        min_time: Option<&str>,
+        max_time: Option<&str>,
+    ) -> Result<Self, SelectorError> {
+        let rules =
+            koios_config::parse_relabel_list(yaml, origin).map_err(|e| SelectorError::Rules(e.into()))?;
         let allowed = [RelabelAction::Keep, RelabelAction::Drop, RelabelAction::HashMod];
         if let Some(rule) = rules.iter().find(|rule| !allowed.contains(&rule.action)) {
-            return Err(SelectorError::Action { origin: origin.to_owned(), action: rule.action.as_str().to_owned() });
+            return Err(SelectorError::Action {
+                origin: origin.to_owned(),
+                action: rule.action.as_str().to_owned(),
+            });
         }
         Ok(Self {
             rules,

@@ -173,10 +173,7 @@ impl MetaCache {
             push(&mut bytes, &entry.meta.to_json());
         }
         bytes.extend(xxh3_64(&bytes).to_le_bytes());
-        let write = move || {
-            let tmp = file.with_extension("tmp");
-            std::fs::write(&tmp, bytes).and_then(|()| std::fs::rename(&tmp, &file))
-        };
+        let write = move || koios_model::atomic_file::write_unsynced(&file, &bytes).map_err(|e| e.source);
         match tokio::task::spawn_blocking(write).await {
             Ok(Ok(())) => (self.unsaved, self.saved_ns, self.from_file) = (0, now_ns, true),
             Ok(Err(e)) => tracing::warn!(err = %e, "could not save the list of known blocks to disk"),

@@ -19,7 +19,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use koios_block::{
     Block, BlockError, BlockMeta, ByteRanges, FetchedFile, PresentRanges, Tombstones, index_parts,
 };
-use koios_model::BlockId;
+use koios_model::{BlockId, atomic_file};
 use koios_objstore::{ObjstoreError, block_transfer, coalesce_ranges};
 use rustix::fs::{FallocateFlags, fallocate};
 use xxhash_rust::xxh3::xxh3_64;
@@ -380,20 +380,13 @@ impl SparseBlock {
             }
         }
         out.extend(xxh3_64(&out).to_le_bytes());
-        let (tmp, path) = (dir.join("extents.tmp"), dir.join(EXTENTS));
-        let written = std::fs::write(&tmp, out).and_then(|()| std::fs::rename(&tmp, &path));
-        if written.is_err() {
-            let _ = std::fs::remove_file(&tmp);
-        }
-        written
+        Ok(atomic_file::write_unsynced(&dir.join(EXTENTS), &out)?)
     }
 }
 
 /// Replaces the tombstones of the block in `dir`.
 pub(crate) fn put_tombstones(dir: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    let (tmp, path) = (dir.join("tombstones.tmp"), dir.join(TOMBSTONES));
-    let written = std::fs::write(&tmp, bytes).and_then(|()| std::fs::rename(&tmp, &path));
-    written.map_err(|e| local("write", &path, e))
+    atomic_file::write_unsynced(&dir.join(TOMBSTONES), bytes).map_err(|e| local("write", &e.path, e.source))
 }
 
 /// Files in memory for the files of a block.

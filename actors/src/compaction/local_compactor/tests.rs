@@ -75,7 +75,12 @@ impl Bench {
             &koios_runtime::Tasks::current(),
             catalogue.mailbox.clone(),
             arbiters.arbiter("test"),
-            CatalogueActor::factory(CatalogueSetup::plain(bucket.clone(), &catalogue, block_pool.clone(), clock.clone())),
+            CatalogueActor::factory(CatalogueSetup::plain(
+                bucket.clone(),
+                &catalogue,
+                block_pool.clone(),
+                clock.clone(),
+            )),
         )];
         let local = LocalBucket::new(LocalBucketSetup {
             bucket,

@@ -105,7 +105,8 @@ pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, St
             Err(ObjstoreError::NotFound(_)) => continue,
             Err(e) => return Err(e.into()),
         };
-        let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
+        let deletion: SeriesDeletion =
+            serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
         let ((mint, maxt), at) = (deletion.range, deletion.requested_ms.unwrap_or(at));
         // The limit on timestamps is for a WAL without arrival times.
         all.push(HeadDeletion { sets: deletion.matchers()?, mint, maxt: maxt.min(at), arrived_until_ms: at });
@@ -166,7 +167,7 @@ pub async fn delete_series(
         }
     }
     grip.release().await;
-    if pass.refused.is_empty() { Ok(pass.touched) } else { Err(pass.refused.join("; ")) }
+    if pass.refused.is_empty() { Ok(pass.touched) } else { Err(pass.refused.join("; ").into()) }
 }
 
 /// How far a deletion has come through the bucket.
@@ -227,8 +228,10 @@ pub async fn count_matching_series(
 ) -> Result<u64, StorageError> {
     let mut touched = 0;
     for id in bucket.list_blocks().await? {
-        touched +=
-            match_block(bucket, block_pool, id, deletion).await.map_err(|e| StorageError::context(format!("block {id}"), e))?.0;
+        touched += match_block(bucket, block_pool, id, deletion)
+            .await
+            .map_err(|e| StorageError::context(format!("block {id}"), e))?
+            .0;
     }
     Ok(touched)
 }
@@ -281,8 +284,7 @@ async fn match_block(
     }
     let (mut tombstones, range) = (read_tombstones(bucket, id).await?, deletion.range);
     let work = move || {
-        let touched =
-            add_deletions(block.block(), &mut tombstones, &inside, range)?;
+        let touched = add_deletions(block.block(), &mut tombstones, &inside, range)?;
         Ok::<_, StorageError>((touched, tombstones))
     };
     tokio::task::spawn_blocking(work).await?

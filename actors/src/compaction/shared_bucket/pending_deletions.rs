@@ -69,7 +69,8 @@ async fn apply(
         (read_tombstones(bucket, meta.ulid).await?, list_deletions(bucket).await?);
     for path in written.difference(known) {
         let record = bucket.get(path).await?;
-        let deletion: SeriesDeletion = serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
+        let deletion: SeriesDeletion =
+            serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
         let (inside, range, dir) = (deletion.inside(meta)?, deletion.range, dir.to_path_buf());
         let work = move || {
             let block = Block::open(&dir)?;
@@ -87,7 +88,11 @@ async fn apply(
 ///
 /// # Errors
 /// The error of the object store.
-pub async fn mark_pending(bucket: &Bucket, id: BlockId, known: &BTreeSet<String>) -> Result<(), StorageError> {
+pub async fn mark_pending(
+    bucket: &Bucket,
+    id: BlockId,
+    known: &BTreeSet<String>,
+) -> Result<(), StorageError> {
     let json = serde_json::to_vec(known)?;
     Ok(bucket.put(&key(id), json).await?)
 }

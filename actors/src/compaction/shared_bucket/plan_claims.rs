@@ -94,7 +94,11 @@ pub async fn claim_plan(
 }
 
 /// Creates a claim. If there already is one, returns that; an unreadable claim is returned with number 0.
-async fn create_claim(bucket: &Bucket, plan: &str, claim: &PlanClaim) -> Result<Option<PlanClaim>, StorageError> {
+async fn create_claim(
+    bucket: &Bucket,
+    plan: &str,
+    claim: &PlanClaim,
+) -> Result<Option<PlanClaim>, StorageError> {
     let (key, json) = (plan_claim::key(plan), serde_json::to_vec(claim)?);
     match bucket.create_if_absent(&key, json).await {
         Ok(()) => return Ok(None),

@@ -92,7 +92,9 @@ pub async fn commit_block(
 /// When the object store does not respond, or the record is invalid.
 pub async fn read_decision(bucket: &Bucket, id: BlockId) -> Result<Option<BlockDecision>, StorageError> {
     match bucket.get(&decision::key(id)).await {
-        Ok(bytes) => BlockDecision::parse(&bytes).map(Some).map_err(|e| StorageError::context(format!("block {id}"), e)),
+        Ok(bytes) => BlockDecision::parse(&bytes)
+            .map(Some)
+            .map_err(|e| StorageError::context(format!("block {id}"), e)),
         Err(ObjstoreError::NotFound(_)) => Ok(None),
         Err(e) => Err(e.into()),
     }
@@ -112,7 +114,8 @@ pub async fn write_meta(bucket: &Bucket, id: BlockId, json: &[u8]) -> Result<(),
     if !files.can_write_meta() {
         return Err(format!(
             "block {id} is incomplete after its upload. It will be deleted as a partial upload"
-        ).into());
+        )
+        .into());
     }
     match bucket.create_if_absent(&format!("{id}/{META}"), json.to_vec()).await {
         Ok(()) | Err(ObjstoreError::Exists(_)) => Ok(()),

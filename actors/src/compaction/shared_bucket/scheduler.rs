@@ -148,7 +148,14 @@ impl CompactionScheduler {
     pub(super) fn new(setup: Arc<SharedCompactorSetup>, running: Arc<RunningWork>) -> Self {
         let WorkerContext { bucket, clock, .. } = &setup.worker;
         let scanner = BucketScanner::new(bucket.clone(), clock.clone(), setup.consistency_delay_ms);
-        Self { setup, running, scanner, watches: HashMap::new(), cleaned_ns: None, left_to_thanos: BTreeSet::new() }
+        Self {
+            setup,
+            running,
+            scanner,
+            watches: HashMap::new(),
+            cleaned_ns: None,
+            left_to_thanos: BTreeSet::new(),
+        }
     }
 
     /// Scans the bucket and starts the work on groups whose lease this node can take.
@@ -248,7 +255,9 @@ impl CompactionScheduler {
         // The nodes try one after the other, at intervals of a sixth of the lease duration.
         let wait_ns = (self.setup.rank)(&job.group) as u64 * self.setup.leases.ttl_ms * 1_000_000 / 6;
         let watch = self.watches.entry(job.group.clone()).or_default();
-        let Some(term) = watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns) else { return Ok(None) };
+        let Some(term) = watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns) else {
+            return Ok(None);
+        };
         let guard = self.setup.leases.try_acquire(&job.group, term, &job.about).await?;
         if guard.is_some() {
             (job.leader, job.term) = (self.setup.leases.owner.clone(), term);
@@ -276,8 +285,12 @@ impl CompactionScheduler {
             return Ok(());
         };
         let turn = GroupPermit::begin(&self.running, &group.id, place);
-        let work =
-            GroupWorker::new(self.setup.worker.clone(), group.policy, (group.id, guard), (group.blocks, short))?;
+        let work = GroupWorker::new(
+            self.setup.worker.clone(),
+            group.policy,
+            (group.id, guard),
+            (group.blocks, short),
+        )?;
         let stats = self.setup.stats.clone();
         self.setup.leases.net.spawn(async move {
             run_group(work, &group.about, &stats).await;
@@ -297,9 +310,12 @@ impl CompactionScheduler {
         let mut job = CompactionJob { group, about, ..CompactionJob::default() };
         let Some(guard) = self.try_acquire_lease(&mut job, terms).await? else { return Ok(()) };
         self.cleaned_ns = Some(now_ns);
-        let removed =
-            remove_partial_uploads(&self.setup.leases, &self.setup.worker.scratch.join(CLEANUP_GROUP), self.setup.config.abandoned_ms)
-                .await;
+        let removed = remove_partial_uploads(
+            &self.setup.leases,
+            &self.setup.worker.scratch.join(CLEANUP_GROUP),
+            self.setup.config.abandoned_ms,
+        )
+        .await;
         guard.release().await;
         self.setup.stats.cleaned.fetch_add(removed? as u64, Ordering::Relaxed);
         Ok(())

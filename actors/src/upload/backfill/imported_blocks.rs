@@ -39,7 +39,9 @@ impl ImportedBlocks {
         let path = root.join(FILE);
         match std::fs::read_to_string(&path) {
             Ok(text) => {
-                let id = |line: &str| line.parse().map_err(|_| format!("{}: {line:?} is no block id", path.display()));
+                let id = |line: &str| {
+                    line.parse().map_err(|_| format!("{}: {line:?} is no block id", path.display()))
+                };
                 Ok(Self {
                     root: root.to_owned(),
                     ids: text.split_whitespace().map(id).collect::<Result<_, _>>()?,

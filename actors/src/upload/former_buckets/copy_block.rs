@@ -16,8 +16,8 @@ use koios_objstore::{Bucket, ObjstoreError};
 use crate::compaction::shared_bucket::publish::{
     BlockOrigin, PublishOutcome, commit_block, read_decision, write_meta,
 };
-use crate::upload::block_uploader::derived_block_id;
 use crate::store::StorageError;
+use crate::upload::block_uploader::derived_block_id;
 
 /// Rate limit, bytes per second.
 const BYTES_PER_SECOND: u64 = 32 << 20;
@@ -116,7 +116,7 @@ impl BlockCopier<'_> {
 
     fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
         std::fs::create_dir_all(self.dir).map_err(StorageError::file(self.dir))?;
-        match has_room_for(self.dir, bytes)? {
+        match has_room_for(self.dir, bytes).map_err(StorageError::other)? {
             true => Ok(()),
             false => Err(format!("{} has no room for another {bytes} bytes", self.dir.display()).into()),
         }

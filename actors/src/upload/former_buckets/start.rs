@@ -14,7 +14,8 @@ use koios_objstore::{Bucket, BucketConfig};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};
 use koios_runtime::Tasks;
 use koios_store::{
-    BlockPool, Catalogue, CatalogueView, FormerBucket, OwnBlocks, VisibilityDelays, bucket_of_cache_file, recall_blocks,
+    BlockPool, Catalogue, CatalogueView, FormerBucket, OwnBlocks, VisibilityDelays, bucket_of_cache_file,
+    recall_blocks,
 };
 
 use super::{CopierRank, FormerBuckets, FormerBucketsSetup, FormerSource};
@@ -144,12 +145,18 @@ impl FormerReaders {
 
 /// Which of several nodes copies a block first. Nobody does while a node still uses the former bucket. Into
 /// directories of single nodes, `BLOCK_OWNERS` nodes copy it, if its samples are within the retention.
-pub fn copier_rank(gossip: Arc<Gossip>, clock: Arc<dyn Clock>, own_bucket: bool, retention_ms: i64) -> CopierRank {
+pub fn copier_rank(
+    gossip: Arc<Gossip>,
+    clock: Arc<dyn Clock>,
+    own_bucket: bool,
+    retention_ms: i64,
+) -> CopierRank {
     Arc::new(move |former, meta| {
         let view = gossip.view();
         let uses = |m: &Arc<Member>| m.name != view.me && m.is_alive() && m.record.bucket == former;
         let is_used = view.members.values().any(uses);
-        let is_expired = own_bucket && retention_ms > 0 && meta.max_time <= clock.now_ms().saturating_sub(retention_ms);
+        let is_expired =
+            own_bucket && retention_ms > 0 && meta.max_time <= clock.now_ms().saturating_sub(retention_ms);
         if is_used || is_expired {
             return None;
         }

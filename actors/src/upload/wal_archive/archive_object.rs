@@ -87,8 +87,8 @@ pub fn decode(bytes: &[u8]) -> Result<(ArchiveObjectIndex, Vec<&[u8]>), StorageE
     if crc32c(json) != number(16) {
         return Err("index of an archived WAL object has a wrong checksum".into());
     }
-    let index: ArchiveObjectIndex =
-        serde_json::from_slice(json).map_err(|e| StorageError::context("index of an archived WAL object", e))?;
+    let index: ArchiveObjectIndex = serde_json::from_slice(json)
+        .map_err(|e| StorageError::context("index of an archived WAL object", e))?;
     if index.parts.len() > PARTS_MAX {
         return Err(format!("archived WAL object has more than {PARTS_MAX} parts").into());
     }

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use koios_model::atomic_file;
 use koios_tsdb::WalFile;
 use serde::{Deserialize, Serialize};
 
@@ -66,11 +67,8 @@ impl ArchiveState {
     /// # Errors
     /// The error of the file system.
     pub fn save(&self, dir: &Path) -> Result<(), StorageError> {
-        let (tmp, path) = (dir.join(format!("{FILE}.tmp")), dir.join(FILE));
         let json = serde_json::to_vec(self).expect("BUG: the state cannot be serialized as JSON");
-        std::fs::write(&tmp, json)
-            .and_then(|()| std::fs::rename(&tmp, &path))
-            .map_err(StorageError::file(&path))
+        Ok(atomic_file::write_unsynced(&dir.join(FILE), &json)?)
     }
 
     /// Whether the bucket has no objects of this WAL.

@@ -62,7 +62,10 @@ async fn get<T: for<'a> Deserialize<'a>>(bucket: &Bucket, path: &str) -> Result<
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn read_recovered_blocks(bucket: &Bucket, log: &WalId) -> Result<Option<RecoveredBlocks>, StorageError> {
+pub async fn read_recovered_blocks(
+    bucket: &Bucket,
+    log: &WalId,
+) -> Result<Option<RecoveredBlocks>, StorageError> {
     get(bucket, &log.commit_key()).await
 }
 
@@ -130,7 +133,8 @@ pub async fn commit_recovered_blocks(
     Err(format!(
         "{}: could not write the commit record, and the object store has no other one",
         log.commit_key()
-    ).into())
+    )
+    .into())
 }
 
 /// WAL and object name from the path of an object below `root`.
@@ -149,7 +153,10 @@ pub struct ArchivedObjects {
     pub written_ms: i64,
 }
 
-async fn list_objects(bucket: &Bucket, folder: &str) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
+async fn list_objects(
+    bucket: &Bucket,
+    folder: &str,
+) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
     let mut logs: BTreeMap<WalId, ArchivedObjects> = BTreeMap::new();
     for (path, _, written_ms) in bucket.objects(folder).await? {
         if let Some((log, name)) = parse_path(&path, WAL_FOLDER)
@@ -168,7 +175,9 @@ async fn list_objects(bucket: &Bucket, folder: &str) -> Result<BTreeMap<WalId, A
 ///
 /// # Errors
 /// When the object store does not respond.
-pub async fn list_archived_objects(bucket: &Bucket) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
+pub async fn list_archived_objects(
+    bucket: &Bucket,
+) -> Result<BTreeMap<WalId, ArchivedObjects>, StorageError> {
     list_objects(bucket, WAL_FOLDER).await
 }
 

@@ -17,41 +17,41 @@ pub struct WalArchivingStats {
 }
 
 impl WalArchivingStats {
-/// Exports the metrics of both.
-pub fn export(&self, e: &mut MetricWriter, now_ns: u64) {
-    let Self { archiver, recovery } = self;
-    for (name, help, counter) in [
-        ("koios_wal_archived_bytes_total", "Total bytes of WAL uploaded to the bucket.", &archiver.bytes),
-        (
-            "koios_wal_archived_objects_total",
-            "Total number of WAL objects uploaded to the bucket.",
-            &archiver.objects,
-        ),
-        (
-            "koios_wal_archived_objects_deleted_total",
-            "Total number of archived WAL objects that were deleted.",
-            &archiver.removed,
-        ),
-        ("koios_wal_archive_failures_total", "Total number of failed WAL archives.", &archiver.failures),
-        (
-            "koios_wal_recoveries_total",
-            "Total number of WALs of dead nodes that were recovered into blocks.",
-            &recovery.logs,
-        ),
-        (
-            "koios_wal_recovered_blocks_total",
-            "Total number of blocks created from WALs of dead nodes.",
-            &recovery.blocks,
-        ),
-        (
-            "koios_wal_recovery_failures_total",
-            "Total number of failures to check or recover archived WALs.",
-            &recovery.failures,
-        ),
-    ] {
-        e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
+    /// Exports the metrics of both.
+    pub fn export(&self, e: &mut MetricWriter, now_ns: u64) {
+        let Self { archiver, recovery } = self;
+        for (name, help, counter) in [
+            ("koios_wal_archived_bytes_total", "Total bytes of WAL uploaded to the bucket.", &archiver.bytes),
+            (
+                "koios_wal_archived_objects_total",
+                "Total number of WAL objects uploaded to the bucket.",
+                &archiver.objects,
+            ),
+            (
+                "koios_wal_archived_objects_deleted_total",
+                "Total number of archived WAL objects that were deleted.",
+                &archiver.removed,
+            ),
+            ("koios_wal_archive_failures_total", "Total number of failed WAL archives.", &archiver.failures),
+            (
+                "koios_wal_recoveries_total",
+                "Total number of WALs of dead nodes that were recovered into blocks.",
+                &recovery.logs,
+            ),
+            (
+                "koios_wal_recovered_blocks_total",
+                "Total number of blocks created from WALs of dead nodes.",
+                &recovery.blocks,
+            ),
+            (
+                "koios_wal_recovery_failures_total",
+                "Total number of failures to check or recover archived WALs.",
+                &recovery.failures,
+            ),
+        ] {
+            e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
+        }
+        let lag = archiver.lag(now_ns).as_secs_f64();
+        e.gauge("koios_wal_archive_lag_seconds", "Time since the whole WAL was uploaded.", &[], lag);
     }
-    let lag = archiver.lag(now_ns).as_secs_f64();
-    e.gauge("koios_wal_archive_lag_seconds", "Time since the whole WAL was uploaded.", &[], lag);
-}
 }

@@ -12,7 +12,11 @@ use tokio::runtime::Handle;
 
 pub struct NodeBucket(Arc<store::NodeBucket>);
 
-pub async fn open(settings: &crate::settings::Settings, clock: &dyn koios_model::Clock, net: &Handle) -> Result<NodeBucket, String> {
+pub async fn open(
+    settings: &crate::settings::Settings,
+    clock: &dyn koios_model::Clock,
+    net: &Handle,
+) -> Result<NodeBucket, String> {
     Ok(NodeBucket(Arc::new(crate::components::open_bucket(settings, clock, net).await?)))
 }
 
@@ -25,7 +29,13 @@ impl std::ops::Deref for NodeBucket {
 }
 
 impl NodeBucket {
-    pub fn follow(&self, _: &Path, gossip: &Arc<koios_cluster::Gossip>, catalogue: &CatalogueHandle, net: &Handle) {
+    pub fn follow(
+        &self,
+        _: &Path,
+        gossip: &Arc<koios_cluster::Gossip>,
+        catalogue: &CatalogueHandle,
+        net: &Handle,
+    ) {
         self.0.follow(&koios_runtime::Tasks::new(net.clone()), gossip, catalogue);
     }
 }

@@ -20,7 +20,11 @@ use super::{BlockComponents, IngestComponents, shard_options};
 use crate::settings::Settings;
 
 /// Opens the configured bucket, or leaves it closed if it is away.
-pub async fn open_bucket(settings: &Settings, clock: &dyn Clock, net: &Handle) -> Result<NodeBucket, StorageError> {
+pub async fn open_bucket(
+    settings: &Settings,
+    clock: &dyn Clock,
+    net: &Handle,
+) -> Result<NodeBucket, StorageError> {
     let setup = NodeBucketSetup {
         storage: settings.args.storage_path.clone(),
         config: settings.bucket.clone(),
@@ -32,7 +36,11 @@ pub async fn open_bucket(settings: &Settings, clock: &dyn Clock, net: &Handle) -
 
 impl BlockComponents {
     /// Imports the storage directory if it is that of a Prometheus. The shards must not be open yet.
-    pub async fn import_prometheus(&self, settings: &Settings, ingest: &IngestComponents) -> Result<(), StorageError> {
+    pub async fn import_prometheus(
+        &self,
+        settings: &Settings,
+        ingest: &IngestComponents,
+    ) -> Result<(), StorageError> {
         let import = PrometheusImport {
             root: settings.args.storage_path.clone(),
             own_bucket: settings.own_bucket.then(|| self.bucket.clone()),
@@ -45,7 +53,13 @@ impl BlockComponents {
     }
 
     /// Has queries read the former buckets and starts to copy their blocks into the current one.
-    pub async fn open_former_buckets(&self, settings: &Settings, known: &[KnownBucket], node: &str, gossip: &Arc<Gossip>) {
+    pub async fn open_former_buckets(
+        &self,
+        settings: &Settings,
+        known: &[KnownBucket],
+        node: &str,
+        gossip: &Arc<Gossip>,
+    ) {
         let storage = settings.args.storage_path.clone();
         let readers = FormerReaders {
             storage: storage.clone(),

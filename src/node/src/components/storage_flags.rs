@@ -38,12 +38,14 @@ impl SelectorArgs {
         let (origin, yaml) = match &self.selector_file {
             Some(file) => {
                 let origin = format!("--selector.relabel-config-file {}", file.display());
-                let yaml = std::fs::read_to_string(file).map_err(|e| format!("{origin}: {e}. Check the path"))?;
+                let yaml =
+                    std::fs::read_to_string(file).map_err(|e| format!("{origin}: {e}. Check the path"))?;
                 (origin, yaml)
             }
             None => ("--selector.relabel-config".to_owned(), self.selector.clone().unwrap_or_default()),
         };
-        BlockSelector::parse(&yaml, &origin, self.min_time.as_deref(), self.max_time.as_deref()).map_err(|e| e.to_string())
+        BlockSelector::parse(&yaml, &origin, self.min_time.as_deref(), self.max_time.as_deref())
+            .map_err(|e| e.to_string())
     }
 }
 
@@ -167,5 +169,4 @@ mod tests {
             assert!(read(&[flag], "").unwrap_err().contains("Write a"));
         }
     }
-
 }
