@@ -15,5 +15,6 @@ pub mod compaction;
 pub mod ingest;
 pub mod query;
 pub mod rules;
+pub mod status;
 pub mod store;
 pub mod upload;

@@ -95,7 +95,7 @@ pub struct RunArgs {
     #[arg(long = "grpc.listen-address", default_value = "0.0.0.0:10901", value_name = "ADDR", value_parser = listen_address)]
     pub grpc_listen: SocketAddr,
     #[command(flatten)]
-    pub security: crate::security::args::SecurityArgs,
+    pub security: koios_security::args::SecurityArgs,
     /// Address to listen on for cluster traffic: gossip over UDP, joining over TCP.
     #[arg(long = "cluster.listen-address", default_value = "0.0.0.0:7946", value_name = "ADDR", value_parser = listen_address)]
     pub cluster_listen: SocketAddr,

@@ -121,7 +121,8 @@ async fn ask_peers(
     let answers = answers.await.map_err(|problem| problem.to_string())?;
     let strict =
         Vec::from_iter(answers.iter().filter_map(|(at, a)| Some(SocketAddr::new(at.ip(), a.tls_port?))));
-    cluster.security.peers.check_admission(&strict).await.map(|()| answers)
+    cluster.security.peers.check_admission(&strict).await?;
+    Ok(answers)
 }
 
 /// The head summary until the WAL is replayed: with a WAL the head may have samples of any time, without one

@@ -2,31 +2,30 @@
 //!
 //! Metrics with the same meaning as in Prometheus have the same name.
 
+mod blocks;
+
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use koios_actors::actix_ext::{Mailbox, NodeRuntime};
-use koios_actors::compaction::{LocalBucket, LocalBucketStats, LocalCompactor};
+use koios_actors::compaction::{LocalBucket, LocalCompactor};
 use koios_actors::ingest::HeadViews;
 use koios_actors::ingest::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
 use koios_cluster::Gossip;
-use koios_cluster::gossip::IDS_BYTES_MAX;
 use koios_http::Readiness;
 use koios_http::api_state::RuntimeInfo;
 use koios_model::{Clock, RequestMemory};
 use koios_query::Querier;
 use koios_remote::Receiver;
 use koios_runtime::TaskStatus;
-use koios_store::fetch_stats::BlockPart;
-use koios_store::index_cache::IndexCache;
 use koios_store::{BlockPool, CatalogueView};
 use koios_telemetry::{MetricWriter, Registry, process_collector};
 use koios_tsdb::SeriesLimit;
 use parking_lot::RwLock;
 
 use crate::components::NodeComponents;
-use crate::counted_stream::PeerBytes;
+use koios_security::counted_stream::PeerBytes;
 
 /// Sources of the metrics.
 pub struct MetricSources {
@@ -63,16 +62,16 @@ pub fn register(registry: &Registry, s: MetricSources) {
         s.target_registry.export(e);
         limits(e, &s.series_limit, &s.memory);
         if let Some((_, local)) = s.compactor.get() {
-            local_blocks(e, &local.stats);
+            blocks::local_bucket(e, &local.stats);
         }
         if let Some(receiver) = &s.receiver {
             crate::remote_write::export(e, receiver);
         }
         crate::wal_archive::export(e, &s.shipping, s.clock.mono_ns());
         crate::shared_bucket::export(e, &s.leading);
-        cluster(e, &s.gossip);
+        koios_status::membership_metrics::export(e, &s.gossip);
         s.targets.export(e);
-        scales(e, &s.scrape_load);
+        scrape_balance(e, &s.scrape_load);
         koios_status::metrics::export(e, &s.querier, s.clock.now_ms());
         let help = "Replica slots that this node scrapes only until the new node has started.";
         e.gauge("koios_scrape_replica_slots_in_handover", help, &[], s.target_registry.lingering() as f64);
@@ -114,7 +113,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
             &[],
             failed,
         );
-        block_pool_metrics(e, &s.block_pool);
+        blocks::block_pool(e, &s.block_pool);
         e.counter(
             "koios_panics_total",
             "Total number of panics since the start.",
@@ -160,59 +159,6 @@ fn reloads(e: &mut MetricWriter, runtime: &RuntimeInfo) {
     );
 }
 
-fn block_pool_metrics(e: &mut MetricWriter, block_pool: &BlockPool) {
-    e.gauge(
-        "thanos_bucket_store_blocks_loaded",
-        "Number of currently loaded blocks.",
-        &[],
-        block_pool.len() as f64,
-    );
-    let loads = &block_pool.fetch_stats().loads;
-    for (name, help, count) in [
-        ("thanos_bucket_store_block_loads_total", "Total number of attempts to load a block.", &loads.tried),
-        (
-            "thanos_bucket_store_block_load_failures_total",
-            "Total number of failed attempts to load a block.",
-            &loads.failed,
-        ),
-        ("thanos_bucket_store_block_drops_total", "Total number of blocks unloaded.", &loads.dropped),
-    ] {
-        e.counter(name, help, &[], count.load(Ordering::Relaxed) as f64);
-    }
-    let cached = block_pool.cached_bytes() as f64;
-    e.gauge("koios_store_disk_cache_bytes", "Size of the disk cache for blocks of the bucket.", &[], cached);
-    index_cache(e, block_pool.index_cache());
-    for data in BlockPart::ALL {
-        let (counts, labels) = (block_pool.fetch_stats().part(data), [("data_type", data.name())]);
-        let counter = |e: &mut MetricWriter, name: &str, help: &str, count: &AtomicU64| {
-            e.counter(name, help, &labels, count.load(Ordering::Relaxed) as f64);
-        };
-        let help = "Total number of range requests to the bucket.";
-        counter(e, "koios_store_bucket_requests_total", help, &counts.requests);
-        let help = "Total bytes downloaded from the bucket.";
-        counter(e, "koios_store_series_data_size_fetched_bytes_total", help, &counts.fetched_bytes);
-        let help = "Total number of postings lists, series and chunks that requests read.";
-        counter(e, "koios_store_series_data_touched_total", help, &counts.touched);
-        let help = "Total bytes of postings lists, series and chunks that requests read.";
-        counter(e, "koios_store_series_data_size_touched_bytes_total", help, &counts.touched_bytes);
-    }
-}
-
-fn index_cache(e: &mut MetricWriter, remembered: &IndexCache) {
-    for (kind, helped) in [("ExpandedPostings", &remembered.postings), ("Questions", &remembered.walked)] {
-        let labels = [("item_type", kind)];
-        let count = |c: &AtomicU64| c.load(Ordering::Relaxed) as f64;
-        let help = "Total number of requests to the index cache.";
-        e.counter("koios_store_index_cache_requests_total", help, &labels, count(&helped.requests));
-        let help = "Total number of requests that were found in the index cache.";
-        e.counter("koios_store_index_cache_hits_total", help, &labels, count(&helped.hits));
-    }
-    let help = "Number of items in the index cache.";
-    e.gauge("koios_store_index_cache_items", help, &[], remembered.len() as f64);
-    let help = "Size of the items in the index cache.";
-    e.gauge("koios_store_index_cache_items_size_bytes", help, &[], remembered.bytes() as f64);
-}
-
 /// Limits of the node that refuse samples or requests.
 fn limits(e: &mut MetricWriter, series: &SeriesLimit, memory: &RequestMemory) {
     let help = "Maximum number of series in the head.";
@@ -227,7 +173,7 @@ fn limits(e: &mut MetricWriter, series: &SeriesLimit, memory: &RequestMemory) {
     e.counter("koios_request_memory_failed_total", help, &[], memory.failed() as f64);
 }
 
-fn scales(e: &mut MetricWriter, scrape_load: &ScrapeLoad) {
+fn scrape_balance(e: &mut MetricWriter, scrape_load: &ScrapeLoad) {
     if let Some(load) = scrape_load.gossiped_load() {
         let help = "Scrape load that this node reports to its peers, in samples per second.";
         e.gauge("koios_scrape_samples_per_second", help, &[], f64::from(load));
@@ -236,119 +182,6 @@ fn scales(e: &mut MetricWriter, scrape_load: &ScrapeLoad) {
     let help = "Number of replica slots that moved to balance the scrape load.";
     e.gauge("koios_scrape_replica_slots_rebalanced", help, &[("direction", "given")], given as f64);
     e.gauge("koios_scrape_replica_slots_rebalanced", help, &[("direction", "taken")], taken as f64);
-}
-
-fn local_blocks(e: &mut MetricWriter, stats: &LocalBucketStats) {
-    for (name, help, counter) in [
-        (
-            "prometheus_tsdb_compactions_total",
-            "Total number of compactions of local blocks.",
-            &stats.compactions,
-        ),
-        ("prometheus_tsdb_compactions_failed_total", "Total number of failed compactions.", &stats.failed),
-        (
-            "prometheus_tsdb_time_retentions_total",
-            "Total number of blocks deleted because of the time retention.",
-            &stats.expired_by_time,
-        ),
-        (
-            "prometheus_tsdb_size_retentions_total",
-            "Total number of blocks deleted because of the size retention.",
-            &stats.expired_by_size,
-        ),
-        ("koios_local_blocks_removed_total", "Total number of local blocks deleted.", &stats.removed),
-    ] {
-        e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
-    }
-    let bytes = stats.bytes.load(Ordering::Relaxed) as f64;
-    e.gauge("prometheus_tsdb_storage_blocks_bytes", "Bytes of the local bucket's blocks.", &[], bytes);
-}
-
-fn cluster(e: &mut MetricWriter, gossip: &Gossip) {
-    let view = gossip.view();
-    for state in ["starting", "joining", "ready", "draining", "leaving", "dead", "left"] {
-        let n = view.members.values().filter(|m| m.shown_state() == state).count();
-        e.gauge("koios_cluster_nodes", "Number of cluster members by state.", &[("state", state)], n as f64);
-    }
-    let warming = view.members.values().filter(|m| m.is_ready() && m.record.warming).count();
-    let help = "Number of ready members that still load blocks. Other members serve these blocks meanwhile.";
-    e.gauge("koios_cluster_nodes_loading_blocks", help, &[], warming as f64);
-    let hash = view.ring_hash();
-    let differ = view
-        .members
-        .values()
-        .filter(|m| m.is_ready() && m.name != view.me && m.record.ring_hash != hash)
-        .count();
-    e.gauge(
-        "koios_cluster_nodes_disagreeing",
-        "Number of ready peers that see a different set of ready members than this node.",
-        &[],
-        differ as f64,
-    );
-    e.counter(
-        "koios_cluster_membership_changes_total",
-        "Total number of changes of the cluster membership.",
-        &[],
-        view.seq as f64,
-    );
-    gossip_traffic(e, gossip);
-}
-
-fn gossip_traffic(e: &mut MetricWriter, gossip: &Gossip) {
-    let stats = gossip.stats();
-    for (name, counter) in
-        [("sent", &stats.sent), ("received", &stats.received), ("rejected", &stats.rejected)]
-    {
-        let n = counter.load(Ordering::Relaxed) as f64;
-        e.counter(
-            "koios_gossip_frames_total",
-            "Total number of gossip messages by result.",
-            &[("what", name)],
-            n,
-        );
-    }
-    let health = gossip.health();
-    let bytes = stats.sent_bytes.load(Ordering::Relaxed);
-    for (name, help, n) in [
-        ("koios_gossip_sent_bytes_total", "Bytes of gossip frames sent.", bytes),
-        (
-            "koios_gossip_task_restarts_total",
-            "Total number of unexpected restarts of gossip. Should be 0.",
-            health.task_restarts(),
-        ),
-        (
-            "koios_gossip_oversized_values_total",
-            "Total number of values that were too large to send by gossip. Should be 0.",
-            health.values_blocked(),
-        ),
-    ] {
-        e.counter(name, help, &[], n as f64);
-    }
-    for (name, help, n) in [
-        (
-            "koios_gossip_process_ids",
-            "Number of node processes in the gossip state, recently stopped ones included.",
-            health.identity_count(),
-        ),
-        (
-            "koios_gossip_process_ids_bytes",
-            "Estimated size of the list of node processes in a gossip message.",
-            health.identity_bytes(),
-        ),
-        (
-            "koios_gossip_process_ids_limit_bytes",
-            "Maximum size of the list of node processes in a gossip message.",
-            IDS_BYTES_MAX,
-        ),
-        (
-            "koios_cluster_duplicate_names",
-            "Number of node names that two processes use at the same time. Should be 0.",
-            health.duplicate_names(),
-        ),
-        ("koios_gossip_running", "Whether gossip is running.", u64::from(health.is_running())),
-    ] {
-        e.gauge(name, help, &[], n as f64);
-    }
 }
 
 fn actors(e: &mut MetricWriter, runtime: &NodeRuntime) {

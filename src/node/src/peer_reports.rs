@@ -1,7 +1,7 @@
 //! Reports of this node for peers and its own API, as JSON.
 //!
 //! The kind of a report is a word, optionally followed by a space and its arguments as JSON: `targets`,
-//! `alertmanagers`, `jobs`, `members`, `record`, `slots`, `security`, `metrics`,
+//! `alertmanagers`, `jobs`, `members`, `record`, `slots`,
 //! `lost {…}`, `configuration {…}`, `configuration_state`,
 //! `configurations`, `exemplars {…}`, `metadata {…}`, `target_metadata {…}`, `tsdb {…}`, `source {…}`,
 //! `kubernetes {…}`, `loaded {…}`, `known_targets {…}`, `known {…}`, `vote {…}`, `copy {…}`, `deletions {…}`,
@@ -88,9 +88,6 @@ impl NodeReports for LocalReports {
         if kind == "alertmanagers" {
             let urls = self.admin.components.notifier.urls();
             return Some(json!({ "active": urls.active, "dropped": urls.dropped }).to_string());
-        }
-        if crate::security::status::REPORTS.contains(&kind) {
-            return self.admin.components.cluster.security.report(kind);
         }
         if kind == crate::tenants::REPORT {
             return crate::tenants::report(self.admin.components.ingest.tenancy.as_ref()?);

@@ -284,7 +284,9 @@ fn key_ring(args: &RunArgs, config: &Config, joins: bool) -> Result<(KeyRing, Op
     let secret = args.cluster_secret_file.clone().or_else(|| k.secret_file.clone());
     let ring = match &secret {
         Some(path) => KeyRing::from_file(&cluster, path).map_err(|e| e.to_string())?,
-        None => crate::security::ring_without_secret_file(args, &cluster, joins)?,
+        None => {
+            koios_security::ring_without_secret_file(&args.security, args.replaces_thanos, &cluster, joins)?
+        }
     };
     Ok((ring, secret))
 }

@@ -44,19 +44,16 @@ use crate::components::NodeComponents;
 use crate::configuration;
 use crate::deletions::Deletions;
 use crate::departure::NodeDeparture;
-use crate::event_watcher::EventWatcher;
 use crate::gossip::{self, GossipStart};
 use crate::handshake_server;
 use crate::identity::{Identity, hostname, wait_for_duplicate};
 use crate::join::{self, JoinResult, Joining};
-use crate::limit_watcher;
 use crate::local_membership::LocalMembership;
 use crate::metrics::{self, MetricSources};
 use crate::node_api::NodeApiHandler;
 use crate::peer_checks::{self, PeerChecks};
 use crate::peer_reports::LocalReports;
 use crate::rules::NodeRules;
-use crate::security::{self, NodeSecurity};
 use crate::seed_calls::SeedCaller;
 use crate::servers;
 use crate::servers::grpc::GrpcServices;
@@ -110,7 +107,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     log_unused_settings(&settings);
     settings.features.apply_float_encoding(&settings.config);
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
-    let security = NodeSecurity::open(&settings, &me.name, clock.clone())?;
+    let security = crate::components::security::open(&settings, &me.name, clock.clone())?;
     let listeners = Listeners::open(&settings.args)?;
     let opened = Arc::new(bucket::open(&settings, &*clock, &net).await?);
     crate::local_bucket::remove_unfinished_blocks(&settings, &opened.bucket);
@@ -203,7 +200,7 @@ impl RunningNode {
         let runtime =
             Arc::new(RwLock::new(RuntimeInfo { config_time_ms: now, retention, ..Default::default() }));
         let registry = Registry::new();
-        security::status::start(f, gossip, &registry);
+        f.cluster.security.start(&f.runtime.tasks, gossip, &registry, &f.cluster.calls, &f.queries.problems);
         let events = EventLog::new(f.runtime.clock.clone());
         let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
         let receiver = crate::remote_write::receiver(s, f, gossip, writer.clone(), &peers, &registry);
@@ -216,7 +213,6 @@ impl RunningNode {
         f.cluster.calls.set_fallback(reports.clone());
         reports.departure.export(&registry);
         let removal = reports.departure.start_second_copies(s);
-        let watched = (gossip.clone(), peers.clone(), events.clone());
         let port = Arc::new(NodeApiHandler {
             features: s.features.clone(),
             args: s.args.clone(),
@@ -239,8 +235,7 @@ impl RunningNode {
         });
         configuration::follower::start(&f.runtime.net, port.clone());
         static_peers::follow(&f.runtime.net, s.peers.clone(), gossip::interval(s), gossip, &port.peers);
-        EventWatcher::new(f, watched).start(&f.runtime.net);
-        limit_watcher::start(&f.ingest, gossip, &f.queries.problems);
+        f.start_watchers(gossip, &peers, &events);
         let state = web::Data::new(ApiState {
             querier,
             frontend,
@@ -537,7 +532,8 @@ impl RunningNode {
     fn banner(&self, seconds: f64, joined: &JoinResult) -> Banner {
         let view = self.gossiping.gossip.view();
         let mut warnings = self.gossiping.warnings.clone();
-        warnings.extend(self.components.cluster.security.start_warnings(&self.settings.args));
+        let args = &self.settings.args;
+        warnings.extend(self.components.cluster.security.start_warnings(&args.security, &args.web_listen));
         match joined {
             // The first node has no seed, but after a restart it knows its peers.
             JoinResult::Alone if view.members.len() > 1 => {}

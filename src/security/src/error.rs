@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use koios_tls::NodeName;
 
 use crate::certificates::explain;
+use crate::peers::NO_CERTIFICATE;
+use crate::{LOGINS_BYPASSED, SET_SECRET};
 
 type Cause = Box<dyn Error + Send + Sync>;
 
@@ -41,6 +43,24 @@ pub enum SecurityError {
     /// A peer with the CA has refused to issue a certificate, with this reason.
     #[error("{0} issues no certificate: {1}")]
     NotIssued(SocketAddr, String),
+    /// Policies or certificates are set, and no cluster secret.
+    #[error(
+        "koios.security and certificates of nodes need a cluster secret, because without one anybody can join as a node. {}",
+        SET_SECRET
+    )]
+    PolicyWithoutSecret,
+    /// A node with logins is to join a cluster that has no secret.
+    #[error("--web.config.file has logins, but {}. {}", LOGINS_BYPASSED, SET_SECRET)]
+    LoginsWithoutSecret,
+    /// The zone policy needs a certificate, and the node has none.
+    #[error("koios.security.zones asks for mtls, but {}", NO_CERTIFICATE)]
+    ZonesWithoutCertificate,
+    /// This peer requires a certificate, and the node has none.
+    #[error("{} accepts only nodes with a certificate, and {}", .0, NO_CERTIFICATE)]
+    CertificateRequired(SocketAddr),
+    /// This peer refuses the certificate of the node.
+    #[error("{0}: {1}. Give this node a new certificate from the CA of the cluster")]
+    CertificateRefused(SocketAddr, #[source] io::Error),
 }
 
 impl SecurityError {

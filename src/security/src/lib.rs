@@ -1,6 +1,230 @@
-//! The protection of a node.
+//! The protection of a node: TLS and logins for clients (`http`, `grpc`), and the zone policy for peers (`peers`).
+//!
+//! `NodeSecurity` has the settings in force, and `status` reports on them. The certificate of the node comes from
+//! `certificates`. Starts no server: the node passes in its connections and requests.
 
+pub mod args;
 pub mod certificates;
+pub mod counted_stream;
 mod error;
+mod excluded_nodes;
+pub mod grpc;
+pub mod http;
+pub mod open_connections;
+pub mod own_scrape;
+mod peers;
+mod refusals;
+mod status;
+pub mod tagged_stream;
 
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwapOption;
+use koios_auth::file_value::FileValue;
+use koios_auth::web_file::{WebFile, server_tls};
+use koios_auth::{AccessPolicy, Authenticator, RateLimiter, Refusal};
+use koios_cluster::{ClusterView, ConfigurationSource, Gossip, KeyRing, Protection};
+use koios_config::{Config, SecuritySection};
+use koios_model::Clock;
+use koios_tls::{Certificate, NodeName, ServerTls};
+use parking_lot::Mutex;
+
+use args::SecurityArgs;
+use certificates::NodeCertificates;
 pub use error::SecurityError;
+use excluded_nodes::ExcludedNodes;
+pub use peers::PeerSecurity;
+use refusals::RefusalLog;
+
+const LOGINS_BYPASSED: &str =
+    "without a cluster secret, all who reach the gRPC or cluster port can act as a node and need no login";
+const SET_SECRET: &str =
+    "Write one with `openssl rand -hex 32 > secret`, and start every node with --cluster.secret-file=secret";
+
+/// What `NodeSecurity::open` needs to know of the node.
+pub struct SecuritySetup<'a> {
+    /// The flags.
+    pub args: &'a SecurityArgs,
+    /// The configuration at the start.
+    pub config: &'a Config,
+    /// Cluster, zone and name of the node.
+    pub name: NodeName,
+    /// The storage directory, in which a node keeps a certificate that it gets by itself.
+    pub storage: &'a Path,
+    /// Host and gRPC port of each static peer.
+    pub static_peers: &'a [String],
+    /// The keys of the cluster.
+    pub ring: Arc<KeyRing>,
+    /// Whether the node was started with a command line of Thanos.
+    pub replaces_thanos: bool,
+    /// `None` without tenants.
+    pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
+    /// Returns where the configuration in force comes from.
+    pub configuration_source: Box<dyn Fn() -> ConfigurationSource + Send + Sync>,
+    /// The clock of the node.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// The certificates, logins and policies that are in force on a node.
+pub struct NodeSecurity {
+    /// The protection of connections with other nodes.
+    pub peers: Arc<PeerSecurity>,
+    web: WebFile,
+    refusals: RefusalLog,
+    grpc_tls: Option<FileValue<ServerTls>>,
+    access: ArcSwapOption<AccessPolicy>,
+    authenticator: Authenticator,
+    rate_limiter: RateLimiter,
+    /// In Thanos, the web configuration says nothing about gRPC.
+    replaces_thanos: bool,
+    tenancy: Option<Arc<koios_tenant::Tenancy>>,
+    configuration_source: Box<dyn Fn() -> ConfigurationSource + Send + Sync>,
+    excluded: Mutex<ExcludedNodes>,
+    /// Set before the servers start. Gossip cannot come first, because a starting node must be admitted by its seeds.
+    gossip: OnceLock<Arc<Gossip>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl NodeSecurity {
+    /// Reads all files.
+    ///
+    /// # Errors
+    /// The first setting that cannot be kept, and how to fix it.
+    pub fn open(setup: SecuritySetup<'_>) -> Result<Arc<Self>, SecurityError> {
+        let SecuritySetup { args, config, name, ring, clock, .. } = setup;
+        let grpc_tls = args.grpc_tls().map(|tls| {
+            FileValue::new(move |files| {
+                server_tls(&tls, &["h2"], files).map_err(|why| format!("--grpc-server-tls-*: {why}"))
+            })
+        });
+        grpc_tls.as_ref().map(FileValue::current).transpose().map_err(SecurityError::unusable)?;
+        let open = |(dir, source)| {
+            NodeCertificates::open(
+                name,
+                dir,
+                source,
+                setup.static_peers.to_vec(),
+                ring.clone(),
+                clock.clone(),
+            )
+        };
+        let certificates = args.certificate_directory(setup.storage).map(open).transpose()?;
+        let security = Self {
+            web: WebFile::open(args.web_config_file())
+                .map_err(|e| SecurityError::in_setting("--web.config.file", e))?,
+            peers: Arc::new(PeerSecurity::new(certificates, ring, clock.clone())),
+            refusals: RefusalLog::new(clock.clone()),
+            grpc_tls,
+            access: ArcSwapOption::empty(),
+            authenticator: Authenticator::new(clock.clone()),
+            rate_limiter: RateLimiter::new(clock.clone()),
+            replaces_thanos: setup.replaces_thanos,
+            configuration_source: setup.configuration_source,
+            excluded: Mutex::default(),
+            gossip: OnceLock::new(),
+            tenancy: setup.tenancy,
+            clock,
+        };
+        security.check(config)?;
+        security.apply(config);
+        Ok(Arc::new(security))
+    }
+
+    /// Whether this node can keep the policies of a configuration.
+    pub fn check(&self, config: &Config) -> Result<(), SecurityError> {
+        let section = &config.koios.security;
+        let has_certificate = self.peers.certificates.is_some();
+        if (has_certificate || *section != SecuritySection::default()) && !self.peers.ring.has_secret() {
+            return Err(SecurityError::PolicyWithoutSecret);
+        }
+        // A follower starts with what it has saved, because the cluster may have something better by now.
+        if config.file.is_none() {
+            return Ok(());
+        }
+        if !has_certificate && section.zones.as_ref().is_some_and(|zones| zones.needs_certificate()) {
+            return Err(SecurityError::ZonesWithoutCertificate);
+        }
+        let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+        policy
+            .and_then(|p| p.check_files().pop())
+            .map_or(Ok(()), |why| Err(SecurityError::in_setting("koios.security.access", why)))
+    }
+
+    /// Puts the policies in force. What they demand and the node cannot do fails from now on.
+    pub fn apply(&self, config: &Config) {
+        let section = &config.koios.security;
+        match self.access.load_full().filter(|policy| Some(&policy.config) == section.access.as_ref()) {
+            Some(unchanged) => drop(unchanged.check_files()),
+            None => {
+                let earlier = self.access.load_full();
+                let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+                self.access.store(policy.map(|policy| Arc::new(policy.with_keys_of(earlier.as_deref()))));
+            }
+        }
+        self.peers.set_policy(section.zones.clone());
+    }
+
+    /// The access policy. A node that follows the cluster serves nobody while its peers have one and it has not.
+    fn policy(&self) -> Result<Option<Arc<AccessPolicy>>, Refusal> {
+        let policy = self.access.load_full();
+        if policy.is_none()
+            && self.peers.ring.has_secret()
+            && !self.peers_with(|p| p.has_roles).is_empty()
+            && (self.configuration_source)() != ConfigurationSource::File
+        {
+            return Err(Refusal::Unavailable(
+                "this node waits for the access policy of the cluster. Try again",
+            ));
+        }
+        Ok(policy)
+    }
+
+    fn view(&self) -> Arc<ClusterView> {
+        self.gossip.get().map(|gossip| gossip.view()).unwrap_or_default()
+    }
+
+    /// Names of live peers.
+    fn peers_with(&self, has: impl Fn(Protection) -> bool) -> Vec<String> {
+        let view = self.view();
+        let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+        peers.filter(|m| has(m.record.protection)).map(|m| m.name.clone()).collect()
+    }
+
+    /// What this node gossips about its protection.
+    pub fn protection(&self) -> Protection {
+        let web = self.web.config.last_good();
+        let has_roles = self.access.load().is_some();
+        Protection {
+            has_https: self.web.server_tls().is_some(),
+            has_logins: has_roles || web.is_some_and(|web| web.requires_login()),
+            has_roles,
+            has_tenants: self.tenancy.is_some(),
+            requires_certificates: self.peers.requires_certificates(),
+            issues_certificates: self.peers.certificates.as_ref().is_some_and(|c| c.has_authority()),
+        }
+    }
+}
+
+/// The keys of a node without a cluster secret. Nodes need no login, so one with logins admits no others.
+///
+/// # Errors
+/// If it has logins and `joins` a cluster.
+pub fn ring_without_secret_file(
+    args: &SecurityArgs,
+    replaces_thanos: bool,
+    cluster: &str,
+    joins: bool,
+) -> Result<KeyRing, SecurityError> {
+    // `NodeSecurity::open` reports a file with mistakes.
+    let web = WebFile::open(args.web_config_file()).ok().and_then(|web| web.config.last_good());
+    if replaces_thanos || !web.is_some_and(|web| web.requires_login()) {
+        return Ok(KeyRing::new(cluster, &[]));
+    }
+    if joins { Err(SecurityError::LoginsWithoutSecret) } else { Ok(KeyRing::random(cluster)) }
+}
+
+/// The certificate of a client, if it proves who the client is.
+fn client_certificate(tls: &ServerTls, session: &rustls::ServerConnection) -> Option<Certificate> {
+    Certificate::parse(session.peer_certificates().filter(|_| tls.verifies_clients)?.first()?)
+}

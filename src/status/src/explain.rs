@@ -45,12 +45,12 @@ pub fn explain_range(input: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExpla
     let asked: Vec<NodeFragments> = first
         .ask
         .iter()
-        .map(|f| NodeFragments {
-            node: f.node.name.clone(),
-            own: f.own,
-            blocks: f.blocks.iter().map(ToString::to_string).collect(),
-            whole_bucket: f.whole_bucket,
-            why: why_asked(input, f),
+        .map(|fragment| NodeFragments {
+            node: fragment.node.name.clone(),
+            own: fragment.own,
+            blocks: fragment.blocks.iter().map(ToString::to_string).collect(),
+            whole_bucket: fragment.whole_bucket,
+            why: why_asked(input, fragment),
         })
         .collect();
     let not_asked = input
@@ -69,11 +69,11 @@ pub fn explain_range(input: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExpla
     PlanExplanation { asked, not_asked, gaps: missing }
 }
 
-fn why_asked(input: &StatusInput<'_>, f: &fragment_plan::NodeFragment) -> Vec<String> {
+fn why_asked(input: &StatusInput<'_>, fragment: &fragment_plan::NodeFragment) -> Vec<String> {
     let mut why = Vec::new();
-    if f.own {
-        why.push(match f.node.record.head.min_time {
-            _ if f.node.name == input.view.me => "this node reads its own data locally".to_owned(),
+    if fragment.own {
+        why.push(match fragment.node.record.head.min_time {
+            _ if fragment.node.name == input.view.me => "this node reads its own data locally".to_owned(),
             Some(_) => "its head has samples in this time range".to_owned(),
             None => {
                 "it had no samples of this time range at its last report, but may have received some since"
@@ -81,13 +81,16 @@ fn why_asked(input: &StatusInput<'_>, f: &fragment_plan::NodeFragment) -> Vec<St
             }
         });
     }
-    if !f.blocks.is_empty() {
+    if !fragment.blocks.is_empty() {
         why.push("it is the preferred node for these blocks".to_owned());
     }
-    if f.whole_bucket {
-        why.push(format!("it reads bucket {}, which {} does not read", f.node.record.bucket, input.view.me));
+    if fragment.whole_bucket {
+        why.push(format!(
+            "it reads bucket {}, which {} does not read",
+            fragment.node.record.bucket, input.view.me
+        ));
     }
-    if input.is_unreached(&f.node) {
+    if input.is_unreached(&fragment.node) {
         why.push("it could not be reached lately and is asked because nobody else has its head".to_owned());
     }
     why

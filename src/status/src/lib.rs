@@ -11,6 +11,7 @@
 pub mod coverage;
 pub mod explain;
 pub mod health;
+pub mod membership_metrics;
 pub mod metrics;
 mod pair_check;
 pub mod safe_to_stop;
@@ -95,7 +96,8 @@ pub fn with_status_input<T>(
 ) -> T {
     let coordinator = querier.coordinator();
     let local = &coordinator.parts;
-    let (view, mut catalogue) = (querier.view(), local.catalogue.load_full());
+    let view = querier.view();
+    let mut catalogue = local.catalogue.load_full();
     let silent = local.block_pool.silent();
     if !silent.is_empty() {
         catalogue = Arc::new(catalogue.with_silent_blocks(silent));
@@ -106,8 +108,8 @@ pub fn with_status_input<T>(
         true => local.peer_requests.length(),
         false => reach.report(&m.name, m.generation).queue,
     };
-    let (all, replica_labels) = (&coordinator.endpoints, &querier.limits().replica_labels.names);
-    let endpoints = &absent_endpoints(all, replica_labels, &catalogue, now_ms)[..];
+    let replica_labels = &querier.limits().replica_labels.names;
+    let endpoints = &absent_endpoints(&coordinator.endpoints, replica_labels, &catalogue, now_ms)[..];
     let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
     let of_peers = peers.map(|m| (m.name.as_str(), reach.report(&m.name, m.generation).problems));
     let problems = &all_problems(local.health().problems, of_peers)[..];

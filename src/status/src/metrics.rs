@@ -68,7 +68,8 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
 /// Metrics of hedged requests, skipped heads, retries and overload, for the coordinator and for served
 /// fragments.
 fn hedging(e: &mut MetricWriter, querier: &Querier) {
-    let (hedger, served) = (&querier.coordinator().hedger, &querier.coordinator().parts.served);
+    let hedger = &querier.coordinator().hedger;
+    let served = &querier.coordinator().parts.served;
     for (name, help, counter) in [
         (
             "koios_query_hedges_total",

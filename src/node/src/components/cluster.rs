@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
-use crate::security::NodeSecurity;
 use crate::settings::Settings;
+use koios_security::NodeSecurity;
 
 /// The cluster state of this node.
 pub struct ClusterComponents {
@@ -32,7 +32,7 @@ pub struct ClusterComponents {
     /// The view on which scrape assignments are based.
     pub ownership_view: watch::Sender<Arc<ClusterView>>,
     /// Bytes on connections that peers opened.
-    pub peer_bytes: Arc<crate::counted_stream::PeerBytes>,
+    pub peer_bytes: Arc<koios_security::counted_stream::PeerBytes>,
 }
 
 impl ClusterComponents {

@@ -206,11 +206,11 @@ impl IngestComponents {
                 distributor: self.distributor.clone(),
                 clock: self.runtime.clock.clone(),
                 net: self.runtime.net.clone(),
-                direct: crate::security::own_scrape::fetcher(
+                direct: koios_security::own_scrape::fetcher(
                     self.applied.clone(),
                     gossip.clone(),
                     peers.clone(),
-                    components.cluster.security.clone(),
+                    components.cluster.calls.clone(),
                 ),
                 pool: self.runtime.pool.for_work(Work::Scrape),
                 arbiters: (0..SCRAPE_ARBITERS)

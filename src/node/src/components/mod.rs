@@ -11,6 +11,8 @@ mod compaction;
 mod ingest;
 mod queries;
 mod runtime;
+pub mod security;
+mod status;
 mod storage;
 pub mod storage_flags;
 mod wal_archive;
@@ -29,8 +31,8 @@ pub use queries::QueryComponents;
 pub use runtime::NodeRuntime;
 pub use storage::open_bucket;
 
-use crate::security::NodeSecurity;
 use crate::settings::Settings;
+use koios_security::NodeSecurity;
 
 /// Everything that is created before the node joins the cluster.
 pub struct NodeComponents {

@@ -1,6 +1,6 @@
 //! The gRPC server: requests from peers and the Thanos APIs on one port.
 //!
-//! `security::grpc` makes the handshake of each connection and checks each request.
+//! `koios_security::grpc` makes the handshake of each connection and checks each request.
 //!
 //! A connection that sends nothing is closed after `FIRST_BYTE_TIMEOUT`. Active connections are checked with
 //! keepalive pings every `KEEPALIVE_INTERVAL`. At most `open_files::grpc_connections_max` are open; then the one that was
@@ -31,18 +31,16 @@ use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::counted_stream::{CountedStream, PeerBytes};
 use crate::grpc_snappy::SnappyService;
-use crate::open_connections::OpenConnections;
-use crate::security::NodeSecurity;
-use crate::security::grpc::{AuthorizedService, GrpcConnection};
 use crate::servers::open_files;
-use crate::tagged_stream::TaggedStream;
+use koios_security::NodeSecurity;
+use koios_security::counted_stream::{CountedStream, PeerBytes};
+use koios_security::grpc::{AuthorizedService, GrpcConnection};
+use koios_security::open_connections::OpenConnections;
+use koios_security::tagged_stream::TaggedStream;
 
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Time limit of a handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the health status is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of accepted connections that wait to be served.
@@ -141,13 +139,8 @@ async fn handshake(
     accepted: mpsc::Sender<TaggedStream<GrpcConnection>>,
 ) {
     let addresses = stream.stream.connect_info();
-    let client = addresses.remote_addr();
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, security.accept_grpc(Box::new(stream), first, addresses))
-        .await
-    {
-        Ok(Ok(Some(stream))) => drop(accepted.send(stream).await),
-        Ok(Err(why)) => security.refusals.handshake("grpc", client, &why),
-        _ => {}
+    if let Some(stream) = security.accept_grpc(Box::new(stream), first, addresses).await {
+        let _ = accepted.send(stream).await;
     }
 }
 
@@ -195,7 +188,7 @@ async fn accept<F: Future<Output = ()> + Send>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tagged_stream::TLS_HANDSHAKE;
+    use koios_security::tagged_stream::TLS_HANDSHAKE;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 

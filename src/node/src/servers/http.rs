@@ -4,18 +4,15 @@
 //! cores.
 
 use std::net::{SocketAddr, TcpListener};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use actix_http::{HttpService, Protocol};
 use actix_server::Server;
 use actix_service::{Service, ServiceFactory, fn_factory, fn_service, map_config};
-use actix_web::body::{BodySize, BoxBody, MessageBody};
-use actix_web::dev::{AppConfig, Extensions, ServerHandle, ServiceRequest, ServiceResponse};
-use actix_web::middleware::{Next, from_fn};
+use actix_web::dev::{AppConfig, Extensions, ServerHandle};
+use actix_web::middleware::from_fn;
 use actix_web::{App, middleware, web};
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
@@ -26,20 +23,20 @@ use koios_http::{ApiState, NodeApi, request_metrics};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::http_connection::{ClientConnection, ClientStream, ConnectionServer};
 use crate::node_api::NodeApiHandler;
-use crate::open_connections::{OpenConnections, RequestGuard};
-use crate::security::NodeSecurity;
-use crate::security::http::{authenticate, authorize};
 use crate::servers::open_files;
 use crate::settings::Settings;
+use koios_security::NodeSecurity;
+use koios_security::http::connection::{ClientStream, ConnectionServer, mark_busy};
+use koios_security::http::{authenticate, authorize};
+use koios_security::open_connections::OpenConnections;
 
 /// Seconds that open connections have to finish at shutdown.
-const HTTP_DRAIN_S: u64 = 5;
+const SHUTDOWN_TIMEOUT_S: u64 = 5;
 /// How long an idle connection is kept open. This is longer than in Grafana and other clients, so that the
 /// client closes the connection. Otherwise a client could send a request on a connection that the server is
 /// closing.
-const HTTP_IDLE: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Starts the HTTP workers.
 ///
@@ -59,7 +56,7 @@ pub fn start(
     let mut server = Server::build()
         .workers(workers)
         .max_concurrent_connections(connections_max.div_ceil(workers))
-        .shutdown_timeout(HTTP_DRAIN_S)
+        .shutdown_timeout(SHUTDOWN_TIMEOUT_S)
         .disable_signals();
     let shutdown = server.graceful_shutdown_signal();
     // What `actix_web::HttpServer` builds, which cannot wrap its sockets.
@@ -83,7 +80,7 @@ pub fn start(
             .configure(|config| koios_http::configure(config, state.clone()));
         let http = HttpService::build()
             .graceful_shutdown_signal(stopping.clone())
-            .keep_alive(HTTP_IDLE)
+            .keep_alive(IDLE_TIMEOUT)
             .client_disconnect_timeout(Duration::from_secs(1))
             // If a client disconnects, its query is cancelled.
             .h1_allow_half_closed(false)
@@ -92,7 +89,7 @@ pub fn start(
                 data.insert(stream.socket.tag.clone());
             })
             .finish(map_config(app, |()| AppConfig::default()));
-        socket_service(http, (security.clone(), connections.clone()), stopping)
+        socket_service(http, security.clone(), connections.clone(), stopping)
     };
     for listener in listeners {
         server =
@@ -107,7 +104,8 @@ pub fn start(
 /// Puts TLS and HTTP/2 in front of actix' service for HTTP/1.
 fn socket_service(
     http: impl ServiceFactory<(RawUrlStream<ClientStream>, Protocol, Option<SocketAddr>), Config = ()> + 'static,
-    (security, connections): (Arc<NodeSecurity>, Arc<OpenConnections>),
+    security: Arc<NodeSecurity>,
+    connections: Arc<OpenConnections>,
     stopping: impl Fn() -> LocalBoxFuture<'static, ()> + Clone + 'static,
 ) -> impl ServiceFactory<TcpStream, Config = ()> {
     fn_factory(move || {
@@ -122,37 +120,6 @@ fn socket_service(
             fn_service(move |socket: TcpStream| server.clone().serve(socket).map(Ok::<(), ()>))
         })
     })
-}
-
-/// A response body whose connection counts as busy until the body is sent.
-struct BusyBody {
-    body: BoxBody,
-    _request: Option<RequestGuard>,
-}
-
-impl MessageBody for BusyBody {
-    type Error = Box<dyn std::error::Error>;
-
-    fn size(&self) -> BodySize {
-        self.body.size()
-    }
-
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<web::Bytes, Self::Error>>> {
-        Pin::new(&mut self.body).poll_next(cx)
-    }
-}
-
-async fn mark_busy(
-    request: ServiceRequest,
-    next: Next<impl MessageBody + 'static>,
-) -> Result<ServiceResponse<BusyBody>, actix_web::Error> {
-    let guard =
-        request.conn_data::<Rc<ClientConnection>>().and_then(|c| Some(c.guard.as_ref()?.begin_request()));
-    let response = next.call(request).await?.map_into_boxed_body();
-    Ok(response.map_body(|_, body| BusyBody { body, _request: guard }))
 }
 
 /// The signals that a node handles.

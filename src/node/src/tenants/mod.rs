@@ -1,7 +1,6 @@
 //! Tenants on this node: their flags and files of limits. `usage` shares and exports what they use, and `grpc` finds the
 //! tenants of a call.
 
-pub mod grpc;
 mod usage;
 
 use std::path::PathBuf;

@@ -1,13 +1,14 @@
 //! The directory of a CA and the directory of a node. Each file is replaced atomically, and only its owner can read it.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use koios_auth::file_value::FileReader;
 use koios_cluster::KeyRing;
 use koios_cluster::gossip::key_ring::SECRET_CHARS_MIN;
+use koios_model::atomic_file::AtomicFile;
 use koios_tls::{Authority, KeyedChain, NodeTls, Revocations};
 use serde::{Deserialize, Serialize};
 
@@ -99,23 +100,14 @@ pub fn add_revoked(dir: &Path, lines: &str) -> Result<(), SecurityError> {
 
 /// Replaces a file unless it has this text. It keeps its owner and permissions, so root can renew a node's files.
 pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), SecurityError> {
-    let (path, temporary) = (dir.join(name), dir.join(format!(".{name}.new")));
+    let path = dir.join(name);
     if fs::read(&path).is_ok_and(|known| known == text.as_bytes()) {
         return Ok(());
     }
-    let replace = || {
+    let replace = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let _ = fs::remove_file(&temporary);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        if let Ok(old) = path.metadata()
-            && std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
-        {
-            file.set_permissions(old.permissions())?;
-        }
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(dir)?.sync_all()
+        let file = AtomicFile::new(&path).temporary(dir.join(format!(".{name}.new"))).private().keep_access();
+        Ok(file.write(text.as_bytes())?)
     };
     replace().map_err(|e| SecurityError::Write(path.clone(), e))
 }

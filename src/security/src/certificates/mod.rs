@@ -5,7 +5,7 @@
 
 mod enrolment;
 pub mod files;
-pub mod frames;
+pub(crate) mod frames;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ use crate::SecurityError;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Who fills the directory.
-pub enum Source {
+pub(crate) enum Source {
     /// Users do.
     Users,
     /// The node does, with this directory of the CA.
@@ -36,7 +36,7 @@ pub enum Source {
 }
 
 /// The certificate of this node, with the CAs that it trusts and the revocations.
-pub struct NodeCertificates {
+pub(crate) struct NodeCertificates {
     /// What the certificate must name.
     pub name: NodeName,
     /// The content of the directory.
@@ -164,13 +164,13 @@ impl NodeCertificates {
 }
 
 /// A certificate that names a node counts only for that node.
-pub fn check_name(certificate: &Certificate, name: &NodeName) -> Result<(), SecurityError> {
+pub(crate) fn check_name(certificate: &Certificate, name: &NodeName) -> Result<(), SecurityError> {
     let other = certificate.node().filter(|named| named != name);
     other.map_or(Ok(()), |other| Err(SecurityError::OtherName(other)))
 }
 
 /// Why a certificate is not accepted.
-pub fn explain(error: &rustls::Error) -> String {
+pub(crate) fn explain(error: &rustls::Error) -> String {
     let rustls::Error::InvalidCertificate(fault) = error else { return error.to_string() };
     match fault {
         CertificateError::Revoked => "the certificate is revoked".to_owned(),

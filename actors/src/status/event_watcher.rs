@@ -9,20 +9,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use koios_actors::actix_ext::Mailbox;
-use koios_actors::compaction::{LocalBucket, LocalCompactor};
-use koios_actors::ingest::scrape::TargetRegistry;
 use koios_cluster::view::events::{EventDetails, EventKind, EventLog, diff, observed};
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
 use koios_peer::PeerClients;
+use koios_runtime::Tasks;
 use koios_store::CatalogueView;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
-use crate::components::NodeComponents;
+use crate::actix_ext::Mailbox;
+use crate::compaction::{LocalBucket, LocalCompactor};
+use crate::ingest::scrape::TargetRegistry;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes of scrape assignments are reported when the number of replica slots was the same in this many
 /// checks. This avoids many events during a rebalance.
 const SETTLED: u32 = 2;
@@ -31,14 +30,21 @@ const FROZEN: u32 = 3;
 
 /// Sources of the events.
 pub struct EventWatcher {
+    /// Changes of the view.
     pub gossip: Arc<Gossip>,
+    /// Peers that cannot be reached.
     pub peers: Arc<PeerClients>,
+    /// The replica slots that this node scrapes.
     pub target_registry: Arc<TargetRegistry>,
+    /// Damaged blocks.
     pub catalogue: Arc<ArcSwap<CatalogueView>>,
+    /// Failed compactions of the local bucket.
     pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
+    /// Failures to write the head to a block and upload it.
     pub cuts_failed: Arc<AtomicU64>,
     /// The view on which scrape assignments are based.
     pub ownership_view: watch::Receiver<Arc<ClusterView>>,
+    /// Gets the events.
     pub events: Arc<EventLog>,
 }
 
@@ -46,7 +52,7 @@ pub struct EventWatcher {
 #[derive(Default)]
 struct LastObservation {
     view: Arc<ClusterView>,
-    /// The members as the events have told of them.
+    /// The members as the events have reported them.
     members: ClusterView,
     ejected: BTreeSet<String>,
     damaged: BTreeSet<BlockId>,
@@ -62,76 +68,66 @@ struct LastObservation {
 /// without a change.
 #[derive(Default)]
 struct SlotCounts {
-    told: BTreeMap<String, usize>,
+    reported: BTreeMap<String, usize>,
     seen: BTreeMap<String, usize>,
     still: u32,
 }
 
 impl EventWatcher {
-    /// Creates the watcher for the components of a node.
-    pub fn new(
-        f: &NodeComponents,
-        (gossip, peers, events): (Arc<Gossip>, Arc<PeerClients>, Arc<EventLog>),
-    ) -> Self {
-        Self {
-            gossip,
-            peers,
-            target_registry: f.ingest.target_registry.clone(),
-            catalogue: f.blocks.catalogue.view.clone(),
-            compactor: f.blocks.compactor.clone(),
-            cuts_failed: f.blocks.cuts_failed.clone(),
-            ownership_view: f.cluster.ownership_view.subscribe(),
-            events,
-        }
+    /// Checks until the gossip service ends.
+    pub fn start(self, tasks: &Tasks) {
+        // The last observation outlasts a restart, so that no event is reported twice.
+        let state = (Arc::new(self), Arc::new(Mutex::new(LastObservation::default())));
+        tasks.supervise("event-watcher", state, |(watcher, seen)| async move {
+            let mut seen = seen.lock().await;
+            watcher.run(&mut seen).await;
+        });
     }
 
-    /// Checks until the gossip service ends.
-    pub fn start(self, net: &Handle) {
-        net.spawn(async move {
-            let mut views = self.gossip.subscribe();
-            let mut ticker = tokio::time::interval(LOOK);
-            let mut seen = LastObservation::default();
-            loop {
-                tokio::select! {
-                    changed = views.changed() => {
-                        if changed.is_err() {
-                            return;
-                        }
-                        let view = views.borrow_and_update().clone();
-                        let members = observed(&seen.members, &view);
-                        diff(&seen.members, &members).into_iter().for_each(|details| self.events.push(details));
-                        (seen.view, seen.members) = (view, members);
+    async fn run(&self, seen: &mut LastObservation) {
+        let mut views = self.gossip.subscribe();
+        let mut ticker = tokio::time::interval(CHECK_INTERVAL);
+        loop {
+            tokio::select! {
+                changed = views.changed() => {
+                    if changed.is_err() {
+                        return;
                     }
-                    _ = ticker.tick() => self.observe(&mut seen),
+                    let view = views.borrow_and_update().clone();
+                    let members = observed(&seen.members, &view);
+                    diff(&seen.members, &members).into_iter().for_each(|details| self.events.push(details));
+                    seen.view = view;
+                    seen.members = members;
                 }
+                _ = ticker.tick() => self.observe(seen),
             }
-        });
+        }
     }
 
     fn observe(&self, seen: &mut LastObservation) {
         let me = seen.view.me.clone();
-        let tell = |kind, node: &str, what: String, why: String| {
+        let report = |kind, node: &str, what: String, why: String| {
             self.events.push(EventDetails { kind, node: node.to_owned(), what, why });
         };
         let ejected = self.peers.reachability().ejected();
         for name in ejected.difference(&seen.ejected) {
             let why = "it does not respond to health checks; queries and writes skip it until it does";
-            tell(EventKind::Reach, name, format!("{name} cannot be reached from {me}"), why.to_owned());
+            report(EventKind::Reach, name, format!("{name} cannot be reached from {me}"), why.to_owned());
         }
         // Dead nodes are reported by the changes of the view.
         let lives = |name: &&String| seen.view.members.get(*name).is_some_and(|m| m.is_alive());
         for name in seen.ejected.difference(&ejected).filter(lives) {
-            tell(EventKind::Reach, name, format!("{me} sends requests to {name} again"), String::new());
+            report(EventKind::Reach, name, format!("{me} sends requests to {name} again"), String::new());
         }
         seen.ejected = ejected;
         let catalogue = self.catalogue.load();
         for (id, why) in catalogue.damaged_blocks().iter().filter(|(id, _)| !seen.damaged.contains(id)) {
-            tell(EventKind::Data, &me, format!("block {id} is corrupted and is not read"), why.clone());
+            report(EventKind::Data, &me, format!("block {id} is corrupted and is not read"), why.clone());
         }
         seen.damaged = catalogue.damaged_blocks().keys().copied().collect();
         let failed = self.compactor.get().map_or(0, |(_, local)| local.stats.failed.load(Ordering::Relaxed));
         if failed > seen.merges_failed {
-            tell(
+            report(
                 EventKind::Node,
                 &me,
                 format!("compaction failed on {me}"),
@@ -143,7 +139,7 @@ impl EventWatcher {
         if failed > seen.cuts_failed {
             let why =
                 "will retry; the samples stay in the head. The log of that node has the error".to_owned();
-            tell(
+            report(
                 EventKind::Node,
                 &me,
                 format!("{me} could not write its head to a block and upload it"),
@@ -154,7 +150,7 @@ impl EventWatcher {
         let panics = koios_telemetry::panic_count();
         if panics > seen.panics {
             let why = "this is a bug. Please report it with the panic message from the log".to_owned();
-            tell(EventKind::Node, &me, format!("{me} had a panic and recovered"), why);
+            report(EventKind::Node, &me, format!("{me} had a panic and recovered"), why);
         }
         seen.panics = panics;
         // Before this node is ready, no targets are assigned to it in any view.
@@ -166,13 +162,18 @@ impl EventWatcher {
             let why =
                 "at least half of its peers disappeared at once, so this node itself may be disconnected"
                     .to_owned();
-            tell(EventKind::Ownership, &me, format!("{me} stopped changing scrape assignments"), why);
+            report(EventKind::Ownership, &me, format!("{me} stopped changing scrape assignments"), why);
         } else if !keep_replicas && before >= FROZEN {
-            tell(EventKind::Ownership, &me, format!("{me} changes scrape assignments again"), String::new());
+            report(
+                EventKind::Ownership,
+                &me,
+                format!("{me} changes scrape assignments again"),
+                String::new(),
+            );
         }
         if let Some(what) = seen.slots.update(self.target_registry.slot_counts().1) {
             let why = "the set of ready nodes or targets changed".to_owned();
-            tell(EventKind::Ownership, &me, format!("{me} {what}"), why);
+            report(EventKind::Ownership, &me, format!("{me} {what}"), why);
         }
     }
 }
@@ -182,12 +183,12 @@ impl SlotCounts {
     fn update(&mut self, now: BTreeMap<String, usize>) -> Option<String> {
         self.still = if now == self.seen { self.still + 1 } else { 0 };
         self.seen = now;
-        if self.still < SETTLED || self.seen == self.told {
+        if self.still < SETTLED || self.seen == self.reported {
             return None;
         }
         let sum = |m: &BTreeMap<String, usize>| m.values().sum::<usize>();
-        let (before, after) = (sum(&self.told), sum(&self.seen));
-        self.told = self.seen.clone();
+        let (before, after) = (sum(&self.reported), sum(&self.seen));
+        self.reported = self.seen.clone();
         Some(format!("now scrapes {after} targets (before: {before})"))
     }
 }
@@ -197,13 +198,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moves_are_told_once_when_they_are_over() {
+    fn moves_are_reported_once_when_they_are_over() {
         let mut slots = SlotCounts::default();
         let jobs = |n| BTreeMap::from([("j".to_owned(), n)]);
-        let told: Vec<Option<String>> =
+        let reported: Vec<Option<String>> =
             [0, 3, 5, 5, 5, 5, 4, 5, 5, 5].into_iter().map(|n| slots.update(jobs(n))).collect();
-        let told: Vec<(usize, String)> =
-            told.into_iter().enumerate().filter_map(|(i, t)| Some((i, t?))).collect();
-        assert_eq!(told, [(4, "now scrapes 5 targets (before: 0)".to_owned())]);
+        let reported: Vec<(usize, String)> =
+            reported.into_iter().enumerate().filter_map(|(i, t)| Some((i, t?))).collect();
+        assert_eq!(reported, [(4, "now scrapes 5 targets (before: 0)".to_owned())]);
     }
 }

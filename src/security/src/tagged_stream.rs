@@ -19,9 +19,11 @@ pub trait StreamTag: Clone + Unpin {
     }
 }
 
-/// See the module documentation.
+/// A stream that fails once its tag says that the connection is closed.
 pub struct TaggedStream<T> {
+    /// The connection after its handshake.
     pub stream: Box<dyn ByteStream>,
+    /// What requests know of the connection.
     pub tag: T,
 }
 

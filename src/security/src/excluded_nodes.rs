@@ -9,7 +9,7 @@ use koios_cluster::gossip::transport::AddressFilter;
 
 use super::NodeSecurity;
 
-/// How `koios_tls::explain` words it. A peer that refuses this node says it in a longer text.
+/// How `certificates::explain` words it. A peer that refuses this node says it in a longer text.
 pub(super) const REVOKED: &str = "the certificate is revoked";
 
 #[derive(Default)]
@@ -29,9 +29,9 @@ impl NodeSecurity {
 
     /// Whether calls of nodes are taken from this address.
     pub(super) fn admits_node_at(&self, ip: Option<IpAddr>) -> bool {
-        // Logins hold from the next request on, so this cannot wait for the next regular look.
+        // Logins hold from the next request on, so this cannot wait for the next regular review.
         let is_open = self.excluded.lock().earlier_peers.is_none();
-        if let Some((gossip, _)) = self.running.get().filter(|_| is_open && self.has_late_logins()) {
+        if let Some(gossip) = self.gossip.get().filter(|_| is_open && self.has_late_logins()) {
             self.exclude_nodes(gossip);
         }
         let is_at = |address: &SocketAddr| ip.is_some_and(|ip| ip.to_canonical() == address.ip());
@@ -41,9 +41,11 @@ impl NodeSecurity {
 
     /// Tells gossip whom not to hear. Returns the gRPC addresses of the revoked nodes.
     pub(super) fn exclude_nodes(&self, gossip: &Gossip) -> Vec<SocketAddr> {
-        let (view, has_late_logins) = (gossip.view(), self.has_late_logins());
+        let view = gossip.view();
+        let has_late_logins = self.has_late_logins();
         let peers = || view.members.values().filter(|m| m.name != view.me).map(|m| (m.record.rpc, m.gossip));
-        let (failures, mut excluded) = (self.peers.failures.lock(), self.excluded.lock());
+        let failures = self.peers.failures.lock();
+        let mut excluded = self.excluded.lock();
         let is_revoked = |rpc: &SocketAddr| failures.get(rpc).is_some_and(|why| why == REVOKED);
         excluded.revoked.extend(peers());
         excluded.revoked.retain(|rpc, _| is_revoked(rpc));

@@ -3,6 +3,9 @@
 //! `authenticate` runs before the path is looked at, and applies the web configuration. `authorize` runs when the
 //! route prefix is removed, and applies the rule of the route. Neither reads a body.
 
+pub mod connection;
+mod http2;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,8 +19,8 @@ use koios_auth::routes::Rule;
 use koios_auth::{Credentials, Principal, Refusal};
 use koios_config::WebConfig;
 
+use self::connection::{ClientConnection, USE_HTTPS};
 use super::NodeSecurity;
-use crate::http_connection::{ClientConnection, USE_HTTPS};
 
 /// Marks a request to which rules apply. An error if the policy has not arrived yet.
 #[derive(Clone, Copy)]

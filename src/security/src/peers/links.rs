@@ -49,7 +49,7 @@ pub enum LinkState {
     Revoked,
 }
 
-/// See the module documentation.
+/// All open links of a node.
 #[derive(Default)]
 pub struct Links(Mutex<Vec<Weak<Link>>>);
 

@@ -9,38 +9,41 @@ use std::time::Duration;
 use futures::FutureExt;
 use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_cluster::{Gossip, Protection};
-use koios_peer::PeerClients;
+use koios_peer::{PeerCalls, PeerClients, Raw};
 use koios_scrape::Target;
 use koios_scrape::fetcher::DirectFetch;
 use parking_lot::Mutex;
 
-/// The report with the text of `/metrics`.
-pub const REPORT: &str = "metrics";
+koios_peer::peer_call! {
+    /// The text of `/metrics`.
+    pub(crate) Metrics = Read("metrics", ()) -> Raw;
+}
 
-/// See the module documentation.
+/// Returns the function that scrapes a target of the built-in job without HTTP, if the target is a protected node.
 pub fn fetcher(
     jobs: Arc<Mutex<ScrapeJobs>>,
     gossip: Arc<Gossip>,
     peers: Arc<PeerClients>,
-    security: Arc<super::NodeSecurity>,
+    calls: PeerCalls,
 ) -> DirectFetch {
     Arc::new(move |target: &Target| {
         jobs.lock().own.as_ref().filter(|own| own.job_name == target.job)?;
-        let (view, address) = (gossip.view(), target.labels.value("instance").parse().ok());
+        let view = gossip.view();
+        let address = target.labels.value("instance").parse().ok();
         let node =
             view.members.values().filter(|m| Some(m.record.http) == address).max_by_key(|m| m.is_alive());
         let node = node.filter(|m| m.record.protection != Protection::default())?.clone();
         if node.name == view.me {
-            let own = security.clone();
-            let text = async move {
-                own.report(REPORT).map(String::into_bytes).ok_or_else(|| "the node is starting".to_owned())
-            };
-            return Some(text.boxed());
+            let calls = calls.clone();
+            let fetch =
+                async move { calls.call::<Metrics>(&()).await.map(|text| text.0).map_err(|e| e.to_string()) };
+            return Some(fetch.boxed());
         }
-        let (peers, timeout) = (peers.clone(), Duration::from_millis(target.timeout_ms.unsigned_abs()));
-        Some(
-            async move { peers.report(&node, REPORT, timeout).await.map_err(|e| e.message().to_owned()) }
-                .boxed(),
-        )
+        let peers = peers.clone();
+        let timeout = Duration::from_millis(target.timeout_ms.unsigned_abs());
+        let fetch = async move {
+            peers.call::<Metrics>(&node, &(), timeout).await.map(|text| text.0).map_err(|e| e.to_string())
+        };
+        Some(fetch.boxed())
     })
 }

@@ -2,6 +2,9 @@
 //!
 //! Only the node's own configuration decides what it accepts. Gossip has no part in that.
 
+mod handshake;
+pub(crate) mod links;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -19,22 +22,23 @@ use koios_tls::NodeTls;
 use parking_lot::Mutex;
 use tokio_rustls::StartHandshake;
 
-use super::links::{Link, LinkState, Links};
-use super::peer_handshake::PeerHandshake;
+use self::handshake::PeerHandshake;
+use self::links::{Link, LinkState, Links};
+use crate::SecurityError;
+use crate::certificates::NodeCertificates;
 use crate::tagged_stream::TaggedStream;
-use koios_security::certificates::NodeCertificates;
 
 pub const NO_CERTIFICATE: &str = "this node has no certificate. Run `koios certs init`, and start it with \
                                   --cluster.tls-dir, --cluster.ca-dir or --cluster.join-token-file";
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Peers that a starting node asks whether they accept it.
-const ASKED_MAX: usize = 5;
+const ADMISSION_PEERS_MAX: usize = 5;
 /// Addresses whose last failure is remembered.
 const FAILURES_MAX: usize = 4096;
 
-/// See the module documentation.
+/// Opens and accepts the connections between this node and its peers.
 pub struct PeerSecurity {
-    pub certificates: Option<Arc<NodeCertificates>>,
+    pub(super) certificates: Option<Arc<NodeCertificates>>,
     pub(super) ring: Arc<KeyRing>,
     pub(super) links: Links,
     /// Why the last handshake with an address failed.
@@ -97,9 +101,11 @@ impl PeerSecurity {
 
     async fn call(&self, dialer: &Dialer) -> io::Result<Box<dyn ByteStream>> {
         let handshake = self.handshake()?;
-        let called =
-            tokio::time::timeout(HANDSHAKE, handshake.call(dialer.dial().await?, dialer.address.ip()))
-                .await?;
+        let called = tokio::time::timeout(
+            HANDSHAKE_TIMEOUT,
+            handshake.call(dialer.dial().await?, dialer.address.ip()),
+        )
+        .await?;
         let mut failures = self.failures.lock();
         if failures.len() >= FAILURES_MAX {
             failures.clear();
@@ -114,7 +120,7 @@ impl PeerSecurity {
 
     /// Repeats the handshake with these addresses, whose nodes may have a new certificate by now.
     pub(super) async fn call_again(self: Arc<Self>, addresses: Vec<SocketAddr>) {
-        let call = async |at| drop(self.call(&Dialer::new(at, HANDSHAKE)).await);
+        let call = async |at| drop(self.call(&Dialer::new(at, HANDSHAKE_TIMEOUT)).await);
         futures::future::join_all(addresses.into_iter().map(call)).await;
     }
 
@@ -144,29 +150,27 @@ impl PeerSecurity {
     ///
     /// # Errors
     /// Why none does.
-    pub async fn check_admission(&self, peers: &[SocketAddr]) -> Result<(), String> {
+    pub async fn check_admission(&self, peers: &[SocketAddr]) -> Result<(), SecurityError> {
         let Some(certificates) = &self.certificates else {
-            return peers.first().map_or(Ok(()), |at| {
-                Err(format!("{at} accepts only nodes with a certificate, and {NO_CERTIFICATE}"))
-            });
+            return peers.first().map_or(Ok(()), |at| Err(SecurityError::CertificateRequired(*at)));
         };
-        let peers = &peers[..peers.len().min(ASKED_MAX)];
+        let peers = &peers[..peers.len().min(ADMISSION_PEERS_MAX)];
         certificates.enrol(peers).await?;
-        let ask = |at: SocketAddr| async move { (at, self.call(&Dialer::new(at, HANDSHAKE)).await.err()) };
-        let answers = futures::future::join_all(peers.iter().copied().map(ask)).await;
+        let try_peer =
+            |at: SocketAddr| async move { (at, self.call(&Dialer::new(at, HANDSHAKE_TIMEOUT)).await.err()) };
+        let results = futures::future::join_all(peers.iter().copied().map(try_peer)).await;
         let mut result = Ok(());
-        for (at, error) in answers {
+        for (at, error) in results {
             let Some(why) = error else { return Ok(()) };
             if why.kind() == io::ErrorKind::PermissionDenied {
-                result =
-                    Err(format!("{at}: {why}. Give this node a new certificate from the CA of the cluster"));
+                result = Err(SecurityError::CertificateRefused(at, why));
             }
         }
         result
     }
 
     /// Waits until this node has its certificate, and asks the ready members as `check_admission` does.
-    pub async fn wait_for_admission(&self, gossip: &Gossip) -> Result<(), String> {
+    pub async fn wait_for_admission(&self, gossip: &Gossip) -> Result<(), SecurityError> {
         while let Some(certificates) =
             self.certificates.as_ref().filter(|c| c.is_waiting() && self.requires_certificates())
         {

@@ -1,64 +1,88 @@
 //! What a node says about its protection: at its start, in its log, in metrics and on `/cluster`.
 //!
-//! One task looks at the files, the peers and the open connections every second.
+//! One loop reviews the files, the peers and the open connections every second.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, Gossip, Problem};
+use koios_cluster::{ClusterView, Gossip, NodeProblems, Problem};
 use koios_config::{Credential, Transport};
 use koios_model::timestamp::rfc3339;
-use koios_telemetry::Registry;
+use koios_peer::{PeerCalls, Raw, api_calls};
+use koios_runtime::Tasks;
+use koios_telemetry::{MetricWriter, Registry};
 use koios_tls::Certificate;
 use serde_json::{Value, json};
 
 use super::excluded_nodes::REVOKED;
 use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, own_scrape, peers};
-use crate::cli::RunArgs;
-use crate::components::NodeComponents;
+use crate::args::SecurityArgs;
 
-/// The kinds of reports that `NodeSecurity::report` answers.
-pub const REPORTS: [&str; 2] = ["security", own_scrape::REPORT];
-const LOOK: Duration = Duration::from_secs(1);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds after which certificates of open connections are verified again, and after which warnings are repeated.
-const VERIFY_EVERY: u64 = 30;
-const REPEAT_EVERY: u64 = 86_400;
+const VERIFY_ROUNDS: u64 = 30;
+const REPEAT_ROUNDS: u64 = 86_400;
 /// Rounds after which a revoked node is asked for its certificate again.
-const CALL_REVOKED_EVERY: u64 = 3;
+const CALL_REVOKED_ROUNDS: u64 = 3;
 
-/// Registers the metrics and starts the tasks.
-pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<Registry>) {
-    let (security, problems) = (components.cluster.security.clone(), components.queries.problems.clone());
-    let _ = security.running.set((gossip.clone(), registry.clone()));
-    let shown = security.clone();
-    registry.collector(move |e| {
-        for ((port, reason), count) in shown.refusals.counts.lock().iter() {
-            let (help, labels) =
-                ("Refused connections and requests.", [("port", *port), ("reason", *reason)]);
-            e.counter("koios_security_refusals_total", help, &labels, *count as f64);
+impl NodeSecurity {
+    /// Registers the metrics and the calls of peers, and starts the loops. Must come before the servers start.
+    pub fn start(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        gossip: &Arc<Gossip>,
+        registry: &Arc<Registry>,
+        calls: &PeerCalls,
+        problems: &Arc<NodeProblems>,
+    ) {
+        let _ = self.gossip.set(gossip.clone());
+        let security = self.clone();
+        registry.collector(move |e| security.export(e));
+        let security = self.clone();
+        calls.register_blocking::<api_calls::Security>(move |()| Raw::json(&security.report()));
+        let registry = registry.clone();
+        calls.register_blocking::<own_scrape::Metrics>(move |()| Ok(registry.render_text().into()));
+        if let Some(certificates) = &self.peers.certificates {
+            certificates.start_renewal(tasks, gossip.clone());
         }
-        for (usage, certificate) in shown.certificates() {
-            let (help, end) = ("When a certificate in use expires.", certificate.not_after as f64);
+        let state = (self.clone(), gossip.clone(), problems.clone());
+        tasks.supervise("security-review", state, |(security, gossip, problems)| {
+            security.review(gossip, problems)
+        });
+    }
+
+    fn export(&self, e: &mut MetricWriter) {
+        for ((port, reason), count) in self.refusals.counts.lock().iter() {
+            let help = "Refused connections and requests.";
+            e.counter(
+                "koios_security_refusals_total",
+                help,
+                &[("port", *port), ("reason", *reason)],
+                *count as f64,
+            );
+        }
+        for (usage, certificate) in self.certificates() {
+            let help = "When a certificate in use expires.";
+            let end = certificate.not_after as f64;
             e.gauge("koios_certificate_expiry_timestamp_seconds", help, &[("usage", usage)], end);
         }
-    });
-    if let Some(certificates) = security.peers.certificates.clone() {
-        certificates.start_renewal(&components.runtime.tasks, gossip.clone());
     }
-    let gossip = gossip.clone();
-    components.runtime.net.spawn(async move {
+
+    /// Checks open connections against the policy and the revocations, and reports faults.
+    async fn review(self: Arc<Self>, gossip: Arc<Gossip>, problems: Arc<NodeProblems>) {
         let mut logged = Vec::new();
         for round in 0u64.. {
-            security.peers.review(round.is_multiple_of(VERIFY_EVERY));
-            security.access.load().iter().for_each(|policy| policy.refresh_keys());
-            let revoked = security.exclude_nodes(&gossip);
-            if !revoked.is_empty() && round.is_multiple_of(CALL_REVOKED_EVERY) {
-                tokio::spawn(security.peers.clone().call_again(revoked));
+            self.peers.review(round.is_multiple_of(VERIFY_ROUNDS));
+            self.access.load().iter().for_each(|policy| policy.refresh_keys());
+            let revoked = self.exclude_nodes(&gossip);
+            if !revoked.is_empty() && round.is_multiple_of(CALL_REVOKED_ROUNDS) {
+                tokio::spawn(self.peers.clone().call_again(revoked));
             }
-            let protection = security.protection();
+            let protection = self.protection();
             gossip.update_record(|record| record.protection = protection);
-            let faults = security.faults();
+            let faults = self.faults();
             problems.set(
                 "security",
                 faults.first().map(|fault| Problem {
@@ -67,20 +91,20 @@ pub fn start(components: &NodeComponents, gossip: &Arc<Gossip>, registry: &Arc<R
                     advice: format!("see security on /cluster of {}", gossip.view().me),
                 }),
             );
-            let all = [faults, security.warnings()].concat();
-            let new = all.iter().filter(|line| round.is_multiple_of(REPEAT_EVERY) || !logged.contains(*line));
+            let all = [faults, self.warnings()].concat();
+            let new =
+                all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));
             new.for_each(|line| tracing::warn!("{line}"));
             logged = all;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(REVIEW_INTERVAL).await;
         }
-    });
-}
+    }
 
-impl NodeSecurity {
-    /// What is said once, at the start.
-    pub fn start_warnings(&self, args: &RunArgs) -> Vec<String> {
-        let (has_logins, mut all) = (self.protection().has_logins, Vec::new());
-        if let Some(address) = args.web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
+    /// The warnings of the banner, for a node whose HTTP server listens on `web_listen`.
+    pub fn start_warnings(&self, args: &SecurityArgs, web_listen: &[SocketAddr]) -> Vec<String> {
+        let has_logins = self.protection().has_logins;
+        let mut all = Vec::new();
+        if let Some(address) = web_listen.iter().find(|a| !a.ip().is_loopback() && !has_logins) {
             all.push(format!("HTTP on {address} has no authentication, so all who reach it can use the API: set --web.config.file"));
         }
         if self.peers.ring.is_random() {
@@ -90,7 +114,7 @@ impl NodeSecurity {
         } else if has_logins && !self.peers.ring.has_secret() {
             all.push(format!("{LOGINS_BYPASSED}. {SET_SECRET}"));
         }
-        if args.security.has_unused_grpc_options() {
+        if args.has_unused_grpc_options() {
             all.push(
                 "gRPC does not use TLS: its --grpc-server-tls-* flags need --grpc-server-tls-cert".to_owned(),
             );
@@ -155,7 +179,8 @@ impl NodeSecurity {
 
     /// A revoked peer, or a living one whose last handshake with this node failed because of a certificate.
     fn refused_certificate(&self) -> Option<String> {
-        let (view, failures) = (self.running.get()?.0.view(), self.peers.failures.lock());
+        let view = self.view();
+        let failures = self.peers.failures.lock();
         view.members.values().find_map(|m| {
             let why = failures.get(&m.record.rpc).filter(|why| why.contains("certificate"))?;
             (m.is_alive() || why == REVOKED).then_some(())?;
@@ -186,13 +211,10 @@ impl NodeSecurity {
         all
     }
 
-    /// Answers one of `REPORTS`.
-    pub fn report(&self, kind: &str) -> Option<String> {
-        let (gossip, registry) = self.running.get()?;
-        if kind == own_scrape::REPORT {
-            return Some(registry.render_text());
-        }
-        let (own, on) = (self.protection(), |is_on: bool| if is_on { "on" } else { "off" });
+    /// The response to `api_calls::Security`.
+    fn report(&self) -> Value {
+        let own = self.protection();
+        let on = |is_on: bool| if is_on { "on" } else { "off" };
         let mut lines = vec![format!(
             "HTTPS {}, logins {}, roles {}",
             on(own.has_https),
@@ -206,10 +228,10 @@ impl NodeSecurity {
         }));
         let trusted = self.peers.certificates.as_ref().and_then(|c| Some(c.files.last_good()?.trusted()));
         lines.extend(trusted.iter().map(|names| format!("trusted CAs: {}", names.join(", "))));
-        let connections = self.connections(&gossip.view(), &mut lines);
+        let connections = self.connections(&self.view(), &mut lines);
         let warnings = [self.faults(), self.warnings()].concat();
         lines.extend(warnings.iter().cloned());
-        let report = json!({
+        json!({
             "https": own.has_https,
             "logins": own.has_logins,
             "roles": own.has_roles,
@@ -218,13 +240,13 @@ impl NodeSecurity {
             "connections": connections,
             "warnings": warnings,
             "lines": lines,
-        });
-        Some(report.to_string())
+        })
     }
 
     /// Open connections by peer, transport and direction. Incoming ones without a certificate have no known peer.
     fn connections(&self, view: &ClusterView, lines: &mut Vec<String>) -> Value {
-        let (links, mut counts) = (self.peers.links.open(), BTreeMap::<_, [u32; 2]>::new());
+        let links = self.peers.links.open();
+        let mut counts = BTreeMap::<_, [u32; 2]>::new();
         let members =
             BTreeMap::from_iter(view.members.values().filter(|m| m.is_alive()).map(|m| (m.record.rpc, m)));
         for link in &links {

@@ -18,8 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{StartHandshake, TlsConnector};
 
 use super::links::CertifiedPeer;
-use koios_security::certificates::explain;
-use koios_security::certificates::frames;
+use crate::certificates::{check_name, explain, frames};
 
 type Stream = Box<dyn ByteStream>;
 
@@ -31,7 +30,7 @@ struct Greeting {
 }
 
 /// The greeting of the callee and whether it asks for encryption, or why it refuses.
-type Reply = Result<(Greeting, bool), String>;
+type Response = Result<(Greeting, bool), String>;
 
 /// What TLS has established.
 struct Session {
@@ -65,8 +64,9 @@ impl PeerHandshake<'_> {
         let mut tls = connector.connect(callee.into(), stream).await.map_err(explained)?;
         let session = Session::of(tls.get_ref().1)?;
         frames::send(&mut tls, &self.greeting(b"caller of", &session)).await?;
-        let reply: Reply = frames::receive(&mut tls).await.map_err(explained)?;
-        let (theirs, they_encrypt) = reply.map_err(|why| denied(format!("it refuses this node: {why}")))?;
+        let response: Response = frames::receive(&mut tls).await.map_err(explained)?;
+        let (theirs, they_encrypt) =
+            response.map_err(|why| denied(format!("it refuses this node: {why}")))?;
         let encrypts = self.verify(b"callee of", &theirs, &session).map_err(io::Error::other)?;
         frames::send(&mut tls, &encrypts).await?;
         let peer = peer(theirs, session, encrypts, they_encrypt);
@@ -85,9 +85,9 @@ impl PeerHandshake<'_> {
         let session = Session::of(tls.get_ref().1)?;
         let theirs: Greeting = frames::receive(&mut tls).await?;
         let verified = self.verify(b"caller of", &theirs, &session);
-        let reply: Reply = verified.map(|encrypts| (self.greeting(b"callee of", &session), encrypts));
-        frames::send(&mut tls, &reply).await?;
-        let (_, encrypts) = reply.map_err(io::Error::other)?;
+        let response: Response = verified.map(|encrypts| (self.greeting(b"callee of", &session), encrypts));
+        frames::send(&mut tls, &response).await?;
+        let (_, encrypts) = response.map_err(io::Error::other)?;
         let peer = peer(theirs, session, encrypts, frames::receive(&mut tls).await?);
         if peer.transport == Transport::Mtls {
             return Ok((Box::new(tls), peer));
@@ -109,7 +109,7 @@ impl PeerHandshake<'_> {
             return Err("the nodes have different cluster names or secrets".to_owned());
         }
         let claimed = NodeName { node: theirs.node.clone(), zone: theirs.zone.clone(), ..self.name.clone() };
-        koios_security::certificates::check_name(&certificate, &claimed)?;
+        check_name(&certificate, &claimed)?;
         Ok(self.policy.between(&self.name.zone, &theirs.zone) == Transport::Mtls)
     }
 }

@@ -3,10 +3,10 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use crate::certificates::Source;
 use koios_config::{ClientAuth, MinTlsVersion, SecretSource, ServerTlsConfig};
-use koios_security::certificates::Source;
 
-/// See the module documentation.
+/// The flags that protect a node.
 #[derive(clap::Args, Clone, Debug)]
 pub struct SecurityArgs {
     /// File with TLS settings and users of the HTTP server, in the format of Prometheus. Changes apply at once.
@@ -63,7 +63,7 @@ impl SecurityArgs {
     }
 
     /// `None` if the flags do not turn TLS on.
-    pub fn grpc_tls(&self) -> Option<ServerTlsConfig> {
+    pub(crate) fn grpc_tls(&self) -> Option<ServerTlsConfig> {
         let file = |path: &Option<PathBuf>| path.clone().map(SecretSource::File);
         Some(ServerTlsConfig {
             cert: Some(file(&self.grpc_tls_cert)?),
@@ -81,7 +81,7 @@ impl SecurityArgs {
     }
 
     /// The directory with the certificate of the node, and who fills it. `None` without any of the flags.
-    pub fn certificate_directory(&self, storage: &Path) -> Option<(PathBuf, Source)> {
+    pub(crate) fn certificate_directory(&self, storage: &Path) -> Option<(PathBuf, Source)> {
         let own = storage.join("cluster").join("tls");
         match (&self.cluster_tls_dir, &self.cluster_ca_dir, &self.cluster_join_token_file) {
             (Some(dir), ..) => Some((dir.clone(), Source::Users)),
@@ -92,7 +92,7 @@ impl SecurityArgs {
     }
 
     /// Whether TLS of the gRPC server is restricted, but not turned on.
-    pub fn has_unused_grpc_options(&self) -> bool {
+    pub(crate) fn has_unused_grpc_options(&self) -> bool {
         let has_lists = !self.grpc_tls_ciphers.is_empty() || !self.grpc_tls_curves.is_empty();
         self.grpc_tls_cert.is_none() && (has_lists || self.grpc_tls_min_version != "1.2")
     }

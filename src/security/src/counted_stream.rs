@@ -23,7 +23,9 @@ pub struct PeerBytes {
 
 /// A connection that counts its bytes.
 pub struct CountedStream {
+    /// The socket.
     pub stream: TcpStream,
+    /// The counters of all connections.
     pub bytes: Arc<PeerBytes>,
     /// Says when the connection was last used.
     pub guard: ConnectionGuard,

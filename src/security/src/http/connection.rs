@@ -2,10 +2,16 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::middleware::Next;
+use actix_web::web::Bytes;
 use futures::future::LocalBoxFuture;
 use koios_tls::{Certificate, ServerTls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,21 +19,22 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::open_connections::{ConnectionGuard, OpenConnections};
-use crate::security::{self, NodeSecurity};
+use crate::NodeSecurity;
+use crate::open_connections::{ConnectionGuard, OpenConnections, RequestGuard};
 use crate::tagged_stream::{StreamTag, TLS_HANDSHAKE, TaggedStream};
 
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The answer to a request without TLS, in Go's words, which people search for.
-pub const USE_HTTPS: &str = "Client sent an HTTP request to an HTTPS server.\n";
+pub(super) const USE_HTTPS: &str = "Client sent an HTTP request to an HTTPS server.\n";
 
 /// What requests know of their connection.
 pub struct ClientConnection {
+    /// The address of the client.
     pub address: Option<SocketAddr>,
-    pub guard: Option<ConnectionGuard>,
-    pub is_tls: bool,
+    pub(super) guard: Option<ConnectionGuard>,
+    pub(super) is_tls: bool,
     /// That of the client, if it was verified.
-    pub certificate: Option<Certificate>,
+    pub(super) certificate: Option<Certificate>,
 }
 
 impl StreamTag for Rc<ClientConnection> {}
@@ -37,7 +44,9 @@ pub type ClientStream = TaggedStream<Rc<ClientConnection>>;
 
 /// Serves the connections of one worker.
 pub struct ConnectionServer {
+    /// The settings in force.
     pub security: Arc<NodeSecurity>,
+    /// The connections of all workers.
     pub connections: Arc<OpenConnections>,
     /// Lets actix serve a stream until it ends.
     pub http1: Box<dyn Fn(ClientStream) -> LocalBoxFuture<'static, ()>>,
@@ -55,16 +64,16 @@ impl ConnectionServer {
         let Some(tls) = self.security.web.server_tls() else {
             return (self.http1)(TaggedStream { stream: Box::new(socket), tag: Rc::new(connection) }).await;
         };
-        let stream = match tokio::time::timeout(HANDSHAKE, Box::pin(handshake(socket, &tls))).await {
+        let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(socket, &tls))).await {
             Ok(Ok(Some(stream))) => Box::new(stream),
             Ok(Err(why)) => return self.security.refusals.handshake("http", address, &why),
             _ => return,
         };
         let session = stream.get_ref().1;
-        let certificate = security::client_certificate(&tls, session);
+        let certificate = crate::client_certificate(&tls, session);
         let tag = Rc::new(ClientConnection { is_tls: true, certificate, ..connection });
         match session.alpn_protocol() {
-            Some(b"h2") => Box::pin(crate::http2::serve(TaggedStream { stream, tag }, self)).await,
+            Some(b"h2") => Box::pin(super::http2::serve(TaggedStream { stream, tag }, self)).await,
             _ => (self.http1)(TaggedStream { stream, tag }).await,
         }
     }
@@ -89,4 +98,33 @@ async fn handshake(mut socket: TcpStream, tls: &ServerTls) -> io::Result<Option<
     let _ = socket.shutdown().await;
     let _ = tokio::io::copy(&mut socket.take(1 << 20), &mut tokio::io::sink()).await;
     result
+}
+
+/// A response body whose connection counts as busy until the body is sent.
+pub struct BusyBody {
+    body: BoxBody,
+    _request: Option<RequestGuard>,
+}
+
+impl MessageBody for BusyBody {
+    type Error = Box<dyn std::error::Error>;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        Pin::new(&mut self.body).poll_next(cx)
+    }
+}
+
+/// Middleware that keeps a connection from being closed as idle while it has a request.
+pub async fn mark_busy(
+    request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BusyBody>, actix_web::Error> {
+    let guard =
+        request.conn_data::<Rc<ClientConnection>>().and_then(|c| Some(c.guard.as_ref()?.begin_request()));
+    let response = next.call(request).await?.map_into_boxed_body();
+    Ok(response.map_body(|_, body| BusyBody { body, _request: guard }))
 }

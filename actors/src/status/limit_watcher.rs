@@ -8,43 +8,43 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::ingest::{HeadViews, ShardRouter};
 use koios_cluster::{Gossip, NodeProblems, Problem};
 use koios_model::{METRIC_NAME, RequestMemory};
+use koios_runtime::Tasks;
 use koios_tsdb::SeriesLimit;
+use tokio::sync::Mutex;
 
-use crate::components::IngestComponents;
+use crate::ingest::{HeadViews, ShardRouter};
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks after which the largest metric is determined again. That visits all label pairs.
-const COUNT_EVERY: u32 = 60;
+const RECOUNT_CHECKS: u32 = 60;
 /// Number of checks for which a failure of memory or disk is reported.
 const FAILURE_SHOWN: u32 = 60;
 
-/// Checks until the process ends.
-pub fn start(ingest: &IngestComponents, gossip: &Arc<Gossip>, problems: &Arc<NodeProblems>) {
-    let series = SeriesReport {
-        limit: ingest.series_limit.clone(),
-        heads: ingest.heads.clone(),
-        router: ingest.distributor.clone(),
-        gossip: gossip.clone(),
-        problems: problems.clone(),
-    };
-    let (memory, problems) = (ingest.runtime.memory.clone(), problems.clone());
-    ingest.runtime.net.spawn(async move {
-        let mut ticker = tokio::time::interval(LOOK);
-        let (mut fullness, mut failed) = (Fullness::default(), 0);
-        let (mut shortage, mut storage) = (RecentFailure::default(), RecentFailure::default());
-        loop {
-            ticker.tick().await;
-            series.update(&mut fullness).await;
-            let me = &series.gossip.view().me;
-            let is_short = std::mem::replace(&mut failed, memory.failed()) < failed;
-            problems.set("memory", shortage.update(is_short.then(|| memory_problem(me, &memory))));
-            let error = series.router.take_storage_error();
-            problems.set("disk", storage.update(error.map(|why| storage_problem(me, &why))));
-        }
-    });
+/// The limits of a node, and where they are reported.
+pub struct LimitWatcher {
+    /// The maximum number of series.
+    pub limit: Arc<SeriesLimit>,
+    /// For the metric and the target with the most series.
+    pub heads: Arc<HeadViews>,
+    /// Knows the errors of the disk, and gets the error for targets.
+    pub router: ShardRouter,
+    /// The memory of requests.
+    pub memory: Arc<RequestMemory>,
+    /// For the name of the node.
+    pub gossip: Arc<Gossip>,
+    /// Gets the reports.
+    pub problems: Arc<NodeProblems>,
+}
+
+/// What earlier checks have found. It outlasts a restart, so that a report ends when its cause does.
+#[derive(Default)]
+struct Findings {
+    fullness: Fullness,
+    failed_requests: u64,
+    memory: RecentFailure,
+    disk: RecentFailure,
 }
 
 /// The last failure of one kind, and the number of checks since.
@@ -100,21 +100,35 @@ impl Fullness {
     }
 }
 
-/// The limit on series, and where it is reported.
-struct SeriesReport {
-    limit: Arc<SeriesLimit>,
-    heads: Arc<HeadViews>,
-    router: ShardRouter,
-    gossip: Arc<Gossip>,
-    problems: Arc<NodeProblems>,
-}
+impl LimitWatcher {
+    /// Checks until the process ends.
+    pub fn start(self, tasks: &Tasks) {
+        let state = (Arc::new(self), Arc::new(Mutex::new(Findings::default())));
+        tasks.supervise("limit-watcher", state, |(watcher, findings)| async move {
+            let mut findings = findings.lock().await;
+            let mut ticker = tokio::time::interval(CHECK_INTERVAL);
+            loop {
+                ticker.tick().await;
+                watcher.check_series(&mut findings.fullness).await;
+                watcher.check_memory_and_disk(&mut findings);
+            }
+        });
+    }
 
-impl SeriesReport {
-    async fn update(&self, fullness: &mut Fullness) {
+    fn check_memory_and_disk(&self, findings: &mut Findings) {
+        let me = &self.gossip.view().me;
+        let earlier = std::mem::replace(&mut findings.failed_requests, self.memory.failed());
+        let shortage = (earlier < findings.failed_requests).then(|| memory_problem(me, &self.memory));
+        self.problems.set("memory", findings.memory.update(shortage));
+        let error = self.router.take_storage_error();
+        self.problems.set("disk", findings.disk.update(error.map(|why| storage_problem(me, &why))));
+    }
+
+    async fn check_series(&self, fullness: &mut Fullness) {
         let was_full = fullness.checks.is_some();
         fullness.update(&self.limit);
         match fullness.checks {
-            Some(n) if n.is_multiple_of(COUNT_EVERY) => {
+            Some(n) if n.is_multiple_of(RECOUNT_CHECKS) => {
                 let (limit, heads) = (self.limit.clone(), self.heads.clone());
                 let cause = tokio::task::spawn_blocking(move || describe(&limit, &heads)).await;
                 self.report(cause.unwrap_or_default());

@@ -4,9 +4,12 @@
 //! clients. Without an access policy the Thanos APIs are open, unless that would bypass the logins of the HTTP port or
 //! the certificates of nodes.
 
+mod tenants;
+
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
@@ -22,11 +25,12 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::server::TcpConnectInfo;
 use tower::Service;
 
-use super::links::Link;
 use super::{NodeSecurity, client_certificate};
+use crate::certificates::frames;
+use crate::peers::links::Link;
 use crate::tagged_stream::{StreamTag, TLS_HANDSHAKE, TaggedStream};
-use crate::tenants;
-use koios_security::certificates::frames;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What requests know of their connection.
 #[derive(Clone)]
@@ -50,8 +54,21 @@ impl StreamTag for GrpcConnection {
 }
 
 impl NodeSecurity {
-    /// Makes a connection ready for HTTP/2. `None` if it has been served in another way.
+    /// Makes a connection that begins with the byte `first` ready for HTTP/2. `None` if the handshake fails, or the
+    /// connection has been served in another way.
     pub async fn accept_grpc(
+        &self,
+        stream: Box<dyn ByteStream>,
+        first: u8,
+        addresses: TcpConnectInfo,
+    ) -> Option<TaggedStream<GrpcConnection>> {
+        let client = addresses.remote_addr();
+        let handshake = self.grpc_handshake(stream, first, addresses);
+        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.ok()?;
+        result.inspect_err(|why| self.refusals.handshake("grpc", client, why)).ok().flatten()
+    }
+
+    async fn grpc_handshake(
         &self,
         stream: Box<dyn ByteStream>,
         first: u8,
@@ -164,7 +181,9 @@ impl NodeSecurity {
 /// Checks each request before `inner` gets it.
 #[derive(Clone)]
 pub struct AuthorizedService<S> {
+    /// The settings in force.
     pub security: Arc<NodeSecurity>,
+    /// The services of the server.
     pub inner: S,
 }
 
@@ -192,7 +211,7 @@ where
             let path = head.uri.path();
             let admitted = security.admit_grpc(path, &metadata, &connection).await.and_then(|principal| {
                 let (tenancy, view) = (security.tenancy.as_deref(), security.view());
-                Ok((tenants::grpc::access(tenancy, &view, &principal, path, &metadata)?, principal))
+                Ok((tenants::access(tenancy, &view, &principal, path, &metadata)?, principal))
             });
             let (access, principal) = match admitted {
                 Ok(admitted) => admitted,

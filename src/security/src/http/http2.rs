@@ -12,7 +12,7 @@ use hyper::header::{CONNECTION, HOST, HeaderValue, TRANSFER_ENCODING};
 use hyper::{Request, Response, Uri, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 
-use crate::http_connection::{ClientConnection, ClientStream, ConnectionServer};
+use super::connection::{ClientConnection, ClientStream, ConnectionServer};
 use crate::tagged_stream::TaggedStream;
 
 /// Requests of one connection at a time.
@@ -21,7 +21,7 @@ const STREAMS_MAX: u32 = 100;
 const HEADERS_MAX: u32 = 128 << 10;
 const PIPE_BYTES: usize = 64 << 10;
 /// Time between pings, which find clients that are gone.
-const ALIVE: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs hyper's tasks on the worker's thread, which actix' services cannot leave.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ pub async fn serve(stream: ClientStream, server: Rc<ConnectionServer>) {
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEADERS_MAX)
         .timer(TokioTimer::new())
-        .keep_alive_interval(ALIVE)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
         .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     tokio::select! {

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 const LOG_PAUSE_NS: u64 = 10_000_000_000;
 
-/// See the module documentation.
-pub struct RefusalLog {
+/// The refusals of both servers.
+pub(crate) struct RefusalLog {
     /// By port and reason.
     pub(super) counts: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     next_log_ns: AtomicU64,

@@ -1,0 +1,34 @@
+//! Creates the protection of the node from its settings.
+
+use std::sync::Arc;
+
+use koios_model::Clock;
+use koios_security::{NodeSecurity, SecurityError, SecuritySetup};
+use koios_tls::NodeName;
+
+use crate::settings::Settings;
+
+/// Reads the certificates and logins of the node called `node`.
+pub fn open(
+    settings: &Settings,
+    node: &str,
+    clock: Arc<dyn Clock>,
+) -> Result<Arc<NodeSecurity>, SecurityError> {
+    let configuration = settings.configuration.clone();
+    NodeSecurity::open(SecuritySetup {
+        args: &settings.args.security,
+        config: &settings.config,
+        name: NodeName {
+            cluster: settings.ring.cluster().to_owned(),
+            zone: settings.zone.clone(),
+            node: node.to_owned(),
+        },
+        storage: &settings.args.storage_path,
+        static_peers: &settings.peers,
+        ring: settings.ring.clone(),
+        replaces_thanos: settings.args.replaces_thanos,
+        tenancy: settings.tenancy.clone(),
+        configuration_source: Box::new(move || configuration.record().source),
+        clock,
+    })
+}
