@@ -282,4 +282,4 @@ impl Handler<BoundedMessage<SetState>> for Membership {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

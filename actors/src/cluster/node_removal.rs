@@ -6,14 +6,45 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
-use koios_cluster::{ClusterView, Gossip, UnreplicatedTracker};
+use koios_cluster::{ClusterError, ClusterView, Gossip, UnreplicatedTracker};
 use koios_model::Clock;
+use koios_runtime::Tasks;
 use parking_lot::Mutex;
 
-/// See the module documentation.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why a node is not removed.
+#[derive(Debug, thiserror::Error)]
+pub enum RemovalError {
+    /// No member has this name.
+    #[error("there is no node {name:?}. The nodes are {}", known.join(", "))]
+    Unknown {
+        /// The requested name.
+        name: String,
+        /// The names of the members.
+        known: Vec<String>,
+    },
+    /// The node still runs.
+    #[error(
+        "{name} is alive ({state}), so it cannot be forgotten. Stop it first: `koios cluster safe-to-stop` says when \
+         it may"
+    )]
+    Alive {
+        /// The requested name.
+        name: String,
+        /// Its state as `/cluster` shows it.
+        state: String,
+    },
+    /// The removal cannot be saved.
+    #[error(transparent)]
+    State(#[from] ClusterError),
+}
+
+/// Takes dead nodes out of the cluster.
 pub struct NodeRemoval {
     /// The gossip service.
     pub gossip: Arc<Gossip>,
@@ -28,28 +59,32 @@ pub struct NodeRemoval {
 }
 
 impl NodeRemoval {
-    /// Lists the nodes that were removed before this process started.
-    pub fn load(&self) {
+    /// Lists the nodes that were removed before this process started, and starts the loop that removes more.
+    pub fn start(self: &Arc<Self>, tasks: &Tasks) {
         let removed = removed_nodes::load(&self.state_dir);
         self.gossip.update_record(|r| r.copies.get_or_insert_default().removed = removed);
+        tasks.supervise("node-removal", self.clone(), |removal| async move {
+            loop {
+                tokio::time::sleep(FOLLOW_INTERVAL).await;
+                removal.follow();
+            }
+        });
     }
 
     /// Removes the node `name` for an operator. Returns a sentence that says what happens now.
     ///
     /// # Errors
     /// Why this node is not removed.
-    pub fn remove(&self, name: &str) -> Result<String, String> {
+    pub fn remove(&self, name: &str) -> Result<String, RemovalError> {
         let view = self.gossip.view();
         let Some(m) = view.members.get(name) else {
-            let known: Vec<&str> = view.members.keys().map(String::as_str).collect();
-            return Err(format!("there is no node {name:?}. The nodes are {}", known.join(", ")));
+            return Err(RemovalError::Unknown {
+                name: name.to_owned(),
+                known: view.members.keys().cloned().collect(),
+            });
         };
         if m.is_alive() {
-            return Err(format!(
-                "{name} is alive ({}), so it cannot be forgotten. Stop it first: `koios cluster safe-to-stop` says when \
-                 it may",
-                m.shown_state()
-            ));
+            return Err(RemovalError::Alive { name: name.to_owned(), state: m.shown_state().to_owned() });
         }
         self.take_over(&view, vec![RemovedNode::from_dead(m, self.clock.now_ms())])?;
         Ok(format!(
@@ -59,7 +94,7 @@ impl NodeRemoval {
     }
 
     /// Removes nodes that have been dead for long enough, and follows what other nodes have removed.
-    pub fn follow(&self) {
+    fn follow(&self) {
         let (view, now) = (self.gossip.view(), self.clock.now_ms());
         let own = self.listed();
         let mut new = removed_nodes::listed_by_others(&view, &own, now);
@@ -70,7 +105,7 @@ impl NodeRemoval {
         if (is_back || !new.is_empty())
             && let Err(e) = self.take_over(&view, new)
         {
-            tracing::warn!(err = e, "could not record that a node is gone for good, will retry");
+            tracing::warn!(err = e.to_string(), "could not record that a node is gone for good, will retry");
         }
     }
 
@@ -80,7 +115,7 @@ impl NodeRemoval {
 
     /// Declares the time ranges of the removed nodes and lists these nodes. The order matters: a peer that no longer
     /// counts a removed node must know what this node may hold alone.
-    fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), String> {
+    fn take_over(&self, view: &ClusterView, new: Vec<RemovedNode>) -> Result<(), ClusterError> {
         let (now, mut listed) = (self.clock.now_ms(), self.listed());
         listed.retain(|r| !removed_nodes::is_alive(view, r));
         let ranges = {
@@ -97,10 +132,10 @@ impl NodeRemoval {
                 }
                 removed_nodes::add(&mut listed, *r, now);
             }
-            tracker.save().map_err(|e| e.to_string())?;
+            tracker.save()?;
             tracker.ranges().to_vec()
         };
-        removed_nodes::save(&self.state_dir, &listed).map_err(|e| e.to_string())?;
+        removed_nodes::save(&self.state_dir, &listed)?;
         self.gossip.update_record(|r| {
             r.head.unreplicated = ranges;
             r.copies.get_or_insert_default().removed = listed;

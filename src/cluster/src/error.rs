@@ -105,6 +105,32 @@ impl JoinProblem {
     }
 }
 
+/// Text of a peer, a file or a flag that cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    /// A role that does not exist.
+    #[error("unknown role {0:?}")]
+    Role(String),
+    /// Not a `ClusterId`.
+    #[error("{0:?} is no identity of a cluster")]
+    ClusterId(String),
+    /// A list of target keys of an impossible length.
+    #[error("{0} characters are no list of targets")]
+    TargetListLength(usize),
+    /// A target key with other characters than digits.
+    #[error("a key of a target is not hexadecimal")]
+    TargetKey,
+    /// A node record without the required keys.
+    #[error("the node record is incomplete")]
+    IncompleteRecord,
+    /// A node record with an invalid name.
+    #[error(transparent)]
+    Name(#[from] ClusterError),
+    /// Invalid JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
 /// Errors of the cluster crate.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {

@@ -30,8 +30,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_model::Clock;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use koios_runtime::{TaskHandle, Tasks};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::error::ClusterError;
 use crate::gossip::gossip_keys::NodeRecord;
@@ -66,6 +66,8 @@ pub struct GossipOptions {
     pub state_dir: PathBuf,
     /// Source of time.
     pub clock: Arc<dyn Clock>,
+    /// Supervises the gossip task.
+    pub tasks: Tasks,
     /// Generation of this process.
     pub generation: u64,
     /// Simulated packet loss, for tests.
@@ -138,7 +140,7 @@ pub struct Gossip {
     rival: watch::Receiver<Option<DuplicateNode>>,
     advertise: watch::Sender<SocketAddr>,
     notices: watch::Sender<Vec<Notice>>,
-    task: JoinHandle<()>,
+    task: TaskHandle,
 }
 
 impl Gossip {
@@ -158,25 +160,29 @@ impl Gossip {
         let (record_tx, record_rx) = watch::channel(record);
         let (known, known_rx) = watch::channel(Arc::default());
         let (greet_tx, greet_rx) = mpsc::channel(64);
-        let (peer_record, told_rx) = mpsc::channel(64);
+        let (peer_record, peer_record_rx) = mpsc::channel(64);
         let (rival_tx, rival) = watch::channel(None);
         for seed in options.seeds.iter().take(64) {
             let _ = greet_tx.try_send(*seed);
         }
         let (advertise, advertise_rx) = watch::channel(options.advertise);
         let (notices, notices_rx) = watch::channel(Vec::new());
-        let ends = task::GossipChannels {
+        let channels = task::GossipChannels {
             view_tx,
             record_rx,
             known_rx,
             greet_rx,
-            told_rx,
+            peer_record_rx,
             advertise_rx,
             notices_rx,
             rival_tx,
         };
-        let task = task::GossipTask::start(options, ends, stats.clone(), health.clone()).await?;
-        let task = tokio::spawn(task.run());
+        let tasks = options.tasks.clone();
+        let task = task::GossipTask::start(options, channels, stats.clone(), health.clone()).await?;
+        // The state outlives a panic, so the task goes on with the same chitchat and the same identity.
+        let task = tasks.supervise("gossip", Arc::new(Mutex::new(task)), |task| async move {
+            task.lock().await.run().await
+        });
         Ok(Self {
             views,
             record: record_tx,
@@ -200,6 +206,11 @@ impl Gossip {
     /// A channel that delivers each new view.
     pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.views.clone()
+    }
+
+    /// Waits until another node is alive.
+    pub async fn first_peer(&self) {
+        let _ = self.subscribe().wait_for(|view| view.living_peers().next().is_some()).await;
     }
 
     /// Changes this node's record.
@@ -268,12 +279,12 @@ impl Gossip {
 
     /// Stops gossip. Publish the state `leaving` two intervals earlier.
     pub fn stop(&self) {
-        self.task.abort();
+        self.task.stop();
     }
 }
 
 impl Drop for Gossip {
     fn drop(&mut self) {
-        self.task.abort();
+        self.task.stop();
     }
 }

@@ -3,14 +3,19 @@
 //! Owns resolving seeds and the handshakes with them. It never waits silently: each attempt ends with a response or a
 //! `JoinProblem`.
 
+pub mod advertised_addresses;
 pub mod cluster_id;
 pub mod duplicate_name;
 pub mod founding;
 pub mod handshake;
 pub mod identity;
+mod joiner;
+mod local_membership;
 pub mod own_addresses;
 pub mod peer_book;
+mod peer_checks;
 pub mod received_calls;
+mod seed_calls;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,6 +28,9 @@ use crate::gossip::key_ring::KeyRing;
 use crate::join::handshake::{Caller, HandshakeResponse};
 use crate::join::own_addresses::is_private;
 
+pub use joiner::{JoinResult, Joiner};
+pub use local_membership::LocalMembership;
+
 /// Port of a seed that is given without one.
 pub const DEFAULT_PORT: u16 = 7946;
 
@@ -33,6 +41,27 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Result of the handshake with one address of a seed.
 pub type SeedResponse = (SocketAddr, Result<HandshakeResponse, JoinProblem>);
+
+/// How a node is told to find its peers.
+#[derive(Clone, Debug)]
+pub struct Contacts {
+    /// The seeds of `--join`.
+    pub seeds: Vec<String>,
+    /// The gRPC addresses of `--cluster.static-peer`.
+    pub static_peers: Vec<String>,
+}
+
+impl Contacts {
+    /// Whether no other node is named.
+    pub fn is_empty(&self) -> bool {
+        self.seeds.is_empty() && self.static_peers.is_empty()
+    }
+
+    /// Whether the node has static peers and no seeds.
+    pub fn are_only_static(&self) -> bool {
+        self.seeds.is_empty() && !self.static_peers.is_empty()
+    }
+}
 
 /// Resolves a seed and contacts all of its addresses: a name may lead to every node, including this one.
 ///

@@ -1,7 +1,7 @@
 //! Cluster membership, ownership, and how nodes find each other.
 //!
 //! * `gossip`: the chitchat wrapper with its encrypted transport, and every gossip key.
-//! * `join`: the identity of node and cluster, and the handshake that tells a node exactly why it cannot join.
+//! * `join`: the identity of node and cluster, joining, and the handshake that tells a node exactly why it cannot join.
 //! * `view`: the members as this node sees them, with their changes and problems.
 //! * `ownership`: weighted rendezvous hashing, and which nodes hold the copies of pushed series.
 //!
@@ -17,7 +17,7 @@ pub mod ownership;
 pub mod testing;
 pub mod view;
 
-pub use error::{ClusterError, JoinProblem};
+pub use error::{ClusterError, JoinProblem, ParseError};
 pub use gossip::gossip_keys::{HeadSummary, NodeRecord, NodeRoles, NodeState, TimeRange};
 pub use gossip::key_ring::KeyRing;
 pub use gossip::protection::Protection;

@@ -1,8 +1,8 @@
-//! The identity of this node in this start, and checks that no other process uses it.
+//! The identity of this node in this start, and the lock that keeps other processes out of its storage directory.
 
 use std::fs::File;
 
-use koios_cluster::Gossip;
+pub use koios_cluster::join::identity::hostname; // MOVED
 use koios_cluster::join::identity::{Generation, next_generation, node_name, replace_file};
 use koios_model::Clock;
 use koios_store::disk_cache::make_room_before_start;
@@ -65,32 +65,4 @@ impl Identity {
         replace_file(&path, &id).map_err(|e| e.to_string())?;
         Ok(id)
     }
-}
-
-/// Waits until another process with the same node name is found that was there first. Returns the error
-/// message for the operator. Two processes with one name would scrape each other's targets and replace each
-/// other in queries.
-pub async fn wait_for_duplicate(gossip: &Gossip) -> String {
-    let mut rival = gossip.rival();
-    let node = gossip.view().me.clone();
-    match rival.wait_for(|r| r.as_ref().is_some_and(|r| r.i_am_second)).await {
-        Ok(other) => {
-            let at = other.as_ref().map_or_else(String::new, |r| format!(" at {}", r.gossip));
-            format!(
-                "another process{at} already uses the node name {node}. Each node needs its own \
-                 --storage.path and --node.name. Was the storage directory copied?"
-            )
-        }
-        // Gossip has stopped, so the process stops too.
-        Err(_) => std::future::pending().await,
-    }
-}
-
-pub fn hostname() -> String {
-    let read = |path: &str| {
-        std::fs::read_to_string(path).ok().map(|t| t.trim().to_owned()).filter(|t| !t.is_empty())
-    };
-    read("/proc/sys/kernel/hostname")
-        .or_else(|| read("/etc/hostname"))
-        .unwrap_or_else(|| "localhost".to_owned())
 }

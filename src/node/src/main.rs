@@ -4,8 +4,6 @@
 //! start sequence (`start`), the components and their actors (`components`), the shutdown sequence
 //! (`shutdown`) and the subcommands. All other logic is in the library crates.
 
-mod admin_actions;
-mod advertised_addresses;
 mod alerting;
 mod api_resources;
 mod backfill;
@@ -21,38 +19,30 @@ mod commands;
 mod compact_tool;
 mod components;
 mod configuration;
-mod deletions;
 mod departure;
 mod endpoints;
 mod features;
 mod flags;
-mod gossip;
 mod grpc_snappy;
 mod ha_pairs;
-mod handshake_server;
 mod identity;
 mod job_reports;
-mod join;
 mod kubernetes_pod;
 mod local_bucket;
-mod local_membership;
 mod metrics;
 mod node_api;
 mod operator_objects;
 mod pages;
-mod peer_checks;
 mod peer_reports;
 mod prometheus_import;
 mod query_frontend;
 mod remote_write;
 mod rules;
-mod seed_calls;
 mod servers;
 mod settings;
 mod shared_bucket;
 mod shutdown;
 mod start;
-mod static_peers;
 mod storage_metrics;
 mod tenants;
 mod tool_client;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::cluster::NodeRemoval;
+use koios_actors::cluster::departure::StopAnswer;
 use koios_actors::ingest::HeadViews;
 use koios_actors::ingest::scrape::discovery::{Discovery, ScrapeJobs};
 use koios_actors::ingest::scrape::{ApplyConfig, TargetRegistry};
@@ -26,7 +26,6 @@ use tokio::sync::Notify;
 use crate::cli::RunArgs;
 use crate::components::NodeComponents;
 use crate::configuration::{NodeConfiguration, jobs};
-use crate::departure::permission::StopAnswer;
 use crate::features::Features;
 use crate::peer_reports::LocalReports;
 use crate::settings::Settings;
@@ -54,7 +53,7 @@ pub struct NodeApiHandler {
     pub told_to_drain: Notify,
     pub events: Arc<EventLog>,
     pub configuration: Arc<NodeConfiguration>,
-    pub removal: Arc<NodeRemoval>,
+    pub departure: crate::components::DepartureComponents,
 }
 
 impl NodeApiHandler {
@@ -204,7 +203,7 @@ impl NodeApi for NodeApiHandler {
     }
 
     async fn may_stop(&self, returns: bool) -> Result<(), Refusal> {
-        match self.reports.departure.request_for_operator(returns).await {
+        match self.departure.actor.request_stop(returns).await {
             StopAnswer::Granted => Ok(()),
             StopAnswer::Held(by) => Err(Refusal::Held(by)),
             StopAnswer::AllStop => Err(Refusal::AllStop),
@@ -213,7 +212,7 @@ impl NodeApi for NodeApiHandler {
     }
 
     fn forget(&self, name: &str) -> Result<String, String> {
-        self.removal.remove(name)
+        self.departure.removal.remove(name).map_err(|e| e.to_string())
     }
 
     fn drain(&self) {
@@ -221,11 +220,13 @@ impl NodeApi for NodeApiHandler {
     }
 
     async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError> {
-        self.reports.admin.deletions.request(request).await
+        let deleted =
+            self.departure.admin.deletions.request(request.selectors, request.mint, request.maxt).await;
+        deleted.map_err(|e| ApiError { code: koios_model::HasErrorCode::code(&e), message: e.to_string() })
     }
 
     async fn snapshot(&self, head: bool) -> Result<String, String> {
-        self.reports.admin.snapshot(head).await
+        self.departure.admin.snapshot(head).await.map_err(|e| e.to_string())
     }
 
     fn wal_replay(&self) -> (u64, u64, u64) {

@@ -18,9 +18,8 @@ use koios_actors::ingest::scrape::{
     HandoverNotices, ScrapeLoad, SharedSources, TargetRegistry, polled_sources, target_knowledge,
 };
 use koios_actors::store::block_loader;
-use koios_cluster::gossip::peer_record;
+use koios_cluster::Gossip;
 use koios_cluster::view::known_targets::TargetKeys;
-use koios_cluster::{Gossip, TimeRange};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, format};
 use koios_peer::NodeReports;
@@ -28,18 +27,9 @@ use koios_store::BlockPool;
 use koios_tenant::names::split_name;
 use serde_json::{Map, Value, json};
 
-use crate::admin_actions::AdminActions;
 use crate::configuration::{self, NodeConfiguration};
-use crate::deletions;
-use crate::departure::{self, NodeDeparture};
-use crate::join::LostRangesReport;
 use crate::rules::{self, NodeRules};
 use crate::shared_bucket::SharedCompactionStats;
-
-/// The report of the members that a node sees: names and generations.
-pub const MEMBERS: &str = "members";
-/// The report of the data that another node has lost, as far as this node knows.
-pub const LOST: &str = "lost";
 
 /// Maximum number of entries per list in the report of the head.
 const TSDB_MAX: u64 = 10_000;
@@ -59,14 +49,12 @@ pub struct LocalReports {
     pub tell: SendToNode,
     /// Service discovery over the network.
     pub sources: Arc<SharedSources>,
-    pub admin: Arc<AdminActions>,
+    pub components: Arc<crate::components::NodeComponents>,
     pub rules: Arc<NodeRules>,
     /// Statistics of compaction in the shared bucket.
     pub leading: SharedCompactionStats,
     /// The configuration of this node and its origin.
     pub configuration: Arc<NodeConfiguration>,
-    /// Votes on which node may stop, and copies of blocks.
-    pub departure: Arc<NodeDeparture>,
 }
 
 #[async_trait]
@@ -75,22 +63,12 @@ impl NodeReports for LocalReports {
         if kind == "targets" {
             return Some(self.target_registry.to_json());
         }
-        if kind == MEMBERS {
-            let view = self.gossip.view();
-            let alive = view.members.values().filter(|m| m.is_alive());
-            return Some(
-                json!(alive.map(|m| (m.name.as_str(), m.generation)).collect::<Vec<_>>()).to_string(),
-            );
-        }
-        if kind == peer_record::RECORD_REPORT {
-            return peer_record::encode(&self.gossip.view());
-        }
         if kind == "alertmanagers" {
-            let urls = self.admin.components.notifier.urls();
+            let urls = self.components.notifier.urls();
             return Some(json!({ "active": urls.active, "dropped": urls.dropped }).to_string());
         }
         if kind == crate::tenants::REPORT {
-            return crate::tenants::report(self.admin.components.ingest.tenancy.as_ref()?);
+            return crate::tenants::report(self.components.ingest.tenancy.as_ref()?);
         }
         if kind == "jobs" {
             return serde_json::to_string(&*self.leading.jobs.load_full()).ok();
@@ -106,7 +84,6 @@ impl NodeReports for LocalReports {
         let (word, arguments) = kind.split_once(' ')?;
         let ask: Value = serde_json::from_str(arguments).ok()?;
         let report = match word {
-            LOST => self.lost_ranges(&ask)?,
             configuration::CONTENT => self.configuration.report(word, &ask)?,
             _ if rules::REPORTS.contains(&word) => return self.rules.report(word, &ask),
             "exemplars" => self.exemplars(&ask)?,
@@ -121,37 +98,28 @@ impl NodeReports for LocalReports {
             block_loader::LOADED_REPORT => block_loader::report(&self.block_pool, &ask)?,
             // Targets that this node knows, no matter which node scrapes them.
             "known" => self.target_registry.known_json(&TargetKeys::parse(ask["keys"].as_str()?).ok()?),
-            target_knowledge::REPORT => self.admin.components.ingest.knowledge.get()?.report(&ask)?,
-            _ if deletions::REPORTS.contains(&word) => self.admin.deletions.report(word, &ask)?,
+            target_knowledge::REPORT => self.components.ingest.knowledge.get()?.report(&ask)?,
             polled_sources::SOURCE_REPORT => self.sources.polled.report(&ask)?,
             KUBERNETES_REPORT => return self.sources.kubernetes.report(arguments),
-            departure::VOTE | departure::copy_messages::REPORT => self.departure.report(word, &ask)?,
             _ => return None,
         };
         Some(report.to_string())
     }
 
-    async fn slow_report(&self, kind: &str) -> Option<Result<Vec<u8>, String>> {
-        self.departure.report_holdings(kind).await
-    }
-
     async fn run_admin_action(&self, body: &[u8]) -> Result<(), String> {
         // These actions are only for requests between nodes, not for operators.
-        if let Some(done) = self.departure.act(body).await {
-            return done;
-        }
         let ask = serde_json::from_slice::<Value>(body).unwrap_or_default();
         if let Some(done) = self.rules.act(&ask).await {
-            return done;
-        }
-        if let Some(done) = self.admin.deletions.act(&ask).await {
             return done;
         }
         match (ask.get("covered"), ask.get("offered"), ask.get("taken")) {
             (Some(covered), ..) => self.handover_notices.receive(covered),
             (_, Some(offered), _) => self.scrape_load.handle_offer(offered, &self.gossip.view(), &self.tell),
             (.., Some(taken)) => self.scrape_load.handle_accepted(taken),
-            _ => self.admin.run(body).await,
+            _ => Err(format!(
+                "node {} runs another version that does not support this request: {ask}",
+                self.gossip.view().me
+            )),
         }
     }
 }
@@ -216,21 +184,6 @@ impl LocalReports {
         let all: BTreeMap<_, _> =
             all.iter().map(|(n, s)| (n, s.iter().map(metadata_json).collect::<Vec<_>>())).collect();
         Some(json!(all))
-    }
-
-    /// The data that another node has lost, as far as this node knows.
-    fn lost_ranges(&self, ask: &Value) -> Option<Value> {
-        let view = self.gossip.view();
-        // If this node does not see the new process of that node yet, its information is from before the
-        // loss.
-        let seen = view
-            .members
-            .get(ask["node"].as_str()?)
-            .filter(|m| Some(m.generation) == ask["generation"].as_u64())?;
-        let head = seen.record.head.clone();
-        let ranges = |list: &[TimeRange]| list.iter().map(|r| (r.from, r.until)).collect();
-        serde_json::to_value(LostRangesReport { holes: ranges(&head.holes), alone: ranges(&head.lost_alone) })
-            .ok()
     }
 
     fn target_metadata(&self, ask: &Value) -> Option<Value> {

@@ -82,10 +82,8 @@ impl Settings {
             check_name("node name", name).map_err(|e| e.to_string())?;
         }
         let roles = args.roles.clone().unwrap_or_else(|| k.node.roles.join(","));
-        let roles = NodeRoles::parse(if roles.is_empty() { "all" } else { &roles }).map_err(|word| {
-            format!(
-                "--roles: unknown role {word:?}. Use all, or some of scrape,receive,store,query,compact,rules"
-            )
+        let roles = NodeRoles::parse(if roles.is_empty() { "all" } else { &roles }).map_err(|unknown| {
+            format!("--roles: {unknown}. Use all, or some of scrape,receive,store,query,compact,rules")
         })?;
         let join = if args.join.is_empty() { k.cluster.join.clone() } else { args.join.clone() };
         let peers = static_peers(&args, &config)?;

@@ -1,9 +1,9 @@
 //! The shutdown sequence of a node after SIGTERM.
 //!
-//! Steps: wait until no other node is leaving (`departure::permission`), release the compaction of a shared
+//! Steps: wait until no other node is leaving (`DepartureHandle`), release the compaction of a shared
 //! bucket, notify the peers, hand over the targets, stop scraping and writes, and write the head to blocks
-//! and upload them. Then delete the WAL archive or copy the blocks to the remaining nodes
-//! (`departure::block_copies`), announce the exit, stop serving, sync the WAL, and replace it with
+//! and upload them. Then delete the WAL archive or copy the blocks to the remaining nodes,
+//! announce the exit, stop serving, sync the WAL, and replace it with
 //! checkpoints, which the next start reads faster. Each step has a timeout, and a failed step does not stop
 //! the rest. A second signal ends the process immediately. While the node waits, it already copies finished
 //! blocks, so that less is missing if the shutdown is aborted.
@@ -15,6 +15,7 @@ use std::time::Duration;
 use actix_web::dev::ServerHandle;
 use futures::FutureExt;
 use koios_actors::actix_ext::{ComputePool, Mailbox, ShutdownSequence};
+use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::cluster::{Membership, SetState};
 use koios_actors::ingest::scrape::StopAllJobs;
 use koios_actors::ingest::scrape::discovery::Discovery;
@@ -22,10 +23,8 @@ use koios_actors::ingest::{Checkpoint, ShardRouter, SyncWal};
 use koios_actors::upload::{BlockUploader, CutAll, FinishArchive, WalArchiver};
 use koios_cluster::{EventLog, Gossip, NodeState};
 use koios_http::Readiness;
-use tokio::runtime::Handle;
 
 use crate::components::NodeComponents;
-use crate::departure::NodeDeparture;
 use crate::shared_bucket;
 
 /// Everything that the shutdown needs.
@@ -43,20 +42,18 @@ pub struct DrainContext {
     pub http: ServerHandle,
     pub events: Arc<EventLog>,
     /// The permission to stop, and copies on the remaining nodes.
-    pub departure: Arc<NodeDeparture>,
+    pub departure: DepartureHandle,
 }
 
 const CUT: Duration = Duration::from_secs(120);
 const STEP: Duration = Duration::from_secs(10);
-/// If the permission is granted within this time, no blocks are copied before the head is written.
-const AT_ONCE: Duration = Duration::from_secs(2);
 /// The checkpoint is small after the head was written to blocks. If that failed, it contains the whole head.
 const CHECKPOINT: Duration = Duration::from_secs(30);
 
 impl DrainContext {
     /// Runs all steps.
     pub async fn run(self) {
-        let gives = self.wait_for_turn().await && self.departure.copies_blocks();
+        let copy_limit = self.departure.wait_for_turn().await;
         self.components.runtime.readiness.store(Readiness::Stopping as u8, Ordering::Release);
         // Another node takes over its groups and starts unfinished merges again.
         self.leading.stop();
@@ -77,22 +74,18 @@ impl DrainContext {
         drain.step("write the head to a block and upload it", CUT, async move {
             let report = uploader.ask(CutAll, CUT).await.map_err(|e| e.to_string())??;
             tracing::info!(blocks = report.blocks.len(), samples = report.samples, "head uploaded");
-            departure.end_single_copies()
+            departure.end_single_copies().await.map_err(|e| e.to_string())
         });
         if let Some(shipper) = self.shipper.clone() {
             drain.step("finish the WAL archive", STEP, async move {
                 shipper.ask(FinishArchive, STEP).await.map_err(|e| e.to_string())?
             });
         }
-        if gives {
+        if let Some(limit) = copy_limit {
             let departure = self.departure.clone();
-            let limit = departure.copy_limit() + STEP;
-            let copy = async move { departure.hand_over_blocks().await };
-            drain.step(
-                "copy blocks to the remaining nodes",
-                limit,
-                on(self.components.runtime.net.clone(), copy),
-            );
+            drain.step("copy blocks to the remaining nodes", limit + STEP, async move {
+                departure.hand_over_blocks(limit).await.map_err(|e| e.to_string())
+            });
         }
         let notifier = self.components.notifier.clone();
         drain.step("send the waiting alerts", STEP, async move { notifier.stop().map(Ok).await });
@@ -118,36 +111,6 @@ impl DrainContext {
         self.gossip.stop();
         self.components.runtime.stop_actors();
     }
-
-    /// Waits until this node may leave. Returns whether another node remains.
-    async fn wait_for_turn(&self) -> bool {
-        let (waits, copies, gives) =
-            (self.departure.clone(), self.departure.clone(), self.departure.copies_blocks());
-        let net = self.components.runtime.net.clone();
-        let wait = on(net.clone(), async move { Ok(waits.wait_for_permission().await) });
-        let copy = on(net, async move {
-            tokio::time::sleep(AT_ONCE).await;
-            if gives { copies.copy_blocks().await } else { Ok(0) }
-        });
-        tokio::select! {
-            stays = wait => stays.unwrap_or(false),
-            stays = async {
-                let _ = copy.await;
-                std::future::pending::<bool>().await
-            } => stays,
-        }
-    }
-}
-
-/// Runs work on the network runtime, which owns the connections. The work is cancelled if the caller stops
-/// waiting.
-async fn on<T: Send + 'static>(
-    net: Handle,
-    work: impl Future<Output = Result<T, String>> + Send + 'static,
-) -> Result<T, String> {
-    let mut task = tokio::task::JoinSet::new();
-    task.spawn_on(work, &net);
-    task.join_next().await.unwrap_or_else(|| Ok(Err("not started".to_owned()))).map_err(|e| e.to_string())?
 }
 
 async fn announce_state(

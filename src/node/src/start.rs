@@ -12,17 +12,16 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::web;
-use koios_actors::cluster::SetState;
+use koios_actors::cluster::join::{ClusterJoin, wait_for_bucket};
+use koios_actors::cluster::{SetState, StaticPeers};
 use koios_actors::ingest::scrape::SharedSources as TargetSources;
-use koios_actors::store::CatalogueHandle;
-use koios_cluster::join::handshake::Caller;
-use koios_cluster::join::peer_book::PeerBook;
-use koios_cluster::join::received_calls::Callers;
+use koios_cluster::join::JoinResult;
+use koios_cluster::join::duplicate_name::wait_for_duplicate;
+use koios_cluster::join::identity::hostname;
 use koios_cluster::{EventLog, NodeState};
 use koios_http::api_state::RuntimeInfo;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
-use koios_objstore::{Bucket, BucketAccess};
 use koios_peer::request_admission::RequestAdmission;
 use koios_peer::{Addressee, PeerClients, PeerService, WRITES_MAX};
 use koios_query::thanos::store_api_source::StoreApiSource;
@@ -35,33 +34,25 @@ use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use crate::admin_actions::AdminActions;
 use crate::api_resources::ClusterResourceSource;
 use crate::banner::Banner;
 use crate::bucket::{self, NodeBucket};
 use crate::cli::RunArgs;
+use crate::components::DepartureComponents;
 use crate::components::NodeComponents;
+use crate::components::gossip::{self, GossipStart};
 use crate::configuration;
-use crate::deletions::Deletions;
-use crate::departure::NodeDeparture;
-use crate::gossip::{self, GossipStart};
-use crate::handshake_server;
-use crate::identity::{Identity, hostname, wait_for_duplicate};
-use crate::join::{self, JoinResult, Joining};
-use crate::local_membership::LocalMembership;
+use crate::identity::Identity;
 use crate::metrics::{self, MetricSources};
 use crate::node_api::NodeApiHandler;
-use crate::peer_checks::{self, PeerChecks};
 use crate::peer_reports::LocalReports;
 use crate::rules::NodeRules;
-use crate::seed_calls::SeedCaller;
 use crate::servers;
 use crate::servers::grpc::GrpcServices;
 use crate::servers::http::Signals;
 use crate::servers::listeners::Listeners;
 use crate::settings::Settings;
 use crate::shutdown::DrainContext;
-use crate::static_peers;
 use crate::unsupported_config;
 use crate::version::{REVISION, VERSION};
 
@@ -113,26 +104,9 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     crate::local_bucket::remove_unfinished_blocks(&settings, &opened.bucket);
     let components =
         Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone(), security));
-    // The handshake server starts before this node calls others. Otherwise nodes that start together would
-    // wait for each other.
-    let membership = Arc::new(LocalMembership::open(&settings, &me, &*clock)?);
-    let callers = Arc::new(Callers::new(clock.clone()));
-    let met = handshake_server::start_handshake_server(
-        listeners.handshake,
-        &settings,
-        &me,
-        &components.cluster,
-        &callers,
-    );
-    let gossiping = gossip::start(
-        &settings,
-        &me,
-        (&components.cluster, &components.blocks.bucket),
-        &membership,
-        &callers,
-    )
-    .await?;
-    let _ = met.set(gossiping.gossip.clone());
+    let gossiping =
+        gossip::start(&settings, &me, &components.cluster, &components.blocks.bucket, listeners.handshake)
+            .await?;
     components.queries.open_sidecar(
         &settings,
         &components.blocks,
@@ -143,7 +117,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
             alive: true,
         },
     )?;
-    let mut node = RunningNode { settings, me, components, gossiping, membership, callers, opened, signals };
+    let mut node = RunningNode { settings, me, components, gossiping, opened, signals };
     let servers = node.start_servers(listeners.web, listeners.grpc)?;
     let ending = node.start_storage(servers.http, &servers.port).await?;
     let joined = node.join(&ending, &servers.port).await?;
@@ -176,8 +150,6 @@ struct RunningNode {
     me: Identity,
     components: Arc<NodeComponents>,
     gossiping: GossipStart,
-    membership: Arc<LocalMembership>,
-    callers: Arc<Callers>,
     opened: Arc<NodeBucket>,
     signals: Signals,
 }
@@ -211,8 +183,9 @@ impl RunningNode {
         metrics::register_components(&registry, f.clone(), s.args.storage_path.clone());
         let reports = self.reports(&sources, &peers, rules);
         f.cluster.calls.set_fallback(reports.clone());
-        reports.departure.export(&registry);
-        let removal = reports.departure.start_second_copies(s);
+        let departure = DepartureComponents::start(s, &self.me, f, gossip, &peers);
+        departure.copies.export(&registry);
+        let caught_up = departure.admin.deletions.caught_up();
         let port = Arc::new(NodeApiHandler {
             features: s.features.clone(),
             args: s.args.clone(),
@@ -231,10 +204,16 @@ impl RunningNode {
             told_to_drain: Notify::new(),
             events: events.clone(),
             configuration: s.configuration.clone(),
-            removal,
+            departure,
         });
         configuration::follower::start(&f.runtime.net, port.clone());
-        static_peers::follow(&f.runtime.net, s.peers.clone(), gossip::interval(s), gossip, &port.peers);
+        StaticPeers {
+            addresses: s.peers.clone(),
+            interval: gossip::interval(s),
+            gossip: gossip.clone(),
+            peers: port.peers.clone(),
+        }
+        .start(&f.runtime.tasks);
         f.start_watchers(gossip, &peers, &events);
         let state = web::Data::new(ApiState {
             querier,
@@ -259,7 +238,7 @@ impl RunningNode {
             ),
         });
         let http = servers::http::start(web, state.clone(), s, f.cluster.security.clone())?;
-        self.start_grpc(grpc, reports, &state)?;
+        self.start_grpc(grpc, caught_up, &state)?;
         Ok(NodeServers { http, port })
     }
 
@@ -267,13 +246,13 @@ impl RunningNode {
     fn start_grpc(
         &self,
         grpc: TcpListener,
-        reports: Arc<LocalReports>,
+        caught_up: tokio::sync::watch::Receiver<bool>,
         state: &ApiState,
     ) -> Result<(), String> {
         let (f, s) = (&self.components, &self.settings);
         let addressee = Addressee { node: self.me.name.clone(), generation: self.me.generation.value };
         let (parts, calls) = (f.queries.local_querier(s, &f.ingest, &f.blocks), f.cluster.calls.clone());
-        let queries = QueryServer::new(addressee.clone(), parts, reports.admin.deletions.caught_up(), &calls);
+        let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
         state.frontend.register(&calls, queries.clone());
         let service = PeerService {
             addressee,
@@ -318,19 +297,6 @@ impl RunningNode {
         rules: Arc<NodeRules>,
     ) -> Arc<LocalReports> {
         let (f, s) = (&self.components, &self.settings);
-        let admin = Arc::new(AdminActions {
-            enabled: s.args.web_enable_admin_api,
-            node: self.me.name.clone(),
-            storage: s.args.storage_path.clone(),
-            components: f.clone(),
-            deletions: Deletions::open(
-                s,
-                f,
-                &self.gossiping.gossip,
-                peers,
-                (self.me.generation.born / 1_000_000) as i64,
-            ),
-        });
         Arc::new(LocalReports {
             gossip: self.gossiping.gossip.clone(),
             target_registry: f.ingest.target_registry.clone(),
@@ -340,11 +306,10 @@ impl RunningNode {
             scrape_load: f.ingest.scrape_load.clone(),
             tell: f.ingest.message_sender(&self.gossiping.gossip, peers),
             sources: sources.clone(),
-            admin: admin.clone(),
+            components: f.clone(),
             rules,
             leading: f.blocks.leading.clone(),
             configuration: s.configuration.clone(),
-            departure: NodeDeparture::open(&admin, s, self.me.generation.value, &self.gossiping.gossip),
         })
     }
 
@@ -361,7 +326,7 @@ impl RunningNode {
         self.opened.clone().follow(&s.args.storage_path, gossip, &f.blocks.catalogue, &f.runtime.net);
         port.runtime.write().corruptions = f.ingest.open_shards(s, &f.cluster).await?;
         f.blocks.open_compactor(s);
-        port.reports.departure.start_surplus_removal();
+        port.departure.start_surplus_removal(f);
         crate::tenants::start(port);
         f.blocks.open_store(&f.cluster, &port.peers);
         Ok(DrainContext {
@@ -380,16 +345,8 @@ impl RunningNode {
             leading: f.blocks.open_leader(s, &self.me, gossip),
             http,
             events: port.events.clone(),
-            departure: port.reports.departure.clone(),
+            departure: port.departure.actor.clone(),
         })
-    }
-
-    /// Starts to delete what the other nodes delete while this one is away. `had_peers`: whether the node has met
-    /// any.
-    fn follow_deletions(&self, port: &Arc<NodeApiHandler>, had_peers: bool) {
-        let may_have = had_peers || !self.settings.join.is_empty() || !self.settings.peers.is_empty();
-        let waits = self.me.generation.restarted && may_have;
-        self.components.runtime.net.spawn(port.reports.admin.deletions.clone().follow(waits));
     }
 
     /// Joins the cluster and becomes ready. Returns `None` if a signal came first.
@@ -400,48 +357,39 @@ impl RunningNode {
     ) -> Result<Option<JoinResult>, String> {
         let set = |state| ending.membership.ask(SetState(state), PATIENCE);
         set(NodeState::Joining).await.map_err(|e| e.to_string())?;
-        let restarted = self.me.generation.restarted;
-        let has_only_static_peers = self.settings.join.is_empty() && !self.settings.peers.is_empty();
-        let gossip = self.gossiping.gossip.clone();
-        let clock = self.components.runtime.clock.clone();
-        let mut meetings = self.meetings();
-        let net = self.components.runtime.net.clone();
-        let (catalogue, peers) = (self.components.blocks.catalogue.clone(), port.peers.clone());
-        let bucket = self.opened.bucket.clone();
-        let state_dir = self.settings.args.storage_path.join("cluster");
-        let had_peers = !PeerBook::open(&state_dir).seeds().is_empty();
-        self.follow_deletions(port, had_peers);
-        let deletions = port.reports.admin.deletions.clone();
-        let losses = self.components.cluster.losses.clone();
+        let (gossip, tasks) = (self.gossiping.gossip.clone(), self.components.runtime.tasks.clone());
+        let (bucket, catalogue) =
+            (self.components.blocks.bucket.clone(), self.components.blocks.catalogue.clone());
+        let mut join = ClusterJoin {
+            joiner: self.gossiping.joiner.clone(),
+            contacts: self.gossiping.contacts.clone(),
+            restarted: self.me.generation.restarted,
+            state_dir: self.settings.args.storage_path.join("cluster"),
+            gossip: gossip.clone(),
+            peers: port.peers.clone(),
+            losses: self.components.cluster.losses.clone(),
+            clock: self.components.runtime.clock.clone(),
+        };
+        let deletions = port.departure.admin.deletions.clone();
+        let had_peers = join.had_peers();
+        deletions.follow(join.restarted && (had_peers || !join.contacts.is_empty()));
         let (endpoints, configuration) =
             (self.components.queries.endpoints.clone(), self.settings.configuration.clone());
         let security = self.components.cluster.security.clone();
         let work = async move {
-            let joined = match has_only_static_peers {
-                true => Ok(join::meet_static_peers(&gossip).await),
-                false => Joining::with(&mut meetings, &gossip).run().await,
-            };
-            if joined.is_ok() {
-                security.peers.wait_for_admission(&gossip).await?;
-            }
-            if joined.is_ok() && !has_only_static_peers {
-                peer_checks::start_peer_checks(&net, meetings, &gossip);
-            }
-            if joined == Ok(JoinResult::Alone) && !had_peers {
+            let joined = join.meet_peers().await.map_err(|e| e.to_string())?;
+            security.peers.wait_for_admission(&gossip).await?;
+            join.start_peer_checks(&tasks);
+            if joined == JoinResult::Alone && !had_peers {
                 deletions.is_alone.notify_one();
             }
-            configuration::follower::wait_for_decision(&configuration, joined == Ok(JoinResult::Met)).await;
-            bucket_read(&bucket, &catalogue).await;
-            if joined.is_ok() && !(restarted && join::has_joined_before(&state_dir)) {
-                join::wait_until_known(&gossip, &peers, &*clock).await;
-            }
-            if joined.is_ok() {
-                join::fetch_lost_ranges(&gossip, &peers, &losses, &state_dir).await;
-                crate::endpoints::wait_for_sidecars(&endpoints, &gossip).await;
-                configuration::restart::restart_if_needed(&configuration);
-                let _ = deletions.caught_up().wait_for(|done| *done).await;
-            }
-            joined.map_err(|problem| problem.to_string())
+            configuration::follower::wait_for_decision(&configuration, joined == JoinResult::Met).await;
+            wait_for_bucket(&bucket, &catalogue).await;
+            join.finish_first_join().await;
+            crate::endpoints::wait_for_sidecars(&endpoints, &gossip).await;
+            configuration::restart::restart_if_needed(&configuration);
+            let _ = deletions.caught_up().wait_for(|done| *done).await;
+            Ok::<_, String>(joined)
         };
         let rival = wait_for_duplicate(&self.gossiping.gossip);
         tokio::select! {
@@ -455,20 +403,6 @@ impl RunningNode {
                 Ok(Some(joined))
             }
             () = self.signals.stop() => Ok(None),
-        }
-    }
-
-    /// Everything that joining and the later checks of peers need.
-    fn meetings(&self) -> PeerChecks {
-        let (ring, callers) = (self.settings.ring.clone(), self.callers.clone());
-        let caller = Caller::new(&self.me.name, self.me.generation.value);
-        PeerChecks {
-            seeds: SeedCaller::new(self.settings.join.clone(), caller.clone(), ring.clone(), callers.clone()),
-            caller,
-            callers,
-            membership: self.membership.clone(),
-            ring,
-            clock: self.components.runtime.clock.clone(),
         }
     }
 
@@ -562,23 +496,5 @@ impl RunningNode {
             config: Some(self.settings.configuration.described()),
             warnings,
         }
-    }
-}
-
-/// Longest wait for the first read of the bucket. After that, query results carry a warning.
-const BUCKET_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Waits until the blocks and the archived WALs in the bucket were listed once, unless it is not available.
-async fn bucket_read(bucket: &Bucket, catalogue: &CatalogueHandle) {
-    let read = async {
-        while bucket.access() != BucketAccess::Closed
-            && (!catalogue.view.load().was_read() && catalogue.refresh().await.is_err()
-                || catalogue.view.load().archives().unlisted_until.is_some())
-        {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    if tokio::time::timeout(BUCKET_PATIENCE, read).await.is_err() {
-        tracing::warn!("cannot read the bucket yet. Query results carry a warning until it works");
     }
 }

@@ -5,7 +5,7 @@
 //! when the node is back, when it releases the vote, or after a while if it did not begin to stop. If several nodes ask
 //! at the same moment and split the votes, the first by name asks again and the others release theirs.
 //!
-//! Time and the state of the other nodes come in as arguments; `koios-node` sends the messages. A voter that does not
+//! Time and the state of the other nodes come in as arguments; the departure actor sends the messages. A voter that does not
 //! answer still counts and gives no vote, so the smaller side of a partition stops nobody. Bound: one vote per node.
 
 use std::collections::BTreeMap;
@@ -119,7 +119,7 @@ impl Voter {
     pub fn answer(
         &mut self,
         now_ns: u64,
-        ask: &VoteRequest,
+        request: &VoteRequest,
         stage: &dyn Fn(&str, u64) -> DepartureStage,
         leaving: Option<&str>,
     ) -> String {
@@ -131,19 +131,19 @@ impl Voter {
         self.given = self.given.take().filter(|g| !is_over(g));
         let give = |keep_ns| {
             Some(GivenVote {
-                node: ask.node.clone(),
-                generation: ask.generation,
-                round: ask.round,
+                node: request.node.clone(),
+                generation: request.generation,
+                round: request.round,
                 until_ns: now_ns.saturating_add(keep_ns),
             })
         };
-        let is_askers = self.given.as_ref().is_some_and(|g| g.node == ask.node);
-        match (ask.wish, leaving) {
+        let is_askers = self.given.as_ref().is_some_and(|g| g.node == request.node);
+        match (request.wish, leaving) {
             (VoteIntent::Keep, _) if is_askers || self.given.is_none() => self.given = give(HELD_NS),
             (VoteIntent::Release, _) => {
                 // A node that is already leaving cannot release the vote.
                 let leaves = |g: &GivenVote| stage(&g.node, g.generation) == DepartureStage::Leaves;
-                let keep = |g: &GivenVote| g.node != ask.node || g.round > ask.round || leaves(g);
+                let keep = |g: &GivenVote| g.node != request.node || g.round > request.round || leaves(g);
                 self.given = self.given.take().filter(keep);
             }
             (VoteIntent::Keep, _) => {}
@@ -152,7 +152,7 @@ impl Voter {
             (VoteIntent::Vote, _) => {
                 // A repeated request extends the vote and never shortens it.
                 if let Some(g) = self.given.as_mut().filter(|_| is_askers) {
-                    (g.generation, g.round) = (ask.generation, g.round.max(ask.round));
+                    (g.generation, g.round) = (request.generation, g.round.max(request.round));
                     g.until_ns = g.until_ns.max(now_ns.saturating_add(ASKED_NS));
                 }
             }

@@ -12,6 +12,7 @@ use koios_store::CatalogueView;
 use koios_store::own_blocks::tenant_of;
 use serde::{Deserialize, Serialize};
 
+use super::CopyError;
 use super::CopyTarget;
 use crate::actix_ext::ComputePool;
 
@@ -42,10 +43,9 @@ pub(super) async fn with_block<T: Send + 'static>(
     pool: &ComputePool,
     dir: &Path,
     work: impl FnOnce(&Block) -> Result<T, koios_block::BlockError> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T, CopyError> {
     let dir = dir.to_path_buf();
-    let done = pool.run(move || work(&Block::open(&dir)?)).await;
-    done.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    Ok(pool.run(move || work(&Block::open(&dir)?)).await??)
 }
 
 /// Asks all `targets` about the block in `dir`. Calls `each` for every batch of series, with the holdings of the
@@ -59,7 +59,7 @@ pub(super) async fn ask(
     targets: &[Arc<dyn CopyTarget>],
     after_cut: bool,
     mut each: impl FnMut(&SeriesBatch, &[Holdings]) + Send,
-) -> Result<(), String> {
+) -> Result<(), CopyError> {
     let list = |block: &Block| {
         let numbers: Vec<u32> = block.index().all_series()?.collect();
         Ok((numbers, tenant_of(block.meta()).map(str::to_owned)))
@@ -71,7 +71,7 @@ pub(super) async fn ask(
         let request = HoldingsRequest { tenant: tenant.clone(), batch, after_cut };
         let holdings = futures::future::try_join_all(targets.iter().map(|t| t.holdings(&request))).await?;
         if holdings.iter().any(|h| h.len() != request.batch.series.len()) {
-            return Err("a node answered for other series than it was asked for".to_owned());
+            return Err(CopyError::refused("a node answered for other series than it was asked for"));
         }
         each(&request.batch, &holdings);
     }
@@ -87,7 +87,7 @@ pub(super) async fn answer(
     root: &Path,
     catalogue: &CatalogueView,
     request: HoldingsRequest,
-) -> Result<Holdings, String> {
+) -> Result<Holdings, CopyError> {
     let counts = |m: &&Arc<BlockMeta>| {
         let is_marked = catalogue.marks(m.ulid).is_some_and(|marks| marks.deletion_ms.is_some());
         let stays = !is_marked && !catalogue.damaged_blocks().contains_key(&m.ulid);
@@ -101,5 +101,5 @@ pub(super) async fn answer(
         let blocks = dirs.iter().map(|dir| Block::open(dir)).collect::<Result<Vec<_>, _>>()?;
         request.batch.holding_slots(&blocks)
     };
-    pool.run(work).await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    Ok(pool.run(work).await??)
 }

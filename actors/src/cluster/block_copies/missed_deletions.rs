@@ -5,6 +5,7 @@ use std::path::Path;
 use koios_block::Block;
 use koios_compact::delete_from_block;
 
+use super::CopyError;
 use super::receiver::CopyReceiver;
 use super::{CopyEnd, file_sizes};
 use crate::compaction::shared_bucket::delete_series::SeriesDeletion;
@@ -18,7 +19,7 @@ impl CopyReceiver {
         &self,
         end: CopyEnd,
         deletions: Vec<SeriesDeletion>,
-    ) -> Result<CopyEnd, String> {
+    ) -> Result<CopyEnd, CopyError> {
         let dir = self.dir.join(end.block.to_string());
         // Without all files the block is here already, or `end` refuses it.
         if deletions.is_empty() || !file_sizes(&dir).is_ok_and(|files| files == end.files) {
@@ -28,12 +29,13 @@ impl CopyReceiver {
             let applied = deletions.iter().try_for_each(|deletion| apply(&dir, deletion));
             applied.and_then(|()| file_sizes(&dir)).inspect_err(|_| drop(std::fs::remove_dir_all(&dir)))
         };
-        Ok(CopyEnd { block: end.block, files: self.pool.run(work).await.map_err(|e| e.to_string())?? })
+        Ok(CopyEnd { block: end.block, files: self.pool.run(work).await?? })
     }
 }
 
-fn apply(dir: &Path, deletion: &SeriesDeletion) -> Result<(), String> {
-    let block = Block::open(dir).map_err(|e| e.to_string())?;
-    let (sets, (mint, maxt)) = (deletion.inside(block.meta())?, deletion.range);
-    delete_from_block(&block, &sets, mint, maxt).map(drop).map_err(|e| e.to_string())
+fn apply(dir: &Path, deletion: &SeriesDeletion) -> Result<(), CopyError> {
+    let block = Block::open(dir)?;
+    let sets = deletion.inside(block.meta()).map_err(CopyError::storage)?;
+    let (mint, maxt) = deletion.range;
+    delete_from_block(&block, &sets, mint, maxt).map(drop).map_err(CopyError::storage)
 }

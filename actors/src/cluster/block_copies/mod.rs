@@ -5,9 +5,11 @@
 //! it, receives nothing. `sender` reads and sends, `receiver` writes, verifies and puts the block into the
 //! bucket, `holdings` finds the nodes that have a series, `placement` sends what has too few, and `surplus` removes
 //! what has too many. `second_copies` copies what only this node holds (`copy_plan` decides the order), to other nodes
-//! or to the shared bucket (`shared_copies`). `koios-node` transports the messages and implements `CopyTarget`.
+//! or to the shared bucket (`shared_copies`). `exchange` carries the messages between nodes.
 
 pub mod copy_plan;
+mod error;
+mod exchange;
 pub mod holdings;
 mod missed_deletions;
 pub mod placement;
@@ -23,7 +25,10 @@ use std::path::Path;
 use async_trait::async_trait;
 use koios_model::BlockId;
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
+pub use error::CopyError;
+pub use exchange::CopyExchange;
 pub use holdings::{Holdings, HoldingsRequest};
 pub use placement::{Connect, CopyPlacement, PlacementReport, PlacementSetup};
 pub use receiver::{CopyDestination, CopyReceiver};
@@ -73,6 +78,15 @@ pub struct CopyPart {
     pub offset: u64,
 }
 
+/// Sent before the stream of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyFile {
+    /// Position of the first part of the stream.
+    pub start: CopyPart,
+    /// Size of the whole file, bytes.
+    pub size: u64,
+}
+
 /// Sent after all parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyEnd {
@@ -101,28 +115,33 @@ pub trait CopyTarget: Send + Sync {
     ///
     /// # Errors
     /// Why there is no response.
-    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, String>;
+    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, CopyError>;
     /// Asks which of some series the node holds.
     ///
     /// # Errors
     /// Why there is no response. Nodes of earlier versions and those with a shared bucket give none.
-    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, String>;
-    /// Sends a part of a file.
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError>;
+    /// Sends the rest of a file as one stream of `parts`. Returns `false` if the node takes no streams.
+    ///
+    /// # Errors
+    /// Why the node did not write all parts.
+    async fn stream(&self, file: &CopyFile, parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError>;
+    /// Sends a part of a file to a node that takes no streams.
     ///
     /// # Errors
     /// Why the node did not write it.
-    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), String>;
+    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError>;
     /// Has the node verify the block and put it into its bucket. Returns when queries on the node see the
     /// block.
     ///
     /// # Errors
     /// Why the block was not accepted.
-    async fn end(&self, end: &CopyEnd) -> Result<(), String>;
+    async fn end(&self, end: &CopyEnd) -> Result<(), CopyError>;
     /// Has the node publish that a time range may have no other copy.
     ///
     /// # Errors
     /// Why the node did not record it.
-    async fn alone(&self, alone: &CopyAlone) -> Result<(), String>;
+    async fn alone(&self, alone: &CopyAlone) -> Result<(), CopyError>;
 }
 
 /// Serializes a block id as text.
@@ -150,10 +169,10 @@ fn is_block_file(path: &str) -> bool {
 ///
 /// # Errors
 /// When the directory cannot be read.
-fn file_sizes(dir: &Path) -> Result<FileSizes, String> {
+fn file_sizes(dir: &Path) -> Result<FileSizes, CopyError> {
     let mut files = FileSizes::new();
     for (below, prefix) in [(dir.to_path_buf(), ""), (dir.join("chunks"), "chunks/")] {
-        let failed = |e: std::io::Error| format!("{}: {e}", below.display());
+        let failed = |e| CopyError::directory(&below, e);
         for entry in std::fs::read_dir(&below).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
@@ -164,7 +183,7 @@ fn file_sizes(dir: &Path) -> Result<FileSizes, String> {
     }
     match files.len() <= FILES_MAX {
         true => Ok(files),
-        false => Err(format!("{} has more than {FILES_MAX} files", dir.display())),
+        false => Err(CopyError::Refused(format!("{} has more than {FILES_MAX} files", dir.display()))),
     }
 }
 

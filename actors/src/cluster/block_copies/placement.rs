@@ -20,6 +20,7 @@ use koios_model::Clock;
 use koios_query::coordinator::fragment_plan::block_key;
 use xxhash_rust::xxh64::Xxh64;
 
+use super::CopyError;
 use super::holdings::{self, is_compared, with_block};
 use super::sender::{CopyStats, send_block};
 use super::{CopyAlone, CopyOffer, CopyTarget};
@@ -123,7 +124,7 @@ impl CopyPlacement {
         &self,
         root: &Path,
         mut blocks: Vec<Arc<BlockMeta>>,
-        told: ReportProgress,
+        progress: ReportProgress,
     ) -> PlacementReport {
         blocks.sort_by_key(|m| std::cmp::Reverse(m.max_time));
         let mut report = PlacementReport::default();
@@ -138,7 +139,7 @@ impl CopyPlacement {
                 continue;
             }
             report.done += 1;
-            told(report.done);
+            progress(report.done);
             // If one of these nodes fails later, its peers must know which data had no other copy.
             for name in block.holders.into_iter().filter(|_| !block.is_zone_safe) {
                 let all =
@@ -180,7 +181,7 @@ impl CopyPlacement {
                 }
                 Err(why) => {
                     self.setup.stats.failed.fetch_add(1, Ordering::Relaxed);
-                    tracing::warn!(block = %meta.ulid, node = m.name, err = why, "block not copied to this node");
+                    tracing::warn!(block = %meta.ulid, node = m.name, err = why.to_string(), "block not copied to this node");
                     placed.faults.push(format!("{} did not accept it: {why}", m.name));
                 }
             }
@@ -231,7 +232,7 @@ impl CopyPlacement {
         meta: &BlockMeta,
         part: Option<Vec<u32>>,
         to: &Member,
-    ) -> Result<(), String> {
+    ) -> Result<(), CopyError> {
         let (s, target) = (&self.setup, self.target(&to.name));
         let Some(numbers) = part else {
             return send_block(dir, meta.ulid, target, &*s.clock, &s.stats).await;
@@ -241,7 +242,7 @@ impl CopyPlacement {
         let id = derived_block_id(meta.max_time, "part", &format!("{}\n{}", meta.ulid, digest.digest()));
         let (parent, made) = (s.out_dir.clone(), s.out_dir.join(id.to_string()));
         let _ = std::fs::remove_dir_all(&made);
-        std::fs::create_dir_all(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
+        std::fs::create_dir_all(&parent).map_err(|e| CopyError::directory(&parent, e))?;
         with_block(&s.pool, dir, move |block| write_series(block, &numbers, &parent, id)).await?;
         let sent = send_block(&made, id, target, &*s.clock, &s.stats).await;
         let _ = std::fs::remove_dir_all(&made);

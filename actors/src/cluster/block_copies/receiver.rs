@@ -19,6 +19,7 @@ use koios_model::{BlockId, Clock};
 use koios_store::{BlockPool, BucketIssue};
 use parking_lot::Mutex;
 
+use super::CopyError;
 use super::holdings::{self, Holdings, HoldingsRequest};
 use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, SharedCopies, file_sizes, is_block_file};
 use crate::actix_ext::ComputePool;
@@ -66,7 +67,7 @@ impl CopyReceiver {
                 let files = file_sizes(&self.dir.join(offer.block.to_string())).unwrap_or_default();
                 CopyState { files, ..CopyState::default() }
             }
-            Err(refused) => CopyState { refused, ..CopyState::default() },
+            Err(refused) => CopyState { refused: refused.to_string(), ..CopyState::default() },
         }
     }
 
@@ -74,34 +75,40 @@ impl CopyReceiver {
     ///
     /// # Errors
     /// When its bucket is shared or cannot be read.
-    pub async fn holdings(&self, request: HoldingsRequest) -> Result<Holdings, String> {
+    pub async fn holdings(&self, request: HoldingsRequest) -> Result<Holdings, CopyError> {
         let CopyDestination::Directory(root) = &self.destination else {
-            return Err("it uses a shared bucket".to_owned());
+            return Err(CopyError::refused("it uses a shared bucket"));
         };
         holdings::answer(&self.pool, root, &self.catalogue.view.load_full(), request).await
     }
 
-    fn check_space(&self, offer: &CopyOffer) -> Result<(), String> {
+    fn check_space(&self, offer: &CopyOffer) -> Result<(), CopyError> {
         if self.stops.load(Ordering::Acquire) {
-            return Err("it is shutting down".to_owned());
+            return Err(CopyError::refused("it is shutting down"));
         }
         let catalogue = self.catalogue.view.load();
         if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
-            return Err("it cannot read its bucket".to_owned());
+            return Err(CopyError::refused("it cannot read its bucket"));
         }
         let disk = match &self.destination {
             CopyDestination::Directory(root) => root,
             CopyDestination::Shared(shared) => {
-                shared.bucket.check_writable().map_err(|e| format!("it cannot write to its bucket: {e}"))?;
+                shared
+                    .bucket
+                    .check_writable()
+                    .map_err(|e| CopyError::step("it cannot write to its bucket".to_owned(), e))?;
                 self.dir.parent().unwrap_or(&self.dir)
             }
         };
-        if !has_room_for(disk, offer.bytes).map_err(|e| e.to_string())? {
-            return Err(format!("its disk has no room for another {} bytes", offer.bytes));
+        if !has_room_for(disk, offer.bytes).map_err(CopyError::storage)? {
+            return Err(CopyError::Refused(format!(
+                "its disk has no room for another {} bytes",
+                offer.bytes
+            )));
         }
         let unfinished = self.unfinished();
         if unfinished.len() >= UNFINISHED_MAX && !unfinished.contains(&offer.block.to_string()) {
-            return Err(format!("it is already receiving {UNFINISHED_MAX} blocks"));
+            return Err(CopyError::Refused(format!("it is already receiving {UNFINISHED_MAX} blocks")));
         }
         Ok(())
     }
@@ -130,25 +137,23 @@ impl CopyReceiver {
     /// # Errors
     /// When the part does not belong to the block or does not follow the last one, or when it cannot be
     /// written.
-    pub async fn part(&self, part: CopyPart, data: Vec<u8>) -> Result<(), String> {
+    pub async fn part(&self, part: CopyPart, data: Vec<u8>) -> Result<(), CopyError> {
         if !is_block_file(&part.file) {
-            return Err(format!("{:?} is not a valid file name in a block", part.file));
+            return Err(CopyError::Refused(format!("{:?} is not a valid file name in a block", part.file)));
         }
         let dir = self.dir.join(part.block.to_string());
-        let written = self.pool.run(move || write_part(&dir, &part, &data)).await;
-        written.map_err(|e| e.to_string())?
+        self.pool.run(move || write_part(&dir, &part, &data)).await?
     }
 
     /// Verifies a block after its last part and puts it into the bucket.
     ///
     /// # Errors
     /// What is wrong with the block. Its files are deleted then, and it can be sent again.
-    pub async fn end(&self, end: CopyEnd) -> Result<(), String> {
+    pub async fn end(&self, end: CopyEnd) -> Result<(), CopyError> {
         let (id, dir) = (end.block, self.dir.join(end.block.to_string()));
         if !self.catalogue.view.load().contains_samples_of(id) {
             let from = dir.clone();
-            let checked = self.pool.run(move || verify(&from, &end.files, id)).await;
-            let checked = checked.map_err(|e| e.to_string())?;
+            let checked = self.pool.run(move || verify(&from, &end.files, id)).await?;
             if checked.is_err() {
                 let _ = fs::remove_dir_all(&dir);
             }
@@ -157,17 +162,16 @@ impl CopyReceiver {
                 CopyDestination::Shared(shared) => shared.upload(&dir).await?,
                 CopyDestination::Directory(root) => {
                     let (block, root) = (BlockEntry { id, path: dir.clone() }, root.clone());
-                    let linked = self.pool.run(move || link_block(&block, &root)).await;
-                    linked.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                    self.pool.run(move || link_block(&block, &root)).await??;
                 }
             }
-            let view = self.catalogue.refresh().await?;
+            let view = self.catalogue.refresh().await.map_err(CopyError::storage)?;
             if !view.contains_samples_of(id) {
-                return Err(format!("block {id} is not in the bucket"));
+                return Err(CopyError::Refused(format!("block {id} is not in the bucket")));
             }
             if let Some(meta) = view.blocks().get(&id) {
                 self.note_unchecked(meta);
-                self.block_pool.get(id).await.map_err(|e| format!("block {id} cannot be opened: {e}"))?;
+                self.block_pool.get(id).await.map_err(|e| CopyError::not_opened(id, e))?;
             }
             tracing::info!(block = %id, "received a copy of a block");
         }
@@ -185,14 +189,17 @@ impl CopyReceiver {
     }
 }
 
-fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), String> {
+fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), CopyError> {
     let path = dir.join(&part.file);
-    let failed = |e: std::io::Error| format!("write {}: {e}", path.display());
+    let failed = |e: std::io::Error| CopyError::step(format!("write {}", path.display()), e);
     fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(failed)?;
     let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
     let length = file.metadata().map_err(failed)?.len();
     if length < part.offset {
-        return Err(format!("{} has {length} bytes, this part begins at {}", part.file, part.offset));
+        return Err(CopyError::Refused(format!(
+            "{} has {length} bytes, this part begins at {}",
+            part.file, part.offset
+        )));
     }
     file.set_len(part.offset).map_err(failed)?;
     file.seek(SeekFrom::Start(part.offset)).map_err(failed)?;
@@ -200,21 +207,26 @@ fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), String> {
 }
 
 /// Checks the files of a block and syncs them.
-fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), String> {
+fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
     let came = file_sizes(dir)?;
     if came != *files {
-        return Err(format!(
+        return Err(CopyError::Refused(format!(
             "files of block {id} differ from those sent: received {came:?}, expected {files:?}"
-        ));
+        )));
     }
-    let block = Block::open(dir).map_err(|e| e.to_string())?;
+    let block = Block::open(dir)?;
     if block.meta().ulid != id {
-        return Err(format!("the files sent as block {id} belong to block {}", block.meta().ulid));
+        return Err(CopyError::Refused(format!(
+            "the files sent as block {id} belong to block {}",
+            block.meta().ulid
+        )));
     }
-    block.verify().map_err(|e| format!("block {id} is corrupted: {e}"))?;
+    block.verify().map_err(|e| CopyError::step(format!("block {id} is corrupted"), e))?;
     for name in files.keys() {
         let path = dir.join(name);
-        File::open(&path).and_then(|f| f.sync_all()).map_err(|e| format!("sync {}: {e}", path.display()))?;
+        File::open(&path)
+            .and_then(|f| f.sync_all())
+            .map_err(|e| CopyError::step(format!("sync {}", path.display()), e))?;
     }
     Ok(())
 }

@@ -22,10 +22,12 @@ use koios_cluster::{ClusterView, Gossip, Member, TimeRange, UnreplicatedTracker}
 use koios_model::{Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::fetch_block;
+use koios_runtime::{Backoff, Tasks};
 use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;
 use parking_lot::Mutex;
 
+use super::CopyError;
 use super::copy_plan::{CopyPass, CopyStep, due_ranges, next_step, split_at_blocks};
 use super::placement::{CopyPlacement, PlacementSetup};
 use super::sender::BYTES_PER_SECOND;
@@ -49,7 +51,8 @@ const PUBLISHED: Duration = Duration::from_secs(10);
 /// enough to change the bucket node by node, and does not fill their disks with its history.
 const LONE_BUCKET_AGE_MS: i64 = 6 * 3_600_000;
 
-/// Dependencies.
+/// Dependencies of `SecondCopies`.
+#[derive(Clone)]
 pub struct SecondCopiesSetup {
     /// The bucket of this node.
     pub bucket: Bucket,
@@ -83,7 +86,7 @@ pub struct SecondCopiesSetup {
     pub shares: bool,
 }
 
-/// See the module documentation.
+/// The loop that makes second copies, with the progress of its current pass.
 pub struct SecondCopies {
     setup: SecondCopiesSetup,
     pass: CopyPass,
@@ -91,8 +94,8 @@ pub struct SecondCopies {
     settled_ms: Option<i64>,
     /// Time spent on writing the head to blocks in this pass.
     spent: Duration,
-    /// Pause after a pass whose copy covered nothing.
-    late_pause: Duration,
+    /// Pauses after passes whose copy covered nothing.
+    late_backoff: Backoff,
     is_zone_safe: bool,
     /// Whether the current pass copies to the bucket.
     is_to_bucket: bool,
@@ -113,21 +116,24 @@ pub fn receivers(view: &ClusterView) -> Vec<Arc<Member>> {
 }
 
 impl SecondCopies {
-    /// A copier with these dependencies.
-    pub fn new(setup: SecondCopiesSetup) -> Self {
+    /// Starts the loop. After a panic it begins a new pass over the ranges that are left.
+    pub fn start(setup: SecondCopiesSetup, tasks: &Tasks) {
+        tasks.supervise("second-copies", setup, |setup| Self::new(setup).run());
+    }
+
+    fn new(setup: SecondCopiesSetup) -> Self {
         Self {
             setup,
             pass: CopyPass::default(),
             settled_ms: None,
             spent: Duration::ZERO,
-            late_pause: LOOK,
+            late_backoff: Backoff::new(2 * LOOK, LATE_PAUSE_MAX),
             is_zone_safe: true,
             is_to_bucket: false,
         }
     }
 
-    /// Runs until the task is aborted.
-    pub async fn run(mut self) {
+    async fn run(mut self) {
         let _ = std::fs::remove_dir_all(&self.setup.placement.out_dir);
         loop {
             let pause = self.round().await;
@@ -159,7 +165,7 @@ impl SecondCopies {
         match self.step(&due, me, &to).await {
             Ok(pause) => pause,
             Err(why) => {
-                tracing::warn!(err = why, "data of this node has no second copy yet, will retry");
+                tracing::warn!(err = why.to_string(), "data of this node has no second copy yet, will retry");
                 self.start_pass();
                 RETRY
             }
@@ -186,12 +192,17 @@ impl SecondCopies {
         (self.setup.late_ms)() + self.setup.router.scrape_lag().min(window)
     }
 
-    async fn step(&mut self, due: &[TimeRange], me: &Member, to: &Destination) -> Result<Duration, String> {
+    async fn step(
+        &mut self,
+        due: &[TimeRange],
+        me: &Member,
+        to: &Destination,
+    ) -> Result<Duration, CopyError> {
         if self.settled_ms.is_none() {
             self.settle().await?;
         }
         // The head is read before the list of blocks: samples that leave it are in a block by then.
-        let head = self.setup.heads.stats().ok_or("the head is not open yet")?;
+        let head = self.setup.heads.stats().ok_or_else(|| CopyError::refused("the head is not open yet"))?;
         let held = TimeRange { from: head.min_time, until: head.max_time };
         let catalogue = self.setup.catalogue.view.load_full();
         if !catalogue.was_read() {
@@ -225,18 +236,18 @@ impl SecondCopies {
         Ok(Duration::ZERO)
     }
 
-    async fn settle(&mut self) -> Result<(), String> {
+    async fn settle(&mut self) -> Result<(), CopyError> {
         let now = self.setup.placement.clock.now_ms();
-        self.setup.router.settle().await?;
+        self.setup.router.settle().await.map_err(CopyError::storage)?;
         self.settled_ms = Some(now);
         Ok(())
     }
 
     /// Writes a time range of the head to blocks, one for each replica slot and tenant, and copies them.
-    async fn copy_head(&mut self, part: TimeRange, me: &Member, to: &Destination) -> Result<(), String> {
+    async fn copy_head(&mut self, part: TimeRange, me: &Member, to: &Destination) -> Result<(), CopyError> {
         let (clock, out_dir) = (self.setup.placement.clock.clone(), self.setup.placement.out_dir.clone());
         if let Destination::Bucket(shared) = to {
-            shared.bucket.check_writable().map_err(|e| e.to_string())?;
+            shared.bucket.check_writable()?;
         }
         // Otherwise the head could be truncated while it is read.
         let nothing_is_cut = self.setup.change_lock.clone().lock_owned().await;
@@ -268,7 +279,7 @@ impl SecondCopies {
         }
         let _ = std::fs::remove_dir_all(&out_dir);
         if let (Destination::Bucket(shared), Some(last)) = (to, made.last()) {
-            self.setup.catalogue.refresh().await?;
+            self.setup.catalogue.refresh().await.map_err(CopyError::storage)?;
             wait_for_peers(&*shared.peers_see, PUBLISHED).await;
             self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().add_upload(last.ulid, part));
         }
@@ -276,11 +287,11 @@ impl SecondCopies {
         Ok(())
     }
 
-    async fn cut(&self, part: TimeRange, me: &Member) -> Result<Vec<BlockMeta>, String> {
+    async fn cut(&self, part: TimeRange, me: &Member) -> Result<Vec<BlockMeta>, CopyError> {
         let (s, out_dir) = (&self.setup, &self.setup.placement.out_dir);
         let _ = std::fs::remove_dir_all(out_dir);
-        std::fs::create_dir_all(out_dir).map_err(|e| format!("{}: {e}", out_dir.display()))?;
-        let (views, mut made) = (s.heads.all()?, Vec::new());
+        std::fs::create_dir_all(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
+        let (views, mut made) = (s.heads.all().map_err(CopyError::storage)?, Vec::new());
         // A later copy of the same range may have more samples, so it must have another id.
         let origin = format!("{}/copy/{}", me.name, s.placement.clock.now_ms());
         for content in HeadPart::all(&views) {
@@ -294,19 +305,24 @@ impl SecondCopies {
                 }
                 let cut =
                     s.placement.pool.run(move || cut_block(&views, series, from, end, &dir, id, extras));
-                made.extend(cut.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?);
+                made.extend(cut.await?.map_err(CopyError::storage)?);
             }
         }
         Ok(made)
     }
 
     /// Copies a block of the bucket to other nodes.
-    async fn copy_block(&mut self, meta: &BlockMeta, me: &Member, to: &CopyPlacement) -> Result<(), String> {
+    async fn copy_block(
+        &mut self,
+        meta: &BlockMeta,
+        me: &Member,
+        to: &CopyPlacement,
+    ) -> Result<(), CopyError> {
         if let Some(dir) = self.setup.bucket.local_block_dir(meta.ulid) {
             return self.place(&dir, meta, me, to).await;
         }
         let fetched = fetch_block(&self.setup.bucket, &self.setup.placement.out_dir, meta.ulid).await;
-        let dir: PathBuf = fetched.map_err(|e| e.to_string())?;
+        let dir: PathBuf = fetched?;
         let placed = self.place(&dir, meta, me, to).await;
         let _ = std::fs::remove_dir_all(&dir);
         placed
@@ -319,10 +335,10 @@ impl SecondCopies {
         meta: &BlockMeta,
         me: &Member,
         to: &CopyPlacement,
-    ) -> Result<(), String> {
+    ) -> Result<(), CopyError> {
         let placed = to.place(dir, meta, Some(me)).await;
         if placed.copies == 0 {
-            return Err(format!("block {}: {}", meta.ulid, placed.faults.join("; ")));
+            return Err(CopyError::Refused(format!("block {}: {}", meta.ulid, placed.faults.join("; "))));
         }
         self.is_zone_safe &= placed.is_zone_safe;
         for node in &placed.receivers {
@@ -332,7 +348,7 @@ impl SecondCopies {
     }
 
     /// Records that a time range has a second copy.
-    fn finish(&mut self, range: TimeRange) -> Result<Duration, String> {
+    fn finish(&mut self, range: TimeRange) -> Result<Duration, CopyError> {
         let s = &self.setup;
         let settled = self.settled_ms.unwrap_or(i64::MIN);
         let safe =
@@ -353,10 +369,9 @@ impl SecondCopies {
             self.start_pass();
         }
         if until < range.from {
-            self.late_pause = (self.late_pause * 2).min(LATE_PAUSE_MAX);
-            return Ok(self.late_pause);
+            return Ok(self.late_backoff.next_pause());
         }
-        self.late_pause = LOOK;
+        self.late_backoff.reset();
         {
             let mut zone = self.setup.zone_unreplicated.lock();
             let changed = if self.is_zone_safe || self.is_to_bucket {
@@ -365,13 +380,13 @@ impl SecondCopies {
                 zone.add_range(range.from, until)
             };
             if changed {
-                zone.save().map_err(|e| e.to_string())?;
+                zone.save()?;
             }
         }
         {
             let mut tracker = self.setup.unreplicated.lock();
             tracker.remove_range(range.from, until);
-            tracker.save().map_err(|e| e.to_string())?;
+            tracker.save()?;
         }
         (self.setup.publish)();
         tracing::info!(from = range.from, until, "data of this node has a second copy now");
@@ -399,7 +414,7 @@ fn is_moving(catalogue: &CatalogueView, range: TimeRange) -> bool {
 
 /// Waits until this node sees that `node` may hold data since `from`. Before that, a query that lacks both nodes would
 /// not count the copy as missing.
-async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), String> {
+async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<(), CopyError> {
     let mut views = gossip.subscribe();
     let holds = |v: &Arc<ClusterView>| {
         // A copy in a bucket that other nodes read does not depend on its receiver.
@@ -410,6 +425,8 @@ async fn wait_until_published(gossip: &Gossip, node: &str, from: i64) -> Result<
     };
     match tokio::time::timeout(PUBLISHED, views.wait_for(holds)).await {
         Ok(_) => Ok(()),
-        Err(_) => Err(format!("{node} has a copy but does not publish that it holds data of that time")),
+        Err(_) => Err(CopyError::Refused(format!(
+            "{node} has a copy but does not publish that it holds data of that time"
+        ))),
     }
 }

@@ -7,6 +7,7 @@ use koios_block::BlockMeta;
 use koios_objstore::Bucket;
 use koios_store::OwnBlocks;
 
+use super::CopyError;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::store::catalogue::CatalogueHandle;
 use crate::upload::former_buckets::for_shared_bucket;
@@ -31,15 +32,15 @@ impl SharedCopies {
     ///
     /// # Errors
     /// The error of the disk or the object store. It is safe to repeat the call.
-    pub async fn upload(&self, dir: &Path) -> Result<(), String> {
-        let meta = BlockMeta::read(dir).map_err(|e| e.to_string())?;
+    pub async fn upload(&self, dir: &Path) -> Result<(), CopyError> {
+        let meta = BlockMeta::read(dir)?;
         let cluster = self.own_blocks.cluster().unwrap_or_default();
         let meta = for_shared_bucket(&meta, &self.own_blocks, &cluster, &self.catalogue.view.load());
         let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
-        match publish(&self.bucket, dir, &meta, &origin).await?.0 {
+        match publish(&self.bucket, dir, &meta, &origin).await.map_err(CopyError::storage)?.0 {
             PublishOutcome::Published => Ok(()),
             PublishOutcome::IdTaken => {
-                Err(format!("the upload of block {} was aborted from outside", meta.ulid))
+                Err(CopyError::Refused(format!("the upload of block {} was aborted from outside", meta.ulid)))
             }
         }
     }

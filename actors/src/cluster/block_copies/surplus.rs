@@ -7,6 +7,7 @@
 //! count, so the values in answers stay the same. Bound: one block at a time.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +16,11 @@ use koios_cluster::ownership::replica_placement::{FACTOR_MAX, series_key_of_hash
 use koios_cluster::{ClusterView, Gossip, Member, UnreplicatedTracker, owners};
 use koios_compact::series_holdings::{SeriesBatch, write_series};
 use koios_model::BlockId;
+use koios_runtime::Tasks;
 use koios_store::CatalogueView;
 use parking_lot::Mutex;
 
+use super::CopyError;
 use super::holdings::{self, Holdings, is_compared, with_block};
 use super::placement::Connect;
 use super::second_copies::receivers;
@@ -29,7 +32,7 @@ use crate::upload::recently_cut::RecentlyCutBlocks;
 /// A block is written again if at least one in this many of its series is surplus.
 const SURPLUS_SHARE: usize = 50;
 
-/// See the module documentation.
+/// The loop that removes surplus copies.
 pub struct SurplusCopies {
     /// The node's own bucket.
     pub local: Arc<LocalBucket>,
@@ -64,18 +67,32 @@ fn is_surplus(me: &Arc<Member>, mut holders: Vec<Arc<Member>>, hash: u64) -> boo
 }
 
 impl SurplusCopies {
-    /// Runs until the task is aborted.
-    pub async fn run(self) {
+    /// Reads the times of copies that may be surplus. Earlier versions noted none, so without the file all times count.
+    pub fn open_unchecked(state_dir: &Path, now_ms: i64) -> UnreplicatedTracker {
+        let path = state_dir.join("received.json");
+        let mut unchecked = UnreplicatedTracker::open_until(&path, now_ms);
+        if !path.exists() {
+            unchecked.add_range(i64::MIN, now_ms);
+        }
+        unchecked
+    }
+
+    /// Starts the loop.
+    pub fn start(self, tasks: &Tasks) {
+        tasks.supervise("surplus-copies", Arc::new(self), Self::run);
+    }
+
+    async fn run(self: Arc<Self>) {
         let mut progress = Progress::default();
         loop {
             tokio::time::sleep(self.local.round_interval().max(Duration::from_secs(5))).await;
             if let Err(why) = self.round(&mut progress).await {
-                tracing::warn!(err = why, "could not remove surplus copies, will retry");
+                tracing::warn!(err = why.to_string(), "could not remove surplus copies, will retry");
             }
         }
     }
 
-    async fn round(&self, progress: &mut Progress) -> Result<(), String> {
+    async fn round(&self, progress: &mut Progress) -> Result<(), CopyError> {
         let view = self.gossip.view();
         let (Some(me), nodes) = (view.local_member(), receivers(&view)) else { return Ok(()) };
         let is_away = |m: &Arc<Member>| !m.is_ready() && m.record.may_hold_from().is_some();
@@ -95,7 +112,7 @@ impl SurplusCopies {
             let end = open.iter().map(|m| m.min_time).fold(cut_until, i64::min);
             let mut unchecked = self.unchecked.lock();
             if unchecked.remove_range(i64::MIN, end.saturating_sub(1)) {
-                unchecked.save().map_err(|e| e.to_string())?;
+                unchecked.save()?;
             }
         }
         for meta in open.into_iter().filter(|m| m.max_time <= cut_until) {
@@ -142,7 +159,7 @@ impl SurplusCopies {
         meta: &BlockMeta,
         me: &Arc<Member>,
         nodes: &[Arc<Member>],
-    ) -> Result<Option<BlockId>, String> {
+    ) -> Result<Option<BlockId>, CopyError> {
         let (s, slot) = (&self.local.setup, meta.slot().0);
         let dir = s.root.join(meta.ulid.to_string());
         let targets: Vec<_> = nodes.iter().map(|m| (self.connect)(m)).collect();
@@ -158,7 +175,7 @@ impl SurplusCopies {
             }
         };
         if let Err(why) = holdings::ask(&s.pool, &dir, &targets, true, sort).await {
-            tracing::debug!(block = %meta.ulid, err = why, "cannot compare the block with those of other nodes yet");
+            tracing::debug!(block = %meta.ulid, err = why.to_string(), "cannot compare the block with those of other nodes yet");
             return Ok(None);
         }
         let is_protected = dir.join(koios_store::block_visibility::HOLD_MARK).exists();
@@ -168,7 +185,13 @@ impl SurplusCopies {
         let _no_deletion = self.cutting.lock().await;
         let _turn = self.local.change_lock.lock().await;
         if (self.is_deleting)()
-            || !self.local.refresh_view().await?.active_blocks().any(|m| m.ulid == meta.ulid)
+            || !self
+                .local
+                .refresh_view()
+                .await
+                .map_err(CopyError::storage)?
+                .active_blocks()
+                .any(|m| m.ulid == meta.ulid)
         {
             return Ok(None);
         }
@@ -177,11 +200,13 @@ impl SurplusCopies {
         if let Some(id) = id {
             let root = s.root.clone();
             with_block(&s.pool, &dir, move |block| write_series(block, &kept, &root, id)).await?;
-            self.local.refresh_view().await?;
-            s.block_pool.get(id).await.map_err(|e| format!("block {id} cannot be opened: {e}"))?;
+            self.local.refresh_view().await.map_err(CopyError::storage)?;
+            s.block_pool.get(id).await.map_err(|e| CopyError::not_opened(id, e))?;
         }
-        self.moved.remove(&[&meta.compaction.sources[..], &[meta.ulid]].concat())?;
-        self.local.retire(&[meta.ulid]).await?;
+        self.moved
+            .remove(&[&meta.compaction.sources[..], &[meta.ulid]].concat())
+            .map_err(CopyError::storage)?;
+        self.local.retire(&[meta.ulid]).await.map_err(CopyError::storage)?;
         tracing::info!(block = %meta.ulid, series = surplus, "removed series of which other nodes have enough copies");
         Ok(id)
     }

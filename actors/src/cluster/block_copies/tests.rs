@@ -44,6 +44,8 @@ struct Taker {
     receiver: CopyReceiver,
     /// Number of parts that still arrive.
     parts: AtomicUsize,
+    /// Whether the node takes streams.
+    streams: AtomicBool,
     /// Corrupts the next part.
     damages: AtomicBool,
     alone: Mutex<Vec<CopyAlone>>,
@@ -92,7 +94,16 @@ impl Taker {
             unchecked: Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path()))),
         };
         let (parts, damages, alone) = (AtomicUsize::new(usize::MAX), AtomicBool::default(), Mutex::default());
-        Arc::new(Self { dir, receiver, parts, damages, alone, _warden: supervisor, _plan: arbiters })
+        Arc::new(Self {
+            dir,
+            receiver,
+            parts,
+            streams: AtomicBool::default(),
+            damages,
+            alone,
+            _warden: supervisor,
+            _plan: arbiters,
+        })
     }
 
     fn on_disk(&self) -> Vec<BlockId> {
@@ -102,17 +113,32 @@ impl Taker {
 
 #[async_trait]
 impl CopyTarget for Taker {
-    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, String> {
+    async fn offer(&self, offer: &CopyOffer) -> Result<CopyState, CopyError> {
         Ok(self.receiver.offer(offer))
     }
 
-    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, String> {
+    async fn holdings(&self, request: &HoldingsRequest) -> Result<Holdings, CopyError> {
         self.receiver.holdings(request.clone()).await
     }
 
-    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), String> {
+    async fn stream(&self, file: &CopyFile, mut parts: mpsc::Receiver<Vec<u8>>) -> Result<bool, CopyError> {
+        if !self.streams.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let mut part = file.start.clone();
+        while let Some(data) = parts.recv().await {
+            self.part(&part, &data).await?;
+            part.offset += data.len() as u64;
+        }
+        Ok(true)
+    }
+
+    async fn part(&self, part: &CopyPart, data: &[u8]) -> Result<(), CopyError> {
         let left = self.parts.load(Ordering::Relaxed);
-        self.parts.store(left.checked_sub(1).ok_or("the connection broke off")?, Ordering::Relaxed);
+        self.parts.store(
+            left.checked_sub(1).ok_or(CopyError::refused("the connection broke off"))?,
+            Ordering::Relaxed,
+        );
         let mut data = data.to_vec();
         if part.file.starts_with("chunks/") && self.damages.swap(false, Ordering::Relaxed) {
             data[100] ^= 1;
@@ -120,11 +146,11 @@ impl CopyTarget for Taker {
         self.receiver.part(part.clone(), data).await
     }
 
-    async fn end(&self, end: &CopyEnd) -> Result<(), String> {
+    async fn end(&self, end: &CopyEnd) -> Result<(), CopyError> {
         self.receiver.end(end.clone()).await
     }
 
-    async fn alone(&self, alone: &CopyAlone) -> Result<(), String> {
+    async fn alone(&self, alone: &CopyAlone) -> Result<(), CopyError> {
         self.alone.lock().push(*alone);
         Ok(())
     }
@@ -140,7 +166,7 @@ async fn what_broke_off_goes_on_and_damage_never_counts() {
     let send = || send_block(&dir, id(1), &*taker, &*clock, &stats);
 
     taker.parts.store(1, Ordering::Relaxed);
-    assert!(send().await.unwrap_err().contains("broke off"));
+    assert!(send().await.unwrap_err().to_string().contains("broke off"));
     assert_eq!(taker.on_disk(), [], "a part of a block is none");
     let sent = stats.bytes.load(Ordering::Relaxed);
     taker.parts.store(usize::MAX, Ordering::Relaxed);
@@ -160,10 +186,27 @@ async fn what_broke_off_goes_on_and_damage_never_counts() {
     write(source.path(), 2);
     let dir = source.path().join(id(2).to_string());
     taker.damages.store(true, Ordering::Relaxed);
-    let why = send_block(&dir, id(2), &*taker, &*clock, &stats).await.unwrap_err();
+    let why = send_block(&dir, id(2), &*taker, &*clock, &stats).await.unwrap_err().to_string();
     assert!(why.contains("corrupted") && taker.on_disk() == [id(1)], "{why}");
     send_block(&dir, id(2), &*taker, &*clock, &stats).await.unwrap();
     assert_eq!(taker.on_disk(), [id(1), id(2)]);
+}
+
+#[actix::test]
+async fn a_stream_that_broke_off_goes_on_with_the_missing_files() {
+    let source = tempfile::tempdir().unwrap();
+    write(source.path(), 1);
+    let dir = source.path().join(id(1).to_string());
+    let (taker, stats) = (Taker::open().await, CopyStats::default());
+    let clock = SystemClock::shared();
+    let send = || send_block(&dir, id(1), &*taker, &*clock, &stats);
+    taker.streams.store(true, Ordering::Relaxed);
+    taker.parts.store(1, Ordering::Relaxed);
+    assert!(send().await.unwrap_err().to_string().contains("broke off"));
+    assert_eq!(taker.on_disk(), []);
+    taker.parts.store(file_sizes(&dir).unwrap().len() - 1, Ordering::Relaxed);
+    send().await.unwrap();
+    assert_eq!(taker.on_disk(), [id(1)]);
 }
 
 #[actix::test]
@@ -174,7 +217,7 @@ async fn parts_belong_into_their_block() {
         assert!(taker.receiver.part(part, vec![1]).await.is_err(), "{file}");
     }
     let part = CopyPart { block: id(1), file: "index".into(), offset: 5 };
-    assert!(taker.receiver.part(part, vec![1]).await.unwrap_err().contains("begins at 5"));
+    assert!(taker.receiver.part(part, vec![1]).await.unwrap_err().to_string().contains("begins at 5"));
     let offer = CopyOffer { block: id(1), bytes: u64::MAX };
     assert!(taker.receiver.offer(&offer).refused.contains("no room"));
     taker.receiver.stops.store(true, Ordering::Relaxed);

@@ -18,7 +18,12 @@ fn free_address() -> SocketAddr {
     std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-async fn gossip(dir: &std::path::Path, node: &str, state: NodeState, seeds: &[SocketAddr]) -> Arc<Gossip> {
+pub(crate) async fn gossip(
+    dir: &std::path::Path,
+    node: &str,
+    state: NodeState,
+    seeds: &[SocketAddr],
+) -> Arc<Gossip> {
     let listen = free_address();
     let options = GossipOptions {
         node: node.into(),
@@ -32,6 +37,7 @@ async fn gossip(dir: &std::path::Path, node: &str, state: NodeState, seeds: &[So
         state_dir: dir.join(node),
         clock: SystemClock::shared(),
         generation: 1,
+        tasks: koios_runtime::Tasks::current(),
         weather: None,
     };
     let record = NodeRecord { state, ..NodeRecord::new("z", listen, listen) };

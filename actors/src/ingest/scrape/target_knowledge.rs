@@ -101,7 +101,10 @@ impl TargetKnowledge {
 /// Parses the report of a peer whose last known set was `base`.
 fn read(body: &[u8], base: &TargetKeys) -> Result<TargetKeys, String> {
     let told: Value = serde_json::from_slice(body).map_err(|e| e.to_string())?;
-    let list = |field: &str| TargetKeys::parse(told[field].as_str().ok_or(format!("{field} is missing"))?);
+    let list = |field: &str| {
+        TargetKeys::parse(told[field].as_str().ok_or(format!("{field} is missing"))?)
+            .map_err(|e| e.to_string())
+    };
     if told["keys"].is_string() {
         return list("keys");
     }

@@ -62,13 +62,13 @@ impl NodeRoles {
     ///
     /// # Errors
     /// The first unknown role name.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, crate::ParseError> {
         let mut bits = 0;
         for word in text.split(',').map(str::trim).filter(|w| !w.is_empty()) {
             match (word, Self::NAMES.iter().find(|(n, _)| *n == word)) {
                 ("all", _) => bits |= 63,
                 (_, Some((_, bit))) => bits |= bit,
-                _ => return Err(word.to_owned()),
+                _ => return Err(crate::ParseError::Role(word.to_owned())),
             }
         }
         Ok(Self(bits))

@@ -10,11 +10,9 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::ParseError;
 use crate::gossip::gossip_keys::NodeRecord;
 use crate::view::cluster_view::{ClusterView, Member};
-
-/// Name of the report that holds a node's record.
-pub const RECORD_REPORT: &str = "record";
 
 /// The record that a node sent, with its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,20 +39,20 @@ struct PeerRecordJson {
 pub fn encode(view: &ClusterView) -> Option<String> {
     let me: &Member = view.local_member()?;
     let pairs = me.record.encode().into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
-    let words = PeerRecordJson { node: me.name.clone(), generation: me.generation, gossip: me.gossip, pairs };
-    serde_json::to_string(&words).ok()
+    let json = PeerRecordJson { node: me.name.clone(), generation: me.generation, gossip: me.gossip, pairs };
+    serde_json::to_string(&json).ok()
 }
 
 /// Parses a record.
 ///
 /// # Errors
 /// What is missing or invalid.
-pub fn decode(said: &[u8]) -> Result<PeerRecord, String> {
-    let words: PeerRecordJson = serde_json::from_slice(said).map_err(|e| e.to_string())?;
-    crate::join::identity::check_name("node name", &words.node).map_err(|e| e.to_string())?;
-    let record = NodeRecord::decode(|k| words.pairs.get(k).map(String::as_str));
-    let record = record.ok_or("the node record is incomplete")?;
-    Ok(PeerRecord { name: words.node, generation: words.generation, gossip: words.gossip, record })
+pub fn decode(bytes: &[u8]) -> Result<PeerRecord, ParseError> {
+    let json: PeerRecordJson = serde_json::from_slice(bytes)?;
+    crate::join::identity::check_name("node name", &json.node)?;
+    let record = NodeRecord::decode(|k| json.pairs.get(k).map(String::as_str));
+    let record = record.ok_or(ParseError::IncompleteRecord)?;
+    Ok(PeerRecord { name: json.node, generation: json.generation, gossip: json.gossip, record })
 }
 
 #[cfg(test)]

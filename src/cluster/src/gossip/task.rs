@@ -8,7 +8,7 @@
 //!
 //! Peers still see the same process in all of these cases.
 //!
-//! Bounds: restarts at most every 2 s, and every 30 s when they follow one another closely. A node that has just
+//! Bounds: restarts at most every 2 s, and about every 30 s when they follow one another closely. A node that has just
 //! started contacts up to 120 peers itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ChitchatId};
+use koios_runtime::Backoff;
 use tokio::sync::{mpsc, watch};
 
 use super::engine::{IdentityState, listen, own_pairs, spawn};
@@ -41,7 +42,7 @@ const GREETINGS: u32 = 8;
 const BOOK_ROUNDS: u64 = 100;
 const NEWS_ROUNDS: u64 = 10;
 /// Peers that are contacted at once when this node's record changes.
-const PEERS_TOLD: usize = 8;
+const PEERS_NOTIFIED: usize = 8;
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A task that ran for at least this long resets the pause before a restart.
@@ -53,9 +54,9 @@ const INTRODUCED: usize = 8;
 const INTRODUCTIONS: u32 = 15;
 const INTRODUCTION_ROUNDS: u64 = 2;
 /// Maximum number of nodes that are known through records sent over TCP, and how long one may be silent.
-const TOLD_MAX: usize = 1_000;
-const TOLD_SILENT_INTERVALS: u32 = 8;
-const TOLD_SILENT_MIN: Duration = Duration::from_secs(5);
+const PEER_RECORDS_MAX: usize = 1_000;
+const PEER_RECORD_SILENT_INTERVALS: u32 = 8;
+const PEER_RECORD_SILENT_MIN: Duration = Duration::from_secs(5);
 /// One of the peers that gossip has forgotten is tried again after this many intervals.
 const SEARCH_INTERVALS: u32 = 2;
 /// Estimated bytes of an identity in a message, without its name. Chitchat compresses generations and addresses.
@@ -75,7 +76,7 @@ pub struct GossipChannels {
     pub record_rx: watch::Receiver<NodeRecord>,
     pub known_rx: watch::Receiver<Arc<KnownTargets>>,
     pub greet_rx: mpsc::Receiver<SocketAddr>,
-    pub told_rx: mpsc::Receiver<PeerRecord>,
+    pub peer_record_rx: mpsc::Receiver<PeerRecord>,
     pub advertise_rx: watch::Receiver<SocketAddr>,
     pub notices_rx: watch::Receiver<Vec<Notice>>,
     pub rival_tx: watch::Sender<Option<DuplicateNode>>,
@@ -86,7 +87,7 @@ pub struct GossipTask {
     options: GossipOptions,
     id: ChitchatId,
     handle: ChitchatHandle,
-    ends: GossipChannels,
+    channels: GossipChannels,
     stats: Arc<TransportStats>,
     health: Arc<GossipHealth>,
     book: PeerBook,
@@ -94,7 +95,7 @@ pub struct GossipTask {
     heard: HashMap<ChitchatId, IdentityState>,
     /// Records that nodes sent over TCP connections, and when they arrived, monotonic nanoseconds.
     peer_record: BTreeMap<String, (PeerRecord, u64)>,
-    pulses: HeartbeatTracker,
+    heartbeats: HeartbeatTracker,
     /// Higher generation of an earlier process of this node, once one was seen.
     past: u64,
     crowded: bool,
@@ -104,7 +105,8 @@ pub struct GossipTask {
     /// Until then, peers stay in the view that a restarted engine has not heard of yet; monotonic nanoseconds.
     kept_until_ns: u64,
     started_ns: u64,
-    pause: Duration,
+    /// Pauses before restarts of chitchat that follow one another closely.
+    backoff: Backoff,
 }
 
 impl GossipTask {
@@ -114,12 +116,12 @@ impl GossipTask {
     /// `ClusterError::Bind` when the port is taken, `Gossip` when chitchat does not start.
     pub async fn start(
         options: GossipOptions,
-        ends: GossipChannels,
+        channels: GossipChannels,
         stats: Arc<TransportStats>,
         health: Arc<GossipHealth>,
     ) -> Result<Self, ClusterError> {
         let id = ChitchatId::new(options.node.clone(), options.generation, options.advertise);
-        let record = ends.record_rx.borrow().clone();
+        let record = channels.record_rx.borrow().clone();
         let handle = spawn(&options, &id, options.dead_grace, &record, &stats).await?;
         health.generation.store(id.generation_id, Ordering::Relaxed);
         Ok(Self {
@@ -128,24 +130,24 @@ impl GossipTask {
             options,
             id,
             handle,
-            ends,
+            channels,
             stats,
             health,
             dead_since: BTreeMap::new(),
             heard: HashMap::new(),
             peer_record: BTreeMap::new(),
-            pulses: HeartbeatTracker::default(),
+            heartbeats: HeartbeatTracker::default(),
             past: 0,
             crowded: false,
             own_version: 0,
             introductions: INTRODUCTIONS,
             kept_until_ns: 0,
-            pause: RESTART_PAUSE,
+            backoff: Backoff::new(2 * RESTART_PAUSE, RESTART_PAUSE_MAX),
         })
     }
 
     /// Runs until the service is dropped.
-    pub async fn run(mut self) {
+    pub async fn run(&mut self) {
         let mut ticker = tokio::time::interval(ROUND);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut greetings: Vec<(SocketAddr, u32)> = Vec::new();
@@ -154,16 +156,16 @@ impl GossipTask {
         loop {
             tokio::select! {
                 _ = ticker.tick() => {}
-                changed = self.ends.record_rx.changed() => {
+                changed = self.channels.record_rx.changed() => {
                     if changed.is_err() {
                         return;
                     }
                     // A change of this node's state should not wait for the next round.
                     self.write_own_keys().await;
-                    self.sync_peers(round as usize, PEERS_TOLD);
+                    self.sync_peers(round as usize, PEERS_NOTIFIED);
                 }
-                Some(seed) = self.ends.greet_rx.recv() => greetings.push((seed, GREETINGS)),
-                Some(peer_record) = self.ends.told_rx.recv() => self.add_peer_record(peer_record),
+                Some(seed) = self.channels.greet_rx.recv() => greetings.push((seed, GREETINGS)),
+                Some(peer_record) = self.channels.peer_record_rx.recv() => self.add_peer_record(peer_record),
                 why = &mut ended => {
                     tracing::error!(err = ?why, "gossip task ended; starting it again with a new generation");
                     self.health.restarts.fetch_add(1, Ordering::Relaxed);
@@ -247,9 +249,14 @@ impl GossipTask {
     async fn wait_before_restart(&mut self) {
         let now_ns = self.options.clock.mono_ns();
         let in_a_row = now_ns.saturating_sub(self.started_ns) < RAN_WELL_NS;
-        self.pause = if in_a_row { (self.pause * 2).min(RESTART_PAUSE_MAX) } else { RESTART_PAUSE };
+        let pause = if in_a_row {
+            self.backoff.next_pause()
+        } else {
+            self.backoff.reset();
+            RESTART_PAUSE
+        };
         self.health.silent.store(true, Ordering::Relaxed);
-        tokio::time::sleep(self.pause).await;
+        tokio::time::sleep(pause).await;
     }
 
     /// Starts chitchat again, under a higher generation than any before.
@@ -259,7 +266,7 @@ impl GossipTask {
             let next = next_generation(&self.options.state_dir, &*self.options.clock);
             let generation = next.map_or(above, |g| g.value.max(above));
             let id = ChitchatId::new(self.options.node.clone(), generation, self.options.advertise);
-            let record = self.ends.record_rx.borrow().clone();
+            let record = self.channels.record_rx.borrow().clone();
             let grace = if self.crowded {
                 self.options.dead_grace / CROWDED_GRACE_DIVISOR
             } else {
@@ -299,7 +306,7 @@ impl GossipTask {
     /// an earlier process of it has a higher generation, or so many identities are known that a message will soon not
     /// hold them.
     fn needs_new_identity(&mut self) -> bool {
-        let advertise = *self.ends.advertise_rx.borrow_and_update();
+        let advertise = *self.channels.advertise_rx.borrow_and_update();
         if advertise != self.options.advertise {
             let before = std::mem::replace(&mut self.options.advertise, advertise);
             tracing::info!(%before, now = %advertise, "peers are told another address of this node");
@@ -332,7 +339,7 @@ impl GossipTask {
     /// generation can write here too. Then every key is written again; otherwise peers would keep the old value of each
     /// key whose version has not grown.
     async fn write_own_keys(&mut self) {
-        let record = self.ends.record_rx.borrow_and_update().clone();
+        let record = self.channels.record_rx.borrow_and_update().clone();
         let (pairs, blocked) = own_pairs(&record, self.options.generation);
         if blocked > 0 {
             self.health.blocked.fetch_add(blocked, Ordering::Relaxed);
@@ -356,11 +363,11 @@ impl GossipTask {
 
     async fn publish_view(&mut self) {
         let (now, now_ns) = (self.options.clock.now_ms(), self.options.clock.mono_ns());
-        let own = self.ends.record_rx.borrow().clone();
+        let own = self.channels.record_rx.borrow().clone();
         let me = self.options.node.clone();
-        let (heard, pulses, interval) = (&mut self.heard, &mut self.pulses, self.options.interval);
+        let (heard, heartbeats, interval) = (&mut self.heard, &mut self.heartbeats, self.options.interval);
         let keeps_all = now_ns < self.kept_until_ns;
-        self.handle.with_chitchat(|c| listen(c, heard, pulses, (interval, now_ns), keeps_all)).await;
+        self.handle.with_chitchat(|c| listen(c, heard, heartbeats, (interval, now_ns), keeps_all)).await;
         self.update_health(now_ns);
         let heard = std::mem::take(&mut self.heard);
         // A process with heartbeats is alive, also under an identity that is only moments old.
@@ -407,8 +414,9 @@ impl GossipTask {
         };
         members.insert(me.clone(), Arc::new(myself));
         self.leave_out_removed(&mut members, &me);
-        let (known, notices) = (self.ends.known_rx.borrow().clone(), self.ends.notices_rx.borrow().clone());
-        self.ends.view_tx.send_if_modified(|current| {
+        let (known, notices) =
+            (self.channels.known_rx.borrow().clone(), self.channels.notices_rx.borrow().clone());
+        self.channels.view_tx.send_if_modified(|current| {
             let is_same = current.members == members && current.notices == notices;
             if is_same && Arc::ptr_eq(&current.known, &known) {
                 return false;
@@ -428,7 +436,7 @@ impl GossipTask {
     /// Takes a record that a node sent over a TCP connection. Records of an earlier process of that node are ignored.
     fn add_peer_record(&mut self, peer_record: PeerRecord) {
         let known = self.peer_record.get(&peer_record.name).map(|(t, _)| t.generation);
-        let fits = self.peer_record.len() < TOLD_MAX || known.is_some();
+        let fits = self.peer_record.len() < PEER_RECORDS_MAX || known.is_some();
         if peer_record.name != self.options.node && known.is_none_or(|g| g <= peer_record.generation) && fits
         {
             self.peer_record.insert(peer_record.name.clone(), (peer_record, self.options.clock.mono_ns()));
@@ -438,11 +446,13 @@ impl GossipTask {
     /// Nodes that reported over TCP connections that they are alive, with their generations. Those that were silent for
     /// too long are dead. Nodes that gossip hears are left to gossip.
     fn members_by_record(&mut self, me: &str, now: i64, now_ns: u64) -> Vec<(Member, u64)> {
-        let patience = (self.options.interval * TOLD_SILENT_INTERVALS).max(TOLD_SILENT_MIN).as_nanos() as u64;
+        let timeout_ns = (self.options.interval * PEER_RECORD_SILENT_INTERVALS)
+            .max(PEER_RECORD_SILENT_MIN)
+            .as_nanos() as u64;
         let mut out = Vec::new();
         for (name, (peer_record, at_ns)) in self.peer_record.iter().filter(|(name, _)| *name != me) {
             let key = (name.clone(), peer_record.generation);
-            let liveness = if now_ns.saturating_sub(*at_ns) <= patience {
+            let liveness = if now_ns.saturating_sub(*at_ns) <= timeout_ns {
                 self.dead_since.remove(&key);
                 Liveness::Alive
             } else {
@@ -465,7 +475,7 @@ impl GossipTask {
             id.node_id == self.id.node_id && id.gossip_advertise_addr == self.id.gossip_advertise_addr
         };
         self.past = self.heard.keys().filter(own_past).map(|id| id.generation_id).max().unwrap_or(0);
-        let doubles = self.pulses.duplicate_names(&self.id, self.options.interval, now_ns);
+        let doubles = self.heartbeats.duplicate_names(&self.id, self.options.interval, now_ns);
         self.health.duplicate_names.store(doubles.len() as u64, Ordering::Relaxed);
         let other = doubles.iter().find_map(|(a, b)| match (a == &self.id, b == &self.id) {
             (true, _) => Some(b),
@@ -481,7 +491,7 @@ impl GossipTask {
                 (self.options.generation, self.options.advertise) > (theirs, id.gossip_advertise_addr);
             DuplicateNode { gossip: id.gossip_advertise_addr, generation: theirs, i_am_second }
         });
-        self.ends.rival_tx.send_if_modified(|last| {
+        self.channels.rival_tx.send_if_modified(|last| {
             let news = *last != rival;
             if let (true, Some(r)) = (news, &rival) {
                 let node = &self.options.node;

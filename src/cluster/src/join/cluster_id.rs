@@ -13,7 +13,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
-use crate::error::ClusterError;
+use crate::error::{ClusterError, ParseError};
 use crate::join::identity::{read_trimmed, replace_file};
 
 /// Identity of a cluster. Identities sort by the time of founding.
@@ -69,10 +69,10 @@ impl fmt::Display for ClusterId {
 }
 
 impl FromStr for ClusterId {
-    type Err = String;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is no identity of a cluster");
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let bad = || ParseError::ClusterId(text.to_owned());
         let parts: Vec<&str> = text.split('-').collect();
         let [founded, random, seeds] = parts[..] else { return Err(bad()) };
         let short = |part: &str| u32::from_str_radix(part, 16).map_err(|_| bad());

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use futures::future::join_all;
 
 use crate::error::JoinProblem;
+use crate::gossip::Gossip;
 use crate::gossip::key_ring::KeyRing;
 use crate::join::handshake;
 use crate::join::handshake::{Caller, HandshakeResponse};
@@ -20,13 +21,33 @@ use crate::join::handshake::{Caller, HandshakeResponse};
 /// Maximum number of nodes that are asked.
 pub const ASKED_MAX: usize = 16;
 
+/// Waits until another process with the same node name is found that was there first. Returns the error
+/// message for the operator. Two processes with one name would scrape each other's targets and replace each
+/// other in queries.
+pub async fn wait_for_duplicate(gossip: &Gossip) -> String {
+    let mut rival = gossip.rival();
+    let node = gossip.view().me.clone();
+    match rival.wait_for(|r| r.as_ref().is_some_and(|r| r.i_am_second)).await {
+        Ok(other) => {
+            let at = other.as_ref().map_or_else(String::new, |r| format!(" at {}", r.gossip));
+            format!(
+                "another process{at} already uses the node name {node}. Each node needs its own \
+                 --storage.path and --node.name. Was the storage directory copied?"
+            )
+        }
+        // Gossip has stopped, so the process stops too.
+        Err(_) => std::future::pending().await,
+    }
+}
+
 /// Asks `peers` for a living node named `me` that has another address than `own` and another generation than
 /// `generation`. Returns their answers.
 ///
 /// # Errors
 /// `JoinProblem::SameName` when there is one.
 pub async fn check_name_is_free(
-    (me, generation): (&str, u64),
+    me: &str,
+    generation: u64,
     own: SocketAddr,
     peers: &[SocketAddr],
     keys: &KeyRing,
@@ -96,29 +117,26 @@ mod tests {
         let twin = start_server("twin", None).await;
         let knowing = start_server("other", Some(twin)).await;
         for peers in [vec![twin], vec![knowing]] {
-            let e = check_name_is_free(("twin", 2), own, &peers, &keys).await.unwrap_err();
+            let e = check_name_is_free("twin", 2, own, &peers, &keys).await.unwrap_err();
             assert!(e == JoinProblem::SameName { name: "twin".into(), addr: twin } && !e.may_heal(), "{e}");
         }
         assert_eq!(
-            check_name_is_free(("twin", 2), twin, &[twin, knowing], &keys).await.map(|_| ()),
+            check_name_is_free("twin", 2, twin, &[twin, knowing], &keys).await.map(|_| ()),
             Ok(()),
             "it is itself"
         );
         assert_eq!(
-            check_name_is_free(("twin", 1), own, &[twin, knowing], &keys).await.map(|_| ()),
+            check_name_is_free("twin", 1, own, &[twin, knowing], &keys).await.map(|_| ()),
             Ok(()),
             "it is itself, by another way"
         );
-        assert_eq!(
-            check_name_is_free(("another", 2), own, &[twin, knowing], &keys).await.map(|_| ()),
-            Ok(())
-        );
+        assert_eq!(check_name_is_free("another", 2, own, &[twin, knowing], &keys).await.map(|_| ()), Ok(()));
         let gone = start_server("other", Some("127.0.0.1:2".parse().unwrap())).await;
         assert_eq!(
-            check_name_is_free(("twin", 2), own, &[gone], &keys).await.map(|_| ()),
+            check_name_is_free("twin", 2, own, &[gone], &keys).await.map(|_| ()),
             Ok(()),
             "it lives no more"
         );
-        assert_eq!(check_name_is_free(("twin", 2), own, &[], &keys).await.map(|_| ()), Ok(()));
+        assert_eq!(check_name_is_free("twin", 2, own, &[], &keys).await.map(|_| ()), Ok(()));
     }
 }

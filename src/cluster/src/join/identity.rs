@@ -5,11 +5,12 @@
 //! Owns the two small files that store both. If they cannot be written, the node does not start with a guess,
 //! except on a full disk: there the clock has to do.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 use std::path::Path;
 
 use koios_model::Clock;
+use koios_model::atomic_file::AtomicFile;
 
 use crate::error::ClusterError;
 use crate::gossip::key_ring::hex;
@@ -44,6 +45,16 @@ pub fn node_name(dir: &Path) -> Result<String, ClusterError> {
     let name = format!("n-{}", hex(&random));
     replace_file(&path, &name)?;
     Ok(name)
+}
+
+/// The name of this machine.
+pub fn hostname() -> String {
+    let read = |path: &str| {
+        std::fs::read_to_string(path).ok().map(|t| t.trim().to_owned()).filter(|t| !t.is_empty())
+    };
+    read("/proc/sys/kernel/hostname")
+        .or_else(|| read("/etc/hostname"))
+        .unwrap_or_else(|| "localhost".to_owned())
 }
 
 /// Result of `next_generation`.
@@ -87,8 +98,8 @@ pub fn next_generation(dir: &Path, clock: &dyn Clock) -> Result<Generation, Clus
     Ok(Generation { value, restarted: last.is_some(), born })
 }
 
-/// Replaces a small state file atomically: after a crash it holds either the old or the new text. When this returns,
-/// the new text is durable.
+/// Replaces a small state file through `atomic_file`, and creates its directory. A full disk is no error if the file has
+/// this text already.
 ///
 /// # Errors
 /// When it cannot be written.
@@ -101,14 +112,8 @@ pub fn replace_file(path: &Path, text: &str) -> Result<(), ClusterError> {
 }
 
 fn write_atomically(path: &Path, text: &str) -> std::io::Result<()> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(dir)?;
-    let tmp = path.with_extension("tmp");
-    let mut f = File::create(&tmp)?;
-    f.write_all(text.as_bytes())?;
-    f.sync_all()?;
-    fs::rename(&tmp, path)?;
-    File::open(dir)?.sync_all()
+    fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
+    Ok(AtomicFile::new(path).temporary(path.with_extension("tmp")).write(text.as_bytes())?)
 }
 
 fn is_disk_full(error: &std::io::Error) -> bool {

@@ -99,6 +99,11 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// The other nodes that are alive.
+    pub fn living_peers(&self) -> impl Iterator<Item = &Arc<Member>> {
+        self.members.values().filter(|m| m.name != self.me && m.is_alive())
+    }
+
     /// Whether the cluster may have data of tenants. Nodes that are down count, because others have copies of theirs.
     pub fn has_tenants(&self) -> bool {
         self.members.values().any(|member| member.record.protection.has_tenants)

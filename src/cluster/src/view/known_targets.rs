@@ -84,16 +84,16 @@ impl TargetKeys {
     ///
     /// # Errors
     /// What is wrong with the text.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, crate::ParseError> {
         if !text.len().is_multiple_of(DIGITS) || text.len() / DIGITS > TARGETS_MAX {
-            return Err(format!("{} characters are no list of targets", text.len()));
+            return Err(crate::ParseError::TargetListLength(text.len()));
         }
         let key = |digits: &[u8]| {
             let digits = std::str::from_utf8(digits).ok()?;
             u64::from_str_radix(digits, 16).ok()
         };
         let keys: Option<Self> = text.as_bytes().chunks(DIGITS).map(key).collect();
-        keys.ok_or_else(|| "a key of a target is not hexadecimal".to_owned())
+        keys.ok_or(crate::ParseError::TargetKey)
     }
 }
 

@@ -78,6 +78,7 @@ impl Sixty {
                 ring: options.ring.clone(),
                 state_dir: options.state_dir.clone(),
                 clock: options.clock.clone(),
+                tasks: koios_runtime::Tasks::current(),
                 weather: None,
                 ..options
             };

@@ -45,7 +45,7 @@ pub struct BlockComponents {
     /// The compactor of the node's own bucket, once it runs.
     pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
     /// Leases over groups of a shared bucket.
-    pub leases: OnceLock<Arc<LeaseManager>>,
+    pub leases: Arc<OnceLock<Arc<LeaseManager>>>,
     /// Statistics of compaction in the shared bucket.
     pub leading: Arc<CompactionStats>,
     /// Blocks that contain samples which were recently removed from the head.
@@ -107,7 +107,7 @@ impl BlockComponents {
             retention: settings.retention.into(),
             cutting: Arc::default(),
             compactor: Arc::default(),
-            leases: OnceLock::new(),
+            leases: Arc::default(),
             leading: Arc::default(),
             moved: Arc::new(moved),
             cuts_failed: Arc::default(),

@@ -8,6 +8,8 @@
 mod blocks;
 mod cluster;
 mod compaction;
+mod departure;
+pub mod gossip;
 mod ingest;
 mod queries;
 mod runtime;
@@ -26,6 +28,7 @@ use tokio::runtime::Handle;
 
 pub use blocks::BlockComponents;
 pub use cluster::ClusterComponents;
+pub use departure::DepartureComponents;
 pub use ingest::{IngestComponents, shard_options};
 pub use queries::QueryComponents;
 pub use runtime::NodeRuntime;

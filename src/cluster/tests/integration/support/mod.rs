@@ -85,6 +85,7 @@ impl House {
             state_dir: self.dir.path().join(name),
             clock: SystemClock::shared(),
             generation,
+            tasks: koios_runtime::Tasks::current(),
             weather: None,
         }
     }

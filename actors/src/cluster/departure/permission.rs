@@ -8,19 +8,19 @@ use koios_cluster::view::departure::Departure;
 use koios_peer::CallError;
 use koios_placement::stop_permission::{Vote, VoteIntent, VoteOutcome, VoteRequest, VoteRound, voters};
 
-use super::{NodeDeparture, VOTE};
+use super::{DepartureState, VoteCall};
 
 /// Timeout for one vote.
-const VOTE_PATIENCE: Duration = Duration::from_secs(1);
+const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Voting rounds per request, and the pause between them.
 const ROUNDS: u32 = 8;
-const PAUSE: Duration = Duration::from_millis(150);
+const ROUND_INTERVAL: Duration = Duration::from_millis(150);
 /// How long a shutdown waits for other nodes that leave. Kubernetes kills a process 30 s after SIGTERM, and
 /// the shutdown itself takes some seconds.
-const WAIT: Duration = Duration::from_secs(15);
+const HELD_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long it waits if too few nodes respond. They may be gone permanently.
-const UNKNOWN_WAIT: Duration = Duration::from_secs(3);
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Result of a request for the permission to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,9 +35,9 @@ pub enum StopAnswer {
     AllStop,
 }
 
-impl NodeDeparture {
+impl DepartureState {
     /// Requests the permission for an operator. `returns`: the node will restart with its data directory.
-    pub async fn request_for_operator(&self, returns: bool) -> StopAnswer {
+    pub(super) async fn request_for_operator(&self, returns: bool) -> StopAnswer {
         let answer = self.request_permission(returns).await;
         if answer == StopAnswer::Granted {
             self.leaves.store(!returns, Ordering::Release);
@@ -50,7 +50,7 @@ impl NodeDeparture {
         let mut answer = StopAnswer::Unknown;
         let mut number = 0;
         for _ in 0..ROUNDS {
-            number = self.components.runtime.clock.mono_ns();
+            number = self.clock.mono_ns();
             let (outcome, all_stop) = self.round(number).await;
             answer = match outcome {
                 _ if all_stop => StopAnswer::AllStop,
@@ -61,7 +61,7 @@ impl NodeDeparture {
             if answer != StopAnswer::Unknown {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ROUND_INTERVAL).await;
         }
         if answer == StopAnswer::Granted {
             self.returns.store(returns, Ordering::Release);
@@ -74,19 +74,19 @@ impl NodeDeparture {
 
     /// Requests a vote from all peers once. Also returns whether all ready peers were told to stop.
     async fn round(&self, number: u64) -> (VoteOutcome, bool) {
-        let view = self.gossip.view();
-        let mut round = VoteRound::new(&view.me, voters(&view, self.components.runtime.clock.now_ms()).len());
+        let view = self.setup.gossip.view();
+        let mut round = VoteRound::new(&view.me, voters(&view, self.clock.now_ms()).len());
         round.count(&self.vote(&self.request(&view.me, VoteIntent::Vote, number)).holder);
         let (mut ready, mut stop) = (0, 0);
-        for (is_ready, answer) in self.send_all(VoteIntent::Vote, number).await {
+        for (is_ready, response) in self.send_all(VoteIntent::Vote, number).await {
             ready += usize::from(is_ready);
-            match answer {
+            match response {
                 Ok(vote) => {
                     stop += usize::from(is_ready && vote.stops);
                     round.count(&vote.holder);
                 }
                 // Its version is older, or it has just started.
-                Err(CallError::Refused(_)) => round.remove_voter(),
+                Err(CallError::Refused(_) | CallError::Unknown(_)) => round.remove_voter(),
                 Err(_) => {}
             }
         }
@@ -94,42 +94,36 @@ impl NodeDeparture {
     }
 
     fn request(&self, me: &str, wish: VoteIntent, round: u64) -> VoteRequest {
-        VoteRequest { node: me.to_owned(), generation: self.generation, round, wish }
+        VoteRequest { node: me.to_owned(), generation: self.setup.generation, round, wish }
     }
 
     /// Sends a request to all live peers. Returns for each whether it is ready, and its response. Also
     /// applies the request to this node's own vote.
     async fn send_all(&self, wish: VoteIntent, number: u64) -> Vec<(bool, Result<Vote, CallError>)> {
-        let view = self.gossip.view();
+        let view = self.setup.gossip.view();
         let request = self.request(&view.me, wish, number);
         if wish != VoteIntent::Vote {
             self.vote(&request);
         }
-        let kind = format!("{VOTE} {}", serde_json::to_string(&request).unwrap_or_default());
-        let others = voters(&view, self.components.runtime.clock.now_ms()).into_iter();
-        let asks = others.filter(|m| m.name != view.me && m.is_alive()).map(|m| {
-            let kind = &kind;
-            async move {
-                let reply = self.peers.report(m, kind, VOTE_PATIENCE).await;
-                let read = |body: Vec<u8>| {
-                    serde_json::from_slice(&body).map_err(|e| CallError::Unreachable(e.to_string()))
-                };
-                (m.is_ready(), reply.and_then(read))
-            }
+        let others =
+            voters(&view, self.clock.now_ms()).into_iter().filter(|m| m.name != view.me && m.is_alive());
+        let requests = others.map(|m| {
+            let vote = self.setup.peers.call::<VoteCall>(m, &request, VOTE_TIMEOUT);
+            async move { (m.is_ready(), vote.await) }
         });
-        futures::future::join_all(asks).await
+        futures::future::join_all(Vec::from_iter(requests)).await
     }
 
-    /// Waits until this node may leave, and serves requests meanwhile; at most for `WAIT`. Returns whether
+    /// Waits until this node may leave, and serves requests meanwhile; at most for `HELD_TIMEOUT`. Returns whether
     /// another node remains.
-    pub async fn wait_for_permission(&self) -> bool {
-        self.told.store(true, Ordering::Release);
-        let clock = &self.components.runtime.clock;
+    pub(super) async fn wait_for_permission(&self) -> bool {
+        self.setup.stops.store(true, Ordering::Release);
+        let clock = &self.clock;
         let begun = clock.mono_ns();
         let is_over = |limit: Duration| clock.mono_ns().saturating_sub(begun) >= limit.as_nanos() as u64;
         let mut last = None;
         loop {
-            let view = self.gossip.view();
+            let view = self.setup.gossip.view();
             if !view.members.values().any(|m| m.name != view.me && m.is_ready()) {
                 return false;
             }
@@ -140,8 +134,8 @@ impl NodeDeparture {
                     tracing::info!("all nodes were told to stop; none of them waits");
                     return false;
                 }
-                StopAnswer::Held(_) => WAIT,
-                StopAnswer::Unknown => UNKNOWN_WAIT,
+                StopAnswer::Held(_) => HELD_TIMEOUT,
+                StopAnswer::Unknown => UNKNOWN_TIMEOUT,
             };
             if is_over(limit) {
                 tracing::warn!(answer = ?answer, "no permission to stop within the time limit; shutting down anyway");
@@ -156,7 +150,7 @@ impl NodeDeparture {
                 self.publish(Departure::Waits);
                 last = Some(answer);
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(REQUEST_INTERVAL).await;
         }
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! Every gossip interval, each peer is asked for its record over the authenticated RPC between nodes. The
 //! response goes into the same view as gossip (`koios_cluster::gossip::peer_record`). If an address does not respond,
-//! its name is looked up again. The list may contain this node itself, which is recognized by its name. The
-//! task ends with the gossip service.
+//! its name is looked up again. The list may contain this node itself, which is recognized by its name.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -13,36 +12,50 @@ use std::time::Duration;
 use koios_cluster::gossip::peer_record;
 use koios_cluster::{Gossip, Liveness, Member, NodeRecord};
 use koios_peer::PeerClients;
-use tokio::runtime::Handle;
+use koios_runtime::Tasks;
+
+use super::join::Record;
 
 /// Timeout for one response.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of static peers.
-pub const PEERS_MAX: usize = 256;
+const PEERS_MAX: usize = 256;
 
-/// Starts the task.
-pub fn follow(
-    net: &Handle,
-    named: Vec<String>,
-    interval: Duration,
-    gossip: &Arc<Gossip>,
-    peers: &Arc<PeerClients>,
-) {
-    if named.is_empty() {
-        return;
+/// Requests the records of the static peers.
+#[derive(Clone)]
+pub struct StaticPeers {
+    /// Their gRPC addresses, as configured.
+    pub addresses: Vec<String>,
+    /// Time between two requests to a peer.
+    pub interval: Duration,
+    /// Takes the records.
+    pub gossip: Arc<Gossip>,
+    /// Connections to the peers.
+    pub peers: Arc<PeerClients>,
+}
+
+impl StaticPeers {
+    /// Starts the loop, if there are static peers.
+    pub fn start(self, tasks: &Tasks) {
+        if !self.addresses.is_empty() {
+            tasks.supervise("static-peers", self, Self::run);
+        }
     }
-    let (gossip, peers) = (Arc::downgrade(gossip), peers.clone());
-    net.spawn(async move {
+
+    async fn run(self) {
+        let Self { addresses, interval, gossip, peers } = self;
         let mut found: HashMap<String, SocketAddr> = HashMap::new();
         let mut faults: HashMap<String, String> = HashMap::new();
         let mut ticker = tokio::time::interval(interval);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticker.tick().await;
-            let Some(gossip) = gossip.upgrade() else { return };
-            let asks = named.iter().take(PEERS_MAX).map(|peer| ask(peer, found.get(peer).copied(), &peers));
-            for (peer, answer) in named.iter().zip(futures::future::join_all(asks).await) {
-                match answer {
+            let requests = addresses
+                .iter()
+                .take(PEERS_MAX)
+                .map(|peer| request_record(peer, found.get(peer).copied(), &peers));
+            for (peer, response) in addresses.iter().zip(futures::future::join_all(requests).await) {
+                match response {
                     Ok((address, peer_record)) => {
                         found.insert(peer.clone(), address);
                         if faults.remove(peer).is_some() {
@@ -60,10 +73,10 @@ pub fn follow(
                 }
             }
         }
-    });
+    }
 }
 
-async fn ask(
+async fn request_record(
     peer: &str,
     known: Option<SocketAddr>,
     peers: &PeerClients,
@@ -71,7 +84,7 @@ async fn ask(
     let address = match known {
         Some(address) => address,
         None => {
-            let found = tokio::time::timeout(PATIENCE, tokio::net::lookup_host(peer)).await;
+            let found = tokio::time::timeout(RESPONSE_TIMEOUT, tokio::net::lookup_host(peer)).await;
             let found = found.map_err(|_| "the name lookup timed out".to_owned())?;
             found.map_err(|e| e.to_string())?.next().ok_or("the host name does not resolve")?
         }
@@ -84,9 +97,7 @@ async fn ask(
         liveness: Liveness::Alive,
         record: NodeRecord::new("", address, address),
     };
-    let said = peers
-        .report(&unknown, peer_record::RECORD_REPORT, PATIENCE)
-        .await
-        .map_err(|e| e.message().to_owned())?;
-    Ok((address, peer_record::decode(&said)?))
+    let response =
+        peers.call::<Record>(&unknown, &(), RESPONSE_TIMEOUT).await.map_err(|e| e.message().to_owned())?;
+    Ok((address, peer_record::decode(&response.0).map_err(|e| e.to_string())?))
 }

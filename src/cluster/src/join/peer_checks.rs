@@ -2,26 +2,22 @@
 //!
 //! Every two seconds, the task calls the seeds, nodes of other clusters that send gossip to this one, and one
 //! peer. That peer tries to connect to the addresses that this node advertises.
-//! `koios_cluster::join::founding::compare_clusters` decides what to do. A problem that does not resolve itself is
-//! logged and shown on `/cluster`. The task ends with the gossip service.
+//! `founding::compare_clusters` decides what to do. A problem that does not resolve itself is
+//! logged and shown on `/cluster`.
 //!
 //! Limits: `CALLS_MAX` calls to unknown nodes per round, and results of `PEERS_MAX` peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::join::founding::{MeetingResult, SeedNode, compare_clusters};
-use koios_cluster::join::handshake;
-use koios_cluster::join::handshake::Caller;
-use koios_cluster::join::received_calls::Callers;
-use koios_cluster::{ClusterId, Gossip, KeyRing, Membership, Notice};
-use koios_model::Clock;
-use tokio::runtime::Handle;
+use koios_runtime::Tasks;
 
-use crate::local_membership::LocalMembership;
-use crate::seed_calls::{SeedCaller, seed_node};
+use super::Joiner;
+use super::founding::{MeetingResult, SeedNode, compare_clusters};
+use super::handshake::{self, Caller};
+use super::seed_calls::seed_node;
+use crate::{ClusterId, Gossip, Membership, Notice};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Once the node has peers and there are no problems, seeds and peers are called every this many rounds.
@@ -32,16 +28,6 @@ const PEERS_MAX: usize = 64;
 const SHOWN_ROUNDS: u32 = 30;
 /// A peer must fail to connect this many times in a row before it is reported.
 const FAILURES_MIN: u32 = 2;
-
-/// See the module documentation.
-pub struct PeerChecks {
-    pub seeds: SeedCaller,
-    pub caller: Caller,
-    pub callers: Arc<Callers>,
-    pub membership: Arc<LocalMembership>,
-    pub ring: Arc<KeyRing>,
-    pub clock: Arc<dyn Clock>,
-}
 
 #[derive(Default)]
 struct PeerCheckState {
@@ -54,50 +40,50 @@ struct PeerCheckState {
     turn: usize,
     /// The address that `unreached` refers to.
     tried: Option<SocketAddr>,
-    said: BTreeSet<String>,
+    /// Causes of the notices that were logged.
+    logged: BTreeSet<String>,
 }
 
-/// Runs until gossip stops.
-pub fn start_peer_checks(net: &Handle, mut meetings: PeerChecks, gossip: &Arc<Gossip>) {
-    let gossip = Arc::downgrade(gossip);
-    net.spawn(async move {
+impl Joiner {
+    /// Starts the checks, after the node has joined.
+    pub fn start_peer_checks(&self, tasks: &Tasks) {
+        tasks.supervise("peer-checks", self.clone(), Self::check_peers);
+    }
+
+    async fn check_peers(mut self) {
         let mut state = PeerCheckState::default();
         let mut ticker = tokio::time::interval(INTERVAL);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticker.tick().await;
-            let Some(gossip) = gossip.upgrade() else { return };
             state.round += 1;
-            meetings.record_peers(&gossip);
-            meetings.check_clusters(&gossip, &mut state).await;
-            meetings.request_call_back(&gossip, &mut state).await;
-            gossip.set_notices(meetings.notices(&gossip, &mut state));
+            self.record_peers();
+            self.check_clusters(&mut state).await;
+            self.request_call_back(&mut state).await;
+            self.gossip.set_notices(self.notices(&mut state));
         }
-    });
-}
+    }
 
-impl PeerChecks {
     /// Once the node has met a peer, it is a permanent member of its cluster.
-    fn record_peers(&self, gossip: &Gossip) {
-        let view = gossip.view();
-        let has_peers = view.members.values().any(|m| m.name != view.me && m.is_alive());
-        if let (Membership::Alone(id), true) = (self.membership.get(), has_peers) {
+    fn record_peers(&self) {
+        let has_peers = self.gossip.view().living_peers().next().is_some();
+        if has_peers && let Membership::Alone(id) = self.membership.get() {
             self.membership.set(Membership::Member(id));
         }
     }
 
-    async fn check_clusters(&mut self, gossip: &Gossip, state: &mut PeerCheckState) {
+    async fn check_clusters(&mut self, state: &mut PeerCheckState) {
         let is_alone = matches!(self.membership.get(), Membership::Alone(_));
         let is_calm = !is_alone && state.apart.is_empty() && state.round > 1;
         if !self.seeds.names.is_empty() && (!is_calm || state.round.is_multiple_of(CALM_ROUNDS)) {
             for (at, node) in self.seeds.call().await.nodes {
-                self.handle_response(gossip, state, (at, &node), true);
+                self.handle_response(state, at, &node, true);
             }
         }
-        for at in gossip.stats().take_strangers().into_iter().take(CALLS_MAX) {
-            if let Ok(answer) = handshake::handshake(at, "", &self.caller, &self.ring).await {
-                let node = seed_node(&answer, &self.callers, &self.ring);
-                self.handle_response(gossip, state, (at, &node), false);
+        for at in self.gossip.stats().take_strangers().into_iter().take(CALLS_MAX) {
+            if let Ok(response) = handshake::handshake(at, "", &self.caller, &self.membership.ring).await {
+                let node = seed_node(&response, &self.callers, &self.membership.ring);
+                self.handle_response(state, at, &node, false);
             }
         }
         for (node, call) in self.callers.lately().into_iter().filter(|(_, c)| c.by_seed) {
@@ -111,18 +97,12 @@ impl PeerChecks {
         }
     }
 
-    fn handle_response(
-        &self,
-        gossip: &Gossip,
-        state: &mut PeerCheckState,
-        (at, node): (SocketAddr, &SeedNode),
-        is_seed: bool,
-    ) {
+    fn handle_response(&self, state: &mut PeerCheckState, at: SocketAddr, node: &SeedNode, is_seed: bool) {
         match compare_clusters(self.membership.get(), node, is_seed, self.clock.now_ms()) {
             MeetingResult::Join(id) => {
                 tracing::warn!(cluster = %id, peer = node.node, "this node gives up the cluster that it founded and joins that of its peer");
                 self.membership.set(Membership::Alone(id));
-                gossip.introduce(at);
+                self.gossip.introduce(at);
             }
             MeetingResult::Apart(id) => {
                 let whom = if is_seed {
@@ -132,20 +112,22 @@ impl PeerChecks {
                 };
                 state.apart.insert(id, (whom, state.round));
             }
-            MeetingResult::Same if is_seed && !is_alive(gossip, &node.node) => gossip.introduce(at),
+            MeetingResult::Same if is_seed && !is_alive(&self.gossip, &node.node) => {
+                self.gossip.introduce(at)
+            }
             MeetingResult::Same | MeetingResult::IsJoined => {}
         }
     }
 
     /// Asks one peer after the other to connect to the addresses that this node advertises.
-    async fn request_call_back(&self, gossip: &Gossip, state: &mut PeerCheckState) {
-        let view = gossip.view();
-        let living: Vec<_> =
-            view.members.values().filter(|m| m.name != view.me && m.is_alive()).take(PEERS_MAX).collect();
+    async fn request_call_back(&self, state: &mut PeerCheckState) {
+        let view = self.gossip.view();
+        let living: Vec<_> = view.living_peers().take(PEERS_MAX).collect();
         state.unreached.retain(|name, _| living.iter().any(|m| m.name == *name));
-        let advertised = gossip.advertised();
+        let advertised = self.gossip.advertised();
         if state.tried != Some(advertised) {
-            (state.tried, state.unreached) = (Some(advertised), BTreeMap::new());
+            state.tried = Some(advertised);
+            state.unreached.clear();
         }
         let is_reached = state.unreached.values().any(Option::is_none);
         if is_reached && !state.round.is_multiple_of(CALM_ROUNDS) {
@@ -153,34 +135,36 @@ impl PeerChecks {
         }
         let Some(peer) = living.get(state.turn % living.len().max(1)) else { return };
         state.turn += 1;
-        let addresses = Some((advertised, gossip.record().rpc));
+        let addresses = Some((advertised, self.gossip.record().rpc));
         let caller = Caller { addresses, ..self.caller.clone() };
-        let Ok(answer) = handshake::handshake(peer.gossip, "", &caller, &self.ring).await else { return };
-        if answer.tried {
+        let Ok(response) = handshake::handshake(peer.gossip, "", &caller, &self.membership.ring).await else {
+            return;
+        };
+        if response.tried {
             let before = state.unreached.get(&peer.name).copied().flatten();
-            let times = before.filter(|(at, _)| Some(*at) == answer.unreached).map_or(0, |(_, n)| n);
-            let failed = answer.unreached.map(|at| (at, times + 1));
+            let times = before.filter(|(at, _)| Some(*at) == response.unreached).map_or(0, |(_, n)| n);
+            let failed = response.unreached.map(|at| (at, times + 1));
             state.unreached.insert(peer.name.clone(), failed);
         }
     }
 
-    fn notices(&self, gossip: &Gossip, state: &mut PeerCheckState) -> Vec<Notice> {
+    fn notices(&self, state: &mut PeerCheckState) -> Vec<Notice> {
         let own = self.membership.get().cluster();
         let round = state.round;
         state.apart.retain(|id, (_, at)| Some(*id) != own && round - *at < SHOWN_ROUNDS);
         let mut notices: Vec<Notice> =
             state.apart.values().map(|(whom, _)| self.separate_cluster_notice(whom)).collect();
-        notices.extend(unreachable_notice(state, gossip.advertised()));
+        notices.extend(unreachable_notice(state, self.gossip.advertised()));
         let causes: BTreeSet<String> = notices.iter().map(|n| n.cause.clone()).collect();
-        for notice in notices.iter().filter(|n| !state.said.contains(&n.cause)) {
+        for notice in notices.iter().filter(|n| !state.logged.contains(&n.cause)) {
             tracing::warn!("{}: {}", notice.cause, notice.advice);
         }
-        state.said = causes;
+        state.logged = causes;
         notices
     }
 
     fn separate_cluster_notice(&self, whom: &str) -> Notice {
-        let cluster = self.ring.cluster();
+        let cluster = self.membership.ring.cluster();
         Notice {
             is_waiting: false,
             cause: format!(

@@ -1,7 +1,7 @@
 //! The addresses that this node advertises to its peers, updated while it runs.
 //!
 //! Every second, the node checks which of its addresses leads to the peers (the rules are in
-//! `koios_cluster::join::own_addresses`). It advertises another address if that one was better in two rounds in a row,
+//! `own_addresses`). It advertises another address if that one was better in two rounds in a row,
 //! or if the machine no longer has the current one. An address set by a flag never changes:
 //! `--cluster.advertise-address`, or a cluster port that listens on one address.
 
@@ -9,12 +9,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::join::own_addresses::{KnownAddresses, choose, is_private};
-use koios_cluster::join::received_calls::Callers;
-use koios_cluster::{Gossip, KeyRing, join};
-use tokio::runtime::Handle;
+use koios_runtime::Tasks;
 
-use crate::settings::Settings;
+use super::own_addresses::{KnownAddresses, choose, is_private};
+use super::received_calls::Callers;
+use crate::{ClusterError, Gossip, KeyRing, join};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// While there are no peers, the names of the seeds are looked up again after this many rounds.
@@ -25,44 +24,39 @@ const PEERS_MAX: usize = 32;
 /// Cluster, HTTP and gRPC address that the node advertises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
+    /// The cluster port.
     pub gossip: SocketAddr,
+    /// The HTTP API.
     pub http: SocketAddr,
+    /// gRPC.
     pub rpc: SocketAddr,
 }
 
 /// The listen addresses of the node, and the address set by flag.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenAddresses {
+    /// `--cluster.listen-address`.
     pub cluster: SocketAddr,
+    /// The first address of the HTTP API.
     pub web: SocketAddr,
+    /// The address of gRPC.
     pub grpc: SocketAddr,
     /// `--cluster.advertise-address`.
-    pub told: Option<SocketAddr>,
+    pub advertise: Option<SocketAddr>,
 }
 
 impl ListenAddresses {
-    /// Reads the addresses from the flags.
-    pub fn from_settings(settings: &Settings) -> Self {
-        let a = &settings.args;
-        Self {
-            cluster: a.cluster_listen,
-            web: a.web_listen[0],
-            grpc: a.grpc_listen,
-            told: a.cluster_advertise,
-        }
-    }
-
     /// The address, if a flag sets it.
     pub fn fixed(&self) -> Option<SocketAddr> {
-        self.told.or((!self.cluster.ip().is_unspecified()).then_some(self.cluster))
+        self.advertise.or((!self.cluster.ip().is_unspecified()).then_some(self.cluster))
     }
 
     /// The addresses to advertise. If peers reach this node at an address that it does not have itself (NAT),
     /// all its ports are expected at the same IP.
     pub fn addresses(&self, gossip: SocketAddr) -> Addresses {
-        let same_ip = |a: SocketAddr| match self.told.is_some() || a.ip().is_unspecified() {
-            true => SocketAddr::new(gossip.ip(), a.port()),
-            false => a,
+        let same_ip = |listen: SocketAddr| {
+            let is_at_gossip_ip = self.advertise.is_some() || listen.ip().is_unspecified();
+            if is_at_gossip_ip { SocketAddr::new(gossip.ip(), listen.port()) } else { listen }
         };
         Addresses { gossip, http: same_ip(self.web), rpc: same_ip(self.grpc) }
     }
@@ -82,34 +76,84 @@ pub fn choose_for(known: &KnownAddresses, current: Option<IpAddr>, ring: &KeyRin
 /// Looks up the current addresses of other nodes.
 pub async fn lookup(names: impl Iterator<Item = String>) -> Vec<SocketAddr> {
     let mut out = Vec::new();
-    for name in names.take(koios_cluster::join::duplicate_name::ASKED_MAX) {
+    for name in names.take(join::duplicate_name::ASKED_MAX) {
         out.extend(tokio::net::lookup_host(name).await.into_iter().flatten());
     }
     out
 }
 
-/// Updates the advertised addresses until gossip stops.
-pub fn watch_addresses(
-    net: &Handle,
-    listening: ListenAddresses,
-    seeds: Vec<String>,
-    gossip: &Arc<Gossip>,
-    (ring, callers): (Arc<KeyRing>, Arc<Callers>),
-) {
-    if listening.fixed().is_some() {
-        return;
+/// The addresses of gossip after `limit_exposure`.
+pub struct Exposure {
+    /// Address to listen on.
+    pub listen: SocketAddr,
+    /// Address that peers use.
+    pub advertise: SocketAddr,
+    /// What the operator should change.
+    pub warning: Option<String>,
+}
+
+/// Without a cluster secret, gossip only uses loopback and private addresses. A node without `contacts` falls back to
+/// loopback.
+///
+/// # Errors
+/// `ClusterError::PublicWithoutSecret` for a node that is meant to have peers.
+pub fn limit_exposure(
+    listen: SocketAddr,
+    advertise: SocketAddr,
+    ring: &KeyRing,
+    contacts: &join::Contacts,
+) -> Result<Exposure, ClusterError> {
+    match join::check_exposure(advertise, ring) {
+        Ok(()) => {
+            let is_open = !ring.has_secret() && !advertise.ip().is_loopback();
+            let open = "node traffic is neither authenticated nor encrypted: set --cluster.secret-file on every node";
+            Ok(Exposure { listen, advertise, warning: is_open.then(|| open.to_owned()) })
+        }
+        Err(_) if contacts.is_empty() => {
+            let local = SocketAddr::from(([127, 0, 0, 1], listen.port()));
+            let closed = format!(
+                "the cluster port listens only on {local}, because {advertise} is a public address and there is \
+                 no cluster secret. Set --cluster.secret-file so that other machines can join"
+            );
+            Ok(Exposure { listen: local, advertise: local, warning: Some(closed) })
+        }
+        Err(e) => Err(e),
     }
-    let gossip = Arc::downgrade(gossip);
-    net.spawn(async move {
+}
+
+/// Keeps the advertised addresses up to date.
+#[derive(Clone)]
+pub struct AddressWatcher {
+    /// Where the node listens.
+    pub listening: ListenAddresses,
+    /// The seeds of `--join`.
+    pub seeds: Vec<String>,
+    /// Publishes the addresses.
+    pub gossip: Arc<Gossip>,
+    /// Tells whether the cluster has a secret.
+    pub ring: Arc<KeyRing>,
+    /// Nodes that have called this one.
+    pub callers: Arc<Callers>,
+}
+
+impl AddressWatcher {
+    /// Starts the loop, unless a flag sets the address.
+    pub fn start(self, tasks: &Tasks) {
+        if self.listening.fixed().is_none() {
+            tasks.supervise("advertised-addresses", self, Self::run);
+        }
+    }
+
+    async fn run(self) {
+        let Self { listening, seeds, gossip, ring, callers } = self;
         let mut ticker = tokio::time::interval(INTERVAL);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut found, mut better) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut better = None;
         for round in 0u32.. {
             ticker.tick().await;
-            let Some(gossip) = gossip.upgrade() else { return };
             let view = gossip.view();
-            let living = view.members.values().filter(|m| m.name != view.me && m.is_alive());
-            let peers: Vec<SocketAddr> = living.map(|m| m.gossip).take(PEERS_MAX).collect();
+            let peers: Vec<SocketAddr> = view.living_peers().map(|m| m.gossip).take(PEERS_MAX).collect();
             if peers.is_empty() && round.is_multiple_of(LOOKUP_ROUNDS) {
                 found = lookup(seeds.iter().map(|s| join::with_port(s))).await;
             }
@@ -128,13 +172,10 @@ pub fn watch_addresses(
             }
             let gossip_address = SocketAddr::new(chosen, now.port());
             if join::check_exposure(gossip_address, &ring).is_ok() {
-                publish_addresses(&gossip, listening.addresses(gossip_address));
+                let addresses = listening.addresses(gossip_address);
+                gossip.update_record(|r| (r.http, r.rpc) = (addresses.http, addresses.rpc));
+                gossip.readvertise(addresses.gossip);
             }
         }
-    });
-}
-
-fn publish_addresses(gossip: &Gossip, addresses: Addresses) {
-    gossip.update_record(|r| (r.http, r.rpc) = (addresses.http, addresses.rpc));
-    gossip.readvertise(addresses.gossip);
+    }
 }

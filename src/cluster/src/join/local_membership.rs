@@ -4,18 +4,19 @@
 //! cluster ID that all clusters of older versions share. Each change is written to disk before it takes
 //! effect.
 
+use std::path::Path;
 use std::sync::Arc;
 
-use koios_cluster::join::peer_book::PeerBook;
-use koios_cluster::{ClusterId, KeyRing, Membership, MembershipFile};
 use koios_model::Clock;
 
-use crate::identity::Identity;
-use crate::settings::Settings;
+use super::Contacts;
+use super::identity::Generation;
+use super::peer_book::PeerBook;
+use crate::{ClusterError, ClusterId, KeyRing, Membership, MembershipFile};
 
-/// See the module documentation.
+/// The cluster that this node belongs to.
 pub struct LocalMembership {
-    ring: Arc<KeyRing>,
+    pub(super) ring: Arc<KeyRing>,
     file: MembershipFile,
     /// Whether the cluster ID is a guess, because an older version ran here. Information from peers then has
     /// priority.
@@ -27,33 +28,36 @@ impl LocalMembership {
     ///
     /// # Errors
     /// If the file cannot be read or written.
-    pub fn open(settings: &Settings, me: &Identity, clock: &dyn Clock) -> Result<Self, String> {
-        let state_dir = settings.args.storage_path.join("cluster");
-        let (ring, file) = (settings.ring.clone(), MembershipFile::new(&state_dir));
-        let kept = file.read().map_err(|e| e.to_string())?;
-        let is_guessed = kept.is_none() && me.generation.restarted;
-        let it = Self { ring, file, is_guessed };
+    pub fn open(
+        state_dir: &Path,
+        ring: Arc<KeyRing>,
+        contacts: &Contacts,
+        generation: Generation,
+        clock: &dyn Clock,
+    ) -> Result<Self, ClusterError> {
+        let file = MembershipFile::new(state_dir);
+        let kept = file.read()?;
+        let is_guessed = kept.is_none() && generation.restarted;
+        let local = Self { ring, file, is_guessed };
         // With a complete list of static peers, no cluster ID is needed to distinguish clusters.
-        if settings.join.is_empty() && !settings.peers.is_empty() {
-            return Ok(it);
+        if contacts.are_only_static() {
+            return Ok(local);
         }
-        let older = ClusterId::of_older_versions(it.ring.cluster());
+        let older = ClusterId::of_older_versions(local.ring.cluster());
         let membership = match kept {
             Some(kept) if kept.cluster().is_some() => kept,
-            None if is_guessed && PeerBook::open(&state_dir).seeds().is_empty() => Membership::Alone(older),
+            None if is_guessed && PeerBook::open(state_dir).seeds().is_empty() => Membership::Alone(older),
             None if is_guessed => Membership::Member(older),
-            _ if settings.join.is_empty() => {
-                Membership::Alone(ClusterId::found(clock.now_ms(), &[]).map_err(|e| e.to_string())?)
-            }
+            _ if contacts.seeds.is_empty() => Membership::Alone(ClusterId::found(clock.now_ms(), &[])?),
             _ => Membership::Waiting,
         };
-        it.file.write(membership).map_err(|e| e.to_string())?;
-        it.ring.set_membership(membership);
-        Ok(it)
+        local.file.write(membership)?;
+        local.ring.set_membership(membership);
+        Ok(local)
     }
 
     /// The current membership.
-    pub fn get(&self) -> Membership {
+    pub(super) fn get(&self) -> Membership {
         self.ring.membership()
     }
 
@@ -70,7 +74,7 @@ impl LocalMembership {
     }
 
     /// Path of the file, for error messages.
-    pub fn file(&self) -> String {
+    pub(super) fn file(&self) -> String {
         self.file.path().display().to_string()
     }
 }

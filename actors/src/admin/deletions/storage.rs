@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_actors::compaction::DeleteSeries;
-use koios_actors::compaction::shared_bucket::delete_series::{SeriesDeletion, delete_series};
+use crate::compaction::DeleteSeries;
+use crate::compaction::shared_bucket::delete_series::{SeriesDeletion, delete_series};
 use koios_cluster::Problem;
 use koios_compact::DeletionScope;
 use koios_model::Matcher;
@@ -23,7 +23,8 @@ use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::HeadDeletion;
 use tokio::sync::MutexGuard;
 
-use super::{DeletionRefusal, Deletions};
+use super::Deletions;
+use crate::admin::{AdminError, DeletionRefusal};
 
 /// Timeout for a deletion in the node's own bucket.
 const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);
@@ -31,32 +32,27 @@ const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The lock under which no block is cut.
 type NoCut<'a> = MutexGuard<'a, ()>;
 
-fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, String> {
-    deletion
-        .selectors
-        .iter()
-        .map(|text| koios_promql::parse_selector(text).map_err(|e| e.to_string()))
-        .collect()
+fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, AdminError> {
+    deletion.selectors.iter().map(|text| Ok(koios_promql::parse_selector(text)?)).collect()
 }
 
 impl Deletions {
     /// Whether this node could apply a deletion now.
     pub(super) fn check(&self, deletion: &KnownDeletion) -> Result<(), DeletionRefusal> {
-        let blocks = &self.components.blocks;
-        let view = blocks.catalogue.view.load();
-        if !self.enabled {
+        let view = self.setup.catalogue.view.load();
+        if !self.setup.enabled {
             return Err(DeletionRefusal::Disabled);
         }
-        if FileSystemRoom::of(&self.storage).is_ok_and(|room| room.is_full()) {
+        if FileSystemRoom::of(&self.setup.storage).is_ok_and(|room| room.is_full()) {
             return Err(DeletionRefusal::DiskFull);
         }
         if !view.status().former_ranges(deletion.mint, deletion.maxt, koios_store::PREFER_RAW).is_empty() {
             return Err(DeletionRefusal::FormerBucket);
         }
-        blocks.bucket.check_writable().map_err(|e| DeletionRefusal::Bucket(e.to_string()))?;
+        self.setup.bucket.check_writable().map_err(|e| DeletionRefusal::Bucket(e.into()))?;
         let mut notices = view.status().notices();
         if let Some(notice) = notices.remove(&BucketIssue::Write) {
-            return Err(DeletionRefusal::Bucket(notice.cause));
+            return Err(DeletionRefusal::Bucket(notice.cause.into()));
         }
         let mut in_range = view.active_blocks().filter(|m| m.overlaps(deletion.mint, deletion.maxt));
         if let Some(damaged) = in_range.find(|m| view.damaged_blocks().contains_key(&m.ulid)) {
@@ -66,8 +62,8 @@ impl Deletions {
     }
 
     /// Applies a deletion that was just recorded.
-    pub(super) async fn apply_now(&self, id: &str) -> Result<(), String> {
-        let no_cut = self.components.blocks.cutting.lock().await;
+    pub(super) async fn apply_now(&self, id: &str) -> Result<(), AdminError> {
+        let no_cut = self.setup.cutting.lock().await;
         let entry = self.log.lock().unfinished().into_iter().find(|e| e.deletion.id == id);
         // Without one, the task in the background was faster.
         let Some(entry) = entry else { return Ok(()) };
@@ -75,20 +71,24 @@ impl Deletions {
     }
 
     /// Applies all deletions that are not finished, and tells `/cluster` if one fails. Returns the first error.
-    pub(super) async fn apply_unfinished(&self, no_cut: &NoCut<'_>) -> Result<(), String> {
-        let (unfinished, mut result) = (self.log.lock().unfinished(), Ok(()));
+    pub(super) async fn apply_unfinished(&self, no_cut: &NoCut<'_>) -> Result<(), AdminError> {
+        let unfinished = self.log.lock().unfinished();
+        let mut result = Ok(());
         for entry in unfinished {
             result = result.and(self.apply(&entry, no_cut).await);
         }
         let problem = result.as_ref().err().map(|why| {
-            tracing::warn!(err = why, "could not finish a deletion of series, will retry");
+            tracing::warn!(err = why.to_string(), "could not finish a deletion of series, will retry");
             Problem {
                 is_failing: false,
-                cause: format!("{} has not finished a deletion of series ({why})", self.gossip.view().me),
+                cause: format!(
+                    "{} has not finished a deletion of series ({why})",
+                    self.setup.gossip.view().me
+                ),
                 advice: "remove that cause. The node goes on trying".to_owned(),
             }
         });
-        self.components.queries.problems.set("unfinished deletion", problem);
+        self.setup.problems.set("unfinished deletion", problem);
         result
     }
 
@@ -97,20 +97,20 @@ impl Deletions {
     ///
     /// # Errors
     /// When a selector is invalid.
-    pub async fn missed_by_copy(
+    pub(crate) async fn missed_by_copy(
         &self,
         applied: &BTreeSet<String>,
-    ) -> Result<(NoCut<'_>, Vec<SeriesDeletion>), String> {
-        let (blocks, no_cut) = (&self.components.blocks, self.components.blocks.cutting.lock().await);
-        let missed = self.log.lock().missed_by_copy(applied, self.components.runtime.clock.now_ms());
+    ) -> Result<(NoCut<'_>, Vec<SeriesDeletion>), AdminError> {
+        let no_cut = self.setup.cutting.lock().await;
+        let missed = self.log.lock().missed_by_copy(applied, self.setup.runtime.clock.now_ms());
         let in_block = |d: &KnownDeletion| {
             Ok(SeriesDeletion::new(
                 &matcher_sets(d)?,
                 (d.mint, d.maxt.min(d.at)),
-                blocks.block_pool.own_blocks(),
+                self.setup.block_pool.own_blocks(),
             ))
         };
-        Ok((no_cut, missed.iter().map(in_block).collect::<Result<_, String>>()?))
+        Ok((no_cut, missed.iter().map(in_block).collect::<Result<_, AdminError>>()?))
     }
 
     /// Whether a deletion is not finished.
@@ -122,16 +122,14 @@ impl Deletions {
     ///
     /// # Errors
     /// Why one cannot be finished.
-    pub async fn pause(&self) -> Result<NoCut<'_>, String> {
-        let no_cut = self.components.blocks.cutting.lock().await;
-        self.apply_unfinished(&no_cut)
-            .await
-            .map_err(|why| format!("a deletion of series is not finished: {why}"))?;
+    pub(crate) async fn pause(&self) -> Result<NoCut<'_>, AdminError> {
+        let no_cut = self.setup.cutting.lock().await;
+        self.apply_unfinished(&no_cut).await.map_err(|why| AdminError::UnfinishedDeletion(why.into()))?;
         Ok(no_cut)
     }
 
-    async fn apply(&self, entry: &DeletionEntry, _: &NoCut<'_>) -> Result<(), String> {
-        let (deletion, f) = (&entry.deletion, &self.components);
+    async fn apply(&self, entry: &DeletionEntry, _: &NoCut<'_>) -> Result<(), AdminError> {
+        let deletion = &entry.deletion;
         let sets = matcher_sets(deletion)?;
         let (mint, maxt, mut series) = (deletion.mint, entry.maxt(), 0);
         let scope = if let Some(blocks) = &entry.blocks {
@@ -139,9 +137,9 @@ impl Deletions {
         } else {
             let arrived_until_ms = entry.received_ms.unwrap_or(deletion.at);
             let in_head = Arc::new(HeadDeletion { sets: sets.clone(), mint, maxt, arrived_until_ms });
-            series = f.ingest.distributor.delete(in_head).await.map_err(|e| e.to_string())?;
+            series = self.setup.router.delete(in_head).await.map_err(AdminError::storage)?;
             let scope = self.current_blocks(entry).await;
-            self.log.lock().set_blocks(&deletion.id, scope.0.clone()).map_err(|e| e.to_string())?;
+            self.log.lock().set_blocks(&deletion.id, scope.0.clone())?;
             scope
         };
         let in_blocks = self.delete_in_blocks(entry, sets, scope).await?;
@@ -162,7 +160,8 @@ impl Deletions {
     /// The blocks from which this node has to delete. If it missed the request, the others have done a shared bucket,
     /// except for what this node has cut or copied there since.
     async fn current_blocks(&self, entry: &DeletionEntry) -> DeletionScope {
-        let (catalogue, mut scope) = (&self.components.blocks.catalogue, DeletionScope::default());
+        let catalogue = &self.setup.catalogue;
+        let mut scope = DeletionScope::default();
         let mut add = |view: &CatalogueView| {
             view.blocks()
                 .values()
@@ -171,20 +170,19 @@ impl Deletions {
         };
         // First, because blocks move from there to the current bucket.
         catalogue.view.load().status().former().iter().for_each(|former| add(&former.left()));
-        if self.own_bucket || entry.received_ms.is_some() {
+        if self.setup.own_bucket || entry.received_ms.is_some() {
             // The last list has all that this node has cut. A later one could have samples that were written afterwards.
             add(&catalogue.refresh().await.unwrap_or_else(|_| catalogue.view.load_full()));
         }
-        if !self.own_bucket && entry.received_ms.is_some() {
+        if !self.setup.own_bucket && entry.received_ms.is_some() {
             // Blocks that this node does not show, for example because of a consistency delay.
-            let (listed, view) =
-                (self.components.blocks.bucket.list_blocks().await, catalogue.view.load_full());
+            let (listed, view) = (self.setup.bucket.list_blocks().await, catalogue.view.load_full());
             let hidden = listed.into_iter().flatten().filter(|id| !view.blocks().contains_key(id));
             scope.0.extend(hidden.map(|id| id.to_string()));
-        } else if !self.own_bucket && *self.caught_up.borrow() {
-            let cut = self.components.blocks.moved.recent(entry.deletion.mint, entry.maxt());
+        } else if !self.setup.own_bucket && *self.caught_up.borrow() {
+            let cut = self.setup.moved.recent(entry.deletion.mint, entry.maxt());
             let (view, head) =
-                (catalogue.view.load_full(), self.gossip.view().local_member().map(|me| me.head_id()));
+                (catalogue.view.load_full(), self.setup.gossip.view().local_member().map(|me| me.head_id()));
             let copies =
                 view.blocks().values().filter(|m| head.is_some() && m.copied_head() == head.as_deref());
             scope.0.extend(cut.into_iter().chain(copies.map(|m| m.ulid)).map(|id| id.to_string()));
@@ -197,38 +195,37 @@ impl Deletions {
         entry: &DeletionEntry,
         sets: Vec<Vec<Matcher>>,
         scope: DeletionScope,
-    ) -> Result<u64, String> {
-        let (blocks, mint, maxt) = (&self.components.blocks, entry.deletion.mint, entry.maxt());
-        let former = blocks.catalogue.view.load().status().former();
+    ) -> Result<u64, AdminError> {
+        let (mint, maxt) = (entry.deletion.mint, entry.maxt());
+        let former = self.setup.catalogue.view.load().status().former();
         let is_moving = former.iter().any(|f| f.left().active_blocks().any(|m| scope.contains(m)));
-        let touched = match (blocks.compactor.get(), blocks.leases.get()) {
+        let touched = match (self.setup.compactor.get(), self.setup.leases.get()) {
             _ if scope.0.is_empty() && entry.received_ms.is_none() => 0,
             (Some((compactor, _)), _) => {
                 let deletion = DeleteSeries { sets, mint, maxt, scope: Some(scope) };
-                compactor.ask(deletion, BLOCKS_TIMEOUT).await.map_err(|e| e.to_string())??
+                compactor.ask(deletion, BLOCKS_TIMEOUT).await?.map_err(AdminError::storage)?
             }
             (None, Some(leases)) => {
-                let mut deletion = SeriesDeletion::new(&sets, (mint, maxt), blocks.block_pool.own_blocks());
+                let mut deletion =
+                    SeriesDeletion::new(&sets, (mint, maxt), self.setup.block_pool.own_blocks());
                 (deletion.requested_ms, deletion.scope) = (Some(entry.deletion.at), Some(scope));
-                let touched = delete_series(&blocks.bucket, &blocks.block_pool, leases, &deletion).await?;
+                let touched = delete_series(&self.setup.bucket, &self.setup.block_pool, leases, &deletion)
+                    .await
+                    .map_err(AdminError::storage)?;
                 self.reload_tombstones().await?;
                 touched
             }
-            (None, None) => return Err(DeletionRefusal::Starting.to_string()),
+            (None, None) => return Err(DeletionRefusal::Starting.into()),
         };
-        if is_moving {
-            Err("blocks are still being copied from its former bucket".to_owned())
-        } else {
-            Ok(touched)
-        }
+        if is_moving { Err(AdminError::BlocksAreMoving) } else { Ok(touched) }
     }
 
     /// Reads the tombstones of a shared bucket now, and not at the next regular time.
-    pub(super) async fn reload_tombstones(&self) -> Result<(), String> {
-        if !self.own_bucket {
-            let catalogue = &self.components.blocks.catalogue;
+    pub(super) async fn reload_tombstones(&self) -> Result<(), AdminError> {
+        if !self.setup.own_bucket {
+            let catalogue = &self.setup.catalogue;
             catalogue.refresh_flag.store(true, Ordering::Release);
-            catalogue.refresh().await?;
+            catalogue.refresh().await.map_err(AdminError::storage)?;
         }
         Ok(())
     }

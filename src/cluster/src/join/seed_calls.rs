@@ -7,18 +7,19 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use koios_cluster::join::founding::{SeedNode, SeedResult};
-use koios_cluster::join::handshake::{Caller, HandshakeResponse};
-use koios_cluster::join::received_calls::Callers;
-use koios_cluster::{ClusterId, JoinProblem, KeyRing, Membership, join};
+use crate::join::founding::{SeedNode, SeedResult};
+use crate::join::handshake::{Caller, HandshakeResponse};
+use crate::join::received_calls::Callers;
+use crate::{ClusterId, JoinProblem, KeyRing, Membership, join};
 
 /// A problem that persists is logged again after this many rounds.
-const SAY_AGAIN: u32 = 33;
+const LOG_AGAIN_ROUNDS: u32 = 33;
 
 /// Maximum number of addresses for which the last logged problem is stored.
-const SAID_MAX: usize = 1_000;
+const LOGGED_MAX: usize = 1_000;
 
-/// See the module documentation.
+/// Calls the seeds, and remembers which problems it has logged.
+#[derive(Clone)]
 pub struct SeedCaller {
     /// Names as configured.
     pub names: Vec<String>,
@@ -26,7 +27,7 @@ pub struct SeedCaller {
     ring: Arc<KeyRing>,
     callers: Arc<Callers>,
     hostname: String,
-    said: HashMap<String, String>,
+    logged: HashMap<String, String>,
     rounds: u32,
 }
 
@@ -46,9 +47,9 @@ pub struct SeedRound {
 impl SeedCaller {
     /// Creates the caller for the seeds of a node.
     pub fn new(names: Vec<String>, caller: Caller, ring: Arc<KeyRing>, callers: Arc<Callers>) -> Self {
-        let hostname = crate::identity::hostname();
+        let hostname = join::identity::hostname();
         let caller = Caller { by_seed: true, ..caller };
-        Self { names, caller, ring, callers, hostname, said: HashMap::new(), rounds: 0 }
+        Self { names, caller, ring, callers, hostname, logged: HashMap::new(), rounds: 0 }
     }
 
     /// Whether all seeds are IP addresses, so that DNS cannot add more.
@@ -56,18 +57,19 @@ impl SeedCaller {
         self.names.iter().all(|s| join::is_address(s))
     }
 
+    /// Calls all seeds once.
     pub async fn call(&mut self) -> SeedRound {
         let calls = self.names.iter().map(|seed| join::call(seed, &self.caller, &self.ring));
         let outcomes = futures::future::join_all(calls).await;
         let mut round = SeedRound::default();
-        if self.said.len() > SAID_MAX {
-            self.said.clear();
+        if self.logged.len() > LOGGED_MAX {
+            self.logged.clear();
         }
         for (seed, outcome) in self.names.clone().into_iter().zip(outcomes) {
             match outcome {
                 Ok(called) => called
                     .into_iter()
-                    .for_each(|(at, answer)| self.record_results(&mut round, &seed, at, answer)),
+                    .for_each(|(at, response)| self.record_results(&mut round, &seed, at, response)),
                 Err(problem) => {
                     let in_kubernetes = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
                     if join::names_host(&seed, &self.hostname, in_kubernetes) {
@@ -86,20 +88,20 @@ impl SeedCaller {
         round: &mut SeedRound,
         seed: &str,
         at: SocketAddr,
-        answer: Result<HandshakeResponse, JoinProblem>,
+        response: Result<HandshakeResponse, JoinProblem>,
     ) {
-        match answer {
+        match response {
             Ok(a) if a.node == self.caller.node => round.heard.push(SeedResult::Myself),
-            Ok(answer) => {
-                let answered = seed_node(&answer, &self.callers, &self.ring);
-                round.heard.push(SeedResult::Node(answered.clone()));
-                round.nodes.push((at, answered));
+            Ok(response) => {
+                let node = seed_node(&response, &self.callers, &self.ring);
+                round.heard.push(SeedResult::Node(node.clone()));
+                round.nodes.push((at, node));
             }
             Err(problem) => {
                 let (key, text) = (format!("{seed} {at}"), problem.to_string());
-                if self.said.get(&key) != Some(&text) || self.rounds.is_multiple_of(SAY_AGAIN) {
+                if self.logged.get(&key) != Some(&text) || self.rounds.is_multiple_of(LOG_AGAIN_ROUNDS) {
                     tracing::warn!(seed, problem = text, "cannot join through this seed, will retry");
-                    self.said.insert(key, text);
+                    self.logged.insert(key, text);
                 }
                 if problem.may_heal() {
                     round.heard.push(SeedResult::Absent);
@@ -115,18 +117,18 @@ impl SeedCaller {
 
 /// The node that a response describes. A node that reports no cluster has an older version without cluster
 /// IDs.
-pub fn seed_node(answer: &HandshakeResponse, callers: &Callers, ring: &KeyRing) -> SeedNode {
-    let membership = match answer.membership {
+pub fn seed_node(response: &HandshakeResponse, callers: &Callers, ring: &KeyRing) -> SeedNode {
+    let membership = match response.membership {
         Membership::Unsaid if ring.membership().cluster().is_none() => {
             Membership::Member(ClusterId::of_older_versions(ring.cluster()))
         }
-        said => said,
+        membership => membership,
     };
     SeedNode {
-        node: answer.node.clone(),
-        generation: answer.generation,
+        node: response.node.clone(),
+        generation: response.generation,
         membership,
-        calls_me: callers.lately().get(&answer.node).is_some_and(|c| c.by_seed),
-        remembers_me: answer.name_holder.is_some(),
+        calls_me: callers.lately().get(&response.node).is_some_and(|c| c.by_seed),
+        remembers_me: response.name_holder.is_some(),
     }
 }

@@ -8,17 +8,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::store::bucket_mirror::MirroredContent;
 use async_trait::async_trait;
-use koios_actors::store::bucket_mirror::MirroredContent;
 use koios_model::Clock;
+use koios_peer::PeerCalls;
 use koios_placement::{DeletionLog, KnownDeletion};
 use parking_lot::{Mutex, MutexGuard};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::Deletions;
+use crate::admin::AdminSetup;
 
-/// `deletions {"count": n, "newest": id}`: the list of a node, unless it has this summary.
-pub(super) const REPORT: &str = "deletions";
+koios_peer::peer_call! {
+    /// The list of a node, unless it has this summary.
+    ListCall = Read("deletions", ListSummary) -> Option<Vec<KnownDeletion>>;
+}
+
 /// Timeout for the list of one peer, or of the bucket.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that has run before waits for its first peer.
@@ -69,58 +75,74 @@ impl MirroredContent for SharedLog {
 }
 
 /// Number of deletions and id of the newest one: enough to see that a list has changed.
-fn summary<'a>(list: impl Iterator<Item = &'a KnownDeletion>) -> Value {
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct ListSummary {
+    count: u64,
+    newest: Option<String>,
+}
+
+fn summary<'a>(list: impl Iterator<Item = &'a KnownDeletion>) -> ListSummary {
     let (count, newest) = list.fold((0, None), |(count, _), d| (count + 1, Some(&d.id)));
-    json!({ "count": count, "newest": newest })
+    ListSummary { count, newest: newest.cloned() }
 }
 
 impl Deletions {
-    pub(super) fn list_report(&self, ask: &Value) -> Value {
-        let log = self.log.lock();
-        if summary(log.all()) == *ask { Value::Null } else { log.all().map(|d| json!(d)).collect() }
+    /// Answers the requests of peers for this node's list.
+    pub(crate) fn register_list(&self, calls: &PeerCalls) {
+        let log = self.log.clone();
+        calls.register_blocking::<ListCall>(move |known| {
+            let log = log.lock();
+            Ok((summary(log.all()) != known).then(|| log.all().cloned().collect()))
+        });
     }
 
     /// Takes the lists of the living peers. `seen` has the summary of each one's last list. Returns whether all answered.
-    async fn ask_peers(&self, seen: &mut BTreeMap<String, Value>) -> bool {
-        let view = self.gossip.view();
+    async fn request_lists(&self, seen: &mut BTreeMap<String, ListSummary>) -> bool {
+        let view = self.setup.gossip.view();
         seen.retain(|name, _| view.members.contains_key(name));
-        let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
-        let asks = peers.map(|peer| {
+        let requests = view.living_peers().map(|peer| {
             let known = seen.get(&peer.name).cloned().unwrap_or_else(|| summary(self.log.lock().all()));
-            async move { (peer, self.peers.report(peer, &format!("{REPORT} {known}"), LIST_TIMEOUT).await) }
+            async move { (peer, self.setup.peers.call::<ListCall>(peer, &known, LIST_TIMEOUT).await) }
         });
-        let answers = futures::future::join_all(Vec::from_iter(asks)).await;
-        for (peer, answer) in &answers {
-            let list: Option<Vec<KnownDeletion>> =
-                answer.as_ref().ok().and_then(|a| serde_json::from_slice(a).ok());
-            if let Some(list) = list.filter(|list| !list.is_empty()) {
+        let responses = futures::future::join_all(Vec::from_iter(requests)).await;
+        let have_all_responded = responses.iter().all(|(_, response)| response.is_ok());
+        for (peer, response) in responses {
+            if let Some(list) = response.ok().flatten().filter(|list| !list.is_empty()) {
                 seen.insert(peer.name.clone(), summary(list.iter()));
                 self.log.learn(list);
             }
         }
-        answers.iter().all(|(_, answer)| answer.is_ok())
+        have_all_responded
     }
 
-    /// Applies what this node has missed or not finished; then peers may read its data. Goes on until the runtime ends.
+    /// Starts the loop that applies what this node has missed or not finished; then peers may read its data.
     /// `waits`: whether the node may have peers that it does not see yet.
-    pub async fn follow(self: Arc<Self>, waits: bool) {
-        if !self.enabled {
-            return;
+    pub fn follow(self: &Arc<Self>, waits: bool) {
+        if self.setup.enabled {
+            self.setup
+                .runtime
+                .tasks
+                .supervise("missed-deletions", self.clone(), move |deletions| deletions.run(waits));
         }
-        let (runtime, cutting, mut seen) =
-            (&self.components.runtime, &self.components.blocks.cutting, BTreeMap::new());
-        let no_cut = cutting.lock().await;
-        self.fetch_lists(waits, &mut seen).await;
-        let _ = self.apply_unfinished(&no_cut).await;
-        drop(no_cut);
-        self.caught_up.send_replace(true);
-        if let Some(mirror) = &self.mirror {
-            runtime.net.spawn(mirror.clone().run());
+    }
+
+    async fn run(self: Arc<Self>, waits: bool) {
+        let AdminSetup { runtime, cutting, .. } = &*self.setup;
+        let mut seen = BTreeMap::new();
+        if !*self.caught_up.borrow() {
+            let no_cut = cutting.lock().await;
+            self.fetch_lists(waits, &mut seen).await;
+            let _ = self.apply_unfinished(&no_cut).await;
+            drop(no_cut);
+            self.caught_up.send_replace(true);
+            if let Some(mirror) = &self.mirror {
+                mirror.start(&runtime.tasks, "deletion-mirror");
+            }
         }
         let mut next_ns = 0;
         loop {
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
-            self.ask_peers(&mut seen).await;
+            self.request_lists(&mut seen).await;
             let is_due = runtime.clock.mono_ns() >= next_ns && !self.log.lock().unfinished().is_empty();
             if is_due && self.apply_unfinished(&cutting.lock().await).await.is_err() {
                 next_ns = runtime.clock.mono_ns() + FAILURE_PAUSE_NS;
@@ -128,17 +150,17 @@ impl Deletions {
         }
     }
 
-    async fn fetch_lists(&self, waits: bool, seen: &mut BTreeMap<String, Value>) {
+    async fn fetch_lists(&self, waits: bool, seen: &mut BTreeMap<String, ListSummary>) {
         if waits {
             tokio::select! {
-                () = crate::join::first_peer(&self.gossip) => {}
+                () = self.setup.gossip.first_peer() => {}
                 () = self.is_alone.notified() => {}
                 () = tokio::time::sleep(FIRST_PEER_TIMEOUT) => {}
             }
         }
         // A peer that starts refuses the question for a moment.
         for _ in 0..TRIES {
-            if self.ask_peers(seen).await {
+            if self.request_lists(seen).await {
                 break;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

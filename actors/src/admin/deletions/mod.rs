@@ -1,0 +1,66 @@
+//! Deletions of series. Each happens once or not at all.
+//!
+//! `request` asks all nodes whether they can delete, and only then records the deletion (`koios_placement::deletion_log`).
+//! From there on it is finished, whatever fails. `storage` deletes on this node, in steps that may be repeated because
+//! they spare what was written after the deletion. `exchange` finds the deletions that this node has missed. Without
+//! `--web.enable-admin-api` a node deletes nothing, also nothing that it missed.
+
+mod exchange;
+mod request;
+mod storage;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use koios_placement::deletion_log::DeletionLog;
+use tokio::sync::{Notify, watch};
+
+use super::AdminSetup;
+use crate::store::bucket_mirror::BucketMirror;
+use exchange::SharedLog;
+
+/// The deletions of this cluster, as far as this node knows them.
+pub struct Deletions {
+    setup: Arc<AdminSetup>,
+    log: Arc<SharedLog>,
+    /// The list in a shared bucket, for a node that returns when its peers are gone.
+    mirror: Option<Arc<BucketMirror>>,
+    caught_up: watch::Sender<bool>,
+    /// Notified when the node has found that it has no peers.
+    pub is_alone: Notify,
+    /// Locked from the check of a request until it is recorded, so that two do not take the same room.
+    admission: tokio::sync::Mutex<()>,
+}
+
+impl Deletions {
+    pub(super) fn open(setup: Arc<AdminSetup>) -> Self {
+        let clock = &setup.runtime.clock;
+        let log = DeletionLog::open(&setup.storage.join("cluster"), setup.born_ms).into();
+        let log = Arc::new(SharedLog { log, clock: clock.clone() });
+        Self {
+            mirror: (!setup.own_bucket).then(|| {
+                BucketMirror::new(setup.bucket.clone(), "deletions.json", log.clone(), clock.clone())
+            }),
+            log,
+            caught_up: watch::Sender::new(!setup.enabled),
+            is_alone: Notify::new(),
+            admission: tokio::sync::Mutex::default(),
+            setup,
+        }
+    }
+
+    /// True as soon as peers may read this node's data.
+    pub fn caught_up(&self) -> watch::Receiver<bool> {
+        self.caught_up.subscribe()
+    }
+
+    /// Whether this node deletes series at all.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.setup.enabled
+    }
+
+    /// Ids of the deletions that this node has applied.
+    pub(crate) fn applied(&self) -> BTreeSet<String> {
+        self.log.lock().applied().ids
+    }
+}

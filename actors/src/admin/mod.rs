@@ -1,0 +1,199 @@
+//! Admin actions on the storage: deletions of series, cleaning of tombstones, and snapshots.
+//!
+//! All actions fail without `--web.enable-admin-api`, also when a peer requests them.
+
+mod deletions;
+mod error;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use koios_cluster::{Gossip, NodeProblems};
+use koios_model::timestamp::rfc3339;
+use koios_model::{Labels, Reloadable};
+use koios_objstore::Bucket;
+use koios_peer::{CallRefusal, PeerCalls, PeerClients, api_calls};
+use koios_store::BlockPool;
+
+use crate::actix_ext::{Mailbox, NodeRuntime};
+use crate::compaction::shared_bucket::LeaseManager;
+use crate::compaction::shared_bucket::scheduler::CompactionStats;
+use crate::compaction::{CleanTombstones, LocalBucket, LocalCompactor, SnapshotBlocks};
+use crate::ingest::{HeadViews, PendingCopies, ShardRouter};
+use crate::store::CatalogueHandle;
+use crate::upload::block_uploader::block_id;
+use crate::upload::head_parts::HeadPart;
+use crate::upload::recently_cut::RecentlyCutBlocks;
+
+pub use deletions::Deletions;
+pub use error::{AdminError, DeletionRefusal};
+
+/// Timeout for one action of the compactor.
+const COMPACTOR_TIMEOUT: Duration = Duration::from_secs(120);
+/// The files in the directory `cluster` with what users stored through the API.
+const STORED_FILES: [&str; 2] = ["rules.json", koios_placement::deletion_log::FILE];
+
+/// Dependencies of the admin actions.
+pub struct AdminSetup {
+    /// Whether the node has the admin API.
+    pub enabled: bool,
+    /// The storage path.
+    pub storage: PathBuf,
+    /// When the storage of the node was first used, milliseconds.
+    pub born_ms: i64,
+    /// Whether the bucket belongs to this node alone.
+    pub own_bucket: bool,
+    /// Whether tenants share the list of deletions.
+    pub has_tenants: bool,
+    /// Clock, threads and supervision.
+    pub runtime: Arc<NodeRuntime>,
+    /// The gossip service.
+    pub gossip: Arc<Gossip>,
+    /// Connections to the peers.
+    pub peers: Arc<PeerClients>,
+    /// What `/cluster` shows about this node.
+    pub problems: Arc<NodeProblems>,
+    /// Read-only views of all shards.
+    pub heads: Arc<HeadViews>,
+    /// The shards of the head.
+    pub router: ShardRouter,
+    /// Copies of pushed samples that are on their way.
+    pub pending_copies: Arc<PendingCopies>,
+    /// External labels of this cluster.
+    pub external: Reloadable<Labels>,
+    /// The bucket of this node.
+    pub bucket: Bucket,
+    /// The blocks of the bucket.
+    pub catalogue: CatalogueHandle,
+    /// The open blocks.
+    pub block_pool: Arc<BlockPool>,
+    /// No block is cut while this is locked.
+    pub cutting: Arc<tokio::sync::Mutex<()>>,
+    /// The blocks that this node has cut lately.
+    pub moved: Arc<RecentlyCutBlocks>,
+    /// The compactor of the node's own bucket, once it runs.
+    pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
+    /// Leases over the groups of a shared bucket, once its compaction runs.
+    pub leases: Arc<OnceLock<Arc<LeaseManager>>>,
+    /// Takes the request to clean the tombstones of a shared bucket.
+    pub shared_compaction: Arc<CompactionStats>,
+}
+
+/// Runs the admin actions.
+pub struct AdminActions {
+    setup: Arc<AdminSetup>,
+    /// The deletions of this cluster.
+    pub deletions: Arc<Deletions>,
+}
+
+impl AdminActions {
+    /// Reads the recorded deletions.
+    pub fn open(setup: AdminSetup) -> Arc<Self> {
+        let setup = Arc::new(setup);
+        Arc::new(Self { deletions: Arc::new(Deletions::open(setup.clone())), setup })
+    }
+
+    /// Answers the calls of peers.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        self.deletions.register_list(calls);
+        self.deletions.register_requests(calls);
+        let admin = self.clone();
+        calls.register::<api_calls::CleanTombstones, _>(move |()| {
+            let admin = admin.clone();
+            async move { admin.clean_tombstones().await.map_err(CallRefusal::failed) }
+        });
+    }
+
+    /// Rewrites the blocks of this node that have tombstones.
+    async fn clean_tombstones(&self) -> Result<(), AdminError> {
+        if !self.setup.enabled {
+            return Err(AdminError::Disabled(self.setup.gossip.view().me.clone()));
+        }
+        let Some((compactor, _)) = self.setup.compactor.get() else {
+            // Blocks in a shared bucket are rewritten by the node that holds the lease of their group, in its
+            // next rounds.
+            self.setup.shared_compaction.clean.store(true, Ordering::Release);
+            return Ok(());
+        };
+        let replaced =
+            compactor.ask(CleanTombstones, COMPACTOR_TIMEOUT).await?.map_err(AdminError::storage)?;
+        tracing::info!(blocks = replaced.len(), "deleted samples removed from blocks");
+        Ok(())
+    }
+
+    /// Creates a snapshot in a new directory below `snapshots` and returns its name. It contains hard links
+    /// to all blocks of the node's own bucket, and the stored rules and deletions. With `head`, it also contains the samples of the head as
+    /// blocks.
+    ///
+    /// # Errors
+    /// An error message for the operator. An incomplete snapshot is removed.
+    pub async fn snapshot(&self, head: bool) -> Result<String, AdminError> {
+        let now = self.setup.runtime.clock.now_ms();
+        let unique = self.setup.runtime.clock.mono_ns() ^ u64::from(std::process::id()).rotate_left(40);
+        let name = format!("{}-{unique:016x}", compact_time(now));
+        let dir = self.setup.storage.join("snapshots").join(&name);
+        std::fs::create_dir_all(&dir)
+            .map_err(|source| AdminError::File { what: dir.display().to_string(), source })?;
+        let done = self.write_snapshot(&dir, head).await;
+        if done.is_err() {
+            let _ = std::fs::remove_dir_all(&dir);
+        }
+        done.map(|()| name)
+    }
+
+    async fn write_snapshot(&self, dir: &Path, head: bool) -> Result<(), AdminError> {
+        let _no_deletion = self.deletions.pause().await?;
+        for name in STORED_FILES {
+            let (from, to) = (self.setup.storage.join("cluster").join(name), dir.join("cluster"));
+            if from.exists() {
+                let copied = std::fs::create_dir_all(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
+                copied.map_err(|source| AdminError::File {
+                    what: format!("cannot copy {}", from.display()),
+                    source,
+                })?;
+            }
+        }
+        if head {
+            let views = self.setup.heads.all().map_err(AdminError::storage)?;
+            let stats =
+                self.setup.heads.stats().ok_or_else(|| AdminError::storage("the head is not open yet"))?;
+            let (mint, maxt) = (stats.min_time, stats.max_time.saturating_add(1));
+            for part in HeadPart::all(&views) {
+                let id = block_id(&part.origin(&dir.display().to_string()), part.slot, (mint, maxt), 0);
+                let (views, dir, extras) =
+                    (views.clone(), dir.to_path_buf(), part.extras(&self.setup.external.get()));
+                let cut = self
+                    .setup
+                    .runtime
+                    .pool
+                    .run(move || koios_tsdb::cut_block(&views, part.series(), mint, maxt, &dir, id, extras))
+                    .await;
+                cut.map_err(AdminError::storage)?.map_err(AdminError::storage)?;
+            }
+        }
+        let Some((compactor, _)) = self.setup.compactor.get() else { return Ok(()) };
+        compactor
+            .ask(SnapshotBlocks(dir.to_path_buf()), COMPACTOR_TIMEOUT)
+            .await?
+            .map_err(AdminError::storage)?;
+        Ok(())
+    }
+}
+
+/// The format of Prometheus' snapshot names: `20261123T053000Z`.
+fn compact_time(ms: i64) -> String {
+    let text = rfc3339(ms);
+    let digits: String = text.chars().filter(char::is_ascii_digit).take(14).collect();
+    let (day, time) = digits.split_at(digits.len().min(8));
+    format!("{day}T{time}Z")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn snapshots_are_named_after_their_moment() {
+        assert_eq!(super::compact_time(1_795_406_048_239), "20261123T035408Z");
+    }
+}

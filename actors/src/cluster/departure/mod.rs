@@ -1,0 +1,307 @@
+//! Leaving the cluster: this node's vote on which node may stop, its own permission to stop, and copies of its blocks.
+//!
+//! Messages: `CastVote`, `RequestStop`, `WaitForTurn`, `EndSingleCopies`, `HandOverBlocks`. Each of them may be repeated.
+//! The rules of voting are in `koios_placement::stop_permission`. Calls to peers run on the network runtime, so the actor
+//! votes while it waits for them. Invariant: a vote that was given, and what an operator has announced, outlive a
+//! restart of the actor (`DepartureState`). Bound: `BOUND` messages.
+
+mod hand_over;
+mod permission;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
+use koios_cluster::view::departure::Departure;
+use koios_cluster::{Gossip, UnreplicatedTracker};
+use koios_model::Clock;
+use koios_peer::{CallRefusal, PeerCalls, PeerClients};
+use koios_placement::stop_permission::{self, Vote, VoteRequest, Voter};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::block_copies::{CopyError, PlacementSetup};
+use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
+use crate::compaction::{LocalBucket, LocalCompactor};
+use crate::ingest::HeadViews;
+use crate::store::{CatalogueHandle, WarmupState};
+
+pub use permission::StopAnswer;
+
+const NAME: &str = "departure";
+/// Bound of the mailbox. Requests of operators stay in it for seconds, and must leave room for votes.
+const BOUND: usize = 256;
+/// Longer than all voting rounds and the wait for another node that leaves.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause before a message is sent again to an actor that is restarting.
+const RESEND_INTERVAL: Duration = Duration::from_millis(20);
+
+koios_peer::peer_call! {
+    VoteCall = Read("vote", VoteRequest) -> Vote;
+}
+
+/// Dependencies of the departure actor.
+pub struct DepartureSetup {
+    /// The gossip service.
+    pub gossip: Arc<Gossip>,
+    /// Connections to the peers.
+    pub peers: Arc<PeerClients>,
+    /// Generation of this process.
+    pub generation: u64,
+    /// Set when this node was told to stop.
+    pub stops: Arc<AtomicBool>,
+    /// The directory of the bucket, if the bucket belongs to this node alone.
+    pub own_bucket: Option<PathBuf>,
+    /// The compactor of that bucket, once it runs.
+    pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
+    /// Sends copies to other nodes.
+    pub placement: PlacementSetup,
+    /// The blocks of the bucket.
+    pub catalogue: CatalogueHandle,
+    /// The head of this node.
+    pub heads: Arc<HeadViews>,
+    /// Learns that the other nodes have all data of this one.
+    pub warmup_state: Arc<WarmupState>,
+    /// Time ranges of which only this node has a copy.
+    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    /// Time ranges of which only this node's zone has a copy.
+    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+}
+
+/// What outlives a restart of the actor.
+struct DepartureState {
+    setup: DepartureSetup,
+    clock: Arc<dyn Clock>,
+    voter: Mutex<Voter>,
+    /// Whether this node will restart with its data directory.
+    returns: AtomicBool,
+    /// Whether an operator requested the permission to stop, and not for a restart: the node leaves permanently.
+    leaves: AtomicBool,
+}
+
+impl DepartureState {
+    /// This node's vote on a request of a peer or of itself.
+    fn vote(&self, request: &VoteRequest) -> Vote {
+        let view = self.setup.gossip.view();
+        let stage = |node: &str, generation| stop_permission::stage(&view, node, generation);
+        let leaving = stop_permission::leaving_node(&view, &request.node);
+        let holder = self.voter.lock().answer(self.clock.mono_ns(), request, &stage, leaving);
+        Vote { holder, stops: self.setup.stops.load(Ordering::Acquire) }
+    }
+
+    /// Gossips the departure state of this node.
+    fn publish(&self, departure: Departure) {
+        self.setup.gossip.update_record(|r| r.departure = departure);
+    }
+}
+
+struct DepartureActor {
+    state: Arc<DepartureState>,
+    net: Handle,
+    _exit_guard: ExitGuard,
+}
+
+impl Actor for DepartureActor {
+    type Context = Context<Self>;
+}
+
+impl DepartureActor {
+    /// Runs `work` on the network runtime, which owns the connections. The result is `None` after a panic.
+    fn on_net<F>(
+        &self,
+        permit: OwnedSemaphorePermit,
+        work: impl FnOnce(Arc<DepartureState>) -> F,
+    ) -> ResponseFuture<Option<F::Output>>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let task = self.net.spawn(work(self.state.clone()));
+        Box::pin(async move {
+            let _permit = permit;
+            task.await.ok()
+        })
+    }
+}
+
+/// A peer requests this node's vote.
+#[derive(Clone)]
+struct CastVote(VoteRequest);
+
+impl Message for CastVote {
+    type Result = Vote;
+}
+
+impl Handler<BoundedMessage<CastVote>> for DepartureActor {
+    type Result = MessageResult<BoundedMessage<CastVote>>;
+
+    fn handle(&mut self, message: BoundedMessage<CastVote>, _: &mut Context<Self>) -> Self::Result {
+        MessageResult(self.state.vote(&message.body.0))
+    }
+}
+
+#[derive(Clone)]
+struct RequestStop {
+    returns: bool,
+}
+
+impl Message for RequestStop {
+    type Result = Option<StopAnswer>;
+}
+
+impl Handler<BoundedMessage<RequestStop>> for DepartureActor {
+    type Result = ResponseFuture<Option<StopAnswer>>;
+
+    fn handle(&mut self, message: BoundedMessage<RequestStop>, _: &mut Context<Self>) -> Self::Result {
+        let returns = message.body.returns;
+        self.on_net(message.permit, |state| async move { state.request_for_operator(returns).await })
+    }
+}
+
+#[derive(Clone)]
+struct WaitForTurn;
+
+/// What a node does after its wait for the permission to stop.
+struct Turn {
+    /// Time limit for copying its blocks; `None` if it copies none.
+    copy_limit: Option<Duration>,
+}
+
+impl Message for WaitForTurn {
+    type Result = Option<Turn>;
+}
+
+impl Handler<BoundedMessage<WaitForTurn>> for DepartureActor {
+    type Result = ResponseFuture<Option<Turn>>;
+
+    fn handle(&mut self, message: BoundedMessage<WaitForTurn>, _: &mut Context<Self>) -> Self::Result {
+        self.on_net(message.permit, DepartureState::wait_for_turn)
+    }
+}
+
+#[derive(Clone)]
+struct EndSingleCopies;
+
+impl Message for EndSingleCopies {
+    type Result = Result<(), CopyError>;
+}
+
+impl Handler<BoundedMessage<EndSingleCopies>> for DepartureActor {
+    type Result = Result<(), CopyError>;
+
+    fn handle(&mut self, _: BoundedMessage<EndSingleCopies>, _: &mut Context<Self>) -> Self::Result {
+        self.state.end_single_copies()
+    }
+}
+
+#[derive(Clone)]
+struct HandOverBlocks(Duration);
+
+impl Message for HandOverBlocks {
+    type Result = Option<Result<(), CopyError>>;
+}
+
+impl Handler<BoundedMessage<HandOverBlocks>> for DepartureActor {
+    type Result = ResponseFuture<Option<Result<(), CopyError>>>;
+
+    fn handle(&mut self, message: BoundedMessage<HandOverBlocks>, _: &mut Context<Self>) -> Self::Result {
+        let limit = message.body.0;
+        self.on_net(message.permit, |state| state.hand_over_blocks(limit))
+    }
+}
+
+/// Sends messages to the departure actor, and waits for it while it restarts.
+#[derive(Clone)]
+pub struct DepartureHandle(Mailbox<DepartureActor>);
+
+impl DepartureHandle {
+    /// Starts the actor.
+    pub fn start(setup: DepartureSetup, runtime: &NodeRuntime) -> Self {
+        let state = Arc::new(DepartureState {
+            setup,
+            clock: runtime.clock.clone(),
+            voter: Mutex::default(),
+            returns: AtomicBool::new(false),
+            leaves: AtomicBool::new(false),
+        });
+        state.publish(Departure::Stays);
+        let mailbox = Mailbox::new(NAME, BOUND);
+        let net = runtime.net.clone();
+        runtime.start_actor(&mailbox, "control", move |exit_guard| DepartureActor {
+            state: state.clone(),
+            net: net.clone(),
+            _exit_guard: exit_guard,
+        });
+        Self(mailbox)
+    }
+
+    /// Answers the requests of peers for a vote.
+    pub fn register(&self, calls: &PeerCalls) {
+        let handle = self.clone();
+        calls.register::<VoteCall, _>(move |request| {
+            let handle = handle.clone();
+            // After a refusal, the peer would count the majority without this node.
+            async move {
+                handle
+                    .ask(CastVote(request), RESPONSE_TIMEOUT)
+                    .await
+                    .map_err(|e| CallRefusal::Unavailable(e.to_string()))
+            }
+        });
+    }
+
+    /// Requests the permission to stop for an operator. `returns`: the node will restart with its data directory.
+    pub async fn request_stop(&self, returns: bool) -> StopAnswer {
+        self.ask(RequestStop { returns }, RESPONSE_TIMEOUT)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(StopAnswer::Unknown)
+    }
+
+    /// Waits until this node may leave. Returns the time limit for `hand_over_blocks`, if its blocks are to be copied.
+    pub async fn wait_for_turn(&self) -> Option<Duration> {
+        self.ask(WaitForTurn, RESPONSE_TIMEOUT).await.ok()??.copy_limit
+    }
+
+    /// Ends all unreplicated ranges after the head was uploaded to a bucket that another node reads. Otherwise results
+    /// would have a warning for them while this node starts again.
+    ///
+    /// # Errors
+    /// When the ranges cannot be saved.
+    pub async fn end_single_copies(&self) -> Result<(), CopyError> {
+        self.ask(EndSingleCopies, RESPONSE_TIMEOUT).await?
+    }
+
+    /// Copies all blocks within `limit`, after the head was written to blocks. Then the other nodes know that this node
+    /// has no data that they lack.
+    ///
+    /// # Errors
+    /// Why data may exist only on this node.
+    pub async fn hand_over_blocks(&self, limit: Duration) -> Result<(), CopyError> {
+        self.ask(HandOverBlocks(limit), limit + RESPONSE_TIMEOUT)
+            .await?
+            .ok_or(AskError::Down { actor: NAME })?
+    }
+
+    async fn ask<M>(&self, message: M, timeout: Duration) -> Result<M::Result, AskError>
+    where
+        M: Message<Result: Send> + Clone + Send + 'static,
+        DepartureActor: Handler<BoundedMessage<M>>,
+    {
+        let attempts = async move {
+            loop {
+                match self.0.ask(message.clone(), timeout).await {
+                    Err(AskError::Down { .. }) => tokio::time::sleep(RESEND_INTERVAL).await,
+                    result => return result,
+                }
+            }
+        };
+        tokio::time::timeout(timeout, attempts).await.unwrap_or(Err(AskError::TimedOut { actor: NAME }))
+    }
+}
+
+#[cfg(test)]
+mod tests;
