@@ -33,7 +33,7 @@ pub use error::{AdminError, DeletionRefusal};
 /// Timeout for one action of the compactor.
 const COMPACTOR_TIMEOUT: Duration = Duration::from_secs(120);
 /// The files in the directory `cluster` with what users stored through the API.
-const STORED_FILES: [&str; 2] = ["rules.json", koios_placement::deletion_log::FILE];
+const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_placement::deletion_log::FILE];
 
 /// Dependencies of the admin actions.
 pub struct AdminSetup {

@@ -11,7 +11,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// See the module documentation.
+/// The running appends and the oldest timestamp of the current and the last epoch.
 #[derive(Debug)]
 pub struct AppendEpochs {
     epoch: AtomicU64,

@@ -1,6 +1,6 @@
 //! Replicates remote write: sends each series to the nodes that keep a copy of it.
 //!
-//! Implements the write port of the remote-write receiver with this node's shards and its peers. The pure
+//! Implements the backend of the remote-write receiver with this node's shards and its peers. The pure
 //! functions in `koios_cluster::{replica_placement, quorum_write}` decide which nodes keep a series and when
 //! a write has a quorum. This module sends the requests and handles responses and timeouts. The quorum is
 //! counted per sample, because a sender can be told about single samples. The sender gets its response as
@@ -67,8 +67,9 @@ pub trait ReplicaClient: Send + Sync {
 #[async_trait]
 impl ReplicaClient for PeerClients {
     async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
-        let answer = self.write(node, batch, one_zone, PATIENCE).await.map_err(|e| e.message().to_owned())?;
-        answer.map_err(|why| format!("{}: {why}", node.name))
+        let response =
+            self.write(node, batch, one_zone, PATIENCE).await.map_err(|e| e.message().to_owned())?;
+        response.map_err(|why| format!("{}: {why}", node.name))
     }
 
     fn is_ejected(&self, node: &Member) -> bool {
@@ -91,14 +92,14 @@ pub struct DistributorSetup {
     /// Time ranges of which only this node's zone has a copy.
     pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     /// Publishes both to the peers at once.
-    pub say: Arc<dyn Fn() + Send + Sync>,
+    pub publish_unreplicated: Arc<dyn Fn() + Send + Sync>,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// Runtime for the requests.
     pub net: Handle,
 }
 
-/// See the module documentation.
+/// Sends each series of a batch to the nodes that keep a copy, and waits for a quorum.
 pub struct Distributor {
     setup: DistributorSetup,
     permits: Arc<SendPermits>,
@@ -123,8 +124,10 @@ impl Distributor {
         unreplicated: &Mutex<UnreplicatedTracker>,
         batch: &PushBatch,
     ) -> Result<(), PushError> {
-        if declare_unreplicated(unreplicated, batch, self.setup.clock.now_ms()).map_err(unavailable)? {
-            (self.setup.say)();
+        if declare_unreplicated(unreplicated, batch, self.setup.clock.now_ms())
+            .map_err(|e| unavailable(e.to_string()))?
+        {
+            (self.setup.publish_unreplicated)();
         }
         Ok(())
     }
@@ -165,7 +168,7 @@ impl Distributor {
         let mut begun = Vec::with_capacity(sends.len());
         for ToSend { node, series: samples } in sends {
             let bare = bare.remove(&node.name).map(|(_, list)| list).unwrap_or_default();
-            begun.push(self.send_to(me, batch, node, (samples, bare), one_zone));
+            begun.push(self.send_to(me, batch, node, samples, bare, one_zone));
         }
         begun
     }
@@ -175,20 +178,24 @@ impl Distributor {
         me: &str,
         batch: &Arc<PushBatch>,
         node: Arc<Member>,
-        (samples, bare): (Vec<u32>, Vec<u32>),
+        samples: Vec<u32>,
+        bare: Vec<u32>,
         one_zone: bool,
     ) -> JoinHandle<ReplicaResponse> {
-        let (batch, permits, is_me) = (batch.clone(), self.permits.clone(), node.name == me);
-        let (local, peers) = (self.setup.local.clone(), self.setup.peers.clone());
+        let is_me = node.name == me;
+        let batch = batch.clone();
+        let permits = self.permits.clone();
+        let local = self.setup.local.clone();
+        let peers = self.setup.peers.clone();
         let pending = self.setup.pending.begin();
         self.setup.net.spawn(async move {
             let _pending = pending;
-            let said = match permits.acquire(&node.name, || batch.memory_bytes(), PATIENCE / 2).await {
+            let result = match permits.acquire(&node.name, || batch.memory_bytes(), PATIENCE / 2).await {
                 Ok(_permit) if is_me => to_local(&*local, &batch, &samples, &bare).await,
-                Ok(_permit) => to_peer(&*peers, &node, &batch, (&samples, &bare), one_zone).await,
+                Ok(_permit) => to_peer(&*peers, &node, &batch, &samples, &bare, one_zone).await,
                 Err(why) => Err(why),
             };
-            to_response(node, said)
+            to_response(node, result)
         })
     }
 }
@@ -198,8 +205,8 @@ type ExemplarOnlySeries = BTreeMap<String, (Arc<Member>, Vec<u32>)>;
 
 type ReplicaAnswer = Result<(Vec<(u32, ReplicaResult<PushRejectReason>)>, u32), String>;
 
-fn to_response(node: Arc<Member>, said: ReplicaAnswer) -> ReplicaResponse {
-    match said {
+fn to_response(node: Arc<Member>, result: ReplicaAnswer) -> ReplicaResponse {
+    match result {
         Ok((results, exemplars_rejected)) => {
             ReplicaResponse { node, results: Ok(results), exemplars_rejected }
         }
@@ -223,19 +230,20 @@ pub(super) async fn to_peer(
     peers: &dyn ReplicaClient,
     node: &Member,
     batch: &PushBatch,
-    (samples, bare): (&[u32], &[u32]),
+    samples: &[u32],
+    bare: &[u32],
     one_zone: bool,
 ) -> ReplicaAnswer {
     let (bytes, numbers) = encode(batch, samples, bare);
     if bytes.len() > REQUEST_BYTES_MAX && samples.len() > 1 {
         let (first, second) = samples.split_at(samples.len() / 2);
-        let (mut all, exemplars) = Box::pin(to_peer(peers, node, batch, (first, bare), one_zone)).await?;
-        let (more, further) = Box::pin(to_peer(peers, node, batch, (second, &[]), one_zone)).await?;
+        let (mut all, exemplars) = Box::pin(to_peer(peers, node, batch, first, bare, one_zone)).await?;
+        let (more, further) = Box::pin(to_peer(peers, node, batch, second, &[], one_zone)).await?;
         all.extend(more);
         return Ok((all, exemplars + further));
     }
-    let answer = peers.write(node, bytes, one_zone).await?;
-    let outcome = read_outcome(&answer, numbers.len()).map_err(|e| format!("{}: {e}", node.name))?;
+    let response = peers.write(node, bytes, one_zone).await?;
+    let outcome = read_outcome(&response, numbers.len()).map_err(|e| format!("{}: {e}", node.name))?;
     Ok((results(&numbers, &outcome), outcome.exemplars_rejected))
 }
 
@@ -256,9 +264,14 @@ pub(super) fn unavailable(why: String) -> PushError {
     PushError::Unavailable { why, retry_after: RETRY }
 }
 
+/// The record of the time ranges without another copy cannot be saved.
+#[derive(Debug, thiserror::Error)]
+#[error("could not record that these samples have only one copy: {0}")]
+pub struct UnreplicatedNotSaved(#[source] Box<dyn std::error::Error + Send + Sync>);
+
 /// Records that the time range of a batch has no other copy, or none in another zone. Samples too far in the
 /// future are not counted, because they are rejected. Returns whether the range is new; peers should then be
-/// told at once.
+/// notified at once.
 ///
 /// # Errors
 /// When the record cannot be saved.
@@ -266,15 +279,13 @@ pub fn declare_unreplicated(
     unreplicated: &Mutex<UnreplicatedTracker>,
     batch: &PushBatch,
     now_ms: i64,
-) -> Result<bool, String> {
+) -> Result<bool, UnreplicatedNotSaved> {
     let times = || batch.samples.iter().map(|s| s.t).filter(|t| *t <= now_ms.saturating_add(FUTURE_MS));
     let (Some(from), Some(until)) = (times().min(), times().max()) else { return Ok(false) };
     let mut unreplicated = unreplicated.lock();
     let is_new = unreplicated.add_range(from, until);
     if is_new {
-        unreplicated
-            .save()
-            .map_err(|e| format!("could not record that these samples have only one copy: {e}"))?;
+        unreplicated.save().map_err(|e| UnreplicatedNotSaved(e.into()))?;
     }
     Ok(is_new)
 }
@@ -343,12 +354,12 @@ impl WriteBackend for Distributor {
         let mut open: FuturesUnordered<_> =
             self.send_all(me, &batch, sends, &mut bare, one_zone).into_iter().collect();
         for (node, list) in std::mem::take(&mut bare).into_values() {
-            open.push(self.send_to(me, &batch, node, (Vec::new(), list), one_zone));
+            open.push(self.send_to(me, &batch, node, Vec::new(), list, one_zone));
         }
         let (mut copies, mut here, mut exemplars_rejected) = (0, false, 0);
         while pair || quorum.outcome().is_none() {
-            let Some(answer) = open.next().await else { break };
-            let Ok(heard) = answer else { continue };
+            let Some(response) = open.next().await else { break };
+            let Ok(heard) = response else { continue };
             exemplars_rejected = exemplars_rejected.max(heard.exemplars_rejected);
             let further = match heard.results {
                 Ok(results) => {

@@ -9,10 +9,11 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use koios_cluster::ownership::ranked;
 use koios_cluster::{ClusterView, Member};
+use koios_config::ReceiveSection;
 use koios_placement::quorum_write::ReplicaResult;
 use koios_remote::ha_pairs::{BatchPart, HaLabels, Sender};
 use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
-use koios_tenant::STORED_LABEL;
+use koios_tenant::{STORED_LABEL, Tenancy};
 use tokio::sync::watch;
 
 use super::distributor::{ReplicaClient, to_peer, unavailable};
@@ -23,6 +24,24 @@ const PARTS_IN_FLIGHT: usize = 16;
 
 /// Returns the labels of the pairs of a tenant, by its mark; `None` if it has not asked for an election.
 pub type HaSettings = Box<dyn Fn(Option<&str>) -> Option<HaLabels> + Send + Sync>;
+
+/// The settings of each tenant. The limits of a tenant come before `koios.receive`.
+pub fn ha_settings(receive: ReceiveSection, tenancy: Option<Arc<Tenancy>>) -> HaSettings {
+    Box::new(move |mark| {
+        let limits = tenancy.as_ref().map(|t| (t.limits.get(), mark.unwrap_or(&t.default_tenant)));
+        let overrides = || limits.iter().flat_map(|(table, tenant)| table.ha_overrides(tenant));
+        overrides().find_map(|o| o.is_enabled).unwrap_or(receive.accept_ha_samples).then(|| HaLabels {
+            cluster: overrides()
+                .find_map(|o| o.cluster_label.as_ref())
+                .unwrap_or(&receive.ha_cluster_label)
+                .clone(),
+            replica: overrides()
+                .find_map(|o| o.replica_label.as_ref())
+                .unwrap_or(&receive.ha_replica_label)
+                .clone(),
+        })
+    })
+}
 
 /// The backend of the remote write receiver.
 pub struct HaRouter {
@@ -54,7 +73,8 @@ impl ReplicaClient for SenderClient<'_> {
 
 impl HaRouter {
     async fn push_to_owner(&self, sender: &Sender, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let (view, client) = (self.views.borrow().clone(), SenderClient(&*self.peers, sender.header()));
+        let view = self.views.borrow().clone();
+        let client = SenderClient(&*self.peers, sender.header());
         let can_own = |node: &Arc<Member>| node.record.elects_ha_senders() && !client.is_ejected(node);
         let ranked = ranked(&view.ready_members("receive"), sender.pair);
         let Some(owner) = ranked.into_iter().take_while(|m| m.name != view.me).find(can_own) else {
@@ -64,7 +84,7 @@ impl HaRouter {
         let bare =
             Vec::from_iter((0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at));
         let (results, exemplars_rejected) =
-            to_peer(&client, &owner, &batch, (&all, &bare), false).await.map_err(unavailable)?;
+            to_peer(&client, &owner, &batch, &all, &bare, false).await.map_err(unavailable)?;
         let refused =
             |(n, result)| if let ReplicaResult::Refused(why) = result { Some((n, why)) } else { None };
         Ok(PushOutcome { rejected: results.into_iter().filter_map(refused).collect(), exemplars_rejected })

@@ -1,7 +1,7 @@
-//! HaTracker: elects a sender for each HA pair that this node owns, and stores the samples of that sender.
+//! Elects a sender for each HA pair that this node owns, and stores the samples of that sender.
 //!
-//! The rules are in `koios_remote::ha_pairs::election`; `ha_routing` brings all requests of a pair here. The actor looks
-//! each second for failovers that no request causes. It takes no messages. Bounds: `PAIRS_MAX` pairs, and `HELD_BYTES_MAX`
+//! The rules are in `koios_remote::ha_pairs::election`; `ha_routing` brings all requests of a pair here. A loop checks
+//! each second for failovers that no request causes. Bounds: `PAIRS_MAX` pairs, and `HELD_BYTES_MAX`
 //! of held batches; beyond them the sender is told to try again, and keeps the samples in its own WAL.
 
 use std::collections::HashMap;
@@ -9,16 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use koios_model::Clock;
 use koios_remote::ha_pairs::Sender;
 use koios_remote::ha_pairs::election::Election;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
-use tokio::runtime::Handle;
+use koios_runtime::Tasks;
+use koios_telemetry::{MetricWriter, Registry};
 use tokio::sync::Mutex;
 
 use super::distributor::unavailable;
-use crate::actix_ext::ExitGuard;
 
 const PAIRS_MAX: usize = 100_000;
 /// For all pairs, and a quarter of it for one.
@@ -35,9 +34,9 @@ pub struct HaElections {
     pairs: parking_lot::Mutex<HashMap<u64, Arc<Mutex<Election>>>>,
     held_bytes: AtomicUsize,
     /// Samples that came from a sender that was not elected.
-    pub standby_samples: AtomicU64,
+    standby_samples: AtomicU64,
     /// How often another sender was elected.
-    pub failovers: AtomicU64,
+    failovers: AtomicU64,
 }
 
 impl HaElections {
@@ -47,9 +46,31 @@ impl HaElections {
         Self { backend, clock, timeout_ms, pairs, held_bytes, standby_samples, failovers }
     }
 
-    /// Number of pairs.
-    pub fn pairs(&self) -> usize {
-        self.pairs.lock().len()
+    /// Starts the checks for failovers, and registers the metrics.
+    pub fn start(self, tasks: &Tasks, registry: &Registry) -> Arc<Self> {
+        let elections = Arc::new(self);
+        tasks.supervise("ha-tracker", elections.clone(), |elections| async move {
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                elections.check().await;
+            }
+        });
+        let exported = elections.clone();
+        registry.collector(move |e| exported.export(e));
+        elections
+    }
+
+    fn export(&self, e: &mut MetricWriter) {
+        e.gauge(
+            "koios_ha_pairs",
+            "Number of HA pairs whose sender this node elects.",
+            &[],
+            self.pairs.lock().len() as f64,
+        );
+        let help = "Total number of times that another sender of an HA pair was elected.";
+        e.counter("koios_ha_failovers_total", help, &[], self.failovers.load(Relaxed) as f64);
+        let help = "Total number of samples from senders of HA pairs that were not elected.";
+        e.counter("koios_ha_standby_samples_total", help, &[], self.standby_samples.load(Relaxed) as f64);
     }
 
     fn now_ms(&self) -> i64 {
@@ -78,8 +99,8 @@ impl HaElections {
             return Ok(PushOutcome::default());
         }
         self.catch_up(&mut election).await?;
-        let (numbers, is_new) =
-            (election.uncovered(&batch), election.elected_for_ms(self.now_ms()) < self.timeout_ms);
+        let numbers = election.uncovered(&batch);
+        let is_new = election.elected_for_ms(self.now_ms()) < self.timeout_ms;
         // The shards of the elected sender write side by side.
         drop(election);
         let mut outcome = self.store(&batch, &numbers).await?;
@@ -151,31 +172,5 @@ impl HaElections {
                 self.change(&mut election, |e| *e = Election::new(e.elected(), self.now_ms()));
             }
         }
-    }
-}
-
-/// The actor; see the module documentation.
-pub struct HaTracker {
-    elections: Arc<HaElections>,
-    net: Handle,
-    _exit_guard: ExitGuard,
-}
-
-impl HaTracker {
-    /// Watches these elections. Samples are stored on `net`.
-    pub fn new(elections: Arc<HaElections>, net: Handle, exit_guard: ExitGuard) -> Self {
-        Self { elections, net, _exit_guard: exit_guard }
-    }
-}
-
-impl Actor for HaTracker {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_later(CHECK_INTERVAL, |me, ctx| {
-            let elections = me.elections.clone();
-            let check = me.net.spawn(async move { elections.check().await });
-            ctx.spawn(check.into_actor(me).map(|_, me, ctx| me.started(ctx)));
-        });
     }
 }

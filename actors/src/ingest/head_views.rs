@@ -1,6 +1,6 @@
 //! The published views of all head shards. All queries of fresh samples read them.
 //!
-//! Holds one view per shard, which is replaced when the shard is opened again. Implements the port of the
+//! Holds one view per shard, which is replaced when the shard is opened again. Implements the head trait of the
 //! query crate, so a query never uses the mailbox of a shard. While a shard is not open, reads fail instead
 //! of returning incomplete data.
 

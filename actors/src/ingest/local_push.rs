@@ -1,6 +1,6 @@
 //! Writes remote-write data to this node's own shards.
 //!
-//! Implements the write port of the remote-write receiver with the `ShardRouter` only; `Distributor` adds the
+//! Implements the backend of the remote-write receiver with the `ShardRouter` only; `Distributor` adds the
 //! copies on other nodes. Pushed series have replica slot 0, because the replicas of a sender differ in their
 //! labels. A batch is written in parts, so that one request does not occupy a shard for long. Exemplars and
 //! metadata are written after the samples, and their errors do not fail the request.
@@ -13,7 +13,7 @@ use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, PushValu
 use koios_tsdb::{HeadValue, RejectReason};
 
 use super::error::IngestError;
-use super::shard_router::{ExemplarWrite, SampleWrite, ShardAffinity, ShardRouter};
+use super::shard_router::{ExemplarWrite, SampleWrite, ShardAffinity, ShardRouter, WriteKey};
 use crate::actix_ext::AskError;
 
 /// Most samples per write to the shards.
@@ -26,26 +26,26 @@ const DOWN: Duration = Duration::from_secs(5);
 /// Writes to the shards of one node.
 #[derive(Clone)]
 pub struct LocalPush {
-    distributor: ShardRouter,
+    router: ShardRouter,
 }
 
 impl LocalPush {
     /// Writes through this node's router.
-    pub fn new(distributor: ShardRouter) -> Self {
-        Self { distributor }
+    pub fn new(router: ShardRouter) -> Self {
+        Self { router }
     }
 
     async fn exemplars(&self, batch: &PushBatch) -> u32 {
         let writes = batch.exemplars.iter().filter_map(|e| {
             let series = batch.series.get(e.series as usize)?;
             Some(ExemplarWrite {
-                series: Err((ReplicaSlot::PUSHED, series.labels.clone())),
+                series: WriteKey::Labels(ReplicaSlot::PUSHED, series.labels.clone()),
                 exemplar: e.exemplar.clone(),
             })
         });
         let writes: Vec<_> = writes.collect();
         let all = writes.len();
-        match self.distributor.write_exemplars(writes, ShardAffinity::BySeries).await {
+        match self.router.write_exemplars(writes, ShardAffinity::BySeries).await {
             Ok(written) => written.rejected.len() as u32,
             Err(e) => {
                 tracing::debug!(err = %e, "pushed exemplars not stored");
@@ -64,8 +64,8 @@ impl WriteBackend for LocalPush {
         for series in &batch.series {
             for number in series.samples.clone() {
                 let sample = &batch.samples[number as usize];
-                let key = Err((ReplicaSlot::PUSHED, series.labels.clone()));
-                let start = if self.distributor.stores_start_timestamps() { sample.start } else { 0 };
+                let key = WriteKey::Labels(ReplicaSlot::PUSHED, series.labels.clone());
+                let start = if self.router.stores_start_timestamps() { sample.start } else { 0 };
                 writes.push(SampleWrite { series: key, t: sample.t, v: value(&sample.v).with_start(start) });
                 if writes.len() == PIECE {
                     self.write_part(std::mem::take(&mut writes), first, &mut outcome).await?;
@@ -78,7 +78,7 @@ impl WriteBackend for LocalPush {
             outcome.exemplars_rejected = self.exemplars(&batch).await;
         }
         if !batch.metadata.is_empty()
-            && let Err(e) = self.distributor.write_metadata(batch.metadata.clone()).await
+            && let Err(e) = self.router.write_metadata(batch.metadata.clone()).await
         {
             tracing::debug!(err = %e, "pushed metadata not stored");
         }
@@ -97,8 +97,7 @@ impl LocalPush {
         if writes.is_empty() {
             return Ok(());
         }
-        let mut written =
-            self.distributor.write(writes, ShardAffinity::BySeries).await.map_err(to_push_error)?;
+        let mut written = self.router.write(writes, ShardAffinity::BySeries).await.map_err(to_push_error)?;
         written.rejected.sort_unstable_by_key(|(at, _)| *at);
         outcome
             .rejected

@@ -2,7 +2,8 @@
 //!
 //! Scraped samples take the path `Scraper → ShardRouter → ShardActor → GroupCommitter`. Remote write enters
 //! at `Distributor`, which sends each series to the nodes that keep a copy. On each of these nodes
-//! `LocalPush` hands it to the `ShardRouter`. Queries read `HeadViews` and use none of these.
+//! `LocalReplicaWriter` decodes the copy, and `LocalPush` hands it to the `ShardRouter`.
+//! Queries read `HeadViews` and use none of these.
 
 pub mod append_epochs;
 pub mod distributor;
@@ -11,11 +12,15 @@ pub mod group_commit;
 pub mod ha_routing;
 pub mod ha_tracker;
 pub mod head_metrics;
+pub mod head_reports;
 pub mod head_views;
 mod large_append;
+mod limits;
 pub mod local_push;
 pub mod partition_guard;
 mod pending_copies;
+pub mod receiver_metrics;
+mod replica_writer;
 pub mod scrape;
 mod send_permits;
 pub mod shard;
@@ -26,12 +31,15 @@ pub use distributor::{Distributor, DistributorSetup, ReplicaClient, declare_unre
 pub use error::IngestError;
 pub use group_commit::GroupCommitter;
 pub use head_views::HeadViews;
+pub use limits::write_limits;
 pub use local_push::LocalPush;
 pub use pending_copies::PendingCopies;
+pub use replica_writer::LocalReplicaWriter;
 pub use shard::{
     Append, AppendExemplars, AppendMetadata, Checkpoint, DeleteSamples, GetWalSyncer, RefuseBefore,
     SetHeadLimits, ShardActor, SyncWal, Truncate,
 };
 pub use shard_router::{
-    ExemplarWrite, ExemplarWriteResult, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteResult,
+    ExemplarWrite, ExemplarWriteResult, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteKey,
+    WriteResult,
 };

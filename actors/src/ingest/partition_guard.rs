@@ -11,7 +11,7 @@ use crate::store::CatalogueHandle;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// See the module documentation.
+/// Passes writes on unless this node may be cut off from its cluster.
 pub struct PartitionGuard {
     /// Stores the samples that are accepted.
     pub writer: Arc<dyn WriteBackend>,

@@ -4,7 +4,7 @@
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// See the module documentation.
+/// Lets a deletion wait for the copies that were begun before it.
 #[derive(Default)]
 pub struct PendingCopies {
     /// Each copy since the last call of `settle` holds a receiver.

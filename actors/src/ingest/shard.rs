@@ -30,7 +30,7 @@ const HEAL_EVERY: Duration = Duration::from_secs(2);
 /// Bound of the mailbox of a shard.
 pub const BOUND: usize = 128;
 
-/// The actor; see the module documentation.
+/// The actor that makes all changes to one shard of the head.
 pub struct ShardActor {
     number: usize,
     shard: Result<(Shard, GroupCommitter), String>,

@@ -54,11 +54,20 @@ pub enum ShardAffinity {
     BySource(u64),
 }
 
+/// The series of a write.
+#[derive(Clone, Debug)]
+pub enum WriteKey {
+    /// The id from an earlier write.
+    Id(SeriesId),
+    /// Slot and labels, for a series whose id the writer does not have.
+    Labels(ReplicaSlot, Labels),
+}
+
 /// One sample to write.
 #[derive(Clone, Debug)]
 pub struct SampleWrite {
-    /// The id from an earlier write, or slot and labels.
-    pub series: Result<SeriesId, (ReplicaSlot, Labels)>,
+    /// The series. An unknown one is created.
+    pub series: WriteKey,
     /// Timestamp, milliseconds.
     pub t: i64,
     /// A float or a native histogram.
@@ -68,8 +77,8 @@ pub struct SampleWrite {
 /// One exemplar to write.
 #[derive(Clone, Debug)]
 pub struct ExemplarWrite {
-    /// The id from an earlier write, or slot and labels. An unknown series is not created.
-    pub series: Result<SeriesId, (ReplicaSlot, Labels)>,
+    /// The series. An unknown one is not created.
+    pub series: WriteKey,
     /// Its own labels, value and timestamp.
     pub exemplar: Exemplar,
 }
@@ -159,8 +168,8 @@ impl ShardRouter {
     pub async fn settle(&self) -> Result<(), String> {
         self.epochs.settle().await?;
         // A write whose caller gave up may still be in a mailbox, or half done.
-        for answer in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, PATIENCE))).await {
-            answer.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        for response in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, PATIENCE))).await {
+            response.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         }
         Ok(())
     }
@@ -184,11 +193,11 @@ impl ShardRouter {
     pub async fn write(
         &self,
         writes: Vec<SampleWrite>,
-        home: ShardAffinity,
+        affinity: ShardAffinity,
     ) -> Result<WriteResult, IngestError> {
         self.check_open()?;
         let (oldest, newest) = writes.iter().fold((i64::MAX, i64::MIN), |(a, b), w| (a.min(w.t), b.max(w.t)));
-        if matches!(home, ShardAffinity::BySource(_)) {
+        if matches!(affinity, ShardAffinity::BySource(_)) {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
         let _running = self.epochs.begin(oldest);
@@ -198,7 +207,7 @@ impl ShardRouter {
             if at % ROUTED_UNYIELDING == ROUTED_UNYIELDING - 1 {
                 tokio::task::yield_now().await;
             }
-            let (shard, series) = self.route(w.series, home);
+            let (shard, series) = self.route(w.series, affinity);
             let Some((batch, positions)) = parts.get_mut(shard) else {
                 written.rejected.push((at, RejectReason::UnknownRef));
                 continue;
@@ -206,16 +215,16 @@ impl ShardRouter {
             batch.entries.push(SampleEntry { series, t: w.t, v: w.v });
             positions.push(at);
         }
-        let asks = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
+        let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (batch, positions))| async move {
                 (shard, positions, self.shards[shard].ask(Append(batch), PATIENCE).await)
             },
         );
-        for (shard, positions, answer) in join_all(asks).await {
-            if let Ok(Err(IngestError::Storage(why))) = &answer {
+        for (shard, positions, response) in join_all(requests).await {
+            if let Ok(Err(IngestError::Storage(why))) = &response {
                 self.storage_error.store(Some(Arc::new(why.clone())));
             }
-            merge_result(&mut written, shard, &positions, answer??);
+            merge_result(&mut written, shard, &positions, response??);
         }
         // The last cut may have overtaken the batch. Its samples were then refused as too old, which makes senders drop
         // them, or they are missing from the last block.
@@ -231,13 +240,13 @@ impl ShardRouter {
     pub async fn write_exemplars(
         &self,
         writes: Vec<ExemplarWrite>,
-        home: ShardAffinity,
+        affinity: ShardAffinity,
     ) -> Result<ExemplarWriteResult, IngestError> {
         self.check_open()?;
         let mut written = ExemplarWriteResult::default();
         let mut parts: Vec<(Vec<ExemplarEntry>, Vec<usize>)> = vec![Default::default(); self.shards.len()];
         for (at, w) in writes.into_iter().enumerate() {
-            let (shard, series) = self.route(w.series, home);
+            let (shard, series) = self.route(w.series, affinity);
             let Some((entries, positions)) = parts.get_mut(shard) else {
                 written.rejected.push((at, ExemplarRejectReason::UnknownSeries));
                 continue;
@@ -245,13 +254,13 @@ impl ShardRouter {
             entries.push(ExemplarEntry { series, exemplar: w.exemplar });
             positions.push(at);
         }
-        let asks = parts.into_iter().enumerate().filter(|(_, (e, _))| !e.is_empty()).map(
+        let requests = parts.into_iter().enumerate().filter(|(_, (e, _))| !e.is_empty()).map(
             |(shard, (entries, positions))| async move {
                 (positions, self.shards[shard].ask(AppendExemplars(entries), PATIENCE).await)
             },
         );
-        for (positions, answer) in join_all(asks).await {
-            let done = answer??;
+        for (positions, response) in join_all(requests).await {
+            let done = response??;
             written.stored += done.stored;
             written.rejected.extend(done.rejected.into_iter().map(|(i, why)| (positions[i], why)));
         }
@@ -263,18 +272,21 @@ impl ShardRouter {
     ///
     /// # Errors
     /// When a shard could not store its part. It is safe to send all of it again.
-    pub async fn write_metadata(&self, said: Vec<(String, MetricMetadata)>) -> Result<usize, IngestError> {
+    pub async fn write_metadata(
+        &self,
+        metadata: Vec<(String, MetricMetadata)>,
+    ) -> Result<usize, IngestError> {
         self.check_open()?;
         let mut parts: Vec<Vec<(String, MetricMetadata)>> = vec![Vec::new(); self.shards.len()];
-        for (name, m) in said {
+        for (name, m) in metadata {
             let shard = self.shard_of(ReplicaSlot(0), &Labels::from_pairs([(METRIC_NAME, name.as_str())]));
             parts[shard].push((name, m));
         }
-        let asks = parts.into_iter().enumerate().filter(|(_, part)| !part.is_empty());
-        let asks = asks.map(|(shard, part)| self.shards[shard].ask(AppendMetadata(part), PATIENCE));
+        let requests = parts.into_iter().enumerate().filter(|(_, part)| !part.is_empty());
+        let requests = requests.map(|(shard, part)| self.shards[shard].ask(AppendMetadata(part), PATIENCE));
         let mut changed = 0;
-        for answer in join_all(asks).await {
-            changed += answer??;
+        for response in join_all(requests).await {
+            changed += response??;
         }
         Ok(changed)
     }
@@ -284,27 +296,23 @@ impl ShardRouter {
     /// # Errors
     /// When a shard could not delete its part. It is safe to repeat the call.
     pub async fn delete(&self, deletion: Arc<HeadDeletion>) -> Result<u64, IngestError> {
-        let asks = self.shards.iter().map(|s| s.ask(DeleteSamples(deletion.clone()), PATIENCE));
+        let requests = self.shards.iter().map(|s| s.ask(DeleteSamples(deletion.clone()), PATIENCE));
         let mut series = 0;
-        for answer in join_all(asks).await {
-            series += answer??;
+        for response in join_all(requests).await {
+            series += response??;
         }
         Ok(series)
     }
 
     /// Shard of a series, and its key in that shard.
-    fn route(
-        &self,
-        series: Result<SeriesId, (ReplicaSlot, Labels)>,
-        home: ShardAffinity,
-    ) -> (usize, SeriesKey) {
+    fn route(&self, series: WriteKey, affinity: ShardAffinity) -> (usize, SeriesKey) {
         match series {
-            Ok(id) => {
+            WriteKey::Id(id) => {
                 let (shard, reference) = id.split();
                 (shard, SeriesKey::Ref(reference))
             }
-            Err((slot, labels)) => {
-                let (shard, labels) = match home {
+            WriteKey::Labels(slot, labels) => {
+                let (shard, labels) = match affinity {
                     ShardAffinity::BySeries => (self.shard_of(slot, &labels), labels),
                     // A target cannot choose a tenant.
                     ShardAffinity::BySource(hash) => {
@@ -345,7 +353,7 @@ mod tests {
     #[tokio::test]
     async fn a_write_that_the_shutdown_overtakes_is_to_be_sent_again() {
         let router = ShardRouter::new(Vec::new());
-        let sample = SampleWrite { series: Ok(SeriesId(1)), t: 1, v: HeadValue::Float(1.0) };
+        let sample = SampleWrite { series: WriteKey::Id(SeriesId(1)), t: 1, v: HeadValue::Float(1.0) };
         let mut write =
             std::pin::pin!(router.write(vec![sample; ROUTED_UNYIELDING], ShardAffinity::BySeries));
         assert!(futures::poll!(&mut write).is_pending());

@@ -26,7 +26,7 @@ const STOPPED_KEPT_NS: u64 = 30_000_000_000;
 /// A group that this node evaluates, or did a moment ago.
 #[derive(Clone)]
 pub struct RunningGroup {
-    /// Its state.
+    /// The state of the group.
     pub status: watch::Receiver<GroupStatus>,
     /// When it was stopped, monotonic nanoseconds.
     pub stopped_ns: Option<u64>,
@@ -35,7 +35,7 @@ pub struct RunningGroup {
 /// What the actor publishes, by the keys of the groups.
 pub type RunningGroups = Arc<ArcSwap<BTreeMap<u64, RunningGroup>>>;
 
-/// The actor; see the module documentation.
+/// The actor that starts, updates and stops the tasks of rule groups.
 pub struct RuleManager {
     node: String,
     context: GroupContext,
@@ -73,8 +73,8 @@ impl Handler<BoundedMessage<RunGroups>> for RuleManager {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<RunGroups>, _: &mut Context<Self>) {
-        let (mut before, mut running) =
-            (std::mem::take(&mut self.tasks), BTreeMap::clone(&self.running.load()));
+        let mut before = std::mem::take(&mut self.tasks);
+        let mut running = BTreeMap::clone(&self.running.load());
         for (key, assigned) in m.body.0.iter() {
             let is_own = assigned.owner.as_ref() == Some(&self.node);
             match before.remove(key).filter(|(_, task)| !task.is_finished()) {

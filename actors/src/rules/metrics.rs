@@ -3,7 +3,7 @@
 use koios_rules::status::GroupStatus;
 use koios_telemetry::{Histogram, MetricWriter, Registry, Summary};
 
-use super::RunningGroups;
+use super::manager::RunningGroups;
 
 /// Name after `prometheus_rule_`, help text and value. A name that ends in `_total` is that of a counter.
 type GroupMetric = (&'static str, &'static str, fn(&GroupStatus) -> f64);

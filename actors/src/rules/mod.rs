@@ -1,7 +1,24 @@
-//! The actor that runs the rule groups of this node, and their metrics.
+//! Rules on this node.
+//!
+//! `sources` and `stored` have the groups that the node knows. The actor `RuleAssigner` learns those of the peers and
+//! gives each group an owner, and the actor `RuleManager` runs the groups of this node. `query` and `host` connect the
+//! groups to storage and Alertmanagers. `problems` reports failures on `/cluster`, and `api` serves the HTTP API.
+//! `NodeRules` starts all of them.
 
-pub mod manager;
-pub mod metrics;
+mod api;
+mod assigner;
+mod host;
+mod manager;
+mod metrics;
+mod node_rules;
+mod problems;
+mod query;
+mod sources;
+mod stored;
 
-pub use manager::{RuleManager, RunGroups, RunningGroups};
-pub use metrics::RuleMetrics;
+pub use api::RuleApiError;
+pub use host::EXPRESSION;
+pub use node_rules::{NodeRules, RuleSetup};
+pub use query::to_request;
+pub use sources::{InvalidRuleFiles, RuleFileOptions};
+pub use stored::{STORED_FILE, StoreRulesError};

@@ -10,11 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use koios_actors::actix_ext::{Mailbox, NodeRuntime};
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
+use koios_actors::configuration::{LoadStatus, NodeConfiguration};
 use koios_actors::ingest::HeadViews;
 use koios_actors::ingest::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
 use koios_cluster::Gossip;
 use koios_http::Readiness;
-use koios_http::api_state::RuntimeInfo;
 use koios_model::{Clock, RequestMemory};
 use koios_query::Querier;
 use koios_remote::Receiver;
@@ -22,7 +22,6 @@ use koios_runtime::TaskStatus;
 use koios_store::{BlockPool, CatalogueView};
 use koios_telemetry::{MetricWriter, Registry, process_collector};
 use koios_tsdb::SeriesLimit;
-use parking_lot::RwLock;
 
 use crate::components::NodeComponents;
 use koios_security::counted_stream::PeerBytes;
@@ -42,7 +41,8 @@ pub struct MetricSources {
     pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
     pub leading: crate::shared_bucket::SharedCompactionStats,
     pub shipping: crate::wal_archive::WalArchivingStats,
-    pub runtime: Arc<RwLock<RuntimeInfo>>,
+    pub configuration: Arc<NodeConfiguration>,
+    pub wal_corruptions: Arc<AtomicU64>,
     pub receiver: Option<Arc<Receiver>>,
     pub querier: Arc<Querier>,
     pub cuts_failed: Arc<AtomicU64>,
@@ -65,7 +65,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
             blocks::local_bucket(e, &local.stats);
         }
         if let Some(receiver) = &s.receiver {
-            crate::remote_write::export(e, receiver);
+            koios_actors::ingest::receiver_metrics::export(e, receiver);
         }
         crate::wal_archive::export(e, &s.shipping, s.clock.mono_ns());
         crate::shared_bucket::export(e, &s.leading);
@@ -90,7 +90,7 @@ pub fn register(registry: &Registry, s: MetricSources) {
             e.counter("koios_peer_bytes_total", help, &[("direction", direction)], n);
         }
         actors(e, &s.actors);
-        reloads(e, &s.runtime.read());
+        reloads(e, s.configuration.status(), s.wal_corruptions.load(Ordering::Relaxed) as f64);
         let help = "Number of replica slots scraped by this node, over all targets.";
         e.gauge("koios_scrape_target_replicas", help, &[], s.target_registry.active() as f64);
         let catalogue = s.catalogue.load();
@@ -140,17 +140,16 @@ pub fn register_components(registry: &Registry, node: Arc<NodeComponents>, stora
     });
 }
 
-fn reloads(e: &mut MetricWriter, runtime: &RuntimeInfo) {
-    let corruptions = runtime.corruptions as f64;
+fn reloads(e: &mut MetricWriter, status: LoadStatus, corruptions: f64) {
     e.counter("prometheus_tsdb_wal_corruptions_total", "Total number of WAL corruptions.", &[], corruptions);
-    let ok = f64::from(u8::from(runtime.reload_ok));
+    let ok = f64::from(u8::from(status.is_ok));
     e.gauge(
         "prometheus_config_last_reload_successful",
         "Whether the last configuration reload attempt was successful.",
         &[],
         ok,
     );
-    let at = runtime.config_time_ms as f64 / 1000.0;
+    let at = status.loaded_ms as f64 / 1000.0;
     e.gauge(
         "prometheus_config_last_reload_success_timestamp_seconds",
         "Timestamp of the last successful configuration reload.",

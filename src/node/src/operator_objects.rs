@@ -1,15 +1,10 @@
-//! The flags that select objects of the Prometheus operator, and the way of their rules to the rule manager.
+//! The flags that select objects of the Prometheus operator.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::Args;
 use koios_config::KubernetesConnection;
 use koios_kubernetes::operator::OperatorOptions;
-use tokio::sync::watch;
-
-use crate::rules::sources::RuleSources;
 
 /// Flags for objects of the Prometheus operator.
 #[derive(Args, Clone, Debug, Default)]
@@ -57,15 +52,5 @@ impl OperatorArgs {
             ("kubernetes.operator-objects.namespace", self.operator_namespaces.join(",")),
             ("kubernetes.operator-objects.selector", self.operator_selector.clone().unwrap_or_default()),
         ]
-    }
-}
-
-/// Loads the PrometheusRule objects whenever discovery has read others.
-pub async fn load_rules(mut files: watch::Receiver<BTreeMap<String, String>>, sources: Arc<RuleSources>) {
-    // Discovery may have read the saved objects already.
-    files.mark_changed();
-    while files.changed().await.is_ok() {
-        let (files, sources) = (files.borrow_and_update().clone(), sources.clone());
-        let _ = tokio::task::spawn_blocking(move || sources.set_external(files)).await;
     }
 }

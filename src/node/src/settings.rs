@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_actors::configuration::NodeConfiguration;
 use koios_cluster::join::identity::check_name;
 use koios_cluster::{KeyRing, NodeRoles};
 use koios_compact::retention::Retention;
@@ -22,7 +23,6 @@ use koios_tsdb::SyncMode;
 
 use crate::block_selector::BlockSelector;
 use crate::cli::RunArgs;
-use crate::configuration::{Found, NodeConfiguration};
 use crate::features::Features;
 use crate::local_bucket;
 
@@ -70,8 +70,8 @@ impl Settings {
     /// # Errors
     /// An error message for the terminal: what failed, where, why, and how to fix it.
     pub fn read(args: RunArgs) -> Result<Self, String> {
-        let found = Found::read(args.config_file.as_deref(), &args.storage_path)?;
-        let config = found.config.clone();
+        let mut config = read_config(args.config_file.as_deref()).map_err(|e| e.to_string())?;
+        let found = NodeConfiguration::select(&mut config, &args.storage_path);
         let k = &config.koios;
         // Kubernetes sets a variable for a label that the pod lacks to the empty text.
         let zone = args.zone.clone().filter(|zone| !zone.is_empty());
@@ -118,7 +118,7 @@ impl Settings {
             query_samples_max: args.query_max_samples.unwrap_or(k.query.max_samples).max(1),
             lookback_ms: if lookback_ms > 0 { lookback_ms } else { k.query.lookback_delta_ms.max(1) },
             features: Features::read(&args.enable_feature)?,
-            push_messages: crate::remote_write::messages(&args.web_remote_write_messages)?,
+            push_messages: crate::components::remote_write::messages(&args.web_remote_write_messages)?,
             node_name,
             zone,
             roles,

@@ -19,18 +19,16 @@ use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
 use koios_cluster::{EventLog, NodeState};
-use koios_http::api_state::RuntimeInfo;
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
 use koios_peer::request_admission::RequestAdmission;
-use koios_peer::{Addressee, PeerClients, PeerService, WRITES_MAX};
+use koios_peer::{Addressee, PeerService, WRITES_MAX};
 use koios_query::thanos::store_api_source::StoreApiSource;
 use koios_query::{Querier, QueryServer};
 use koios_remote::Receiver;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
 use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
-use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -39,14 +37,15 @@ use crate::banner::Banner;
 use crate::bucket::{self, NodeBucket};
 use crate::cli::RunArgs;
 use crate::components::DepartureComponents;
-use crate::components::NodeComponents;
+use crate::components::configuration::start_loader;
+use crate::components::remote_write::{self, WritePath};
+use crate::components::rules::RuleComponents;
+use crate::components::{NodeComponents, tenants};
 use crate::components::gossip::{self, GossipStart};
-use crate::configuration;
 use crate::identity::Identity;
 use crate::metrics::{self, MetricSources};
 use crate::node_api::NodeApiHandler;
 use crate::peer_reports::LocalReports;
-use crate::rules::NodeRules;
 use crate::servers;
 use crate::servers::grpc::GrpcServices;
 use crate::servers::http::Signals;
@@ -168,45 +167,37 @@ impl RunningNode {
             f.queries.open_querier(s, gossip, f.queries.local_querier(s, &f.ingest, &f.blocks));
         let frontend = crate::query_frontend::start(s, f, &querier)?;
         let (hostname, now) = (hostname(), f.runtime.clock.now_ms());
-        let retention = crate::local_bucket::retention_text(&s.retention);
-        let runtime =
-            Arc::new(RwLock::new(RuntimeInfo { config_time_ms: now, retention, ..Default::default() }));
         let registry = Registry::new();
         f.cluster.security.start(&f.runtime.tasks, gossip, &registry, &f.cluster.calls, &f.queries.problems);
         let events = EventLog::new(f.runtime.clock.clone());
-        let writer = crate::remote_write::distributor(&f.ingest, &f.cluster, gossip, &peers);
-        let receiver = crate::remote_write::receiver(s, f, gossip, writer.clone(), &peers, &registry);
-        let rules = NodeRules::start(s, f, gossip, (&frontend, writer), &registry);
-        runtime.write().reload_ok = rules.sources.file_errors().is_ok();
+        let WritePath { distributor, receiver, replica_writer } =
+            WritePath::start(s, f, gossip, &peers, &registry);
+        let rules = RuleComponents::start(s, f, gossip, &peers, &frontend, distributor, &registry);
         let sources = f.ingest.sources(s, gossip, &peers);
-        metrics::register(&registry, self.sources(&runtime, &receiver, &querier, &sources));
+        metrics::register(&registry, self.sources(&receiver, &querier, &sources));
         metrics::register_components(&registry, f.clone(), s.args.storage_path.clone());
-        let reports = self.reports(&sources, &peers, rules);
-        f.cluster.calls.set_fallback(reports.clone());
+        f.cluster.calls.set_fallback(self.reports());
         let departure = DepartureComponents::start(s, &self.me, f, gossip, &peers);
         departure.copies.export(&registry);
         let caught_up = departure.admin.deletions.caught_up();
+        let discovery = f.ingest.open_discovery(s, &self.me, f, gossip, &peers, &sources);
+        tenants::register(s, &f.cluster.calls);
         let port = Arc::new(NodeApiHandler {
-            features: s.features.clone(),
-            args: s.args.clone(),
+            storage: s.args.storage_path.clone(),
             components: f.clone(),
             target_registry: f.ingest.target_registry.clone(),
             heads: f.ingest.heads.clone(),
             registry,
             gossip: gossip.clone(),
             peers: peers.clone(),
-            discovery: f.ingest.open_discovery(s, &self.me, f, (gossip, &peers), &sources),
-            keys: s.ring.clone(),
-            runtime,
-            config_yaml: RwLock::new(s.config.redacted_yaml()),
-            clock: f.runtime.clock.clone(),
-            reports: reports.clone(),
+            loader: start_loader(s, f, gossip, &peers, &rules.rules, &discovery, &events),
+            discovery,
+            rules,
             told_to_drain: Notify::new(),
             events: events.clone(),
             configuration: s.configuration.clone(),
             departure,
         });
-        configuration::follower::start(&f.runtime.net, port.clone());
         StaticPeers {
             addresses: s.peers.clone(),
             interval: gossip::interval(s),
@@ -238,7 +229,7 @@ impl RunningNode {
             ),
         });
         let http = servers::http::start(web, state.clone(), s, f.cluster.security.clone())?;
-        self.start_grpc(grpc, caught_up, &state)?;
+        self.start_grpc(grpc, caught_up, replica_writer, &state)?;
         Ok(NodeServers { http, port })
     }
 
@@ -247,6 +238,7 @@ impl RunningNode {
         &self,
         grpc: TcpListener,
         caught_up: tokio::sync::watch::Receiver<bool>,
+        replica_writer: Option<Arc<dyn koios_peer::ReplicaWriter>>,
         state: &ApiState,
     ) -> Result<(), String> {
         let (f, s) = (&self.components, &self.settings);
@@ -260,12 +252,7 @@ impl RunningNode {
             clock: f.runtime.clock.clone(),
             queries,
             calls,
-            replica_writer: crate::remote_write::replica_writer(
-                s,
-                &f.ingest,
-                &f.cluster,
-                &self.gossiping.gossip,
-            ),
+            replica_writer,
             writes: RequestAdmission::new(WRITES_MAX, 1, f.runtime.clock.clone()),
         };
         let services = GrpcServices {
@@ -290,26 +277,11 @@ impl RunningNode {
     }
 
     /// Creates the reports and actions for peers.
-    fn reports(
-        &self,
-        sources: &Arc<TargetSources>,
-        peers: &Arc<PeerClients>,
-        rules: Arc<NodeRules>,
-    ) -> Arc<LocalReports> {
-        let (f, s) = (&self.components, &self.settings);
+    fn reports(&self) -> Arc<LocalReports> {
+        let f = &self.components;
         Arc::new(LocalReports {
-            gossip: self.gossiping.gossip.clone(),
-            target_registry: f.ingest.target_registry.clone(),
-            heads: f.ingest.heads.clone(),
             block_pool: f.blocks.block_pool.clone(),
-            handover_notices: f.ingest.handover_notices.clone(),
-            scrape_load: f.ingest.scrape_load.clone(),
-            tell: f.ingest.message_sender(&self.gossiping.gossip, peers),
-            sources: sources.clone(),
-            components: f.clone(),
-            rules,
             leading: f.blocks.leading.clone(),
-            configuration: s.configuration.clone(),
         })
     }
 
@@ -324,10 +296,10 @@ impl RunningNode {
         f.blocks.open_former_buckets(s, self.opened.former(), &self.me.name, gossip).await;
         f.blocks.open_catalogue(s);
         self.opened.clone().follow(&s.args.storage_path, gossip, &f.blocks.catalogue, &f.runtime.net);
-        port.runtime.write().corruptions = f.ingest.open_shards(s, &f.cluster).await?;
+        f.ingest.open_shards(s, &f.cluster).await?;
         f.blocks.open_compactor(s);
         port.departure.start_surplus_removal(f);
-        crate::tenants::start(port);
+        tenants::start(s, f, gossip, &port.peers, &port.registry);
         f.blocks.open_store(&f.cluster, &port.peers);
         Ok(DrainContext {
             components: f.clone(),
@@ -383,11 +355,11 @@ impl RunningNode {
             if joined == JoinResult::Alone && !had_peers {
                 deletions.is_alone.notify_one();
             }
-            configuration::follower::wait_for_decision(&configuration, joined == JoinResult::Met).await;
+            configuration.wait_for_decision(joined == JoinResult::Met).await;
             wait_for_bucket(&bucket, &catalogue).await;
             join.finish_first_join().await;
             crate::endpoints::wait_for_sidecars(&endpoints, &gossip).await;
-            configuration::restart::restart_if_needed(&configuration);
+            configuration.restart_if_needed();
             let _ = deletions.caught_up().wait_for(|done| *done).await;
             Ok::<_, String>(joined)
         };
@@ -418,7 +390,6 @@ impl RunningNode {
 
     fn sources(
         &self,
-        runtime: &Arc<RwLock<RuntimeInfo>>,
         receiver: &Option<Arc<Receiver>>,
         querier: &Arc<Querier>,
         targets: &Arc<TargetSources>,
@@ -439,7 +410,8 @@ impl RunningNode {
             leading: f.blocks.leading.clone(),
             shipping: f.blocks.shipping.clone(),
             peer_bytes: f.cluster.peer_bytes.clone(),
-            runtime: runtime.clone(),
+            configuration: self.settings.configuration.clone(),
+            wal_corruptions: f.ingest.wal_corruptions.clone(),
             receiver: receiver.clone(),
             querier: querier.clone(),
             clock: f.runtime.clock.clone(),
@@ -491,7 +463,7 @@ impl RunningNode {
             http: self.settings.url(self.gossiping.gossip.record().http),
             gossip: self.gossiping.gossip.advertised(),
             ready_nodes: view.members.values().filter(|m| m.is_ready()).count().max(1),
-            receives: crate::remote_write::is_receiver(&self.settings),
+            receives: remote_write::is_receiver(&self.settings),
             data: self.settings.args.storage_path.display().to_string(),
             config: Some(self.settings.configuration.described()),
             warnings,

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rule_set::LoadedGroup;
 use crate::schedule::MISSED_KEPT_MS;
+use crate::stored_rules::StoredRules;
 
 /// A node that is alive in gossip but does not answer for this long loses its groups, nanoseconds.
 const SILENCE_NS: u64 = 10_000_000_000;
@@ -33,18 +34,21 @@ pub struct Progress {
 /// Time of the last change of the file and digest of the group, by the short key of the group.
 pub type GroupVersions = BTreeMap<u64, (i64, u64)>;
 
-/// What a node tells of its groups.
+/// What a node reports about its groups.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct GroupsReport {
     /// Changes with its list of groups.
     pub revision: u64,
-    /// `None` if the node that asks has this revision.
+    /// `None` if the calling node has this revision.
     pub versions: Option<GroupVersions>,
     /// The short key for each key. Comes with `versions`, except from earlier versions.
     #[serde(default)]
     pub short_keys: Option<BTreeMap<u64, u64>>,
     /// By short key.
     pub progress: BTreeMap<u64, Progress>,
+    /// The groups that were stored through the API. They come with `versions`.
+    #[serde(default)]
+    pub stored: Option<StoredRules>,
 }
 
 impl GroupsReport {
@@ -60,6 +64,7 @@ impl GroupsReport {
             versions: with_versions.then(|| groups.iter().map(|g| (g.short_key, g.version())).collect()),
             short_keys: with_versions.then(|| groups.iter().map(|g| (g.key, g.short_key)).collect()),
             progress: groups.iter().filter_map(|g| Some((g.short_key, *progress.get(&g.key)?))).collect(),
+            stored: None,
         }
     }
 }
@@ -158,7 +163,8 @@ impl ClusterGroups {
         &mut self,
         groups: &[Arc<LoadedGroup>],
         view: &ClusterView,
-        (now_ms, now_ns): (i64, u64),
+        now_ms: i64,
+        now_ns: u64,
     ) -> Vec<GroupAssignment> {
         self.peers.retain(|name, _| view.members.contains_key(name));
         let mut on_peers = BTreeMap::new();

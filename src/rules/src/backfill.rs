@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use koios_model::{Labels, SampleColumns, stale_nan};
 use koios_promql::{MatrixSeries, SampleValue};
 
+use crate::backend::RuleFailure;
 use crate::recording::{SAME_LABELS, check_series, recorded_labels};
 use crate::rule::{Rule, metric_selector};
 
@@ -32,15 +33,18 @@ impl BackfillRange {
     pub fn missing_series(
         &self,
         rule: &Rule,
-        (result, existing): (&[MatrixSeries], &[MatrixSeries]),
+        result: &[MatrixSeries],
+        existing: &[MatrixSeries],
         series_max: usize,
-    ) -> Result<Vec<(Labels, SampleColumns)>, String> {
+    ) -> Result<Vec<(Labels, SampleColumns)>, RuleFailure> {
         if let Some(word) =
             ["start()", "end()", "step()", "range()"].iter().find(|w| rule.query.contains(**w))
         {
-            return Err(format!("a rule with {word} cannot be evaluated for a range. Write it without"));
+            return Err(RuleFailure::Invalid(format!(
+                "a rule with {word} cannot be evaluated for a range. Write it without"
+            )));
         }
-        check_series(result.len(), series_max)?;
+        check_series(result.len(), series_max).map_err(RuleFailure::Invalid)?;
         let existing: BTreeMap<_, _> = existing.iter().map(|s| (&s.labels, s)).collect();
         let mut sources: BTreeMap<Labels, Vec<&MatrixSeries>> = BTreeMap::new();
         result.iter().for_each(|s| sources.entry(recorded_labels(rule, &s.labels)).or_default().push(s));
@@ -49,7 +53,7 @@ impl BackfillRange {
             koios_model::cooperative::yield_now();
             let mut values = BTreeMap::new();
             if sources.into_iter().flat_map(points).any(|(t, value)| values.insert(t, value).is_some()) {
-                return Err(SAME_LABELS.to_owned());
+                return Err(RuleFailure::Invalid(SAME_LABELS.to_owned()));
             }
             let have: BTreeMap<_, _> = existing.get(&labels).copied().into_iter().flat_map(points).collect();
             values.retain(|t, _| *t < self.first_ms || !have.contains_key(t));

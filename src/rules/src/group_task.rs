@@ -42,7 +42,7 @@ pub struct GroupContext {
     pub clock: Arc<dyn Clock>,
 }
 
-/// See the module documentation.
+/// The schedule and the state of one rule group on its owner.
 pub struct GroupTask {
     context: GroupContext,
     backend: Box<dyn RuleBackend>,

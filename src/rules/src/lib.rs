@@ -8,6 +8,7 @@ mod alert_restore;
 pub mod alert_state;
 mod alert_templates;
 mod alerting;
+pub mod api;
 pub mod assignment;
 pub mod backend;
 pub mod backfill;

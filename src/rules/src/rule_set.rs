@@ -108,7 +108,7 @@ impl LoadedGroup {
     }
 }
 
-/// See the module documentation.
+/// The parsed files of one source of rules.
 #[derive(Default)]
 pub struct RuleSet {
     files: BTreeMap<String, (RuleText, Vec<Arc<RuleGroup>>)>,

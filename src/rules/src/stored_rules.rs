@@ -19,6 +19,38 @@ const INTERVAL_MS_MIN: i64 = 1000;
 /// A node that is away for longer brings deleted groups back. Milliseconds.
 const DELETION_KEPT_MS: i64 = 90 * 86_400_000;
 
+/// Why a group is not stored.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RefusedGroup {
+    /// The YAML is not a valid group.
+    #[error("{0}")]
+    Invalid(String),
+    /// The name of a new group or namespace is too long.
+    #[error("the name of the group or its namespace has more than {NAME_BYTES_MAX} bytes. Shorten it")]
+    LongName,
+    /// All groups together would be too large.
+    #[error("the stored rules would have more than {} MB. Delete groups, or move them to rule_files", BYTES_MAX >> 20)]
+    TooLarge,
+    /// The interval of the tenant's group with this name is too short.
+    #[error("group {0:?}: the interval is too short. Write 1s or more")]
+    ShortInterval(String),
+    /// The group exceeds a limit of its tenant.
+    #[error("{0}")]
+    Limit(String),
+    /// The groups of a tenant would leave too little room for other tenants.
+    #[error(
+        "the stored rules of tenant \"{tenant}\" would take {} kB, more than is left for the other tenants. Delete \
+         groups; their names count for 90 days",
+        .bytes / 1000
+    )]
+    OverShare {
+        /// The tenant.
+        tenant: String,
+        /// The size of its groups.
+        bytes: u64,
+    },
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct StoredGroup {
     modified_ms: i64,
@@ -35,23 +67,18 @@ impl StoredRules {
     ///
     /// # Errors
     /// Why the group is invalid or too large.
-    pub fn plan_put(&self, namespace: &str, yaml: &str, now_ms: i64) -> Result<Self, String> {
-        let group = group_as_json(yaml)?;
+    pub fn plan_put(&self, namespace: &str, yaml: &str, now_ms: i64) -> Result<Self, RefusedGroup> {
+        let group = group_as_json(yaml).map_err(RefusedGroup::Invalid)?;
         let name = group["name"].as_str().unwrap_or_default().to_owned();
         let is_new = self.groups(namespace).all(|(known, _)| known != name);
         if is_new && name.len().max(namespace.len()) > NAME_BYTES_MAX {
-            return Err(format!(
-                "the name of the group or its namespace has more than {NAME_BYTES_MAX} bytes. Shorten it"
-            ));
+            return Err(RefusedGroup::LongName);
         }
         let change = self.change(namespace, [(name, group)], now_ms);
         let mut changed = self.clone();
         changed.merge(change.clone(), now_ms);
         if changed.to_json().len() > BYTES_MAX {
-            return Err(format!(
-                "the stored rules would have more than {} MB. Delete groups, or move them to rule_files",
-                BYTES_MAX >> 20
-            ));
+            return Err(RefusedGroup::TooLarge);
         }
         Ok(change)
     }
@@ -60,18 +87,20 @@ impl StoredRules {
     ///
     /// # Errors
     /// The refusal.
-    pub fn check_limits(&self, change: &Self, tenant: &TenantScope) -> Result<(), String> {
+    pub fn check_limits(&self, change: &Self, tenant: &TenantScope) -> Result<(), RefusedGroup> {
         let own = self.0.keys().filter(|namespace| tenant.visible_name(namespace).is_some());
         let count = own.flat_map(|namespace| self.groups(namespace)).count() as u64;
         for namespace in change.0.keys() {
             for (name, group) in change.groups(namespace) {
                 let interval_ms = group["interval"].as_str().and_then(|text| parse_duration(text).ok());
                 if interval_ms.is_some_and(|ms| (1..INTERVAL_MS_MIN).contains(&ms)) {
-                    return Err(format!("group {name:?}: the interval is too short. Write 1s or more"));
+                    return Err(RefusedGroup::ShortInterval(name.to_owned()));
                 }
-                tenant.check(Resource::GroupRules, group["rules"].as_array().map_or(0, Vec::len) as u64)?;
+                tenant
+                    .check(Resource::GroupRules, group["rules"].as_array().map_or(0, Vec::len) as u64)
+                    .map_err(RefusedGroup::Limit)?;
                 if self.groups(namespace).all(|(known, _)| known != name) {
-                    tenant.check(Resource::RuleGroups, count + 1)?;
+                    tenant.check(Resource::RuleGroups, count + 1).map_err(RefusedGroup::Limit)?;
                 }
             }
         }
@@ -80,11 +109,7 @@ impl StoredRules {
         let is_own = |namespace: &str| tenant.visible_name(namespace).is_some();
         let (before, own, all) = (self.bytes(is_own), changed.bytes(is_own), changed.bytes(|_| true));
         if own > before && !is_within_share(own, all, BYTES_MAX as u64) {
-            return Err(format!(
-                "the stored rules of tenant \"{tenant}\" would take {} kB, more than is left for the other tenants. Delete \
-                 groups; their names count for 90 days",
-                own / 1000
-            ));
+            return Err(RefusedGroup::OverShare { tenant: tenant.to_string(), bytes: own });
         }
         Ok(())
     }
@@ -204,7 +229,7 @@ mod tests {
         let deleted = (0..3000).map(|n| (format!("{n:01020}"), Value::Null));
         let rules =
             StoredRules::default().change(&koios_tenant::names::stored_name("team", Some("a")), deleted, 1);
-        assert!(put(&rules, "a", "{name: g}").unwrap_err().contains("other tenants"));
+        assert!(put(&rules, "a", "{name: g}").unwrap_err().to_string().contains("other tenants"));
         assert_eq!(put(&rules, "b", "{name: g, interval: 1s}"), Ok(()));
         let (long, many) = ("x".repeat(100_000), "{record: a, expr: b},".repeat(1000));
         for (group, why) in [
@@ -216,7 +241,7 @@ mod tests {
                 "budget",
             ),
         ] {
-            let error = put(&rules, "b", &group).unwrap_err();
+            let error = put(&rules, "b", &group).unwrap_err().to_string();
             assert!(error.contains(why), "{error:.200}");
         }
     }

@@ -33,7 +33,7 @@ impl Cast {
     async fn play(&self, name: &str, samples: usize) -> Result<PushOutcome, String> {
         match self.roles.get(name).cloned().unwrap_or(Role::Stores) {
             Role::Fails => return Err("is full".to_owned()),
-            Role::Waits(told) => told.notified().await,
+            Role::Waits(release) => release.notified().await,
             Role::Refuses(why) => {
                 let rejected = (0..samples as u32).map(|n| (n, why)).collect();
                 return Ok(PushOutcome { rejected, exemplars_rejected: 0 });
@@ -83,12 +83,12 @@ fn member(name: &str, zone: &str) -> Member {
 }
 
 struct Stage {
-    port: Distributor,
+    distributor: Distributor,
     cast: Arc<Cast>,
     unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     /// How many samples this node had each time it published its ranges with only one copy.
-    said: Arc<Mutex<Vec<usize>>>,
+    published: Arc<Mutex<Vec<usize>>>,
     _dir: tempfile::TempDir,
 }
 
@@ -108,12 +108,12 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
     };
     let unreplicated = Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path())));
     let zone_unreplicated = Arc::new(Mutex::new(UnreplicatedTracker::open_for_zone(dir.path(), false, 0)));
-    let said = Arc::new(Mutex::new(Vec::new()));
+    let published = Arc::new(Mutex::new(Vec::new()));
     let setup = DistributorSetup {
         pending: Arc::default(),
-        say: {
-            let (said, cast) = (said.clone(), cast.clone());
-            Arc::new(move || said.lock().push(cast.got.lock().get("n0").copied().unwrap_or(0)))
+        publish_unreplicated: {
+            let (published, cast) = (published.clone(), cast.clone());
+            Arc::new(move || published.lock().push(cast.got.lock().get("n0").copied().unwrap_or(0)))
         },
         local: Arc::new(Here(cast.clone())),
         peers: cast.clone(),
@@ -123,7 +123,14 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
         clock: ManualClock::at(1_000_000),
         net: Handle::current(),
     };
-    Stage { port: Distributor::new(setup), cast, unreplicated, zone_unreplicated, said, _dir: dir }
+    Stage {
+        distributor: Distributor::new(setup),
+        cast,
+        unreplicated,
+        zone_unreplicated,
+        published,
+        _dir: dir,
+    }
 }
 
 /// `series` series of two samples each.
@@ -145,11 +152,11 @@ impl Stage {
 
 #[tokio::test]
 async fn two_of_three_are_enough_and_the_third_is_not_waited_for() {
-    let told = Arc::new(Notify::new());
-    let s = stage(3, &[("n2", Role::Waits(told.clone()))]);
-    assert_eq!(s.port.push(batch(50)).await, Ok(PushOutcome::default()));
+    let release = Arc::new(Notify::new());
+    let s = stage(3, &[("n2", Role::Waits(release.clone()))]);
+    assert_eq!(s.distributor.push(batch(50)).await, Ok(PushOutcome::default()));
     assert_eq!((s.got("n0"), s.got("n1"), s.got("n2")), (100, 100, 0));
-    told.notify_one();
+    release.notify_one();
     while s.got("n2") < 100 {
         tokio::task::yield_now().await;
     }
@@ -159,22 +166,25 @@ async fn two_of_three_are_enough_and_the_third_is_not_waited_for() {
 #[tokio::test]
 async fn a_lost_quorum_is_worth_another_try_and_refusals_are_not() {
     let s = stage(3, &[("n1", Role::Fails), ("n2", Role::Fails)]);
-    let Err(PushError::Unavailable { why, .. }) = s.port.push(batch(3)).await else { panic!() };
+    let Err(PushError::Unavailable { why, .. }) = s.distributor.push(batch(3)).await else { panic!() };
     assert!(why.contains("is full"), "{why}");
     let s = stage(
         3,
         &[("n1", Role::Refuses(PushRejectReason::TooOld)), ("n2", Role::Refuses(PushRejectReason::TooOld))],
     );
-    let refused = s.port.push(batch(3)).await.unwrap().rejected;
+    let refused = s.distributor.push(batch(3)).await.unwrap().rejected;
     assert_eq!(refused, (0..6).map(|n| (n, PushRejectReason::TooOld)).collect::<Vec<_>>());
     let s = stage(3, &[("n1", Role::Refuses(PushRejectReason::TooOld)), ("n2", Role::Fails)]);
-    assert!(s.port.push(batch(3)).await.is_err(), "one copy, one refusal, one failure: a retry may help");
+    assert!(
+        s.distributor.push(batch(3)).await.is_err(),
+        "one copy, one refusal, one failure: a retry may help"
+    );
 }
 
 #[tokio::test]
 async fn a_spare_stands_in() {
     let s = stage(5, &[("n1", Role::Fails), ("n2", Role::Fails)]);
-    assert_eq!(s.port.push(batch(100)).await, Ok(PushOutcome::default()));
+    assert_eq!(s.distributor.push(batch(100)).await, Ok(PushOutcome::default()));
     let copies: usize = ["n0", "n3", "n4"].iter().map(|n| s.got(n)).sum();
     assert!((400..=600).contains(&copies), "{copies} copies of 200 samples");
 }
@@ -183,19 +193,22 @@ async fn a_spare_stands_in() {
 async fn the_only_copy_is_noted_first() {
     let alone = [TimeRange { from: 100, until: 200 }];
     let s = stage(1, &[]);
-    assert_eq!(s.port.push(batch(1)).await, Ok(PushOutcome::default()));
+    assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!(s.unreplicated.lock().ranges(), alone);
-    assert_eq!(s.port.push(batch(1)).await, Ok(PushOutcome::default()));
-    assert_eq!(*s.said.lock(), [0, 0], "of node and zone, before it has anything, and not again");
+    assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
+    assert_eq!(*s.published.lock(), [0, 0], "of node and zone, before it has anything, and not again");
     let s = stage(2, &[]);
-    assert_eq!(s.port.push(batch(1)).await, Ok(PushOutcome::default()));
+    assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!((s.unreplicated.lock().ranges(), s.got("n1")), (&[][..], 2));
     let s = stage(2, &[("n1", Role::Fails)]);
-    assert_eq!(s.port.push(batch(1)).await, Ok(PushOutcome::default()));
+    assert_eq!(s.distributor.push(batch(1)).await, Ok(PushOutcome::default()));
     assert_eq!(s.unreplicated.lock().ranges(), alone);
-    assert_eq!(*s.said.lock(), [0, 2], "of the zone first; of the node when the other one has failed");
+    assert_eq!(*s.published.lock(), [0, 2], "of the zone first; of the node when the other one has failed");
     let s = stage(2, &[("n0", Role::Fails)]);
-    assert!(s.port.push(batch(1)).await.is_err(), "the other node does not know that it is the only one");
+    assert!(
+        s.distributor.push(batch(1)).await.is_err(),
+        "the other node does not know that it is the only one"
+    );
 }
 
 #[tokio::test]
@@ -205,7 +218,7 @@ async fn holders_are_told_when_all_copies_may_lie_in_one_zone() {
         let s = zoned(&zones, &[]);
         let mut b = (*batch(9)).clone();
         b.samples[0].t = far;
-        assert_eq!(s.port.push(Arc::new(b)).await, Ok(PushOutcome::default()));
+        assert_eq!(s.distributor.push(Arc::new(b)).await, Ok(PushOutcome::default()));
         assert_eq!(*s.cast.one_zone.lock(), BTreeSet::from([one_zone]), "{zones:?}");
         let noted: &[TimeRange] = if one_zone { &[TimeRange { from: 100, until: 200 }] } else { &[] };
         assert_eq!(s.zone_unreplicated.lock().ranges(), noted);

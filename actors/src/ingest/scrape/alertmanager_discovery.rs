@@ -20,7 +20,7 @@ use super::discovery::DiscoverySetup;
 use super::job_sources::{DiscoveredGroups, JobSources};
 use super::scrape_metrics::NOTIFY;
 
-/// See the module documentation.
+/// The sources of each set of Alertmanagers.
 #[derive(Default)]
 pub(super) struct AlertmanagerDiscovery {
     sets: Vec<DiscoveredSet>,
@@ -90,7 +90,10 @@ impl DiscoveredSet {
                     old.remove(address).unwrap_or_else(|| {
                         let (results, receiver) = watch::channel(Vec::new());
                         let interval = Duration::from_millis(self.config.lookup_interval_ms as u64);
-                        setup.pool.net.spawn(repeat_lookup(address.to_owned(), interval, results));
+                        let address = address.to_owned();
+                        setup.pool.tasks.supervise("alertmanager-lookup", results, move |results| {
+                            repeat_lookup(address.clone(), interval, results)
+                        });
                         receiver
                     })
                 });

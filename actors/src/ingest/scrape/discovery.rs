@@ -83,7 +83,7 @@ struct DiscoveredJob {
     is_leaving: bool,
 }
 
-/// The actor; see the module documentation.
+/// The actor that finds the targets of all jobs and gives them to the pools.
 pub struct Discovery {
     setup: DiscoverySetup,
     jobs: BTreeMap<String, DiscoveredJob>,
@@ -190,7 +190,7 @@ impl Discovery {
         let view = self.setup.pool.views.borrow().clone();
         let mut warnings = self.operator.iter().flat_map(OperatorObjects::warnings).collect();
         self.setup.sources.poll();
-        self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.tell);
+        self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.peers);
         let mut changed = self.end_jobs();
         self.alertmanagers.poll(&self.setup, &mut warnings);
         for (name, job) in &mut self.jobs {

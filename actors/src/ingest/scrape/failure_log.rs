@@ -6,12 +6,13 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use koios_model::timestamp::rfc3339;
+use koios_runtime::Tasks;
 use koios_scrape::Target;
 use serde_json::json;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 
 const WAITING_MAX: usize = 4096;
 
@@ -20,24 +21,10 @@ pub struct FailureLog(mpsc::Sender<String>);
 
 impl FailureLog {
     /// Creates the file if it is missing.
-    pub(super) fn open(path: PathBuf, net: &Handle) -> Self {
-        let (sender, mut receiver) = mpsc::channel(WAITING_MAX);
-        net.spawn(async move {
-            let (mut lines, mut worked) = (Vec::<String>::new(), true);
-            loop {
-                let (file, text) = (path.clone(), std::mem::take(&mut lines).concat());
-                let append =
-                    move || File::options().create(true).append(true).open(file)?.write_all(text.as_bytes());
-                let Ok(written) = tokio::task::spawn_blocking(append).await else { return };
-                if let (Err(e), true) = (&written, worked) {
-                    tracing::warn!(file = %path.display(), err = %e, "cannot write scrape_failure_log_file");
-                }
-                worked = written.is_ok();
-                if receiver.recv_many(&mut lines, WAITING_MAX).await == 0 {
-                    return;
-                }
-            }
-        });
+    pub(super) fn open(path: PathBuf, tasks: &Tasks) -> Self {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let receiver = Arc::new(Mutex::new(receiver));
+        tasks.supervise("scrape-failure-log", path, move |path| write_lines(path, receiver.clone()));
         Self(sender)
     }
 
@@ -50,5 +37,24 @@ impl FailureLog {
             "target": target.url,
         });
         let _ = self.0.try_send(format!("{line}\n"));
+    }
+}
+
+async fn write_lines(path: PathBuf, receiver: Arc<Mutex<mpsc::Receiver<String>>>) {
+    let mut receiver = receiver.lock().await;
+    let mut lines = Vec::<String>::new();
+    let mut was_written = true;
+    loop {
+        let file = path.clone();
+        let text = std::mem::take(&mut lines).concat();
+        let append = move || File::options().create(true).append(true).open(file)?.write_all(text.as_bytes());
+        let Ok(written) = tokio::task::spawn_blocking(append).await else { return };
+        if was_written && let Err(e) = &written {
+            tracing::warn!(file = %path.display(), err = %e, "cannot write scrape_failure_log_file");
+        }
+        was_written = written.is_ok();
+        if receiver.recv_many(&mut lines, WAITING_MAX).await == 0 {
+            return;
+        }
     }
 }

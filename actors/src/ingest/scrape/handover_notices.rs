@@ -1,17 +1,21 @@
 //! HandoverNotices: messages between the old and the new owner of a replica slot.
 //!
 //! A node that took over a slot and has stored its first scrape notifies the previous owner, which then stops
-//! scraping. Until then the previous owner regularly asks for that notice. This module owns the message
-//! format (JSON, `{"covered":{"job":…,"slots":[[key,slot,since_ms],…],"from":…,"awaited":[[key,slot],…]}}`,
-//! keys in hexadecimal) and keeps received notices until the pools read them. If a message is lost, the
-//! target is scraped twice for longer, until the previous owner asks again. Bound: `WAITING_MAX` notices and
+//! scraping. Until then the previous owner regularly requests that notice. This module has the
+//! call `Covered` for both messages, and keeps received notices until the pools read them.
+//! If a message is lost, the
+//! target is scraped twice for longer, until the previous owner repeats its request. Bound: `WAITING_MAX` notices and
 //! as many requests; more are dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use koios_model::ReplicaSlot;
+use koios_peer::PeerCalls;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+
+use super::peer_messages::HexKey;
 
 /// Most slots that wait until their pools read them.
 pub const WAITING_MAX: usize = 100_000;
@@ -29,17 +33,36 @@ pub struct HandoverNotice {
     pub since_ms: i64,
 }
 
-/// The notice about slots of a job.
-pub fn message(job: &str, slots: &[HandoverNotice]) -> String {
-    let slots: Vec<Value> =
-        slots.iter().map(|c| json!([format!("{:016x}", c.key), c.slot.0, c.since_ms])).collect();
-    json!({ "covered": { "job": job, "slots": slots } }).to_string()
+koios_peer::peer_call! {
+    /// Notices about slots of a job, or a request for them.
+    pub(super) Covered = Action("covered", CoveredSlots) -> ();
 }
 
-/// The request of `from`, which continues to scrape the slots until it gets the notice.
-pub fn question(job: &str, from: &str, slots: &[(u64, ReplicaSlot)]) -> String {
-    let slots: Vec<Value> = slots.iter().map(|(key, slot)| json!([format!("{key:016x}"), slot.0])).collect();
-    json!({ "covered": { "job": job, "slots": [], "from": from, "awaited": slots } }).to_string()
+#[derive(Serialize, Deserialize)]
+pub(super) struct CoveredSlots {
+    job: String,
+    /// The fields of `HandoverNotice`.
+    slots: Vec<(HexKey, u8, i64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<String>,
+    /// Target and slot of each notice that `from` waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    awaited: Option<Vec<(HexKey, u8)>>,
+}
+
+impl CoveredSlots {
+    /// The notices about slots of a job.
+    pub fn notices(job: &str, notices: &[HandoverNotice]) -> Self {
+        let slots =
+            notices.iter().map(|notice| (HexKey(notice.key), notice.slot.0, notice.since_ms)).collect();
+        Self { job: job.to_owned(), slots, from: None, awaited: None }
+    }
+
+    /// The request of `from`, which continues to scrape the slots until it gets the notices.
+    pub fn request(job: &str, from: &str, slots: &[(u64, ReplicaSlot)]) -> Self {
+        let awaited = slots.iter().map(|(key, slot)| (HexKey(*key), slot.0)).collect();
+        Self { from: Some(from.to_owned()), awaited: Some(awaited), ..Self::notices(job, &[]) }
+    }
 }
 
 /// A slot, and the node that waits for the notice about it.
@@ -52,47 +75,34 @@ pub struct HandoverNotices {
     awaited: Mutex<BTreeMap<String, BTreeSet<Awaited>>>,
 }
 
-fn key_and_slot(v: &Value) -> Option<(u64, ReplicaSlot)> {
-    Some((u64::from_str_radix(v[0].as_str()?, 16).ok()?, ReplicaSlot(u8::try_from(v[1].as_u64()?).ok()?)))
-}
-
 impl HandoverNotices {
-    /// Parses and keeps the content of `covered`.
-    ///
-    /// # Errors
-    /// When the content is invalid; then nothing of it is kept.
-    pub fn receive(&self, covered: &Value) -> Result<(), String> {
-        let job = covered["job"].as_str().ok_or("covered: job is missing")?;
-        let read = |v: &Value| {
-            let (key, slot) = key_and_slot(v)?;
-            Some(HandoverNotice { key, slot, since_ms: v[2].as_i64()? })
-        };
-        let slots = covered["slots"].as_array().ok_or("covered: slots are missing")?;
-        let slots: Option<Vec<HandoverNotice>> = slots.iter().take(SLOTS_PER_MESSAGE).map(read).collect();
-        let slots = slots.ok_or("covered: a slot is not [key, slot, since]")?;
-        let mut waiting = self.waiting.lock();
-        let held: usize = waiting.values().map(Vec::len).sum();
-        if held + slots.len() <= WAITING_MAX && !slots.is_empty() {
-            waiting.entry(job.to_owned()).or_default().extend(slots);
-        }
-        drop(waiting);
-        self.handle_request(job, covered)
+    /// Takes the messages of peers.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        let notices = self.clone();
+        calls.register::<Covered, _>(move |message| {
+            notices.receive(message);
+            async { Ok(()) }
+        });
     }
 
-    fn handle_request(&self, job: &str, covered: &Value) -> Result<(), String> {
-        let (Some(from), Some(slots)) = (covered["from"].as_str(), covered["awaited"].as_array()) else {
-            return Ok(());
-        };
-        let slots: Option<Vec<(u64, ReplicaSlot)>> =
-            slots.iter().take(SLOTS_PER_MESSAGE).map(key_and_slot).collect();
-        let slots = slots.ok_or("covered: an awaited slot is not [key, slot]")?;
+    fn receive(&self, mut message: CoveredSlots) {
+        message.slots.truncate(SLOTS_PER_MESSAGE);
+        let mut waiting = self.waiting.lock();
+        let held: usize = waiting.values().map(Vec::len).sum();
+        if held + message.slots.len() <= WAITING_MAX && !message.slots.is_empty() {
+            let notice =
+                |(HexKey(key), slot, since_ms)| HandoverNotice { key, slot: ReplicaSlot(slot), since_ms };
+            waiting.entry(message.job.clone()).or_default().extend(message.slots.into_iter().map(notice));
+        }
+        drop(waiting);
+        let Some((from, mut slots)) = message.from.zip(message.awaited) else { return };
+        slots.truncate(SLOTS_PER_MESSAGE);
         let mut awaited = self.awaited.lock();
         let held: usize = awaited.values().map(BTreeSet::len).sum();
         if held + slots.len() <= WAITING_MAX && !slots.is_empty() {
-            let slots = slots.into_iter().map(|(key, slot)| (key, slot, from.to_owned()));
-            awaited.entry(job.to_owned()).or_default().extend(slots);
+            let slots = slots.into_iter().map(|(HexKey(key), slot)| (key, ReplicaSlot(slot), from.clone()));
+            awaited.entry(message.job).or_default().extend(slots);
         }
-        Ok(())
     }
 
     /// Removes and returns the requests for slots of a job.
@@ -114,23 +124,28 @@ impl HandoverNotices {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
-    fn what_is_said_is_heard_once() {
-        let said = [
+    fn notices_and_requests_are_read_once() {
+        let sent = [
             HandoverNotice { key: u64::MAX, slot: ReplicaSlot(1), since_ms: -5 },
             HandoverNotice { key: 7, slot: ReplicaSlot(0), since_ms: 1 << 50 },
         ];
-        let body: Value = serde_json::from_str(&message("j", &said)).unwrap();
+        let body = json!(CoveredSlots::notices("j", &sent));
+        let slots = json!([["ffffffffffffffff", 1, -5], ["0000000000000007", 0, 1i64 << 50]]);
+        assert_eq!(body, json!({ "job": "j", "slots": slots }));
         let handover_notices = HandoverNotices::default();
-        handover_notices.receive(&body["covered"]).unwrap();
+        handover_notices.receive(from_value(body).unwrap());
         assert!(handover_notices.drain("other").is_empty());
-        assert_eq!(handover_notices.drain("j"), said);
+        assert_eq!(handover_notices.drain("j"), sent);
         assert!(handover_notices.drain("j").is_empty());
-        let asked: Value =
-            serde_json::from_str(&question("j", "n1", &[(7, ReplicaSlot(1)), (7, ReplicaSlot(1))])).unwrap();
-        handover_notices.receive(&asked["covered"]).unwrap();
+        let body = json!(CoveredSlots::request("j", "n1", &[(7, ReplicaSlot(1)); 2]));
+        let slot = json!(["0000000000000007", 1]);
+        assert_eq!(body, json!({ "job": "j", "slots": [], "from": "n1", "awaited": [slot, slot] }));
+        handover_notices.receive(from_value(body).unwrap());
         assert!(handover_notices.drain("j").is_empty() && handover_notices.take_awaited("other").is_empty());
         assert_eq!(handover_notices.take_awaited("j"), [(7, ReplicaSlot(1), "n1".to_owned())].into());
         assert!(handover_notices.take_awaited("j").is_empty());
@@ -140,12 +155,11 @@ mod tests {
     fn nonsense_is_refused_and_a_flood_is_dropped() {
         let handover_notices = HandoverNotices::default();
         for bad in [json!({}), json!({"job": "j"}), json!({"job": "j", "slots": [["x", 0, 1]]})] {
-            assert!(handover_notices.receive(&bad).unwrap_err().starts_with("covered:"), "{bad}");
+            assert!(from_value::<CoveredSlots>(bad.clone()).is_err(), "{bad}");
         }
         let many = vec![HandoverNotice { key: 1, slot: ReplicaSlot(0), since_ms: 0 }; SLOTS_PER_MESSAGE + 5];
-        let body: Value = serde_json::from_str(&message("j", &many)).unwrap();
         for _ in 0..2 * WAITING_MAX / SLOTS_PER_MESSAGE {
-            handover_notices.receive(&body["covered"]).unwrap();
+            handover_notices.receive(CoveredSlots::notices("j", &many));
         }
         assert_eq!(handover_notices.drain("j").len(), WAITING_MAX);
     }

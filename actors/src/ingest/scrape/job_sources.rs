@@ -42,7 +42,7 @@ fn count_targets(lists: &[GroupList]) -> usize {
     lists.iter().flat_map(|list| list.iter()).map(|group| group.targets.len()).sum()
 }
 
-/// See the module documentation.
+/// The sources of targets of one job.
 pub(super) struct JobSources {
     pub config: Arc<ScrapeConfig>,
     static_groups: GroupList,

@@ -10,8 +10,10 @@ pub mod discovery;
 pub mod failure_log;
 pub mod first_scrapes;
 pub mod handover_notices;
+pub mod job_reports;
 mod job_sources;
 pub mod kubernetes_sources;
+mod peer_messages;
 mod polled_client;
 pub mod polled_sources;
 pub mod pool;
@@ -25,6 +27,7 @@ pub mod target_registry;
 
 pub use discovery::{ApplyConfig, Discovery, DiscoverySetup, StopAllJobs};
 pub use handover_notices::HandoverNotices;
+pub use peer_messages::PeerNotifier;
 pub use scrape_load::ScrapeLoad;
 pub use shared_sources::{SharedSources, SourcesSetup};
 pub use target_knowledge::TargetKnowledge;

@@ -18,14 +18,16 @@ use futures::future::BoxFuture;
 use koios_cluster::join::identity::replace_file;
 use koios_cluster::{ClusterView, Member};
 use koios_config::{ScrapeConfig, StaticGroup};
+use koios_peer::{CallError, CallRefusal};
 use koios_placement::sd_leadership::{PollAction, SdLeadership};
 use koios_scrape::http_sd::parse;
 use koios_scrape::{GroupList, SourceTargetList};
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use super::peer_messages::{CALL_TIMEOUT, HexKey};
 use super::polled_client::PolledClient;
 use super::shared_sources::{LEADS_HELP, SourcesSetup, zone_ranks};
 
@@ -33,17 +35,42 @@ use super::shared_sources::{LEADS_HELP, SourcesSetup, zone_ranks};
 pub type RequestReport =
     Arc<dyn Fn(Arc<Member>, String) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
 
-/// Name of the report that the other nodes of a zone request from the leader.
-pub const SOURCE_REPORT: &str = "source";
 /// Timeout of a request to the leader.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
+koios_peer::peer_call! {
+    /// The target list of a source, from the leader of the zone. A node without the source has no answer.
+    pub(super) SourceTargets = Read("source", SourceRequest) -> SourceResponse;
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SourceRequest {
+    key: HexKey,
+    /// Identifies the list that the caller has.
+    etag: HexKey,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SourceResponse {
+    /// Whether the node is the leader.
+    leads: bool,
+    /// Time since the last request to the source.
+    tried_ms: Option<u64>,
+    /// Time since the last response of the source.
+    heard_ms: Option<u64>,
+    /// Whether the caller has the same list.
+    same: bool,
+    /// The list in the format of HTTP service discovery, unless the caller has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    list: Option<String>,
+}
+
 struct SdSource {
     source: Arc<PolledClient>,
-    course: SdLeadership,
+    leadership: SdLeadership,
     list: SourceTargetList,
     targets: GroupList,
-    is_asking: bool,
+    is_requesting: bool,
     /// Whether this node requests the source for itself, whichever node leads.
     is_unshared: bool,
     /// Its task ends when the source reports a change.
@@ -65,8 +92,8 @@ struct RefreshMetrics {
 impl SdSource {
     fn next_action(&mut self, key: u64, now_ns: u64, view: &ClusterView) -> PollAction {
         let Some(leader) = zone_ranks(view, key).into_iter().next() else { return PollAction::Wait };
-        let action = self.course.next_action(now_ns, view);
-        let (leads, tried_ns, _) = self.course.status(now_ns);
+        let action = self.leadership.next_action(now_ns, view);
+        let (leads, tried_ns, _) = self.leadership.status(now_ns);
         let is_other_host =
             view.local_member().is_some_and(|me| me.record.http.ip() != leader.record.http.ip());
         self.is_unshared = (leader.name == view.me && !leads) || (self.source.is_local() && is_other_host);
@@ -82,7 +109,7 @@ impl SdSource {
     }
 }
 
-/// See the module documentation.
+/// The polled sources of all jobs, by their keys.
 pub struct PolledSources {
     setup: Arc<SourcesSetup>,
     all: Mutex<BTreeMap<u64, SdSource>>,
@@ -127,11 +154,11 @@ impl PolledSources {
             Err(_) => SourceTargetList::default(),
         };
         SdSource {
-            course: SdLeadership::new(key, source.refresh_ms(), self.setup.clock.mono_ns()),
+            leadership: SdLeadership::new(key, source.refresh_ms(), self.setup.clock.mono_ns()),
             targets: source.targets(list.groups()),
             source,
             list,
-            is_asking: false,
+            is_requesting: false,
             is_unshared: false,
             change: JoinSet::new(),
             error: None,
@@ -148,7 +175,7 @@ impl PolledSources {
     pub(super) fn poll(self: &Arc<Self>) {
         let view = self.setup.views.borrow().clone();
         let now_ns = self.setup.clock.mono_ns();
-        for (&key, entry) in self.all.lock().iter_mut().filter(|(_, e)| !e.is_asking) {
+        for (&key, entry) in self.all.lock().iter_mut().filter(|(_, e)| !e.is_requesting) {
             let me = self.clone();
             match entry.next_action(key, now_ns, &view) {
                 PollAction::Wait => continue,
@@ -165,27 +192,29 @@ impl PolledSources {
                     });
                 }
                 PollAction::PollLeader(member) => {
-                    entry.course.record_node_poll(now_ns);
-                    let etag = format!("{:016x}", entry.list.etag());
-                    let kind = json!({ "key": format!("{key:016x}"), "etag": etag });
-                    let answer = (self.setup.ask)(member, format!("{SOURCE_REPORT} {kind}"));
-                    self.setup.net.spawn(async move { me.handle_leader_response(key, answer.await) });
+                    entry.leadership.record_node_poll(now_ns);
+                    let request = SourceRequest { key: HexKey(key), etag: HexKey(entry.list.etag()) };
+                    self.setup.net.spawn(async move {
+                        let response =
+                            me.setup.peers.call::<SourceTargets>(&member, &request, CALL_TIMEOUT).await;
+                        me.handle_leader_response(key, response);
+                    });
                 }
             }
-            (entry.is_asking, entry.change) = (true, JoinSet::new());
+            (entry.is_requesting, entry.change) = (true, JoinSet::new());
         }
     }
 
-    fn handle_source_response(&self, key: u64, start_ns: u64, answer: Result<Vec<StaticGroup>, String>) {
+    fn handle_source_response(&self, key: u64, start_ns: u64, response: Result<Vec<StaticGroup>, String>) {
         let now_ns = self.setup.clock.mono_ns();
         let mut all = self.all.lock();
         let Some(entry) = all.get_mut(&key) else { return };
-        entry.is_asking = false;
+        entry.is_requesting = false;
         entry.metrics.requests.inc();
         entry.metrics.seconds.observe((now_ns - start_ns) as f64 / 1e9);
-        entry.course.record_source_poll(now_ns, answer.is_ok());
-        entry.error = answer.as_ref().err().cloned();
-        match answer {
+        entry.leadership.record_source_poll(now_ns, response.is_ok());
+        entry.error = response.as_ref().err().cloned();
+        match response {
             Ok(groups) => {
                 entry.change.spawn(entry.source.clone().wait_for_change());
                 self.update(key, entry, groups);
@@ -201,24 +230,22 @@ impl PolledSources {
         }
     }
 
-    fn handle_leader_response(&self, key: u64, answer: Result<Vec<u8>, String>) {
+    fn handle_leader_response(&self, key: u64, response: Result<SourceResponse, CallError>) {
         let now_ns = self.setup.clock.mono_ns();
         let mut all = self.all.lock();
         let Some(entry) = all.get_mut(&key) else { return };
-        entry.is_asking = false;
-        let told = answer.and_then(|body| {
-            let told: Value = serde_json::from_slice(&body).map_err(|e| e.to_string())?;
-            let groups = told["list"].as_str().map(parse).transpose()?;
-            Ok((told, groups))
+        entry.is_requesting = false;
+        let parsed = response.map_err(|e| e.to_string()).and_then(|response| {
+            let groups = response.list.as_deref().map(parse).transpose().map_err(|e| e.to_string())?;
+            Ok((response, groups))
         });
-        match told {
-            Ok((told, groups)) => {
-                let ns = |field: &str| told[field].as_u64().map(|ms| ms.saturating_mul(1_000_000));
-                let leads = told["leads"] == true;
+        match parsed {
+            Ok((SourceResponse { leads, tried_ms, heard_ms, .. }, groups)) => {
+                let ns = |ms: Option<u64>| ms.map(|ms| ms.saturating_mul(1_000_000));
                 let is_fresh =
-                    entry.course.record_node_response(now_ns, leads, ns("tried_ms"), ns("heard_ms"));
-                // Its last request has succeeded.
-                entry.error.take_if(|_| leads && told["heard_ms"] == told["tried_ms"]);
+                    entry.leadership.record_node_response(now_ns, leads, ns(tried_ms), ns(heard_ms));
+                // The leader's last request has succeeded.
+                entry.error.take_if(|_| leads && heard_ms == tried_ms);
                 if let Some(groups) = groups.filter(|_| is_fresh) {
                     self.update(key, entry, groups);
                 }
@@ -248,25 +275,18 @@ impl PolledSources {
         });
     }
 
-    /// The report for a peer that gets its list from this node: whether this node is the leader, how old its
-    /// list is, and the list itself unless the peer has the same. `None` when the source is not configured
-    /// here.
-    pub fn report(&self, ask: &Value) -> Option<Value> {
-        let hex = |field: &str| u64::from_str_radix(ask[field].as_str()?, 16).ok();
-        let (key, etag) = (hex("key")?, hex("etag")?);
+    pub(super) fn report(&self, request: &SourceRequest) -> Result<SourceResponse, CallRefusal> {
         let all = self.all.lock();
-        let entry = all.get(&key)?;
-        let (leads, tried, heard) = entry.course.status(self.setup.clock.mono_ns());
-        let mut told = json!({
-            "leads": leads,
-            "tried_ms": tried.map(|ns| ns / 1_000_000),
-            "heard_ms": heard.map(|ns| ns / 1_000_000),
-            "same": entry.list.etag() == etag,
-        });
-        if entry.list.etag() != etag && entry.list.etag() != 0 {
-            told["list"] = Value::from(&**entry.list.text());
-        }
-        Some(told)
+        let entry = all.get(&request.key.0).ok_or(CallRefusal::NoAnswer)?;
+        let (leads, tried_ns, heard_ns) = entry.leadership.status(self.setup.clock.mono_ns());
+        let same = entry.list.etag() == request.etag.0;
+        Ok(SourceResponse {
+            leads,
+            tried_ms: tried_ns.map(|ns| ns / 1_000_000),
+            heard_ms: heard_ns.map(|ns| ns / 1_000_000),
+            same,
+            list: (!same && entry.list.etag() != 0).then(|| entry.list.text().to_string()),
+        })
     }
 
     pub(super) fn export(&self, e: &mut MetricWriter) {
@@ -280,7 +300,7 @@ impl PolledSources {
             e.summary(name, help, labels, &[0.5, 0.9, 0.99], &metrics.seconds);
             let help = "Total number of refreshes by this node. The other nodes of the zone get the targets from the leader.";
             e.counter("koios_sd_requests_total", help, labels, metrics.requests.get());
-            let leads = sources.iter().any(|source| source.is_unshared || source.course.status(0).0);
+            let leads = sources.iter().any(|source| source.is_unshared || source.leadership.status(0).0);
             e.gauge("koios_sd_leads", LEADS_HELP, labels, leads.into());
             if let PolledClient::Http(_) = &*sources[0].source {
                 let targets: usize =

@@ -28,7 +28,8 @@ use tokio::sync::watch;
 
 use super::failure_log::FailureLog;
 use super::first_scrapes::FirstScrapes;
-use super::handover_notices::{self, HandoverNotice, HandoverNotices, SLOTS_PER_MESSAGE};
+use super::handover_notices::{Covered, CoveredSlots, HandoverNotice, HandoverNotices, SLOTS_PER_MESSAGE};
+use super::peer_messages::PeerNotifier;
 use super::scrape_load::ScrapeLoad;
 use super::scraper::{self, JobContext, Reconfigure, Scraper, ScraperSetup, StopScraper};
 use super::target_registry::{ActiveTarget, JobTargets, SharedStatus, TargetRegistry};
@@ -47,7 +48,7 @@ pub struct PoolSetup {
     /// Number of nodes that scrape each target.
     pub replicas: u8,
     /// Writes the samples to the shards of this node.
-    pub distributor: ShardRouter,
+    pub router: ShardRouter,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// For targets that are not scraped over HTTP.
@@ -69,13 +70,10 @@ pub struct PoolSetup {
     /// How much this node scrapes, and which slots were moved because of that.
     pub scrape_load: Arc<ScrapeLoad>,
     /// Sends a message to a node without waiting for its arrival.
-    pub tell: SendToNode,
+    pub peers: PeerNotifier,
     /// Decides which targets are scraped before their scheduled time.
     pub first_scrapes: Arc<FirstScrapes>,
 }
-
-/// Sends a message to a node by name.
-pub type SendToNode = Arc<dyn Fn(String, String) + Send + Sync>;
 
 struct ScrapeLoop {
     target: Arc<Target>,
@@ -91,7 +89,7 @@ struct ScrapeLoop {
     samples: Arc<AtomicI64>,
 }
 
-/// The actor; see the module documentation.
+/// The actor that decides which targets of one job this node scrapes, and runs their scrapers.
 pub struct ScrapePool {
     name: String,
     setup: PoolSetup,
@@ -153,8 +151,8 @@ impl ScrapePool {
     /// Stops scrapers, notifies previous owners of slots that are now scraped here, and asks new owners for
     /// such notices.
     fn stop_and_tell(&mut self, steps: Vec<HandoverAction>) {
-        let mut told: BTreeMap<String, Vec<HandoverNotice>> = BTreeMap::new();
-        let mut asked: BTreeMap<String, Vec<(u64, ReplicaSlot)>> = BTreeMap::new();
+        let mut notices: BTreeMap<String, Vec<HandoverNotice>> = BTreeMap::new();
+        let mut requests: BTreeMap<String, Vec<(u64, ReplicaSlot)>> = BTreeMap::new();
         for step in steps {
             match step {
                 HandoverAction::Start { .. } => {}
@@ -164,20 +162,20 @@ impl ScrapePool {
                     }
                 }
                 HandoverAction::NotifyOwner { to, key, slot, since_ms } => {
-                    told.entry(to).or_default().push(HandoverNotice { key, slot, since_ms });
+                    notices.entry(to).or_default().push(HandoverNotice { key, slot, since_ms });
                 }
-                HandoverAction::Ask { to, key, slot } => asked.entry(to).or_default().push((key, slot)),
+                HandoverAction::Ask { to, key, slot } => requests.entry(to).or_default().push((key, slot)),
             }
         }
-        for (to, slots) in told {
+        for (to, slots) in notices {
             for part in slots.chunks(SLOTS_PER_MESSAGE) {
-                (self.setup.tell)(to.clone(), handover_notices::message(&self.name, part));
+                self.setup.peers.send::<Covered>(&to, CoveredSlots::notices(&self.name, part));
             }
         }
         let me = self.setup.views.borrow().me.clone();
-        for (to, slots) in asked {
+        for (to, slots) in requests {
             for part in slots.chunks(SLOTS_PER_MESSAGE) {
-                (self.setup.tell)(to.clone(), handover_notices::question(&self.name, &me, part));
+                self.setup.peers.send::<Covered>(&to, CoveredSlots::request(&self.name, &me, part));
             }
         }
     }
@@ -230,7 +228,7 @@ impl ScrapePool {
             job,
             target: target.clone(),
             slot,
-            distributor: self.setup.distributor.clone(),
+            router: self.setup.router.clone(),
             clock: self.setup.clock.clone(),
             net: self.setup.net.clone(),
             pool: self.setup.pool.clone(),
@@ -332,7 +330,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
 
     fn handle(&mut self, m: BoundedMessage<SetJobTargets>, _: &mut Context<Self>) {
         let SetJobTargets { config, set } = m.body;
-        let config = match self.setup.distributor.stores_start_timestamps() {
+        let config = match self.setup.router.stores_start_timestamps() {
             true => Arc::new(config.with_start_timestamps()),
             false => config,
         };
@@ -347,7 +345,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
                 let failure_log = config
                     .scrape_failure_log_file
                     .clone()
-                    .map(|path| FailureLog::open(path, &self.setup.net));
+                    .map(|path| FailureLog::open(path, &self.setup.tasks));
                 Arc::new(JobContext { fetcher, settings, refused, failure_log })
             }
         };

@@ -2,9 +2,7 @@
 //!
 //! The pools report what they scrape and follow the moved slots. `Discovery` calls `rebalance` every second,
 //! and membership publishes the load by gossip. The pure type `koios_placement::ScrapeBalancer` decides which
-//! slots move to which node. There are two messages, both JSON; it does no harm if one is lost:
-//! `{"offered":{"from","generation","slots":[[key,slot,rate],…]}}` and the response `{"taken":{…}}` with the
-//! accepted slots and the number of offered ones. Keys are in hexadecimal.
+//! slots move to which node. There are two messages, `Offered` and its response `Taken`. Losing one does no harm.
 //!
 //! Bound: the slots that the node scrapes, and the bounds of `koios_placement::scrape_balancer`.
 
@@ -13,12 +11,49 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Clock, ReplicaSlot};
+use koios_peer::PeerCalls;
 use koios_placement::ScrapeBalancer;
 use koios_placement::scrape_balancer::{HeldSlot, OFFER_MAX, SlotAssignments, SlotKey};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-use super::pool::SendToNode;
+use super::peer_messages::{HexKey, PeerNotifier};
+
+koios_peer::peer_call! {
+    /// Slots that the sender wants to give to the called node.
+    Offered = Action("offered", SlotMessage) -> ();
+    /// The slots of an offer that the sender has accepted.
+    Taken = Action("taken", SlotMessage) -> ();
+}
+
+#[derive(Serialize, Deserialize)]
+struct SlotMessage {
+    from: String,
+    generation: u64,
+    /// Number of slots in the offer.
+    offered: Option<usize>,
+    /// Target, slot, and samples per second.
+    slots: Vec<(HexKey, u8, f64)>,
+}
+
+impl SlotMessage {
+    fn new(me: &Member, slots: &[(SlotKey, f64)], offered: usize) -> Self {
+        let slots = slots.iter().map(|&((key, slot), rate)| (HexKey(key), slot.0, rate)).collect();
+        Self { from: me.name.clone(), generation: me.generation, offered: Some(offered), slots }
+    }
+
+    fn sender(&self) -> (String, u64) {
+        (self.from.clone(), self.generation)
+    }
+
+    fn slots(&self) -> Vec<(SlotKey, f64)> {
+        self.slots
+            .iter()
+            .take(OFFER_MAX)
+            .map(|&(key, slot, rate)| ((key.0, ReplicaSlot(slot)), rate))
+            .collect()
+    }
+}
 
 #[derive(Default)]
 struct LoadState {
@@ -27,7 +62,7 @@ struct LoadState {
     moves: Arc<SlotAssignments>,
 }
 
-/// See the module documentation.
+/// The scrape load of this node, and the slots that were moved because of it.
 pub struct ScrapeLoad {
     clock: Arc<dyn Clock>,
     inner: Mutex<LoadState>,
@@ -83,7 +118,7 @@ impl ScrapeLoad {
     }
 
     /// Checks the load and offers slots to peers if it is too high.
-    pub fn rebalance(&self, view: &Arc<ClusterView>, replicas: u8, tell: &SendToNode) {
+    pub fn rebalance(&self, view: &Arc<ClusterView>, replicas: u8, peers: &PeerNotifier) {
         let mut inner = self.inner.lock();
         let held: Vec<HeldSlot> = inner.jobs.values().flatten().copied().collect();
         let offers = inner.balance.update(self.clock.mono_ns(), view, replicas, &held);
@@ -91,84 +126,66 @@ impl ScrapeLoad {
         drop(inner);
         let Some(me) = view.local_member() else { return };
         for offer in offers {
-            tell(offer.to.name.clone(), message("offered", me, &offer.slots, offer.slots.len()));
+            peers.send::<Offered>(&offer.to.name, SlotMessage::new(me, &offer.slots, offer.slots.len()));
         }
     }
 
-    /// Handles the offer of a peer and responds with the accepted slots.
-    ///
-    /// # Errors
-    /// When the message is invalid.
-    pub fn handle_offer(&self, offered: &Value, view: &ClusterView, tell: &SendToNode) -> Result<(), String> {
-        let (from, slots, _) = read(offered)?;
+    /// Takes the offers of peers, and their responses to the offers of this node.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls, peers: PeerNotifier) {
+        let load = self.clone();
+        calls.register::<Offered, _>(move |offer| {
+            if let Some(response) = load.handle_offer(&offer, &peers.gossip.view()) {
+                peers.send::<Taken>(&offer.from, response);
+            }
+            async { Ok(()) }
+        });
+        let load = self.clone();
+        calls.register::<Taken, _>(move |taken| {
+            load.handle_taken(&taken);
+            async { Ok(()) }
+        });
+    }
+
+    /// Returns the response, with the accepted slots.
+    fn handle_offer(&self, offer: &SlotMessage, view: &ClusterView) -> Option<SlotMessage> {
+        let slots = offer.slots();
         let mut inner = self.inner.lock();
-        let taken = inner.balance.accept_offer(self.clock.mono_ns(), &from, &slots);
+        let taken = inner.balance.accept_offer(self.clock.mono_ns(), &offer.sender(), &slots);
         inner.note_moves();
         drop(inner);
-        let answer: Vec<(SlotKey, f64)> =
-            slots.iter().filter(|(at, _)| taken.contains(at)).copied().collect();
-        if let Some(me) = view.local_member() {
-            tell(from.0, message("taken", me, &answer, slots.len()));
-        }
-        Ok(())
+        let accepted = Vec::from_iter(slots.iter().filter(|(slot, _)| taken.contains(slot)).copied());
+        Some(SlotMessage::new(view.local_member()?, &accepted, slots.len()))
     }
 
-    /// Handles the response to an offer.
-    ///
-    /// # Errors
-    /// When the message is invalid.
-    pub fn handle_accepted(&self, taken: &Value) -> Result<(), String> {
-        let (by, slots, offered) = read(taken)?;
+    fn handle_taken(&self, taken: &SlotMessage) {
+        let slots = taken.slots();
+        let offered = taken.offered.unwrap_or(slots.len());
         let mut inner = self.inner.lock();
-        inner.balance.offer_accepted(self.clock.mono_ns(), &by, offered, &slots);
+        inner.balance.offer_accepted(self.clock.mono_ns(), &taken.sender(), offered, &slots);
         inner.note_moves();
-        Ok(())
     }
-}
-
-fn message(word: &str, me: &Member, slots: &[(SlotKey, f64)], offered: usize) -> String {
-    let slots: Vec<Value> =
-        slots.iter().map(|((key, slot), rate)| json!([format!("{key:016x}"), slot.0, rate])).collect();
-    json!({ word: { "from": me.name, "generation": me.generation, "offered": offered, "slots": slots } })
-        .to_string()
-}
-
-type SlotMessage = ((String, u64), Vec<(SlotKey, f64)>, usize);
-
-fn read(said: &Value) -> Result<SlotMessage, String> {
-    let from = said["from"].as_str().ok_or("scrape load message: from is missing")?.to_owned();
-    let generation = said["generation"].as_u64().ok_or("scrape load message: generation is missing")?;
-    let slot = |v: &Value| {
-        let key = u64::from_str_radix(v[0].as_str()?, 16).ok()?;
-        Some(((key, ReplicaSlot(u8::try_from(v[1].as_u64()?).ok()?)), v[2].as_f64()?))
-    };
-    let slots = said["slots"].as_array().ok_or("scrape load message: slots are missing")?;
-    let slots: Option<Vec<(SlotKey, f64)>> = slots.iter().take(OFFER_MAX).map(slot).collect();
-    let slots = slots.ok_or("scrape load message: a slot is not [key, slot, rate]")?;
-    let offered = said["offered"].as_u64().map_or(slots.len(), |n| n as usize);
-    Ok(((from, generation), slots, offered))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use koios_model::ManualClock;
+    use serde_json::{from_value, json};
+
+    use super::*;
 
     #[test]
     fn nonsense_is_refused_and_strangers_give_nothing() {
         let scrape_load = ScrapeLoad::new(ManualClock::at(0));
-        let silent: SendToNode = Arc::new(|_, _| {});
-        let view = ClusterView::default();
         for bad in
             [json!({}), json!({"from": "a"}), json!({"from": "a", "generation": 1, "slots": [["x", 0, 1]]})]
         {
-            let why = scrape_load.handle_offer(&bad, &view, &silent).unwrap_err();
-            assert!(why.starts_with("scrape load message:"), "{why}");
-            assert_eq!(scrape_load.handle_accepted(&bad).unwrap_err(), why);
+            assert!(from_value::<SlotMessage>(bad.clone()).is_err(), "{bad}");
         }
-        let offer = json!({"from": "a", "generation": 1, "slots": [["00ff", 1, 2.5]]});
-        assert_eq!(read(&offer).unwrap(), (("a".to_owned(), 1), vec![((255, ReplicaSlot(1)), 2.5)], 1));
-        scrape_load.handle_offer(&offer, &view, &silent).unwrap();
+        let offer: SlotMessage =
+            from_value(json!({"from": "a", "generation": 1, "slots": [["00ff", 1, 2.5]]})).unwrap();
+        assert_eq!(offer.sender(), ("a".to_owned(), 1));
+        assert_eq!(offer.slots(), [((255, ReplicaSlot(1)), 2.5)]);
+        scrape_load.handle_offer(&offer, &ClusterView::default());
         assert_eq!(
             (scrape_load.moved_slot_counts(), scrape_load.previous_owner(255, ReplicaSlot(1))),
             ((0, 0), None)

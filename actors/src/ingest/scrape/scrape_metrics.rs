@@ -69,7 +69,7 @@ pub(super) struct JobMetrics {
     pub target_limit: u64,
 }
 
-/// See the module documentation.
+/// The metrics of scrapes and of service discovery.
 #[derive(Default)]
 pub(super) struct ScrapeMetrics {
     pub jobs: Mutex<BTreeMap<String, JobMetrics>>,

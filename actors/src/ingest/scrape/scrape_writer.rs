@@ -17,7 +17,7 @@ use koios_tsdb::{HeadValue, RejectReason};
 use crate::actix_ext::ComputePool;
 use crate::actix_ext::compute_pool::ComputeError;
 use crate::ingest::{
-    ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteResult,
+    ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteKey, WriteResult,
 };
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
@@ -70,13 +70,13 @@ pub(super) struct ScrapeOutcome {
     pub buffer: Vec<u8>,
 }
 
-/// See the module documentation.
+/// Parses the scrapes of one target and stores their samples.
 pub(super) struct ScrapeWriter {
     pub state: ScrapeLoopState,
     pub slot: ReplicaSlot,
     /// The target's key: all its series go to one shard.
     pub source: u64,
-    pub distributor: ShardRouter,
+    pub router: ShardRouter,
     pub pool: ComputePool,
     /// Samples that are being written.
     batch: ScrapeBatch,
@@ -90,12 +90,13 @@ impl ScrapeWriter {
     /// A writer with this cache.
     pub fn new(
         state: ScrapeLoopState,
-        (slot, source): (ReplicaSlot, u64),
-        distributor: ShardRouter,
+        slot: ReplicaSlot,
+        source: u64,
+        router: ShardRouter,
         pool: ComputePool,
     ) -> Box<Self> {
         let (batch, refused) = (ScrapeBatch::default(), HashMap::new());
-        Box::new(Self { state, slot, source, distributor, pool, batch, refused })
+        Box::new(Self { state, slot, source, router, pool, batch, refused })
     }
 
     /// Parses what a target answered to the scrape of `due`, and stores the samples.
@@ -190,8 +191,8 @@ impl ScrapeWriter {
     fn writes(&self) -> Vec<SampleWrite> {
         let slot = self.slot;
         let series = |series| match self.state.reference(series) {
-            Some(id) => Ok(SeriesId(id)),
-            None => Err((slot, self.state.labels_of(series).clone())),
+            Some(id) => WriteKey::Id(SeriesId(id)),
+            None => WriteKey::Labels(slot, self.state.labels_of(series).clone()),
         };
         let float = |s: &ScrapedSample| SampleWrite {
             series: series(s.series),
@@ -210,10 +211,10 @@ impl ScrapeWriter {
     /// Writes the current batch. If the storage no longer knows the reference of a series, its sample is written again
     /// with labels.
     async fn write(self: Box<Self>, mut writes: Vec<SampleWrite>) -> Step<Result<(), IngestError>> {
-        let home = ShardAffinity::BySource(self.source);
+        let affinity = ShardAffinity::BySource(self.source);
         let mut me = self;
         for again in [true, false] {
-            let written = match me.distributor.write(writes, home).await {
+            let written = match me.router.write(writes, affinity).await {
                 Ok(written) => written,
                 Err(e) => return Ok((me, Err(e))),
             };
@@ -265,14 +266,14 @@ impl ScrapeWriter {
         }
         let write = |e: &ScrapedExemplar| ExemplarWrite {
             series: match self.state.reference(e.series) {
-                Some(id) => Ok(SeriesId(id)),
-                None => Err((self.slot, self.state.labels_of(e.series).clone())),
+                Some(id) => WriteKey::Id(SeriesId(id)),
+                None => WriteKey::Labels(self.slot, self.state.labels_of(e.series).clone()),
             },
             exemplar: Exemplar { labels: e.labels.clone(), t: e.t, v: e.value },
         };
         let writes = exemplars.iter().map(write).collect();
         let target = self.state.target();
-        match self.distributor.write_exemplars(writes, ShardAffinity::BySource(self.source)).await {
+        match self.router.write_exemplars(writes, ShardAffinity::BySource(self.source)).await {
             Ok(written) if written.rejected.is_empty() => {}
             // Exemplars are off, or the target exposes the same ones again. That is normal and not worth a message
             // per scrape.

@@ -55,7 +55,7 @@ pub struct ScraperSetup {
     /// The replica slot that it writes.
     pub slot: ReplicaSlot,
     /// Writes the samples to the shards of this node.
-    pub distributor: ShardRouter,
+    pub router: ShardRouter,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// Runtime for fetching.
@@ -74,7 +74,7 @@ pub struct ScraperSetup {
     pub registry: Arc<TargetRegistry>,
 }
 
-/// The actor; see the module documentation.
+/// The actor that scrapes one target for one replica slot.
 pub struct Scraper {
     setup: ScraperSetup,
     /// `None` while it stores a scrape.
@@ -194,7 +194,7 @@ impl Scraper {
             tracing::warn!(url = self.setup.target.url, samples, reason = %why, "samples rejected");
             if why == RejectReason::SeriesLimit {
                 report.up = false;
-                let notice = self.setup.distributor.series_notice();
+                let notice = self.setup.router.series_notice();
                 let why = notice.map_or_else(|| why.to_string(), |notice| notice.to_string());
                 report.error = Some(format!("{samples} samples were not stored: {why}"));
             }
@@ -227,7 +227,7 @@ impl Scraper {
 fn new_writer(setup: &ScraperSetup) -> Box<ScrapeWriter> {
     let mut state = ScrapeLoopState::new(setup.target.labels.clone(), setup.job.settings.clone());
     state.share_families(setup.families.clone());
-    ScrapeWriter::new(state, (setup.slot, setup.target.key), setup.distributor.clone(), setup.pool.clone())
+    ScrapeWriter::new(state, setup.slot, setup.target.key, setup.router.clone(), setup.pool.clone())
 }
 
 impl Actor for Scraper {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::Clock;
+use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::sd_leadership::ranks;
 use koios_telemetry::MetricWriter;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::kubernetes_sources::KubernetesSources;
-use super::polled_sources::{PolledSources, RequestReport};
+use super::kubernetes_sources::{KubernetesChanges, KubernetesSources};
+use super::polled_sources::{PolledSources, SourceTargets};
 
 pub(super) const LEADS_HELP: &str = "Whether this node refreshes the targets for its zone.";
 
@@ -19,8 +20,8 @@ pub(super) const LEADS_HELP: &str = "Whether this node refreshes the targets for
 pub struct SourcesSetup {
     /// The current member list.
     pub views: watch::Receiver<Arc<ClusterView>>,
-    /// Requests a report from a peer.
-    pub ask: RequestReport,
+    /// Calls the other nodes.
+    pub peers: Arc<PeerClients>,
     /// Directory of the saved target lists.
     pub dir: PathBuf,
     /// Runtime for the requests.
@@ -29,7 +30,7 @@ pub struct SourcesSetup {
     pub clock: Arc<dyn Clock>,
 }
 
-/// See the module documentation.
+/// The sources of targets that are read over the network.
 pub struct SharedSources {
     /// HTTP servers, DNS, clouds and registries.
     pub polled: Arc<PolledSources>,
@@ -45,6 +46,14 @@ impl SharedSources {
             polled: PolledSources::new(setup.clone()),
             kubernetes: KubernetesSources::new(setup),
         })
+    }
+
+    /// Answers the other nodes of the zone.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        let sources = self.clone();
+        calls.register_blocking::<SourceTargets>(move |request| sources.polled.report(&request));
+        let sources = self.clone();
+        calls.register_blocking::<KubernetesChanges>(move |request| Ok(sources.kubernetes.report(&request)));
     }
 
     /// Starts the requests that are due. Call it once a second.

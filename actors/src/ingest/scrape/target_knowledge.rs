@@ -1,9 +1,8 @@
-//! TargetKnowledge: tells peers which targets this node knows, and learns which targets they know.
+//! TargetKnowledge: reports to peers which targets this node knows, and learns which targets they know.
 //!
 //! `Discovery` sets the node's own targets and calls `update` every second; the reports to peers read them.
 //! The pure functions in `koios_cluster::view::known_targets` decide which peers to request from and what follows.
-//! The result is part of every version of the member list. The report is JSON: `{"keys": "…"}` with all
-//! target hashes in hexadecimal, or, for a peer that has an earlier set, `{"added": "…", "gone": "…"}`.
+//! The result is part of every version of the member list.
 //!
 //! Bound: `koios_cluster::view::known_targets::TARGETS_MAX` targets. A node with more publishes none and is treated
 //! as if it knew every target.
@@ -13,19 +12,55 @@ use std::sync::Arc;
 use koios_cluster::Gossip;
 use koios_cluster::view::known_targets::{TARGETS_MAX, TargetKeys, TargetLearner};
 use koios_model::Clock;
+use koios_peer::{CallRefusal, PeerCalls, PeerClients};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use super::polled_sources::RequestReport;
+use super::peer_messages::{CALL_TIMEOUT, HexKey};
 
-/// Name of the report that peers request.
-pub const REPORT: &str = "known_targets";
+koios_peer::peer_call! {
+    /// The hashes of the targets that a node knows.
+    KnownTargets = Read("known_targets", TargetsRequest) -> TargetsResponse;
+}
 
-/// See the module documentation.
+#[derive(Serialize, Deserialize)]
+struct TargetsRequest {
+    /// The digest of the node's set that the caller has.
+    base: HexKey,
+}
+
+/// Each field is the text of a `TargetKeys`.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum TargetsResponse {
+    Whole {
+        keys: String,
+    },
+    /// For a caller that has an earlier set.
+    Difference {
+        added: String,
+        gone: String,
+    },
+}
+
+impl TargetsResponse {
+    /// The set of a peer whose last known set was `base`.
+    fn apply(&self, base: &TargetKeys) -> Result<TargetKeys, String> {
+        let parse = |text: &str| TargetKeys::parse(text).map_err(|e| e.to_string());
+        match self {
+            Self::Whole { keys } => parse(keys),
+            Self::Difference { added, gone } => {
+                Ok(base.without(&parse(gone)?).iter().chain(parse(added)?.iter()).collect())
+            }
+        }
+    }
+}
+
+/// The targets that this node and its peers know.
 pub struct TargetKnowledge {
     gossip: Arc<Gossip>,
-    ask: RequestReport,
+    peers: Arc<PeerClients>,
     net: Handle,
     clock: Arc<dyn Clock>,
     learner: Mutex<TargetLearner>,
@@ -33,18 +68,30 @@ pub struct TargetKnowledge {
 
 impl TargetKnowledge {
     /// No targets are known yet.
-    pub fn new(gossip: Arc<Gossip>, ask: RequestReport, net: Handle, clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { gossip, ask, net, clock, learner: Mutex::default() })
+    pub fn new(
+        gossip: Arc<Gossip>,
+        peers: Arc<PeerClients>,
+        net: Handle,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
+        Arc::new(Self { gossip, peers, net, clock, learner: Mutex::default() })
+    }
+
+    /// Answers the peers.
+    pub fn register(self: &Arc<Self>, calls: &PeerCalls) {
+        let knowledge = self.clone();
+        calls.register_blocking::<KnownTargets>(move |request| {
+            knowledge.report(request.base.0).ok_or(CallRefusal::NoAnswer)
+        });
     }
 
     /// Sets the targets that this node knows now.
     pub fn set_own(&self, keys: TargetKeys) {
         let digest = (keys.len() <= TARGETS_MAX).then(|| keys.digest());
         if digest.is_none() {
-            let (targets, most) = (keys.len(), TARGETS_MAX);
             tracing::warn!(
-                targets,
-                most,
+                targets = keys.len(),
+                most = TARGETS_MAX,
                 "too many targets to publish a list; peers assume that this node knows all their targets"
             );
         }
@@ -60,11 +107,12 @@ impl TargetKnowledge {
         self.gossip.know(learner.known());
         drop(learner);
         for fetch in fetches {
-            let kind = json!({ "base": format!("{:016x}", fetch.base.digest()) });
-            let answer = (self.ask)(fetch.from.clone(), format!("{REPORT} {kind}"));
             let me = self.clone();
             self.net.spawn(async move {
-                let read = answer.await.and_then(|body| read(&body, &fetch.base));
+                let request = TargetsRequest { base: HexKey(fetch.base.digest()) };
+                let response = me.peers.call::<KnownTargets>(&fetch.from, &request, CALL_TIMEOUT).await;
+                let read =
+                    response.map_err(|e| e.to_string()).and_then(|response| response.apply(&fetch.base));
                 let node = &fetch.from.name;
                 match read {
                     Ok(keys) => me.learner.lock().record_targets(node, keys),
@@ -80,41 +128,33 @@ impl TargetKnowledge {
         }
     }
 
-    /// The report for a peer.
-    pub fn report(&self, ask: &Value) -> Option<Value> {
-        let base = u64::from_str_radix(ask["base"].as_str()?, 16).ok()?;
+    fn report(&self, base: u64) -> Option<TargetsResponse> {
         let learner = self.learner.lock();
-        let (own, base) = (learner.own(), learner.own_before(base));
+        let own = learner.own();
+        let base = learner.own_before(base);
         drop(learner);
         if own.len() > TARGETS_MAX {
             return None;
         }
         Some(match base {
-            Some(base) => {
-                json!({ "added": own.without(&base).to_text(), "gone": base.without(&own).to_text() })
-            }
-            None => json!({ "keys": own.to_text() }),
+            Some(base) => TargetsResponse::Difference {
+                added: own.without(&base).to_text(),
+                gone: base.without(&own).to_text(),
+            },
+            None => TargetsResponse::Whole { keys: own.to_text() },
         })
     }
 }
 
-/// Parses the report of a peer whose last known set was `base`.
-fn read(body: &[u8], base: &TargetKeys) -> Result<TargetKeys, String> {
-    let told: Value = serde_json::from_slice(body).map_err(|e| e.to_string())?;
-    let list = |field: &str| {
-        TargetKeys::parse(told[field].as_str().ok_or(format!("{field} is missing"))?)
-            .map_err(|e| e.to_string())
-    };
-    if told["keys"].is_string() {
-        return list("keys");
-    }
-    let (added, gone) = (list("added")?, list("gone")?);
-    Ok(base.without(&gone).iter().chain(added.iter()).collect())
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn read(body: &[u8], base: &TargetKeys) -> Result<TargetKeys, String> {
+        serde_json::from_slice::<TargetsResponse>(body).map_err(|e| e.to_string())?.apply(base)
+    }
 
     #[test]
     fn whole_sets_and_differences_are_read() {

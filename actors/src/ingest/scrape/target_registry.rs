@@ -142,9 +142,9 @@ impl TargetRegistry {
         for target in self.targets() {
             let families = target.families.lock();
             let mut say = |name: &str, family: &FamilyMetadata| {
-                if let Some(said) = out.get_mut(name) {
-                    if said.len() < per_metric {
-                        said.insert(to_metadata(family));
+                if let Some(entries) = out.get_mut(name) {
+                    if entries.len() < per_metric {
+                        entries.insert(to_metadata(family));
                     }
                 } else if out.len() < limit && per_metric > 0 {
                     out.insert(name.to_owned(), [to_metadata(family)].into());
@@ -173,12 +173,12 @@ impl TargetRegistry {
                 continue;
             }
             let families = target.families.lock();
-            let mut said: Vec<(&str, &FamilyMetadata)> = match metric {
+            let mut entries: Vec<(&str, &FamilyMetadata)> = match metric {
                 Some(name) => families.get(name).map(|f| (name, f)).into_iter().collect(),
                 None => families.iter().collect(),
             };
-            said.sort_unstable_by_key(|(name, _)| *name);
-            out.extend(said.into_iter().take(limit - out.len()).map(|(name, f)| TargetMetadata {
+            entries.sort_unstable_by_key(|(name, _)| *name);
+            out.extend(entries.into_iter().take(limit - out.len()).map(|(name, f)| TargetMetadata {
                 target: labels.clone(),
                 metric: name.to_owned(),
                 metadata: to_metadata(f),
@@ -280,8 +280,8 @@ mod tests {
     #[test]
     fn sayings_are_joined_and_bounded() {
         let target_registry = TargetRegistry::default();
-        let said = ["# HELP a one\n# HELP b x\n", "# HELP a two\n", "# HELP a one\n# TYPE c gauge\n"];
-        for (i, body) in said.iter().enumerate() {
+        let entries = ["# HELP a one\n# HELP b x\n", "# HELP a two\n", "# HELP a one\n# TYPE c gauge\n"];
+        for (i, body) in entries.iter().enumerate() {
             let job = format!("j{i}");
             target_registry
                 .set_job(&job, JobTargets { active: vec![target(&job, body)], ..JobTargets::default() });

@@ -1,18 +1,21 @@
 //! Ingestion: the shards of the head, and the targets that this node scrapes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_actors::actix_ext::{Mailbox, Work};
+use koios_actors::configuration::jobs;
 use koios_actors::ingest::scrape::discovery;
 use koios_actors::ingest::scrape::discovery::{Discovery, DiscoverySetup, ScrapeJobs};
 use koios_actors::ingest::scrape::first_scrapes::FirstScrapes;
-use koios_actors::ingest::scrape::pool::{PoolSetup, SendToNode};
+use koios_actors::ingest::scrape::pool::PoolSetup;
 use koios_actors::ingest::scrape::{
-    HandoverNotices, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
+    HandoverNotices, PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
+    job_reports,
 };
-use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter};
+use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter, head_reports};
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
 use koios_peer::PeerClients;
@@ -20,15 +23,13 @@ use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::runtime::{NodeRuntime, report_requester};
+use super::runtime::NodeRuntime;
 use super::{ClusterComponents, NodeComponents};
-use crate::configuration::jobs::jobs;
 use crate::identity::{Identity, hostname};
 use crate::settings::Settings;
 
 const SCRAPE_ARBITERS: usize = 2;
 const RELOAD_PATIENCE: Duration = Duration::from_secs(30);
-const TELL_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Head and scraping of a node.
 pub struct IngestComponents {
@@ -37,10 +38,8 @@ pub struct IngestComponents {
     /// `None` without tenants.
     pub tenancy: Option<Arc<koios_tenant::Tenancy>>,
     pub pending_copies: Arc<koios_actors::ingest::PendingCopies>,
-    /// See `remote_write::local_push`.
-    pub local_push: OnceLock<Arc<dyn koios_remote::WriteBackend>>,
-    /// See `ha_pairs::start`.
-    pub ha_elections: OnceLock<Arc<koios_actors::ingest::ha_tracker::HaElections>>,
+    /// Number of damaged WAL segments that the replay has found.
+    pub wal_corruptions: Arc<AtomicU64>,
     /// The limit on the number of series, shared by all shards.
     pub series_limit: Arc<SeriesLimit>,
     /// The limits after the last reload, for a shard that restarts.
@@ -52,8 +51,6 @@ pub struct IngestComponents {
     pub operator_rules: watch::Sender<BTreeMap<String, String>>,
     /// Scrape load of this node.
     pub scrape_load: Arc<ScrapeLoad>,
-    /// Which targets this node and its peers know, once discovery runs.
-    pub knowledge: OnceLock<Arc<TargetKnowledge>>,
     /// Messages from the new owners of this node's replica slots.
     pub handover_notices: Arc<HandoverNotices>,
 }
@@ -70,8 +67,7 @@ impl IngestComponents {
         Self {
             tenancy: settings.tenancy.clone(),
             pending_copies: Arc::default(),
-            local_push: OnceLock::new(),
-            ha_elections: OnceLock::new(),
+            wal_corruptions: Arc::default(),
             heads: Arc::new(HeadViews::new(cores)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
             head_limits: head_limits(settings).into(),
@@ -81,7 +77,6 @@ impl IngestComponents {
             applied: Arc::default(),
             operator_rules: watch::Sender::default(),
             scrape_load: Arc::new(ScrapeLoad::new(runtime.clock.clone())),
-            knowledge: OnceLock::new(),
             handover_notices: Arc::default(),
             runtime,
         }
@@ -96,18 +91,18 @@ impl IngestComponents {
     ///
     /// # Errors
     /// The first shard that cannot be opened.
-    pub async fn open_shards(&self, settings: &Settings, cluster: &ClusterComponents) -> Result<u64, String> {
+    pub async fn open_shards(&self, settings: &Settings, cluster: &ClusterComponents) -> Result<(), String> {
         let mut opened = Vec::new();
         for number in 0..self.heads.shards() {
             let (options, clock) = (self.live_shard_options(settings, number), self.runtime.clock.clone());
             let pool = self.runtime.pool.clone();
             opened.push(async move { pool.run(move || Shard::open(options, clock)).await });
         }
-        let (mut corruptions, mut lost) = (0, Vec::new());
+        let mut lost = Vec::new();
         for (number, shard) in futures::future::join_all(opened).await.into_iter().enumerate() {
             let (shard, report) =
                 shard.map_err(|e| e.to_string())?.map_err(|e| format!("shard {number}: {e}"))?;
-            corruptions += report.damaged.len() as u64;
+            self.wal_corruptions.fetch_add(report.damaged.len() as u64, Ordering::Relaxed);
             for d in &report.damaged {
                 tracing::error!(
                     shard = number,
@@ -157,7 +152,7 @@ impl IngestComponents {
             let alone: Vec<_> = alone.map(|r| TimeRange { until: r.until.min(until), ..r }).collect();
             cluster.losses.lock().add(&lost, &alone).map_err(|e| e.to_string())?;
         }
-        Ok(corruptions)
+        Ok(())
     }
 
     /// Applies the out-of-order window and the number of exemplars of a reloaded configuration.
@@ -179,31 +174,40 @@ impl IngestComponents {
         Ok(())
     }
 
-    /// Starts discovery with the configured jobs.
+    /// Starts discovery with the configured jobs, and answers the calls of peers about targets and the head.
     pub fn open_discovery(
         &self,
         settings: &Settings,
         me: &Identity,
         components: &NodeComponents,
-        (gossip, peers): (&Arc<Gossip>, &Arc<PeerClients>),
+        gossip: &Arc<Gossip>,
+        peers: &Arc<PeerClients>,
         sources: &Arc<SharedSources>,
     ) -> Mailbox<Discovery> {
-        *self.applied.lock() = jobs(settings);
-        let known = || {
-            TargetKnowledge::new(
-                gossip.clone(),
-                report_requester(peers),
-                self.runtime.net.clone(),
-                self.runtime.clock.clone(),
-            )
-        };
-        let knowledge = self.knowledge.get_or_init(known);
+        *self.applied.lock() =
+            jobs::initial(&settings.configuration, &settings.config, settings.args.replaces_thanos);
+        let net = &self.runtime.net;
+        let knowledge =
+            TargetKnowledge::new(gossip.clone(), peers.clone(), net.clone(), self.runtime.clock.clone());
+        let peer_notifier = PeerNotifier { gossip: gossip.clone(), peers: peers.clone(), net: net.clone() };
+        let calls = &components.cluster.calls;
+        knowledge.register(calls);
+        sources.register(calls);
+        self.handover_notices.register(calls);
+        self.scrape_load.register(calls, peer_notifier.clone());
+        job_reports::register(
+            calls,
+            &self.target_registry,
+            self.scrape_load.clone(),
+            components.notifier.clone(),
+        );
+        head_reports::register(calls, &self.heads, self.target_registry.clone());
         let setup = DiscoverySetup {
             pool: PoolSetup {
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
-                distributor: self.distributor.clone(),
+                router: self.distributor.clone(),
                 clock: self.runtime.clock.clone(),
                 net: self.runtime.net.clone(),
                 direct: koios_security::own_scrape::fetcher(
@@ -220,7 +224,7 @@ impl IngestComponents {
                 external_host: hostname(),
                 handover_notices: self.handover_notices.clone(),
                 scrape_load: self.scrape_load.clone(),
-                tell: self.message_sender(gossip, peers),
+                peers: peer_notifier,
                 first_scrapes: FirstScrapes::new(
                     !me.generation.restarted,
                     components.cluster.unreplicated.clone(),
@@ -231,7 +235,7 @@ impl IngestComponents {
             sources: sources.clone(),
             operator: settings.args.operator.options(),
             rule_files: self.operator_rules.clone(),
-            knowledge: knowledge.clone(),
+            knowledge,
             notifier: components.notifier.clone(),
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
@@ -250,30 +254,10 @@ impl IngestComponents {
     ) -> Arc<SharedSources> {
         SharedSources::new(SourcesSetup {
             views: gossip.subscribe(),
-            ask: report_requester(peers),
+            peers: peers.clone(),
             dir: settings.args.storage_path.join("discovery"),
             net: self.runtime.net.clone(),
             clock: self.runtime.clock.clone(),
-        })
-    }
-
-    /// Sends an action to a node without waiting for the result.
-    pub fn message_sender(&self, gossip: &Arc<Gossip>, peers: &Arc<PeerClients>) -> SendToNode {
-        let (gossip, peers, net) = (gossip.clone(), peers.clone(), self.runtime.net.clone());
-        Arc::new(move |to, body| {
-            let Some(member) = gossip.view().members.get(&to).filter(|m| m.is_alive()).cloned() else {
-                return;
-            };
-            let peers = peers.clone();
-            net.spawn(async move {
-                if let Err(e) = peers.run_admin_action(&member, body, TELL_PATIENCE).await {
-                    tracing::debug!(
-                        node = member.name,
-                        err = e.message(),
-                        "could not notify a peer; it will notice the change by itself"
-                    );
-                }
-            });
         })
     }
 }

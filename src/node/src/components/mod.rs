@@ -10,13 +10,17 @@ mod cluster;
 mod compaction;
 mod departure;
 pub mod gossip;
+pub mod configuration;
 mod ingest;
 mod queries;
+pub mod remote_write;
+pub mod rules;
 mod runtime;
 pub mod security;
 mod status;
 mod storage;
 pub mod storage_flags;
+pub mod tenants;
 mod wal_archive;
 
 use std::sync::Arc;

@@ -3,11 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use koios_actors::rules::EXPRESSION;
 use koios_model::duration::{format_duration, parse_duration};
 use koios_rules::RuleOptions;
-
-/// Stands for the expression in `--alert.query-template`.
-pub const EXPRESSION: &str = "{{.Expr}}";
 
 /// See the module documentation.
 #[derive(Args, Clone, Debug)]

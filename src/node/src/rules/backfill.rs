@@ -18,23 +18,33 @@ use koios_rules::backfill::BackfillRange;
 use koios_rules::schedule::Schedule;
 use serde_json::{Value, json};
 
-use super::NodeRules;
-use super::query::to_request;
 use crate::backfill::BlockImporter;
+use crate::components::NodeComponents;
+use koios_actors::rules::{NodeRules, to_request};
+use std::sync::Arc;
 
 /// The range of a new block, milliseconds.
 pub const PART_MS: i64 = 7_200_000;
 /// As in the head.
 const CHUNK_SAMPLES: usize = 120;
 
-impl NodeRules {
-    pub(super) async fn fill(&self, request: &BackfillRequest) -> Result<Value, ApiError> {
+pub struct RuleBackfill {
+    pub rules: Arc<NodeRules>,
+    pub components: Arc<NodeComponents>,
+    pub gossip: Arc<koios_cluster::Gossip>,
+    pub querier: Arc<koios_query::Querier>,
+    /// Locked for a whole part of a backfill.
+    pub importer: tokio::sync::Mutex<BlockImporter>,
+}
+
+impl RuleBackfill {
+    pub async fn fill(&self, request: &BackfillRequest) -> Result<Value, ApiError> {
         let BackfillRequest { ref name, start_ms, end_ms, dry_run } = *request;
         if start_ms < 0 || end_ms <= start_ms || start_ms / PART_MS != (end_ms - 1) / PART_MS {
             let why = "start and end must be within the two hours of one block. `koios rules backfill` splits a range";
             return Err(ApiError::bad_data(why.to_owned()));
         }
-        let (importer, assigned) = (self.importer.lock().await, self.assigned.load_full());
+        let (importer, assigned) = (self.importer.lock().await, self.rules.assignments());
         // The blocks belong to the default tenant.
         let groups =
             assigned.values().filter(|a| koios_tenant::names::split_name(&a.loaded.group.file).0.is_none());
@@ -48,7 +58,7 @@ impl NodeRules {
         let (mut series, mut samples) = (0, 0);
         for (group, rule) in rules {
             let (step_ms, offset_ms, series_max) =
-                (group.loaded.interval_ms, group.loaded.offset_ms, self.options.series_max);
+                (group.loaded.interval_ms, group.loaded.offset_ms, self.rules.series_max());
             let schedule = Schedule::of_hash(group.schedule_hash(), step_ms);
             let last_ms = schedule
                 .at_or_before((end_ms - 1 + offset_ms).min(self.components.runtime.clock.now_ms()))
@@ -63,10 +73,9 @@ impl NodeRules {
             }
             let result = self.range_query(&rule.expr, range).await?;
             let existing = self.range_query(&range.existing_query(&rule), range).await?;
-            let missing = self
-                .querier
-                .run_on_pool(move || range.missing_series(&rule, (&result, &existing), series_max));
-            let missing = missing.await?.map_err(ApiError::bad_data)?;
+            let missing =
+                self.querier.run_on_pool(move || range.missing_series(&rule, &result, &existing, series_max));
+            let missing = missing.await?.map_err(|e| ApiError::bad_data(e.to_string()))?;
             series += missing.len();
             samples += missing.iter().map(|(_, columns)| columns.len()).sum::<usize>();
             if !dry_run && !missing.is_empty() {

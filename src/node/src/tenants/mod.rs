@@ -1,22 +1,13 @@
-//! Tenants on this node: their flags and files of limits. `usage` shares and exports what they use, and `grpc` finds the
-//! tenants of a call.
+//! The flags for tenants.
 
-mod usage;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use koios_cluster::{NodeProblems, Problem};
+use koios_actors::tenants::LimitFiles;
 use koios_config::Config;
-use koios_model::{SystemClock, decode_text};
-use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT, LimitTable, Tenancy, UsageTable, names};
-
-use crate::node_api::NodeApiHandler;
-pub use usage::{REPORT, report};
-
-/// Time between two reads of the files of limits.
-const LOOK: Duration = Duration::from_secs(1);
+use koios_model::SystemClock;
+use koios_tenant::{BLOCK_LABEL, DEFAULT_TENANT, Tenancy, UsageTable, names};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TenantArgs {
@@ -47,9 +38,6 @@ pub struct TenantArgs {
     tenant_label: String,
 }
 
-/// The content of each file of limits, or why it cannot be read.
-type LimitTexts = Vec<Result<String, String>>;
-
 impl TenantArgs {
     /// The tenants, if they are enabled.
     ///
@@ -73,7 +61,7 @@ impl TenantArgs {
         Ok(Some(Arc::new(Tenancy {
             default_tenant: self.default_tenant.clone(),
             headers: self.tenant_headers.iter().chain(more_headers).map(header).collect::<Result<_, _>>()?,
-            limits: self.limits(&self.texts())?.into(),
+            limits: self.limit_files().read().map_err(|e| e.to_string())?.into(),
             usage: UsageTable::new(self.tenants_max).into(),
             clock: SystemClock::shared(),
         })))
@@ -110,52 +98,7 @@ impl TenantArgs {
         ]
     }
 
-    fn texts(&self) -> LimitTexts {
-        let read = |file| Ok(decode_text(std::fs::read(file).map_err(|e| format!("{e}. Check the path"))?)?);
-        self.tenant_limit_files.iter().map(read).collect()
+    pub fn limit_files(&self) -> LimitFiles {
+        LimitFiles { paths: self.tenant_limit_files.clone(), help: self.tenant_limits_help.clone() }
     }
-
-    fn limits(&self, texts: &LimitTexts) -> Result<Arc<LimitTable>, String> {
-        let mut table = LimitTable::new(&self.tenant_limits_help);
-        for (file, text) in self.tenant_limit_files.iter().zip(texts) {
-            let ignored = text.clone().and_then(|text| table.add_yaml(&text));
-            let ignored =
-                ignored.map_err(|why| format!("--tenants.limits-file={}: {why}", file.display()))?;
-            if !ignored.is_empty() {
-                let keys = Vec::from_iter(ignored).join(",");
-                tracing::warn!(file = %file.display(), keys, "these keys in the limits of tenants have no effect");
-            }
-        }
-        Ok(Arc::new(table))
-    }
-
-    /// Applies the files when two reads agree: half a file could give a tenant a shorter retention.
-    async fn watch(self, tenancy: Arc<Tenancy>, problems: Arc<NodeProblems>) {
-        let (mut last, mut is_applied) = (LimitTexts::new(), true);
-        while !self.tenant_limit_files.is_empty() {
-            let texts = tokio::task::block_in_place(|| self.texts());
-            if texts != last {
-                (last, is_applied) = (texts, false);
-            } else if !std::mem::replace(&mut is_applied, true) {
-                let error = tokio::task::block_in_place(|| self.limits(&texts))
-                    .map(|table| tenancy.limits.set(table))
-                    .err();
-                let advice = "correct the file. Until then the limits stay as they were".to_owned();
-                error.iter().for_each(|err| tracing::error!(err, "{advice}"));
-                problems
-                    .set("tenant limits", error.map(|cause| Problem { is_failing: false, cause, advice }));
-            }
-            tokio::time::sleep(LOOK).await;
-        }
-    }
-}
-
-/// Starts to follow the files of limits and the usage on other nodes.
-pub fn start(node: &Arc<NodeApiHandler>) {
-    let Some(tenancy) = node.components.ingest.tenancy.clone() else { return };
-    let (net, problems) = (&node.components.runtime.net, node.components.queries.problems.clone());
-    net.spawn(node.args.tenants.clone().watch(tenancy.clone(), problems));
-    net.spawn(usage::follow_peers(tenancy.clone(), node.clone()));
-    let heads = node.heads.clone();
-    node.registry.collector(move |e| usage::export(e, &tenancy, &heads));
 }

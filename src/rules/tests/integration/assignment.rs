@@ -58,7 +58,7 @@ fn assign(me: usize, own: &Groups, reports: &[GroupsReport; 3], now_ns: u64) -> 
     for (node, report) in nodes.iter().zip(reports).filter(|(node, _)| node.name != view.me) {
         cluster.record_answer(node, report.clone(), 0);
     }
-    cluster.assign(own, &view, (0, now_ns))
+    cluster.assign(own, &view, 0, now_ns)
 }
 
 #[test]

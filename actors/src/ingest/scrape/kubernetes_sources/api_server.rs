@@ -12,15 +12,20 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::KUBERNETES_REPORT;
 use super::saved_objects::SavedObjects;
 use super::takeover::{LeaderState, Takeover};
+use crate::ingest::scrape::peer_messages::CALL_TIMEOUT;
 use crate::ingest::scrape::shared_sources::{SourcesSetup, zone_ranks};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 
+koios_peer::peer_call! {
+    /// The objects that have changed, from the leader of the zone.
+    pub KubernetesChanges = Read("kubernetes", ChangesRequest) -> ChangesResponse;
+}
+
 #[derive(Serialize, Deserialize)]
-pub(super) struct ChangesRequest {
+pub struct ChangesRequest {
     pub server: u64,
     /// By path of the scope: the cursor, and whether the node has any list.
     collections: BTreeMap<String, (StoreCursor, bool)>,
@@ -83,13 +88,12 @@ impl ApiServer {
 
     async fn follow(self: Arc<Self>, leader: Arc<Member>, setup: Arc<SourcesSetup>) {
         loop {
-            let request = serde_json::to_string(&self.request()).unwrap_or_default();
-            let body = (setup.ask)(leader.clone(), format!("{KUBERNETES_REPORT} {request}")).await;
-            let response = body.and_then(|body| serde_json::from_slice(&body).map_err(|e| e.to_string()));
+            let response =
+                setup.peers.call::<KubernetesChanges>(&leader, &self.request(), CALL_TIMEOUT).await;
             if let Err(err) = &response {
                 tracing::debug!(
                     peer = leader.name,
-                    err,
+                    err = err.message(),
                     "the node that watches Kubernetes for this zone does not respond"
                 );
             }

@@ -1,6 +1,6 @@
 //! Service discovery in Kubernetes, once for each zone.
 //!
-//! For each API server one node of a zone, the leader, watches. The others ask it for changed objects every second
+//! For each API server one node of a zone, the leader, watches. The others request changed objects from it every second
 //! (`api_server`) and make the targets themselves; `takeover` says when they watch in its place. All jobs that need the
 //! same objects share one collection, which lives for as long as a job holds it. `Discovery` calls `poll` every second.
 
@@ -20,12 +20,11 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::shared_sources::{LEADS_HELP, SourcesSetup};
-use api_server::{ApiServer, ChangesRequest, SharedCollection};
+pub(super) use api_server::KubernetesChanges;
+use api_server::{ApiServer, ChangesRequest, ChangesResponse, SharedCollection};
 use saved_objects::SavedObjects;
 use takeover::Takeover;
 
-/// Name of the report that the other nodes of a zone request from the leader.
-pub const KUBERNETES_REPORT: &str = "kubernetes";
 /// Below the directory of the saved target lists.
 const DIRECTORY: &str = "kubernetes";
 /// Unused files are deleted once in this many polls, and not at the start, when jobs may still wait for Secrets.
@@ -33,7 +32,7 @@ const CLEANUP_POLLS: u64 = 300;
 
 pub(super) type SharedView = Arc<Mutex<TargetView>>;
 
-/// See the module documentation.
+/// The API servers that jobs use, with their collections of objects.
 pub struct KubernetesSources {
     setup: Arc<SourcesSetup>,
     servers: Mutex<Vec<Arc<ApiServer>>>,
@@ -135,11 +134,9 @@ impl KubernetesSources {
         }
     }
 
-    /// The changed objects for a peer; `None` for an invalid request.
-    pub fn report(&self, request: &str) -> Option<String> {
-        let request: ChangesRequest = serde_json::from_str(request).ok()?;
-        let response = self.server_by_key(request.server).map(|server| server.respond(&request));
-        serde_json::to_string(&response.unwrap_or_default()).ok()
+    /// The changed objects for a peer.
+    pub(super) fn report(&self, request: &ChangesRequest) -> ChangesResponse {
+        self.server_by_key(request.server).map(|server| server.respond(request)).unwrap_or_default()
     }
 
     pub(super) fn export(&self, e: &mut MetricWriter) {

@@ -2,7 +2,7 @@
 //! because a new configuration reaches one node after the other.
 //!
 //! Gossip tells which nodes have another configuration. This node requests the digests of its parts from
-//! them, once per change. Limits: requests to `ASKED_MAX` nodes at a time, and `NAMED_MAX` names of parts in
+//! them, once per change. Limits: requests to `CALLS_MAX` nodes at a time, and `NAMED_MAX` names of parts in
 //! a line.
 
 use std::collections::BTreeMap;
@@ -13,12 +13,14 @@ use koios_peer::PeerClients;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::NodeConfiguration;
+use super::calls::ConfigurationState;
 use super::content::OmittedPart;
-use super::{NodeConfiguration, STATE, State};
+use super::state::State;
 
-const ASKED_MAX: usize = 8;
+const CALLS_MAX: usize = 8;
 const NAMED_MAX: usize = 10;
-const PATIENCE: Duration = Duration::from_secs(2);
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a node's configuration, as reported to peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,32 +50,36 @@ impl NodeConfiguration {
         let own = self.record();
         let open: Vec<_> = {
             let others = &mut self.others.lock().0;
-            let told =
-                |r: &ConfigurationRecord| r.is_partial || (has(own) && has(*r) && r.digest != own.digest);
-            let worth = view.members.values().filter(|m| m.name != view.me && m.is_alive());
-            let worth: BTreeMap<_, _> = worth
-                .filter_map(|m| Some((m.name.clone(), (m.clone(), m.record.configuration.filter(told)?))))
+            let is_notable = |r: &ConfigurationRecord| {
+                r.is_partial || (is_configured(own) && is_configured(*r) && r.digest != own.digest)
+            };
+            let alive = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+            let notable: BTreeMap<_, _> = alive
+                .filter_map(|m| {
+                    Some((m.name.clone(), (m.clone(), m.record.configuration.filter(is_notable)?)))
+                })
                 .collect();
-            others.retain(|name, (record, _)| worth.get(name).is_some_and(|(_, now)| now == record));
-            worth.into_iter().filter(|(name, _)| !others.contains_key(name)).take(ASKED_MAX).collect()
+            others.retain(|name, (record, _)| notable.get(name).is_some_and(|(_, now)| now == record));
+            notable.into_iter().filter(|(name, _)| !others.contains_key(name)).take(CALLS_MAX).collect()
         };
-        let asked = open.into_iter().map(|(name, (m, record))| async move {
-            let answer = peers.report(&m, STATE, PATIENCE).await.ok()?;
-            Some((name, (record, serde_json::from_slice::<ConfigurationSummary>(&answer).ok()?)))
+        let calls = open.into_iter().map(|(name, (m, record))| async move {
+            let summary = peers.call::<ConfigurationState>(&m, &(), SUMMARY_TIMEOUT).await.ok()?;
+            Some((name, (record, summary)))
         });
-        let told = futures::future::join_all(asked).await;
-        self.others.lock().0.extend(told.into_iter().flatten());
+        let summaries = futures::future::join_all(calls).await;
+        self.others.lock().0.extend(summaries.into_iter().flatten());
     }
 
     /// The comparison for `/cluster` and its API.
     pub(super) fn compared(&self) -> Value {
-        let (record, from) = (self.record(), self.described());
+        let record = self.record();
+        let from = self.described();
         let own = self.state.lock().summary();
         let others = self.others.lock();
-        let list = |told: &ConfigurationSummary| json!({ "leftOut": told.left_out, "problem": told.problem });
-        let node = |(name, (r, told)): (&String, &(ConfigurationRecord, ConfigurationSummary))| {
-            let differs = if has(record) { differences(&own, told) } else { Vec::new() };
-            let mut node = list(told);
+        let list = |reported: &ConfigurationSummary| json!({ "leftOut": reported.left_out, "problem": reported.problem });
+        let node = |(name, (r, reported)): (&String, &(ConfigurationRecord, ConfigurationSummary))| {
+            let differs = if is_configured(record) { differences(&own, reported) } else { Vec::new() };
+            let mut node = list(reported);
             node["node"] = json!(name);
             node["source"] = json!(r.source.as_str());
             node["differs"] =
@@ -85,12 +91,12 @@ impl NodeConfiguration {
         all["from"] = json!(from);
         all["digest"] = json!(format!("{:016x}", record.digest));
         all["others"] = others.0.iter().map(node).collect();
-        all["lines"] = json!(lines(&own, has(record), &others));
+        all["lines"] = json!(lines(&own, is_configured(record), &others));
         all
     }
 }
 
-fn has(record: ConfigurationRecord) -> bool {
+fn is_configured(record: ConfigurationRecord) -> bool {
     record.source != ConfigurationSource::None
 }
 
@@ -109,8 +115,8 @@ fn differences(own: &ConfigurationSummary, other: &ConfigurationSummary) -> Vec<
 /// node.
 fn lines(own: &ConfigurationSummary, has_one: bool, others: &PeerConfigurations) -> Vec<String> {
     let mut same: BTreeMap<Vec<(String, &str)>, Vec<&str>> = BTreeMap::new();
-    for (name, (_, told)) in others.0.iter().filter(|_| has_one) {
-        same.entry(differences(own, told)).or_default().push(name);
+    for (name, (_, reported)) in others.0.iter().filter(|_| has_one) {
+        same.entry(differences(own, reported)).or_default().push(name);
     }
     same.remove(&Vec::new());
     let differ = same.into_iter().map(|(parts, nodes)| {
@@ -118,22 +124,22 @@ fn lines(own: &ConfigurationSummary, has_one: bool, others: &PeerConfigurations)
             shorten_list(parts.iter().filter(|(_, h)| *h == how).map(|(part, _)| part.as_str()).collect())
         };
         let words = [("changed", ""), ("additional", "only there: "), ("missing", "only here: ")];
-        let told = words.into_iter().filter_map(|(how, word)| Some(format!("{word}{}", of(how)?)));
+        let lists = words.into_iter().filter_map(|(how, word)| Some(format!("{word}{}", of(how)?)));
         let nodes = shorten_list(nodes).unwrap_or_default();
-        format!("another configuration is on {nodes}: {}", told.collect::<Vec<_>>().join("; "))
+        format!("another configuration is on {nodes}: {}", lists.collect::<Vec<_>>().join("; "))
     });
-    let troubles =
-        [("this node", own)].into_iter().chain(others.0.iter().map(|(n, (_, told))| (n.as_str(), told)));
-    differ.chain(troubles.flat_map(|(name, told)| problems(name, told))).collect()
+    let summaries =
+        [("this node", own)].into_iter().chain(others.0.iter().map(|(n, (_, other))| (n.as_str(), other)));
+    differ.chain(summaries.flat_map(|(name, reported)| problems(name, reported))).collect()
 }
 
-fn problems(name: &str, told: &ConfigurationSummary) -> Vec<String> {
+fn problems(name: &str, reported: &ConfigurationSummary) -> Vec<String> {
     let mut by_reason: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
-    told.left_out.iter().for_each(|l| by_reason.entry((&l.why, &l.advice)).or_default().push(&l.what));
+    reported.left_out.iter().for_each(|l| by_reason.entry((&l.why, &l.advice)).or_default().push(&l.what));
     let left = by_reason.into_iter().map(|((why, advice), what)| {
         format!("{name} does not have {}: {why}; {advice}", shorten_list(what).unwrap_or_default())
     });
-    let problem = told.problem.iter().map(|why| format!("{name}: {why}"));
+    let problem = reported.problem.iter().map(|why| format!("{name}: {why}"));
     left.chain(problem).collect()
 }
 
@@ -155,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_difference_is_told_once() {
+    fn the_same_difference_is_shown_once() {
         let own = summary(&[("global", 1), ("job a", 1), ("job b", 1)]);
         let other = summary(&[("global", 1), ("job a", 2), ("job c", 1)]);
         let mut partial = own.clone();

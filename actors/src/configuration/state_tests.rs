@@ -1,17 +1,24 @@
 //! Tests which configuration a node uses at its start, depending on the files on its disk.
 
 use std::fs;
+use std::path::Path;
+use std::sync::Arc;
 
-use super::*;
+use koios_cluster::{ConfigurationSource, KeyRing};
+
+use super::NodeConfiguration;
+use super::content::ConfigurationContent;
+use super::stored::{ConfigurationDir, ConfigurationOrigin};
 
 fn ring() -> Arc<KeyRing> {
     Arc::new(KeyRing::new("c", &[]))
 }
 
 fn start(file: Option<&Path>, storage: &Path, now_ms: i64) -> NodeConfiguration {
-    let found = Found::read(file, storage).unwrap();
-    let node = NodeConfiguration::new(found, storage, ring(), true);
-    node.date(now_ms);
+    let mut config = file.map(|file| koios_config::load(file).unwrap()).unwrap_or_default();
+    let selected = NodeConfiguration::select(&mut config, storage);
+    let node = NodeConfiguration::new(selected, storage, ring(), true);
+    node.record_file_time(now_ms);
     node
 }
 
@@ -47,11 +54,11 @@ fn what_was_kept_is_in_force_until_there_is_a_file() {
     assert_eq!((kept.record().source, kept.record().digest), (ConfigurationSource::Cluster, content.digest));
     assert!(kept.is_decided() && kept.described() == "the cluster's, from n1", "{}", kept.described());
     // A reload without a file does not change it.
-    kept.read_again(&start(None, dir.path(), 11), 11);
+    kept.replace_with(&start(None, dir.path(), 11), 11);
     assert_eq!(kept.record().source, ConfigurationSource::Cluster);
     let file = dir.path().join("p.yml");
     fs::write(&file, "scrape_configs: [{job_name: b}]").unwrap();
-    kept.read_again(&start(Some(&file), dir.path(), 12), 12);
+    kept.replace_with(&start(Some(&file), dir.path(), 12), 12);
     assert_eq!((kept.record().source, kept.record().since), (ConfigurationSource::File, 12));
     assert!(!start(None, dir.path(), 13).has_jobs(), "the cluster's is gone from the disk");
 }
@@ -65,8 +72,8 @@ fn a_kept_configuration_that_does_not_load_keeps_no_node_from_starting() {
     ConfigurationDir::below(dir.path()).save(&content).unwrap();
     let node = start(None, dir.path(), 10);
     assert!(!node.has_jobs() && node.record().is_partial);
-    let told = node.compared()["lines"][0].to_string();
-    assert!(told.contains("teleport"), "{told}");
+    let line = node.compared()["lines"][0].to_string();
+    assert!(line.contains("teleport"), "{line}");
     fs::write(dir.path().join("cluster/configuration/content.json"), "{").unwrap();
     assert!(start(None, dir.path(), 10).record().is_partial);
 }

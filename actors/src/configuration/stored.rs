@@ -5,13 +5,14 @@
 //! read them. Only the owner can read them. Each file is replaced atomically. The functions block.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 
 use koios_cluster::view::configuration::Followed;
 use koios_config::Config;
+use koios_model::atomic_file::AtomicFile;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
@@ -136,13 +137,7 @@ impl ConfigurationDir {
         let dir = path.parent().unwrap_or(&self.0);
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         // Not in the same directory, because glob patterns would match the temporary file.
-        let tmp = self.0.join("new.tmp");
-        let _ = fs::remove_file(&tmp);
-        let mut file: File = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&tmp)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&tmp, path)?;
-        File::open(dir)?.sync_all()
+        Ok(AtomicFile::new(path).temporary(self.0.join("new.tmp")).private().write(bytes)?)
     }
 
     fn remove_others(&self, present: &BTreeSet<PathBuf>) -> io::Result<()> {

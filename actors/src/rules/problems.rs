@@ -1,4 +1,4 @@
-//! Tells `/cluster` what keeps rules from being evaluated as they are written, or their alerts from arriving.
+//! Reports on `/cluster` why rules are not evaluated as they are written, or why their alerts do not arrive.
 
 use koios_cluster::Problem;
 use koios_rules::{RuleFailure, RuleGroup};
@@ -16,9 +16,10 @@ impl NodeRules {
     pub(super) fn publish_problems(&self, is_ready: bool) {
         let set = |subject, cause: Option<String>, advice: &str| {
             let problem = cause.map(|cause| Problem { is_failing: false, cause, advice: advice.to_owned() });
-            self.components.queries.problems.set(subject, problem);
+            self.problems.set(subject, problem);
         };
-        let (known, assigned) = (self.sources.known(), self.assigned.load());
+        let known = self.sources.known();
+        let assigned = self.assigned.load();
         let invalid = known.errors.first().map(|e| format!("rule file {} cannot be loaded", e.file));
         set("rule files", invalid, "see the rules page, correct the file and reload");
         let unmatched =
@@ -37,7 +38,7 @@ impl NodeRules {
         let may_own =
             is_ready && self.gossip.view().local_member().is_some_and(|me| me.record.roles.has("rules"));
         let alerts = may_own && known.groups.iter().any(|g| g.group.rules.iter().any(|rule| rule.alert));
-        let undelivered = alerts.then(|| self.components.notifier.check_delivery().err()).flatten();
+        let undelivered = alerts.then(|| self.notifier.check_delivery().err()).flatten();
         let advice = undelivered.as_ref().map_or("", |why| why.advice());
         set("sending alerts", undelivered.as_ref().map(ToString::to_string), advice);
     }

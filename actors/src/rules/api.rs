@@ -3,21 +3,48 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use koios_cluster::Member;
-use koios_http::codec::response::ApiError;
-use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, RuleApi};
+use koios_peer::CallError;
+use koios_query::QueryError;
+use koios_rules::api::{ClusterRules, GroupDetail};
 use koios_rules::status::GroupStatus;
+use koios_rules::stored_rules::RefusedGroup;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::NodeRules;
+use super::{NodeRules, StoreRulesError};
 
-/// `rule_status {"from": key, "rules": bool, "alerts": bool}`.
-pub const REPORT: &str = "rule_status";
-const PATIENCE: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A page ends after the group with which it has this many rules and alerts.
 const PAGE_ITEMS: usize = 2_000;
+
+/// Why a group was not stored.
+#[derive(Debug, thiserror::Error)]
+pub enum RuleApiError {
+    /// The group is invalid or exceeds a limit.
+    #[error(transparent)]
+    Refused(#[from] RefusedGroup),
+    /// The compute pool did not check the group.
+    #[error(transparent)]
+    Pool(#[from] QueryError),
+    /// The change is not stored, or only on this node.
+    #[error(transparent)]
+    Store(#[from] StoreRulesError),
+}
+
+koios_peer::peer_call! {
+    /// The state of the groups that a node evaluates, or did a moment ago.
+    pub RuleStatus = Read("rule_status", StatusRequest) -> StatusPage;
+}
+
+/// The request of `RuleStatus`.
+#[derive(Serialize, Deserialize)]
+pub struct StatusRequest {
+    /// The first key of the page.
+    from: u64,
+    rules: bool,
+    alerts: bool,
+}
 
 #[derive(Serialize, Deserialize)]
 struct ReportedGroup {
@@ -31,8 +58,9 @@ struct ReportedGroup {
     json: Value,
 }
 
+/// The response of `RuleStatus`.
 #[derive(Default, Serialize, Deserialize)]
-struct StatusPage {
+pub struct StatusPage {
     groups: Vec<ReportedGroup>,
     errors: Vec<String>,
     next: Option<u64>,
@@ -49,10 +77,17 @@ fn group_json(status: &GroupStatus, detail: GroupDetail, node: Option<&String>) 
 }
 
 impl NodeRules {
-    fn status_page(&self, from: u64, detail: GroupDetail) -> StatusPage {
-        let (mut page, mut items, assigned) = (StatusPage::default(), 0, self.assigned.load());
+    pub(super) fn status_page(&self, request: &StatusRequest) -> StatusPage {
+        let detail = match (request.rules, request.alerts) {
+            (false, _) => GroupDetail::Owner,
+            (true, false) => GroupDetail::Rules,
+            (true, true) => GroupDetail::Alerts,
+        };
+        let assigned = self.assigned.load();
+        let mut page = StatusPage::default();
+        let mut items = 0;
         page.errors = self.sources.known().errors.iter().map(ToString::to_string).collect();
-        for (key, group) in self.running.load().range(from..) {
+        for (key, group) in self.running.load().range(request.from..) {
             if items >= PAGE_ITEMS {
                 page.next = Some(*key);
                 break;
@@ -71,23 +106,19 @@ impl NodeRules {
         page
     }
 
-    pub(super) fn status_report(&self, ask: &Value) -> Option<String> {
-        let detail = match (ask["rules"] == true, ask["alerts"] == true) {
-            (false, _) => GroupDetail::Owner,
-            (true, false) => GroupDetail::Rules,
-            (true, true) => GroupDetail::Alerts,
-        };
-        serde_json::to_string(&self.status_page(ask["from"].as_u64()?, detail)).ok()
-    }
-
     /// All pages of a node as one.
-    async fn status_of(&self, node: &Member, detail: GroupDetail) -> Result<StatusPage, String> {
+    async fn status_of(&self, node: &Member, detail: GroupDetail) -> Result<StatusPage, CallError> {
         let mut all = StatusPage { next: Some(0), ..StatusPage::default() };
         while let Some(from) = all.next {
-            let ask = json!({ "from": from, "rules": detail != GroupDetail::Owner, "alerts": detail == GroupDetail::Alerts });
-            let page = match node.name == self.gossip.view().me {
-                true => self.status_page(from, detail),
-                false => self.ask(node, (REPORT, ask), PATIENCE).await?,
+            let request = StatusRequest {
+                from,
+                rules: detail != GroupDetail::Owner,
+                alerts: detail == GroupDetail::Alerts,
+            };
+            let page = if node.name == self.gossip.view().me {
+                self.status_page(&request)
+            } else {
+                self.peers.call::<RuleStatus>(node, &request, STATUS_TIMEOUT).await?
             };
             all.groups.extend(page.groups);
             (all.errors, all.next) = (page.errors, page.next.filter(|next| *next > from));
@@ -95,20 +126,20 @@ impl NodeRules {
         }
         Ok(all)
     }
-}
 
-#[async_trait]
-impl RuleApi for NodeRules {
-    async fn groups(&self, detail: GroupDetail) -> ClusterRules {
-        let (view, mut found, mut reported) = (self.gossip.view(), ClusterRules::default(), Vec::new());
+    /// The groups of all nodes. The future belongs on the network runtime.
+    pub async fn groups(&self, detail: GroupDetail) -> ClusterRules {
+        let view = self.gossip.view();
+        let mut found = ClusterRules::default();
+        let mut reported = Vec::new();
         let nodes = view
             .members
             .values()
             .filter(|m| m.name == view.me || (m.can_answer() && m.record.roles.has("rules")));
         let assigned = self.assigned.load_full();
         let by_short_key: BTreeMap<_, _> = assigned.values().map(|a| (a.loaded.short_key, a)).collect();
-        let asks = nodes.map(|node| async move { (&node.name, self.status_of(node, detail).await) });
-        for (node, status) in futures::future::join_all(Vec::from_iter(asks)).await {
+        let calls = nodes.map(|node| async move { (&node.name, self.status_of(node, detail).await) });
+        for (node, status) in futures::future::join_all(Vec::from_iter(calls)).await {
             match status {
                 Ok(page) => {
                     reported.extend(page.groups.into_iter().map(|g| {
@@ -121,8 +152,8 @@ impl RuleApi for NodeRules {
                         .load_errors
                         .extend(page.errors.iter().map(|error| json!({ "node": node, "error": error })));
                 }
-                // The answer of a version without rules.
-                Err(why) if why.contains("no report") => {}
+                // The response of a version without rules.
+                Err(CallError::Unknown(_)) => {}
                 Err(why) => found.warnings.push(format!("no rules from node {node}: {why}")),
             }
         }
@@ -140,13 +171,15 @@ impl RuleApi for NodeRules {
         }
     }
 
-    fn stored(&self) -> Value {
+    /// The groups that were stored by `put`, as lists by namespace.
+    pub fn stored_groups(&self) -> Value {
         json!(self.stored.current().namespaces())
     }
 
-    async fn put(&self, namespace: &str, yaml: &str) -> Result<(), ApiError> {
-        let now_ms = self.components.runtime.clock.now_ms();
-        let (stored, namespace, yaml) = (self.stored.current(), namespace.to_owned(), yaml.to_owned());
+    /// Stores or replaces a group, on this node and its peers.
+    pub async fn put(&self, namespace: String, yaml: String) -> Result<(), RuleApiError> {
+        let now_ms = self.clock.now_ms();
+        let stored = self.stored.current();
         let tenant = self
             .querier
             .tenancy()
@@ -155,19 +188,15 @@ impl RuleApi for NodeRules {
             let change = stored.plan_put(&namespace, &yaml, now_ms)?;
             tenant.map_or(Ok(()), |tenant| stored.check_limits(&change, &tenant)).map(|()| change)
         };
-        let change = self.querier.run_on_pool(plan).await?;
-        self.store(change.map_err(ApiError::bad_data)?).await.map_err(ApiError::unavailable)
+        let change = self.querier.run_on_pool(plan).await??;
+        Ok(self.store(change).await?)
     }
 
-    async fn delete(&self, namespace: &str, group: Option<&str>) -> Result<bool, ApiError> {
-        let now_ms = self.components.runtime.clock.now_ms();
-        let Some(change) = self.stored.current().plan_delete(namespace, group, now_ms) else {
+    /// Deletes one stored group of a namespace, or all. Returns whether there was one.
+    pub async fn delete(&self, namespace: &str, group: Option<&str>) -> Result<bool, StoreRulesError> {
+        let Some(change) = self.stored.current().plan_delete(namespace, group, self.clock.now_ms()) else {
             return Ok(false);
         };
-        self.store(change).await.map(|()| true).map_err(ApiError::unavailable)
-    }
-
-    async fn backfill(&self, request: BackfillRequest) -> Result<Value, ApiError> {
-        self.fill(&request).await
+        self.store(change).await.map(|()| true)
     }
 }

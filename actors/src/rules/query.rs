@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_actors::actix_ext::{ComputePool, Work};
 use koios_frontend::Frontend;
 use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
@@ -17,7 +16,7 @@ use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGro
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 
-use crate::components::NodeComponents;
+use crate::actix_ext::ComputePool;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
@@ -25,43 +24,28 @@ const WRITE_SAMPLES_MAX: usize = 10_000;
 /// The backend of a rule group.
 #[derive(Clone)]
 pub struct RuleStorage {
-    frontend: Arc<Frontend>,
-    /// File and name of the group.
-    group: (String, String),
-    writer: Arc<dyn WriteBackend>,
-    pool: ComputePool,
-    tenancy: Option<Arc<Tenancy>>,
-    /// Those of remote write. They hold for the rules of tenants too.
-    limits: WriteLimits,
+    pub frontend: Arc<Frontend>,
+    /// File and name of the group. `for_group` sets them.
+    pub file: String,
+    pub group: String,
+    pub writer: Arc<dyn WriteBackend>,
+    pub pool: ComputePool,
+    pub tenancy: Option<Arc<Tenancy>>,
+    /// The limits of remote write, which hold for the rules of tenants too.
+    pub limits: WriteLimits,
 }
 
 impl RuleStorage {
-    pub fn new(
-        components: &NodeComponents,
-        frontend: &Arc<Frontend>,
-        writer: Arc<dyn WriteBackend>,
-        limits: WriteLimits,
-    ) -> Self {
-        Self {
-            limits,
-            frontend: frontend.clone(),
-            group: Default::default(),
-            tenancy: components.ingest.tenancy.clone(),
-            writer,
-            pool: components.runtime.pool.for_work(Work::Query),
-        }
-    }
-
     /// The tenant of the group. Any node may get the group of a tenant, also one that has no tenants itself.
     fn tenant(&self) -> Option<TenantScope> {
-        let (mark, _) = split_name(&self.group.0);
+        let (mark, _) = split_name(&self.file);
         let without_limits = || mark.map(|tenant| TenantScope::new(tenant, DEFAULT_TENANT));
         self.tenancy.as_ref().map(|tenancy| tenancy.scope(mark)).or_else(without_limits)
     }
 
     /// Stores some samples. Returns the first that was refused, and why.
     async fn write_part(&self, samples: &[VectorSample]) -> Result<Option<String>, PushError> {
-        let mark = split_name(&self.group.0).0;
+        let mark = split_name(&self.file).0;
         if let Some(sample) = samples.iter().find(|s| mark.is_some() && !self.limits.allows(&s.labels)) {
             let rest = Vec::from_iter(samples.iter().filter(|s| self.limits.allows(&s.labels)).cloned());
             Box::pin(self.write_part(&rest)).await?;
@@ -97,10 +81,11 @@ impl RuleStorage {
 
     /// The backend whose queries count as those of a group.
     pub fn for_group(&self, group: &RuleGroup) -> Self {
-        Self { group: (group.file.clone(), group.name.clone()), ..self.clone() }
+        Self { file: group.file.clone(), group: group.name.clone(), ..self.clone() }
     }
 }
 
+/// The instant query of a rule as a request to the querier.
 pub fn to_request(query: RuleQuery<'_>) -> QueryRequest {
     QueryRequest {
         query: query.expr.to_owned(),
@@ -144,16 +129,16 @@ impl RuleBackend for RuleStorage {
         let mut request = to_request(query);
         request.terms.tenants = self.tenant();
         let prepared = self.frontend.querier().prepare(request).await.map_err(to_failure)?;
-        let answer =
-            self.frontend.rule_query(&prepared, &self.group.0, &self.group.1).await.map_err(to_failure)?;
+        let response =
+            self.frontend.rule_query(&prepared, &self.file, &self.group).await.map_err(to_failure)?;
         let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
-        let newest_gap = answer.gaps.into_iter().max_by_key(|gap| gap.until);
+        let newest_gap = response.gaps.into_iter().max_by_key(|gap| gap.until);
         match newest_gap {
             Some(gap) if !query.partial.evaluates(gap.until, read_ms.unwrap_or(i64::MAX).min(query.t_ms)) => {
                 Err(to_failure(QueryError::Incomplete(vec![gap])))
             }
             gap => Ok(RuleAnswer {
-                samples: to_vector(answer.output.value)?,
+                samples: to_vector(response.output.value)?,
                 warning: gap.map(|g| g.to_warning()),
             }),
         }

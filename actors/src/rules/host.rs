@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use koios_actors::rules::RuleMetrics;
 use koios_notifier::{Alert, Notifier};
 use koios_rules::alert_state::Notification;
 use koios_rules::group_task::RuleHost;
@@ -10,10 +9,13 @@ use koios_rules::status::GroupStatus;
 use koios_rules::{Rule, RuleBackend, RuleGroup};
 use koios_tenant::names::{BLOCK_LABEL, split_name, with_label};
 
-use super::args::EXPRESSION;
+use super::metrics::RuleMetrics;
 use super::query::RuleStorage;
 
-/// See the module documentation.
+/// Stands for the expression in `--alert.query-template`.
+pub const EXPRESSION: &str = "{{.Expr}}";
+
+/// The node as its rule groups see it.
 pub struct NodeRuleHost {
     pub storage: RuleStorage,
     pub notifier: Arc<Notifier>,

@@ -11,11 +11,10 @@ use koios_config::{Config, expand_globs};
 use koios_model::Clock;
 use koios_rules::rule_set::GroupDefaults;
 use koios_rules::{LoadedGroup, RuleError, RuleSet, RuleText};
+use koios_runtime::Tasks;
 use koios_telemetry::{Gauge, Registry};
 use parking_lot::Mutex;
-
-use super::args::RuleArgs;
-use crate::settings::Settings;
+use tokio::sync::watch;
 
 /// Names of the sources. They are part of the keys of groups, so all versions must have the same.
 const FILES: &str = "files";
@@ -32,9 +31,25 @@ pub struct KnownRules {
     pub errors: Vec<RuleError>,
 }
 
-/// See the module documentation.
+/// The flags that add to the rule files of the configuration.
+pub struct RuleFileOptions {
+    /// Paths or patterns of further files.
+    pub patterns: Vec<PathBuf>,
+    /// Replaces `global.evaluation_interval`, milliseconds.
+    pub interval_ms: Option<i64>,
+}
+
+/// The rule files that were refused at the last load.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "invalid rule files keep their old groups; all else was loaded:\n{}",
+    Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n")
+)]
+pub struct InvalidRuleFiles(Vec<RuleError>);
+
+/// Loads rule groups, and publishes those of all sources as one list.
 pub struct RuleSources {
-    args: RuleArgs,
+    options: RuleFileOptions,
     clock: Arc<dyn Clock>,
     defaults: Mutex<GroupDefaults>,
     sets: Mutex<BTreeMap<&'static str, RuleSet>>,
@@ -43,18 +58,23 @@ pub struct RuleSources {
     invalid: Gauge,
 }
 
-fn defaults(args: &RuleArgs, config: &Config) -> GroupDefaults {
+fn defaults(options: &RuleFileOptions, config: &Config) -> GroupDefaults {
     let interval_ms =
-        args.eval_interval_ms.filter(|ms| *ms > 0).unwrap_or(config.global.evaluation_interval_ms);
+        options.interval_ms.filter(|ms| *ms > 0).unwrap_or(config.global.evaluation_interval_ms);
     GroupDefaults { interval_ms, offset_ms: config.global.rule_query_offset_ms }
 }
 
 impl RuleSources {
-    pub(super) fn new(settings: &Settings, clock: Arc<dyn Clock>, registry: &Registry) -> Arc<Self> {
+    pub(super) fn new(
+        options: RuleFileOptions,
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        registry: &Registry,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            args: settings.args.rules.clone(),
             clock,
-            defaults: defaults(&settings.args.rules, &settings.config).into(),
+            defaults: defaults(&options, config).into(),
+            options,
             sets: Mutex::default(),
             known: ArcSwap::default(),
             unmatched: Mutex::default(),
@@ -68,13 +88,13 @@ impl RuleSources {
         self.known.load_full()
     }
 
-    /// Loads the rule files, and returns those in force. `followed` are those of the cluster's configuration, whose
-    /// paths are of another machine.
-    pub(super) fn load_files(&self, config: &Config, followed: Vec<RuleText>) -> Vec<RuleText> {
-        *self.defaults.lock() = defaults(&self.args, config);
+    /// Loads the rule files. `followed` are those of the cluster's configuration, whose paths are of another machine.
+    pub(super) fn load_files(&self, config: &Config, followed: Vec<RuleText>) {
+        *self.defaults.lock() = defaults(&self.options, config);
         let configured = if config.file.is_some() { &config.rule_files[..] } else { &[] };
-        let (mut paths, mut unmatched) = (BTreeSet::new(), None);
-        for pattern in configured.iter().chain(&self.args.rule_files) {
+        let mut paths = BTreeSet::new();
+        let mut unmatched = None;
+        for pattern in configured.iter().chain(&self.options.patterns) {
             let mut found = expand_globs(std::slice::from_ref(pattern));
             // Directories match patterns too, such as `..data` in a mounted ConfigMap.
             found.retain(|path| path.try_exists().unwrap_or(true) && !path.is_dir());
@@ -88,7 +108,11 @@ impl RuleSources {
         *self.unmatched.lock() = unmatched;
         let read = paths.iter().map(|path| RuleText::read(path));
         self.load(FILES, followed.into_iter().map(Ok).chain(read));
-        self.sets.lock()[FILES].texts()
+    }
+
+    /// The rule files in force.
+    pub(super) fn files(&self) -> Vec<RuleText> {
+        self.sets.lock().get(FILES).map(RuleSet::texts).unwrap_or_default()
     }
 
     /// The first path or pattern for which the last load found no file.
@@ -96,23 +120,34 @@ impl RuleSources {
         self.unmatched.lock().clone()
     }
 
-    /// Why rule files were refused at the last load.
-    pub fn file_errors(&self) -> Result<(), String> {
+    pub(super) fn check_files(&self) -> Result<(), InvalidRuleFiles> {
         let errors = self.sets.lock().get(FILES).map(|set| set.errors.clone()).unwrap_or_default();
-        let text = Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n");
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("invalid rule files keep their old groups; all else was loaded:\n{text}"))
-        }
+        if errors.is_empty() { Ok(()) } else { Err(InvalidRuleFiles(errors)) }
     }
 
     pub(super) fn set_stored(&self, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
         self.load(STORED, texts);
     }
 
+    /// Loads the PrometheusRule objects whenever discovery has read others.
+    pub(super) fn follow_operator(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        objects: watch::Receiver<BTreeMap<String, String>>,
+    ) {
+        tasks.supervise("operator-rules", (self.clone(), objects), |(sources, mut objects)| async move {
+            // Discovery may have read the saved objects already.
+            objects.mark_changed();
+            while objects.changed().await.is_ok() {
+                let files = objects.borrow_and_update().clone();
+                let sources = sources.clone();
+                let _ = tokio::task::spawn_blocking(move || sources.set_external(files)).await;
+            }
+        });
+    }
+
     /// Replaces the rules from objects of the Prometheus operator: YAML by the name that the API shows as file.
-    pub fn set_external(&self, files: BTreeMap<String, String>) {
+    fn set_external(&self, files: BTreeMap<String, String>) {
         let modified_ms = self.clock.now_ms();
         self.load(EXTERNAL, files.into_iter().map(|(file, text)| Ok(RuleText { file, text, modified_ms })));
     }
@@ -120,7 +155,8 @@ impl RuleSources {
     fn load(&self, source: &'static str, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
         let mut sets = self.sets.lock();
         sets.entry(source).or_default().load(texts);
-        let (before, defaults) = (self.known(), *self.defaults.lock());
+        let before = self.known();
+        let defaults = *self.defaults.lock();
         let errors: Vec<_> = sets.values().flat_map(|set| set.errors.clone()).collect();
         for RuleError { file, what } in errors.iter().filter(|e| !before.errors.contains(e)) {
             tracing::error!(file, err = what, "cannot load a rule file; its groups stay as they were");

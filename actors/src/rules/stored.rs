@@ -1,6 +1,7 @@
 //! Keeps the rules that came through the API in `cluster/rules.json` and in a shared bucket, and sends changes to the peers.
 //!
-//! A change is acknowledged when a second node has it, if there is one. Nodes that miss it get it by `exchange`.
+//! A change is acknowledged when a second node has it, if there is one. Nodes that miss it get it with the next
+//! assignment.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,25 +9,47 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
-use koios_actors::store::bucket_mirror::{BucketMirror, MirroredContent};
 use koios_cluster::join::identity::replace_file;
 use koios_model::Clock;
-use koios_peer::CallError;
+use koios_objstore::Bucket;
+use koios_peer::{CallError, CallRefusal};
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
+use koios_runtime::Tasks;
 use parking_lot::Mutex;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::NodeRules;
 use super::sources::RuleSources;
-use crate::components::NodeComponents;
+use crate::store::bucket_mirror::{BucketMirror, MirroredContent};
 
 /// Name of the file, and of the object in the bucket.
 pub const STORED_FILE: &str = "rules.json";
-/// The key of the action by which a node sends a change.
-const ACTION: &str = "stored_rules";
-const PATIENCE: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+koios_peer::peer_call! {
+    /// Saves a change of the stored rules.
+    pub StoreRules = Action("stored_rules", StoredRules) -> ();
+}
+
+/// Why a change of the stored rules is not acknowledged.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreRulesError {
+    /// The file cannot be written.
+    #[error(transparent)]
+    Save(Box<dyn std::error::Error + Send + Sync>),
+    /// Merging the change panicked.
+    #[error(transparent)]
+    Merge(#[from] tokio::task::JoinError),
+    /// No peer has taken the change.
+    #[error("only {node} has the change: {cause}. It is safe to repeat the request")]
+    NotReplicated {
+        /// The name of this node.
+        node: String,
+        /// The error of the first peer.
+        #[source]
+        cause: CallError,
+    },
+}
 
 /// The stored rules of this node.
 pub struct RuleStore {
@@ -40,7 +63,8 @@ pub struct RuleStore {
 impl RuleStore {
     /// Reads the file. A damaged one is kept under another name, and the rules come back from the peers.
     pub fn open(storage: &Path, sources: Arc<RuleSources>, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (path, mut error) = (storage.join("cluster").join(STORED_FILE), None);
+        let path = storage.join("cluster").join(STORED_FILE);
+        let mut error = None;
         let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<StoredRules>(&text)?));
         if let Some(why) = read.as_ref().err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
             let _ = std::fs::copy(&path, path.with_extension("damaged"));
@@ -53,10 +77,10 @@ impl RuleStore {
     }
 
     /// Keeps the rules in the shared bucket, and takes those that are there.
-    pub(super) fn start_mirror(self: &Arc<Self>, components: &NodeComponents) -> Arc<BucketMirror> {
-        let (bucket, content) = (components.blocks.bucket.clone(), Arc::new(MirroredRules(self.clone())));
+    pub(super) fn start_mirror(self: &Arc<Self>, tasks: &Tasks, bucket: Bucket) -> Arc<BucketMirror> {
+        let content = Arc::new(MirroredRules(self.clone()));
         let mirror = BucketMirror::new(bucket, STORED_FILE, content, self.clock.clone());
-        components.runtime.net.spawn(mirror.clone().run());
+        tasks.supervise("rule-mirror", mirror.clone(), BucketMirror::run);
         mirror
     }
 
@@ -66,14 +90,19 @@ impl RuleStore {
 
     /// Takes what is newer in `other`. A change that this node is to acknowledge `must_save`; others are used also if
     /// the disk is full, and come again after a restart.
-    pub(super) async fn merge(self: &Arc<Self>, other: StoredRules, must_save: bool) -> Result<(), String> {
+    pub(super) async fn merge(
+        self: &Arc<Self>,
+        other: StoredRules,
+        must_save: bool,
+    ) -> Result<(), StoreRulesError> {
         let store = self.clone();
         let merge = move || {
-            let (path, mut merged) = (store.path.lock(), StoredRules::clone(&store.current()));
+            let path = store.path.lock();
+            let mut merged = StoredRules::clone(&store.current());
             merged.merge(other, store.clock.now_ms());
             if merged != *store.current() {
                 match replace_file(&path, &merged.to_json()) {
-                    Err(e) if must_save => return Err(e.to_string()),
+                    Err(e) if must_save => return Err(StoreRulesError::Save(e.into())),
                     Err(e) => tracing::warn!(err = %e, "cannot save the stored rules; they are evaluated"),
                     Ok(()) => {}
                 }
@@ -82,7 +111,7 @@ impl RuleStore {
             }
             Ok(())
         };
-        tokio::task::spawn_blocking(merge).await.map_err(|e| e.to_string())?
+        tokio::task::spawn_blocking(merge).await?
     }
 }
 
@@ -97,7 +126,7 @@ impl MirroredContent for MirroredRules {
 
     async fn merge(&self, object: &[u8]) -> Result<bool, String> {
         let mirrored: StoredRules = serde_json::from_slice(object).unwrap_or_default();
-        self.0.merge(mirrored.clone(), false).await?;
+        self.0.merge(mirrored.clone(), false).await.map_err(|e| e.to_string())?;
         Ok(mirrored == *self.0.current())
     }
 
@@ -109,34 +138,28 @@ impl MirroredContent for MirroredRules {
 
 impl NodeRules {
     /// Stores a change here and on the peers.
-    pub(super) async fn store(&self, change: StoredRules) -> Result<(), String> {
-        let body = json!({ ACTION: change }).to_string();
-        self.stored.merge(change, true).await?;
-        let (view, clients) = (self.gossip.view(), &self.querier.coordinator().peers);
+    pub(super) async fn store(&self, change: StoredRules) -> Result<(), StoreRulesError> {
+        self.stored.merge(change.clone(), true).await?;
+        let view = self.gossip.view();
         let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
-        let sends = peers.map(|peer| clients.run_admin_action(peer, body.as_str(), PATIENCE));
+        let sends = peers.map(|peer| self.peers.call::<StoreRules>(peer, &change, STORE_TIMEOUT));
         let results: Vec<Result<(), CallError>> = futures::future::join_all(Vec::from_iter(sends)).await;
-        self.exchange().await;
+        self.assign_groups().await;
         if let Some(mirror) = &self.mirror {
             // A failure is made up for in the background.
-            let _ = mirror.sync(PATIENCE).await;
+            let _ = mirror.sync(STORE_TIMEOUT).await;
         }
-        match results.first() {
-            Some(Err(e)) if results.iter().all(Result::is_err) => Err(format!(
-                "only {} has the change: {}. It is safe to repeat the request",
-                view.me,
-                e.message()
-            )),
-            _ => Ok(()),
+        if results.iter().any(Result::is_ok) {
+            return Ok(());
         }
+        let first = results.into_iter().next().unwrap_or(Ok(()));
+        first.map_err(|cause| StoreRulesError::NotReplicated { node: view.me.clone(), cause })
     }
 
-    /// Takes a change from a peer. `None` if the action is another one.
-    pub async fn act(&self, action: &Value) -> Option<Result<(), String>> {
-        Some(match StoredRules::deserialize(action.get(ACTION)?) {
-            _ if !self.admin => Err("other nodes need --web.enable-admin-api too".to_owned()),
-            Ok(change) => self.stored.merge(change, true).await,
-            Err(e) => Err(e.to_string()),
-        })
+    pub(super) async fn store_for_peer(self: Arc<Self>, change: StoredRules) -> Result<(), CallRefusal> {
+        if !self.accepts_changes {
+            return Err(CallRefusal::failed("other nodes need --web.enable-admin-api too"));
+        }
+        self.stored.merge(change, true).await.map_err(CallRefusal::failed)
     }
 }

@@ -1,0 +1,25 @@
+//! The configuration of this node: where it comes from, and what other nodes may get from it.
+//!
+//! A node with a configuration file uses the file and offers it to other nodes. A node without a file gets the
+//! configuration of the cluster (`follower`), saves it on disk (`stored`) and passes it on. The actor `ConfigLoader`
+//! applies both kinds, and `state` has what outlives its restarts. `content` is the transfer format; `differences`
+//! shows how the configurations of the nodes differ. Secrets are never shown.
+
+mod calls;
+mod content;
+mod differences;
+mod error;
+mod follower;
+pub mod jobs;
+mod loader;
+mod restart;
+mod secrets;
+mod state;
+#[cfg(test)]
+mod state_tests;
+mod stored;
+
+pub use error::{ApplyError, ConfigurationError};
+pub use loader::{ConfigLoaderHandle, ConfigLoaderSetup, ConfigurableNode};
+pub use secrets::reload_secrets;
+pub use state::{LoadStatus, NodeConfiguration, SelectedConfiguration};

@@ -1,0 +1,109 @@
+//! Answers the calls of the HTTP API about the head: statistics, exemplars and metadata.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use koios_model::metadata::MetricMetadata;
+use koios_model::{Labels, format};
+use koios_peer::api_calls::{Exemplars, ExemplarsRequest, Metadata, MetadataRequest, Tsdb};
+use koios_peer::{CallRefusal, PeerCalls, Raw};
+use koios_tenant::names::split_name;
+use koios_tsdb::Cardinality;
+use serde_json::{Value, json};
+
+use super::HeadViews;
+use super::scrape::TargetRegistry;
+
+/// Maximum number of entries per list in the statistics for a peer.
+const TSDB_ENTRIES_MAX: usize = 10_000;
+
+/// Registers the handlers. There is no answer to an invalid selector, or while a shard is not open.
+pub fn register(calls: &PeerCalls, views: &Arc<HeadViews>, targets: Arc<TargetRegistry>) {
+    let heads = views.clone();
+    calls.register_blocking::<Tsdb>(move |request| {
+        Ok(tsdb(&heads, request.limit.min(TSDB_ENTRIES_MAX)).into())
+    });
+    let heads = views.clone();
+    calls.register_blocking::<Exemplars>(move |request| {
+        Raw::json(&exemplars(&heads, &request).ok_or(CallRefusal::NoAnswer)?)
+    });
+    let heads = views.clone();
+    calls.register_blocking::<Metadata>(move |request| {
+        Raw::json(&metadata(&heads, &targets, &request).ok_or(CallRefusal::NoAnswer)?)
+    });
+}
+
+pub(super) fn labels_json(labels: &Labels) -> Value {
+    Value::Object(labels.iter().map(|(name, value)| (name.to_owned(), Value::from(value))).collect())
+}
+
+pub(super) fn metadata_json(metadata: &MetricMetadata) -> Value {
+    json!({ "type": metadata.kind.as_str(), "help": metadata.help, "unit": metadata.unit })
+}
+
+fn exemplars(heads: &HeadViews, request: &ExemplarsRequest) -> Option<Value> {
+    let sets = request.selectors.iter().map(|text| koios_promql::parse_selector(text).ok());
+    let found = heads.exemplars(&sets.collect::<Option<Vec<_>>>()?, request.start, request.end).ok()?;
+    let series = found.into_iter().map(|series| {
+        let exemplars = series.exemplars.iter().map(|e| {
+            json!({ "labels": labels_json(&e.labels), "value": format::float_f(e.v), "timestamp": e.t as f64 / 1000.0 })
+        });
+        json!({ "seriesLabels": labels_json(&series.labels), "exemplars": Value::from_iter(exemplars) })
+    });
+    Some(series.collect())
+}
+
+fn metadata(heads: &HeadViews, targets: &TargetRegistry, request: &MetadataRequest) -> Option<Value> {
+    let MetadataRequest { limit, per_metric, ref tenants, .. } = *request;
+    let metric = request.metric.as_deref();
+    let has_tenant =
+        |mark: Option<&str>| tenants.as_ref().is_none_or(|all| all.iter().any(|m| m.as_deref() == mark));
+    let mut all =
+        if has_tenant(None) { targets.metadata(metric, limit, per_metric) } else { Default::default() };
+    for (name, pushed) in heads.metadata(metric.filter(|_| tenants.is_none())).ok()? {
+        let (mark, family) = split_name(&name);
+        if !has_tenant(mark) || metric.is_some_and(|metric| metric != family) {
+            continue;
+        }
+        if let Some(entries) = all.get_mut(&name) {
+            if entries.len() < per_metric {
+                entries.insert(pushed);
+            }
+        } else if all.len() < limit && per_metric > 0 {
+            all.insert(name, [pushed].into());
+        }
+    }
+    let all = all.iter().map(|(name, entries)| (name, Value::from_iter(entries.iter().map(metadata_json))));
+    Some(json!(BTreeMap::from_iter(all)))
+}
+
+/// Adds up the statistics of all shards. Series are never in two shards, so their counts are exact. The same
+/// label value may be in several shards, so the sum of label values is an upper bound.
+pub fn tsdb(heads: &HeadViews, limit: usize) -> String {
+    // Each shard returns more entries than shown, so that the largest sums are among them.
+    let deep = limit.saturating_mul(4).max(100);
+    let parts: Vec<Cardinality> =
+        heads.all().unwrap_or_default().iter().map(|v| v.cardinality(deep)).collect();
+    let top = |pick: &dyn Fn(&Cardinality) -> &Vec<(String, u64)>| -> Value {
+        let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
+        for (name, n) in parts.iter().flat_map(pick) {
+            *sums.entry(name).or_default() += n;
+        }
+        let mut list: Vec<(&str, u64)> = sums.into_iter().collect();
+        list.sort_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(b.0)));
+        list.truncate(limit);
+        list.into_iter().map(|(name, value)| json!({ "name": name, "value": value })).collect()
+    };
+    let stats = heads.stats();
+    let empty = stats.is_none_or(|s| s.min_time > s.max_time);
+    let (series, chunks, pairs) = stats.map_or((0, 0, 0), |s| (s.series, s.chunks, s.label_pairs));
+    let (min, max) = stats.filter(|_| !empty).map_or((i64::MAX, i64::MIN), |s| (s.min_time, s.max_time));
+    json!({
+        "headStats": { "numSeries": series, "numLabelPairs": pairs, "chunkCount": chunks, "minTime": min, "maxTime": max },
+        "seriesCountByMetricName": top(&|c| &c.series_by_metric),
+        "labelValueCountByLabelName": top(&|c| &c.values_by_label),
+        "memoryInBytesByLabelName": top(&|c| &c.bytes_by_label),
+        "seriesCountByLabelValuePair": top(&|c| &c.series_by_pair),
+    })
+    .to_string()
+}

@@ -1,0 +1,54 @@
+//! Stores the copies of samples that peers received, and the samples of the HA pairs that this node owns.
+
+use std::sync::Arc;
+
+use koios_cluster::UnreplicatedTracker;
+use koios_model::{Clock, RequestMemory};
+use koios_peer::ReplicaWriter;
+use koios_remote::ha_pairs::Sender;
+use koios_remote::{WriteBackend, replica_messages};
+use parking_lot::Mutex;
+
+use super::declare_unreplicated;
+use super::ha_tracker::HaElections;
+use super::limits::replica_limits;
+
+/// The receiving side of the writes between nodes.
+pub struct LocalReplicaWriter {
+    /// This node's shards.
+    pub local: Arc<dyn WriteBackend>,
+    /// The HA pairs that this node owns.
+    pub elections: Arc<HaElections>,
+    /// Time ranges of which only this node's zone has a copy.
+    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    /// Publishes those ranges to the peers at once.
+    pub publish_unreplicated: Arc<dyn Fn() + Send + Sync>,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+    /// Memory that requests share.
+    pub memory: Arc<RequestMemory>,
+}
+
+/// Memory of a decoded batch, as a multiple of its size between nodes.
+const DECODED_SIZE_FACTOR: u64 = 4;
+
+#[async_trait::async_trait]
+impl ReplicaWriter for LocalReplicaWriter {
+    async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
+        self.memory.request().add(DECODED_SIZE_FACTOR * batch.len() as u64).map_err(|e| e.to_string())?;
+        if let Some((sender, batch)) = Sender::read_header(&batch) {
+            let batch = Arc::new(replica_messages::read_batch(batch, &replica_limits())?);
+            let outcome = self.elections.push(&sender, batch).await.map_err(|e| e.to_string())?;
+            return Ok(replica_messages::write_outcome(&outcome));
+        }
+        let batch = replica_messages::read_batch(&batch, &replica_limits())?;
+        if one_zone
+            && declare_unreplicated(&self.zone_unreplicated, &batch, self.clock.now_ms())
+                .map_err(|e| e.to_string())?
+        {
+            (self.publish_unreplicated)();
+        }
+        let outcome = self.local.push(Arc::new(batch)).await.map_err(|e| e.to_string())?;
+        Ok(replica_messages::write_outcome(&outcome))
+    }
+}

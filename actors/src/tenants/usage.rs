@@ -1,0 +1,144 @@
+//! Reports to peers how many samples of each tenant this node has admitted, and exports usage and limits as metrics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::{Gossip, NodeProblems, Problem};
+use koios_peer::{PeerCalls, PeerClients};
+use koios_runtime::Tasks;
+use koios_telemetry::MetricWriter;
+use koios_tenant::{Resource, STORED_LABEL, Tenancy};
+
+use crate::ingest::HeadViews;
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+type SampleCounts = BTreeMap<String, u64>;
+
+koios_peer::peer_call! {
+    /// The samples of each tenant that a node has admitted. A node without tenants has no answer.
+    TenantSamples = Read("tenant_samples", ()) -> SampleCounts;
+}
+
+/// Answers the peers.
+pub fn register(calls: &PeerCalls, tenancy: Arc<Tenancy>) {
+    calls.register_blocking::<TenantSamples>(move |()| {
+        Ok(tenancy.usage.lock().tenants.iter().map(|(name, usage)| (name.clone(), usage.samples)).collect())
+    });
+}
+
+fn add_increase(tenancy: &Tenancy, before: &SampleCounts, now: &SampleCounts) {
+    for (tenant, samples) in now {
+        let new = samples.saturating_sub(before.get(tenant).copied().unwrap_or(0));
+        if new > 0 {
+            let scope = tenancy.scope(Some(tenant));
+            let now_ns = tenancy.clock.mono_ns();
+            if let Some(usage) = tenancy.usage.lock().entry(tenant, now_ns) {
+                usage.add_from_peers(&scope, new, now_ns);
+            }
+        }
+    }
+}
+
+/// Counts the samples that peers admit against the rates on this node, and reports peers without tenants.
+#[derive(Clone)]
+pub struct UsageExchange {
+    /// The tenants of this node.
+    pub tenancy: Arc<Tenancy>,
+    /// The members of the cluster.
+    pub gossip: Arc<Gossip>,
+    /// Calls the other nodes.
+    pub peers: Arc<PeerClients>,
+    /// The problems that `/cluster` shows.
+    pub problems: Arc<NodeProblems>,
+}
+
+impl UsageExchange {
+    /// Starts the loop. After a restart, the first response of each peer is only the base for the next one.
+    pub fn start(self, tasks: &Tasks) {
+        tasks.supervise("tenant-usage", self, Self::run);
+    }
+
+    async fn run(self) {
+        let mut last: BTreeMap<String, SampleCounts> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(EXCHANGE_INTERVAL).await;
+            let view = self.gossip.view();
+            let before = std::mem::take(&mut last);
+            let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
+            let (peers, without): (Vec<_>, Vec<_>) = peers.partition(|m| m.record.protection.has_tenants);
+            let without = Vec::from_iter(without.iter().map(|m| m.name.as_str())).join(", ");
+            let problem = (!without.is_empty()).then(|| Problem {
+                is_failing: false,
+                cause: format!("tenants are not enabled on {without}"),
+                advice: "start every node with --tenants.enabled".to_owned(),
+            });
+            self.problems.set("nodes without tenants", problem);
+            if !self.tenancy.limits.get().has(Resource::SampleRate) {
+                continue;
+            }
+            let calls = Vec::from_iter(
+                peers.iter().map(|peer| self.peers.call::<TenantSamples>(peer, &(), CALL_TIMEOUT)),
+            );
+            for (response, peer) in futures::future::join_all(calls).await.into_iter().zip(peers) {
+                if let Ok(counts) = response {
+                    add_increase(&self.tenancy, before.get(&peer.name).unwrap_or(&counts), &counts);
+                    last.insert(peer.name.clone(), counts);
+                }
+            }
+        }
+    }
+}
+
+/// Writes the metrics. A tenant may read those that begin with `koios_tenant_` and have its name.
+pub fn export(e: &mut MetricWriter, tenancy: &Tenancy, heads: &HeadViews) {
+    let mut series = BTreeMap::<String, u64>::new();
+    for view in heads.all().unwrap_or_default() {
+        let marked = view.series_by_value(STORED_LABEL, usize::MAX);
+        let others = view.stats().series.saturating_sub(marked.iter().map(|(_, count)| count).sum());
+        for (tenant, count) in marked.into_iter().chain([(tenancy.default_tenant.clone(), others)]) {
+            *series.entry(tenant).or_default() += count;
+        }
+    }
+    let usages = tenancy.usage.lock().tenants.clone();
+    let limits = tenancy.limits.get();
+    for tenant in BTreeSet::from_iter(series.keys().chain(usages.keys()).chain(limits.tenants())) {
+        let label = ("tenant", tenant.as_str());
+        let mut usage = usages.get(tenant).cloned().unwrap_or_default();
+        let count = series.get(tenant).copied().unwrap_or(0);
+        e.gauge(
+            "koios_tenant_head_series",
+            "Series of a tenant in the head of this node.",
+            &[label],
+            count as f64,
+        );
+        for (name, help, count) in [
+            ("koios_tenant_received_samples_total", "Samples in admitted write requests.", usage.samples),
+            (
+                "koios_tenant_received_bytes_total",
+                "Uncompressed size of admitted write requests.",
+                usage.bytes,
+            ),
+            ("koios_tenant_read_requests_total", "HTTP requests that read data of a tenant.", usage.reads),
+        ] {
+            e.counter(name, help, &[label], count as f64);
+        }
+        usage.add_from_peers(&tenancy.scope(Some(tenant)), 0, tenancy.clock.mono_ns());
+        e.gauge(
+            "koios_tenant_burst_used_samples",
+            "Used part of ingestion_burst_size, for the whole cluster.",
+            &[label],
+            usage.taken,
+        );
+        for (key, count) in usage.refused {
+            let help = "Samples that a limit of their tenant has refused.";
+            e.counter("koios_tenant_refused_samples_total", help, &[("limit", key), label], count as f64);
+        }
+        for limit in limits.of(tenant).values() {
+            let help = "Limits of a tenant. Durations are seconds.";
+            e.gauge("koios_tenant_limit", help, &[("limit", limit.key), label], limit.base_value());
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Gives each component its part of a configuration that was reloaded or came from the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use koios_actors::actix_ext::Mailbox;
+use koios_actors::configuration::{
+    ApplyError, ConfigLoaderHandle, ConfigLoaderSetup, ConfigurableNode, NodeConfiguration, jobs,
+    reload_secrets,
+};
+use koios_actors::ingest::scrape::discovery::ScrapeJobs;
+use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
+use koios_actors::rules::NodeRules;
+use koios_cluster::{EventLog, Gossip, KeyRing};
+use koios_config::Config;
+use koios_peer::PeerClients;
+
+use super::NodeComponents;
+use crate::cli::RunArgs;
+use crate::features::Features;
+use crate::settings::Settings;
+use crate::unsupported_config::unsupported_settings;
+
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Starts the actor that applies configurations, and the follower of the cluster's configuration.
+pub fn start_loader(
+    settings: &Settings,
+    components: &Arc<NodeComponents>,
+    gossip: &Arc<Gossip>,
+    peers: &Arc<PeerClients>,
+    rules: &Arc<NodeRules>,
+    discovery: &Mailbox<Discovery>,
+    events: &Arc<EventLog>,
+) -> ConfigLoaderHandle {
+    let setup = ConfigLoaderSetup {
+        configuration: settings.configuration.clone(),
+        node: Box::new(ConfiguredComponents {
+            node: gossip.view().me.clone(),
+            args: settings.args.clone(),
+            features: settings.features.clone(),
+            ring: settings.ring.clone(),
+            components: components.clone(),
+            discovery: discovery.clone(),
+            events: events.clone(),
+        }),
+        rules: rules.clone(),
+        gossip: gossip.clone(),
+        peers: peers.clone(),
+        calls: components.cluster.calls.clone(),
+        events: events.clone(),
+        clock: components.runtime.clock.clone(),
+    };
+    ConfigLoaderHandle::start(&components.runtime, setup, &settings.config)
+}
+
+/// The components whose settings can change while the node runs.
+struct ConfiguredComponents {
+    node: String,
+    args: RunArgs,
+    features: Features,
+    ring: Arc<KeyRing>,
+    components: Arc<NodeComponents>,
+    discovery: Mailbox<Discovery>,
+    events: Arc<EventLog>,
+}
+
+impl ConfiguredComponents {
+    async fn apply_jobs(&self, jobs: ScrapeJobs) -> Result<(), ApplyError> {
+        Ok(self.discovery.ask(ApplyConfig(jobs), APPLY_TIMEOUT).await?)
+    }
+
+    /// Applies the part of a configuration that belongs to the cluster.
+    async fn apply_shared(&self, config: &Config) -> Result<(), ApplyError> {
+        self.args.tenants.check(config)?;
+        self.components.cluster.security.apply(config);
+        self.components.notifier.apply(crate::alerting::notifier_config(&self.args, config)?);
+        self.apply_jobs(jobs::configured(config)).await?;
+        self.components.blocks.external.set(config.external_labels().clone());
+        let step_ms = self.args.subquery_step_or(config.global.evaluation_interval_ms);
+        self.components.queries.subquery_step_ms.set(step_ms);
+        Ok(())
+    }
+
+    /// Applies this node's file. The components that can refuse a value come first.
+    async fn apply_file(&self, settings: &Settings) -> Result<(), ApplyError> {
+        self.components.cluster.security.check(&settings.config)?;
+        self.components.ingest.reload_head_limits(settings).await?;
+        self.apply_shared(&settings.config).await?;
+        self.components.blocks.retention.set(settings.retention);
+        if let Some(frontend) = self.components.queries.frontend.get() {
+            frontend.set_query_log(settings.config.global.query_log_file.as_deref());
+        }
+        self.features.apply_float_encoding(&settings.config);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl ConfigurableNode for ConfiguredComponents {
+    async fn reload_files(&self) -> Result<(Config, Arc<NodeConfiguration>), ApplyError> {
+        let settings = Settings::read(self.args.clone())?;
+        if let Some(file) = &settings.secret_file {
+            reload_secrets(&self.ring, file, &self.node, &self.events)?;
+        }
+        if settings.config.file.is_some() {
+            self.apply_file(&settings).await?;
+        } else {
+            self.components.notifier.apply(settings.notifier);
+        }
+        if let Some((running, reloaded)) = self.components.ingest.tenancy.as_ref().zip(settings.tenancy) {
+            running.limits.set(reloaded.limits.get());
+        }
+        log_unsupported(&settings.config);
+        Ok((settings.config, settings.configuration))
+    }
+
+    async fn apply_cluster_config(&self, config: &Config) -> Result<(), ApplyError> {
+        self.apply_shared(config).await?;
+        log_unsupported(config);
+        Ok(())
+    }
+
+    async fn scrape_own_nodes(&self) -> Result<(), ApplyError> {
+        self.apply_jobs(jobs::built_in(self.args.replaces_thanos)).await
+    }
+}
+
+fn log_unsupported(config: &Config) {
+    unsupported_settings(config).iter().for_each(|note| tracing::warn!("{note}"));
+}

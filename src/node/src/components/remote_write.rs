@@ -1,0 +1,128 @@
+//! Connects the path of pushed samples: receiver, HA pairs, distributor, and the shards of this node.
+
+use std::sync::Arc;
+
+use koios_actors::cluster::membership::publish_unreplicated_now;
+use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
+use koios_actors::ingest::ha_tracker::HaElections;
+use koios_actors::ingest::partition_guard::PartitionGuard;
+use koios_actors::ingest::tenant_series::SeriesLimitedPush;
+use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplicaWriter, write_limits};
+use koios_cluster::Gossip;
+use koios_peer::PeerClients;
+use koios_peer::ReplicaWriter;
+use koios_remote::{Receiver, WriteBackend, WriteProtocol};
+use koios_telemetry::Registry;
+
+use super::NodeComponents;
+use crate::settings::Settings;
+
+/// The entries to the path of pushed samples.
+pub struct WritePath {
+    /// Stores pushed samples and results of rules on this node and its peers.
+    pub distributor: Arc<dyn WriteBackend>,
+    /// Takes remote write requests, if flag and role enable that.
+    pub receiver: Option<Arc<Receiver>>,
+    /// Stores copies for peers, on a node with the role `receive`.
+    pub replica_writer: Option<Arc<dyn ReplicaWriter>>,
+}
+
+impl WritePath {
+    pub fn start(
+        settings: &Settings,
+        components: &NodeComponents,
+        gossip: &Arc<Gossip>,
+        peers: &Arc<PeerClients>,
+        registry: &Registry,
+    ) -> Self {
+        let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
+        let receive = &settings.config.koios.receive;
+        let publish_unreplicated =
+            publish_unreplicated_now(gossip, &cluster.unreplicated, &cluster.zone_unreplicated);
+        let shards = LocalPush::new(ingest.distributor.clone());
+        let local: Arc<dyn WriteBackend> = match settings.tenancy.clone() {
+            Some(tenancy) => {
+                Arc::new(SeriesLimitedPush::new(shards, ingest.heads.clone(), tenancy, gossip.subscribe()))
+            }
+            None => Arc::new(shards),
+        };
+        let distributor = Arc::new(Distributor::new(DistributorSetup {
+            local: local.clone(),
+            peers: peers.clone(),
+            pending: ingest.pending_copies.clone(),
+            views: gossip.subscribe(),
+            unreplicated: cluster.unreplicated.clone(),
+            zone_unreplicated: cluster.zone_unreplicated.clone(),
+            publish_unreplicated: publish_unreplicated.clone(),
+            clock: runtime.clock.clone(),
+            net: runtime.net.clone(),
+        }));
+        let elections =
+            HaElections::new(distributor.clone(), runtime.clock.clone(), receive.ha_failover_timeout_ms)
+                .start(&runtime.tasks, registry);
+        let writer = Arc::new(PartitionGuard {
+            writer: Arc::new(HaRouter {
+                backend: distributor.clone(),
+                elections: elections.clone(),
+                peers: peers.clone(),
+                views: gossip.subscribe(),
+                settings: ha_settings(receive.clone(), settings.tenancy.clone()),
+            }),
+            catalogue: blocks.catalogue.clone(),
+            gossip: gossip.clone(),
+        });
+        let receiver = is_receiver(settings).then(|| {
+            let messages = settings.push_messages.clone();
+            Arc::new(Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone()))
+        });
+        let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
+            Arc::new(LocalReplicaWriter {
+                local,
+                elections,
+                zone_unreplicated: cluster.zone_unreplicated.clone(),
+                publish_unreplicated,
+                clock: runtime.clock.clone(),
+                memory: runtime.memory.clone(),
+            })
+        });
+        Self { distributor, receiver, replica_writer }
+    }
+}
+
+/// Whether flag and role enable remote write on this node.
+pub fn is_receiver(settings: &Settings) -> bool {
+    settings.args.web_enable_remote_write_receiver && settings.roles.has("receive")
+}
+
+/// The messages in `--web.remote-write-receiver.accepted-protobuf-messages`. Default: all.
+///
+/// # Errors
+/// An unknown name. The text lists the known ones.
+pub fn messages(names: &[String]) -> Result<Vec<WriteProtocol>, String> {
+    if names.is_empty() {
+        return Ok(WriteProtocol::ALL.to_vec());
+    }
+    let one = |name: &String| {
+        WriteProtocol::parse(name.trim()).ok_or_else(|| {
+            let known = WriteProtocol::ALL.map(WriteProtocol::as_str).join(" and ");
+            format!(
+                "--web.remote-write-receiver.accepted-protobuf-messages: unknown message {name:?}. Known messages: \
+                 {known}"
+            )
+        })
+    };
+    names.iter().map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_by_name() {
+        assert_eq!(messages(&[]), Ok(WriteProtocol::ALL.to_vec()));
+        assert_eq!(messages(&["prometheus.WriteRequest".to_owned()]), Ok(vec![WriteProtocol::V1]));
+        let why = messages(&["v3".to_owned()]).unwrap_err();
+        assert!(why.contains("\"v3\"") && why.contains("io.prometheus.write.v2.Request"), "{why}");
+    }
+}

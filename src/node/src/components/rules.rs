@@ -1,0 +1,98 @@
+//! Starts the rules of the node, and offers them to the HTTP API.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use koios_actors::rules::{NodeRules, RuleApiError, RuleFileOptions, RuleSetup};
+use koios_cluster::Gossip;
+use koios_frontend::Frontend;
+use koios_http::codec::response::ApiError;
+use koios_http::rule_api::{BackfillRequest, ClusterRules, GroupDetail, RuleApi};
+use koios_peer::PeerClients;
+use koios_remote::WriteBackend;
+use koios_telemetry::Registry;
+use serde_json::Value;
+
+use super::NodeComponents;
+use crate::backfill::BlockImporter;
+use crate::rules::backfill::RuleBackfill;
+use crate::settings::Settings;
+
+/// The rules of the node and their backfill.
+pub struct RuleComponents {
+    pub rules: Arc<NodeRules>,
+    backfill: RuleBackfill,
+}
+
+impl RuleComponents {
+    pub fn start(
+        settings: &Settings,
+        components: &Arc<NodeComponents>,
+        gossip: &Arc<Gossip>,
+        peers: &Arc<PeerClients>,
+        frontend: &Arc<Frontend>,
+        writer: Arc<dyn WriteBackend>,
+        registry: &Registry,
+    ) -> Arc<Self> {
+        let args = &settings.args.rules;
+        let url = settings.url(gossip.record().http);
+        let setup = RuleSetup {
+            gossip: gossip.clone(),
+            peers: peers.clone(),
+            calls: components.cluster.calls.clone(),
+            frontend: frontend.clone(),
+            writer,
+            notifier: components.notifier.clone(),
+            tenancy: settings.tenancy.clone(),
+            problems: components.queries.problems.clone(),
+            options: args.options(&url, settings.features.concurrent_rules),
+            generator_url: args.generator_url(&url),
+            files: RuleFileOptions { patterns: args.rule_files.clone(), interval_ms: args.eval_interval_ms },
+            followed_files: settings.configuration.followed_rules(),
+            operator_rules: components.ingest.operator_rules.subscribe(),
+            storage: settings.args.storage_path.clone(),
+            shared_bucket: (!settings.own_bucket).then(|| components.blocks.bucket.clone()),
+            accepts_changes: settings.args.web_enable_admin_api,
+        };
+        let rules = NodeRules::start(&components.runtime, setup, &settings.config, registry);
+        let backfill = RuleBackfill {
+            rules: rules.clone(),
+            components: components.clone(),
+            gossip: gossip.clone(),
+            querier: frontend.querier().clone(),
+            importer: BlockImporter::new(settings, components, &gossip.view().me, "rule-backfill").into(),
+        };
+        Arc::new(Self { rules, backfill })
+    }
+}
+
+#[async_trait]
+impl RuleApi for RuleComponents {
+    async fn groups(&self, detail: GroupDetail) -> ClusterRules {
+        self.rules.groups(detail).await
+    }
+
+    fn stored(&self) -> Value {
+        self.rules.stored_groups()
+    }
+
+    async fn put(&self, namespace: &str, yaml: &str) -> Result<(), ApiError> {
+        self.rules.put(namespace.to_owned(), yaml.to_owned()).await.map_err(to_api_error)
+    }
+
+    async fn delete(&self, namespace: &str, group: Option<&str>) -> Result<bool, ApiError> {
+        self.rules.delete(namespace, group).await.map_err(|e| to_api_error(e.into()))
+    }
+
+    async fn backfill(&self, request: BackfillRequest) -> Result<Value, ApiError> {
+        self.backfill.fill(&request).await
+    }
+}
+
+fn to_api_error(error: RuleApiError) -> ApiError {
+    match error {
+        RuleApiError::Refused(_) => ApiError::bad_data(error.to_string()),
+        RuleApiError::Pool(error) => error.into(),
+        RuleApiError::Store(_) => ApiError::unavailable(error.to_string()),
+    }
+}
