@@ -11,6 +11,11 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(5);
 
+/// An append has not ended in time.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an append takes longer than {} s", PATIENCE.as_secs())]
+pub struct SlowAppend;
+
 /// The running appends and the oldest timestamp of the current and the last epoch.
 #[derive(Debug)]
 pub struct AppendEpochs {
@@ -59,7 +64,7 @@ impl AppendEpochs {
     ///
     /// # Errors
     /// When an append takes too long.
-    pub async fn settle(&self) -> Result<(), String> {
+    pub async fn settle(&self) -> Result<(), SlowAppend> {
         let epoch = self.epoch.load(Ordering::SeqCst);
         let (last, next) = ((epoch % 2) as usize, ((epoch + 1) % 2) as usize);
         self.wait_for(next).await?;
@@ -68,14 +73,14 @@ impl AppendEpochs {
         self.wait_for(last).await
     }
 
-    async fn wait_for(&self, place: usize) -> Result<(), String> {
+    async fn wait_for(&self, place: usize) -> Result<(), SlowAppend> {
         let ended = async {
             while self.running[place].load(Ordering::SeqCst) > 0 {
                 tokio::time::sleep(LOOK).await;
             }
         };
         let waited = tokio::time::timeout(PATIENCE, ended).await;
-        waited.map_err(|_| format!("an append takes longer than {} s", PATIENCE.as_secs()))
+        waited.map_err(|_| SlowAppend)
     }
 
     /// Records by how much a sample of a scrape was older than the scrape, milliseconds. Targets can set timestamps.

@@ -3,6 +3,7 @@
 use koios_model::{ErrorCode, HasErrorCode};
 use koios_tsdb::TsdbError;
 
+use super::append_epochs::SlowAppend;
 use crate::actix_ext::AskError;
 
 /// Why a write was not acknowledged.
@@ -14,6 +15,9 @@ pub enum IngestError {
     /// The storage returned an error. The samples are not stored, or it is unknown whether they are durable.
     #[error("{0}")]
     Storage(String),
+    /// Waiting for the running appends took too long.
+    #[error(transparent)]
+    SlowAppend(#[from] SlowAppend),
     /// The node is shutting down and accepts no writes.
     #[error("this node is shutting down and accepts no writes. Send them to another node")]
     Draining,
@@ -29,7 +33,9 @@ impl HasErrorCode for IngestError {
     fn code(&self) -> ErrorCode {
         match self {
             IngestError::Ask(e) => e.code(),
-            IngestError::Storage(_) | IngestError::Draining => ErrorCode::Unavailable,
+            IngestError::Storage(_) | IngestError::SlowAppend(_) | IngestError::Draining => {
+                ErrorCode::Unavailable
+            }
         }
     }
 }

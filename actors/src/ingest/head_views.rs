@@ -20,6 +20,18 @@ use super::head_metrics::WalMetrics;
 /// Values per shard among which `largest_value` looks for the largest sum.
 const LARGEST: usize = 100;
 
+/// The shard with this number has no view, because its WAL is being replayed.
+#[derive(Debug, thiserror::Error)]
+#[error("shard {0} of the head is not open yet")]
+pub struct ShardNotOpen(usize);
+
+/// For the traits of the query crate, whose errors are texts.
+impl From<ShardNotOpen> for String {
+    fn from(error: ShardNotOpen) -> Self {
+        error.to_string()
+    }
+}
+
 /// Views by shard number.
 pub struct HeadViews {
     pub(crate) wal_metrics: WalMetrics,
@@ -49,10 +61,8 @@ impl HeadViews {
     ///
     /// # Errors
     /// When a shard is not open.
-    pub fn all(&self) -> Result<Vec<Arc<HeadView>>, String> {
-        let open = |(i, p): (usize, &ArcSwapOption<HeadView>)| {
-            p.load_full().ok_or_else(|| format!("shard {i} of the head is not open yet"))
-        };
+    pub fn all(&self) -> Result<Vec<Arc<HeadView>>, ShardNotOpen> {
+        let open = |(i, p): (usize, &ArcSwapOption<HeadView>)| p.load_full().ok_or(ShardNotOpen(i));
         self.places.iter().enumerate().map(open).collect()
     }
 
@@ -103,7 +113,7 @@ impl HeadViews {
         sets: &[Vec<Matcher>],
         start: i64,
         end: i64,
-    ) -> Result<Vec<SeriesExemplars>, String> {
+    ) -> Result<Vec<SeriesExemplars>, ShardNotOpen> {
         let mut out: Vec<SeriesExemplars> =
             self.all()?.iter().flat_map(|v| v.exemplars(sets, start, end)).collect();
         out.sort_by(|a, b| (&a.labels, a.slot).cmp(&(&b.labels, b.slot)));
@@ -115,7 +125,7 @@ impl HeadViews {
     ///
     /// # Errors
     /// When a shard is not open.
-    pub fn metadata(&self, family: Option<&str>) -> Result<Vec<(String, MetricMetadata)>, String> {
+    pub fn metadata(&self, family: Option<&str>) -> Result<Vec<(String, MetricMetadata)>, ShardNotOpen> {
         Ok(self.all()?.iter().flat_map(|v| v.metadata(family)).collect())
     }
 

@@ -131,9 +131,9 @@ pub fn to_push_reason(reject: RejectReason) -> PushRejectReason {
 /// Converts an error of the write path. All of them are problems of the node, so the sender should retry.
 pub fn to_push_error(e: IngestError) -> PushError {
     let retry_after = match &e {
-        IngestError::Ask(AskError::Overloaded { .. } | AskError::TimedOut { .. }) | IngestError::Draining => {
-            BUSY
-        }
+        IngestError::Ask(AskError::Overloaded { .. } | AskError::TimedOut { .. })
+        | IngestError::SlowAppend(_)
+        | IngestError::Draining => BUSY,
         IngestError::Ask(AskError::Down { .. }) | IngestError::Storage(_) => DOWN,
     };
     PushError::Unavailable { why: e.to_string(), retry_after }

@@ -165,11 +165,11 @@ impl ShardRouter {
     ///
     /// # Errors
     /// When a write takes too long or a shard does not respond.
-    pub async fn settle(&self) -> Result<(), String> {
+    pub async fn settle(&self) -> Result<(), IngestError> {
         self.epochs.settle().await?;
         // A write whose caller gave up may still be in a mailbox, or half done.
         for response in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, PATIENCE))).await {
-            response.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            response??;
         }
         Ok(())
     }

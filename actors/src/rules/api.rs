@@ -6,6 +6,7 @@ use std::time::Duration;
 use koios_cluster::Member;
 use koios_peer::CallError;
 use koios_query::QueryError;
+use koios_rules::RuleFailure;
 use koios_rules::api::{ClusterRules, GroupDetail};
 use koios_rules::status::GroupStatus;
 use koios_rules::stored_rules::RefusedGroup;
@@ -13,23 +14,39 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{NodeRules, StoreRulesError};
+use crate::store::StorageError;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A page ends after the group with which it has this many rules and alerts.
 const PAGE_ITEMS: usize = 2_000;
 
-/// Why a group was not stored.
+/// Why a request to the API for rules failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RuleApiError {
     /// The group is invalid or exceeds a limit.
     #[error(transparent)]
     Refused(#[from] RefusedGroup),
-    /// The compute pool did not check the group.
+    /// A query failed, or a job on the pool of queries.
     #[error(transparent)]
-    Pool(#[from] QueryError),
+    Query(#[from] QueryError),
     /// The change is not stored, or only on this node.
     #[error(transparent)]
     Store(#[from] StoreRulesError),
+    /// The range of a backfill is not within one block.
+    #[error("start and end must be within the two hours of one block. `koios rules backfill` splits a range")]
+    BackfillRange,
+    /// No recording rule has the name that a backfill is for.
+    #[error("this node has no recording rule {0:?}. Add it and reload first")]
+    UnknownRule(String),
+    /// The rule cannot be evaluated for the range of a backfill.
+    #[error(transparent)]
+    Evaluation(#[from] RuleFailure),
+    /// The query of a backfill has a result of the wrong type.
+    #[error("a range query returned no matrix")]
+    NoMatrix,
+    /// The block of a backfill cannot be put into the bucket.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
 }
 
 koios_peer::peer_call! {

@@ -183,14 +183,4 @@ impl NodeRules {
     pub(crate) async fn assign_groups(&self) {
         let _ = self.assigner.ask(AssignGroups, ASSIGN_TIMEOUT).await;
     }
-
-    /// The groups that this node knows with their owners, by their keys.
-    pub fn assignments(&self) -> Arc<BTreeMap<u64, GroupAssignment>> {
-        self.assigned.load_full()
-    }
-
-    /// Most series that one recording rule may write.
-    pub fn series_max(&self) -> usize {
-        self.options.series_max
-    }
 }

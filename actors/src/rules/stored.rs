@@ -80,7 +80,7 @@ impl RuleStore {
     pub(super) fn start_mirror(self: &Arc<Self>, tasks: &Tasks, bucket: Bucket) -> Arc<BucketMirror> {
         let content = Arc::new(MirroredRules(self.clone()));
         let mirror = BucketMirror::new(bucket, STORED_FILE, content, self.clock.clone());
-        tasks.supervise("rule-mirror", mirror.clone(), BucketMirror::run);
+        mirror.start(tasks, "rule-mirror");
         mirror
     }
 

@@ -227,7 +227,7 @@ impl BlockUploaderSetup {
         for shard in self.distributor.shards() {
             shard.ask(RefuseBefore(maxt), PATIENCE).await??;
         }
-        let views = self.heads.all()?;
+        let views = self.heads.all().map_err(StorageError::other)?;
         let mut made = Vec::new();
         for part in HeadPart::all(&views) {
             if let Some((id, samples)) = self.cut_part(&views, &part, mint, maxt).await? {

@@ -38,10 +38,10 @@ use crate::bucket::{self, NodeBucket};
 use crate::cli::RunArgs;
 use crate::components::DepartureComponents;
 use crate::components::configuration::start_loader;
+use crate::components::gossip::{self, GossipStart};
 use crate::components::remote_write::{self, WritePath};
 use crate::components::rules::RuleComponents;
 use crate::components::{NodeComponents, tenants};
-use crate::components::gossip::{self, GossipStart};
 use crate::identity::Identity;
 use crate::metrics::{self, MetricSources};
 use crate::node_api::NodeApiHandler;
@@ -279,10 +279,7 @@ impl RunningNode {
     /// Creates the reports and actions for peers.
     fn reports(&self) -> Arc<LocalReports> {
         let f = &self.components;
-        Arc::new(LocalReports {
-            block_pool: f.blocks.block_pool.clone(),
-            leading: f.blocks.leading.clone(),
-        })
+        Arc::new(LocalReports { block_pool: f.blocks.block_pool.clone(), leading: f.blocks.leading.clone() })
     }
 
     /// Replays the WAL and starts the actors that store samples and write blocks.

@@ -9,6 +9,9 @@ use crate::backend::RuleFailure;
 use crate::recording::{SAME_LABELS, check_series, recorded_labels};
 use crate::rule::{Rule, metric_selector};
 
+/// The range of a backfilled block, milliseconds. One request fills at most one block.
+pub const PART_MS: i64 = 7_200_000;
+
 /// Sample times from `first_ms` to `last_ms`. The queries begin one step earlier, to see which series end at the first.
 #[derive(Clone, Copy, Debug)]
 pub struct BackfillRange {

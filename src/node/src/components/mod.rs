@@ -8,9 +8,9 @@
 mod blocks;
 mod cluster;
 mod compaction;
+pub mod configuration;
 mod departure;
 pub mod gossip;
-pub mod configuration;
 mod ingest;
 mod queries;
 pub mod remote_write;

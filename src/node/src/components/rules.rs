@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_actors::rules::{NodeRules, RuleApiError, RuleFileOptions, RuleSetup};
+use koios_actors::cluster::membership::publish_unreplicated_now;
+use koios_actors::rules::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
 use koios_cluster::Gossip;
 use koios_frontend::Frontend;
 use koios_http::codec::response::ApiError;
@@ -14,8 +15,6 @@ use koios_telemetry::Registry;
 use serde_json::Value;
 
 use super::NodeComponents;
-use crate::backfill::BlockImporter;
-use crate::rules::backfill::RuleBackfill;
 use crate::settings::Settings;
 
 /// The rules of the node and their backfill.
@@ -27,7 +26,7 @@ pub struct RuleComponents {
 impl RuleComponents {
     pub fn start(
         settings: &Settings,
-        components: &Arc<NodeComponents>,
+        components: &NodeComponents,
         gossip: &Arc<Gossip>,
         peers: &Arc<PeerClients>,
         frontend: &Arc<Frontend>,
@@ -55,12 +54,16 @@ impl RuleComponents {
             accepts_changes: settings.args.web_enable_admin_api,
         };
         let rules = NodeRules::start(&components.runtime, setup, &settings.config, registry);
+        let cluster = &components.cluster;
         let backfill = RuleBackfill {
             rules: rules.clone(),
-            components: components.clone(),
-            gossip: gossip.clone(),
-            querier: frontend.querier().clone(),
-            importer: BlockImporter::new(settings, components, &gossip.view().me, "rule-backfill").into(),
+            importer: components.blocks.importer(settings, &gossip.view().me, "rule-backfill").into(),
+            unreplicated: cluster.unreplicated.clone(),
+            publish_unreplicated: publish_unreplicated_now(
+                gossip,
+                &cluster.unreplicated,
+                &cluster.zone_unreplicated,
+            ),
         };
         Arc::new(Self { rules, backfill })
     }
@@ -85,14 +88,18 @@ impl RuleApi for RuleComponents {
     }
 
     async fn backfill(&self, request: BackfillRequest) -> Result<Value, ApiError> {
-        self.backfill.fill(&request).await
+        self.backfill.fill(&request).await.map_err(to_api_error)
     }
 }
 
 fn to_api_error(error: RuleApiError) -> ApiError {
     match error {
-        RuleApiError::Refused(_) => ApiError::bad_data(error.to_string()),
-        RuleApiError::Pool(error) => error.into(),
-        RuleApiError::Store(_) => ApiError::unavailable(error.to_string()),
+        RuleApiError::Query(error) => error.into(),
+        RuleApiError::Store(_) | RuleApiError::Storage(_) => ApiError::unavailable(error.to_string()),
+        RuleApiError::NoMatrix => ApiError::internal(&error.to_string()),
+        RuleApiError::Refused(_)
+        | RuleApiError::BackfillRange
+        | RuleApiError::UnknownRule(_)
+        | RuleApiError::Evaluation(_) => ApiError::bad_data(error.to_string()),
     }
 }

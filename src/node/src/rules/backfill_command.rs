@@ -8,8 +8,8 @@ use koios_model::duration::{format_duration, parse_duration};
 use koios_model::timestamp::{parse_time, rfc3339};
 use serde_json::Value;
 
-use super::backfill::PART_MS;
 use crate::tool_client::{ClientArgs, ToolClient};
+use koios_rules::backfill::PART_MS;
 
 /// Timeout for one part.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -1,6 +1,5 @@
 //! The flags and subcommands for rules.
 
 pub mod args;
-pub mod backfill;
 pub mod backfill_command;
 pub mod file_commands;

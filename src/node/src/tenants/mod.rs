@@ -1,6 +1,5 @@
 //! The flags for tenants.
 
-
 use std::path::PathBuf;
 use std::sync::Arc;
 
