@@ -1,12 +1,10 @@
-//! Command-line flags and subcommands. Names follow Prometheus and Thanos where they have the same option.
+//! The command line, and the flags of a node. Names follow Prometheus and Thanos where they have the same option.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use koios_model::Regexp;
-
-use crate::tool_client::ClientArgs;
 
 /// Metrics server with the functions of Prometheus and Thanos in one program.
 #[derive(Debug, Parser)]
@@ -20,7 +18,7 @@ use crate::tool_client::ClientArgs;
 )]
 pub struct Cli {
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<koios_tools::Command>,
     #[command(flatten)]
     pub run: RunArgs,
 }
@@ -292,177 +290,6 @@ fn advertise_address(text: &str) -> Result<SocketAddr, String> {
         );
     }
     Ok(addr)
-}
-
-/// Subcommands.
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Check files without running anything.
-    Check {
-        #[command(subcommand)]
-        what: CheckCommand,
-    },
-    /// Show the state of the cluster.
-    Cluster {
-        #[command(subcommand)]
-        what: ClusterCommand,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
-    /// Run a PromQL query on a running node.
-    Query {
-        #[command(subcommand)]
-        what: QueryCommand,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
-    /// Work with the rules of a running cluster.
-    Rules {
-        #[command(subcommand)]
-        what: crate::rules::backfill_command::RulesCommand,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
-    /// Create and renew the certificates of nodes.
-    Certs(crate::certificates::command::CertsArgs),
-    /// Run test files.
-    Test {
-        #[command(subcommand)]
-        what: TestCommand,
-    },
-    /// Inspect TSDB blocks in a local directory.
-    Tsdb {
-        #[command(subcommand)]
-        what: crate::tsdb_tool::TsdbCommand,
-    },
-    /// Inspect and manage the blocks of a bucket.
-    #[command(alias = "blocks")]
-    Bucket {
-        #[command(subcommand)]
-        what: crate::blocks_tool::BlocksCommand,
-    },
-    /// Benchmark scraping, ingestion and queries on this machine. Compares with Prometheus if it is installed.
-    Bench(BenchArgs),
-}
-
-#[derive(Debug, Subcommand)]
-pub enum CheckCommand {
-    /// Check rule files.
-    Rules(crate::rules::file_commands::CheckRulesArgs),
-    /// Check files for --web.config.file, with their certificates.
-    WebConfig {
-        /// Files.
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-    },
-    /// Check configuration files.
-    Config {
-        /// Files.
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub enum ClusterCommand {
-    /// Show the health of the cluster, problems and how to fix them, and all nodes.
-    Status {
-        /// A node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-    },
-    /// Explain which nodes serve a query, or which nodes scrape a target.
-    Explain {
-        /// A node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-        /// PromQL.
-        #[arg(long, required_unless_present = "target", conflicts_with = "target")]
-        query: Option<String>,
-        /// URL, instance or hash of a target.
-        #[arg(long)]
-        target: Option<String>,
-        /// First time of the query, seconds or RFC 3339.
-        #[arg(long)]
-        start: Option<String>,
-        /// Last time of the query. Default: now.
-        #[arg(long)]
-        end: Option<String>,
-    },
-    /// Forget a dead node that never comes back. The other nodes copy what it shared with them. The running node needs
-    /// --web.enable-lifecycle.
-    Forget {
-        /// Name of the dead node.
-        name: String,
-        /// HTTP address of a running node.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-    },
-    /// Check whether the node can be stopped without missing data or failing writes. The exit status is 0 if
-    /// it can. Then no other node gets permission to stop until this one has left the cluster, or for 3
-    /// minutes.
-    SafeToStop(crate::departure::safe_to_stop_command::SafeToStopArgs),
-}
-
-#[derive(Debug, Subcommand)]
-pub enum QueryCommand {
-    /// Run an instant query.
-    Instant {
-        /// A node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-        /// Evaluation time, seconds or RFC 3339. Default: now.
-        #[arg(long)]
-        time: Option<String>,
-        /// PromQL.
-        expr: String,
-    },
-    /// Run a range query.
-    Range {
-        /// A node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-        /// First time.
-        #[arg(long)]
-        start: String,
-        /// Last time.
-        #[arg(long)]
-        end: String,
-        /// Step, seconds or a duration.
-        #[arg(long, default_value = "15s")]
-        step: String,
-        /// PromQL.
-        expr: String,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub enum TestCommand {
-    /// Run rule unit tests (the files of `promtool test rules`).
-    Rules(crate::rules::file_commands::TestRulesArgs),
-    /// Run PromQL test scripts (the language of Prometheus' promqltest).
-    Promql {
-        /// Files.
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-    },
-}
-
-/// Flags of `koios bench`.
-#[derive(Args, Debug)]
-pub struct BenchArgs {
-    /// Number of series, a multiple of 1000.
-    #[arg(long, default_value_t = 10_000)]
-    pub series: usize,
-    /// Samples per series in the in-process benchmark, at most 480.
-    #[arg(long, default_value_t = 480)]
-    pub samples: usize,
-    /// Duration of the scrape benchmark.
-    #[arg(long, default_value_t = 30)]
-    pub seconds: u64,
-    /// Seconds between scrapes.
-    #[arg(long, default_value_t = 1)]
-    pub interval: u64,
 }
 
 #[cfg(test)]

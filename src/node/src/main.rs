@@ -8,17 +8,10 @@ mod alerting;
 mod api_resources;
 mod backfill;
 mod banner;
-mod bench;
 mod block_selector;
-mod blocks_tool;
 mod bucket;
-mod certificates;
-mod check_config;
 mod cli;
-mod commands;
-mod compact_tool;
 mod components;
-mod departure;
 mod endpoints;
 mod features;
 mod flags;
@@ -41,15 +34,14 @@ mod shutdown;
 mod start;
 mod storage_metrics;
 mod tenants;
-mod tool_client;
-mod tsdb_tool;
-mod unsupported_config;
 mod version;
 mod wal_archive;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+
+use koios_tools as unsupported_config; // MOVED
 
 #[global_allocator]
 static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;
@@ -72,7 +64,7 @@ fn main() -> ExitCode {
     // Two crypto providers may be compiled in through dependencies; without a default rustls would panic.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match cli.command {
-        Some(command) => commands::run(command),
+        Some(command) => koios_tools::run(command, version::VERSION),
         None => start::run(cli.run),
     }
 }

@@ -15,6 +15,7 @@ use koios_config::{Config, ConfigErrors, WalSync};
 use koios_http::route_prefix::RoutePrefix;
 use koios_model::duration::parse_duration;
 use koios_objstore::BucketConfig;
+use koios_objstore::config::flags::{bucket_yaml, read_bucket};
 use koios_query::ReplicaLabels;
 use koios_store::VisibilityDelays;
 use koios_store::endpoints::spec::EndpointSpec;
@@ -91,8 +92,9 @@ impl Settings {
             args.objstore_config_file.clone().or_else(|| k.storage.objstore_config_file.clone());
         let inline = args.objstore_config.as_deref();
         let own_bucket = bucket_file.is_none() && inline.is_none();
-        let bucket = read_bucket(bucket_file.as_deref(), inline, &args.storage_path)?;
-        let bucket_yaml = bucket_yaml(bucket_file.as_deref(), inline)?;
+        let bucket =
+            read_bucket(bucket_file.as_deref(), inline, &args.storage_path).map_err(|e| e.to_string())?;
+        let bucket_yaml = bucket_yaml(bucket_file.as_deref(), inline).map_err(|e| e.to_string())?;
         let wal_sync = match k.storage.wal_sync {
             WalSync::Batch => SyncMode::Batch,
             WalSync::Interval => {
@@ -303,40 +305,4 @@ fn static_peers(args: &RunArgs, config: &Config) -> Result<Vec<String>, String> 
         )),
         None => Ok(peers),
     }
-}
-
-/// Reads the bucket configuration from a file or from its text. Default: the node's own directory.
-///
-/// # Errors
-/// An error message for the terminal.
-pub fn read_bucket(
-    file: Option<&Path>,
-    inline: Option<&str>,
-    storage: &Path,
-) -> Result<BucketConfig, String> {
-    let Some((text, base)) = bucket_yaml(file, inline)? else {
-        return Ok(BucketConfig::directory(storage.join("bucket")));
-    };
-    let source =
-        || file.filter(|_| inline.is_none()).map_or("--objstore.config".into(), |f| f.display().to_string());
-    parse_bucket(&text, &base).map_err(|e| format!("{}: {e}", source()))
-}
-
-/// Parses the configuration of a bucket with the variables of this process.
-///
-/// # Errors
-/// The location, the cause and the fix.
-pub fn parse_bucket(text: &str, base: &Path) -> Result<BucketConfig, koios_objstore::ObjstoreError> {
-    BucketConfig::parse(text, base, &|name| std::env::var(name).ok())
-}
-
-/// The configuration of a bucket as text, and the start of relative paths in it.
-fn bucket_yaml(file: Option<&Path>, inline: Option<&str>) -> Result<Option<(String, PathBuf)>, String> {
-    if let Some(text) = inline {
-        return Ok(Some((text.to_owned(), PathBuf::from("."))));
-    }
-    let Some(file) = file else { return Ok(None) };
-    let text = std::fs::read_to_string(file)
-        .map_err(|e| format!("--objstore.config-file {}: {e}. Check the path", file.display()))?;
-    Ok(Some((text, file.parent().unwrap_or(Path::new(".")).to_path_buf())))
 }

@@ -1,12 +1,9 @@
 //! Old paths of moved code.
 // MOVED
 
-pub mod accept_command;
-
 use std::path::Path;
 use std::sync::Arc;
 
-pub use koios_actors::store::bucket_memory as memory;
 use koios_actors::store::{self, CatalogueHandle};
 use tokio::runtime::Handle;
 

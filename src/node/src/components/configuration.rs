@@ -20,7 +20,7 @@ use super::NodeComponents;
 use crate::cli::RunArgs;
 use crate::features::Features;
 use crate::settings::Settings;
-use crate::unsupported_config::unsupported_settings;
+use koios_tools::unsupported_settings;
 
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -1,5 +1,3 @@
 //! The flags and subcommands for rules.
 
 pub mod args;
-pub mod backfill_command;
-pub mod file_commands;

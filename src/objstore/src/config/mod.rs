@@ -6,6 +6,7 @@
 
 mod azure;
 pub(crate) mod environment;
+pub mod flags;
 mod gcs;
 mod http;
 mod s3;

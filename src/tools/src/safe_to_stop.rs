@@ -6,7 +6,7 @@ use koios_kubernetes::own_pod::{self, AfterStop, LookupError};
 use koios_model::SystemClock;
 use reqwest::{Method, StatusCode};
 
-use crate::tool_client::ClientArgs;
+use crate::client::ClientArgs;
 
 /// Timeout for one response.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ pub async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> Result<bool, Str
     let mut restart = args.restart && !args.statefulset;
     loop {
         if args.statefulset {
-            match own_pod::after_stop(&crate::identity::hostname()).await {
+            match own_pod::after_stop(&koios_cluster::join::identity::hostname()).await {
                 Ok(AfterStop::NoOtherPod) => {
                     println!("yes: the StatefulSet keeps no other pod to wait for");
                     return Ok(true);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::memory::{Acceptance, set_acceptance};
+use koios_actors::store::bucket_memory::{Acceptance, set_acceptance};
 
 #[derive(Args, Debug)]
 pub struct AcceptArgs {

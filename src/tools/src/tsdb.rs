@@ -119,7 +119,7 @@ fn open(path: &Path) -> Result<InspectedBlocks, String> {
     let mut shown = inspect::open(path).map_err(|e| e.to_string())?;
     if shown.dir != path {
         // Backfilled blocks that the node has not taken into its bucket yet.
-        for entry in crate::backfill::imported_blocks::ImportedBlocks::read(path)?.pending()? {
+        for entry in koios_actors::upload::ImportedBlocks::read(path)?.pending()? {
             match koios_block::Block::open(&entry.path) {
                 Ok(block) => shown.blocks.push(block),
                 Err(e) => shown.damaged.push((entry.id, e.to_string())),
@@ -147,6 +147,12 @@ mod tests {
     use koios_block::{BlockMetaExtras, BlockWriter};
     use koios_model::{BlockId, Labels, SampleColumns};
 
+    #[derive(clap::Parser)]
+    struct Line {
+        #[command(subcommand)]
+        what: TsdbCommand,
+    }
+
     #[test]
     fn flags_reach_the_blocks() {
         let dir = tempfile::tempdir().unwrap();
@@ -163,10 +169,7 @@ mod tests {
         w.finish(0, 10_000, BlockMetaExtras::default()).unwrap();
         let db = dir.path().display().to_string();
         let said = |args: &[&str]| {
-            let all: Vec<&str> = ["koios", "tsdb"].iter().chain(args).copied().collect();
-            let Some(crate::cli::Command::Tsdb { what }) = crate::cli::Cli::parse_from(all).command else {
-                panic!("{args:?} is no tsdb command");
-            };
+            let what = Line::parse_from(["tsdb"].iter().chain(args)).what;
             let mut out = Vec::new();
             show(what, &mut out).map(|()| String::from_utf8(out).unwrap())
         };

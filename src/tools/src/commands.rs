@@ -1,4 +1,4 @@
-//! Subcommands that do not run a node.
+//! Dispatches the subcommands, and runs those that are a single request or a loop over files.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -6,32 +6,31 @@ use std::process::ExitCode;
 use reqwest::Method;
 
 use crate::bench;
-use crate::blocks_tool;
+use crate::bucket;
 use crate::check_config;
 use crate::cli::{CheckCommand, ClusterCommand, Command, QueryCommand, TestCommand};
-use crate::departure;
-use crate::rules::{backfill_command, file_commands};
-use crate::tool_client::ClientArgs;
-use crate::tsdb_tool;
+use crate::client::ClientArgs;
+use crate::tsdb;
+use crate::{rule_backfill, rule_files, safe_to_stop};
 
 /// Timeout for the response of a node.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(150);
 
-/// Runs a subcommand.
-pub fn run(command: Command) -> ExitCode {
+/// Runs a subcommand. `version` is the release of the program.
+pub fn run(command: Command, version: &str) -> ExitCode {
     match command {
         Command::Check { what: CheckCommand::Config { files } } => check_config::run(&files),
         Command::Check { what: CheckCommand::WebConfig { files } } => check_config::web(&files),
-        Command::Certs(args) => exit_code(crate::certificates::command::run(args).map(|()| true)),
+        Command::Certs(args) => exit_code(crate::certs::run(args).map(|()| true)),
         Command::Cluster { what, client } => run_async(cluster(what, &client)),
         Command::Query { what, client } => run_async(query(what, &client)),
         Command::Test { what: TestCommand::Promql { files } } => test_promql(&files),
-        Command::Test { what: TestCommand::Rules(args) } => file_commands::test(&args),
-        Command::Check { what: CheckCommand::Rules(args) } => file_commands::check(&args),
-        Command::Rules { what, client } => run_async(backfill_command::run(what, &client)),
-        Command::Tsdb { what } => tsdb_tool::run(what),
-        Command::Bucket { what } => blocks_tool::run(what),
-        Command::Bench(args) => bench::run(&args),
+        Command::Test { what: TestCommand::Rules(args) } => rule_files::test(&args),
+        Command::Check { what: CheckCommand::Rules(args) } => rule_files::check(&args),
+        Command::Rules { what, client } => run_async(rule_backfill::run(what, &client)),
+        Command::Tsdb { what } => tsdb::run(what),
+        Command::Bucket { what } => bucket::run(what),
+        Command::Bench(args) => bench::run(&args, version),
     }
 }
 
@@ -77,7 +76,7 @@ fn run_async(command: impl Future<Output = Result<bool, String>>) -> ExitCode {
 
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> Result<bool, String> {
     let (method, url, path, params) = match what {
-        ClusterCommand::SafeToStop(args) => return departure::safe_to_stop_command::run(&args, client).await,
+        ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url } => (Method::GET, url, "/cluster", Vec::new()),
         ClusterCommand::Forget { name, url } => {
             (Method::POST, url, "/api/v1/cluster/forget", vec![("name", name)])

@@ -6,6 +6,8 @@
 //! `verify` finds problems. `verify` does not repair anything: it only reports the problem and the block. The
 //! limits are those of the block catalogue.
 
+mod accept;
+mod compact;
 mod table;
 mod verify;
 
@@ -18,14 +20,14 @@ use std::sync::Arc;
 use clap::{Args, Subcommand, ValueEnum};
 use koios_block::BlockMeta;
 use koios_model::{BlockId, Clock, Matcher, SystemClock};
+use koios_objstore::config::flags::read_bucket;
 use koios_objstore::{Bucket, ObjstoreError, Provider};
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use koios_store::{Catalogue, VisibilityDelays};
 
-use crate::bucket::accept_command::{self, AcceptArgs};
-use crate::compact_tool::maintenance::{self, ProtectArgs, RewriteArgs, UpkeepArgs};
-use crate::compact_tool::{self, CompactArgs};
-use crate::settings::read_bucket;
+use self::accept::AcceptArgs;
+use self::compact::CompactArgs;
+use self::compact::maintenance::{self, ProtectArgs, RewriteArgs, UpkeepArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum BlocksCommand {
@@ -196,12 +198,12 @@ async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> Re
             }
             verify::run(&bucket, &args.storage_path.join("verify"), &found, damaged, out).await
         }
-        BlocksCommand::Compact(args) => compact_tool::run_now(*args, out).await,
+        BlocksCommand::Compact(args) => compact::run_now(*args, out).await,
         BlocksCommand::Downsample(args) => maintenance::downsample(args, out).await,
         BlocksCommand::Cleanup(args) => maintenance::cleanup(args, out).await,
         BlocksCommand::Protect(args) => maintenance::protect(args, clock, out).await,
         BlocksCommand::Rewrite(args) => maintenance::rewrite(args, out).await,
-        BlocksCommand::Accept(args) => accept_command::run(&args, out),
+        BlocksCommand::Accept(args) => accept::run(&args, out),
         BlocksCommand::Mark { marker, id, details, remove, bucket } => {
             let bucket = open(&bucket, clock).await?;
             for id in id {

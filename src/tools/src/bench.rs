@@ -16,10 +16,9 @@ mod targets;
 
 use std::process::ExitCode;
 
+use clap::Args;
 use koios_model::SystemClock;
 use serde_json::{Value, json};
-
-use crate::cli::BenchArgs;
 
 /// Minimum and maximum number of series. They limit duration and memory of a run.
 const SERIES: std::ops::RangeInclusive<usize> = 1000..=1_000_000;
@@ -27,6 +26,23 @@ const SERIES: std::ops::RangeInclusive<usize> = 1000..=1_000_000;
 const SAMPLES_MAX: usize = 480;
 const SECONDS: std::ops::RangeInclusive<u64> = 5..=1800;
 const INTERVAL: std::ops::RangeInclusive<u64> = 1..=60;
+
+/// Flags of `koios bench`.
+#[derive(Args, Debug)]
+pub struct BenchArgs {
+    /// Number of series, a multiple of 1000.
+    #[arg(long, default_value_t = 10_000)]
+    pub series: usize,
+    /// Samples per series in the in-process benchmark, at most 480.
+    #[arg(long, default_value_t = 480)]
+    pub samples: usize,
+    /// Duration of the scrape benchmark.
+    #[arg(long, default_value_t = 30)]
+    pub seconds: u64,
+    /// Seconds between scrapes.
+    #[arg(long, default_value_t = 1)]
+    pub interval: u64,
+}
 
 /// One line of the table.
 struct Row {
@@ -76,12 +92,12 @@ fn number(v: f64) -> String {
 }
 
 /// Runs the benchmark and prints the results.
-pub fn run(args: &BenchArgs) -> ExitCode {
+pub fn run(args: &BenchArgs, version: &str) -> ExitCode {
     let series = args.series.clamp(*SERIES.start(), *SERIES.end()).next_multiple_of(data::TARGET);
     let samples = args.samples.clamp(2, SAMPLES_MAX);
     let seconds = args.seconds.clamp(*SECONDS.start(), *SECONDS.end());
     let interval = args.interval.clamp(*INTERVAL.start(), *INTERVAL.end());
-    match measure(series, samples, peers::BenchDuration { seconds, interval }) {
+    match measure(version, series, samples, peers::BenchDuration { seconds, interval }) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("koios bench: {why}");
@@ -90,13 +106,10 @@ pub fn run(args: &BenchArgs) -> ExitCode {
     }
 }
 
-fn measure(series: usize, samples: usize, length: peers::BenchDuration) -> Result<(), String> {
+fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDuration) -> Result<(), String> {
     let clock = SystemClock::shared();
     let profile = if cfg!(debug_assertions) { " (debug build: slow, do not compare)" } else { "" };
-    println!(
-        "koios {}{profile}, {series} series of 10 labels: 30 % constant, 40 % counters,",
-        env!("CARGO_PKG_VERSION")
-    );
+    println!("koios {version}{profile}, {series} series of 10 labels: 30 % constant, 40 % counters,");
     println!("20 % whole gauges, 10 % noisy floats. Smaller is better everywhere.\n");
     let inside = engines::measure(&*clock, series, samples)?;
     println!("one process, one thread, {samples} samples per series");
@@ -117,7 +130,7 @@ fn measure(series: usize, samples: usize, length: peers::BenchDuration) -> Resul
     println!(
         "\n{}",
         json!({
-            "version": env!("CARGO_PKG_VERSION"), "debug": cfg!(debug_assertions), "series": series,
+            "version": version, "debug": cfg!(debug_assertions), "series": series,
             "samples": samples, "seconds": seconds, "interval": interval, "peers": beside.peers, "rows": rows,
         })
     );

@@ -24,7 +24,7 @@ use koios_store::{BlockPool, OwnBlocks};
 use tokio::runtime::Handle;
 
 use super::{CompactRun, ms, run_job, write_line};
-use crate::blocks_tool::{self, BucketArgs, matchers};
+use crate::bucket::{self, BucketArgs, matchers};
 
 #[derive(Args, Debug)]
 pub struct UpkeepArgs {
@@ -85,7 +85,7 @@ impl UpkeepArgs {
 
     async fn run(&self, policy: CompactionPolicy, remains: bool, out: &mut dyn Write) -> Result<(), String> {
         let clock = SystemClock::shared();
-        let bucket = blocks_tool::open(&self.bucket, &*clock).await?;
+        let bucket = bucket::open(&self.bucket, &*clock).await?;
         run_job(self.job(policy, remains)?, bucket, clock, out).await?;
         hint(self.no_dry_run, out)
     }
@@ -112,7 +112,7 @@ pub(crate) async fn cleanup(args: UpkeepArgs, out: &mut dyn Write) -> Result<(),
 
 /// Protects blocks, or removes the protection.
 pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn Write) -> Result<(), String> {
-    let bucket = blocks_tool::open(&args.bucket, clock).await?;
+    let bucket = bucket::open(&args.bucket, clock).await?;
     for id in args.id {
         let done = if args.remove {
             bucket.delete(&BlockMark::Hold.path(id)).await
@@ -143,7 +143,7 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> Result<()
     };
     let range = (time("min-time", &args.min_time, i64::MIN)?, time("max-time", &args.max_time, i64::MAX)?);
     let sets = args.selector.iter().map(|s| matchers(s)).collect::<Result<Vec<_>, _>>()?;
-    let bucket = blocks_tool::open(&args.upkeep.bucket, &*clock).await?;
+    let bucket = bucket::open(&args.upkeep.bucket, &*clock).await?;
     let deletion = SeriesDeletion::new(&sets, range, &OwnBlocks::none(Labels::empty()));
     let cache = args.upkeep.bucket.storage_path().join("rewrite");
     let block_pool = BlockPool::new(bucket.clone(), cache.clone(), Labels::empty());

@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use koios_model::SystemClock;
 use koios_model::duration::{format_duration, parse_duration};
 use koios_model::timestamp::{parse_time, rfc3339};
+use koios_rules::backfill::PART_MS;
 use serde_json::Value;
 
-use crate::tool_client::{ClientArgs, ToolClient};
-use koios_rules::backfill::PART_MS;
+use crate::client::{ClientArgs, ToolClient};
 
 /// Timeout for one part.
 const PATIENCE: Duration = Duration::from_secs(600);

@@ -33,7 +33,7 @@ use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
 use koios_objstore::Bucket;
 use tokio::runtime::Handle;
 
-use crate::blocks_tool::{self, BucketArgs};
+use crate::bucket::{self, BucketArgs};
 use progress::Progress;
 
 /// Maximum number of steps in the output.
@@ -155,7 +155,7 @@ pub(crate) async fn run(args: CompactArgs, clock: Arc<dyn Clock>, out: &mut dyn 
         scratch: args.data_dir.clone().unwrap_or_else(|| args.bucket.storage_path().join("compact")),
         remains: true,
     };
-    let bucket = blocks_tool::open(&args.bucket, &*clock).await?;
+    let bucket = bucket::open(&args.bucket, &*clock).await?;
     run_job(job, bucket, clock, out).await
 }
 
@@ -167,7 +167,7 @@ async fn run_job(
 ) -> Result<(), String> {
     let policy = job.policy;
     let picture = BucketScanner::new(bucket.clone(), clock.clone(), job.consistency_ms).scan().await?;
-    blocks_tool::print_damaged(&picture.damaged);
+    bucket::print_damaged(&picture.damaged);
     let steps = planned(&policy, &picture, &*clock);
     if job.dry_run {
         for step in &steps {

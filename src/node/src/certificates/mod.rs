@@ -1,3 +1,0 @@
-//! The subcommand `koios certs`.
-
-pub mod command;

@@ -1,0 +1,172 @@
+//! The subcommands and their arguments. Doc comments are the help texts.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use crate::bench::BenchArgs;
+use crate::client::ClientArgs;
+
+/// Subcommands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Check files without running anything.
+    Check {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: CheckCommand,
+    },
+    /// Show the state of the cluster.
+    Cluster {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: ClusterCommand,
+        /// How to connect to the node.
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Run a PromQL query on a running node.
+    Query {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: QueryCommand,
+        /// How to connect to the node.
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Work with the rules of a running cluster.
+    Rules {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: crate::rule_backfill::RulesCommand,
+        /// How to connect to the node.
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Create and renew the certificates of nodes.
+    Certs(crate::certs::CertsArgs),
+    /// Run test files.
+    Test {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: TestCommand,
+    },
+    /// Inspect TSDB blocks in a local directory.
+    Tsdb {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: crate::tsdb::TsdbCommand,
+    },
+    /// Inspect and manage the blocks of a bucket.
+    #[command(alias = "blocks")]
+    Bucket {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: crate::bucket::BlocksCommand,
+    },
+    /// Benchmark scraping, ingestion and queries on this machine. Compares with Prometheus if it is installed.
+    Bench(BenchArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum CheckCommand {
+    /// Check rule files.
+    Rules(crate::rule_files::CheckRulesArgs),
+    /// Check files for --web.config.file, with their certificates.
+    WebConfig {
+        /// Files.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+    /// Check configuration files.
+    Config {
+        /// Files.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show the health of the cluster, problems and how to fix them, and all nodes.
+    Status {
+        /// A node's HTTP address.
+        #[arg(long, default_value = "http://127.0.0.1:9090")]
+        url: String,
+    },
+    /// Explain which nodes serve a query, or which nodes scrape a target.
+    Explain {
+        /// A node's HTTP address.
+        #[arg(long, default_value = "http://127.0.0.1:9090")]
+        url: String,
+        /// PromQL.
+        #[arg(long, required_unless_present = "target", conflicts_with = "target")]
+        query: Option<String>,
+        /// URL, instance or hash of a target.
+        #[arg(long)]
+        target: Option<String>,
+        /// First time of the query, seconds or RFC 3339.
+        #[arg(long)]
+        start: Option<String>,
+        /// Last time of the query. Default: now.
+        #[arg(long)]
+        end: Option<String>,
+    },
+    /// Forget a dead node that never comes back. The other nodes copy what it shared with them. The running node needs
+    /// --web.enable-lifecycle.
+    Forget {
+        /// Name of the dead node.
+        name: String,
+        /// HTTP address of a running node.
+        #[arg(long, default_value = "http://127.0.0.1:9090")]
+        url: String,
+    },
+    /// Check whether the node can be stopped without missing data or failing writes. The exit status is 0 if
+    /// it can. Then no other node gets permission to stop until this one has left the cluster, or for 3
+    /// minutes.
+    SafeToStop(crate::safe_to_stop::SafeToStopArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum QueryCommand {
+    /// Run an instant query.
+    Instant {
+        /// A node's HTTP address.
+        #[arg(long, default_value = "http://127.0.0.1:9090")]
+        url: String,
+        /// Evaluation time, seconds or RFC 3339. Default: now.
+        #[arg(long)]
+        time: Option<String>,
+        /// PromQL.
+        expr: String,
+    },
+    /// Run a range query.
+    Range {
+        /// A node's HTTP address.
+        #[arg(long, default_value = "http://127.0.0.1:9090")]
+        url: String,
+        /// First time.
+        #[arg(long)]
+        start: String,
+        /// Last time.
+        #[arg(long)]
+        end: String,
+        /// Step, seconds or a duration.
+        #[arg(long, default_value = "15s")]
+        step: String,
+        /// PromQL.
+        expr: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum TestCommand {
+    /// Run rule unit tests (the files of `promtool test rules`).
+    Rules(crate::rule_files::TestRulesArgs),
+    /// Run PromQL test scripts (the language of Prometheus' promqltest).
+    Promql {
+        /// Files.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+}

@@ -1,0 +1,22 @@
+//! The subcommands of `koios`, which do not run a node.
+//!
+//! `cli` has the subcommands and `commands` dispatches them. They work on files (`check_config`, `rule_files`, `tsdb`,
+//! `certs`), on a bucket (`bucket`), through the HTTP API of a running node (`client`, `rule_backfill`, `safe_to_stop`),
+//! or start processes of their own (`bench`). An error ends a subcommand with one line on standard error.
+
+mod bench;
+mod bucket;
+mod certs;
+mod check_config;
+mod cli;
+mod client;
+mod commands;
+mod rule_backfill;
+mod rule_files;
+mod safe_to_stop;
+mod tsdb;
+mod unsupported_config;
+
+pub use cli::Command;
+pub use commands::run;
+pub use unsupported_config::unsupported_settings;
