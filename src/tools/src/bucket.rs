@@ -14,7 +14,6 @@ mod verify;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -27,7 +26,9 @@ use koios_store::{Catalogue, VisibilityDelays};
 
 use self::accept::AcceptArgs;
 use self::compact::CompactArgs;
-use self::compact::maintenance::{self, ProtectArgs, RewriteArgs, UpkeepArgs};
+use self::compact::maintenance::{self, MaintenanceArgs, ProtectArgs, RewriteArgs};
+use crate::ToolResult;
+use crate::{output_error, write_line};
 
 #[derive(Debug, Subcommand)]
 pub enum BlocksCommand {
@@ -82,10 +83,10 @@ pub enum BlocksCommand {
     /// Compact, deduplicate and downsample all blocks, apply the retention, and delete marked blocks.
     Compact(Box<CompactArgs>),
     /// Downsample blocks. Dry run by default.
-    Downsample(UpkeepArgs),
+    Downsample(MaintenanceArgs),
     /// Delete replaced blocks, marked blocks and partial uploads. Dry run by default.
     #[command(alias = "gc")]
-    Cleanup(UpkeepArgs),
+    Cleanup(MaintenanceArgs),
     /// Protect a block from compaction and deletion by Koios, even if it is already marked for deletion.
     #[command(alias = "hold")]
     Protect(ProtectArgs),
@@ -154,24 +155,15 @@ struct ListedBlock {
 }
 
 /// Runs a command.
-pub fn run(what: BlocksCommand) -> ExitCode {
+pub(crate) fn run(what: BlocksCommand) -> ToolResult {
     let mut out = BufWriter::new(std::io::stdout().lock());
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let done = runtime.map_err(|e| e.to_string()).and_then(|r| {
-        let done = r.block_on(work(what, &*SystemClock::shared(), &mut out));
-        out.flush().map_err(|e| format!("output: {e}"))?;
-        done
-    });
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("koios: {why}");
-            ExitCode::FAILURE
-        }
-    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let result = runtime.block_on(work(what, &*SystemClock::shared(), &mut out));
+    out.flush().map_err(output_error)?;
+    result
 }
 
-async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> Result<(), String> {
+async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
     match what {
         BlocksCommand::Ls { output, bucket } => {
             let (found, damaged) = read(&open(&bucket, clock).await?).await?;
@@ -198,7 +190,7 @@ async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> Re
             }
             verify::run(&bucket, &args.storage_path.join("verify"), &found, damaged, out).await
         }
-        BlocksCommand::Compact(args) => compact::run_now(*args, out).await,
+        BlocksCommand::Compact(args) => compact::run(*args, out).await,
         BlocksCommand::Downsample(args) => maintenance::downsample(args, out).await,
         BlocksCommand::Cleanup(args) => maintenance::cleanup(args, out).await,
         BlocksCommand::Protect(args) => maintenance::protect(args, clock, out).await,
@@ -207,10 +199,13 @@ async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> Re
         BlocksCommand::Mark { marker, id, details, remove, bucket } => {
             let bucket = open(&bucket, clock).await?;
             for id in id {
-                mark(&bucket, marker, id, (!remove).then_some((details.as_str(), clock.now_ms() / 1000)))
-                    .await?;
+                if remove {
+                    bucket.delete(&format!("{id}/{}", marker.file())).await?;
+                } else {
+                    mark(&bucket, marker, id, &details, clock.now_ms() / 1000).await?;
+                }
                 let done = if remove { "removed from" } else { "written for" };
-                writeln!(out, "{} {done} {id}", marker.file()).map_err(|e| format!("output: {e}"))?;
+                write_line(out, &format!("{} {done} {id}", marker.file()))?;
             }
             Ok(())
         }
@@ -218,13 +213,13 @@ async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> Re
 }
 
 /// Parses matchers, with or without braces.
-pub(crate) fn matchers(text: &str) -> Result<Vec<Matcher>, String> {
+pub(crate) fn matchers(text: &str) -> ToolResult<Vec<Matcher>> {
     let selector = if text.starts_with('{') { text.to_owned() } else { format!("{{{text}}}") };
-    koios_promql::parse_selector(&selector).map_err(|e| format!("--selector {text}: {e}"))
+    koios_promql::parse_selector(&selector).map_err(|e| format!("--selector {text}: {e}").into())
 }
 
 /// Opens the bucket that the flags select.
-pub(crate) async fn open(args: &BucketArgs, clock: &dyn Clock) -> Result<Bucket, String> {
+pub(crate) async fn open(args: &BucketArgs, clock: &dyn Clock) -> ToolResult<Bucket> {
     let (file, inline) = (args.objstore_config_file.as_deref(), args.objstore_config.as_deref());
     let config = read_bucket(file, inline, &args.storage_path)?;
     // A node would create the directory. If it does not exist here, the path is probably wrong.
@@ -235,20 +230,20 @@ pub(crate) async fn open(args: &BucketArgs, clock: &dyn Clock) -> Result<Bucket,
             (None, None) => "--storage.path",
             _ => "the directory in the object store's YAML",
         };
-        return Err(format!("{}: no such bucket. Check {flag}", dir.display()));
+        return Err(format!("{}: no such bucket. Check {flag}", dir.display()).into());
     }
     let fresh = BlockId::from_parts(clock.now_ms().max(0) as u64, u128::from(std::process::id()));
-    Bucket::open(&config, fresh).await.map_err(|e| e.to_string())
+    Bucket::open(&config, fresh).await.map_err(Into::into)
 }
 
 /// Blocks by id with their marks, and the corrupted blocks with the reason.
-async fn read(bucket: &Bucket) -> Result<(Vec<ListedBlock>, BTreeMap<BlockId, String>), String> {
+async fn read(bucket: &Bucket) -> ToolResult<(Vec<ListedBlock>, BTreeMap<BlockId, String>)> {
     // Marked blocks are shown too.
     let all = VisibilityDelays { ignore_deletion_marks_ms: i64::MAX, consistency_delay_ms: 0 };
     let mut catalogue = Catalogue::new(bucket.clone(), SystemClock::shared(), all);
-    let view = catalogue.refresh().await.map_err(|e| e.to_string())?;
+    let view = catalogue.refresh().await?;
     let mut marks: BTreeMap<BlockId, BTreeSet<&'static str>> = BTreeMap::new();
-    for (path, _) in bucket.list("").await.map_err(|e| e.to_string())? {
+    for (path, _) in bucket.list("").await? {
         let Some((id, file)) = path.split_once('/') else { continue };
         let marker = MarkArg::value_variants().iter().find(|m| m.file() == file);
         if let (Some(marker), Ok(id)) = (marker, id.parse()) {
@@ -268,26 +263,17 @@ pub(crate) fn print_damaged(damaged: &BTreeMap<BlockId, String>) {
     }
 }
 
-/// Writes a mark with its details and time in seconds, or removes it. An existing mark is not overwritten,
-/// because its time counts.
-async fn mark(
-    bucket: &Bucket,
-    marker: MarkArg,
-    id: BlockId,
-    words: Option<(&str, i64)>,
-) -> Result<(), String> {
+/// Writes a mark with its details and time in seconds. An existing mark is not overwritten, because its time counts.
+async fn mark(bucket: &Bucket, marker: MarkArg, id: BlockId, details: &str, seconds: i64) -> ToolResult {
     let path = format!("{id}/{}", marker.file());
-    let Some((details, seconds)) = words else {
-        return bucket.delete(&path).await.map_err(|e| e.to_string());
-    };
-    bucket.get(&format!("{id}/meta.json")).await.map_err(|e| e.to_string())?;
+    bucket.get(&format!("{id}/meta.json")).await?;
     match bucket.get(&path).await {
-        Ok(_) => Err(format!("{path} already exists. Remove it first with --remove")),
+        Ok(_) => Err(format!("{path} already exists. Remove it first with --remove").into()),
         Err(ObjstoreError::NotFound(_)) => {
-            let words = MarkDetails { details, reason: "manual", replaced_by: &[] };
-            put_mark(bucket, marker.mark(), id, &words, seconds * 1000).await.map_err(|e| e.to_string())
+            let details = MarkDetails { details, reason: "manual", replaced_by: &[] };
+            put_mark(bucket, marker.mark(), id, &details, seconds * 1000).await.map_err(Into::into)
         }
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(e.into()),
     }
 }
 

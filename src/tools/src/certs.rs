@@ -11,6 +11,8 @@ use koios_tls::{Authority, Certificate, NodeName, Revocations, generate_key, ran
 use koios_security::certificates::files;
 use koios_security::certificates::files::{CA_KEY, CAS, CERTIFICATE, JOIN_TOKEN, REVOKED};
 
+use crate::ToolResult;
+
 /// The key of a CA that is trusted and does not sign yet.
 const NEXT_KEY: &str = "ca-next.key";
 const CLUSTER_SECRET: &str = "cluster-secret";
@@ -107,12 +109,13 @@ fn validity(ms: i64) -> Range<i64> {
 }
 
 /// Runs the subcommand.
-pub fn run(CertsArgs { dir, what }: CertsArgs) -> Result<(), String> {
+pub(crate) fn run(CertsArgs { dir, what }: CertsArgs) -> ToolResult {
     if !matches!(what, CertsCommand::Init { .. }) && matches!(dir.join(CA_KEY).try_exists(), Ok(false)) {
         return Err(format!(
             "{} has no CA. Name its directory with --dir, or run `koios certs init`",
             dir.display()
-        ));
+        )
+        .into());
     }
     match what {
         CertsCommand::Init { cluster } => init(&dir, &cluster),
@@ -154,13 +157,14 @@ pub fn run(CertsArgs { dir, what }: CertsArgs) -> Result<(), String> {
     }
 }
 
-fn init(dir: &Path, cluster: &str) -> Result<(), String> {
+fn init(dir: &Path, cluster: &str) -> ToolResult {
     if let Some(name) = [CA_KEY, CAS, JOIN_TOKEN, CLUSTER_SECRET].iter().find(|name| dir.join(name).exists())
     {
         return Err(format!(
             "{} exists. Choose another --dir, or replace the CA with `koios certs rotate --authority`",
             dir.join(name).display()
-        ));
+        )
+        .into());
     }
     let (certificate, key) = Authority::create(cluster, validity(CA_VALIDITY_MS))?;
     for (name, text, usage) in [
@@ -179,10 +183,10 @@ fn init(dir: &Path, cluster: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn issue(ca: &Path, out: &Path, name: &NodeName, hosts: &[String], valid_ms: i64) -> Result<(), String> {
+fn issue(ca: &Path, out: &Path, name: &NodeName, hosts: &[String], valid_ms: i64) -> ToolResult {
     let (authority, trust) = files::read_authority(ca)?;
     if Revocations::parse(&trust.revoked)?.has_node(&name.node) {
-        return Err(format!("node {} is revoked. Choose another name", name.node));
+        return Err(format!("node {} is revoked. Choose another name", name.node).into());
     }
     let ((key, public_key), validity) = (generate_key()?, validity(valid_ms));
     let until = rfc3339(validity.end.min(authority.certificate.not_after) * 1000);
@@ -198,7 +202,7 @@ struct NodeDir {
 }
 
 /// The given directories and those below the CA's, without those of revoked nodes.
-fn node_dirs(ca: &Path, mut paths: Vec<PathBuf>) -> Result<Vec<NodeDir>, String> {
+fn node_dirs(ca: &Path, mut paths: Vec<PathBuf>) -> ToolResult<Vec<NodeDir>> {
     let (authority, trust) = files::read_authority(ca)?;
     let below = ca.join("nodes").read_dir().into_iter().flatten().flatten();
     paths.extend(below.map(|entry| entry.path()).filter(|path| path.is_dir()));
@@ -226,7 +230,7 @@ fn node_dirs(ca: &Path, mut paths: Vec<PathBuf>) -> Result<Vec<NodeDir>, String>
 }
 
 /// Returns what to do next.
-fn replace_authority(dir: &Path, step: AuthorityStep) -> Result<&'static str, String> {
+fn replace_authority(dir: &Path, step: AuthorityStep) -> ToolResult<&'static str> {
     let (authority, trust) = files::read_authority(dir)?;
     match (step, dir.join(NEXT_KEY).exists()) {
         (AuthorityStep::Add, false) => {
@@ -246,7 +250,7 @@ fn replace_authority(dir: &Path, step: AuthorityStep) -> Result<&'static str, St
             files::write(dir, CAS, &authority.pem)?;
             Ok("The CA is replaced")
         }
-        (_, true) => Err("a new CA was added. The next step is --authority=switch".to_owned()),
-        (_, false) => Err("there is no new CA. The first step is --authority=add".to_owned()),
+        (_, true) => Err("a new CA was added. The next step is --authority=switch".into()),
+        (_, false) => Err("there is no new CA. The first step is --authority=add".into()),
     }
 }

@@ -1,4 +1,4 @@
-//! The HTTP client of subcommands that ask a running node.
+//! The HTTP client of subcommands that call a running node.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,6 +10,8 @@ use koios_scrape::HttpClient;
 use koios_scrape::http_client::reason;
 use reqwest::{Method, StatusCode, Url};
 
+use crate::ToolResult;
+
 /// Flags of all such subcommands.
 #[derive(Debug, clap::Args)]
 pub struct ClientArgs {
@@ -18,19 +20,18 @@ pub struct ClientArgs {
     http_config_file: Option<PathBuf>,
 }
 
-/// See the module documentation.
+/// Sends requests to a node, with the credentials of `--http.config.file`.
 pub struct ToolClient(HttpClient);
 
 impl ClientArgs {
     /// Reads the file. Without one, `uses_proxy` says whether the proxy variables apply.
-    pub fn open(&self, uses_proxy: bool) -> Result<ToolClient, String> {
+    pub(crate) fn open(&self, uses_proxy: bool) -> ToolResult<ToolClient> {
         let mut config = HttpClientConfig::default();
         config.proxy.from_environment = uses_proxy;
         if let Some(path) = &self.http_config_file {
             let text =
                 FileReader::default().text(path).map_err(|why| format!("--http.config.file: {why}"))?;
-            config =
-                koios_config::parse_http_client(&text, &path.to_string_lossy()).map_err(|e| e.to_string())?;
+            config = koios_config::parse_http_client(&text, &path.to_string_lossy())?;
         }
         Ok(ToolClient(HttpClient::new(config, SystemClock::shared())))
     }
@@ -38,13 +39,14 @@ impl ClientArgs {
 
 impl ToolClient {
     /// Status and text of the response. A refused login is an error.
-    pub async fn ask(
+    pub(crate) async fn request(
         &self,
         method: Method,
-        (node, path): (&str, &str),
+        node: &str,
+        path: &str,
         params: &[(&str, String)],
         timeout: Duration,
-    ) -> Result<(StatusCode, String), String> {
+    ) -> ToolResult<(StatusCode, String)> {
         let target = format!("{}{path}", node.trim_end_matches('/'));
         let shown = koios_config::MaskedUrl::new(&target);
         let failed = |why: String| {
@@ -62,7 +64,8 @@ impl ToolClient {
             true => Err(format!(
                 "{shown}: {}. Name a file with credentials in --http.config.file",
                 text.trim_end()
-            )),
+            )
+            .into()),
             false => Ok((status, text)),
         }
     }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 
+use crate::ToolResult;
 use crate::bench;
 use crate::bucket;
 use crate::check_config;
@@ -14,7 +15,7 @@ use crate::tsdb;
 use crate::{rule_backfill, rule_files, safe_to_stop};
 
 /// Timeout for the response of a node.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(150);
+const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(150);
 
 /// Runs a subcommand. `version` is the release of the program.
 pub fn run(command: Command, version: &str) -> ExitCode {
@@ -28,8 +29,8 @@ pub fn run(command: Command, version: &str) -> ExitCode {
         Command::Test { what: TestCommand::Rules(args) } => rule_files::test(&args),
         Command::Check { what: CheckCommand::Rules(args) } => rule_files::check(&args),
         Command::Rules { what, client } => run_async(rule_backfill::run(what, &client)),
-        Command::Tsdb { what } => tsdb::run(what),
-        Command::Bucket { what } => bucket::run(what),
+        Command::Tsdb { what } => exit_code(tsdb::run(what).map(|()| true)),
+        Command::Bucket { what } => exit_code(bucket::run(what).map(|()| true)),
         Command::Bench(args) => bench::run(&args, version),
     }
 }
@@ -64,17 +65,17 @@ fn test_promql(files: &[PathBuf]) -> ExitCode {
 }
 
 /// `Ok(false)` is a failure that the command has reported itself.
-fn exit_code(result: Result<bool, String>) -> ExitCode {
+fn exit_code(result: ToolResult<bool>) -> ExitCode {
     let succeeded = result.inspect_err(|why| eprintln!("koios: {why}")).unwrap_or(false);
     if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_async(command: impl Future<Output = Result<bool, String>>) -> ExitCode {
+fn run_async(command: impl Future<Output = ToolResult<bool>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    exit_code(runtime.map_err(|e| e.to_string()).and_then(|runtime| runtime.block_on(command)))
+    exit_code(runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(command)))
 }
 
-async fn cluster(what: ClusterCommand, client: &ClientArgs) -> Result<bool, String> {
+async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {
     let (method, url, path, params) = match what {
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url } => (Method::GET, url, "/cluster", Vec::new()),
@@ -87,12 +88,12 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> Result<bool, Stri
             (Method::GET, url, "/api/v1/cluster/explain", params)
         }
     };
-    let (status, text) = client.open(true)?.ask(method, (&url, path), &params, PATIENCE).await?;
+    let (status, text) = client.open(true)?.request(method, &url, path, &params, RESPONSE_TIMEOUT).await?;
     println!("{}", lines(&text).trim_end());
     Ok(status.is_success())
 }
 
-async fn query(what: QueryCommand, client: &ClientArgs) -> Result<bool, String> {
+async fn query(what: QueryCommand, client: &ClientArgs) -> ToolResult<bool> {
     let (url, path, params) = match what {
         QueryCommand::Instant { url, time, expr } => {
             (url, "/api/v1/query", [("query", expr)].into_iter().chain(time.map(|t| ("time", t))).collect())
@@ -103,19 +104,20 @@ async fn query(what: QueryCommand, client: &ClientArgs) -> Result<bool, String> 
             vec![("query", expr), ("start", start), ("end", end), ("step", step)],
         ),
     };
-    let (status, text) = client.open(true)?.ask(Method::GET, (&url, path), &params, PATIENCE).await?;
+    let (status, text) =
+        client.open(true)?.request(Method::GET, &url, path, &params, RESPONSE_TIMEOUT).await?;
     println!("{}", text.trim_end());
     Ok(status.is_success())
 }
 
 /// The lines of a JSON response, or its error.
 fn lines(text: &str) -> String {
-    let Ok(answer) = serde_json::from_str::<serde_json::Value>(text) else { return text.to_owned() };
-    let words = |v: &serde_json::Value| -> Vec<String> {
+    let Ok(response) = serde_json::from_str::<serde_json::Value>(text) else { return text.to_owned() };
+    let strings = |v: &serde_json::Value| -> Vec<String> {
         v.as_array().into_iter().flatten().filter_map(|l| l.as_str()).map(str::to_owned).collect()
     };
-    match answer["error"].as_str() {
+    match response["error"].as_str() {
         Some(error) => error.to_owned(),
-        None => [words(&answer["data"]["lines"]), words(&answer["warnings"])].concat().join("\n"),
+        None => [strings(&response["data"]["lines"]), strings(&response["warnings"])].concat().join("\n"),
     }
 }

@@ -20,3 +20,14 @@ mod unsupported_config;
 pub use cli::Command;
 pub use commands::run;
 pub use unsupported_config::unsupported_settings;
+
+/// The result of a subcommand or of one of its steps. No caller tells the errors apart: they are only printed.
+type ToolResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+fn write_line(out: &mut dyn std::io::Write, line: &str) -> ToolResult {
+    writeln!(out, "{line}").map_err(output_error)
+}
+
+fn output_error(error: std::io::Error) -> Box<dyn std::error::Error + Send + Sync> {
+    format!("output: {error}").into()
+}

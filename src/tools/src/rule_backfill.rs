@@ -1,5 +1,6 @@
 //! `koios rules backfill`: has a running node evaluate recording rules for the past, two hours at a time.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -9,10 +10,11 @@ use koios_model::timestamp::{parse_time, rfc3339};
 use koios_rules::backfill::PART_MS;
 use serde_json::Value;
 
+use crate::ToolResult;
 use crate::client::{ClientArgs, ToolClient};
 
 /// Timeout for one part.
-const PATIENCE: Duration = Duration::from_secs(600);
+const PART_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Subcommand)]
 pub enum RulesCommand {
@@ -49,16 +51,16 @@ fn past_time(text: &str) -> Result<i64, String> {
 }
 
 /// Runs the command.
-pub async fn run(RulesCommand::Backfill(args): RulesCommand, client: &ClientArgs) -> Result<bool, String> {
+pub(crate) async fn run(RulesCommand::Backfill(args): RulesCommand, client: &ClientArgs) -> ToolResult<bool> {
     args.backfill(client.open(true)?).await.map(|()| true)
 }
 
 impl BackfillArgs {
-    fn names(&self) -> Result<Vec<String>, String> {
+    fn names(&self) -> ToolResult<Vec<String>> {
         let mut names = Vec::new();
         for given in &self.rules {
             if std::path::Path::new(given).is_file() {
-                let groups = koios_rules::read_rule_file(given.as_ref()).map_err(|e| e.to_string())?;
+                let groups = koios_rules::read_rule_file(given.as_ref())?;
                 names.extend(
                     groups.iter().flat_map(|g| &g.rules).filter(|r| !r.alert).map(|r| r.name.clone()),
                 );
@@ -70,20 +72,22 @@ impl BackfillArgs {
         Ok(names)
     }
 
-    async fn backfill(&self, client: ToolClient) -> Result<(), String> {
+    async fn backfill(&self, client: ToolClient) -> ToolResult {
         if self.start >= self.end {
-            return Err("--start must be before --end, and in the past".to_owned());
+            return Err("--start must be before --end, and in the past".into());
         }
-        let (names, clock) = (self.names()?, SystemClock::shared());
+        let names = self.names()?;
+        let clock = SystemClock::shared();
         let blocks = self.start / PART_MS..=(self.end - 1) / PART_MS;
         let parts =
-            Vec::from_iter(blocks.map(|n| (self.start.max(n * PART_MS), self.end.min((n + 1) * PART_MS))));
+            Vec::from_iter(blocks.map(|n| self.start.max(n * PART_MS)..self.end.min((n + 1) * PART_MS)));
         // The middle of the range stands for all of it.
-        let sample = parts[(self.start.midpoint(self.end) / PART_MS - self.start / PART_MS) as usize];
+        let sample = &parts[(self.start.midpoint(self.end) / PART_MS - self.start / PART_MS) as usize];
         for name in &names {
             let start_ns = clock.mono_ns();
             let (series, samples) = self.fill(&client, name, sample, true).await?;
-            let samples = samples as f64 * (self.end - self.start) as f64 / (sample.1 - sample.0) as f64;
+            let samples =
+                samples as f64 * (self.end - self.start) as f64 / (sample.end - sample.start) as f64;
             let seconds = ((clock.mono_ns() - start_ns) * parts.len() as u64).div_ceil(1_000_000_000);
             let time = format_duration(seconds as i64 * 1000);
             println!(
@@ -94,11 +98,11 @@ impl BackfillArgs {
         for name in names.iter().filter(|_| !self.dry_run) {
             let mut written = 0;
             for (part, done) in parts.iter().zip(1..) {
-                written += self.fill(&client, name, *part, false).await?.1;
+                written += self.fill(&client, name, part, false).await?.1;
                 println!(
                     "{name}: {done} of {}, until {}: {written} samples written",
                     parts.len(),
-                    rfc3339(part.1)
+                    rfc3339(part.end)
                 );
             }
         }
@@ -110,22 +114,23 @@ impl BackfillArgs {
         &self,
         client: &ToolClient,
         name: &str,
-        (start, end): (i64, i64),
+        part: &Range<i64>,
         dry_run: bool,
-    ) -> Result<(u64, u64), String> {
+    ) -> ToolResult<(u64, u64)> {
         let params = [
             ("rule", name.to_owned()),
-            ("start", rfc3339(start)),
-            ("end", rfc3339(end)),
+            ("start", rfc3339(part.start)),
+            ("end", rfc3339(part.end)),
             ("dry_run", dry_run.to_string()),
         ];
-        let target = (self.url.as_str(), "/api/v1/admin/rules/backfill");
-        let (_, text) = client.ask(reqwest::Method::POST, target, &params, PATIENCE).await?;
-        let answer: Value = serde_json::from_str(&text).unwrap_or_default();
+        let path = "/api/v1/admin/rules/backfill";
+        let (_, text) = client.request(reqwest::Method::POST, &self.url, path, &params, PART_TIMEOUT).await?;
+        let response: Value = serde_json::from_str(&text).unwrap_or_default();
         let fix = "Give --url the HTTP address of a running node";
-        let counts = answer["data"]["series"].as_u64().zip(answer["data"]["samples"].as_u64());
+        let counts = response["data"]["series"].as_u64().zip(response["data"]["samples"].as_u64());
         counts.ok_or_else(|| {
-            format!("{name}, from {}: {}", rfc3339(start), answer["error"].as_str().unwrap_or(fix))
+            format!("{name}, from {}: {}", rfc3339(part.start), response["error"].as_str().unwrap_or(fix))
+                .into()
         })
     }
 }

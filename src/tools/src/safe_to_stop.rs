@@ -6,11 +6,12 @@ use koios_kubernetes::own_pod::{self, AfterStop, LookupError};
 use koios_model::SystemClock;
 use reqwest::{Method, StatusCode};
 
+use crate::ToolResult;
 use crate::client::ClientArgs;
 
 /// Timeout for one response.
-const PATIENCE: Duration = Duration::from_secs(30);
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait of a pod that comes back with its volume. Its restart loses nothing, and may be what repairs the cluster.
 const POD_RESTART_WAIT_MS: u64 = 300_000;
 
@@ -34,12 +35,13 @@ pub struct SafeToStopArgs {
 }
 
 /// Prints each new response. Returns whether the node may stop.
-pub async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> Result<bool, String> {
+pub(crate) async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<bool> {
     let limit = args.wait.as_deref().map(koios_model::duration::parse_duration).transpose();
     let limit_ms =
         limit.map_err(|e| format!("--wait: {e}. Write a duration like 5m"))?.unwrap_or(0).max(0) as u64;
     // A pod may have proxy variables for its object store.
-    let (clock, client) = (SystemClock::shared(), client.open(!args.statefulset)?);
+    let client = client.open(!args.statefulset)?;
+    let clock = SystemClock::shared();
     let begun_ns = clock.mono_ns();
     let mut last = String::new();
     // Until the API server has answered, a pod counts as leaving: needless copies do less harm than missing ones.
@@ -53,13 +55,13 @@ pub async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> Result<bool, Str
                 }
                 Ok(next) => restart = args.restart && next == AfterStop::Recreated,
                 // Also when the account was deleted together with the StatefulSet. Then no pod should wait.
-                Err(LookupError::Refused(why)) => return Err(format!("--statefulset: {why}")),
+                Err(LookupError::Refused(why)) => return Err(format!("--statefulset: {why}").into()),
                 Err(LookupError::Unavailable(why)) => eprintln!("koios: --statefulset: {why}"),
             }
         }
         let params = Vec::from_iter(restart.then(|| ("restart", "true".to_owned())));
         let (status, text) =
-            client.ask(Method::GET, (&args.url, "/-/safe-to-stop"), &params, PATIENCE).await?;
+            client.request(Method::GET, &args.url, "/-/safe-to-stop", &params, RESPONSE_TIMEOUT).await?;
         if text != last {
             println!("{}", text.trim_end());
         }
@@ -72,6 +74,6 @@ pub async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> Result<bool, Str
             return Ok(status.is_success());
         }
         last = text;
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

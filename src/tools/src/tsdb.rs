@@ -4,11 +4,12 @@
 
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
 use koios_compact::inspect::{self, DumpFormat, DumpOptions, InspectError, InspectedBlocks};
 use koios_model::Matcher;
+
+use crate::ToolResult;
 
 #[derive(Debug, Subcommand)]
 pub enum TsdbCommand {
@@ -69,23 +70,15 @@ enum Format {
 }
 
 /// Runs a command.
-pub fn run(what: TsdbCommand) -> ExitCode {
+pub(crate) fn run(what: TsdbCommand) -> ToolResult {
     let mut out = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
-    let done =
-        show(what, &mut out).and_then(|()| out.flush().map_err(|e| InspectError::Output(e).to_string()));
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("koios: {why}");
-            ExitCode::FAILURE
-        }
-    }
+    show(what, &mut out)?;
+    out.flush().map_err(crate::output_error)
 }
 
-fn show(what: TsdbCommand, out: &mut dyn Write) -> Result<(), String> {
-    let text = |e: InspectError| e.to_string();
+fn show(what: TsdbCommand, out: &mut dyn Write) -> ToolResult {
     match what {
-        TsdbCommand::Ls { human, db } => inspect::ls(&open(&db)?, human, out).map_err(text),
+        TsdbCommand::Ls { human, db } => inspect::ls(&open(&db)?, human, out).map_err(Into::into),
         TsdbCommand::Analyze { limit, extended, selector, db, block } => {
             let db = open(&db)?;
             let matchers = selector.map_or(Ok(Vec::new()), |s| selected(&s))?;
@@ -94,9 +87,9 @@ fn show(what: TsdbCommand, out: &mut dyn Write) -> Result<(), String> {
                 Some(id) => db.blocks.iter().find(|b| b.meta().ulid.to_string() == *id),
             };
             let wanted = block.unwrap_or_else(|| "(any)".to_owned());
-            let found = found.ok_or_else(|| InspectError::NoBlock(wanted, db.dir.clone()).to_string())?;
-            let analysis = inspect::analyze(found, &matchers, extended).map_err(text)?;
-            analysis.write(found, limit, out).map_err(text)
+            let found = found.ok_or_else(|| InspectError::NoBlock(wanted, db.dir.clone()))?;
+            let analysis = inspect::analyze(found, &matchers, extended)?;
+            analysis.write(found, limit, out).map_err(Into::into)
         }
         TsdbCommand::Dump(args) => {
             let sets = args.selectors.iter().map(|s| selected(s)).collect::<Result<_, _>>()?;
@@ -105,18 +98,18 @@ fn show(what: TsdbCommand, out: &mut dyn Write) -> Result<(), String> {
                 Format::Openmetrics => DumpFormat::OpenMetrics,
             };
             let options = DumpOptions { min_time: args.min_time, max_time: args.max_time, sets, format };
-            inspect::dump(&open(&args.db)?, &options, out).map_err(text)
+            inspect::dump(&open(&args.db)?, &options, out).map_err(Into::into)
         }
     }
 }
 
-fn selected(selector: &str) -> Result<Vec<Matcher>, String> {
-    koios_promql::parse_selector(selector).map_err(|e| format!("--match {selector}: {e}"))
+fn selected(selector: &str) -> ToolResult<Vec<Matcher>> {
+    koios_promql::parse_selector(selector).map_err(|e| format!("--match {selector}: {e}").into())
 }
 
 /// Opens the blocks, and prints which data is not included.
-fn open(path: &Path) -> Result<InspectedBlocks, String> {
-    let mut shown = inspect::open(path).map_err(|e| e.to_string())?;
+fn open(path: &Path) -> ToolResult<InspectedBlocks> {
+    let mut shown = inspect::open(path)?;
     if shown.dir != path {
         // Backfilled blocks that the node has not taken into its bucket yet.
         for entry in koios_actors::upload::ImportedBlocks::read(path)?.pending()? {
@@ -168,14 +161,14 @@ mod tests {
         }
         w.finish(0, 10_000, BlockMetaExtras::default()).unwrap();
         let db = dir.path().display().to_string();
-        let said = |args: &[&str]| {
+        let output = |args: &[&str]| {
             let what = Line::parse_from(["tsdb"].iter().chain(args)).what;
             let mut out = Vec::new();
             show(what, &mut out).map(|()| String::from_utf8(out).unwrap())
         };
-        assert_eq!(said(&["ls", &db]).unwrap().lines().count(), 2);
-        assert_eq!(said(&["list", "-r", &db]).unwrap().lines().count(), 2);
-        assert_eq!(said(&["dump", &db]).unwrap().lines().count(), 20);
+        assert_eq!(output(&["ls", &db]).unwrap().lines().count(), 2);
+        assert_eq!(output(&["list", "-r", &db]).unwrap().lines().count(), 2);
+        assert_eq!(output(&["dump", &db]).unwrap().lines().count(), 20);
         let few = [
             "dump",
             "--min-time=2000",
@@ -184,16 +177,16 @@ mod tests {
             "--format=openmetrics",
             &db,
         ];
-        assert_eq!(said(&few).unwrap(), "m{job=\"a\"} 2 2.000\nm{job=\"a\"} 3 3.000\n# EOF\n");
-        let analysis = said(&["analyze", "--limit=1", "--extended", "--match={job=\"a\"}", &db]).unwrap();
+        assert_eq!(output(&few).unwrap(), "m{job=\"a\"} 2 2.000\nm{job=\"a\"} 3 3.000\n# EOF\n");
+        let analysis = output(&["analyze", "--limit=1", "--extended", "--match={job=\"a\"}", &db]).unwrap();
         assert!(analysis.contains("Matched Series: 1\n") && analysis.contains("100% is 120"), "{analysis}");
-        assert!(said(&["analyze", &db, &id.to_string()]).is_ok());
+        assert!(output(&["analyze", &db, &id.to_string()]).is_ok());
         for (args, want) in [
             (vec!["analyze", &db, "01M83HF9580C2THH5FQ3YMEJWH"], "koios tsdb ls"),
             (vec!["dump", "--match={job=", &db], "--match {job="),
             (vec!["ls", "/nowhere/at/all"], "list /nowhere"),
         ] {
-            let why = said(&args).unwrap_err();
+            let why = output(&args).unwrap_err().to_string();
             assert!(why.contains(want), "{why}");
         }
     }

@@ -27,8 +27,8 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
             "series leave the head only when a block is cut",
         ),
     ];
-    let said = without_effect.into_iter().filter(|(_, is_set, _)| *is_set);
-    let said = said.map(|(name, _, why)| format!("`{name}` has no effect here, because {why}"));
+    let notes = without_effect.into_iter().filter(|(_, is_set, _)| *is_set);
+    let notes = notes.map(|(name, _, why)| format!("`{name}` has no effect here, because {why}"));
     let sets = config.alerting.alertmanagers.iter().map(|set| &set.targets);
     let of_jobs = config
         .scrape_configs
@@ -36,7 +36,7 @@ pub fn unsupported_settings(config: &Config) -> Vec<String> {
         .chain(sets)
         .flat_map(|job| [job.discovery_warning(), old_tls(job)])
         .flatten();
-    said.chain(of_jobs).chain(config.renamed_keys().iter().cloned()).collect()
+    notes.chain(of_jobs).chain(config.renamed_keys().iter().cloned()).collect()
 }
 
 fn old_tls(job: &ScrapeConfig) -> Option<String> {
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_said() {
+    fn settings_without_effect_are_reported() {
         assert!(names("scrape_configs: [{job_name: a}]").is_empty());
         let text = "rule_files: [a.yml]\nremote_write: [{url: 'http://a/b'}]\nremote_read: [{url: 'http://a/b'}]\n\
                     otlp: {promote_scope_metadata: true}\ntracing: {endpoint: 'a:1'}\n\

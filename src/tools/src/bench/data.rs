@@ -13,7 +13,7 @@ pub const TARGET: usize = 1000;
 const FAMILY: usize = 100;
 
 /// Deterministic noise (SplitMix64, Steele et al. 2014).
-pub fn noise(mut x: u64) -> u64 {
+pub(super) fn noise(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -31,7 +31,7 @@ fn kind(n: usize) -> &'static str {
 }
 
 /// The value of series `n` at scrape `tick`.
-pub fn value(n: usize, tick: u64) -> f64 {
+pub(super) fn value(n: usize, tick: u64) -> f64 {
     let r = noise((n as u64) << 32 ^ tick);
     match kind(n) {
         "constant" => (n * 1000) as f64,
@@ -42,7 +42,7 @@ pub fn value(n: usize, tick: u64) -> f64 {
 }
 
 /// Metric name of series `n`.
-pub fn name(n: usize) -> String {
+pub(super) fn name(n: usize) -> String {
     let kind = kind(n);
     let suffix = if kind == "counter" { "_total" } else { "" };
     format!("bench_{kind}_{}{suffix}", n % TARGET / FAMILY)
@@ -64,7 +64,7 @@ fn exposed(n: usize) -> [(&'static str, String); 7] {
 }
 
 /// All ten labels of series `n`, as after a scrape.
-pub fn labels(n: usize) -> Labels {
+pub(super) fn labels(n: usize) -> Labels {
     let (name, target) = (name(n), n / TARGET);
     let instance = format!("10.0.{}.{}:9100", target / 250, target % 250);
     let exposed = exposed(n);
@@ -74,7 +74,7 @@ pub fn labels(n: usize) -> Labels {
 }
 
 /// The exposition of a target at a scrape, Prometheus text format.
-pub fn exposition(target: usize, tick: u64) -> String {
+pub(super) fn exposition(target: usize, tick: u64) -> String {
     let mut out = String::with_capacity(TARGET * 180);
     for n in target * TARGET..(target + 1) * TARGET {
         let name = name(n);

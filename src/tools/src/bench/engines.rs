@@ -27,7 +27,7 @@ const CHUNK: u64 = 120;
 ///
 /// # Errors
 /// If the head cannot be created in a temporary directory.
-pub fn measure(clock: &dyn Clock, series: usize, samples: usize) -> Result<Vec<Row>, String> {
+pub(super) fn measure(clock: &dyn Clock, series: usize, samples: usize) -> Result<Vec<Row>, String> {
     // The head comes first: memory that other benchmarks leave behind would distort its result.
     let mut rows = head(clock, series, samples)?;
     rows.insert(0, Row::new("parse and cache hit, per scraped sample", "ns", scrape(clock)?));

@@ -16,7 +16,7 @@ use koios_model::Clock;
 
 use super::Row;
 use super::process::{ChildProcess, TempDir, dir_bytes, find, free_port};
-use super::queries::{QUESTIONS, QueryRound, measure_query};
+use super::queries::{QUERIES, QueryRound, measure_query};
 use super::targets::BenchTargets;
 
 /// Timeout for a server to become ready, or to scrape all targets once.
@@ -67,7 +67,11 @@ struct ResourceUsage {
 ///
 /// # Errors
 /// If a process does not start, or Koios returns no result.
-pub fn run(clock: &Arc<dyn Clock>, series: usize, length: BenchDuration) -> Result<PeerComparison, String> {
+pub(super) fn run(
+    clock: &Arc<dyn Clock>,
+    series: usize,
+    length: BenchDuration,
+) -> Result<PeerComparison, String> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -109,7 +113,7 @@ async fn compare(
 
     let mut rows = resources(series, &empty, &before, &after);
     let bases: Vec<String> = rivals.iter().map(|r| r.base.clone()).collect();
-    for question in &QUESTIONS {
+    for question in &QUERIES {
         let (expr, range) = (question.text(length.interval), question.range);
         let round = QueryRound { expr, range, span: (from, until) };
         let times = measure_query(&**clock, &client, &bases, &round).await?;

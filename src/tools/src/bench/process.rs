@@ -19,14 +19,14 @@ impl TempDir {
     ///
     /// # Errors
     /// If the directory cannot be created.
-    pub fn new(what: &str) -> io::Result<Self> {
+    pub(super) fn new(what: &str) -> io::Result<Self> {
         let path = std::env::temp_dir().join(format!("koios-bench-{what}-{}", std::process::id()));
         fs::create_dir_all(&path)?;
         Ok(Self(path))
     }
 
     /// Path of the directory.
-    pub fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         &self.0
     }
 }
@@ -47,7 +47,7 @@ impl ChildProcess {
     ///
     /// # Errors
     /// If it does not start.
-    pub fn start(program: &Path, args: &[String]) -> Result<Self, String> {
+    pub(super) fn start(program: &Path, args: &[String]) -> Result<Self, String> {
         let child = Command::new(program)
             .args(args)
             .stdin(Stdio::null())
@@ -59,18 +59,18 @@ impl ChildProcess {
     }
 
     /// Kills it (SIGKILL).
-    pub fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
     /// Whether it still runs.
-    pub fn runs(&mut self) -> bool {
+    pub(super) fn runs(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
     /// CPU time so far of all threads, user and system, in nanoseconds. The resolution is 10 ms.
-    pub fn cpu_ns(&self) -> u64 {
+    pub(super) fn cpu_ns(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap_or_default();
         // The process name may contain any character, but it ends at the last parenthesis. User time is field
         // 14.
@@ -80,7 +80,7 @@ impl ChildProcess {
     }
 
     /// Resident memory, bytes.
-    pub fn resident_bytes(&self) -> u64 {
+    pub(super) fn resident_bytes(&self) -> u64 {
         resident_bytes(self.child.id())
     }
 }
@@ -92,14 +92,14 @@ impl Drop for ChildProcess {
 }
 
 /// Resident memory of a process, bytes.
-pub fn resident_bytes(pid: u32) -> u64 {
+pub(super) fn resident_bytes(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or("0 kB");
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap_or(0) * 1024
 }
 
 /// Bytes of all files below a directory.
-pub fn dir_bytes(dir: &Path) -> u64 {
+pub(super) fn dir_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .map(|e| match e.metadata() {
@@ -111,7 +111,7 @@ pub fn dir_bytes(dir: &Path) -> u64 {
 }
 
 /// Finds a program in `PATH`.
-pub fn find(program: &str) -> Option<PathBuf> {
+pub(super) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|dir| dir.join(program)).find(|p| p.is_file())
 }
@@ -120,7 +120,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
 ///
 /// # Errors
 /// If there is none.
-pub fn free_port() -> io::Result<u16> {
+pub(super) fn free_port() -> io::Result<u16> {
     Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
 }
 

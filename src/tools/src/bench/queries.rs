@@ -25,7 +25,7 @@ pub struct BenchQuery {
 }
 
 /// Instant and range queries, over one series up to 40 % of all series.
-pub const QUESTIONS: [BenchQuery; 7] = [
+pub const QUERIES: [BenchQuery; 7] = [
     BenchQuery { expr: "sum(bench_gauge_7)", range: false },
     BenchQuery { expr: "count by (__name__) ({__name__=~\"bench_.+\"})", range: false },
     BenchQuery { expr: "sum by (instance) (rate(bench_counter_3_total[WINDOW]))", range: false },
@@ -37,7 +37,7 @@ pub const QUESTIONS: [BenchQuery; 7] = [
 
 impl BenchQuery {
     /// The expression for a scrape interval of `interval` seconds.
-    pub fn text(&self, interval: u64) -> String {
+    pub(super) fn text(&self, interval: u64) -> String {
         self.expr.replace("WINDOW", &format!("{}s", (interval * SCRAPES).max(10)))
     }
 }
@@ -54,7 +54,7 @@ pub struct QueryRound {
 ///
 /// # Errors
 /// If the first address (Koios) returns no result.
-pub async fn measure_query(
+pub(super) async fn measure_query(
     clock: &dyn Clock,
     client: &reqwest::Client,
     bases: &[String],
@@ -132,7 +132,7 @@ mod tests {
     fn the_middle_counts() {
         assert_eq!(median(vec![9, 1, 5]), 5.0);
         assert!(median(Vec::new()).is_nan(), "nothing was measured");
-        for q in &QUESTIONS {
+        for q in &QUERIES {
             assert!(koios_promql::parse(&q.text(1)).is_ok(), "{}", q.expr);
         }
     }

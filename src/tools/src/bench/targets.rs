@@ -41,7 +41,7 @@ impl BenchTargets {
     ///
     /// # Errors
     /// If no port is free.
-    pub async fn start(clock: &Arc<dyn Clock>, series: usize) -> Result<Self, String> {
+    pub(super) async fn start(clock: &Arc<dyn Clock>, series: usize) -> Result<Self, String> {
         let count = series / TARGET;
         let shared = Arc::new(TargetState {
             clock: clock.clone(),
@@ -64,12 +64,12 @@ impl BenchTargets {
     }
 
     /// Lets scrapes succeed.
-    pub fn open(&self) {
+    pub(super) fn open(&self) {
         self.shared.open.store(true, Ordering::Release);
     }
 
     /// Samples served on a path.
-    pub fn served(&self, path: &str) -> u64 {
+    pub(super) fn served(&self, path: &str) -> u64 {
         self.shared.served.lock().get(path).map_or(0, |n| n.load(Ordering::Acquire))
     }
 }

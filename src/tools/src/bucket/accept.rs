@@ -8,6 +8,8 @@ use clap::Args;
 
 use koios_actors::store::bucket_memory::{Acceptance, set_acceptance};
 
+use crate::ToolResult;
+
 #[derive(Args, Debug)]
 pub struct AcceptArgs {
     /// Data directory of the node.
@@ -22,12 +24,11 @@ pub struct AcceptArgs {
 ///
 /// # Errors
 /// An error message for the terminal.
-pub fn run(args: &AcceptArgs, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) fn run(args: &AcceptArgs, out: &mut dyn Write) -> ToolResult {
     let dir = &args.storage_path;
     if !dir.join("cluster").is_dir() {
-        return Err(format!("{}: no node has its data here. Check --storage.path", dir.display()));
+        return Err(format!("{}: no node has its data here. Check --storage.path", dir.display()).into());
     }
     set_acceptance(dir, Some(Acceptance { current: true, forget_former: args.forget_former }))?;
-    let text = "accepted. Restart the node: it will use the configured bucket as it is";
-    writeln!(out, "{text}").map_err(|e| format!("output: {e}"))
+    crate::write_line(out, "accepted. Restart the node: it will use the configured bucket as it is")
 }

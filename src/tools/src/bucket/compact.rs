@@ -33,13 +33,15 @@ use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
 use koios_objstore::Bucket;
 use tokio::runtime::Handle;
 
+use crate::ToolResult;
 use crate::bucket::{self, BucketArgs};
+use crate::write_line;
 use progress::Progress;
 
 /// Maximum number of steps in the output.
 const STEPS_MAX: usize = 100_000;
 /// Attempts to take a lease that other nodes also try to take.
-const TRIES: usize = 8;
+const LEASE_ATTEMPTS: usize = 8;
 
 /// Flags, with the names that Thanos uses.
 #[derive(Args, Debug)]
@@ -102,7 +104,7 @@ pub struct CompactArgs {
 }
 
 impl CompactArgs {
-    fn policy(&self) -> Result<CompactionPolicy, String> {
+    fn policy(&self) -> ToolResult<CompactionPolicy> {
         let size = &self.block_max_index_size;
         let size = parse_size(size).map_err(|e| format!("--compact.block-max-index-size={size}: {e}"))?;
         let policy = CompactionPolicy {
@@ -110,27 +112,28 @@ impl CompactArgs {
             how: if self.func == "penalty" { DedupMode::Penalty } else { DedupMode::Exact },
             downsample: !self.downsampling_disable,
             spans_ms: [
-                ms("downsampling.5m-min-block-duration", &self.downsampling_5m_min_block)?,
-                ms("downsampling.1h-min-block-duration", &self.downsampling_1h_min_block)?,
+                duration_ms("downsampling.5m-min-block-duration", &self.downsampling_5m_min_block)?,
+                duration_ms("downsampling.1h-min-block-duration", &self.downsampling_1h_min_block)?,
             ],
             retention_ms: [
-                ms("retention.resolution-raw", &self.retention_raw)?,
-                ms("retention.resolution-5m", &self.retention_5m)?,
-                ms("retention.resolution-1h", &self.retention_1h)?,
+                duration_ms("retention.resolution-raw", &self.retention_raw)?,
+                duration_ms("retention.resolution-5m", &self.retention_5m)?,
+                duration_ms("retention.resolution-1h", &self.retention_1h)?,
             ],
-            delete_delay_ms: ms("delete-delay", &self.delete_delay)?,
+            delete_delay_ms: duration_ms("delete-delay", &self.delete_delay)?,
             index_bytes_max: size / 20 * 19,
             ..CompactionPolicy::default()
         };
-        policy.validate().map(|()| policy)
+        policy.validate()?;
+        Ok(policy)
     }
 }
 
 /// Parses a duration flag. A bare 0 is valid.
-fn ms(flag: &str, text: &str) -> Result<i64, String> {
+fn duration_ms(flag: &str, text: &str) -> ToolResult<i64> {
     match text {
         "0" => Ok(0),
-        text => parse_duration(text).map_err(|e| format!("--{flag}={text}: {e}")),
+        text => parse_duration(text).map_err(|e| format!("--{flag}={text}: {e}").into()),
     }
 }
 
@@ -142,48 +145,44 @@ struct CompactRun {
     /// Directory for temporary files.
     scratch: PathBuf,
     /// Whether partial uploads are removed too.
-    remains: bool,
+    removes_partial_uploads: bool,
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: CompactArgs, clock: Arc<dyn Clock>, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) async fn run(args: CompactArgs, out: &mut dyn Write) -> ToolResult {
     debug_assert!(args.once, "BUG: the flag is required");
+    let clock = SystemClock::shared();
     let job = CompactRun {
         policy: args.policy()?,
-        consistency_ms: ms("consistency-delay", &args.consistency_delay)?,
+        consistency_ms: duration_ms("consistency-delay", &args.consistency_delay)?,
         dry_run: args.dry_run,
         scratch: args.data_dir.clone().unwrap_or_else(|| args.bucket.storage_path().join("compact")),
-        remains: true,
+        removes_partial_uploads: true,
     };
     let bucket = bucket::open(&args.bucket, &*clock).await?;
     run_job(job, bucket, clock, out).await
 }
 
-async fn run_job(
-    job: CompactRun,
-    bucket: Bucket,
-    clock: Arc<dyn Clock>,
-    out: &mut dyn Write,
-) -> Result<(), String> {
+async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &mut dyn Write) -> ToolResult {
     let policy = job.policy;
-    let picture = BucketScanner::new(bucket.clone(), clock.clone(), job.consistency_ms).scan().await?;
-    bucket::print_damaged(&picture.damaged);
-    let steps = planned(&policy, &picture, &*clock);
+    let snapshot = BucketScanner::new(bucket.clone(), clock.clone(), job.consistency_ms).scan().await?;
+    bucket::print_damaged(&snapshot.damaged);
+    let steps = planned(&policy, &snapshot, &*clock);
     if job.dry_run {
         for step in &steps {
             write_line(out, &step.to_string())?;
         }
-        return write_line(out, &format!("{} steps for {} blocks", steps.len(), picture.blocks.len()));
+        return write_line(out, &format!("{} steps for {} blocks", steps.len(), snapshot.blocks.len()));
     }
     let start = clock.mono_ns();
     let stop = Arc::new(AtomicBool::new(false));
-    let asked = stop.clone();
+    let stop_on_signal = stop.clone();
     let signal = tokio::spawn(async move {
         if tokio::signal::ctrl_c().await.is_ok() {
-            asked.store(true, Ordering::Relaxed);
+            stop_on_signal.store(true, Ordering::Relaxed);
         }
     });
-    let site = WorkerContext {
+    let context = WorkerContext {
         bucket,
         clock: clock.clone(),
         pool: ComputePool::new(1, 1),
@@ -197,71 +196,76 @@ async fn run_job(
         stop,
     };
     let leases = Arc::new(LeaseManager {
-        bucket: site.bucket.clone(),
-        owner: site.by.clone(),
+        bucket: context.bucket.clone(),
+        owner: context.by.clone(),
         generation: 0,
         ttl_ms: TTL_MS,
-        clock: site.clock.clone(),
+        clock: context.clock.clone(),
         net: Handle::current(),
         taken: AtomicU64::default(),
     });
     let progress = Progress::new(steps.len());
-    let before = picture.blocks.len();
-    let done = run_groups(&policy, (&site, &leases), picture, &progress).await;
+    let before = snapshot.blocks.len();
+    let done = run_groups(&policy, &context, &leases, snapshot, &progress).await;
     signal.abort();
     progress.end();
-    let cleaned = match (job.remains, &done) {
-        (true, Ok(_)) => cleanup::remove_partial_uploads(&leases, &site.scratch, PARTIAL_UPLOAD_AGE_MS).await,
+    let cleaned = match (job.removes_partial_uploads, &done) {
+        (true, Ok(_)) => {
+            cleanup::remove_partial_uploads(&leases, &context.scratch, PARTIAL_UPLOAD_AGE_MS).await
+        }
         _ => Ok(0),
     };
-    let _ = std::fs::remove_dir(&site.scratch);
-    let ((did, left), cleaned) = (done?, cleaned?);
+    let _ = std::fs::remove_dir(&context.scratch);
+    let (report, left) = done?;
+    let cleaned = cleaned?;
     let seconds = (clock.mono_ns() - start) as f64 / 1e9;
-    write_summary(out, &did, cleaned)?;
-    let (read, written) = (format_size(did.bytes_read), format_size(did.bytes_written));
+    write_summary(out, &report, cleaned)?;
+    let (read, written) = (format_size(report.bytes_read), format_size(report.bytes_written));
     write_line(
         out,
         &format!("{before} blocks before, {left} after, in {seconds:.1}s; read {read}, wrote {written}"),
     )
 }
 
-fn write_summary(out: &mut dyn Write, did: &WorkReport, cleaned: usize) -> Result<(), String> {
+fn write_summary(out: &mut dyn Write, report: &WorkReport, cleaned: usize) -> ToolResult {
     write_line(
         out,
-        &format!("{} compactions of {} blocks, {} samples", did.merges, did.merged, did.samples),
+        &format!("{} compactions of {} blocks, {} samples", report.merges, report.merged, report.samples),
     )?;
-    let [five, hour] = did.coarse;
+    let [five, hour] = report.coarse;
     write_line(out, &format!("{} blocks downsampled: {five} to 5m, {hour} to 1h", five + hour))?;
-    let (marked, deleted) = (did.marked, did.deleted);
+    let WorkReport { marked, deleted, .. } = report;
     write_line(
         out,
         &format!("{marked} marked for deletion, {deleted} deleted, {cleaned} partial uploads removed"),
     )?;
-    did.passed_over.iter().try_for_each(|(id, why)| write_line(out, &format!("skipped {id}: {why}")))
+    report.passed_over.iter().try_for_each(|(id, why)| write_line(out, &format!("skipped {id}: {why}")))
 }
 
 /// Executes all steps, one group after the other. Returns what was done, and the number of remaining blocks.
 async fn run_groups(
     policy: &CompactionPolicy,
-    (site, leases): (&WorkerContext, &Arc<LeaseManager>),
-    picture: BucketSnapshot,
+    context: &WorkerContext,
+    leases: &Arc<LeaseManager>,
+    snapshot: BucketSnapshot,
     progress: &Progress,
-) -> Result<(WorkReport, usize), String> {
-    let (mut did, mut left) = (WorkReport::default(), 0);
-    for (family, blocks) in policy.groups(picture.blocks.into_values()) {
-        if policy.next_step(&blocks, &picture.short, site.clock.now_ms()).is_none() {
+) -> ToolResult<(WorkReport, usize)> {
+    let (mut report, mut left) = (WorkReport::default(), 0);
+    for (family, blocks) in policy.groups(snapshot.blocks.into_values()) {
+        if policy.next_step(&blocks, &snapshot.short, context.clock.now_ms()).is_none() {
             left += alive(&blocks);
             continue;
         }
-        let grip = take_lease(leases, &family.id(), &family.text()).await?;
-        let failed = picture.short.clone();
-        let mut work = GroupWorker::new(site.clone(), policy.clone(), (family.id(), grip), (blocks, failed))?;
+        let lease = take_lease(leases, &family.id(), &family.text()).await?;
+        let failed = snapshot.short.clone();
+        let mut work =
+            GroupWorker::new(context.clone(), policy.clone(), (family.id(), lease), (blocks, failed))?;
         let done = work.run(&|step| progress.step(&step.to_string())).await;
         left += alive(&work.blocks);
-        did.add(work.finish().await);
+        report.add(work.finish().await);
         done.map_err(|halt| halt.to_string())?;
     }
-    Ok((did, left))
+    Ok((report, left))
 }
 
 fn alive(blocks: &BTreeMap<BlockId, BlockState>) -> usize {
@@ -269,20 +273,21 @@ fn alive(blocks: &BTreeMap<BlockId, BlockState>) -> usize {
 }
 
 /// Takes the lease of a group, even if a node holds it, because the operator wants the work done now.
-async fn take_lease(leases: &Arc<LeaseManager>, group: &str, about: &str) -> Result<LeaseGuard, String> {
-    for _ in 0..TRIES {
+async fn take_lease(leases: &Arc<LeaseManager>, group: &str, about: &str) -> ToolResult<LeaseGuard> {
+    for _ in 0..LEASE_ATTEMPTS {
         let terms = leases.list_terms().await?.remove(group).unwrap_or_default();
         let next = terms.iter().max().map_or(1, |t| t + 1);
-        if let Some(grip) = leases.try_acquire(group, next, about).await? {
-            return Ok(grip);
+        if let Some(lease) = leases.try_acquire(group, next, about).await? {
+            return Ok(lease);
         }
     }
-    Err(format!("could not get the lease of {about}: other nodes keep taking it. Run the command again"))
+    Err(format!("could not get the lease of {about}: other nodes keep taking it. Run the command again")
+        .into())
 }
 
 /// The steps that would be taken if none of them fails.
-fn planned(policy: &CompactionPolicy, picture: &BucketSnapshot, clock: &dyn Clock) -> Vec<CompactionStep> {
-    let (mut blocks, mut steps, short) = (picture.blocks.clone(), Vec::new(), &picture.short);
+fn planned(policy: &CompactionPolicy, snapshot: &BucketSnapshot, clock: &dyn Clock) -> Vec<CompactionStep> {
+    let (mut blocks, mut steps, short) = (snapshot.blocks.clone(), Vec::new(), &snapshot.short);
     let now_ms = clock.now_ms();
     while let Some(step) = policy.next_step(&blocks, short, now_ms).filter(|_| steps.len() < STEPS_MAX) {
         let id = BlockId::from_parts(now_ms.max(0) as u64, steps.len() as u128);
@@ -290,13 +295,4 @@ fn planned(policy: &CompactionPolicy, picture: &BucketSnapshot, clock: &dyn Cloc
         steps.push(step);
     }
     steps
-}
-
-fn write_line(out: &mut dyn Write, line: &str) -> Result<(), String> {
-    writeln!(out, "{line}").map_err(|e| format!("output: {e}"))
-}
-
-/// Runs the command with the system clock.
-pub(crate) async fn run_now(args: CompactArgs, out: &mut dyn Write) -> Result<(), String> {
-    run(args, SystemClock::shared(), out).await
 }

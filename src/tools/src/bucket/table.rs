@@ -9,6 +9,7 @@ use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 
 use super::{ListedBlock, OutputFormat};
+use crate::ToolResult;
 
 const COLUMNS: [&str; 13] = [
     "ULID",
@@ -26,8 +27,8 @@ const COLUMNS: [&str; 13] = [
     "MARKS",
 ];
 
-fn row(f: &ListedBlock) -> [String; 13] {
-    let m = &f.meta;
+fn row(block: &ListedBlock) -> [String; 13] {
+    let m = &block.meta;
     let labels: Vec<String> = m.external_labels().iter().map(|(n, v)| format!("{n}={v}")).collect();
     [
         m.ulid.to_string(),
@@ -42,12 +43,12 @@ fn row(f: &ListedBlock) -> [String; 13] {
         m.compaction.failed.to_string(),
         m.thanos.as_ref().map_or_else(String::new, |t| t.source.clone()),
         labels.join(","),
-        f.marks.iter().copied().collect::<Vec<_>>().join(","),
+        block.marks.iter().copied().collect::<Vec<_>>().join(","),
     ]
 }
 
 /// Sorts by columns, the first one has priority. Numbers and times are sorted by value.
-pub(super) fn sort(found: &mut [ListedBlock], by: &[String]) -> Result<(), String> {
+pub(super) fn sort(found: &mut [ListedBlock], by: &[String]) -> ToolResult {
     let mut columns = Vec::new();
     for name in by {
         let wanted = COLUMNS.iter().position(|c| c.eq_ignore_ascii_case(name));
@@ -57,8 +58,8 @@ pub(super) fn sort(found: &mut [ListedBlock], by: &[String]) -> Result<(), Strin
             })?,
         );
     }
-    let key = |f: &ListedBlock| -> Vec<(i128, String)> {
-        let (m, row) = (&f.meta, row(f));
+    let key = |block: &ListedBlock| -> Vec<(i128, String)> {
+        let (m, row) = (&block.meta, row(block));
         let one = |c: &usize| {
             let number = match *c {
                 1 => i128::from(m.min_time),
@@ -75,18 +76,18 @@ pub(super) fn sort(found: &mut [ListedBlock], by: &[String]) -> Result<(), Strin
     Ok(())
 }
 
-pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn Write) -> Result<(), String> {
+pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn Write) -> ToolResult {
     let header = COLUMNS.map(str::to_owned);
     let mut lines: Vec<String> = Vec::with_capacity(found.len() + 1);
     match output {
         OutputFormat::Json => {
-            for f in found {
-                lines.push(serde_json::to_string(&*f.meta).map_err(|e| e.to_string())?);
+            for block in found {
+                lines.push(serde_json::to_string(&*block.meta)?);
             }
         }
         OutputFormat::Csv => {
             lines.push(csv(&header));
-            lines.extend(found.iter().map(|f| csv(&row(f))));
+            lines.extend(found.iter().map(|block| csv(&row(block))));
         }
         OutputFormat::Wide | OutputFormat::Table => {
             let rows: Vec<_> = std::iter::once(header).chain(found.iter().map(row)).collect();
@@ -99,7 +100,7 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
             }
         }
     }
-    lines.iter().try_for_each(|l| writeln!(out, "{l}")).map_err(|e| format!("output: {e}"))
+    lines.iter().try_for_each(|line| crate::write_line(out, line))
 }
 
 fn csv(row: &[String; 13]) -> String {

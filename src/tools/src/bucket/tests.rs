@@ -36,7 +36,7 @@ async fn ran(data: &std::path::Path, words: &[&str]) -> (Result<(), String>, Str
     let line = Line::try_parse_from(["bucket"].iter().chain(words).copied().chain([path.as_str()])).unwrap();
     let mut out = Vec::new();
     let clock = ManualClock::at(1_700_000_000_000);
-    let done = work(line.what, &*clock, &mut out).await;
+    let done = work(line.what, &*clock, &mut out).await.map_err(|e| e.to_string());
     (done, String::from_utf8(out).unwrap())
 }
 
@@ -56,10 +56,10 @@ async fn blocks_are_listed_marked_and_chosen() {
     ran(dir.path(), &mark).await.0.unwrap();
     assert!(ran(dir.path(), &mark).await.0.unwrap_err().contains("--remove"), "its time stays");
     let file = dir.path().join("bucket").join(id(1).to_string()).join("deletion-mark.json");
-    let said: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    let output: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     let want =
         json!({"id": id(1).to_string(), "version": 1, "details": "too old", "deletion_time": 1_700_000_000});
-    assert_eq!(said, want);
+    assert_eq!(output, want);
 
     let (_, listed) = ran(dir.path(), &["ls"]).await;
     let lines: Vec<&str> = listed.lines().collect();
@@ -90,8 +90,12 @@ async fn what_is_wrong_is_named() {
     made(dir.path(), 2, (7_200_000, 14_400_000), &[]);
     made(dir.path(), 3, (0, 14_400_000), &[]);
     made(dir.path(), 4, (0, 14_400_000), &[1, 2]);
-    let (done, said) = ran(dir.path(), &["verify"]).await;
-    assert_eq!((done, said.as_str()), (Ok(()), "4 blocks verified, no issues\n"), "a block and its sources");
+    let (done, output) = ran(dir.path(), &["verify"]).await;
+    assert_eq!(
+        (done, output.as_str()),
+        (Ok(()), "4 blocks verified, no issues\n"),
+        "a block and its sources"
+    );
     made(dir.path(), 5, (0, 14_400_000), &[1, 2]);
     made(dir.path(), 6, (7_000_000, 7_200_000), &[]);
     let chunks = dir.path().join("bucket").join(id(2).to_string()).join("chunks/000001");
@@ -99,18 +103,18 @@ async fn what_is_wrong_is_named() {
     let end = bytes.len();
     bytes[end - 6] ^= 0x20;
     std::fs::write(&chunks, bytes).unwrap();
-    let (done, said) = ran(dir.path(), &["verify"]).await;
-    assert!(done.unwrap_err().contains("issues in 6 blocks"), "{said}");
+    let (done, output) = ran(dir.path(), &["verify"]).await;
+    assert!(done.unwrap_err().contains("issues in 6 blocks"), "{output}");
     for words in [
         format!("damaged {}: ", id(2)),
         format!("duplicated-compaction {} {}", id(4), id(5)),
         format!("overlapped-blocks {} {}", id(1), id(6)),
     ] {
-        assert!(said.contains(&words), "want {words:?} in:\n{said}");
+        assert!(output.contains(&words), "want {words:?} in:\n{output}");
     }
-    assert!(!said.contains(&id(3).to_string()), "other labels are another group: {said}");
-    let (done, said) = ran(dir.path(), &["verify", &format!("--id={}", id(3))]).await;
-    assert_eq!((done, said.as_str()), (Ok(()), "1 blocks verified, no issues\n"));
+    assert!(!output.contains(&id(3).to_string()), "other labels are another group: {output}");
+    let (done, output) = ran(dir.path(), &["verify", &format!("--id={}", id(3))]).await;
+    assert_eq!((done, output.as_str()), (Ok(()), "1 blocks verified, no issues\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,26 +129,30 @@ async fn parts_of_compaction_are_shown_before_they_are_done() {
     let missing = format!("--id={}", id(9));
     assert!(ran(dir.path(), &["hold", &missing, "--details=x"]).await.0.unwrap_err().contains("no block"));
 
-    let (done, said) = ran(dir.path(), &["cleanup", "--delete-delay=0s"]).await;
-    assert!(done.is_ok() && said.contains("mark for deletion") && said.contains("--no-dry-run"), "{said}");
-    let (done, said) = ran(dir.path(), &["gc", "--delete-delay=0s", "--no-dry-run"]).await;
-    assert!(done.is_ok() && said.contains("2 marked for deletion, 1 deleted"), "{done:?} {said}");
+    let (done, output) = ran(dir.path(), &["cleanup", "--delete-delay=0s"]).await;
+    assert!(
+        done.is_ok() && output.contains("mark for deletion") && output.contains("--no-dry-run"),
+        "{output}"
+    );
+    let (done, output) = ran(dir.path(), &["gc", "--delete-delay=0s", "--no-dry-run"]).await;
+    assert!(done.is_ok() && output.contains("2 marked for deletion, 1 deleted"), "{done:?} {output}");
     assert!(there(1) && !there(2) && there(4), "one is held");
     ran(dir.path(), &["hold", &held, "--release"]).await.0.unwrap();
     ran(dir.path(), &["gc", "--delete-delay=0s", "--no-dry-run"]).await.0.unwrap();
     assert!(!there(1) && there(4));
 
     let delete = ["rewrite", "--match={__name__=\"m\",cluster=\"eu\"}", "--max-time=0.007"];
-    let (done, said) = ran(dir.path(), &delete).await;
+    let (done, output) = ran(dir.path(), &delete).await;
     assert!(
-        done.is_ok() && said.starts_with("series with samples to delete: 1") && there(4),
-        "{done:?} {said}"
+        done.is_ok() && output.starts_with("series with samples to delete: 1") && there(4),
+        "{done:?} {output}"
     );
-    let (done, said) = ran(dir.path(), &[&delete[..], &["--no-dry-run", "--delete-delay=0s"]].concat()).await;
+    let (done, output) =
+        ran(dir.path(), &[&delete[..], &["--no-dry-run", "--delete-delay=0s"]].concat()).await;
     assert!(
-        done.is_ok() && said.contains("1 compactions of 1 blocks, 2 samples") && !there(4),
-        "{done:?} {said}"
+        done.is_ok() && output.contains("1 compactions of 1 blocks, 2 samples") && !there(4),
+        "{done:?} {output}"
     );
-    let (done, said) = ran(dir.path(), &["downsample", "--no-dry-run"]).await;
-    assert!(done.is_ok() && said.contains("0 blocks downsampled"), "{done:?} {said}");
+    let (done, output) = ran(dir.path(), &["downsample", "--no-dry-run"]).await;
+    assert!(done.is_ok() && output.contains("0 blocks downsampled"), "{done:?} {output}");
 }

@@ -14,6 +14,8 @@ use koios_model::BlockId;
 use koios_objstore::{Bucket, block_transfer};
 
 use super::{ListedBlock, MarkArg};
+use crate::ToolResult;
+use crate::write_line;
 
 /// Writes one line per problem.
 ///
@@ -25,34 +27,33 @@ pub(super) async fn run(
     found: &[ListedBlock],
     damaged: BTreeMap<BlockId, String>,
     out: &mut dyn Write,
-) -> Result<(), String> {
+) -> ToolResult {
     let mut issues: Vec<String> =
         damaged.into_iter().map(|(id, why)| format!("damaged {id}: {why}")).collect();
-    for f in found {
-        if let Err(why) = one(bucket, scratch, f.meta.ulid).await {
-            issues.push(format!("damaged {}: {why}", f.meta.ulid));
+    for block in found {
+        if let Err(why) = verify_block(bucket, scratch, block.meta.ulid).await {
+            issues.push(format!("damaged {}: {why}", block.meta.ulid));
         }
     }
     let _ = std::fs::remove_dir(scratch);
-    let kept = found.iter().filter(|f| !f.marks.contains(MarkArg::Deletion.file()));
-    issues.extend(beside(kept.map(|f| &*f.meta)));
-    let write = |l: &str, out: &mut dyn Write| writeln!(out, "{l}").map_err(|e| format!("output: {e}"));
+    let kept = found.iter().filter(|block| !block.marks.contains(MarkArg::Deletion.file()));
+    issues.extend(overlaps(kept.map(|block| &*block.meta)));
     for issue in &issues {
-        write(issue, out)?;
+        write_line(out, issue)?;
     }
     match issues.len() {
-        0 => write(&format!("{} blocks verified, no issues", found.len()), out),
-        n => Err(format!("{n} issues in {} blocks", found.len())),
+        0 => write_line(out, &format!("{} blocks verified, no issues", found.len())),
+        n => Err(format!("{n} issues in {} blocks", found.len()).into()),
     }
 }
 
-async fn one(bucket: &Bucket, scratch: &Path, id: BlockId) -> Result<(), String> {
+async fn verify_block(bucket: &Bucket, scratch: &Path, id: BlockId) -> ToolResult {
     let local = bucket.local_block_dir(id);
     let dir = match &local {
         Some(dir) => dir.clone(),
         None => {
             std::fs::create_dir_all(scratch).map_err(|e| format!("{}: {e}", scratch.display()))?;
-            block_transfer::fetch_block(bucket, scratch, id).await.map_err(|e| e.to_string())?
+            block_transfer::fetch_block(bucket, scratch, id).await?
         }
     };
     let read = dir.clone();
@@ -60,10 +61,10 @@ async fn one(bucket: &Bucket, scratch: &Path, id: BlockId) -> Result<(), String>
     if local.is_none() {
         let _ = std::fs::remove_dir_all(&dir);
     }
-    verified.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    verified?.map_err(Into::into)
 }
 
-fn beside<'a>(metas: impl Iterator<Item = &'a BlockMeta>) -> Vec<String> {
+fn overlaps<'a>(metas: impl Iterator<Item = &'a BlockMeta>) -> Vec<String> {
     let mut groups: HashMap<(BTreeMap<String, String>, i64), Vec<&BlockMeta>> = HashMap::new();
     for m in metas {
         groups.entry((m.external_labels(), m.resolution())).or_default().push(m);

@@ -23,11 +23,13 @@ use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use koios_store::{BlockPool, OwnBlocks};
 use tokio::runtime::Handle;
 
-use super::{CompactRun, ms, run_job, write_line};
+use super::{CompactRun, duration_ms, run_job};
+use crate::ToolResult;
 use crate::bucket::{self, BucketArgs, matchers};
+use crate::write_line;
 
 #[derive(Args, Debug)]
-pub struct UpkeepArgs {
+pub struct MaintenanceArgs {
     /// Do it. Without this flag the command only prints the steps.
     #[arg(long)]
     no_dry_run: bool,
@@ -68,30 +70,35 @@ pub struct RewriteArgs {
     #[arg(long, value_name = "TIME")]
     max_time: Option<String>,
     #[command(flatten)]
-    upkeep: UpkeepArgs,
+    maintenance: MaintenanceArgs,
 }
 
-impl UpkeepArgs {
-    fn job(&self, policy: CompactionPolicy, remains: bool) -> Result<CompactRun, String> {
-        let delete_delay_ms = ms("delete-delay", &self.delete_delay)?;
+impl MaintenanceArgs {
+    fn job(&self, policy: CompactionPolicy, removes_partial_uploads: bool) -> ToolResult<CompactRun> {
+        let delete_delay_ms = duration_ms("delete-delay", &self.delete_delay)?;
         Ok(CompactRun {
             policy: CompactionPolicy { delete_delay_ms, ..policy },
             consistency_ms: 0,
             dry_run: !self.no_dry_run,
             scratch: self.data_dir.clone().unwrap_or_else(|| self.bucket.storage_path().join("compact")),
-            remains,
+            removes_partial_uploads,
         })
     }
 
-    async fn run(&self, policy: CompactionPolicy, remains: bool, out: &mut dyn Write) -> Result<(), String> {
+    async fn run(
+        &self,
+        policy: CompactionPolicy,
+        removes_partial_uploads: bool,
+        out: &mut dyn Write,
+    ) -> ToolResult {
         let clock = SystemClock::shared();
         let bucket = bucket::open(&self.bucket, &*clock).await?;
-        run_job(self.job(policy, remains)?, bucket, clock, out).await?;
+        run_job(self.job(policy, removes_partial_uploads)?, bucket, clock, out).await?;
         hint(self.no_dry_run, out)
     }
 }
 
-fn hint(done: bool, out: &mut dyn Write) -> Result<(), String> {
+fn hint(done: bool, out: &mut dyn Write) -> ToolResult {
     if done { Ok(()) } else { write_line(out, "dry run: nothing was changed. Add --no-dry-run to do it") }
 }
 
@@ -101,30 +108,30 @@ fn idle() -> CompactionPolicy {
 }
 
 /// Downsamples blocks.
-pub(crate) async fn downsample(args: UpkeepArgs, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) async fn downsample(args: MaintenanceArgs, out: &mut dyn Write) -> ToolResult {
     args.run(CompactionPolicy { downsample: true, ..idle() }, false, out).await
 }
 
 /// Deletes replaced blocks, marked blocks and partial uploads.
-pub(crate) async fn cleanup(args: UpkeepArgs, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) async fn cleanup(args: MaintenanceArgs, out: &mut dyn Write) -> ToolResult {
     args.run(idle(), true, out).await
 }
 
 /// Protects blocks, or removes the protection.
-pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
     let bucket = bucket::open(&args.bucket, clock).await?;
     for id in args.id {
         let done = if args.remove {
             bucket.delete(&BlockMark::Hold.path(id)).await
         } else {
             match bucket.get(&format!("{id}/meta.json")).await {
-                Err(ObjstoreError::NotFound(_)) => return Err(format!("there is no block {id}")),
-                found => drop(found.map_err(|e| e.to_string())?),
+                Err(ObjstoreError::NotFound(_)) => return Err(format!("there is no block {id}").into()),
+                found => drop(found?),
             }
-            let words = MarkDetails { details: &args.details, reason: "manual", replaced_by: &[] };
-            put_mark(&bucket, BlockMark::Hold, id, &words, clock.now_ms()).await
+            let details = MarkDetails { details: &args.details, reason: "manual", replaced_by: &[] };
+            put_mark(&bucket, BlockMark::Hold, id, &details, clock.now_ms()).await
         };
-        done.map_err(|e| e.to_string())?;
+        done?;
         write_line(
             out,
             &format!("{id} is {}", if args.remove { "no longer protected" } else { "protected" }),
@@ -134,7 +141,7 @@ pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn 
 }
 
 /// Deletes series by rewriting their blocks.
-pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> Result<(), String> {
+pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResult {
     let clock = SystemClock::shared();
     let time = |flag: &str, text: &Option<String>, open: i64| match text {
         None => Ok(open),
@@ -143,11 +150,11 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> Result<()
     };
     let range = (time("min-time", &args.min_time, i64::MIN)?, time("max-time", &args.max_time, i64::MAX)?);
     let sets = args.selector.iter().map(|s| matchers(s)).collect::<Result<Vec<_>, _>>()?;
-    let bucket = bucket::open(&args.upkeep.bucket, &*clock).await?;
+    let bucket = bucket::open(&args.maintenance.bucket, &*clock).await?;
     let deletion = SeriesDeletion::new(&sets, range, &OwnBlocks::none(Labels::empty()));
-    let cache = args.upkeep.bucket.storage_path().join("rewrite");
+    let cache = args.maintenance.bucket.storage_path().join("rewrite");
     let block_pool = BlockPool::new(bucket.clone(), cache.clone(), Labels::empty());
-    let done = if args.upkeep.no_dry_run {
+    let done = if args.maintenance.no_dry_run {
         let leases = Arc::new(LeaseManager {
             bucket: bucket.clone(),
             owner: format!("koios bucket rewrite, process {}", std::process::id()),
@@ -164,8 +171,9 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> Result<()
     let _ = std::fs::remove_dir_all(&cache);
     let done = done?;
     write_line(out, &format!("series with samples to delete: {done}"))?;
-    if !args.upkeep.no_dry_run {
+    if !args.maintenance.no_dry_run {
         return hint(false, out);
     }
-    run_job(args.upkeep.job(CompactionPolicy { clean: true, ..idle() }, false)?, bucket, clock, out).await
+    run_job(args.maintenance.job(CompactionPolicy { clean: true, ..idle() }, false)?, bucket, clock, out)
+        .await
 }

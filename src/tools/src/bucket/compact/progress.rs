@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Width of the bar, characters.
 const WIDTH: usize = 30;
 /// Maximum number of characters of a step's description.
-const WORDS_MAX: usize = 70;
+const DESCRIPTION_CHARS_MAX: usize = 70;
 
 /// The progress line.
 pub(super) struct Progress {
@@ -22,11 +22,11 @@ impl Progress {
     }
 
     /// Shows the step that begins.
-    pub(super) fn step(&self, words: &str) {
+    pub(super) fn step(&self, description: &str) {
         let done = self.done.fetch_add(1, Ordering::Relaxed);
         if self.shown {
             // An error of the terminal must not stop the work.
-            let _ = write!(std::io::stderr().lock(), "\r\x1b[2K{}", line(done, self.total, words));
+            let _ = write!(std::io::stderr().lock(), "\r\x1b[2K{}", line(done, self.total, description));
         }
     }
 
@@ -38,11 +38,11 @@ impl Progress {
     }
 }
 
-fn line(done: usize, total: usize, words: &str) -> String {
+fn line(done: usize, total: usize, description: &str) -> String {
     let total = total.max(done + 1);
     let full = WIDTH * done / total;
-    let words: String = words.chars().take(WORDS_MAX).collect();
-    format!("[{}{}] {}/{total} {words}", "=".repeat(full), " ".repeat(WIDTH - full), done + 1)
+    let description: String = description.chars().take(DESCRIPTION_CHARS_MAX).collect();
+    format!("[{}{}] {}/{total} {description}", "=".repeat(full), " ".repeat(WIDTH - full), done + 1)
 }
 
 #[cfg(test)]
