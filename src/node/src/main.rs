@@ -4,29 +4,21 @@
 //! start sequence (`start`), the components and their actors (`components`), the shutdown sequence
 //! (`shutdown`) and the subcommands. All other logic is in the library crates.
 
-mod alerting;
 mod api_resources;
 mod backfill;
 mod banner;
 mod block_selector;
 mod bucket;
-mod cli;
 mod components;
 mod endpoints;
-mod features;
-mod flags;
 mod grpc_snappy;
 mod identity;
 mod kubernetes_pod;
 mod local_bucket;
 mod metrics;
 mod node_api;
-mod operator_objects;
-mod pages;
 mod peer_reports;
 mod prometheus_import;
-mod query_frontend;
-mod rules;
 mod servers;
 mod settings;
 mod shared_bucket;
@@ -42,6 +34,10 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use koios_tools as unsupported_config; // MOVED
+
+#[allow(unused_imports)] // MOVED
+use settings::{alerting, features, pages, query_frontend};
+use settings::{cli, flags};
 
 #[global_allocator]
 static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;

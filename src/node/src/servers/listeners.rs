@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use koios_cluster::gossip::dual_stack;
 
-use crate::cli::RunArgs;
+use crate::settings::cli::RunArgs;
 
 /// The TCP listeners of a node.
 pub struct Listeners {

@@ -3,7 +3,7 @@
 use clap::{CommandFactory, Parser};
 
 use super::*;
-use crate::cli::{Cli, RunArgs};
+use crate::settings::cli::{Cli, RunArgs};
 
 fn read(line: &str) -> Result<(String, usize), String> {
     let line = accept(line.split(' ').map(OsString::from).collect(), &Cli::command())?;

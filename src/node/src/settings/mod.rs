@@ -1,6 +1,17 @@
 //! The settings of a node. Priority: flag, environment variable, configuration file, default.
 //!
-//! This module also has the checks that need both flags and file.
+//! `cli` defines the flags, with those of single subjects in files of their own. `flags` translates command lines of
+//! Prometheus and Thanos, and `status_flags` lists the flags for the API. This module has the checks that need both
+//! flags and file.
+
+pub mod alerting;
+pub mod cli;
+pub mod features;
+pub mod flags;
+pub mod operator_objects;
+pub mod pages;
+pub mod query_frontend;
+pub mod rules;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,9 +34,9 @@ use koios_store::served_block::REPLICA_LABEL;
 use koios_tsdb::SyncMode;
 
 use crate::block_selector::BlockSelector;
-use crate::cli::RunArgs;
-use crate::features::Features;
 use crate::local_bucket;
+use cli::RunArgs;
+use features::Features;
 
 /// All settings that a node needs at its start.
 pub struct Settings {
@@ -113,7 +124,7 @@ impl Settings {
             visibility: visibility(&args)?,
             tenancy: args.tenants.read(&config, &args.frontend.tenant_headers())?,
             selector: BlockSelector::read(&args.blocks)?,
-            notifier: crate::alerting::notifier_config(&args, &config)?,
+            notifier: crate::settings::alerting::notifier_config(&args, &config)?,
             query_timeout_ms: timeout.max(1) as u64,
             query_concurrency: args.query_max_concurrency.unwrap_or(k.query.max_concurrency).clamp(1, 10_000)
                 as usize,

@@ -88,7 +88,7 @@ pub struct RunArgs {
     #[arg(long = "web.cors.origin", default_value = ".*", value_name = "REGEX", value_parser = origins)]
     pub web_cors_origin: Regexp,
     #[command(flatten)]
-    pub pages: crate::pages::PageArgs,
+    pub pages: crate::settings::pages::PageArgs,
     /// Address to listen on for gRPC: Thanos StoreAPI and requests between nodes.
     #[arg(long = "grpc.listen-address", default_value = "0.0.0.0:10901", value_name = "ADDR", value_parser = listen_address)]
     pub grpc_listen: SocketAddr,
@@ -182,7 +182,7 @@ pub struct RunArgs {
     #[arg(long = "no-query.partial-response", conflicts_with = "query_partial_response")]
     pub no_query_partial_response: bool,
     #[command(flatten)]
-    pub frontend: crate::query_frontend::FrontendArgs,
+    pub frontend: crate::settings::query_frontend::FrontendArgs,
     #[command(flatten)]
     pub tenants: crate::tenants::TenantArgs,
     /// gRPC address of a Thanos component or another Koios cluster to query too: HOST:PORT or dns+HOST:PORT. Repeatable.
@@ -200,9 +200,9 @@ pub struct RunArgs {
     #[command(flatten)]
     pub endpoint_tls: EndpointTlsArgs,
     #[command(flatten)]
-    pub alerting: crate::alerting::AlertingArgs,
+    pub alerting: crate::settings::alerting::AlertingArgs,
     #[command(flatten)]
-    pub operator: crate::operator_objects::OperatorArgs,
+    pub operator: crate::settings::operator_objects::OperatorArgs,
     /// File with endpoints in Thanos' format, with TLS settings for each.
     #[arg(long = "endpoint.sd-config-file", value_name = "FILE")]
     pub endpoint_sd_config_file: Option<PathBuf>,
@@ -237,7 +237,7 @@ pub struct RunArgs {
     )]
     pub web_remote_write_messages: Vec<String>,
     #[command(flatten)]
-    pub rules: crate::rules::args::RuleArgs,
+    pub rules: crate::settings::rules::RuleArgs,
     /// The sidecar role.
     #[command(flatten)]
     pub sidecar: koios_sidecar::SidecarArgs,

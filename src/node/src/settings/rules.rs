@@ -7,7 +7,7 @@ use koios_actors::rules::EXPRESSION;
 use koios_model::duration::{format_duration, parse_duration};
 use koios_rules::RuleOptions;
 
-/// See the module documentation.
+/// Flags for rules.
 #[derive(Args, Clone, Debug)]
 pub struct RuleArgs {
     /// Rule files in addition to rule_files. May be a pattern, and may be repeated.

@@ -12,7 +12,7 @@ use koios_model::duration::{format_duration, parse_duration};
 use koios_model::read_text;
 use koios_notifier::{NotifierConfig, QueueOptions};
 
-use crate::cli::RunArgs;
+use crate::settings::cli::RunArgs;
 
 /// Flags for sending alerts.
 #[derive(Args, Clone, Debug, Default)]

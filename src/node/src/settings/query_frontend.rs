@@ -35,7 +35,7 @@ pub struct FrontendArgs {
     #[arg(long = "query-range.max-query-length", default_value = "0", value_name = "DURATION", value_parser = go_duration)]
     query_length_max_ms: i64,
     /// Range queries are split into parts that read about this many samples.
-    #[arg(long = "query-range.split-samples", default_value = "2e7", value_name = "N", value_parser = crate::cli::count)]
+    #[arg(long = "query-range.split-samples", default_value = "2e7", value_name = "N", value_parser = crate::settings::cli::count)]
     split_samples: u64,
     /// Longest part of a range query. 0 turns splitting off. Default: by cost alone.
     #[arg(long = "query-range.split-interval", value_name = "DURATION", value_parser = go_duration)]

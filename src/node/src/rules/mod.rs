@@ -1,3 +1,0 @@
-//! The flags and subcommands for rules.
-
-pub mod args;
