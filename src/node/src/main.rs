@@ -1,8 +1,7 @@
 //! The `koios` binary.
 //!
-//! This crate has the command line (`cli`), the settings from flags and configuration file (`settings`), the
-//! start sequence (`start`), the components and their actors (`components`), the shutdown sequence
-//! (`shutdown`) and the subcommands. All other logic is in the library crates.
+//! This crate has the command line and the settings (`settings`), the start sequence (`start`), the components and
+//! their actors (`components`) and the shutdown sequence (`shutdown`). All other logic is in the library crates.
 
 mod api_resources;
 mod backfill;
@@ -31,26 +30,30 @@ mod wal_archive;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use koios_tools as unsupported_config; // MOVED
 
+use settings::{cli, flags, status_flags};
 #[allow(unused_imports)] // MOVED
-use settings::{alerting, features, pages, query_frontend};
-use settings::{cli, flags};
+use settings::{pages, query_frontend};
 
 #[global_allocator]
 static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;
 
 fn main() -> ExitCode {
-    let line = match flags::accept(std::env::args_os().collect(), &cli::Cli::command()) {
+    let definition = cli::Cli::command();
+    let line = match flags::accept(std::env::args_os().collect(), &definition) {
         Ok(accepted) => accepted,
         Err(why) => {
             eprintln!("koios: {why}");
             return ExitCode::from(2);
         }
     };
-    let mut cli = cli::Cli::parse_from(line.args);
+    let matches = definition.clone().get_matches_from(line.args);
+    let mut cli =
+        cli::Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.format(&mut definition.clone()).exit());
+    cli.run.listed_flags = status_flags::from_command_line(&definition, &matches);
     cli.run.ignored_flags = line.notes;
     cli.run.replaces_thanos = line.is_of_thanos;
     servers::open_files::raise_limit();

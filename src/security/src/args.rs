@@ -96,21 +96,4 @@ impl SecurityArgs {
         let has_lists = !self.grpc_tls_ciphers.is_empty() || !self.grpc_tls_curves.is_empty();
         self.grpc_tls_cert.is_none() && (has_lists || self.grpc_tls_min_version != "1.2")
     }
-
-    /// Names and values for `/api/v1/status/flags`.
-    pub fn shown(&self) -> [(&'static str, String); 10] {
-        let path = |p: &Option<PathBuf>| p.as_ref().map(|p| p.display().to_string()).unwrap_or_default();
-        [
-            ("cluster.ca-dir", path(&self.cluster_ca_dir)),
-            ("cluster.join-token-file", path(&self.cluster_join_token_file)),
-            ("cluster.tls-dir", path(&self.cluster_tls_dir)),
-            ("grpc-server-tls-cert", path(&self.grpc_tls_cert)),
-            ("grpc-server-tls-ciphers", self.grpc_tls_ciphers.join(",")),
-            ("grpc-server-tls-client-ca", path(&self.grpc_tls_client_ca)),
-            ("grpc-server-tls-curves", self.grpc_tls_curves.join(",")),
-            ("grpc-server-tls-key", path(&self.grpc_tls_key)),
-            ("grpc-server-tls-min-version", self.grpc_tls_min_version.clone()),
-            ("web.config.file", self.web_config_file().display().to_string()),
-        ]
-    }
 }

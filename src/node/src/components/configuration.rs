@@ -17,9 +17,9 @@ use koios_config::Config;
 use koios_peer::PeerClients;
 
 use super::NodeComponents;
-use crate::cli::RunArgs;
-use crate::features::Features;
 use crate::settings::Settings;
+use crate::settings::cli::RunArgs;
+use crate::settings::features::Features;
 use koios_tools::unsupported_settings;
 
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ impl ConfiguredComponents {
     async fn apply_shared(&self, config: &Config) -> Result<(), ApplyError> {
         self.args.tenants.check(config)?;
         self.components.cluster.security.apply(config);
-        self.components.notifier.apply(crate::alerting::notifier_config(&self.args, config)?);
+        self.components.notifier.apply(crate::settings::alerting::notifier_config(&self.args, config)?);
         self.apply_jobs(jobs::configured(config)).await?;
         self.components.blocks.external.set(config.external_labels().clone());
         let step_ms = self.args.subquery_step_or(config.global.evaluation_interval_ms);

@@ -62,7 +62,7 @@ impl NodeComponents {
     ) -> Self {
         let runtime = Arc::new(runtime::open(clock, net, settings.config.koios.node.reserved_memory));
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
-        crate::alerting::check_external_labels(&config, settings.node_name.as_deref());
+        crate::settings::alerting::check_external_labels(&config, settings.node_name.as_deref());
         Self {
             notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.tasks.clone()),
             ingest: IngestComponents::open(settings, runtime.clone()),

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use clap::Args;
 use koios_config::{
-    AlertmanagerConfig, Config, ConfigErrors, Secret, parse_relabel_list, parse_thanos_alertmanagers,
+    AlertmanagerConfig, Config, ConfigErrors, parse_relabel_list, parse_thanos_alertmanagers,
 };
-use koios_model::duration::{format_duration, parse_duration};
+use koios_model::duration::parse_duration;
 use koios_model::read_text;
 use koios_notifier::{NotifierConfig, QueueOptions};
 
@@ -67,26 +67,6 @@ impl AlertingArgs {
             drain: self.notification_drain.unwrap_or(true),
         }
     }
-
-    /// Names and values for `/api/v1/status/flags`, without secrets.
-    pub fn shown(&self) -> Vec<(&'static str, String)> {
-        let queue = self.queue_options();
-        let path = |p: &Option<PathBuf>| p.as_ref().map(|p| p.display().to_string()).unwrap_or_default();
-        let urls = self.alertmanager_urls.iter().map(|url| koios_config::MaskedUrl::new(url).to_string());
-        vec![
-            ("alert.label-drop", self.alert_label_drop.join(",")),
-            ("alert.relabel-config", self.alert_relabel.clone().unwrap_or_default()),
-            ("alert.relabel-config-file", path(&self.alert_relabel_file)),
-            ("alertmanager.drain-notification-queue-on-shutdown", queue.drain.to_string()),
-            ("alertmanager.notification-batch-size", queue.batch_size.to_string()),
-            ("alertmanager.notification-queue-capacity", queue.capacity.to_string()),
-            ("alertmanagers.config", self.alertmanagers.as_ref().map_or("", |_| Secret::MASK).to_owned()),
-            ("alertmanagers.config-file", path(&self.alertmanagers_file)),
-            ("alertmanagers.sd-dns-interval", format_duration(self.alertmanager_lookup_ms)),
-            ("alertmanagers.send-timeout", format_duration(self.alertmanager_timeout_ms)),
-            ("alertmanagers.url", urls.collect::<Vec<_>>().join(",")),
-        ]
-    }
 }
 
 /// Combines a configuration with the flags, whose files are read again.
@@ -94,17 +74,17 @@ impl AlertingArgs {
 /// # Errors
 /// The flag, the cause and the fix.
 pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig, String> {
-    let a = &args.alerting;
+    let flags = &args.alerting;
     let mut sets = config.alerting.alertmanagers.clone();
     sets.extend(read_yaml(
         "--alertmanagers.config",
-        &a.alertmanagers,
-        &a.alertmanagers_file,
+        &flags.alertmanagers,
+        &flags.alertmanagers_file,
         parse_thanos_alertmanagers,
     )?);
-    for (i, url) in a.alertmanager_urls.iter().enumerate() {
+    for (i, url) in flags.alertmanager_urls.iter().enumerate() {
         // The text is not shown: a password cannot be found in an invalid URL.
-        sets.push(AlertmanagerConfig::from_url(url, a.alertmanager_timeout_ms).ok_or_else(|| {
+        sets.push(AlertmanagerConfig::from_url(url, flags.alertmanager_timeout_ms).ok_or_else(|| {
             format!(
                 "--alertmanagers.url number {} is not a valid URL. Write http://HOST:9093, \
                  dns+http://NAME:9093 or dnssrv+http://NAME",
@@ -113,24 +93,29 @@ pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig
         })?);
     }
     for (i, set) in sets.iter_mut().enumerate() {
-        (set.targets.job_name, set.lookup_interval_ms) = (format!("config-{i}"), a.alertmanager_lookup_ms);
+        set.targets.job_name = format!("config-{i}");
+        set.lookup_interval_ms = flags.alertmanager_lookup_ms;
     }
-    let relabel =
-        read_yaml("--alert.relabel-config", &a.alert_relabel, &a.alert_relabel_file, parse_relabel_list)?;
+    let relabel = read_yaml(
+        "--alert.relabel-config",
+        &flags.alert_relabel,
+        &flags.alert_relabel_file,
+        parse_relabel_list,
+    )?;
     // Alertmanager would not deduplicate the alerts of two nodes with different replica labels.
     let external = config.external_labels().without(&koios_query::samples::replica_labels::USUAL_NAMES);
     Ok(NotifierConfig {
         external_labels: external
             .without(&args.query_replica_label)
             .without(&config.koios.query.replica_labels),
-        dropped_labels: a.alert_label_drop.clone(),
+        dropped_labels: flags.alert_label_drop.clone(),
         relabel: [config.alerting.alert_relabel_configs.clone(), relabel].concat(),
         sets: sets.into_iter().map(Arc::new).collect(),
     })
 }
 
-/// Warns of an external label with the name of this node or its host. It is not dropped unasked, because on other
-/// nodes the same value is not recognized.
+/// Warns of an external label with the name of this node or its host. The label is not dropped automatically, because
+/// other nodes cannot recognize the same value.
 pub fn check_external_labels(config: &NotifierConfig, node: Option<&str>) {
     let labels =
         koios_relabel::process(&config.external_labels.without(&config.dropped_labels), &config.relabel);

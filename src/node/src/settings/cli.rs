@@ -1,5 +1,6 @@
 //! The command line, and the flags of a node. Names follow Prometheus and Thanos where they have the same option.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -250,6 +251,9 @@ pub struct RunArgs {
     /// Messages for the log about flags of Prometheus and Thanos without effect.
     #[arg(skip)]
     pub ignored_flags: Vec<String>,
+    /// Names and values for `/api/v1/status/flags`.
+    #[arg(skip)]
+    pub listed_flags: BTreeMap<String, String>,
     /// Whether the command line is that of a Thanos component.
     #[arg(skip)]
     pub replaces_thanos: bool,

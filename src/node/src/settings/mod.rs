@@ -12,6 +12,7 @@ pub mod operator_objects;
 pub mod pages;
 pub mod query_frontend;
 pub mod rules;
+pub mod status_flags;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -194,73 +195,6 @@ impl Settings {
             names.push(query.slot_label.clone());
         }
         ReplicaLabels { names: names.into(), is_named, slot_label: query.slot_label.as_str().into() }
-    }
-
-    /// All flags and their values for `/api/v1/status/flags`.
-    pub fn flags(&self) -> Vec<(String, String)> {
-        let a = &self.args;
-        let path = |p: &Option<PathBuf>| p.as_ref().map(|p| p.display().to_string()).unwrap_or_default();
-        let addr = |a: SocketAddr| a.to_string();
-        let duration = koios_model::duration::format_duration;
-        [
-            ("cluster.advertise-address", a.cluster_advertise.map(addr).unwrap_or_default()),
-            ("cluster.listen-address", addr(a.cluster_listen)),
-            ("cluster.name", self.ring.cluster().to_owned()),
-            ("cluster.static-peer", self.peers.join(",")),
-            ("cluster.secret-file", path(&a.cluster_secret_file)),
-            ("config.file", path(&self.config.file)),
-            ("consistency-delay", duration(self.visibility.consistency_delay_ms)),
-            ("enable-feature", a.enable_feature.join(",")),
-            ("endpoint", a.endpoint.join(",")),
-            ("endpoint-strict", a.endpoint_strict.join(",")),
-            ("grpc.listen-address", addr(a.grpc_listen)),
-            ("ignore-deletion-marks-delay", duration(self.visibility.ignore_deletion_marks_ms)),
-            ("join", self.join.join(",")),
-            ("log.format", a.log_format.clone()),
-            ("log.level", a.log_level.clone()),
-            ("node.name", self.node_name.clone().unwrap_or_default()),
-            ("objstore.config-file", path(&a.objstore_config_file)),
-            ("prometheus.data-dir", path(&a.sidecar.prometheus_data_dir)),
-            (
-                "prometheus.http-client",
-                a.sidecar.prometheus_http_client.as_ref().map_or("", |_| "<secret>").into(),
-            ),
-            ("prometheus.http-client-file", path(&a.sidecar.prometheus_http_client_file)),
-            ("prometheus.min-time", a.sidecar.prometheus_min_time.clone().unwrap_or_default()),
-            ("prometheus.url", a.sidecar.shown_url()),
-            ("query.auto-downsampling", self.auto_downsampling().to_string()),
-            ("query.lookback-delta", duration(self.lookback_ms)),
-            ("query.max-concurrency", self.query_concurrency.to_string()),
-            ("query.max-samples", self.query_samples_max.to_string()),
-            ("query.partial-response", self.partial_response().to_string()),
-            ("query.replica-label", self.replica_labels().names.join(",")),
-            ("query.timeout", duration(self.query_timeout_ms as i64)),
-            ("roles", self.roles.names().join(",")),
-            ("storage.path", a.storage_path.display().to_string()),
-            ("storage.tsdb.retention.size", koios_model::size::format_size(self.retention.bytes)),
-            ("storage.tsdb.retention.time", koios_model::duration::format_duration(self.retention.time_ms)),
-            ("web.cors.origin", a.web_cors_origin.as_str().to_owned()),
-            ("web.external-url", a.web_external_url.clone().unwrap_or_default()),
-            ("web.route-prefix", self.route_prefix().to_string()),
-            ("web.enable-lifecycle", a.web_enable_lifecycle.to_string()),
-            ("web.enable-admin-api", a.web_enable_admin_api.to_string()),
-            ("web.enable-remote-write-receiver", a.web_enable_remote_write_receiver.to_string()),
-            (
-                "web.listen-address",
-                a.web_listen.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(","),
-            ),
-            (
-                "web.remote-write-receiver.accepted-protobuf-messages",
-                self.push_messages.iter().map(|m| m.as_str()).collect::<Vec<_>>().join(","),
-            ),
-            ("zone", self.zone.clone()),
-        ]
-        .into_iter()
-        .chain(a.alerting.shown().into_iter().chain(a.rules.shown()).chain(a.operator.shown()))
-        .chain(a.pages.flags())
-        .chain(a.security.shown().into_iter().chain(a.tenants.shown()))
-        .map(|(n, v)| (n.to_owned(), v))
-        .collect()
     }
 }
 

@@ -40,17 +40,4 @@ impl OperatorArgs {
             selector: self.operator_selector.clone().unwrap_or_default(),
         })
     }
-
-    /// Names and values for `/api/v1/status/flags`.
-    pub fn shown(&self) -> [(&'static str, String); 4] {
-        [
-            (
-                "kubernetes.kubeconfig",
-                self.operator_kubeconfig.clone().unwrap_or_default().display().to_string(),
-            ),
-            ("kubernetes.operator-objects", self.operator_objects.to_string()),
-            ("kubernetes.operator-objects.namespace", self.operator_namespaces.join(",")),
-            ("kubernetes.operator-objects.selector", self.operator_selector.clone().unwrap_or_default()),
-        ]
-    }
 }

@@ -33,20 +33,6 @@ pub struct PageArgs {
     max_notifications_subscribers: u32,
 }
 
-impl PageArgs {
-    /// For `/api/v1/status/flags`.
-    pub fn flags(&self) -> [(&'static str, String); 6] {
-        [
-            ("web.page-title", self.page_title.clone()),
-            ("web.console.templates", self.console_templates.clone()),
-            ("web.console.libraries", self.console_libraries.clone()),
-            ("web.user-assets", self.user_assets.clone().unwrap_or_default()),
-            ("web.search.max-limit", self.search_max_limit.to_string()),
-            ("web.max-notifications-subscribers", self.max_notifications_subscribers.to_string()),
-        ]
-    }
-}
-
 /// `http` is the advertised address of the node.
 pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr) -> PageState {
     let args = settings.args.pages.clone();

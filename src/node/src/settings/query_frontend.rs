@@ -151,31 +151,32 @@ pub fn start(
     components: &NodeComponents,
     querier: &Arc<Querier>,
 ) -> Result<Arc<Frontend>, String> {
-    let (a, runtime) = (&settings.args.frontend, &components.runtime);
+    let args = &settings.args.frontend;
+    let runtime = &components.runtime;
     let positive = |ms: i64| (ms > 0).then_some(ms);
     let mut limits = LimitTable::default();
-    a.cost_limits.iter().try_for_each(|text| limits.add_flag(text))?;
-    let own = FrontendSettings {
+    args.cost_limits.iter().try_for_each(|text| limits.add_flag(text))?;
+    let options = FrontendSettings {
         dir: settings.args.storage_path.clone(),
-        cache: a.cache()?,
+        cache: args.cache()?,
         limits,
-        tenant_headers: a.tenant_headers(),
-        default_tenant: a.frontend_default_tenant.clone(),
-        user_header: a.user_header.clone(),
-        split_samples: a.split_samples,
-        split_min_ms: a.split_min_ms,
-        split_max_ms: positive(a.split_max_ms).or(a.split_interval_ms),
-        parallelism: a.split_parallelism,
-        shards: a.vertical_shards,
-        aligns_ranges: a.aligns_ranges.unwrap_or(false),
-        length_max_ms: positive(a.query_length_max_ms),
-        range_partial: a.range_partial,
-        labels_partial: a.labels_partial,
-        labels_range_ms: positive(a.labels_range_ms),
-        labels_split_ms: a.labels_split_ms,
-        slow_ms: Some(a.slow_query_ms).filter(|ms| *ms != 0),
+        tenant_headers: args.tenant_headers(),
+        default_tenant: args.frontend_default_tenant.clone(),
+        user_header: args.user_header.clone(),
+        split_samples: args.split_samples,
+        split_min_ms: args.split_min_ms,
+        split_max_ms: positive(args.split_max_ms).or(args.split_interval_ms),
+        parallelism: args.split_parallelism,
+        shards: args.vertical_shards,
+        aligns_ranges: args.aligns_ranges.unwrap_or(false),
+        length_max_ms: positive(args.query_length_max_ms),
+        range_partial: args.range_partial,
+        labels_partial: args.labels_partial,
+        labels_range_ms: positive(args.labels_range_ms),
+        labels_split_ms: args.labels_split_ms,
+        slow_ms: Some(args.slow_query_ms).filter(|ms| *ms != 0),
     };
-    let frontend = Frontend::start(querier.clone(), own, runtime.clock.clone(), &runtime.tasks);
+    let frontend = Frontend::start(querier.clone(), options, runtime.clock.clone(), &runtime.tasks);
     frontend.set_query_log(settings.config.global.query_log_file.as_deref());
     Ok(components.queries.frontend.get_or_init(|| frontend).clone())
 }
@@ -186,12 +187,12 @@ pub fn start(
 /// If its URL is invalid.
 pub fn downstream(settings: &Settings) -> Result<Option<Downstream>, String> {
     let Some(url) = &settings.args.frontend.downstream_url else { return Ok(None) };
-    let a = &settings.args;
-    let has_bucket = a.objstore_config.is_some() || a.objstore_config_file.is_some();
+    let args = &settings.args;
+    let has_bucket = args.objstore_config.is_some() || args.objstore_config_file.is_some();
     let has_sources =
-        [settings.join.len(), settings.peers.len(), settings.endpoints.len(), a.store_sd_files.len()]
+        [settings.join.len(), settings.peers.len(), settings.endpoints.len(), args.store_sd_files.len()]
             != [0; 4];
-    if !a.replaces_thanos || has_bucket || has_sources {
+    if !args.replaces_thanos || has_bucket || has_sources {
         tracing::info!(
             "--query-frontend.downstream-url has no effect here, because this node answers queries itself"
         );

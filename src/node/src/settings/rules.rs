@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use koios_actors::rules::EXPRESSION;
-use koios_model::duration::{format_duration, parse_duration};
+use koios_model::duration::parse_duration;
 use koios_rules::RuleOptions;
 
 /// Flags for rules.
@@ -69,17 +69,5 @@ impl RuleArgs {
     pub fn generator_url(&self, url: &str) -> String {
         let start = self.alert_query_url.as_deref().filter(|u| !u.is_empty()).unwrap_or(url);
         format!("{}{}", start.trim_end_matches('/'), self.alert_query_template)
-    }
-
-    /// For `/api/v1/status/flags`.
-    pub fn shown(&self) -> [(&'static str, String); 6] {
-        [
-            ("rules.alert.for-grace-period", format_duration(self.grace_ms)),
-            ("rules.alert.for-outage-tolerance", format_duration(self.outage_tolerance_ms)),
-            ("rules.alert.resend-delay", format_duration(self.resend_ms)),
-            ("rules.max-alerts", self.rule_alerts_max.to_string()),
-            ("rules.max-concurrent-evals", self.concurrent_evals.to_string()),
-            ("rules.max-series", self.rule_series_max.to_string()),
-        ]
     }
 }

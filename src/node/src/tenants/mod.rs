@@ -84,19 +84,6 @@ impl TenantArgs {
         }
     }
 
-    /// Names and values for `/api/v1/status/flags`.
-    pub fn shown(&self) -> [(&'static str, String); 6] {
-        let files = Vec::from_iter(self.tenant_limit_files.iter().map(|file| file.display().to_string()));
-        [
-            ("tenants.default", self.default_tenant.clone()),
-            ("tenants.enabled", self.tenants_enabled.to_string()),
-            ("tenants.header", self.tenant_headers.join(",")),
-            ("tenants.limits-file", files.join(",")),
-            ("tenants.limits-help", self.tenant_limits_help.clone()),
-            ("tenants.max", self.tenants_max.to_string()),
-        ]
-    }
-
     pub fn limit_files(&self) -> LimitFiles {
         LimitFiles { paths: self.tenant_limit_files.clone(), help: self.tenant_limits_help.clone() }
     }

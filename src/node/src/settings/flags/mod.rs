@@ -1,4 +1,4 @@
-//! Takes command lines of Prometheus and of Thanos' sidecar, store, query and query-frontend, so that units, images and charts keep
+//! Translates command lines of Prometheus and of Thanos' sidecar, store, query and query-frontend, so that units, images and charts keep
 //! working.
 //!
 //! Runs before the command line is parsed. A flag without effect is removed and reported in the log. A flag that protects
