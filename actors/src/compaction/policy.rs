@@ -42,7 +42,7 @@ pub fn compaction_policy(config: &Config) -> Result<CompactionPolicy, StorageErr
         ranges_ms: scaled_ranges(storage.block_range_ms),
         ..CompactionPolicy::default()
     };
-    policy.validate()?;
+    policy.validate().map_err(StorageError::other)?;
     Ok(policy)
 }
 

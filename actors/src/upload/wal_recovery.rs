@@ -405,7 +405,7 @@ impl WalRecovery {
         for (dir, id, meta) in &made {
             block_transfer::upload_data(&self.bucket, dir, *id).await?;
             // From here on no node treats the upload as abandoned, however long the rest takes.
-            let described = BlockMeta::parse(meta.as_bytes())?;
+            let described = BlockMeta::parse(meta.as_bytes()).map_err(StorageError::other)?;
             let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
             if commit_block(&self.bucket, &described, &origin).await? != PublishOutcome::Published {
                 return Err(

@@ -55,7 +55,7 @@ impl std::fmt::Display for Refusal {
     }
 }
 
-/// See the module documentation.
+/// Finds the `Principal` that the credentials of a request belong to.
 pub struct Authenticator {
     passwords: Passwords,
     clock: Arc<dyn Clock>,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_config::SecretSource;
+use koios_model::TextError;
 use parking_lot::Mutex;
 
 /// Largest file, bytes.
@@ -21,6 +22,26 @@ type Stamp = Option<(u64, u64, i64, i64)>;
 
 fn stamp(path: &Path) -> Stamp {
     path.metadata().ok().map(|m| (m.ino(), m.len(), m.ctime(), m.ctime_nsec()))
+}
+
+/// Why a `FileReader` gives no text.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// The file does not exist.
+    #[error("{}: no such file. Check the path", .0.display())]
+    Missing(PathBuf),
+    /// The file exceeds the size limit.
+    #[error("{}: it has more than {} MiB", .0.display(), FILE_MAX >> 20)]
+    TooLarge(PathBuf),
+    /// The file cannot be read, or is not text.
+    #[error("{path}: {cause}", path = .0.display(), cause = .1)]
+    Unreadable(PathBuf, #[source] TextError),
+}
+
+impl From<FileError> for String {
+    fn from(error: FileError) -> Self {
+        error.to_string()
+    }
 }
 
 /// Reads files and remembers their state.
@@ -36,7 +57,7 @@ impl FileReader {
     ///
     /// # Errors
     /// The path and the cause.
-    pub fn optional(&mut self, path: &Path) -> Result<Option<String>, String> {
+    pub fn optional(&mut self, path: &Path) -> Result<Option<String>, FileError> {
         self.seen.push((path.to_owned(), stamp(path)));
         let mut bytes = Vec::new();
         let mut read = || std::fs::File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut bytes);
@@ -46,27 +67,27 @@ impl FileReader {
             size = read();
         }
         let text = match size {
-            Ok(size) if size as u64 > FILE_MAX => Err(format!("it has more than {} MiB", FILE_MAX >> 20)),
-            Ok(_) => koios_model::decode_text(bytes).map_err(String::from),
+            Ok(size) if size as u64 > FILE_MAX => return Err(FileError::TooLarge(path.to_owned())),
+            Ok(_) => koios_model::decode_text(bytes),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => {
                 // The cause may pass without a change of the file, as a lack of file descriptors does.
                 self.seen.push((path.to_owned(), None));
-                Err(e.to_string())
+                Err(e.into())
             }
         };
-        text.map(Some).map_err(|why| format!("{}: {why}", path.display()))
+        text.map(Some).map_err(|e| FileError::Unreadable(path.to_owned(), e))
     }
 
     /// The text of a file.
     ///
     /// # Errors
     /// The path and the cause.
-    pub fn text(&mut self, path: &Path) -> Result<String, String> {
-        self.optional(path)?.ok_or_else(|| format!("{}: no such file. Check the path", path.display()))
+    pub fn text(&mut self, path: &Path) -> Result<String, FileError> {
+        self.optional(path)?.ok_or_else(|| FileError::Missing(path.to_owned()))
     }
 
-    pub(crate) fn secret(&mut self, source: &SecretSource) -> Result<String, String> {
+    pub(crate) fn secret(&mut self, source: &SecretSource) -> Result<String, FileError> {
         match source {
             SecretSource::Inline(secret) => Ok(secret.reveal().to_owned()),
             SecretSource::File(path) => self.text(path),
@@ -76,7 +97,7 @@ impl FileReader {
 
 type Loader<T> = Box<dyn Fn(&mut FileReader) -> Result<T, String> + Send + Sync>;
 
-/// See the module documentation.
+/// A value that is loaded again when one of its files has changed.
 pub struct FileValue<T> {
     load: Loader<T>,
     state: Mutex<State<T>>,

@@ -16,7 +16,7 @@ use crate::principal::Principal;
 /// Tokens are checked fast, so short ones could be guessed.
 const TOKEN_CHARS_MIN: usize = 16;
 
-/// See the module documentation.
+/// The tokens, identity provider and roles of one configuration.
 pub struct AccessPolicy {
     /// As it was read.
     pub config: AccessConfig,

@@ -6,7 +6,7 @@ use koios_config::RateLimit;
 use koios_model::Clock;
 use parking_lot::Mutex;
 
-/// See the module documentation.
+/// Limits how often something may happen.
 pub struct RateLimiter {
     clock: Arc<dyn Clock>,
     /// The limit in force, and when its bucket is full again, monotonic nanoseconds.

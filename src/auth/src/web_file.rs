@@ -12,7 +12,7 @@ use koios_tls::{KeyedChain, ServerTls};
 
 use crate::file_value::{FileReader, FileValue};
 
-/// See the module documentation.
+/// The web configuration and its TLS settings, which follow their files.
 pub struct WebFile {
     /// For each request.
     pub config: FileValue<WebConfig>,
@@ -84,7 +84,7 @@ pub fn server_tls(
         }
         None => Vec::new(),
     };
-    ServerTls::new(settings, own, client_cas, protocols)
+    Ok(ServerTls::new(settings, own, client_cas, protocols)?)
 }
 
 fn shown(source: &SecretSource) -> String {

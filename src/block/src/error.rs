@@ -66,6 +66,26 @@ pub enum BlockError {
     Write(String),
 }
 
+/// Why bytes are no valid `meta.json`.
+#[derive(Debug, thiserror::Error)]
+pub enum MetaError {
+    /// They are not JSON, or a field is missing or has the wrong type.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// The version of the file is unknown.
+    #[error("meta.json version {0} is not supported, only 1 is")]
+    Version(u64),
+    /// The block ends before it begins.
+    #[error("minTime {0} is after maxTime {1}")]
+    TimeRange(i64, i64),
+}
+
+impl From<MetaError> for String {
+    fn from(error: MetaError) -> Self {
+        error.to_string()
+    }
+}
+
 impl From<AtomicWriteError> for BlockError {
     fn from(error: AtomicWriteError) -> Self {
         Self::Io { what: error.step, path: error.step_path, source: error.source }

@@ -41,7 +41,7 @@ pub use block_dir::{BlockEntry, link_block, list_blocks, remove_block, remove_le
 pub use byte_ranges::{ByteRanges, PresentRanges};
 pub use byte_source::ByteSource;
 pub use crc::crc32c;
-pub use error::BlockError;
+pub use error::{BlockError, MetaError};
 pub use index::{ChunkRef, IndexReader, IndexWriter, LastLabels, MergeIndexWriter, SeriesEntry};
 pub use merge_writer::{MergeBlockWriter, WriterCheckpoint};
 pub use meta::{BlockMeta, BlockMetaExtras};

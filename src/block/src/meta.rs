@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::block_dir::DIRECTORY_SYNC;
-use crate::error::BlockError;
+use crate::error::{BlockError, MetaError};
 
 /// File name in a block directory.
 pub const META_FILE: &str = "meta.json";
@@ -263,20 +263,20 @@ impl BlockMeta {
             return Err(bad(format!("{size} bytes is more than the {META_BYTES_MAX} a meta.json may have")));
         }
         let bytes = fs::read(&path).map_err(BlockError::io("read", &path))?;
-        Self::parse(&bytes).map_err(bad)
+        Self::parse(&bytes).map_err(|e| bad(e.to_string()))
     }
 
     /// Parses the content of `meta.json`.
     ///
     /// # Errors
     /// A text that says what is wrong.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let meta: Self = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+    pub fn parse(bytes: &[u8]) -> Result<Self, MetaError> {
+        let meta: Self = serde_json::from_slice(bytes)?;
         if meta.version != 1 {
-            return Err(format!("meta.json version {} is not supported, only 1 is", meta.version));
+            return Err(MetaError::Version(meta.version));
         }
         if meta.min_time > meta.max_time {
-            return Err(format!("minTime {} is after maxTime {}", meta.min_time, meta.max_time));
+            return Err(MetaError::TimeRange(meta.min_time, meta.max_time));
         }
         Ok(meta)
     }
@@ -517,7 +517,7 @@ mod tests {
         ] {
             let text = SAMPLE.replacen(from, to, 1);
             assert_ne!(text, SAMPLE);
-            let err = BlockMeta::parse(text.as_bytes()).unwrap_err();
+            let err = BlockMeta::parse(text.as_bytes()).unwrap_err().to_string();
             assert!(err.contains(want), "{err}");
         }
     }

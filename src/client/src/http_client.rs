@@ -392,7 +392,8 @@ fn builder(tls: &TlsConfig, proxy: &ProxyConfig, c: &HttpClientConfig) -> Result
             tls13: tls.max_version.is_none_or(|v| v == MinTlsVersion::Tls13),
             http2: c.enable_http2,
         };
-        let config = client.config().map_err(|(what, why)| HttpError::Tls { what, why })?;
+        let config =
+            client.config().map_err(|e| HttpError::Tls { what: e.what, why: e.source.to_string() })?;
         return Ok(b.tls_backend_preconfigured(config));
     }
     if let Some(pem) = identity {

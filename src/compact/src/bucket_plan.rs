@@ -218,22 +218,37 @@ impl BlockState {
 /// Resolution and labels of blocks that may be merged.
 type GroupKey = (i64, BTreeMap<String, String>, bool, Vec<bool>);
 
+/// The retention of a resolution ends before its blocks are downsampled.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "--retention.resolution-{resolution} is shorter than {span}, so blocks would be deleted before they are \
+     downsampled to {next_resolution}. Set at least {span}, or use --downsampling.disable",
+    span = format_duration(*.span_ms)
+)]
+pub struct RetentionTooShort {
+    resolution: &'static str,
+    next_resolution: &'static str,
+    span_ms: i64,
+}
+
+impl From<RetentionTooShort> for String {
+    fn from(error: RetentionTooShort) -> Self {
+        error.to_string()
+    }
+}
+
 impl CompactionPolicy {
     /// Rejects a retention that would delete samples before they are downsampled.
     ///
     /// # Errors
     /// The flag and its minimum.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), RetentionTooShort> {
         let all = std::iter::once(&self.retention_ms).chain(self.retention_of.iter().map(|(_, keep)| keep));
         let each =
             all.flat_map(|keep| self.spans_ms.iter().zip(keep.iter().zip([["raw", "5m"], ["5m", "1h"]])));
         for (span, (keep, [flag, to])) in each {
             if self.downsample && *keep > 0 && keep < span {
-                let span = format_duration(*span);
-                return Err(format!(
-                    "--retention.resolution-{flag} is shorter than {span}, so blocks would be deleted before they are \
-                     downsampled to {to}. Set at least {span}, or use --downsampling.disable"
-                ));
+                return Err(RetentionTooShort { resolution: flag, next_resolution: to, span_ms: *span });
             }
         }
         Ok(())

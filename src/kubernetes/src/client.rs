@@ -170,16 +170,22 @@ async fn read_all(mut body: ResponseBody, limit: usize) -> Result<Vec<u8>, Strin
     .await
 }
 
+/// The namespace of the own pod cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("`own_namespace` works only in a pod: {}: {source}", OWN_NAMESPACE_FILE)]
+pub struct OwnNamespaceError {
+    source: std::io::Error,
+}
+
 /// The namespaces that an entry reads, each once. An empty name stands for all.
 ///
 /// # Errors
 /// It asks for the own namespace, and this is no pod.
-pub fn namespaces(config: &KubernetesSd) -> Result<Vec<String>, String> {
+pub fn namespaces(config: &KubernetesSd) -> Result<Vec<String>, OwnNamespaceError> {
     let mut names = config.namespaces.clone();
     if config.own_namespace {
-        let own = std::fs::read_to_string(OWN_NAMESPACE_FILE);
         let own =
-            own.map_err(|e| format!("`own_namespace` works only in a pod: {OWN_NAMESPACE_FILE}: {e}"))?;
+            std::fs::read_to_string(OWN_NAMESPACE_FILE).map_err(|source| OwnNamespaceError { source })?;
         names.push(own.trim().to_owned());
     }
     names.sort();

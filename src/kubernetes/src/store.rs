@@ -34,7 +34,7 @@ pub struct ObjectChanges {
     objects: Vec<(String, Option<Object>)>,
 }
 
-/// See the module documentation.
+/// The objects of one scope, with their changes for other nodes.
 pub struct ObjectStore {
     newest: StoreCursor,
     /// By key, with the sequence number of the last change.

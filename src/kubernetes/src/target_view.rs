@@ -23,7 +23,7 @@ struct CachedGroup {
     group: Arc<TargetGroup>,
 }
 
-/// See the module documentation.
+/// The target groups of one role, joined from the stores that it needs.
 pub struct TargetView {
     role: Resource,
     attach: AttachMetadata,

@@ -18,5 +18,5 @@ mod urls;
 pub use alert::Alert;
 pub use delivery::Undeliverable;
 pub use notifier::{Notifier, NotifierConfig, QueueOptions};
-pub use silence::{Recipients, Silence};
+pub use silence::{Recipients, Silence, SilenceError};
 pub use urls::AlertmanagerUrls;

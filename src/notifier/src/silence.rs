@@ -34,13 +34,18 @@ pub struct Recipients {
     pub(crate) client: Arc<AlertClient>,
 }
 
+/// No Alertmanager of a set took a silence. Has the URL and the failure of each one that was tried.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot create the silence at {}", .0.join(", nor at "))]
+pub struct SilenceError(Vec<String>);
+
 impl Recipients {
     /// Creates the silence at the first Alertmanager that takes it, which passes it on to its cluster. Returns its
     /// entry of `urls` and the ID of the silence.
     ///
     /// # Errors
     /// What each Alertmanager answered.
-    pub async fn silence(&self, silence: &Silence) -> Result<(String, String), String> {
+    pub async fn silence(&self, silence: &Silence) -> Result<(String, String), SilenceError> {
         let labels = self.labels.without(&silence.ignored_labels);
         let matchers: Value = labels
             .iter()
@@ -67,6 +72,6 @@ impl Recipients {
                 }
             }
         }
-        Err(format!("cannot create the silence at {}", errors.join(", nor at ")))
+        Err(SilenceError(errors))
     }
 }

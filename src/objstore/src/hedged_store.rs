@@ -67,7 +67,7 @@ pub(crate) fn repeat_reads(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> 
     Arc::new(HedgedStore::new((store.clone(), store), &name, None, SILENCE_MAX, clock))
 }
 
-/// See the module documentation. Clones share everything.
+/// A store that repeats slow reads. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct HedgedStore {
     shared: Arc<HedgedReads>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use koios_client::api::ANSWER_MAX;
 use koios_client::body::read_body;
-use koios_client::http_client::{HttpClient, reason};
+use koios_client::{ApiError, HttpClient};
 use koios_config::{HttpSd, StaticGroup};
 use koios_model::{Clock, decode_text};
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
@@ -55,30 +55,30 @@ impl HttpSdClient {
     ///
     /// # Errors
     /// Why the response is no list of targets, as a log message without secrets.
-    pub async fn fetch_groups(&self) -> Result<Vec<StaticGroup>, String> {
+    pub async fn fetch_groups(&self) -> Result<Vec<StaticGroup>, ApiError> {
         let timeout = Duration::from_millis(self.config.refresh_ms.max(1_000) as u64);
-        let asked = tokio::time::timeout(timeout, self.get()).await;
-        asked.unwrap_or_else(|_| Err(format!("no answer within {} s", timeout.as_secs())))
+        let response = tokio::time::timeout(timeout, self.get()).await;
+        response.unwrap_or_else(|_| Err(format!("no answer within {} s", timeout.as_secs()).into()))
     }
 
-    async fn get(&self) -> Result<Vec<StaticGroup>, String> {
+    async fn get(&self) -> Result<Vec<StaticGroup>, ApiError> {
         let request = self.client.request(Method::GET, self.config.url.reveal()).await;
-        let request = request
-            .map_err(|e| e.to_string())?
+        let request = request?
             .header(ACCEPT, "application/json")
             .header(ACCEPT_ENCODING, "gzip")
             .header(USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))
             .header(REFRESH_HEADER, (self.config.refresh_ms as f64 / 1000.0).to_string());
-        let response = request.send().await.map_err(|e| reason(&e))?;
+        let response = request.send().await?;
         if response.status() != StatusCode::OK {
-            return Err(format!("server returned HTTP status {}", response.status()));
+            return Err(format!("server returned HTTP status {}", response.status()).into());
         }
         let kind = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
         if !is_json(kind) {
-            return Err(format!("unsupported content type {kind:?}, expected \"application/json\""));
+            return Err(format!("unsupported content type {kind:?}, expected \"application/json\"").into());
         }
-        let body = read_body(response, ANSWER_MAX).await.map_err(|e| e.to_string())?;
-        parse(&decode_text(body)?)
+        let body = read_body(response, ANSWER_MAX).await?;
+        let text = decode_text(body).map_err(String::from)?;
+        Ok(parse(&text).map_err(|e| e.to_string())?)
     }
 
     /// Converts the groups to target groups of a job.
@@ -101,8 +101,8 @@ fn is_json(content_type: &str) -> bool {
 ///
 /// # Errors
 /// What is wrong, with line and column.
-pub fn parse(text: &str) -> Result<Vec<StaticGroup>, String> {
-    parse_json(text).map_err(|e| e.to_string())
+pub fn parse(text: &str) -> serde_json::Result<Vec<StaticGroup>> {
+    parse_json(text)
 }
 
 /// The groups as text. Equal lists have equal texts.

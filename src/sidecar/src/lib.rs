@@ -25,7 +25,7 @@ use arc_swap::ArcSwap;
 use koios_model::{Clock, Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_remote::read::client::ReadResponseLimits;
-use koios_scrape::http_client::HttpClient;
+use koios_client::HttpClient;
 use koios_store::CatalogueView;
 
 use args::FirstSampleTime;

@@ -223,7 +223,7 @@ impl SparseBlock {
             FetchedData::Memory(memory, meta, tombstones) => (memory, meta, tombstones),
         };
         let bad = |detail| BlockError::Meta { path: self.id.to_string().into(), detail };
-        let meta = BlockMeta::parse(meta).map_err(bad)?;
+        let meta = BlockMeta::parse(meta).map_err(|e| bad(e.to_string()))?;
         let tombstones = tombstones.as_ref().map_or(Ok(Tombstones::default()), |t| Tombstones::decode(t))?;
         let files: Vec<FetchedFile<'_>> =
             memory.regions().zip(present).map(|(region, present)| FetchedFile { region, present }).collect();

@@ -8,6 +8,7 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm,
 };
 
+use crate::TlsError;
 use crate::certificate::{Certificate, NODE_SCHEME, NodeName};
 
 /// A certificate begins this much earlier than asked for, because clocks differ.
@@ -19,8 +20,8 @@ const PUBLIC_KEY_BYTES: usize = 65;
 ///
 /// # Errors
 /// If the system has no random numbers.
-pub fn generate_key() -> Result<(String, Vec<u8>), String> {
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| e.to_string())?;
+pub fn generate_key() -> Result<(String, Vec<u8>), TlsError> {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok((key.serialize_pem(), key.der_bytes().to_vec()))
 }
 
@@ -28,7 +29,7 @@ pub fn generate_key() -> Result<(String, Vec<u8>), String> {
 ///
 /// # Errors
 /// If the system has no random numbers.
-pub fn random_token() -> Result<String, String> {
+pub fn random_token() -> Result<String, TlsError> {
     let (mut bytes, random) = ([0; 32], rustls::crypto::aws_lc_rs::default_provider().secure_random);
     random.fill(&mut bytes).map_err(|_| "the operating system provides no random numbers")?;
     Ok(bytes.iter().map(|b| format!("{b:02x}")).collect())
@@ -50,20 +51,20 @@ impl Authority {
     ///
     /// # Errors
     /// If the system has no random numbers.
-    pub fn create(cluster: &str, validity: Range<i64>) -> Result<(String, String), String> {
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| e.to_string())?;
+    pub fn create(cluster: &str, validity: Range<i64>) -> Result<(String, String), TlsError> {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         // The random part tells the CAs of one cluster apart during a rotation.
         let mut params = parameters(&format!("Koios CA {} {cluster}", &random_token()?[..8]), validity);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Ok((params.self_signed(&key).map_err(|e| e.to_string())?.pem(), key.serialize_pem()))
+        Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
     }
 
     /// The CA of `bundle` that has this key.
     ///
     /// # Errors
     /// If there is none, or `create` did not make it.
-    pub fn open(bundle: &str, key: &str) -> Result<Self, String> {
+    pub fn open(bundle: &str, key: &str) -> Result<Self, TlsError> {
         let key = KeyPair::from_pem(key).map_err(|_| "the key of the CA is no PRIVATE KEY in PEM format")?;
         let all = crate::certificates(bundle.as_bytes())?.into_iter();
         let (certificate, der) = all
@@ -72,7 +73,7 @@ impl Authority {
             .ok_or("the key of the CA belongs to none of its certificates")?;
         let ["Koios", "CA", _, cluster] = certificate.common_name.split(' ').collect::<Vec<_>>()[..] else {
             return Err(
-                "`koios certs init` did not make this CA. Issue certificates with its own tools".to_owned()
+                "`koios certs init` did not make this CA. Issue certificates with its own tools".into()
             );
         };
         let pem = pem::encode(&pem::Pem::new("CERTIFICATE", der.to_vec())).replace('\r', "");
@@ -90,12 +91,12 @@ impl Authority {
         hosts: &[String],
         key: &[u8],
         validity: Range<i64>,
-    ) -> Result<String, String> {
+    ) -> Result<String, TlsError> {
         if key.len() != PUBLIC_KEY_BYTES {
-            return Err("the public key is not one of P-256".to_owned());
+            return Err("the public key is not one of P-256".into());
         }
         if validity.start > self.certificate.not_after {
-            return Err("the CA has expired. Replace it with `koios certs rotate --authority`".to_owned());
+            return Err("the CA has expired. Replace it with `koios certs rotate --authority`".into());
         }
         let sign = || {
             let mut params = parameters(&name.node, validity);
@@ -108,7 +109,7 @@ impl Authority {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             params.signed_by(&PublicKey(key), &self.issuer)
         };
-        sign().map(|certificate| certificate.pem()).map_err(|e| e.to_string())
+        Ok(sign()?.pem())
     }
 }
 
@@ -178,7 +179,7 @@ mod tests {
         ] {
             assert_eq!(callee.verify(&caller.chain, day * DAY), Err(want.into()));
         }
-        assert!(Revocations::parse("node a\nn2").unwrap_err().starts_with("line 2"));
+        assert!(Revocations::parse("node a\nn2").unwrap_err().to_string().starts_with("line 2"));
     }
 
     #[test]

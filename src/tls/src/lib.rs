@@ -7,6 +7,7 @@
 mod authority;
 mod certificate;
 mod client_verifier;
+mod error;
 mod node;
 mod p521;
 mod server;
@@ -21,6 +22,7 @@ use rustls::{ClientConfig, crypto};
 
 pub use authority::{Authority, generate_key, random_token};
 pub use certificate::{Certificate, NodeName};
+pub use error::{ClientTlsError, TlsError};
 pub use node::{NODE_PROTOCOL, NodeTls, Revocations};
 pub use server::{KeyedChain, ServerTls};
 use verifier::CaFileVerifier;
@@ -45,28 +47,29 @@ impl ClientTls<'_> {
     ///
     /// # Errors
     /// The part that cannot be used, and why.
-    pub fn config(self) -> Result<ClientConfig, (&'static str, String)> {
+    pub fn config(self) -> Result<ClientConfig, ClientTlsError> {
         let provider = Arc::new(crypto::aws_lc_rs::default_provider());
         let verifier = certificates(self.ca)
             .and_then(|trusted| CaFileVerifier::new(trusted, provider.signature_verification_algorithms))
-            .map_err(|why| ("CA", why))?;
+            .map_err(|why| ClientTlsError::new("CA", why))?;
         let versions: Vec<_> =
             [self.tls13.then_some(&TLS13), self.tls12.then_some(&TLS12)].into_iter().flatten().collect();
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
-            .map_err(|_| ("TLS versions", "`min_version` is greater than `max_version`".to_owned()))?
+            .map_err(|_| ClientTlsError::new("TLS versions", "`min_version` is greater than `max_version`"))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match self.identity {
             None => builder.with_no_client_auth(),
             Some(pem) => {
-                let chain = certificates(pem).map_err(|why| ("client certificate", why))?;
+                let chain =
+                    certificates(pem).map_err(|why| ClientTlsError::new("client certificate", why))?;
                 let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| {
-                    ("client key", "no private key in PEM form without a password".to_owned())
+                    ClientTlsError::new("client key", "no private key in PEM form without a password")
                 })?;
                 builder
                     .with_client_auth_cert(chain, key)
-                    .map_err(|e| ("client certificate", e.to_string()))?
+                    .map_err(|e| ClientTlsError::new("client certificate", e))?
             }
         };
         config.alpn_protocols =
@@ -79,8 +82,6 @@ impl ClientTls<'_> {
 ///
 /// # Errors
 /// If it is not valid PEM.
-pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<_, _>>()
-        .map_err(|_| "it is not valid PEM".to_owned())
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    Ok(CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?)
 }

@@ -17,6 +17,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
 
+use crate::TlsError;
 use crate::certificate::Certificate;
 use crate::client_verifier::{ClientVerifier, parse};
 use crate::server::{KeyedChain, forbid_resumption};
@@ -34,7 +35,7 @@ impl Revocations {
     ///
     /// # Errors
     /// The first line that has another form.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, TlsError> {
         let mut all = BTreeSet::new();
         for (line, number) in text.lines().zip(1..) {
             match line.split('#').next().unwrap_or("").split_whitespace().collect::<Vec<_>>()[..] {
@@ -44,9 +45,7 @@ impl Revocations {
                     all.insert(serial(hex))
                 }
                 _ => {
-                    return Err(format!(
-                        "line {number} of the revoked certificates: write `node NAME` or `serial HEX`"
-                    ));
+                    return Err(TlsError::RevocationLine(number));
                 }
             };
         }
@@ -87,28 +86,26 @@ impl NodeTls {
     ///
     /// # Errors
     /// The part that cannot be used.
-    pub fn new(own: KeyedChain, cas: &str, crls: &str, revoked: Revocations) -> Result<Self, String> {
+    pub fn new(own: KeyedChain, cas: &str, crls: &str, revoked: Revocations) -> Result<Self, TlsError> {
         let cas = crate::certificates(cas.as_bytes()).unwrap_or_default();
         let mut verifier = ClientVerifier::new(cas, ClientAuth { is_required: true, is_verified: true });
         if verifier.trusted.is_empty() {
-            return Err("the CA file has no CERTIFICATE in PEM format".to_owned());
+            return Err("the CA file has no CERTIFICATE in PEM format".into());
         }
         let lists = CertificateRevocationListDer::pem_slice_iter(crls.as_bytes());
         let lists = lists.map(|der| Some(webpki::OwnedCertRevocationList::from_der(&der.ok()?).ok()?.into()));
         verifier.revocation_lists = lists.collect::<Option<_>>().unwrap_or_default();
         if verifier.revocation_lists.is_empty() && !crls.trim().is_empty() {
-            return Err("the CRL file must have lists of version 2 in PEM format".to_owned());
+            return Err("the CRL file must have lists of version 2 in PEM format".into());
         }
         let (verifier, provider) = (Arc::new(verifier), Arc::new(aws_lc_rs::default_provider()));
         let (chain, resolver) = (own.signer.cert.clone(), Arc::new(SingleCertAndKey::from(own.signer)));
         let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|e| e.to_string())?
+            .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(resolver.clone());
         let mut client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|e| e.to_string())?
+            .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(CalleeVerifier(verifier.clone())))
             .with_client_cert_resolver(resolver);

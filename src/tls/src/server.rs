@@ -15,6 +15,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 
+use crate::TlsError;
 use crate::certificate::Certificate;
 use crate::client_verifier::ClientVerifier;
 
@@ -31,7 +32,7 @@ const MISSING_SUITES: [&str; 8] = [
     "TLS_RSA_WITH_AES_128_GCM_SHA256",
     "TLS_RSA_WITH_AES_256_GCM_SHA384",
 ];
-static CURVES: [(&str, &dyn SupportedKxGroup); 5] = [
+pub(crate) static CURVES: [(&str, &dyn SupportedKxGroup); 5] = [
     ("X25519", kx_group::X25519),
     ("X25519MLKEM768", kx_group::X25519MLKEM768),
     ("CurveP256", kx_group::SECP256R1),
@@ -50,7 +51,7 @@ impl KeyedChain {
     ///
     /// # Errors
     /// Which of them cannot be used, and why.
-    pub fn parse(chain: &str, key: &str) -> Result<Self, String> {
+    pub fn parse(chain: &str, key: &str) -> Result<Self, TlsError> {
         let chain = crate::certificates(chain.as_bytes()).unwrap_or_default();
         let leaf =
             chain.first().and_then(|der| Certificate::parse(der)).ok_or("no CERTIFICATE in PEM format")?;
@@ -59,7 +60,7 @@ impl KeyedChain {
         let key = aws_lc_rs::sign::any_supported_type(&key)
             .map_err(|_| "the key must be ECDSA, Ed25519, or RSA with at least 2048 bits")?;
         if key.public_key().is_some_and(|public| public[..] != leaf.public_key[..]) {
-            return Err("the key belongs to another certificate".to_owned());
+            return Err("the key belongs to another certificate".into());
         }
         Ok(Self { signer: CertifiedKey::new(chain, key), leaf })
     }
@@ -87,7 +88,7 @@ impl ServerTls {
         own: KeyedChain,
         client_cas: Vec<CertificateDer<'static>>,
         protocols: &[&str],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, TlsError> {
         let mut missing = Vec::new();
         let provider = provider(settings, &mut missing)?;
         let allowed = settings.min_version.unwrap_or(MinTlsVersion::Tls12) as u8
@@ -130,7 +131,7 @@ pub(crate) fn forbid_resumption(config: &mut ServerConfig) {
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
 }
 
-fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<CryptoProvider, String> {
+fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<CryptoProvider, TlsError> {
     let (all, mut chosen) = (aws_lc_rs::default_provider(), aws_lc_rs::default_provider());
     chosen.cipher_suites.retain(|suite| settings.cipher_suites.is_empty() || suite.tls13().is_some());
     for name in &settings.cipher_suites {
@@ -139,9 +140,7 @@ fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<Cry
             None if TLS13_SUITES.contains(&name.as_str()) => {}
             None if MISSING_SUITES.contains(&name.as_str()) => missing.push(name.clone()),
             None => {
-                return Err(format!(
-                    "unknown cipher: {name}. Write e.g. TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
-                ));
+                return Err(TlsError::UnknownCipher(name.clone()));
             }
         }
     }
@@ -149,7 +148,7 @@ fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<Cry
         chosen.kx_groups.clear();
     }
     for name in &settings.curves {
-        let unknown = || format!("unknown curve: {name}. Known: {}", CURVES.map(|c| c.0).join(", "));
+        let unknown = || TlsError::UnknownCurve(name.clone());
         let (_, curve) = CURVES.iter().find(|(known, _)| known == name).ok_or_else(unknown)?;
         chosen.kx_groups.push(*curve);
     }

@@ -14,6 +14,7 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
+use crate::TlsError;
 use crate::certificate::BASIC_CONSTRAINTS;
 
 #[derive(Debug)]
@@ -27,10 +28,10 @@ impl CaFileVerifier {
     pub(crate) fn new(
         trusted: Vec<CertificateDer<'static>>,
         algorithms: WebPkiSupportedAlgorithms,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         match roots.add_parsable_certificates(trusted.iter().cloned()) {
-            (0, _) => Err("no certificate in it".to_owned()),
+            (0, _) => Err("no certificate in it".into()),
             _ => Ok(Self { trusted, roots, algorithms }),
         }
     }

@@ -259,7 +259,7 @@ async fn match_block(
 ) -> Result<(u64, Tombstones), StorageError> {
     let nothing = (0, Tombstones::default());
     let meta = match bucket.get(&format!("{id}/{META}")).await {
-        Ok(bytes) => BlockMeta::parse(&bytes)?,
+        Ok(bytes) => BlockMeta::parse(&bytes).map_err(StorageError::other)?,
         // The block is being uploaded or deleted.
         Err(ObjstoreError::NotFound(_)) => return Ok(nothing),
         Err(e) => return Err(e.into()),

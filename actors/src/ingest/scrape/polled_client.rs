@@ -66,10 +66,11 @@ impl PolledClient {
     }
 
     pub async fn fetch(&self) -> Result<Vec<StaticGroup>, String> {
-        match self {
+        let groups = match self {
             Self::Http(client) => client.fetch_groups().await,
-            Self::Provider(provider) => provider.refresh().await.map_err(|e| e.to_string()),
-        }
+            Self::Provider(provider) => provider.refresh().await,
+        };
+        groups.map_err(|e| e.to_string())
     }
 
     /// Returns when the server reports a change. Most never do.

@@ -148,7 +148,7 @@ impl PolledSources {
         let list = match std::fs::read_to_string(&path).map(|text| parse(&text)) {
             Ok(Ok(groups)) => SourceTargetList::from_saved(groups),
             Ok(Err(err)) => {
-                tracing::warn!(path = %path.display(), err, "saved target list is corrupted; starting without it");
+                tracing::warn!(path = %path.display(), %err, "saved target list is corrupted; starting without it");
                 SourceTargetList::default()
             }
             Err(_) => SourceTargetList::default(),

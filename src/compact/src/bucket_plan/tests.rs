@@ -188,7 +188,7 @@ fn coarse_blocks_that_overlap_stay_and_old_ones_expire() {
     assert_eq!(steps, [CompactionStep::Mark { block: old, why: MarkReason::Expired }]);
     assert!(policy.validate().is_ok());
     let short = CompactionPolicy { retention_ms: [HOUR_MS, 0, 0], ..CompactionPolicy::default() };
-    assert!(short.validate().unwrap_err().contains("--retention.resolution-raw"));
+    assert!(short.validate().unwrap_err().to_string().contains("--retention.resolution-raw"));
     assert!(CompactionPolicy { downsample: false, ..short }.validate().is_ok());
 }
 

@@ -46,13 +46,18 @@ pub enum BlockDecision {
     },
 }
 
+/// The stored form of a decision is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("a decision that cannot be read: {0}")]
+pub struct DecisionError(#[source] serde_json::Error);
+
 impl BlockDecision {
     /// Reads the object.
     ///
     /// # Errors
     /// What is wrong with it, as text.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        serde_json::from_slice(bytes).map_err(|e| format!("a decision that cannot be read: {e}"))
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecisionError> {
+        serde_json::from_slice(bytes).map_err(DecisionError)
     }
 
     /// Encodes the content of the key.
@@ -103,7 +108,7 @@ mod tests {
         assert_eq!(String::from_utf8(commit.to_json()).unwrap(), text);
         let abort = BlockDecision::Abort { by: "m".to_owned() };
         for d in [commit, abort] {
-            assert_eq!(BlockDecision::parse(&d.to_json()), Ok(d.clone()));
+            assert_eq!(BlockDecision::parse(&d.to_json()).unwrap(), d.clone());
             assert_eq!(d.meta(), None);
         }
         assert!(BlockDecision::parse(b"{\"verdict\":\"maybe\"}").is_err());

@@ -65,7 +65,7 @@ pub async fn create(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     for outcome in state.run_on_network(all).await? {
         match outcome {
             Ok((url, id)) => created.push(json!({ "url": url, "silenceID": id })),
-            Err(why) => notes.warnings.push(why),
+            Err(why) => notes.warnings.push(why.to_string()),
         }
     }
     if created.is_empty() {

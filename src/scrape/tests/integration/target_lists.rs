@@ -54,5 +54,8 @@ async fn a_request_for_a_list_ends_at_the_refresh_interval() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         drop(stream);
     });
-    assert_eq!(client(&silent.await, "1s").fetch_groups().await.unwrap_err(), "no answer within 1 s");
+    assert_eq!(
+        client(&silent.await, "1s").fetch_groups().await.unwrap_err().to_string(),
+        "no answer within 1 s"
+    );
 }

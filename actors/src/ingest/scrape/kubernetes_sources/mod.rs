@@ -60,7 +60,7 @@ impl KubernetesSources {
                 new
             })
         };
-        Ok(koios_kubernetes::namespaces(config)?.iter().map(open).collect())
+        Ok(koios_kubernetes::namespaces(config).map_err(|e| e.to_string())?.iter().map(open).collect())
     }
 
     pub(super) fn open_operator(&self, options: &OperatorOptions) -> OperatorObjects {
