@@ -22,10 +22,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use koios_client::HttpClient;
 use koios_model::{Clock, Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_remote::read::client::ReadResponseLimits;
-use koios_client::HttpClient;
 use koios_store::CatalogueView;
 
 use args::FirstSampleTime;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use koios_chunk::SeriesChunks;
+use koios_client::http_client::{HttpClient, reason};
 use koios_remote::read::chunked_response::CONTENT_TYPE;
 use koios_remote::read::client::{FrameReader, ReadResponseLimits, decode_sampled, encode_request};
 use koios_remote::read::{ReadQuery, ResponseType};
-use koios_client::http_client::{HttpClient, reason};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 use tokio::sync::Semaphore;

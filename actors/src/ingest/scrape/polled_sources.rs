@@ -182,8 +182,8 @@ impl PolledSources {
                 PollAction::PollSource => {
                     let source = entry.source.clone();
                     // A task of its own, so that a panic is only a failed refresh.
-                    let fetch = self.setup.net.spawn(async move { source.fetch().await });
-                    self.setup.net.spawn(async move {
+                    let fetch = self.setup.tasks.net().spawn(async move { source.fetch().await });
+                    self.setup.tasks.net().spawn(async move {
                         me.handle_source_response(
                             key,
                             now_ns,
@@ -194,7 +194,7 @@ impl PolledSources {
                 PollAction::PollLeader(member) => {
                     entry.leadership.record_node_poll(now_ns);
                     let request = SourceRequest { key: HexKey(key), etag: HexKey(entry.list.etag()) };
-                    self.setup.net.spawn(async move {
+                    self.setup.tasks.net().spawn(async move {
                         let response =
                             me.setup.peers.call::<SourceTargets>(&member, &request, CALL_TIMEOUT).await;
                         me.handle_leader_response(key, response);
@@ -265,7 +265,7 @@ impl PolledSources {
         let (path, text) = (path(&self.setup.dir, key), entry.list.text().clone());
         // Not on the threads that serve the network. The order is kept, because there is one request at a
         // time.
-        self.setup.net.spawn_blocking(move || {
+        self.setup.tasks.net().spawn_blocking(move || {
             let kept = std::fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))
                 .map_err(|e| e.to_string())
                 .and_then(|()| replace_file(&path, &text).map_err(|e| e.to_string()));

@@ -7,8 +7,8 @@ use koios_cluster::{ClusterView, Member};
 use koios_model::Clock;
 use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::sd_leadership::ranks;
+use koios_runtime::Tasks;
 use koios_telemetry::MetricWriter;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::kubernetes_sources::{KubernetesChanges, KubernetesSources};
@@ -24,8 +24,8 @@ pub struct SourcesSetup {
     pub peers: Arc<PeerClients>,
     /// Directory of the saved target lists.
     pub dir: PathBuf,
-    /// Runtime for the requests.
-    pub net: Handle,
+    /// Runs the requests and loops.
+    pub tasks: Tasks,
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
 }

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use koios_config::{GlobalConfig, KubernetesConnection, ScrapeConfig};
+use koios_runtime::Tasks;
 use serde_json::Value;
-use tokio::runtime::Handle;
 
 use crate::client::ApiClient;
 use crate::object::Object;
@@ -60,11 +60,11 @@ pub struct OperatorObjects {
 }
 
 impl OperatorObjects {
-    /// `open` gives the collection of each scope. `client` reads Secrets and ConfigMaps, on `net`.
+    /// `open` gives the collection of each scope. `client` reads Secrets and ConfigMaps, under `tasks`.
     pub fn new(
         options: &OperatorOptions,
         client: Arc<ApiClient>,
-        net: Handle,
+        tasks: Tasks,
         open: impl FnMut(Scope) -> Arc<Collection>,
     ) -> Self {
         let namespaces =
@@ -74,7 +74,7 @@ impl OperatorObjects {
         Self {
             collections: scopes.map(open).collect(),
             connection: options.connection.clone(),
-            secrets: SecretCache::new(client, net),
+            secrets: SecretCache::new(client, tasks),
             revisions: Vec::new(),
             global: GlobalConfig::default(),
             jobs: BTreeMap::new(),

@@ -9,15 +9,15 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base64::Engine;
+use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::runtime::Handle;
 
 use crate::client::ApiClient;
 use crate::scope::escape;
 
-const REFRESH: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One key of a Secret or ConfigMap.
 pub(super) struct KeyReference<'a> {
@@ -49,14 +49,14 @@ impl SecretData {
 
 pub(super) struct SecretCache {
     client: Arc<ApiClient>,
-    net: Handle,
+    tasks: Tasks,
     by_path: HashMap<String, Weak<SecretData>>,
     changed: Arc<AtomicBool>,
 }
 
 impl SecretCache {
-    pub fn new(client: Arc<ApiClient>, net: Handle) -> Self {
-        Self { client, net, by_path: HashMap::new(), changed: Arc::default() }
+    pub fn new(client: Arc<ApiClient>, tasks: Tasks) -> Self {
+        Self { client, tasks, by_path: HashMap::new(), changed: Arc::default() }
     }
 
     /// Whether any content has changed since the last call.
@@ -72,7 +72,10 @@ impl SecretCache {
         self.by_path.get(&path).and_then(Weak::upgrade).unwrap_or_else(|| {
             let data = Arc::default();
             self.by_path.insert(path.clone(), Arc::downgrade(&data));
-            self.net.spawn(refresh(self.client.clone(), path, Arc::downgrade(&data), self.changed.clone()));
+            let state = (self.client.clone(), path, Arc::downgrade(&data), self.changed.clone());
+            self.tasks.supervise("kubernetes-secret", state, |(client, path, data, changed)| {
+                refresh(client, path, data, changed)
+            });
             data
         })
     }
@@ -85,7 +88,7 @@ async fn refresh(client: Arc<ApiClient>, path: String, data: Weak<SecretData>, c
         let json = response
             .map_err(|e| e.message)
             .and_then(|body| serde_json::from_slice(&body).map_err(|e| e.to_string()));
-        let pause = if json.is_ok() { REFRESH } else { RETRY };
+        let pause = if json.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         let new = Some(json.map(|json: Value| json["data"].clone()));
         if let Some(data) = data.upgrade() {
             let mut kept = data.0.lock();

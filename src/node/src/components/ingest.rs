@@ -256,7 +256,7 @@ impl IngestComponents {
             views: gossip.subscribe(),
             peers: peers.clone(),
             dir: settings.args.storage_path.join("discovery"),
-            net: self.runtime.net.clone(),
+            tasks: self.runtime.tasks.clone(),
             clock: self.runtime.clock.clone(),
         })
     }

@@ -72,17 +72,18 @@ impl ApiServer {
             shared.watch.try_join_next();
             if shared.watch.is_empty() && shared.takeover.is_due(rank, now_ns) {
                 shared.collection.state.lock().health = WatchHealth::Starting;
-                shared
-                    .watch
-                    .spawn_on(Collection::clone(&shared.collection).watch(self.client.clone()), &setup.net);
+                shared.watch.spawn_on(
+                    Collection::clone(&shared.collection).watch(self.client.clone()),
+                    setup.tasks.net(),
+                );
             }
             if is_shared {
-                shared.saved.save_if_due(&shared.collection, now_ns, &setup.net);
+                shared.saved.save_if_due(&shared.collection, now_ns, setup.tasks.net());
             }
         }
         request.try_join_next();
         if rank > 0 && request.is_empty() {
-            request.spawn_on(self.clone().follow(leader.clone(), setup.clone()), &setup.net);
+            request.spawn_on(self.clone().follow(leader.clone(), setup.clone()), setup.tasks.net());
         }
     }
 

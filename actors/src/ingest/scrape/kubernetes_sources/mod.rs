@@ -65,7 +65,7 @@ impl KubernetesSources {
 
     pub(super) fn open_operator(&self, options: &OperatorOptions) -> OperatorObjects {
         let server = self.server(&options.connection);
-        OperatorObjects::new(options, server.client.clone(), self.setup.net.clone(), |scope| {
+        OperatorObjects::new(options, server.client.clone(), self.setup.tasks.clone(), |scope| {
             self.collection(&server, scope)
         })
     }
