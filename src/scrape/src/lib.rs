@@ -28,7 +28,6 @@ pub use ingest::{
     CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLoopState, ScrapeReport, ScrapedExemplar,
     ScrapedHistogram, ScrapedSample, SharedFamilies,
 };
-pub use koios_client::{HttpClient, http_client}; // MOVED
 pub use native_histogram::NativeHistogram;
 pub use schedule::{current_due, due_after, next_due, schedule_offset, timeout_when_late};
 pub use target::{Target, TargetError, TargetGroup, TargetSet, populate_labels};

@@ -6,9 +6,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use koios_client::HttpClient;
 use koios_config::{Config, expand_globs};
 use koios_scrape::target::ADDRESS;
-use koios_scrape::{FileDiscovery, HttpClient, TargetSet, static_groups};
+use koios_scrape::{FileDiscovery, TargetSet, static_groups};
 
 use crate::unsupported_config;
 

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use koios_auth::file_value::FileReader;
+use koios_client::HttpClient;
+use koios_client::http_client::reason;
 use koios_config::HttpClientConfig;
 use koios_model::SystemClock;
-use koios_scrape::HttpClient;
-use koios_scrape::http_client::reason;
 use reqwest::{Method, StatusCode, Url};
 
 use crate::ToolResult;
