@@ -111,7 +111,7 @@ impl RuleStore {
             }
             Ok(())
         };
-        tokio::task::spawn_blocking(merge).await?
+        koios_scheduler::compute(merge).await?
     }
 }
 

@@ -31,6 +31,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("kubernetes", 2, &["scrape"]),
     ("objstore", 2, &[]),
     ("client", 2, &[]),
+    ("scheduler", 2, &[]),
     ("cluster", 3, &[]),
     ("notifier", 3, &[]),
     ("placement", 4, &[]),

@@ -212,7 +212,7 @@ impl ApiState {
         }
     }
 
-    /// Runs a future on the network runtime. It is aborted if the caller is dropped.
+    /// Runs a future on the network runtime, for the tenant of the request. It is aborted if the caller is dropped.
     ///
     /// # Errors
     /// The error of the future, or `internal` if it panicked.
@@ -230,7 +230,7 @@ impl ApiState {
                 self.0.abort();
             }
         }
-        let mut task = AbortOnDrop(self.net.spawn(work));
+        let mut task = AbortOnDrop(koios_scheduler::spawn(&self.net, work));
         match (&mut task.0).await {
             Ok(result) => result.map_err(Into::into),
             Err(_) => Err(ApiError::internal(

@@ -226,6 +226,7 @@ impl RunningNode {
             receiver,
             shares: koios_http::tenants::RequestShares::new(
                 crate::servers::open_files::http_connections_max(),
+                f.runtime.pool.clone(),
             ),
         });
         let http = servers::http::start(web, state.clone(), s, f.cluster.security.clone())?;

@@ -14,6 +14,7 @@ mod deep_recursion;
 mod engine;
 mod functions;
 mod histograms;
+mod parse_cost;
 mod plan;
 pub mod promqltest;
 pub mod syntax;
@@ -25,6 +26,7 @@ pub use api::{
     SeriesSource, SumBounds, VectorSample,
 };
 pub use engine::{bare_notes, summarizes_steps};
+pub use parse_cost::is_quick_to_parse;
 pub use plan::{QueryPlan, StepWindows};
 pub use syntax::ast::Expr;
 pub use syntax::{

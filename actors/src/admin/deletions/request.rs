@@ -75,7 +75,7 @@ impl Deletions {
         let this = self.clone();
         let work =
             async move { this.carry_out(this.admit(this.name(selectors, mint, maxt).await).await?).await };
-        self.setup.runtime.net.spawn(work).await?
+        koios_scheduler::spawn(&self.setup.runtime.net, work).await?
     }
 
     /// Gives the deletion its id and its time, which is after the last copy of all acknowledged samples is stored.

@@ -31,7 +31,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
 }
 
 async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
-    let params = Params::from_url(request)?;
+    let params = Params::from_url(request)?.parse_slow_selectors().await?;
     let partial = params.partial()?.unwrap_or(state.querier.limits().partial_response);
     let selectors = params.selectors().map_err(ApiError::bad_data)?;
     let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");

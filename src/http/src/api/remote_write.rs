@@ -1,7 +1,7 @@
 //! `/api/v1/write`, and the same endpoint with the paths of Mimir and Thanos: remote write 1.0 and 2.0.
 //!
 //! Passes the body in pieces to the receiver, which checks all limits and creates the response. Decoding and
-//! storing run on the network runtime. Large bodies are decoded on a blocking thread. Responses are plain
+//! storing run on the network runtime. Large bodies are decoded on another thread. Responses are plain
 //! text, as in Prometheus.
 
 use std::sync::Arc;
@@ -43,7 +43,6 @@ pub async fn handle(
         Ok(intake) => intake,
         Err(answer) => return Ok(reply(answer)),
     };
-    let net = state.net.clone();
     let tenant = state
         .querier
         .tenancy()
@@ -53,12 +52,7 @@ pub async fn handle(
     let work = async move {
         let opened = if intake.bytes() > INLINE_BYTES_MAX {
             let receiver = receiver.clone();
-            let opening = net.spawn_blocking(move || receiver.decode(intake));
-            opening.await.map_err(|_| {
-                ApiError::internal(
-                    "internal error while handling the request. This is a bug; the log has the details",
-                )
-            })?
+            crate::tenants::compute(move || receiver.decode(intake)).await?
         } else {
             receiver.decode(intake)
         };

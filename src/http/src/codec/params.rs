@@ -15,6 +15,7 @@ use koios_model::Matcher;
 use koios_model::duration::parse_duration;
 use koios_model::format::parse_go_float;
 use koios_model::timestamp::parse_time;
+use koios_promql::is_quick_to_parse;
 use koios_tenant::{TenantAccess, TenantScope};
 
 use super::response::ApiError;
@@ -30,19 +31,32 @@ pub const PAIRS_MAX: usize = 4096;
 const MIN_TIME: &str = "-292273086-05-16T16:47:06Z";
 const MAX_TIME: &str = "292277025-08-18T07:12:54.999999999Z";
 
-/// Decoded parameters, those of the body before those of the URL; the tenants of the request, and what it has taken.
+/// The parameters whose values are selectors.
+const SELECTOR_PARAMETERS: [&str; 2] = ["match[]", "storeMatch[]"];
+
+/// Selectors, or why they do not parse.
+type ParsedSelectors = Result<Vec<Vec<Matcher>>, String>;
+
+/// The decoded parameters of a request.
 #[derive(Clone, Debug, Default)]
-pub struct Params(Vec<(String, String)>, Option<TenantAccess>, Option<Arc<RequestShare>>);
+pub struct Params {
+    /// Those of the body before those of the URL.
+    pairs: Vec<(String, String)>,
+    access: Option<TenantAccess>,
+    share: Option<Arc<RequestShare>>,
+    /// The selectors that would have held up an HTTP worker, by parameter.
+    parsed: Vec<(&'static str, ParsedSelectors)>,
+}
 
 impl Params {
     /// Creates parameters from decoded pairs.
     pub fn new(pairs: Vec<(String, String)>) -> Self {
-        Self(pairs, None, None)
+        Self { pairs, ..Self::default() }
     }
 
     /// The tenants of the request; `None` if the node has none.
     pub(crate) fn access(&self) -> Option<&TenantAccess> {
-        self.1.as_ref()
+        self.access.as_ref()
     }
 
     /// The scope of `access`.
@@ -57,18 +71,18 @@ impl Params {
     pub fn from_url(request: &HttpRequest) -> Result<Self, ApiError> {
         let mut pairs = Vec::new();
         decode_pairs(query_string(request).as_bytes(), &mut pairs)?;
-        Ok(Self(pairs, tenants::access(request), None))
+        Ok(Self { access: tenants::access(request), ..Self::new(pairs) })
     }
 
     /// The first value of `name`. `None` if it is missing or empty.
     pub fn first(&self, name: &str) -> Option<&str> {
         // As in Go, only the first value counts.
-        self.0.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str()).filter(|v| !v.is_empty())
+        self.pairs.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str()).filter(|v| !v.is_empty())
     }
 
     /// All values of `name`.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(n, _)| n == name).map(|(_, v)| v.as_str())
+        self.pairs.iter().filter(move |(n, _)| n == name).map(|(_, v)| v.as_str())
     }
 
     /// The first value of a parameter that must be given.
@@ -162,13 +176,37 @@ impl Params {
         }
     }
 
-    /// Gives the parameter `query` to `work`, on another thread if it is long.
+    /// Gives the parameter `query` to `work`, on another thread if parsing it may take long.
     pub(crate) async fn with_query<T: Send + 'static>(
         &self,
         work: impl FnOnce(&str) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let query = self.first("query").unwrap_or_default().to_owned();
-        work_apart(query.len() > LARGE_BYTES, move || work(&query)).await
+        if is_quick_to_parse(&query) { work(&query) } else { tenants::compute(move || work(&query)).await? }
+    }
+
+    /// Parses selectors on another thread, if that may take long.
+    pub(crate) async fn parse_slow_selectors(mut self) -> Result<Self, ApiError> {
+        for name in SELECTOR_PARAMETERS {
+            if self.all(name).map(str::len).sum::<usize>() > LARGE_BYTES
+                || !self.all(name).all(is_quick_to_parse)
+            {
+                let parse = move || {
+                    self.parsed.push((name, self.parsed_selectors(name)));
+                    self
+                };
+                self = tenants::compute(parse).await?;
+            }
+        }
+        Ok(self)
+    }
+
+    /// The selectors in the values of a parameter.
+    pub(crate) fn parsed_selectors(&self, name: &str) -> ParsedSelectors {
+        match self.parsed.iter().find(|(parameter, _)| *parameter == name) {
+            Some((_, parsed)) => parsed.clone(),
+            None => koios_promql::parse_selectors(self.all(name)).map_err(|e| e.to_string()),
+        }
     }
 
     /// The selectors of `match[]`.
@@ -177,8 +215,7 @@ impl Params {
     /// Prometheus' message, if a selector does not parse or matches all series. The endpoints add different
     /// prefixes.
     pub fn selectors(&self) -> Result<Vec<Vec<Matcher>>, String> {
-        let selectors = koios_promql::parse_selectors(self.all("match[]")).map_err(|e| {
-            let why = e.to_string();
+        let selectors = self.parsed_selectors("match[]").map_err(|why| {
             // As in Prometheus, the message for `match[]` has no position.
             if why.ends_with(MATCHES_ALL) { MATCH_MATCHES_ALL.to_owned() } else { why }
         })?;
@@ -186,7 +223,7 @@ impl Params {
             return Err(MATCH_MATCHES_ALL.to_owned());
         }
         let bytes = selectors.iter().flatten().map(Matcher::memory_bytes).sum();
-        self.2.iter().try_for_each(|share| share.take_memory(bytes)).map_err(|e| e.message)?;
+        self.share.iter().try_for_each(|share| share.take_memory(bytes)).map_err(|e| e.message)?;
         Ok(selectors)
     }
 }
@@ -228,27 +265,44 @@ impl FromRequest for Params {
         let kind = request.headers().get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("");
         let body_kind = BodyKind::of(kind, request.method());
         let (mut payload, share) = (payload.take(), tenants::share(request));
+        let length =
+            request.headers().get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
         Box::pin(async move {
             let mut pairs = Vec::new();
             if body_kind != BodyKind::Ignored {
-                let mut body = Vec::new();
-                while let Some(part) = payload.next().await {
-                    let part =
-                        part.map_err(|e| ApiError::bad_data(format!("error parsing form values: {e}")))?;
-                    if body.len() + part.len() > BODY_BYTES_MAX {
-                        return Err(ApiError::bad_data(
-                            "error parsing form values: http: request body too large".into(),
-                        ));
-                    }
-                    share.iter().try_for_each(|share| share.take_text(part.len()))?;
-                    body.extend_from_slice(&part);
-                }
+                let body = read_body(&mut payload, length.unwrap_or(0), share.as_deref()).await?;
                 body_kind.read(body, &query, &mut pairs).await?;
             }
             decode_pairs(query.as_bytes(), &mut pairs)?;
-            Ok(Params(pairs, access, share))
+            Params { access, share, ..Params::new(pairs) }.parse_slow_selectors().await
         })
     }
+}
+
+/// Reads a form. Its announced `length` is counted before any of it is read.
+async fn read_body(
+    payload: &mut Payload,
+    length: usize,
+    share: Option<&RequestShare>,
+) -> Result<Vec<u8>, ApiError> {
+    let bad = |why: &str| ApiError::bad_data(format!("error parsing form values: {why}"));
+    let mut counted = 0;
+    let mut count = |total: usize| {
+        if total > BODY_BYTES_MAX {
+            return Err(bad("http: request body too large"));
+        }
+        let more = total.saturating_sub(counted);
+        counted += more;
+        share.map_or(Ok(()), |share| share.take_text(more))
+    };
+    count(length)?;
+    let mut body = Vec::with_capacity(length);
+    while let Some(part) = payload.next().await {
+        let part = part.map_err(|e| bad(&e.to_string()))?;
+        count(body.len() + part.len())?;
+        body.extend_from_slice(&part);
+    }
+    Ok(body)
 }
 
 /// What the body of a request is.
@@ -289,7 +343,7 @@ impl BodyKind {
                     let mut pairs = Vec::new();
                     decode_pairs(&body, &mut pairs).map(|()| pairs)
                 };
-                pairs.extend(work_apart(true, decode).await?);
+                pairs.extend(tenants::compute(decode).await??);
                 Ok(())
             }
             BodyKind::Multipart(boundary) => multipart_pairs(body, boundary, pairs).await,
@@ -308,18 +362,6 @@ impl BodyKind {
 
 /// Work on more bytes of a request than this would delay the other connections of its HTTP worker.
 const LARGE_BYTES: usize = 16 << 10;
-
-/// Does the work for a large request on another thread.
-async fn work_apart<T: Send + 'static>(
-    is_large: bool,
-    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
-) -> Result<T, ApiError> {
-    if is_large {
-        actix_web::web::block(work).await.map_err(|e| ApiError::internal(&e.to_string()))?
-    } else {
-        work()
-    }
-}
 
 async fn multipart_pairs(
     body: Vec<u8>,

@@ -15,6 +15,7 @@ use actix_web::{Error, HttpMessage, HttpRequest, web};
 use koios_auth::routes::Rule;
 use koios_auth::{Principal, Role};
 use koios_model::ErrorCode;
+use koios_scheduler::TenantWork;
 use koios_tenant::{TenantAccess, TenantError, TenantGrant, TenantScope};
 
 use crate::api_state::ApiState;
@@ -92,6 +93,14 @@ pub(crate) fn share(request: &HttpRequest) -> Option<Arc<RequestShare>> {
     request.extensions().get().cloned()
 }
 
+/// Does long work for a request on another thread, in the share of its tenant.
+pub(crate) async fn compute<T: Send + 'static>(
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let why = "internal error while handling the request. This is a bug; the log has the details";
+    koios_scheduler::compute(job).await.map_err(|_| ApiError::internal(why))
+}
+
 /// The tenants of a request; `None` if the cluster has none.
 pub(crate) fn access(request: &HttpRequest) -> Option<TenantAccess> {
     request.extensions().get().cloned()
@@ -112,7 +121,7 @@ impl From<TenantError> for ApiError {
     }
 }
 
-fn admit(request: &ServiceRequest) -> Result<(), ApiError> {
+fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
     let principal = request.extensions().get::<Arc<Principal>>().cloned();
     let (Some(state), Some(principal)) = (request.app_data::<web::Data<ApiState>>(), principal) else {
         return Err(ApiError::internal("the request has no principal"));
@@ -130,10 +139,11 @@ fn admit(request: &ServiceRequest) -> Result<(), ApiError> {
         share.take_text(request.query_string().len())?;
         request.extensions_mut().insert(Arc::new(share));
     }
+    let work = scope.filter(|_| is_data).and_then(|scope| state.shares.work(scope, is_write));
     if let Some(access) = access {
         request.extensions_mut().insert(access);
     }
-    Ok(())
+    Ok(work)
 }
 
 fn find_tenants(
@@ -186,7 +196,8 @@ pub async fn separate_tenants(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     match admit(&request) {
-        Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
+        Ok(None) => Ok(next.call(request).await?.map_into_boxed_body()),
+        Ok(Some(work)) => Ok(work.scope(async { next.call(request).await }).await?.map_into_boxed_body()),
         // Its connection is free for others then.
         Err(e) if e.code == ErrorCode::Unavailable => {
             let mut response = request.error_response(e);

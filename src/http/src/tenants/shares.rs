@@ -1,4 +1,4 @@
-//! The share of each tenant in the connections and the memory of HTTP requests.
+//! The share of each tenant in the connections, the memory and the processors of HTTP requests.
 //!
 //! Reads and writes have separate connections, and some are left for neither. So waiting queries block no other tenant, no
 //! remote write and no probe, also on a node without tenants.
@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use koios_scheduler::{ComputePool, TenantWork, Work};
 use koios_tenant::{CapacityUse, SharedCapacity, TenantScope};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -21,9 +22,9 @@ const TEXT_FACTOR: usize = 8;
 /// Maximum number of concurrent remote reads, as `--storage.remote.read-concurrent-limit` in Prometheus. Others wait.
 pub(crate) const REMOTE_READS_MAX: usize = 10;
 
-/// See the module documentation.
-#[derive(Debug)]
+/// What the HTTP requests of a node share.
 pub struct RequestShares {
+    processors: ComputePool,
     reads: Arc<SharedCapacity>,
     writes: Arc<SharedCapacity>,
     memory: Arc<SharedCapacity>,
@@ -41,8 +42,9 @@ pub(crate) struct RequestShare {
 
 impl RequestShares {
     /// For a server that has at most this many connections.
-    pub fn new(connections: usize) -> Self {
+    pub fn new(connections: usize, processors: ComputePool) -> Self {
         Self {
+            processors,
             reads: SharedCapacity::new(connections as u64 * 5 / 8),
             writes: SharedCapacity::new(connections as u64 / 4),
             memory: SharedCapacity::new(MEMORY_BYTES),
@@ -64,6 +66,12 @@ impl RequestShares {
             return Err(ApiError::unavailable(why));
         }
         Ok(RequestShare { _connection: connection, memory: Mutex::new((self.memory.begin(scope), 0)) })
+    }
+
+    /// The processors for a request. A request for several tenants counts against the first.
+    pub(super) fn work(&self, scope: &TenantScope, is_write: bool) -> Option<TenantWork> {
+        let pool = self.processors.for_work(if is_write { Work::Scrape } else { Work::Query });
+        Some(TenantWork::new(pool, scope.names()?.first()?))
     }
 
     /// Waits until a remote read may run. Those of one tenant get half of the places.

@@ -40,8 +40,6 @@ pub(super) const PARSED_BYTES_MAX: u64 = 128 << 20;
 const PARSED_BYTES_FREE: usize = 64 << 10;
 /// A byte of a query takes at most about this many as a tree and a plan, without patterns.
 const PARSED_FACTOR: usize = 4;
-/// Longer queries are parsed on the compute pool, bytes.
-const SHORT_QUERY_BYTES: usize = 1024;
 
 /// How a prepared query is evaluated.
 #[derive(Clone)]
@@ -86,8 +84,8 @@ impl Querier {
             let expr = parse(&text)?;
             Ok::<_, QueryError>((Arc::new(QueryPlan::new(&expr, &planned)?), expr))
         };
-        let is_short = request.query.len() <= SHORT_QUERY_BYTES;
-        let (plan, expr) = if is_short { read()? } else { self.run_on_pool(read).await?? };
+        let is_quick = koios_promql::is_quick_to_parse(&request.query);
+        let (plan, expr) = if is_quick { read()? } else { self.run_on_pool(read).await?? };
         let scope = request.terms.tenants.as_ref();
         scope.into_iter().try_for_each(|scope| check_query_length(scope, &plan, &params))?;
         let matchers = plan.selects().iter().flat_map(|select| &select.matchers);

@@ -313,8 +313,11 @@ impl Querier {
         let control = QueryControl::with_deadline(is_late).with_memory(memory);
         let _stop = CancelQueryOnDrop(control.clone());
         let pool = self.coordinator.parts.pool.clone();
-        let helpers =
-            Arc::new(PoolHelpers { pool, net: Handle::current(), is_allowed: run.setup.is_parallel });
+        let helpers = Arc::new(PoolHelpers {
+            pool,
+            net: Handle::current(),
+            is_allowed: run.setup.is_parallel && !koios_scheduler::gives_way(),
+        });
         if run.setup.shards > 1
             && pushed.is_empty()
             && let [SelectedSeries::List(list)] = &mut inputs[..]

@@ -6,8 +6,8 @@
 //! of computations that have begun. Bound: the waiting and paused computations. A panic in one does not affect the
 //! others.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
@@ -17,13 +17,15 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use super::run_queue::{RunQueue, SLICE_NS, STALLED_NS, SliceEnd, Work, rank};
+use crate::run_queue::{RunQueue, SLICE_NS, STALLED_NS, Ticket, Work, rank};
+use crate::tenant_use::TenantId;
+use crate::tenant_work::current_tenant;
 
 /// Runs a computation and ends its turn before it passes on the result.
 type Job = Box<dyn FnOnce(EndOnDrop) + Send>;
 
-/// Time between two looks whether the running computations can be paused.
-const LOOK: Duration = Duration::from_nanos(STALLED_NS);
+/// Time between two checks whether the running computations can be paused.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_nanos(STALLED_NS);
 
 /// Why a job gave no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +50,7 @@ impl HasErrorCode for ComputeError {
 /// The processors, for one kind of work. Clones share them.
 #[derive(Clone)]
 pub struct ComputePool {
-    scheduler: Arc<Scheduler>,
+    pub(crate) scheduler: Arc<Scheduler>,
     work: Work,
 }
 
@@ -80,12 +82,12 @@ impl ComputePool {
         self.scheduler.processors
     }
 
-    /// Whether a computation would run at once.
+    /// Whether a computation of the current task would run at once.
     pub fn has_free_processor(&self) -> bool {
-        self.scheduler.queue.lock().has_free_processor()
+        self.scheduler.queue.lock().has_free_processor(self.scheduler.clock.mono_ns(), current_tenant())
     }
 
-    /// Runs `job` on the pool.
+    /// Runs `job` on the pool, for the tenant of the current task.
     ///
     /// # Errors
     /// `Full` without waiting when the queue is full, `Panicked` when the job panicked.
@@ -93,15 +95,39 @@ impl ComputePool {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ComputeError> {
-        let (tx, mut rx) = oneshot::channel();
+        let scheduler = &self.scheduler;
+        let limit =
+            if self.work == Work::Scrape { usize::MAX } else { scheduler.processors + scheduler.bound };
+        let count = |begun: usize| (begun < limit).then_some(begun + 1);
+        if scheduler.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
+            return Err(ComputeError::Full(scheduler.bound));
+        }
+        let begun = Begun(scheduler.clone());
+        let job = move || {
+            let _begun = begun;
+            job()
+        };
+        self.run_unbounded(current_tenant(), job).await
+    }
+
+    /// Runs `job` without a place in the bounded queue. For callers that bound their jobs themselves.
+    pub(crate) async fn run_unbounded<T: Send + 'static>(
+        &self,
+        tenant: Option<TenantId>,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ComputeError> {
+        let (sender, mut result) = oneshot::channel();
         let job = move |turn: EndOnDrop| {
             let done = with_turn(Some(turn.0.clone()), job);
             drop(turn);
-            let _ = tx.send(done);
+            let _ = sender.send(done);
         };
-        self.scheduler.enter(self.work, Box::new(job))?;
+        let (work, job) = (self.work, Box::new(job));
+        self.scheduler.change(|queue, now| {
+            queue.push(queue.ticket(now, rank(work, 0), tenant), Waiter::New(work, tenant, job));
+        });
         loop {
-            match tokio::time::timeout(LOOK, &mut rx).await {
+            match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut result).await {
                 Ok(done) => return done.map_err(|_| ComputeError::Panicked),
                 Err(_) => self.scheduler.start_if_stalled(),
             }
@@ -110,60 +136,72 @@ impl ComputePool {
 }
 
 /// Shared by all clones of a pool and by its computations.
-struct Scheduler {
-    queue: Mutex<RunQueue<Waiter>>,
+pub(crate) struct Scheduler {
+    pub queue: Mutex<RunQueue<Waiter>>,
     /// Whether somebody waits for a turn.
     contended: AtomicBool,
-    clock: Arc<dyn Clock>,
+    pub clock: Arc<dyn Clock>,
     /// Only for its blocking threads: they start when needed and end when they have been idle.
     threads: Option<Runtime>,
     processors: usize,
     bound: usize,
-    /// Computations that have not ended.
+    /// Computations that count against the bound.
     begun: AtomicUsize,
 }
 
+/// A place in the bounded queue.
+struct Begun(Arc<Scheduler>);
+
+impl Drop for Begun {
+    fn drop(&mut self) {
+        self.0.begun.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// A computation that waits for a turn.
-enum Waiter {
-    New(Work, Job),
+pub(crate) enum Waiter {
+    New(Work, Option<TenantId>, Job),
     Paused(Arc<Pause>),
 }
 
 /// A thread that waits for its turn.
-struct Pause {
-    over: AtomicBool,
+pub(crate) struct Pause {
+    granted: OnceLock<Ticket>,
     thread: Thread,
 }
 
 impl Scheduler {
-    fn enter(self: &Arc<Self>, work: Work, job: Job) -> Result<(), ComputeError> {
-        let limit = if work == Work::Scrape { usize::MAX } else { self.processors + self.bound };
-        let count = |begun: usize| (begun < limit).then_some(begun + 1);
-        if self.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
-            return Err(ComputeError::Full(self.bound));
-        }
-        self.change(|queue, now| queue.enter(now, rank(work, 0), Waiter::New(work, job)));
-        Ok(())
+    /// Changes the queue, and lets the next one run if a processor is free.
+    fn change(self: &Arc<Self>, change: impl FnOnce(&mut RunQueue<Waiter>, u64)) {
+        self.start(|queue, now| {
+            change(queue, now);
+            queue.pop(now)
+        });
     }
 
-    /// Changes the queue and lets whoever it returns run.
-    fn change(self: &Arc<Self>, with: impl FnOnce(&mut RunQueue<Waiter>, u64) -> Option<Waiter>) {
+    fn start(self: &Arc<Self>, pop: impl FnOnce(&mut RunQueue<Waiter>, u64) -> Option<(Ticket, Waiter)>) {
         let now = self.clock.mono_ns();
         let next = {
             let mut queue = self.queue.lock();
-            let next = with(&mut queue, now);
+            let next = pop(&mut queue, now);
             self.contended.store(queue.waiting() > 0, Ordering::Relaxed);
             next
         };
         match next {
             None => {}
-            Some(Waiter::Paused(pause)) => {
-                pause.over.store(true, Ordering::Release);
+            Some((ticket, Waiter::Paused(pause))) => {
+                let _ = pause.granted.set(ticket);
                 pause.thread.unpark();
             }
-            Some(Waiter::New(work, job)) => {
-                let (since_ns, used_ns) = (AtomicU64::new(self.clock.mono_ns()), AtomicU64::new(0));
-                let turn = EndOnDrop(Arc::new(PoolTurn { scheduler: self.clone(), work, since_ns, used_ns }));
+            Some((ticket, Waiter::New(work, tenant, job))) => {
+                let turn = EndOnDrop(Arc::new(PoolTurn {
+                    scheduler: self.clone(),
+                    work,
+                    tenant,
+                    ticket: Mutex::new(ticket),
+                    since_ns: AtomicU64::new(now),
+                    used_ns: AtomicU64::new(0),
+                }));
                 if let Some(threads) = &self.threads {
                     threads.spawn_blocking(move || job(turn));
                 }
@@ -173,17 +211,7 @@ impl Scheduler {
 
     fn start_if_stalled(self: &Arc<Self>) {
         if self.contended.load(Ordering::Relaxed) {
-            self.change(RunQueue::start_if_stalled);
-        }
-    }
-
-    /// Blocks this thread until its turn.
-    fn wait(self: &Arc<Self>, pause: &Pause) {
-        while !pause.over.load(Ordering::Acquire) {
-            std::thread::park_timeout(LOOK);
-            if !pause.over.load(Ordering::Acquire) {
-                self.start_if_stalled();
-            }
+            self.start(RunQueue::pop_if_stalled);
         }
     }
 }
@@ -197,10 +225,13 @@ impl Drop for Scheduler {
     }
 }
 
-/// The turn of one computation.
-struct PoolTurn {
+/// The turns of one computation.
+pub(crate) struct PoolTurn {
     scheduler: Arc<Scheduler>,
     work: Work,
+    tenant: Option<TenantId>,
+    /// That of the current turn.
+    ticket: Mutex<Ticket>,
     /// When the current slice began.
     since_ns: AtomicU64,
     /// Time used before the current slice.
@@ -208,64 +239,65 @@ struct PoolTurn {
 }
 
 impl PoolTurn {
-    /// Ends the current slice and returns the rank that the computation has from now on.
-    fn count_slice(&self, now_ns: u64) -> u8 {
-        let slice = now_ns.saturating_sub(self.since_ns.swap(now_ns, Ordering::Relaxed));
-        rank(self.work, self.used_ns.fetch_add(slice, Ordering::Relaxed) + slice)
+    /// Counts the current slice and frees its processor.
+    fn end(&self, queue: &mut RunQueue<Waiter>, now_ns: u64) {
+        let slice_ns = now_ns.saturating_sub(self.since_ns.load(Ordering::Relaxed));
+        self.used_ns.fetch_add(slice_ns, Ordering::Relaxed);
+        if let Some(tenant) = self.tenant {
+            queue.tenants.charge(tenant, now_ns, slice_ns);
+        }
+        queue.end_turn(*self.ticket.lock());
     }
 
-    fn pause() -> Arc<Pause> {
-        Arc::new(Pause { over: AtomicBool::new(false), thread: std::thread::current() })
-    }
-
-    fn wait(&self, pause: &Pause) {
-        self.scheduler.wait(pause);
+    /// Blocks this thread until its next turn. `is_running`: whether it has a turn, which ends first.
+    fn wait(&self, is_running: bool) {
+        let pause = Arc::new(Pause { granted: OnceLock::new(), thread: std::thread::current() });
+        self.scheduler.change(|queue, now| {
+            if is_running {
+                self.end(queue, now);
+            }
+            let rank = rank(self.work, self.used_ns.load(Ordering::Relaxed));
+            queue.push(queue.ticket(now, rank, self.tenant), Waiter::Paused(pause.clone()));
+        });
+        *self.ticket.lock() = loop {
+            if let Some(ticket) = pause.granted.get() {
+                break *ticket;
+            }
+            std::thread::park_timeout(STALL_CHECK_INTERVAL);
+            if pause.granted.get().is_none() {
+                self.scheduler.start_if_stalled();
+            }
+        };
         self.since_ns.store(self.scheduler.clock.mono_ns(), Ordering::Relaxed);
     }
 }
 
 impl ProcessorTurn for PoolTurn {
     fn yield_now(&self) {
-        if !self.scheduler.contended.load(Ordering::Relaxed) {
+        // The time of a tenant is counted also while nobody waits.
+        if self.tenant.is_none() && !self.scheduler.contended.load(Ordering::Relaxed) {
             return;
         }
-        let now = self.scheduler.clock.mono_ns();
-        if now.saturating_sub(self.since_ns.load(Ordering::Relaxed)) < SLICE_NS {
-            return;
-        }
-        let (rank, pause, mut waits) = (self.count_slice(now), Self::pause(), false);
-        self.scheduler.change(|queue, now| match queue.end_slice(now, rank, Waiter::Paused(pause.clone())) {
-            SliceEnd::Continue => None,
-            SliceEnd::Wait(next) => {
-                waits = true;
-                next
-            }
-        });
-        if waits {
-            self.wait(&pause);
+        if self.scheduler.clock.mono_ns().saturating_sub(self.since_ns.load(Ordering::Relaxed)) >= SLICE_NS {
+            self.wait(true);
         }
     }
 
     fn release(&self) {
-        self.count_slice(self.scheduler.clock.mono_ns());
-        self.scheduler.change(RunQueue::end_turn);
+        self.scheduler.change(|queue, now| self.end(queue, now));
     }
 
     fn acquire(&self) {
-        let (rank, pause) = (rank(self.work, self.used_ns.load(Ordering::Relaxed)), Self::pause());
-        self.scheduler.change(|queue, now| queue.enter(now, rank, Waiter::Paused(pause.clone())));
-        self.wait(&pause);
+        self.wait(false);
     }
 }
 
 /// Ends a turn for good: when the computation has ended or panicked, or never runs because the process ends.
-struct EndOnDrop(Arc<PoolTurn>);
+pub(crate) struct EndOnDrop(Arc<PoolTurn>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        let scheduler = &self.0.scheduler;
-        scheduler.begun.fetch_sub(1, Ordering::Relaxed);
-        scheduler.change(RunQueue::end_turn);
+        self.0.release();
     }
 }
 
