@@ -21,6 +21,7 @@ pub mod http_recorder;
 pub mod kubernetes;
 pub mod netns;
 pub mod node;
+mod panics;
 pub mod peers;
 pub mod push;
 pub mod recorded;

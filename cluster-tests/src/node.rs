@@ -17,8 +17,13 @@ use crate::netns::NetNamespace;
 use crate::{block_checker, free_ports, within};
 
 /// Environment variables that a release build ignores.
-const DEBUG_VARIABLES: [&str; 4] =
-    [failpoint::VARIABLE, failpoint::STOP_VARIABLE, failpoint::PANIC_VARIABLE, ADOPT_AFTER_VARIABLE];
+const DEBUG_VARIABLES: [&str; 5] = [
+    failpoint::VARIABLE,
+    failpoint::STOP_VARIABLE,
+    failpoint::PANIC_VARIABLE,
+    crate::panics::DIRECTORY_VARIABLE,
+    ADOPT_AFTER_VARIABLE,
+];
 
 /// Sends a signal, named as for `kill`, which not every machine has.
 pub(crate) fn send_signal(child: &Child, name: &str) {

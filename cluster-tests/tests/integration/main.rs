@@ -80,6 +80,7 @@ mod start_timestamps;
 mod stopping;
 mod store_api;
 mod store_api_faults;
+mod supervision;
 mod surplus_copies;
 mod tenants;
 mod thanos_bucket;

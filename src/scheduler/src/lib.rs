@@ -1,4 +1,4 @@
-//! Decides whose work runs next. See `docs/scheduling.md`.
+//! Decides whose work runs next. See `docs/decisions/processors.md`.
 
 pub mod compute_pool;
 pub mod run_queue;
