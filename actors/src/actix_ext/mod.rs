@@ -16,7 +16,6 @@ pub mod timer;
 
 pub use arbiters::Arbiters;
 pub use ask_error::AskError;
-pub use koios_scheduler::{ComputePool, Work, compute_pool}; // MOVED
 pub use mailbox::{BoundedMessage, Mailbox};
 pub use node_runtime::NodeRuntime;
 pub use shutdown::ShutdownSequence;

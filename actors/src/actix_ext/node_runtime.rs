@@ -12,7 +12,8 @@ use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::{Arbiters, ComputePool, ExitGuard, Mailbox, Supervisor};
+use super::{Arbiters, ExitGuard, Mailbox, Supervisor};
+use koios_scheduler::ComputePool;
 
 /// Maximum number of jobs that wait for a compute thread.
 const COMPUTE_QUEUE: usize = 1024;

@@ -21,9 +21,9 @@ use koios_store::disk_room::FileSystemRoom;
 use koios_store::{BlockPool, CatalogueView};
 use parking_lot::Mutex;
 
-use crate::actix_ext::ComputePool;
 use crate::store::StorageError;
 use crate::store::catalogue::{CatalogueHandle, WithdrawBlocks};
+use koios_scheduler::ComputePool;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message};
 use async_trait::async_trait;
-use koios_query::traits::QueryClass;
 use koios_query::{QueryAdmission, QueryError, QueryPermit};
+use koios_scheduler::QueryClass;
 use tokio::sync::oneshot;
 
 use super::engine_metrics::EngineMetrics;
-use super::fair_queue::FairQueue;
 use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox};
+use koios_scheduler::fair_queue::FairQueue;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 512;

@@ -3,8 +3,8 @@
 use async_trait::async_trait;
 use koios_query::{CpuPool, QueryError};
 
-use crate::actix_ext::ComputePool;
-use crate::actix_ext::compute_pool::ComputeError;
+use koios_scheduler::ComputePool;
+use koios_scheduler::compute_pool::ComputeError;
 
 /// Adapter from `ComputePool` to `CpuPool`.
 pub struct QueryCompute(pub ComputePool);
@@ -20,6 +20,10 @@ impl CpuPool for QueryCompute {
 
     fn is_idle(&self) -> bool {
         self.0.has_free_processor()
+    }
+
+    fn begin_light_query(&self) -> Option<koios_scheduler::LightQuery> {
+        Some(self.0.begin_light_query())
     }
 
     fn threads(&self) -> usize {

@@ -3,7 +3,6 @@
 pub mod admission;
 pub mod compute;
 mod engine_metrics;
-mod fair_queue;
 
 pub use admission::{ActiveQueryTracker, TrackerAdmission};
 pub use compute::QueryCompute;

@@ -39,7 +39,7 @@ pub enum StoreRulesError {
     Save(Box<dyn std::error::Error + Send + Sync>),
     /// Merging the change panicked.
     #[error(transparent)]
-    Merge(#[from] tokio::task::JoinError),
+    Merge(#[from] koios_scheduler::ComputeError),
     /// No peer has taken the change.
     #[error("only {node} has the change: {cause}. It is safe to repeat the request")]
     NotReplicated {

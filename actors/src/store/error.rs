@@ -10,8 +10,8 @@ use koios_store::StoreError;
 use koios_tsdb::TsdbError;
 
 use crate::actix_ext::AskError;
-use crate::actix_ext::compute_pool::ComputeError;
 use crate::ingest::IngestError;
+use koios_scheduler::compute_pool::ComputeError;
 
 /// Why work on a bucket, a block or an archived WAL failed.
 #[derive(Debug, thiserror::Error)]

@@ -22,9 +22,9 @@ use tokio::sync::{Mutex, Notify};
 pub use self::imported_blocks::ImportedBlocks;
 use super::block_uploader::block_id;
 use super::prometheus_import::thanos_section;
-use crate::actix_ext::ComputePool;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::store::{CatalogueHandle, StorageError};
+use koios_scheduler::ComputePool;
 
 const LOOK: Duration = Duration::from_secs(2);
 /// Pause after a failure of the bucket or the disk.

@@ -27,11 +27,12 @@ use tokio::sync::Mutex;
 
 use super::head_parts::HeadPart;
 use super::recently_cut::RecentlyCutBlocks;
-use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
+use crate::actix_ext::{BoundedMessage, ExitGuard};
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
 use crate::ingest::{HeadViews, RefuseBefore, ShardRouter, Truncate};
 use crate::store::StorageError;
 use crate::store::catalogue::CatalogueHandle;
+use koios_scheduler::ComputePool;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 4;

@@ -27,9 +27,10 @@ use tokio::sync::Mutex;
 use super::wal_archive::archive_object::{self, ArchiveObjectIndex, ArchivePart};
 use super::wal_archive::archive_state::{ArchiveState, BUNDLE_BYTES, PendingPart};
 use super::wal_archive::decisions;
-use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard, Mailbox, NodeRuntime};
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::{GetWalSyncer, HeadViews, ShardRouter};
 use crate::store::StorageError;
+use koios_scheduler::ComputePool;
 
 /// Bound of the mailbox.
 const BOUND: usize = 4;

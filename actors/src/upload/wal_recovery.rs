@@ -36,11 +36,11 @@ use super::head_parts::HeadPart;
 use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
 use super::wal_archive::restore::ArchiveRestorer;
 use super::wal_archiver::WalArchiveStats;
-use crate::actix_ext::ComputePool;
 use crate::compaction::shared_bucket::delete_series::recorded_deletions;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
 use crate::store::StorageError;
 use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
+use koios_scheduler::ComputePool;
 
 /// Time between checks whether the bucket should be listed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

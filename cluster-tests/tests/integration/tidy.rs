@@ -54,15 +54,13 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
 ];
 
 /// Modules of the query crate, lowest first, each with the other modules that it may use.
-const QUERY_MODULES: [(&str, &[&str]); 9] = [
-    ("pause_hook", &[]),
+const QUERY_MODULES: &[(&str, &[&str])] = &[
     ("samples", &[]),
     ("request", &["samples"]),
-    ("traits", &["pause_hook", "request"]),
+    ("traits", &["request"]),
     ("stats", &["request"]),
     ("leaf", &["samples", "request", "traits", "stats"]),
-    ("coordinator", &["pause_hook", "samples", "request", "traits", "stats", "leaf"]),
-    ("cluster_status", &["samples", "request", "traits", "coordinator"]),
+    ("coordinator", &["samples", "request", "traits", "stats", "leaf"]),
     ("thanos", &["samples", "request", "coordinator"]),
 ];
 

@@ -33,5 +33,5 @@ pub use view::configuration::{ConfigurationRecord, ConfigurationSource};
 pub use view::events::EventLog;
 pub use view::member_change::{MemberChange, diff};
 pub use view::notice::{NodeProblems, Notice, Problem};
-pub use view::reachability::{HealthReport, QueueLength, Reachability};
+pub use view::reachability::{HealthReport, Reachability};
 pub use view::removed_nodes::{CopyRecord, RemovedNode};

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use koios_promql::{EvalError, MatrixSeries, QueryOutput, QueryValue};
-use koios_query::traits::QueryClass;
 use koios_query::{EvaluationSetup, PreparedQuery, QueryError, QueryPermit, QueryResponse};
+use koios_scheduler::LightQuery;
+use koios_scheduler::QueryClass;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cost::QueryCost;
 use crate::cost::limits::CostLimits;
 use crate::frontend::{Frontend, PEER_TIMEOUT};
-use crate::light_load::LightQuery;
 use crate::records::QueryWork;
 use crate::records::running::{QueryKind, RunningQuery};
 use crate::steps::Steps;
@@ -37,7 +37,7 @@ pub(crate) struct Execution<'a> {
     limits: CostLimits,
     permit: Option<QueryPermit>,
     is_heavy: bool,
-    light: Option<LightQuery<'a>>,
+    light: Option<LightQuery>,
 }
 
 /// The series of the result of a range query.
@@ -126,7 +126,7 @@ impl<'a> Execution<'a> {
 
     /// Waits for a slot for this share of the query's work, and decides how many processors it gets.
     pub async fn admit(&mut self, share: f64) -> Result<(), QueryError> {
-        let Frontend { querier, clock, settings, recent, light, .. } = self.frontend;
+        let Frontend { querier, clock, settings, recent, .. } = self.frontend;
         let worth_estimate = HEAVY_WORK.min(settings.split_samples as f64);
         let work = match self.frontend.work_at_most(&self.setup.view, self.query) * share >= worth_estimate {
             true => self.estimate().await.work * share,
@@ -156,8 +156,8 @@ impl<'a> Execution<'a> {
             self.permit = Some(querier.admission().admit(class, self.time_left().as_millis() as u64).await?);
         }
         self.work.timings.queue_ns += clock.mono_ns().saturating_sub(asked_ns);
-        self.light = (!self.is_heavy).then(|| light.begin(pool.threads() / 2, clock.mono_ns()));
-        self.setup.pause = (!self.setup.is_parallel).then(|| light.pause_hook(clock));
+        self.light = if self.is_heavy { None } else { pool.begin_light_query() };
+        self.setup.heavy = (!self.setup.is_parallel).then(Default::default);
         self.running.is_waiting.store(false, Ordering::Relaxed);
         if self.setup.is_parallel && !caller.no_store && !caller.wants_stats {
             let by_cost = if pool.is_idle() { ((work / HEAVY_WORK) as usize).min(pool.threads()) } else { 1 };

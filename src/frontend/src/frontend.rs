@@ -61,7 +61,6 @@ pub struct Frontend {
     pub(crate) statistics: Mutex<Statistics>,
     pub(crate) query_log: QueryLog,
     pub(crate) recent: RecentCallers,
-    pub(crate) light: Arc<crate::light_load::LightLoad>,
     pub(crate) metrics: FrontendMetrics,
 }
 
@@ -83,19 +82,8 @@ impl Frontend {
             }
         });
         let running = RunningQueries::start(settings.dir.join("queries.active"));
-        let (statistics, query_log, recent, light, metrics) = Default::default();
-        Arc::new(Self {
-            querier,
-            clock,
-            settings,
-            cache,
-            running,
-            statistics,
-            query_log,
-            recent,
-            light,
-            metrics,
-        })
+        let (statistics, query_log, recent, metrics) = Default::default();
+        Arc::new(Self { querier, clock, settings, cache, running, statistics, query_log, recent, metrics })
     }
 
     /// The querier that evaluates its queries.

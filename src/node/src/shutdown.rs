@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use futures::FutureExt;
-use koios_actors::actix_ext::{ComputePool, Mailbox, ShutdownSequence};
+use koios_actors::actix_ext::{Mailbox, ShutdownSequence};
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::cluster::{Membership, SetState};
 use koios_actors::ingest::scrape::StopAllJobs;
@@ -23,6 +23,7 @@ use koios_actors::ingest::{Checkpoint, ShardRouter, SyncWal};
 use koios_actors::upload::{BlockUploader, CutAll, FinishArchive, WalArchiver};
 use koios_cluster::{EventLog, Gossip, NodeState};
 use koios_http::Readiness;
+use koios_scheduler::ComputePool;
 
 use crate::components::NodeComponents;
 use crate::shared_bucket;

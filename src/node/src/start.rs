@@ -21,11 +21,12 @@ use koios_cluster::join::identity::hostname;
 use koios_cluster::{EventLog, NodeState};
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
-use koios_peer::request_admission::RequestAdmission;
+
 use koios_peer::{Addressee, PeerService, WRITES_MAX};
 use koios_query::thanos::store_api_source::StoreApiSource;
 use koios_query::{Querier, QueryServer};
 use koios_remote::Receiver;
+use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::ApiSources;
 use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};

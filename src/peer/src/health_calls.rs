@@ -11,8 +11,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, HealthReport, Member, Problem, QueueLength};
+use koios_cluster::{ClusterView, HealthReport, Member, Problem};
 use koios_runtime::Tasks;
+use koios_scheduler::QueueLength;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};

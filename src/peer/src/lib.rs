@@ -38,8 +38,6 @@ pub mod peer_auth;
 pub mod peer_connector;
 pub mod protocol;
 mod registry;
-pub mod request_admission;
-pub mod request_queue;
 mod server;
 
 pub use call::{Body, CallKind, CallRefusal, PeerCall, Raw, WithData};

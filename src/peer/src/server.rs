@@ -17,9 +17,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::protocol::{MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX};
 use crate::registry::{Frames, PeerCalls};
-use crate::request_admission::RequestAdmission;
-use crate::request_queue::RequestKind;
 use crate::{legacy, peer_auth};
+use koios_scheduler::request_admission::RequestAdmission;
+use koios_scheduler::request_queue::RequestKind;
 
 /// Batches of pushed samples written at the same time; each is at most one message. Others wait.
 pub const WRITES_MAX: usize = 64;

@@ -6,12 +6,12 @@ use std::time::Duration;
 use futures::stream;
 use koios_cluster::{KeyRing, Liveness, Member, NodeRecord, Reachability};
 use koios_model::SystemClock;
-use koios_peer::request_admission::RequestAdmission;
 use koios_peer::{
     Addressee, CallError, CallRefusal, ChannelPurpose, PeerCalls, PeerClients, PeerService, QueryService,
     Replies, WithData,
 };
 use koios_proto::peer as pb;
+use koios_scheduler::request_admission::RequestAdmission;
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Code, Request, Status, Streaming};
 

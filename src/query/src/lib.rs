@@ -11,7 +11,6 @@
 
 pub mod coordinator;
 pub mod leaf;
-pub mod pause_hook;
 pub mod request;
 pub mod samples;
 pub mod stats;

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use koios_chunk::{SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::{Labels, Matcher};
 use koios_promql::{HelperTask, HelperThreads};
+use koios_scheduler::{LightQuery, QueryClass};
 use tokio::runtime::Handle;
 
 use crate::request::error::QueryError;
@@ -156,6 +157,11 @@ pub trait CpuPool: Send + Sync + 'static {
     fn is_idle(&self) -> bool {
         true
     }
+
+    /// Counts a light query, for which heavy ones pause, until the result is dropped.
+    fn begin_light_query(&self) -> Option<LightQuery> {
+        None
+    }
 }
 
 /// Runs a job on the pool and returns its result.
@@ -167,7 +173,6 @@ pub async fn run_on_pool<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, QueryError> {
     let (tx, rx) = tokio::sync::oneshot::channel();
-    let job = crate::pause_hook::with_pause_hook(job);
     pool.run(Box::new(move || {
         let _ = tx.send(job());
     }))
@@ -246,19 +251,6 @@ impl QueryPermit {
     pub fn new(held: impl Send + Sync + 'static) -> Self {
         Self { _held: Box::new(held) }
     }
-}
-
-/// Whose query waits for a permit, and how many of its kind may run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QueryClass {
-    /// Hash of the tenant.
-    pub tenant: u64,
-    /// Hash of the caller.
-    pub caller: u64,
-    /// Most running queries of the tenant.
-    pub tenant_max: Option<usize>,
-    /// For a heavy query: most running heavy queries of the caller.
-    pub heavy_max: Option<usize>,
 }
 
 /// Limits how many queries run at the same time.

@@ -6,18 +6,22 @@
 //! of computations that have begun. Bound: the waiting and paused computations. A panic in one does not affect the
 //! others.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+mod turn;
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
-use koios_model::cooperative::{ProcessorTurn, with_turn};
+use koios_model::cooperative::with_turn;
 use koios_model::{Clock, ErrorCode, HasErrorCode, SystemClock};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::run_queue::{RunQueue, SLICE_NS, STALLED_NS, Ticket, Work, rank};
+use self::turn::EndOnDrop;
+use crate::light_load::{HeavyQuery, LightLoad, LightQuery};
+use crate::run_queue::{RunQueue, STALLED_NS, Ticket, Work, rank};
 use crate::tenant_use::TenantId;
 use crate::tenant_work::current_tenant;
 
@@ -68,6 +72,7 @@ impl ComputePool {
             processors,
             bound,
             begun: AtomicUsize::new(0),
+            light_load: Arc::default(),
         };
         Self { scheduler: Arc::new(scheduler), work: Work::Background }
     }
@@ -85,6 +90,11 @@ impl ComputePool {
     /// Whether a computation of the current task would run at once.
     pub fn has_free_processor(&self) -> bool {
         self.scheduler.queue.lock().has_free_processor(self.scheduler.clock.mono_ns(), current_tenant())
+    }
+
+    /// Counts a light query until the result is dropped. Heavy ones pause while light ones need half of the processors.
+    pub fn begin_light_query(&self) -> LightQuery {
+        self.scheduler.light_load.begin(self.scheduler.processors / 2, self.scheduler.clock.mono_ns())
     }
 
     /// Runs `job` on the pool, for the tenant of the current task.
@@ -122,9 +132,10 @@ impl ComputePool {
             drop(turn);
             let _ = sender.send(done);
         };
-        let (work, job) = (self.work, Box::new(job));
+        let owner = Owner { work: self.work, tenant, heavy: HeavyQuery::current() };
+        let job = Box::new(job);
         self.scheduler.change(|queue, now| {
-            queue.push(queue.ticket(now, rank(work, 0), tenant), Waiter::New(work, tenant, job));
+            queue.push(queue.ticket(now, rank(self.work, 0), tenant), Waiter::New(owner, job));
         });
         loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut result).await {
@@ -147,6 +158,7 @@ pub(crate) struct Scheduler {
     bound: usize,
     /// Computations that count against the bound.
     begun: AtomicUsize,
+    light_load: Arc<LightLoad>,
 }
 
 /// A place in the bounded queue.
@@ -158,9 +170,16 @@ impl Drop for Begun {
     }
 }
 
+/// Whose computation it is.
+pub(crate) struct Owner {
+    work: Work,
+    tenant: Option<TenantId>,
+    heavy: Option<Arc<HeavyQuery>>,
+}
+
 /// A computation that waits for a turn.
 pub(crate) enum Waiter {
-    New(Work, Option<TenantId>, Job),
+    New(Owner, Job),
     Paused(Arc<Pause>),
 }
 
@@ -193,15 +212,8 @@ impl Scheduler {
                 let _ = pause.granted.set(ticket);
                 pause.thread.unpark();
             }
-            Some((ticket, Waiter::New(work, tenant, job))) => {
-                let turn = EndOnDrop(Arc::new(PoolTurn {
-                    scheduler: self.clone(),
-                    work,
-                    tenant,
-                    ticket: Mutex::new(ticket),
-                    since_ns: AtomicU64::new(now),
-                    used_ns: AtomicU64::new(0),
-                }));
+            Some((ticket, Waiter::New(owner, job))) => {
+                let turn = EndOnDrop::begin(self.clone(), owner, ticket, now);
                 if let Some(threads) = &self.threads {
                     threads.spawn_blocking(move || job(turn));
                 }
@@ -222,82 +234,6 @@ impl Drop for Scheduler {
         if let Some(threads) = self.threads.take() {
             threads.shutdown_background();
         }
-    }
-}
-
-/// The turns of one computation.
-pub(crate) struct PoolTurn {
-    scheduler: Arc<Scheduler>,
-    work: Work,
-    tenant: Option<TenantId>,
-    /// That of the current turn.
-    ticket: Mutex<Ticket>,
-    /// When the current slice began.
-    since_ns: AtomicU64,
-    /// Time used before the current slice.
-    used_ns: AtomicU64,
-}
-
-impl PoolTurn {
-    /// Counts the current slice and frees its processor.
-    fn end(&self, queue: &mut RunQueue<Waiter>, now_ns: u64) {
-        let slice_ns = now_ns.saturating_sub(self.since_ns.load(Ordering::Relaxed));
-        self.used_ns.fetch_add(slice_ns, Ordering::Relaxed);
-        if let Some(tenant) = self.tenant {
-            queue.tenants.charge(tenant, now_ns, slice_ns);
-        }
-        queue.end_turn(*self.ticket.lock());
-    }
-
-    /// Blocks this thread until its next turn. `is_running`: whether it has a turn, which ends first.
-    fn wait(&self, is_running: bool) {
-        let pause = Arc::new(Pause { granted: OnceLock::new(), thread: std::thread::current() });
-        self.scheduler.change(|queue, now| {
-            if is_running {
-                self.end(queue, now);
-            }
-            let rank = rank(self.work, self.used_ns.load(Ordering::Relaxed));
-            queue.push(queue.ticket(now, rank, self.tenant), Waiter::Paused(pause.clone()));
-        });
-        *self.ticket.lock() = loop {
-            if let Some(ticket) = pause.granted.get() {
-                break *ticket;
-            }
-            std::thread::park_timeout(STALL_CHECK_INTERVAL);
-            if pause.granted.get().is_none() {
-                self.scheduler.start_if_stalled();
-            }
-        };
-        self.since_ns.store(self.scheduler.clock.mono_ns(), Ordering::Relaxed);
-    }
-}
-
-impl ProcessorTurn for PoolTurn {
-    fn yield_now(&self) {
-        // The time of a tenant is counted also while nobody waits.
-        if self.tenant.is_none() && !self.scheduler.contended.load(Ordering::Relaxed) {
-            return;
-        }
-        if self.scheduler.clock.mono_ns().saturating_sub(self.since_ns.load(Ordering::Relaxed)) >= SLICE_NS {
-            self.wait(true);
-        }
-    }
-
-    fn release(&self) {
-        self.scheduler.change(|queue, now| self.end(queue, now));
-    }
-
-    fn acquire(&self) {
-        self.wait(false);
-    }
-}
-
-/// Ends a turn for good: when the computation has ended or panicked, or never runs because the process ends.
-pub(crate) struct EndOnDrop(Arc<PoolTurn>);
-
-impl Drop for EndOnDrop {
-    fn drop(&mut self) {
-        self.0.release();
     }
 }
 

@@ -26,7 +26,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use koios_cluster::{ClusterView, Liveness, Member, Problem, QueueLength};
+use koios_cluster::{ClusterView, Liveness, Member, Problem};
+use koios_scheduler::QueueLength;
 use koios_store::CatalogueView;
 
 pub use coverage::{Coverage, CoverageInterval, CoverageLevel};

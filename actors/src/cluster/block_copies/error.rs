@@ -6,7 +6,7 @@ use std::path::Path;
 use koios_model::BlockId;
 
 use crate::actix_ext::AskError;
-use crate::actix_ext::compute_pool::ComputeError;
+use koios_scheduler::compute_pool::ComputeError;
 
 /// An error on either side of a copy.
 #[derive(Debug, thiserror::Error)]

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::CopyError;
 use super::CopyTarget;
-use crate::actix_ext::ComputePool;
+use koios_scheduler::ComputePool;
 
 /// A request for this many series has up to 8 MB.
 const BATCH_SERIES: usize = 100_000;

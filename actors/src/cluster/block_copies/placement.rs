@@ -24,8 +24,8 @@ use super::CopyError;
 use super::holdings::{self, is_compared, with_block};
 use super::sender::{CopyStats, send_block};
 use super::{CopyAlone, CopyOffer, CopyTarget};
-use crate::actix_ext::ComputePool;
 use crate::upload::block_uploader::derived_block_id;
+use koios_scheduler::ComputePool;
 
 const BLOCKS_AT_ONCE: usize = 3;
 /// Number of nodes that must hold each series, in as many zones.

@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use super::CopyError;
 use super::holdings::{self, Holdings, HoldingsRequest};
 use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, SharedCopies, file_sizes, is_block_file};
-use crate::actix_ext::ComputePool;
 use crate::store::CatalogueHandle;
+use koios_scheduler::ComputePool;
 
 const UNFINISHED_MAX: usize = 32;
 const ABANDONED_MS: i64 = 3_600_000;

@@ -15,9 +15,10 @@ use tokio::runtime::Handle;
 
 use super::sender::send_block;
 use super::*;
-use crate::actix_ext::{Arbiters, ComputePool, Mailbox, Supervisor};
+use crate::actix_ext::{Arbiters, Mailbox, Supervisor};
 use crate::store::catalogue;
 use crate::store::catalogue::{CatalogueActor, CatalogueHandle};
+use koios_scheduler::ComputePool;
 
 fn id(n: u64) -> BlockId {
     BlockId::from_parts(n, 7)

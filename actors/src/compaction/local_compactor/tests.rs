@@ -16,9 +16,10 @@ use koios_store::{BlockPool, CatalogueView};
 
 use super::super::local_bucket::LocalBucketSetup;
 use super::*;
-use crate::actix_ext::{Arbiters, ComputePool, Mailbox, Supervisor};
+use crate::actix_ext::{Arbiters, Mailbox, Supervisor};
 use crate::store::catalogue;
 use crate::store::catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup};
+use koios_scheduler::ComputePool;
 
 const RANGE: i64 = 20_000;
 const STEP: i64 = 100;

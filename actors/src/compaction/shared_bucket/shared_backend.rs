@@ -28,11 +28,11 @@ use super::pending_deletions::{
 use super::plan_claims::{ClaimResult, claim_plan};
 use super::publish::{BlockOrigin, PublishOutcome, complete_publish, publish};
 use super::resume_merge::{delete_checkpoint, delete_partial_output};
-use crate::actix_ext::ComputePool;
 use crate::compaction::group_worker::{
     CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkReport, WorkStopped,
 };
 use crate::store::StorageError;
+use koios_scheduler::ComputePool;
 
 /// Reason in the no-compact mark of a block that cannot be read, as in Thanos.
 const UNREADABLE: &str = "block-unreadable";

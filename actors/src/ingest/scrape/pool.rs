@@ -33,8 +33,9 @@ use super::peer_messages::PeerNotifier;
 use super::scrape_load::ScrapeLoad;
 use super::scraper::{self, JobContext, Reconfigure, Scraper, ScraperSetup, StopScraper};
 use super::target_registry::{ActiveTarget, JobTargets, SharedStatus, TargetRegistry};
-use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard, Mailbox, Supervisor};
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
 use crate::ingest::ShardRouter;
+use koios_scheduler::ComputePool;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 16;

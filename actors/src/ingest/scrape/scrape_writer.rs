@@ -14,11 +14,11 @@ use koios_scrape::{
 };
 use koios_tsdb::{HeadValue, RejectReason};
 
-use crate::actix_ext::ComputePool;
-use crate::actix_ext::compute_pool::ComputeError;
 use crate::ingest::{
     ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteKey, WriteResult,
 };
+use koios_scheduler::ComputePool;
+use koios_scheduler::compute_pool::ComputeError;
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
 const INLINE_SERIES: usize = 5000;

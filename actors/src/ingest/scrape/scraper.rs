@@ -22,8 +22,9 @@ use tokio::runtime::Handle;
 use super::failure_log::FailureLog;
 use super::scrape_writer::{ScrapeOutcome, ScrapeWriter};
 use super::target_registry::{SharedStatus, TargetRegistry};
-use crate::actix_ext::{BoundedMessage, ComputePool, ExitGuard};
+use crate::actix_ext::{BoundedMessage, ExitGuard};
 use crate::ingest::ShardRouter;
+use koios_scheduler::ComputePool;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 2;

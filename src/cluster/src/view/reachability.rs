@@ -13,21 +13,14 @@ use koios_model::Clock;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use koios_scheduler::QueueLength;
+
 use crate::view::notice::Problem;
 
 /// Failed health calls in a row that eject a peer.
 pub const FAILURES: u32 = 2;
 /// How long a result counts after the last one, nanoseconds.
 pub const KEPT_NS: u64 = 10_000_000_000;
-
-/// Requests of other nodes that wait at a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct QueueLength {
-    /// Their number.
-    pub waiting: usize,
-    /// How long the first of them has waited, milliseconds.
-    pub oldest_ms: u64,
-}
 
 /// What a node says of itself in the answer to a health call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

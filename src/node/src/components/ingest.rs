@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use koios_actors::actix_ext::{Mailbox, Work};
+use koios_actors::actix_ext::Mailbox;
+use koios_scheduler::Work;
 use koios_actors::configuration::jobs;
 use koios_actors::ingest::scrape::discovery;
 use koios_actors::ingest::scrape::discovery::{Discovery, DiscoverySetup, ScrapeJobs};

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use koios_actors::actix_ext::{Mailbox, Work};
+use koios_actors::actix_ext::Mailbox;
 use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission, admission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_frontend::Frontend;
@@ -12,11 +12,12 @@ use koios_peer::PeerClients;
 use koios_peer::health_calls;
 use koios_peer::peer_auth;
 use koios_peer::peer_connector::PeerConnector;
-use koios_peer::request_admission::RequestAdmission;
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{Coordinator, FragmentLimits, Hedger, LocalQuerier, Querier, QuerierLimits, ServedStats};
 use koios_remote::read::client::ReadResponseLimits;
+use koios_scheduler::Work;
+use koios_scheduler::request_admission::RequestAdmission;
 use koios_sidecar::{Sidecar, SidecarSetup};
 use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;

@@ -16,7 +16,7 @@ pub mod fragment_plan;
 pub mod fragment_scheduler;
 mod group_shards;
 pub mod hedge;
-mod memory_queue;
+mod memory_retry;
 mod outdated_ranges;
 mod partly_shared_labels;
 pub mod prepared_query;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use koios_cluster::ClusterView;
 use koios_model::Matcher;
 use koios_promql::{Expr, QueryParams, QueryPlan, parse};
+use koios_scheduler::HeavyQuery;
 use koios_tenant::CapacityUse;
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
 use crate::coordinator::tenants::check_query_length;
-use crate::pause_hook::{PAUSE_HOOK, PauseHook};
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::pending_requests::PendingRequests;
@@ -53,7 +53,7 @@ pub struct EvaluationSetup {
     /// Into how many shards an aggregation is divided where it can be.
     pub shards: usize,
     /// For a query that gives way to others.
-    pub pause: Option<PauseHook>,
+    pub heavy: Option<Arc<HeavyQuery>>,
 }
 
 /// One evaluation of a query.
@@ -102,7 +102,7 @@ impl Querier {
 
     /// The usual setup, with the current view.
     pub fn setup(&self, trace: QueryTrace) -> EvaluationSetup {
-        EvaluationSetup { view: self.view(), trace, is_parallel: true, shards: 1, pause: None }
+        EvaluationSetup { view: self.view(), trace, is_parallel: true, shards: 1, heavy: None }
     }
 
     /// Fetches and evaluates the steps from `start_ms` to `end_ms`, without waiting for a permit.
@@ -137,7 +137,7 @@ impl Querier {
             setup: setup.clone(),
         };
         let form = if run.terms.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
-        let executed = PAUSE_HOOK.scope(setup.pause.clone(), self.execute_with_memory(&run, form)).await;
+        let executed = HeavyQuery::scope(setup.heavy.clone(), self.execute_with_memory(&run, form)).await;
         let is_late = self.clock.mono_ns() >= run.deadline_ns;
         let (output, gaps, fetched_ns) =
             executed.map_err(|e| if is_late { e.after_deadline() } else { e })?;

@@ -21,7 +21,6 @@ use koios_tenant::Tenancy;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::coordinator::memory_queue::MemoryQueue;
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
 use crate::coordinator::tenants::has_fetch_limits;
@@ -37,7 +36,9 @@ use crate::samples::sample_reader::{
     SampleReader, lookback_of, read_options, resolution_of, resolution_warning,
 };
 use crate::stats::CoordinatorStats;
-use crate::traits::{PoolHelpers, QueryAdmission, QueryClass, run_on_pool};
+use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
+use koios_scheduler::QueryClass;
+use koios_scheduler::memory_queue::MemoryQueue;
 
 /// Selects of one query that are fetched at the same time.
 const SELECTS_IN_FLIGHT: usize = 4;

@@ -12,7 +12,7 @@ use crate::request::copies_pb::copies_to_pb;
 use crate::request::pushdown::{CopyBits, CopyChoice, PushdownRequest};
 use crate::request::status::status;
 use koios_peer::protocol::overloaded_status;
-use koios_peer::request_admission::RequestPermit;
+use koios_scheduler::request_admission::RequestPermit;
 
 type Replies = Vec<Result<pb::HeadsReply, Status>>;
 

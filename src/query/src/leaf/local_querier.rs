@@ -28,8 +28,8 @@ use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::stats::{CoordinatorStats, ServedStats};
 use crate::traits::{CpuPool, HeadReader, run_cancellable};
-use koios_peer::request_admission::RequestAdmission;
-use koios_peer::request_queue::RequestKind;
+use koios_scheduler::request_admission::RequestAdmission;
+use koios_scheduler::request_queue::RequestKind;
 
 /// This node's data.
 #[derive(Clone)]

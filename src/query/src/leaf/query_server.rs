@@ -10,10 +10,10 @@ use std::time::Duration;
 use koios_chunk::SeriesChunks;
 use koios_model::Matcher;
 use koios_peer::protocol::overloaded_status;
-use koios_peer::request_admission::RequestPermit;
-use koios_peer::request_queue::RequestKind;
 use koios_peer::{Addressee, CallRefusal, PeerCalls, QueryService, Replies, health_calls, sender};
 use koios_proto::peer as pb;
+use koios_scheduler::request_admission::RequestPermit;
+use koios_scheduler::request_queue::RequestKind;
 use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 

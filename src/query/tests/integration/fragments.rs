@@ -6,9 +6,9 @@ use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use koios_peer::request_queue::RequestKind;
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
 use koios_query::{FragmentLimits, FragmentRequest, QueryError};
+use koios_scheduler::request_queue::RequestKind;
 use nodes::{Cluster, Found, HOUR, Head, made, want};
 
 const LONG: Duration = Duration::from_secs(60);

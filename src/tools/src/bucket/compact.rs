@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use clap::Args;
-use koios_actors::actix_ext::ComputePool;
 use koios_actors::compaction::shared_bucket::cleanup;
 use koios_actors::compaction::shared_bucket::cleanup::PARTIAL_UPLOAD_AGE_MS;
 use koios_actors::compaction::shared_bucket::{
@@ -31,6 +30,7 @@ use koios_model::duration::parse_duration;
 use koios_model::size::{format_size, parse_size};
 use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
 use koios_objstore::Bucket;
+use koios_scheduler::ComputePool;
 use tokio::runtime::Handle;
 
 use crate::ToolResult;

@@ -17,7 +17,6 @@ use koios_cluster::{ClusterView, KeyRing, Liveness, Member, NodeRecord, NodeStat
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_peer::request_admission::RequestAdmission;
 use koios_peer::{Addressee, PeerCalls};
 use koios_peer::{PeerClients, PeerService};
 use koios_proto::peer as pb;
@@ -28,6 +27,7 @@ use koios_query::traits::{CpuPool, HeadReader};
 use koios_query::{
     Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
+use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::EndpointSet;
 use koios_store::{BlockPool, CatalogueView};
 use tonic::{Request, Response, Status};

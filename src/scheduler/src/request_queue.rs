@@ -9,8 +9,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 
-use koios_cluster::QueueLength;
-
 /// Waiting requests from which on peers are refused.
 pub const WAITING_MAX: usize = 4096;
 /// Requests of kind `Head` in progress for each processor. Most of them wait for it, so more would only take memory.
@@ -39,6 +37,15 @@ impl RequestKind {
             Self::Blocks => 3,
         }
     }
+}
+
+/// Requests of other nodes that wait at a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueLength {
+    /// Their number.
+    pub waiting: usize,
+    /// How long the first of them has waited, milliseconds.
+    pub oldest_ms: u64,
 }
 
 /// The queue cannot take another request of this peer.

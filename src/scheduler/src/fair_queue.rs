@@ -5,12 +5,23 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use koios_query::traits::QueryClass;
-
 /// Most queries that wait for a slot. As many more may wait for callers that have few.
 pub const WAITERS_MAX: usize = 2048;
 /// Up to this many waiting queries of a caller are few.
 const FEW: usize = 64;
+
+/// Whose query waits for a permit, and how many of its kind may run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueryClass {
+    /// Hash of the tenant.
+    pub tenant: u64,
+    /// Hash of the caller.
+    pub caller: u64,
+    /// Most running queries of the tenant.
+    pub tenant_max: Option<usize>,
+    /// For a heavy query: most running heavy queries of the caller.
+    pub heavy_max: Option<usize>,
+}
 
 /// What a tenant or a caller has got.
 #[derive(Clone, Copy, Default)]
@@ -28,7 +39,7 @@ fn users(class: &QueryClass) -> [SlotUser; 3] {
 }
 
 /// Waiting queries, each with a `T`, and the use of the slots.
-pub(super) struct FairQueue<T> {
+pub struct FairQueue<T> {
     places: usize,
     starts: u64,
     uses: HashMap<SlotUser, SlotUse>,
@@ -36,6 +47,7 @@ pub(super) struct FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
+    /// A queue for this number of slots.
     pub fn new(places: usize) -> Self {
         Self { places: places.max(1), starts: 0, uses: HashMap::new(), waiting: VecDeque::new() }
     }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::QueueLength;
+use crate::QueueLength;
 use koios_model::Clock;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

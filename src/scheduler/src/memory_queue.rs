@@ -8,14 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use koios_model::{Clock, NoMemory, RequestMemory};
-use koios_promql::{EvalError, QueryOutput};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::coordinator::prepared_query::RunningQuery;
-use crate::coordinator::querier::Querier;
-use crate::request::error::QueryError;
-use crate::request::fragment::SeriesForm;
-use crate::request::missing_range::MissingRange;
 
 /// Longest wait for memory.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -25,7 +18,7 @@ const QUIET: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Queries that run, and the one that tries again.
-pub(crate) struct MemoryQueue {
+pub struct MemoryQueue {
     running: AtomicUsize,
     turn: Arc<Semaphore>,
     quiet: Duration,
@@ -33,7 +26,7 @@ pub(crate) struct MemoryQueue {
 
 /// The turn of a query that waits or tries again.
 #[derive(Default)]
-pub(crate) struct MemoryTurn {
+pub struct MemoryTurn {
     permit: Option<OwnedSemaphorePermit>,
     until_ns: Option<u64>,
     /// How long it has waited while no other query ran.
@@ -41,7 +34,7 @@ pub(crate) struct MemoryTurn {
 }
 
 /// Counts a running query.
-pub(crate) struct Running<'a>(&'a MemoryQueue);
+pub struct Running<'a>(&'a MemoryQueue);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
@@ -68,7 +61,8 @@ impl MemoryQueue {
         &self,
         turn: &mut MemoryTurn,
         refused: NoMemory,
-        (memory, clock): (&RequestMemory, &dyn Clock),
+        memory: &RequestMemory,
+        clock: &dyn Clock,
         deadline_ns: u64,
     ) -> bool {
         let patience = clock.mono_ns().saturating_add(PATIENCE.as_nanos() as u64);
@@ -92,41 +86,6 @@ impl MemoryQueue {
     }
 }
 
-impl Querier {
-    /// Like `execute`. If there is no memory for the query, waits for other queries and tries again.
-    pub(super) async fn execute_with_memory(
-        &self,
-        run: &RunningQuery,
-        form: SeriesForm,
-    ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
-        let (mut turn, memory) = (MemoryTurn::default(), &*self.coordinator.parts.memory);
-        loop {
-            let running = self.memory_queue.begin();
-            let answered = match self.execute(run, form).await {
-                // Damage shows only while a block is read. With lists, a block that cannot be read is
-                // requested from another node or reported as missing.
-                Err(QueryError::Eval(EvalError::Source(_))) => self.execute(run, SeriesForm::Chunks).await,
-                other => other,
-            };
-            drop(running);
-            let Some(refused) = answered.as_ref().err().and_then(QueryError::no_memory) else {
-                return answered;
-            };
-            let sources = (memory, &*self.clock);
-            if !self.memory_queue.wait(&mut turn, refused, sources, run.deadline_ns).await {
-                return answered.inspect_err(|e| self.count_failure(e));
-            }
-        }
-    }
-
-    /// Counts a request that failed because there was no memory for it.
-    pub(super) fn count_failure(&self, error: &QueryError) {
-        if error.no_memory().is_some() {
-            self.coordinator.parts.memory.count_failure();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::AtomicU64;
@@ -142,8 +101,7 @@ mod tests {
         let memory = RequestMemory::new(Box::new(move || measured.load(Relaxed)), clock.clone());
         let queue = MemoryQueue { quiet: LOOK * 2, ..MemoryQueue::default() };
         let refused = NoMemory { needed: 50, available: 10 };
-        let wait =
-            async |turn: &mut MemoryTurn| queue.wait(turn, refused, (&memory, &*clock), u64::MAX).await;
+        let wait = async |turn: &mut MemoryTurn| queue.wait(turn, refused, &memory, &*clock, u64::MAX).await;
         assert!(!wait(&mut MemoryTurn::default()).await, "nobody else runs, so it will never have room");
         let (other, mut first) = (queue.begin(), MemoryTurn::default());
         let freed = async {

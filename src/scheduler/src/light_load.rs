@@ -1,13 +1,9 @@
-//! Lets heavy queries pause while light ones need all processors.
+//! Tells the compute pool for how long a heavy query pauses while light ones need all processors.
 //!
-//! The run queue cannot do that: most of a light query's time is outside it, in HTTP, planning and encoding.
+//! Ranks are not enough for that: most of a light query's time is outside the pool, in HTTP, planning and encoding.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
-
-use koios_model::{Clock, cooperative};
-use koios_query::pause_hook::PauseHook;
+use std::sync::{Arc, OnceLock};
 
 /// Time to send an answer and to get the next panel's request, nanoseconds.
 const BUSY_NS: u64 = 4_000_000;
@@ -22,21 +18,53 @@ pub(crate) struct LightLoad {
 }
 
 /// Counts as running until it is dropped.
-pub(crate) struct LightQuery<'a>(&'a LightLoad);
+pub struct LightQuery(Arc<LightLoad>);
 
-impl Drop for LightQuery<'_> {
+impl Drop for LightQuery {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, Relaxed);
     }
 }
 
+tokio::task_local! {
+    static HEAVY: Option<Arc<HeavyQuery>>;
+}
+
+/// A query that gives way to light ones.
+#[derive(Debug, Default)]
+pub struct HeavyQuery {
+    start_ns: OnceLock<u64>,
+    paused_ns: AtomicU64,
+}
+
+impl HeavyQuery {
+    /// Runs a future whose computations belong to this query, if there is one.
+    pub fn scope<F: Future>(query: Option<Arc<Self>>, future: F) -> impl Future<Output = F::Output> {
+        HEAVY.scope(query, future)
+    }
+
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        HEAVY.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// How long the query pauses now.
+    pub(crate) fn pause_ns(&self, load: &LightLoad, now_ns: u64) -> u64 {
+        let age_ns = now_ns.saturating_sub(*self.start_ns.get_or_init(|| now_ns));
+        load.pause_ns(now_ns, age_ns, self.paused_ns.load(Relaxed))
+    }
+
+    pub(crate) fn count_pause(&self, pause_ns: u64) {
+        self.paused_ns.fetch_add(pause_ns, Relaxed);
+    }
+}
+
 impl LightLoad {
     /// `free`: the number of processors that heavy queries leave.
-    pub fn begin(&self, free: usize, now_ns: u64) -> LightQuery<'_> {
+    pub fn begin(self: &Arc<Self>, free: usize, now_ns: u64) -> LightQuery {
         if self.running.fetch_add(1, Relaxed) + 1 >= free {
             self.busy_until_ns.store(now_ns + BUSY_NS, Relaxed);
         }
-        LightQuery(self)
+        LightQuery(self.clone())
     }
 
     /// How long a heavy query pauses now. Its pauses take at most about half of its time.
@@ -47,26 +75,6 @@ impl LightLoad {
             self.busy_until_ns.load(Relaxed).saturating_sub(now_ns)
         }
     }
-
-    /// The function that a heavy query calls while it computes.
-    pub fn pause_hook(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> PauseHook {
-        let (load, start_ns, clock, paused_ns) =
-            (self.clone(), clock.mono_ns(), clock.clone(), AtomicU64::new(0));
-        Arc::new(move || {
-            let pause_at = |now_ns| load.pause_ns(now_ns, now_ns - start_ns, paused_ns.load(Relaxed));
-            let mut now_ns = clock.mono_ns();
-            if pause_at(now_ns) == 0 {
-                return;
-            }
-            cooperative::blocking(|| {
-                while let pause_ns @ 1.. = pause_at(now_ns) {
-                    std::thread::sleep(Duration::from_nanos(pause_ns));
-                    let before_ns = std::mem::replace(&mut now_ns, clock.mono_ns());
-                    paused_ns.fetch_add(pause_ns.max(now_ns - before_ns), Relaxed);
-                }
-            });
-        })
-    }
 }
 
 #[cfg(test)]
@@ -75,7 +83,7 @@ mod tests {
 
     #[test]
     fn heavy_queries_pause_only_for_a_full_node_and_for_half_of_their_time() {
-        let load = LightLoad::default();
+        let load = Arc::new(LightLoad::default());
         drop(load.begin(2, 0));
         let _first = load.begin(2, 0);
         assert_eq!(load.pause_ns(0, 0, 0), 0);

@@ -1,0 +1,44 @@
+//! Evaluates a query again when the memory that it lacked has become free.
+
+use koios_promql::{EvalError, QueryOutput};
+use koios_scheduler::memory_queue::MemoryTurn;
+
+use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::querier::Querier;
+use crate::request::error::QueryError;
+use crate::request::fragment::SeriesForm;
+use crate::request::missing_range::MissingRange;
+
+impl Querier {
+    /// Like `execute`. If there is no memory for the query, waits for other queries and tries again.
+    pub(super) async fn execute_with_memory(
+        &self,
+        run: &RunningQuery,
+        form: SeriesForm,
+    ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
+        let (mut turn, memory) = (MemoryTurn::default(), &*self.coordinator.parts.memory);
+        loop {
+            let running = self.memory_queue.begin();
+            let answered = match self.execute(run, form).await {
+                // Damage shows only while a block is read. With lists, a block that cannot be read is
+                // requested from another node or reported as missing.
+                Err(QueryError::Eval(EvalError::Source(_))) => self.execute(run, SeriesForm::Chunks).await,
+                other => other,
+            };
+            drop(running);
+            let Some(refused) = answered.as_ref().err().and_then(QueryError::no_memory) else {
+                return answered;
+            };
+            if !self.memory_queue.wait(&mut turn, refused, memory, &*self.clock, run.deadline_ns).await {
+                return answered.inspect_err(|e| self.count_failure(e));
+            }
+        }
+    }
+
+    /// Counts a request that failed because there was no memory for it.
+    pub(super) fn count_failure(&self, error: &QueryError) {
+        if error.no_memory().is_some() {
+            self.coordinator.parts.memory.count_failure();
+        }
+    }
+}
