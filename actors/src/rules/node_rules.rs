@@ -30,9 +30,10 @@ use super::metrics::RuleMetrics;
 use super::query::RuleStorage;
 use super::sources::{InvalidRuleFiles, RuleFileOptions, RuleSources};
 use super::stored::{RuleStore, StoreRules};
-use crate::actix_ext::{Mailbox, NodeRuntime, Work};
+use crate::actix_ext::{Mailbox, NodeRuntime};
 use crate::ingest::write_limits;
 use crate::store::bucket_mirror::BucketMirror;
+use koios_scheduler::Work;
 
 /// Longest wait for an assignment that was requested, including those that were requested earlier.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,11 +13,12 @@ use koios_remote::{
 };
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
+use koios_scheduler::TenantWork;
 use koios_scheduler::{ComputePool, Work};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 
-use crate::actix_ext::ComputePool;
+use koios_scheduler::ComputePool;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
@@ -129,10 +130,19 @@ impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let mut request = to_request(query);
         request.terms.tenants = self.tenant();
-        let prepared = self.frontend.querier().prepare(request).await.map_err(to_failure)?;
-        let response =
-            self.frontend.rule_query(&prepared, &self.file, &self.group).await.map_err(to_failure)?;
-        let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
+        let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
+        let tenant = request.terms.tenants.as_ref().and_then(|scope| scope.names()?.first());
+        let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));
+        let evaluation = async move {
+            let prepared = frontend.querier().prepare(request).await?;
+            let read_ms = prepared.plan.selects().iter().map(|select| select.max_time_ms).max();
+            Ok((frontend.rule_query(&prepared, &file, &group).await?, read_ms))
+        };
+        let evaluated = match work {
+            Some(work) => work.run(evaluation).await,
+            None => evaluation.await,
+        };
+        let (response, read_ms) = evaluated.map_err(to_failure)?;
         let newest_gap = response.gaps.into_iter().max_by_key(|gap| gap.until);
         match newest_gap {
             Some(gap) if !query.partial.evaluates(gap.until, read_ms.unwrap_or(i64::MAX).min(query.t_ms)) => {

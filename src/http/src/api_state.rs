@@ -166,7 +166,7 @@ pub struct ApiState {
     /// The remote write receiver; `None` if it is disabled.
     pub receiver: Option<Arc<Receiver>>,
     /// What the requests of each tenant may take.
-    pub shares: crate::tenants::RequestShares,
+    pub shares: Arc<crate::tenants::RequestShares>,
 }
 
 /// The samples that a user wants deleted.

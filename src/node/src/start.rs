@@ -228,7 +228,8 @@ impl RunningNode {
             shares: koios_http::tenants::RequestShares::new(
                 crate::servers::open_files::http_connections_max(),
                 f.runtime.pool.clone(),
-            ),
+            )
+            .into(),
         });
         let http = servers::http::start(web, state.clone(), s, f.cluster.security.clone())?;
         self.start_grpc(grpc, caught_up, replica_writer, &state)?;
@@ -271,6 +272,7 @@ impl RunningNode {
                 sidecar: f.queries.endpoints.local_sidecar(),
             },
             querier: state.querier.clone(),
+            shares: state.shares.clone(),
         };
         let security = f.cluster.security.clone();
         servers::grpc::start(&f.runtime, grpc, services, security, f.cluster.peer_bytes.clone())?;

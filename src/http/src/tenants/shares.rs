@@ -1,4 +1,4 @@
-//! The share of each tenant in the connections, the memory and the processors of HTTP requests.
+//! The share of each tenant in the connections, the memory and the processors of requests.
 //!
 //! Reads and writes have separate connections, and some are left for neither. So waiting queries block no other tenant, no
 //! remote write and no probe, also on a node without tenants.
@@ -22,7 +22,7 @@ const TEXT_FACTOR: usize = 8;
 /// Maximum number of concurrent remote reads, as `--storage.remote.read-concurrent-limit` in Prometheus. Others wait.
 pub(crate) const REMOTE_READS_MAX: usize = 10;
 
-/// What the HTTP requests of a node share.
+/// What the requests to a node share.
 pub struct RequestShares {
     processors: ComputePool,
     reads: Arc<SharedCapacity>,
@@ -68,6 +68,21 @@ impl RequestShares {
         Ok(RequestShare { _connection: connection, memory: Mutex::new((self.memory.begin(scope), 0)) })
     }
 
+    /// Runs a gRPC call in the shares of its tenants. It counts as a read.
+    ///
+    /// # Errors
+    /// `unavailable` if they have too many requests in progress.
+    pub async fn run_call<F>(&self, scope: Option<TenantScope>, call: F) -> Result<F::Output, ApiError>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let Some(work) = scope.as_ref().and_then(|scope| self.work(scope, false)) else {
+            return Ok(call.await);
+        };
+        let _share = self.admit(scope.as_ref(), false)?;
+        Ok(work.run(call).await)
+    }
+
     /// The processors for a request. A request for several tenants counts against the first.
     pub(super) fn work(&self, scope: &TenantScope, is_write: bool) -> Option<TenantWork> {
         let pool = self.processors.for_work(if is_write { Work::Scrape } else { Work::Query });
@@ -110,5 +125,21 @@ impl RequestShare {
         let why = "too many large requests are in progress. Send fewer at a time, or try again later";
         let is_taken = *needed <= FREE_BYTES || memory.take(bytes as u64);
         if is_taken { Ok(()) } else { Err(ApiError::unavailable(why.to_owned())) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn calls_of_a_tenant_beyond_its_share_are_refused_and_those_of_others_are_not() {
+        let shares = RequestShares::new(16, ComputePool::new(1, 1));
+        let scope = |name| Some(TenantScope::new(name, "default"));
+        let taken = Vec::from_iter(std::iter::from_fn(|| shares.admit(scope("a").as_ref(), false).ok()));
+        assert_eq!(taken.len(), 5);
+        for (scope, is_served) in [(scope("a"), false), (scope("b"), true), (None, true)] {
+            assert_eq!(shares.run_call(scope, async {}).await.is_ok(), is_served);
+        }
     }
 }

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_scheduler::Work;
 use koios_actors::configuration::jobs;
 use koios_actors::ingest::scrape::discovery;
 use koios_actors::ingest::scrape::discovery::{Discovery, DiscoverySetup, ScrapeJobs};
@@ -20,6 +19,7 @@ use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter, he
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
 use koios_peer::PeerClients;
+use koios_scheduler::Work;
 use koios_tsdb::{SeriesLimit, Shard, ShardOptions, WalOptions};
 use parking_lot::Mutex;
 use tokio::sync::watch;

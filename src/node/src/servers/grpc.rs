@@ -67,6 +67,8 @@ pub struct GrpcServices {
     pub sources: ApiSources,
     /// Evaluates queries of other clients.
     pub querier: Arc<Querier>,
+    /// The shares of tenants, which hold for HTTP and gRPC together.
+    pub shares: Arc<koios_http::tenants::RequestShares>,
 }
 
 /// Serves until the runtime ends.
@@ -97,8 +99,13 @@ pub fn start(
     let reflection = described().build_v1().map_err(wrong)?;
     let reflection_alpha = described().build_v1alpha().map_err(wrong)?;
     let resources = ApiResourceService::new(services.sources.clone());
+    let shares = services.shares;
     let server = with_limits(Server::builder())
-        .layer(tower::layer::layer_fn(move |inner| AuthorizedService { security: security.clone(), inner }))
+        .layer(tower::layer::layer_fn(move |inner| AuthorizedService {
+            security: security.clone(),
+            shares: shares.clone(),
+            inner,
+        }))
         .add_service(services.peer)
         .add_service(SnappyService(StoreService::new(services.sources.clone()).into_server()))
         .add_service(SnappyService(InfoService::new(services.sources).into_server()))

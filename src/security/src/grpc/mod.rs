@@ -183,13 +183,15 @@ impl NodeSecurity {
 pub struct AuthorizedService<S> {
     /// The settings in force.
     pub security: Arc<NodeSecurity>,
+    /// Limits the calls of each tenant.
+    pub shares: Arc<koios_http::tenants::RequestShares>,
     /// The services of the server.
     pub inner: S,
 }
 
 impl<S> Service<Request<Body>> for AuthorizedService<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Future: Send> + Clone + Send + 'static,
+    S: Service<Request<Body>, Response = Response<Body>, Error: Send, Future: Send> + Clone + Send + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -201,7 +203,7 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         // The service that is ready goes with the request.
-        let Self { security, mut inner } = std::mem::replace(self, self.clone());
+        let Self { security, shares, mut inner } = std::mem::replace(self, self.clone());
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
             let Some(connection) = head.extensions.remove::<GrpcConnection>() else {
@@ -218,12 +220,14 @@ where
                 Err(status) => return Ok(status.into_http()),
             };
             head.extensions.insert(Arc::new(principal));
+            let scope = access.as_ref().map(|access| access.scope.clone());
             if let Some(access) = access {
                 head.extensions.insert(access);
             }
             head.extensions.insert(connection.addresses);
             head.headers = metadata.into_headers();
-            inner.call(Request::from_parts(head, body)).await
+            let called = shares.run_call(scope, inner.call(Request::from_parts(head, body))).await;
+            called.unwrap_or_else(|refusal| Ok(Status::unavailable(refusal.message).into_http()))
         })
     }
 }
