@@ -23,7 +23,6 @@ mod settings;
 mod shared_bucket;
 mod shutdown;
 mod start;
-mod storage_metrics;
 mod tenants;
 mod version;
 mod wal_archive;

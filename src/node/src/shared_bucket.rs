@@ -5,7 +5,3 @@ use koios_actors::compaction::shared_bucket::CompactionStats;
 pub use koios_actors::compaction::shared_bucket::CompactionStop;
 
 pub type SharedCompactionStats = std::sync::Arc<CompactionStats>;
-
-pub fn export(e: &mut koios_telemetry::MetricWriter, stats: &CompactionStats) {
-    stats.export(e);
-}

@@ -43,7 +43,7 @@ use crate::components::remote_write::{self, WritePath};
 use crate::components::rules::RuleComponents;
 use crate::components::{NodeComponents, tenants};
 use crate::identity::Identity;
-use crate::metrics::{self, MetricSources};
+use crate::metrics::MetricSources;
 use crate::node_api::NodeApiHandler;
 use crate::peer_reports::LocalReports;
 use crate::servers;
@@ -174,8 +174,7 @@ impl RunningNode {
             WritePath::start(s, f, gossip, &peers, &registry);
         let rules = RuleComponents::start(s, f, gossip, &peers, &frontend, distributor, &registry);
         let sources = f.ingest.sources(s, gossip, &peers);
-        metrics::register(&registry, self.sources(&receiver, &querier, &sources));
-        metrics::register_components(&registry, f.clone(), s.args.storage_path.clone());
+        self.metric_sources(&receiver, &querier, &sources).register(&registry);
         f.cluster.calls.set_fallback(self.reports());
         let departure = DepartureComponents::start(s, &self.me, f, gossip, &peers);
         departure.copies.export(&registry);
@@ -385,36 +384,20 @@ impl RunningNode {
         tracing::info!("stopped");
     }
 
-    fn sources(
+    fn metric_sources(
         &self,
         receiver: &Option<Arc<Receiver>>,
         querier: &Arc<Querier>,
         targets: &Arc<TargetSources>,
     ) -> MetricSources {
-        let f = &self.components;
         MetricSources {
-            version: VERSION.to_owned(),
-            revision: REVISION.to_owned(),
-            heads: f.ingest.heads.clone(),
-            actors: f.runtime.clone(),
-            target_registry: f.ingest.target_registry.clone(),
-            targets: targets.clone(),
-            scrape_load: f.ingest.scrape_load.clone(),
-            gossip: self.gossiping.gossip.clone(),
-            catalogue: f.blocks.catalogue.view.clone(),
-            block_pool: f.blocks.block_pool.clone(),
-            compactor: f.blocks.compactor.clone(),
-            leading: f.blocks.leading.clone(),
-            shipping: f.blocks.shipping.clone(),
-            peer_bytes: f.cluster.peer_bytes.clone(),
+            components: self.components.clone(),
+            storage: self.settings.args.storage_path.clone(),
             configuration: self.settings.configuration.clone(),
-            wal_corruptions: f.ingest.wal_corruptions.clone(),
+            gossip: self.gossiping.gossip.clone(),
+            targets: targets.clone(),
             receiver: receiver.clone(),
             querier: querier.clone(),
-            clock: f.runtime.clock.clone(),
-            series_limit: f.ingest.series_limit.clone(),
-            memory: f.runtime.memory.clone(),
-            cuts_failed: f.blocks.cuts_failed.clone(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Metrics of the blocks that a node has loaded, and of the compaction of its local bucket.
+//! Metrics of the blocks in the bucket, of those that the node has loaded, and of local compaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,6 +7,26 @@ use koios_store::BlockPool;
 use koios_store::fetch_stats::BlockPart;
 use koios_store::index_cache::IndexCache;
 use koios_telemetry::MetricWriter;
+
+use crate::components::BlockComponents;
+
+pub(super) fn bucket(e: &mut MetricWriter, blocks: &BlockComponents) {
+    let catalogue = blocks.catalogue.view.load();
+    e.gauge("koios_bucket_blocks", "Number of blocks in the bucket.", &[], catalogue.blocks().len() as f64);
+    e.gauge(
+        "koios_bucket_blocks_damaged",
+        "Number of corrupted blocks in the bucket. They are not read.",
+        &[],
+        catalogue.damaged_blocks().len() as f64,
+    );
+    let failed = blocks.cuts_failed.load(Ordering::Relaxed) as f64;
+    e.counter(
+        "koios_uploads_failed_total",
+        "Total number of failures to write the head to a block and upload it.",
+        &[],
+        failed,
+    );
+}
 
 pub(super) fn block_pool(e: &mut MetricWriter, block_pool: &BlockPool) {
     e.gauge(

@@ -1,0 +1,169 @@
+//! Metrics of a node on `/metrics`.
+//!
+//! Metrics with the same meaning as in Prometheus have the same name.
+
+mod blocks;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use koios_actors::actix_ext::NodeRuntime;
+use koios_actors::configuration::{LoadStatus, NodeConfiguration};
+use koios_actors::ingest::receiver_metrics;
+use koios_actors::ingest::scrape::{ScrapeLoad, SharedSources as TargetSources, TargetRegistry};
+use koios_cluster::Gossip;
+use koios_http::Readiness;
+use koios_model::RequestMemory;
+use koios_query::Querier;
+use koios_remote::Receiver;
+use koios_runtime::TaskStatus;
+use koios_telemetry::{MetricWriter, Registry, process_collector};
+use koios_tsdb::SeriesLimit;
+
+use crate::components::NodeComponents;
+use crate::version::{REVISION, VERSION};
+
+/// Sources of the metrics.
+pub struct MetricSources {
+    pub components: Arc<NodeComponents>,
+    pub storage: PathBuf,
+    pub configuration: Arc<NodeConfiguration>,
+    pub gossip: Arc<Gossip>,
+    pub targets: Arc<TargetSources>,
+    pub receiver: Option<Arc<Receiver>>,
+    pub querier: Arc<Querier>,
+}
+
+impl MetricSources {
+    /// Registers the metrics of the process and of all sources.
+    pub fn register(self, registry: &Registry) {
+        process_collector(registry);
+        registry.collector(move |e| self.export(e));
+    }
+
+    fn export(&self, e: &mut MetricWriter) {
+        let NodeComponents { runtime, ingest, blocks, cluster, queries, .. } = &*self.components;
+        let build = [("version", VERSION), ("revision", REVISION)];
+        e.gauge("koios_build_info", "Version of this node.", &build, 1.0);
+        e.gauge("prometheus_build_info", "Version of Koios on this node.", &build, 1.0);
+        ingest.heads.export(e);
+        ingest.target_registry.export(e);
+        limits(e, &ingest.series_limit, &runtime.memory);
+        if let Some((_, local)) = blocks.compactor.get() {
+            blocks::local_bucket(e, &local.stats);
+        }
+        if let Some(receiver) = &self.receiver {
+            receiver_metrics::export(e, receiver);
+        }
+        blocks.shipping.export(e, runtime.clock.mono_ns());
+        blocks.leading.export(e);
+        koios_status::membership_metrics::export(e, &self.gossip);
+        self.targets.export(e);
+        scrape_balance(e, &ingest.scrape_load);
+        koios_status::metrics::export(e, &self.querier, runtime.clock.now_ms());
+        replica_slots(e, &ingest.target_registry);
+        for (direction, bytes) in
+            [("received", &cluster.peer_bytes.received), ("sent", &cluster.peer_bytes.sent)]
+        {
+            let help = "Bytes received from and sent to peers, on connections that the peers opened.";
+            let n = bytes.load(Ordering::Relaxed) as f64;
+            e.counter("koios_peer_bytes_total", help, &[("direction", direction)], n);
+        }
+        actors(e, runtime);
+        reloads(e, self.configuration.status(), ingest.wal_corruptions.load(Ordering::Relaxed) as f64);
+        blocks::bucket(e, blocks);
+        blocks::block_pool(e, &blocks.block_pool);
+        let help = "Total number of panics since the start.";
+        e.counter("koios_panics_total", help, &[], koios_telemetry::panic_count() as f64);
+        let is_ready = runtime.readiness.load(Ordering::Acquire) == Readiness::Ready as u8;
+        e.gauge(
+            "prometheus_ready",
+            "Whether the node has started and is not stopping.",
+            &[],
+            is_ready.into(),
+        );
+        queries.metrics.export(e);
+        queries.frontend.get().into_iter().for_each(|frontend| frontend.export(e));
+        blocks.export(e, &ingest.heads, &self.storage);
+        self.components.notifier.export(e);
+    }
+}
+
+fn replica_slots(e: &mut MetricWriter, targets: &TargetRegistry) {
+    let help = "Replica slots that this node scrapes only until the new node has started.";
+    e.gauge("koios_scrape_replica_slots_in_handover", help, &[], targets.lingering() as f64);
+    for (slot, count) in targets.slot_counts().0 {
+        let labels = [("slot", &*slot.to_string())];
+        e.gauge(
+            "koios_scrape_replica_slots",
+            "Number of targets scraped by this node, by replica slot.",
+            &labels,
+            count as f64,
+        );
+    }
+    let help = "Number of replica slots scraped by this node, over all targets.";
+    e.gauge("koios_scrape_target_replicas", help, &[], targets.active() as f64);
+}
+
+fn reloads(e: &mut MetricWriter, status: LoadStatus, corruptions: f64) {
+    e.counter("prometheus_tsdb_wal_corruptions_total", "Total number of WAL corruptions.", &[], corruptions);
+    let ok = f64::from(u8::from(status.is_ok));
+    e.gauge(
+        "prometheus_config_last_reload_successful",
+        "Whether the last configuration reload attempt was successful.",
+        &[],
+        ok,
+    );
+    let at = status.loaded_ms as f64 / 1000.0;
+    e.gauge(
+        "prometheus_config_last_reload_success_timestamp_seconds",
+        "Timestamp of the last successful configuration reload.",
+        &[],
+        at,
+    );
+}
+
+/// Limits of the node that refuse samples or requests.
+fn limits(e: &mut MetricWriter, series: &SeriesLimit, memory: &RequestMemory) {
+    let help = "Maximum number of series in the head.";
+    e.gauge("koios_head_series_max", help, &[], series.max() as f64);
+    let help = "Total number of samples refused because the head had its maximum number of series.";
+    e.counter("koios_head_series_limit_refused_samples_total", help, &[], series.refused() as f64);
+    let help = "Memory that queries and other requests can still take.";
+    e.gauge("koios_request_memory_available_bytes", help, &[], memory.available() as f64);
+    let help = "Total number of times that there was no memory for a request.";
+    e.counter("koios_request_memory_refused_total", help, &[], memory.refused() as f64);
+    let help = "Total number of requests that failed because there was no memory for them.";
+    e.counter("koios_request_memory_failed_total", help, &[], memory.failed() as f64);
+}
+
+fn scrape_balance(e: &mut MetricWriter, scrape_load: &ScrapeLoad) {
+    if let Some(load) = scrape_load.gossiped_load() {
+        let help = "Scrape load that this node reports to its peers, in samples per second.";
+        e.gauge("koios_scrape_samples_per_second", help, &[], f64::from(load));
+    }
+    let (given, taken) = scrape_load.moved_slot_counts();
+    let help = "Number of replica slots that moved to balance the scrape load.";
+    e.gauge("koios_scrape_replica_slots_rebalanced", help, &[("direction", "given")], given as f64);
+    e.gauge("koios_scrape_replica_slots_rebalanced", help, &[("direction", "taken")], taken as f64);
+}
+
+fn actors(e: &mut MetricWriter, runtime: &NodeRuntime) {
+    for TaskStatus { name, running, restarts } in runtime.tasks.statuses() {
+        let labels = [("actor", name)];
+        e.gauge(
+            "koios_actor_mailbox_messages",
+            "Number of messages that wait or are processed.",
+            &labels,
+            runtime.mailbox_depth(name) as f64,
+        );
+        e.counter(
+            "koios_actor_restarts_total",
+            "Total number of restarts after a crash.",
+            &labels,
+            restarts as f64,
+        );
+        e.gauge("koios_actors_running", "Number of running instances.", &labels, running as f64);
+    }
+}
