@@ -21,24 +21,23 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Wrap
 use arc_swap::ArcSwap;
 use koios_cluster::{ClusterView, Member};
 use koios_model::{BlockId, Clock};
+use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::block_unload::{BlockUnload, UnloadAction};
 use koios_placement::block_warmup::{BlockWarmup, WarmupInput};
 use koios_query::coordinator::fragment_plan::{block_owners, nodes_on_bucket};
 use koios_store::{BlockPool, CatalogueView};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::StorageError;
 use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
-use crate::ingest::scrape::polled_sources::RequestReport;
 
 /// Bound of the mailbox. Only the actor itself sends messages.
 const BOUND: usize = 1;
-/// Name of the report that says which blocks a node has loaded.
-pub const LOADED_REPORT: &str = "loaded";
 /// Most blocks per request.
-pub const BLOCKS_PER_REQUEST_MAX: usize = 1000;
+const BLOCKS_PER_REQUEST_MAX: usize = 1000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUND: Duration = Duration::from_secs(1);
 /// Number of blocks loaded at a time.
 const LOADS: usize = 4;
@@ -81,8 +80,8 @@ pub struct BlockLoaderSetup {
     pub block_pool: Arc<BlockPool>,
     /// Shared with membership.
     pub warmup_state: Arc<WarmupState>,
-    /// Requests a report from a peer.
-    pub ask: RequestReport,
+    /// Calls the other owners of blocks.
+    pub peers: Arc<PeerClients>,
     /// Runtime for loading and requests.
     pub net: Handle,
     /// Source of the current time.
@@ -179,32 +178,40 @@ impl BlockLoader {
     }
 
     fn request_loaded_blocks(&self, owner: Arc<Member>, blocks: &[BlockId], ctx: &mut Context<Self>) {
-        let request = self.setup.net.spawn((self.setup.ask)(owner.clone(), encode_request(blocks)));
-        ctx.spawn(request.into_actor(self).map(move |response, _, ctx| {
+        let blocks = blocks.iter().take(BLOCKS_PER_REQUEST_MAX).map(BlockId::to_string).collect();
+        let peers = self.setup.peers.clone();
+        let call = self.setup.net.spawn(async move {
+            let response =
+                peers.call::<Loaded>(&owner, &LoadedRequest { blocks }, REQUEST_TIMEOUT).await.ok()?;
+            let loaded = response.iter().filter_map(|id| id.parse().ok()).collect();
+            Some(OwnerResponded { owner, loaded })
+        });
+        ctx.spawn(call.into_actor(self).map(|joined, _, ctx| {
             // A peer that does not respond gets another request later.
-            if let Ok(Ok(response)) = response {
-                ctx.notify(OwnerResponded { owner, loaded: ids(&response) });
+            if let Ok(Some(responded)) = joined {
+                ctx.notify(responded);
             }
         }));
     }
 }
 
-fn encode_request(blocks: &[BlockId]) -> String {
-    let blocks: Vec<String> = blocks.iter().take(BLOCKS_PER_REQUEST_MAX).map(BlockId::to_string).collect();
-    format!("{LOADED_REPORT} {}", json!({ "blocks": blocks }))
+koios_peer::peer_call! {
+    /// Which of the requested blocks the called node has open.
+    Loaded = Read("loaded", LoadedRequest) -> Vec<String>;
 }
 
-/// Returns which of the requested blocks are open on this node.
-pub fn report(block_pool: &BlockPool, ask: &Value) -> Option<Value> {
-    let asked = ask["blocks"].as_array()?.iter().take(BLOCKS_PER_REQUEST_MAX);
-    let holds =
-        |v: &&Value| v.as_str().and_then(|s| s.parse().ok()).is_some_and(|id| block_pool.is_loaded(id));
-    Some(asked.filter(holds).cloned().collect())
+#[derive(Serialize, Deserialize)]
+struct LoadedRequest {
+    blocks: Vec<String>,
 }
 
-fn ids(said: &[u8]) -> Vec<BlockId> {
-    let said: Vec<String> = serde_json::from_slice(said).unwrap_or_default();
-    said.iter().filter_map(|id| id.parse().ok()).collect()
+/// Lets peers ask which blocks are open in `block_pool`.
+pub fn register_calls(calls: &PeerCalls, block_pool: Arc<BlockPool>) {
+    calls.register_blocking::<Loaded>(move |LoadedRequest { mut blocks }| {
+        blocks.truncate(BLOCKS_PER_REQUEST_MAX);
+        blocks.retain(|id| id.parse().is_ok_and(|id| block_pool.is_loaded(id)));
+        Ok(blocks)
+    });
 }
 
 impl Actor for BlockLoader {

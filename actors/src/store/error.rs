@@ -7,6 +7,7 @@ use koios_compact::CompactError;
 use koios_model::atomic_file::AtomicWriteError;
 use koios_objstore::ObjstoreError;
 use koios_store::StoreError;
+use koios_store::disk_room::NoRoom;
 use koios_tsdb::TsdbError;
 
 use crate::actix_ext::AskError;
@@ -57,6 +58,9 @@ pub enum StorageError {
     /// A local file cannot be replaced.
     #[error(transparent)]
     Write(#[from] AtomicWriteError),
+    /// The disk is too full.
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
     /// Another error, with the object or step that failed.
     #[error("{context}: {source}")]
     Context {

@@ -120,6 +120,23 @@ impl DiskRoom {
     }
 }
 
+/// The disk has too little room for some work, even without fetched data.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this needs {} MiB on the disk of {}. {} MiB are free there, of which {} MiB are kept for new samples. Make room, \
+     or use a larger disk",
+    needed_bytes.div_ceil(1 << 20),
+    dir.display(),
+    free_bytes.div_ceil(1 << 20),
+    reserve_bytes.div_ceil(1 << 20)
+)]
+pub struct NoRoom {
+    pub(crate) dir: std::path::PathBuf,
+    pub(crate) needed_bytes: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) reserve_bytes: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

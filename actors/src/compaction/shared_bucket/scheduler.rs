@@ -15,6 +15,7 @@ use koios_compact::bucket_plan::{BlockState, CompactionPolicy};
 use koios_compact::coordination::lease::{self, LeaseWatcher};
 use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::BlockId;
+use koios_peer::{PeerCalls, Raw, api_calls};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -88,6 +89,13 @@ pub struct CompactionStats {
     pub cleaned: AtomicU64,
     /// Set to rewrite all blocks with deletions.
     pub clean: AtomicBool,
+}
+
+impl CompactionStats {
+    /// Lets peers and the API read the groups with pending steps.
+    pub fn register_calls(self: Arc<Self>, calls: &PeerCalls) {
+        calls.register_blocking::<api_calls::Jobs>(move |()| Raw::json(&*self.jobs.load_full()));
+    }
 }
 
 /// The work that runs outside the actor. It outlives a restart of the actor, so that no work is started twice.

@@ -18,6 +18,7 @@ use koios_model::{BlockId, Clock, Labels, RequestMemory, failpoint};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::delete_block;
 use koios_store::READ_WINDOWS_BYTES;
+use koios_store::disk_room::NoRoom;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 
 use super::block_merger::{BlockMerger, MergeOrder};
@@ -53,7 +54,7 @@ pub struct WorkerContext {
     /// Disk limit of all parallel merges together.
     pub disk: MergeBudget,
     /// Makes room for this many bytes on the disk, or says why there is none.
-    pub make_room: Arc<dyn Fn(u64) -> Result<(), String> + Send + Sync>,
+    pub make_room: Arc<dyn Fn(u64) -> Result<(), NoRoom> + Send + Sync>,
     /// Temporary directory. Each run has its own subdirectory.
     pub scratch: PathBuf,
     /// Size of an output segment, bytes. After each segment a merge can be resumed.

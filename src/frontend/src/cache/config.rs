@@ -124,7 +124,7 @@ impl YamlFields {
         }
         let address = |name: &String| match name.contains('@') {
             true => Err(format!("`{list}` has a login. Write HOST:PORT, and use `username` and `password`")),
-            false => EndpointSpec::parse(name.trim(), false),
+            false => EndpointSpec::parse(name.trim(), false).map_err(|e| e.to_string()),
         };
         Ok(RemoteConfig {
             addresses: names.iter().map(address).collect::<Result<_, _>>()?,

@@ -11,7 +11,7 @@ use koios_actors::compaction::shared_bucket::{CompactionStats, LeaseManager};
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
 use koios_actors::store::node_bucket::KNOWN_BLOCKS;
 use koios_actors::store::{
-    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState, catalogue,
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState, block_loader, catalogue,
 };
 use koios_actors::upload::recently_cut::RecentlyCutBlocks;
 use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats, block_uploader};
@@ -20,11 +20,11 @@ use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::Retention;
 use koios_model::{Labels, Reloadable};
 use koios_objstore::Bucket;
-use koios_peer::PeerClients;
+use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{BlockPool, CatalogueView, OwnBlocks};
 
-use super::runtime::{NodeRuntime, report_requester};
+use super::runtime::NodeRuntime;
 use super::{ClusterComponents, IngestComponents};
 use crate::settings::Settings;
 
@@ -116,6 +116,12 @@ impl BlockComponents {
         }
     }
 
+    /// Lets peers ask for the open blocks and the compactions of this node.
+    pub fn register_calls(&self, calls: &PeerCalls) {
+        block_loader::register_calls(calls, self.block_pool.clone());
+        self.leading.clone().register_calls(calls);
+    }
+
     /// Starts the catalogue, which immediately reads the bucket.
     pub fn open_catalogue(&self, settings: &Settings) {
         let setup = CatalogueSetup {
@@ -138,7 +144,7 @@ impl BlockComponents {
             catalogue: self.catalogue.view.clone(),
             block_pool: self.block_pool.clone(),
             warmup_state: self.warmup_state.clone(),
-            ask: report_requester(peers),
+            peers: peers.clone(),
             net: self.runtime.net.clone(),
             clock: self.runtime.clock.clone(),
         };

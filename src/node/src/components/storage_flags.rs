@@ -119,7 +119,7 @@ pub fn endpoint_specs(args: &RunArgs) -> Result<Vec<EndpointSpec>, String> {
     if let Some(file) = &args.endpoint_sd_config_file {
         let named = |e: String| format!("--endpoint.sd-config-file {}: {e}", file.display());
         let text = std::fs::read_to_string(file).map_err(|e| named(format!("{e}. Check the path")))?;
-        all.extend(read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(named)?);
+        all.extend(read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(|e| named(e.to_string()))?);
     }
     Ok(all)
 }

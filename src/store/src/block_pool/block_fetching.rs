@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::block_opening::opened;
 use super::{BlockPool, PooledBlock, QUARANTINE_NS, work};
-use crate::disk_room::FileSystemRoom;
+use crate::disk_room::{FileSystemRoom, NoRoom};
 use crate::error::StoreError;
 use crate::prefetch::{self, PrefetchPlan, PrefetchRequest, PrefetchResult};
 use crate::served_block::SharedBlock;
@@ -174,22 +174,14 @@ impl BlockPool {
     ///
     /// # Errors
     /// How much room there is, when it is not enough.
-    pub fn make_room_for(&self, bytes: u64) -> Result<(), String> {
+    pub fn make_room_for(&self, bytes: u64) -> Result<(), NoRoom> {
         let room = || self.way.disk.now();
         self.cache.shrink(self, None, |_| room().spare_bytes() >= bytes);
         let FileSystemRoom { free_bytes, reserve_bytes } = room();
         if free_bytes.saturating_sub(reserve_bytes) >= bytes {
             return Ok(());
         }
-        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        Err(format!(
-            "this needs {} MiB on the disk of {}. {} MiB are free there, of which {} MiB are kept for new samples. Make \
-                 room, or use a larger disk",
-            mib(bytes),
-            self.cache.dir().display(),
-            mib(free_bytes),
-            mib(reserve_bytes)
-        ))
+        Err(NoRoom { dir: self.cache.dir().to_owned(), needed_bytes: bytes, free_bytes, reserve_bytes })
     }
 
     /// Keeps room on the disk for as long as the node runs: removes fetched data while the disk is short of room for

@@ -8,6 +8,7 @@
 //! Invariants: published views are immutable; a request that already came through this cluster is not sent on in a
 //! loop.
 
+mod error;
 pub mod resolve;
 pub mod sidecars;
 pub mod spec;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
+pub use crate::endpoints::error::EndpointError;
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
 use crate::endpoints::spec::{EndpointSpec, EndpointTls, read_targets};
 use crate::own_blocks::ClusterIdentity;
@@ -223,7 +225,8 @@ impl EndpointSet {
         }
         let mut specs = self.fixed.clone();
         for file in &self.files {
-            match std::fs::read_to_string(file).map_err(|e| e.to_string()).and_then(|t| read_targets(&t)) {
+            match std::fs::read_to_string(file).map_err(|e| e.to_string()).and_then(|t| Ok(read_targets(&t)?))
+            {
                 Ok(found) => specs.extend(found),
                 Err(e) => {
                     tracing::warn!(file = %file.display(), err = %e, "cannot read the file of endpoints; keeping the last list");
@@ -280,7 +283,7 @@ impl EndpointSet {
         Some(Endpoint { client, sidecar, strict, info, error, checked_ms: now, well_ms })
     }
 
-    fn client(&self, address: &str, origin: &EndpointOrigin) -> Result<EndpointClient, String> {
+    fn client(&self, address: &str, origin: &EndpointOrigin) -> Result<EndpointClient, EndpointError> {
         match origin {
             EndpointOrigin::Configured(spec) => {
                 EndpointClient::new(address, tls(spec.tls.as_ref().or(self.default_tls.as_ref()))?)
@@ -297,9 +300,9 @@ enum EndpointOrigin {
     Sidecar(ClusterPeer),
 }
 
-fn tls(tls: Option<&EndpointTls>) -> Result<Option<ClientTlsConfig>, String> {
+fn tls(tls: Option<&EndpointTls>) -> Result<Option<ClientTlsConfig>, EndpointError> {
     let Some(tls) = tls else { return Ok(None) };
-    let read = |file: &PathBuf| std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()));
+    let read = |file: &PathBuf| std::fs::read(file).map_err(|e| EndpointError::unusable(file.display(), e));
     let mut config = ClientTlsConfig::new();
     config = match &tls.ca_file {
         Some(file) => config.ca_certificate(Certificate::from_pem(read(file)?)),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 
+use crate::endpoints::EndpointError;
 use crate::endpoints::spec::{DnsLookup, EndpointSpec};
 
 /// Maximum number of addresses of one entry.
@@ -14,7 +15,7 @@ const ADDRESSES_MAX: usize = 1000;
 ///
 /// # Errors
 /// Why no address was found.
-pub async fn resolve(spec: &EndpointSpec) -> Result<Vec<String>, String> {
+pub async fn resolve(spec: &EndpointSpec) -> Result<Vec<String>, EndpointError> {
     let mut found = match spec.lookup {
         DnsLookup::NoLookup => vec![spec.address.clone()],
         DnsLookup::Dns => addresses(&spec.address).await?,
@@ -33,15 +34,17 @@ pub async fn resolve(spec: &EndpointSpec) -> Result<Vec<String>, String> {
     Ok(found)
 }
 
-async fn addresses(name: &str) -> Result<Vec<String>, String> {
-    let found = tokio::net::lookup_host(name).await.map_err(|e| format!("{name}: {e}"))?;
+async fn addresses(name: &str) -> Result<Vec<String>, EndpointError> {
+    let found = tokio::net::lookup_host(name).await.map_err(|e| EndpointError::unusable(name, e))?;
     Ok(found.map(|a: SocketAddr| a.to_string()).collect())
 }
 
-async fn services(name: &str) -> Result<Vec<String>, String> {
-    let failed = |e: &dyn std::fmt::Display| format!("{name}: {e}");
-    let resolver = TokioResolver::builder_tokio().map_err(|e| failed(&e))?.build().map_err(|e| failed(&e))?;
-    let found = resolver.srv_lookup(name).await.map_err(|e| failed(&e))?;
+async fn services(name: &str) -> Result<Vec<String>, EndpointError> {
+    let resolver = TokioResolver::builder_tokio()
+        .map_err(|e| EndpointError::unusable(name, e))?
+        .build()
+        .map_err(|e| EndpointError::unusable(name, e))?;
+    let found = resolver.srv_lookup(name).await.map_err(|e| EndpointError::unusable(name, e))?;
     let service = |data: &RData| match data {
         RData::SRV(srv) => Some(format!("{}:{}", srv.target.to_utf8().trim_end_matches('.'), srv.port)),
         _ => None,

@@ -13,6 +13,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tonic::Code;
 
+use crate::endpoints::EndpointError;
 use crate::storeapi::client::EndpointClient;
 use crate::storeapi::{PeerAccess, SIDECAR_HEADER, SidecarSource};
 
@@ -74,7 +75,7 @@ impl SidecarRegistry {
         others.map(|k| k.node.clone()).chain(here.clone()).collect()
     }
 
-    pub fn client(&self, node: &ClusterPeer) -> Result<EndpointClient, String> {
+    pub fn client(&self, node: &ClusterPeer) -> Result<EndpointClient, EndpointError> {
         match &*self.local.lock() {
             Some((me, source)) if me.name == node.name => {
                 Ok(EndpointClient::local_sidecar(&me.address, source.clone()))

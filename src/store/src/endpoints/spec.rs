@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use crate::endpoints::EndpointError;
+
 /// How an address is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DnsLookup {
@@ -53,7 +55,7 @@ impl EndpointSpec {
     ///
     /// # Errors
     /// What is wrong, and the correct form.
-    pub fn parse(text: &str, strict: bool) -> Result<Self, String> {
+    pub fn parse(text: &str, strict: bool) -> Result<Self, EndpointError> {
         let prefixes = [
             ("dnssrvnoa+", DnsLookup::DnsSrvNoA),
             ("dnssrv+", DnsLookup::DnsSrv),
@@ -68,12 +70,10 @@ impl EndpointSpec {
             || address.contains('/')
             || (needs_port && port.is_none_or(|(h, _)| h.is_empty()))
         {
-            let fix = "write host:port, dns+host:port, dnssrv+name or dnssrvnoa+name";
-            return Err(format!("{text:?} is no endpoint. To fix it: {fix}"));
+            return Err(EndpointError::Syntax(text.to_owned()));
         }
         if strict && lookup != DnsLookup::NoLookup {
-            let fix = "write host:port, or leave strict out";
-            return Err(format!("{text:?}: a strict endpoint has one fixed address. To fix it: {fix}"));
+            return Err(EndpointError::StrictLookup(text.to_owned()));
         }
         Ok(Self { address: address.to_owned(), lookup, strict, tls: None })
     }
@@ -107,11 +107,8 @@ struct RawClient {
 ///
 /// # Errors
 /// The location, the cause and the fix.
-pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, String> {
-    let raw: RawFile = serde_saphyr::from_str(yaml).map_err(|e| {
-        let fix = "write `endpoints:` with a list of `address:`";
-        format!("endpoints: {}. To fix it: {fix}", e.without_snippet())
-    })?;
+pub fn read_yaml(yaml: &str, base: &Path) -> Result<Vec<EndpointSpec>, EndpointError> {
+    let raw: RawFile = serde_saphyr::from_str(yaml).map_err(|e| EndpointError::Config(Box::new(e)))?;
     let one = |e: RawEndpoint| {
         // A group is one name with many addresses, and all of them are asked.
         let text = if e.group && !e.address.contains('+') { format!("dns+{}", e.address) } else { e.address };
@@ -136,9 +133,9 @@ struct RawTargets {
 ///
 /// # Errors
 /// What is wrong.
-pub fn read_targets(text: &str) -> Result<Vec<EndpointSpec>, String> {
+pub fn read_targets(text: &str) -> Result<Vec<EndpointSpec>, EndpointError> {
     let groups: Vec<RawTargets> =
-        serde_saphyr::from_str(text).map_err(|e| e.without_snippet().to_string())?;
+        serde_saphyr::from_str(text).map_err(|e| EndpointError::Targets(Box::new(e)))?;
     groups.iter().flat_map(|g| &g.targets).map(|t| EndpointSpec::parse(t, false)).collect()
 }
 
@@ -148,15 +145,17 @@ mod tests {
 
     #[test]
     fn addresses_say_how_they_are_found() {
-        let lookup = |text: &str| EndpointSpec::parse(text, false).map(|s| (s.address, s.lookup));
+        let lookup = |text: &str| {
+            EndpointSpec::parse(text, false).map(|s| (s.address, s.lookup)).map_err(String::from)
+        };
         assert_eq!(lookup("h:1"), Ok(("h:1".into(), DnsLookup::NoLookup)));
         assert_eq!(lookup("dns+h:1"), Ok(("h:1".into(), DnsLookup::Dns)));
         assert_eq!(lookup("dnssrv+_grpc._tcp.x"), Ok(("_grpc._tcp.x".into(), DnsLookup::DnsSrv)));
         assert_eq!(lookup("dnssrvnoa+x").unwrap().1, DnsLookup::DnsSrvNoA);
         for bad in ["", "h", "http://h:1", "dns+h", ":1", "h:99999"] {
-            assert!(lookup(bad).unwrap_err().contains("To fix it:"), "{bad}");
+            assert!(lookup(bad).unwrap_err().to_string().contains("To fix it:"), "{bad}");
         }
-        assert!(EndpointSpec::parse("dns+h:1", true).unwrap_err().contains("strict"));
+        assert!(EndpointSpec::parse("dns+h:1", true).unwrap_err().to_string().contains("strict"));
         assert!(EndpointSpec::parse("h:1", true).unwrap().strict);
     }
 
@@ -166,7 +165,9 @@ mod tests {
         let specs = read_yaml(yaml, Path::new("/x")).unwrap();
         assert!(specs[0].strict && specs[1].lookup == DnsLookup::Dns);
         assert_eq!(specs[1].tls.as_ref().unwrap().ca_file, Some("/x/ca.pem".into()));
-        assert!(read_yaml("endpoints: [{addres: x}]", Path::new("/")).unwrap_err().contains("addres"));
+        assert!(
+            read_yaml("endpoints: [{addres: x}]", Path::new("/")).unwrap_err().to_string().contains("addres")
+        );
         let insecure =
             "endpoints: [{address: 'a:1', client_config: {tls_config: {insecure_skip_verify: true}}}]";
         assert!(read_yaml(insecure, Path::new("/")).is_err(), "not done silently");

@@ -20,6 +20,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status, Streaming};
 
+use crate::endpoints::EndpointError;
 use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
@@ -162,9 +163,9 @@ impl std::fmt::Debug for EndpointClient {
     }
 }
 
-fn endpoint(scheme: &str, address: &str) -> Result<Endpoint, String> {
-    let endpoint =
-        Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|e| format!("{address}: {e}"))?;
+fn endpoint(scheme: &str, address: &str) -> Result<Endpoint, EndpointError> {
+    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
+        .map_err(|e| EndpointError::unusable(address, e))?;
     Ok(may_cancel(endpoint).http2_keep_alive_interval(ALIVE).keep_alive_timeout(ALIVE))
 }
 
@@ -173,11 +174,11 @@ impl EndpointClient {
     ///
     /// # Errors
     /// When the address is invalid, or the TLS settings cannot be used.
-    pub fn new(address: &str, tls: Option<ClientTlsConfig>) -> Result<Self, String> {
+    pub fn new(address: &str, tls: Option<ClientTlsConfig>) -> Result<Self, EndpointError> {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let mut endpoint = endpoint(scheme, address)?.connect_timeout(CONNECT);
         if let Some(tls) = tls {
-            endpoint = endpoint.tls_config(tls).map_err(|e| format!("{address}: {e}"))?;
+            endpoint = endpoint.tls_config(tls).map_err(|e| EndpointError::unusable(address, e))?;
         }
         Ok(Self {
             address: address.to_owned(),
@@ -190,8 +191,11 @@ impl EndpointClient {
     ///
     /// # Errors
     /// As `new`.
-    pub fn to_sidecar_of(address: &str, access: Option<PeerAccess>) -> Result<Self, String> {
-        let dialer = Dialer::new(address.parse().map_err(|e| format!("{address}: {e}"))?, CONNECT);
+    pub fn to_sidecar_of(address: &str, access: Option<PeerAccess>) -> Result<Self, EndpointError> {
+        let dialer = Dialer::new(
+            address.parse::<std::net::SocketAddr>().map_err(|e| EndpointError::unusable(address, e))?,
+            CONNECT,
+        );
         let (seal, connector) = access.map(|access| (access.signer, access.connector)).unzip();
         let way = EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint("http", address)?, connector));
         Ok(Self { address: address.to_owned(), way, seal })

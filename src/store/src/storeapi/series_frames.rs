@@ -69,14 +69,28 @@ fn plain_to_pb(chunk: &Chunk) -> Result<pb::Chunk, ChunkError> {
     Ok(pb::Chunk { r#type: kind.into(), hash: xxh64(&chunk.data, 0), data: chunk.data.clone() })
 }
 
+/// What is wrong with a chunk that an endpoint sent.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidChunk {
+    /// It ends before it begins.
+    #[error("a chunk from {0} to {1}")]
+    Bounds(i64, i64),
+    /// The number of its encoding is unknown.
+    #[error("chunk encoding {0} is unknown")]
+    Encoding(i32),
+    /// It is too short for a sample.
+    #[error("a chunk without samples")]
+    Empty,
+}
+
 /// Converts a chunk from protobuf; `None` for an empty one.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn chunk_from_pb(chunk: pb::AggrChunk) -> Result<Option<Chunk>, String> {
+pub fn chunk_from_pb(chunk: pb::AggrChunk) -> Result<Option<Chunk>, InvalidChunk> {
     let bounds = (chunk.min_time, chunk.max_time);
     if bounds.0 > bounds.1 {
-        return Err(format!("a chunk from {} to {}", bounds.0, bounds.1));
+        return Err(InvalidChunk::Bounds(bounds.0, bounds.1));
     }
     if let Some(raw) = chunk.raw {
         return plain_from_pb(raw, bounds).map(Some);
@@ -92,7 +106,7 @@ pub fn chunk_from_pb(chunk: pb::AggrChunk) -> Result<Option<Chunk>, String> {
     Ok(Some(Chunk::of_aggregates(bounds, &aggregates)))
 }
 
-fn plain_from_pb(chunk: pb::Chunk, (min_time, max_time): (i64, i64)) -> Result<Chunk, String> {
+fn plain_from_pb(chunk: pb::Chunk, (min_time, max_time): (i64, i64)) -> Result<Chunk, InvalidChunk> {
     let encoding = match chunk.r#type {
         0 => Encoding::Xor,
         1 => Encoding::Histogram,
@@ -100,10 +114,10 @@ fn plain_from_pb(chunk: pb::Chunk, (min_time, max_time): (i64, i64)) -> Result<C
         3 => Encoding::Xor2,
         4 => Encoding::HistogramSt,
         5 => Encoding::FloatHistogramSt,
-        other => return Err(format!("chunk encoding {other} is unknown")),
+        other => return Err(InvalidChunk::Encoding(other)),
     };
     if chunk.data.len() < 2 {
-        return Err("a chunk without samples".to_owned());
+        return Err(InvalidChunk::Empty);
     }
     Ok(Chunk { min_time, max_time, encoding, data: chunk.data })
 }

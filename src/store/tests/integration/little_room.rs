@@ -107,7 +107,7 @@ async fn what_the_disk_does_not_take_is_read_through_memory() {
     b.free.store(0, Ordering::Relaxed);
     pool.give_way_once();
     assert_eq!((read_all(&pool).await, pool.cached_bytes()), (whole, 0), "all in memory");
-    assert!(pool.make_room_for(1).unwrap_err().contains("kept for new samples"));
+    assert!(pool.make_room_for(1).unwrap_err().to_string().contains("kept for new samples"));
 }
 
 #[tokio::test]

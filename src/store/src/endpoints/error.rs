@@ -1,0 +1,44 @@
+//! Errors of configuring and finding endpoints.
+
+/// Why an endpoint cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointError {
+    /// The text is no address.
+    #[error("{0:?} is no endpoint. To fix it: write host:port, dns+host:port, dnssrv+name or dnssrvnoa+name")]
+    Syntax(String),
+    /// A strict endpoint asks for a DNS lookup.
+    #[error(
+        "{0:?}: a strict endpoint has one fixed address. To fix it: write host:port, or leave strict out"
+    )]
+    StrictLookup(String),
+    /// The configuration of endpoints is invalid.
+    #[error("endpoints: {}. To fix it: write `endpoints:` with a list of `address:`", .0.without_snippet())]
+    Config(#[source] Box<serde_saphyr::Error>),
+    /// A file of targets is invalid.
+    #[error("{}", .0.without_snippet())]
+    Targets(#[source] Box<serde_saphyr::Error>),
+    /// An address, a DNS name or a file cannot be used.
+    #[error("{name}: {source}")]
+    Unusable {
+        /// The address, name or path.
+        name: String,
+        /// What is wrong with it.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
+impl EndpointError {
+    pub(crate) fn unusable(
+        name: impl ToString,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Self {
+        Self::Unusable { name: name.to_string(), source: source.into() }
+    }
+}
+
+/// For callers that only show the error.
+impl From<EndpointError> for String {
+    fn from(error: EndpointError) -> Self {
+        error.to_string()
+    }
+}
