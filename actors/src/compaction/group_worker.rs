@@ -210,16 +210,16 @@ impl<B: CompactionBackend> GroupWorker<B> {
         Self { backend, policy, blocks, failed, did: WorkReport::default() }
     }
 
-    /// Runs steps until there are none. `told` is called before each step.
+    /// Runs steps until there are none. `on_step` is called before each step.
     ///
     /// # Errors
     /// Why it ended early. Finished steps are kept.
     pub(super) async fn run_steps(
         &mut self,
-        told: &(dyn Fn(&CompactionStep) + Send + Sync),
+        on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
     ) -> Result<(), WorkStopped> {
         for _ in 0..STEPS_MAX {
-            if self.take_step(told).await?.is_none() {
+            if self.take_step(on_step).await?.is_none() {
                 return Ok(());
             }
         }
@@ -232,11 +232,11 @@ impl<B: CompactionBackend> GroupWorker<B> {
     /// Why the step did not run or did not finish.
     pub(super) async fn take_step(
         &mut self,
-        told: &(dyn Fn(&CompactionStep) + Send + Sync),
+        on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
     ) -> Result<Option<CompactionStep>, WorkStopped> {
         let now_ms = self.backend.clock().now_ms();
         let Some(step) = self.policy.next_step(&self.blocks, &self.failed, now_ms) else { return Ok(None) };
-        told(&step);
+        on_step(&step);
         self.backend.start_job(&step, self.series_of(&step));
         let before = self.did.samples;
         self.run_step(&step).await?;

@@ -22,7 +22,7 @@ use koios_store::{
 };
 
 use self::copy_block::BlockCopier;
-use super::block_uploader::block_meta_extras;
+use super::block_uploader::{block_meta_extras, wait_for_peers};
 use super::recently_cut::RecentlyCutBlocks;
 use crate::store::StorageError;
 use crate::store::catalogue::CatalogueHandle;
@@ -204,7 +204,7 @@ impl FormerBuckets {
     /// Moves one block. Returns whether there was one.
     async fn round(&mut self) -> Result<bool, StorageError> {
         self.read_sources().await;
-        let s = &self.setup;
+        let setup = &self.setup;
         let mut todo = Vec::new();
         for (at, source) in self.sources.iter().enumerate() {
             let (left, id) = (source.former.left(), source.former.bucket.id());
@@ -213,7 +213,7 @@ impl FormerBuckets {
                 !is_marked && !left.damaged_blocks().contains_key(&m.ulid)
             };
             let mine = left.active_blocks().filter(is_sound).filter_map(|m| {
-                let rank = if source.private { Some(0) } else { (s.rank)(id, m) };
+                let rank = if source.private { Some(0) } else { (setup.rank)(id, m) };
                 let failures = self.failures.get(&m.ulid).copied().unwrap_or(0);
                 Some(((failures, rank?, m.min_time, m.ulid), at, m.clone()))
             });
@@ -221,7 +221,7 @@ impl FormerBuckets {
         }
         self.report_progress(todo.len());
         let Some((_, at, meta)) = todo.into_iter().min_by_key(|(order, ..)| *order) else { return Ok(false) };
-        if s.bucket.check_writable().is_err() || !s.catalogue.view.load().was_read() {
+        if setup.bucket.check_writable().is_err() || !setup.catalogue.view.load().was_read() {
             return Ok(false);
         }
         let moved = self.move_block(at, &meta).await;
@@ -234,10 +234,11 @@ impl FormerBuckets {
     /// Reads the former buckets, deletes files that are no longer needed, and drops the buckets that are
     /// empty.
     async fn read_sources(&mut self) {
-        let (s, mut problem) = (&self.setup, None);
+        let setup = &self.setup;
+        let mut problem = None;
         for source in &mut self.sources {
-            let read = source.refresh(&*s.clock).await;
-            let cleaned = source.remove_files(s.clock.mono_ns(), s.keep);
+            let read = source.refresh(&*setup.clock).await;
+            let cleaned = source.remove_files(setup.clock.mono_ns(), setup.keep);
             let left = source.former.left();
             let damaged = left.active_blocks().find_map(|m| left.damaged_blocks().get(&m.ulid));
             let why = read.and(cleaned).err().map(String::from).or_else(|| damaged.cloned());
@@ -253,18 +254,19 @@ impl FormerBuckets {
                 });
             }
         }
-        s.status.set(BucketIssue::Former, problem);
+        setup.status.set(BucketIssue::Former, problem);
         // The current bucket may turn out to be a former one at another address.
-        let is_over = |f: &FormerSource| f.is_empty() || f.former.bucket.id() == s.bucket.id();
+        let is_over =
+            |source: &FormerSource| source.is_empty() || source.former.bucket.id() == setup.bucket.id();
         for source in self.sources.iter().filter(|f| is_over(f)) {
             tracing::info!(bucket = source.former.bucket.place(), "nothing is left in the former bucket");
-            (s.on_empty)(source.former.bucket.id());
+            (setup.on_empty)(source.former.bucket.id());
             let _ = std::fs::remove_dir_all(&source.dir);
         }
         let before = self.sources.len();
         self.sources.retain(|f| !is_over(f));
         if self.sources.len() < before {
-            s.status.set_former(self.sources.iter().map(|f| f.former.clone()).collect());
+            setup.status.set_former(self.sources.iter().map(|f| f.former.clone()).collect());
         }
     }
 
@@ -283,43 +285,44 @@ impl FormerBuckets {
     }
 
     async fn move_block(&mut self, at: usize, meta: &Arc<BlockMeta>) -> Result<(), StorageError> {
-        let (s, source) = (&self.setup, &mut self.sources[at]);
+        let setup = &self.setup;
+        let source = &mut self.sources[at];
         let mut id = meta.ulid;
-        if !has_block(&s.catalogue.view.load(), meta) {
+        if !has_block(&setup.catalogue.view.load(), meta) {
             verify(&source.former, id).await?;
             let copier = BlockCopier {
                 from: &source.former.bucket,
-                to: &s.bucket,
+                to: &setup.bucket,
                 dir: &source.dir,
-                clock: &*s.clock,
+                clock: &*setup.clock,
             };
-            id = match s.bucket.local_root().filter(|_| !s.shared) {
+            id = match setup.bucket.local_root().filter(|_| !setup.shared) {
                 Some(root) => copier.copy_to_dir(meta, root).await?,
                 None => {
                     // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it
                     // joined.
-                    let cluster = if source.private { (s.cluster)() } else { String::new() };
+                    let cluster = if source.private { (setup.cluster)() } else { String::new() };
                     copier
                         .publish(
-                            for_shared_bucket(meta, &s.own_blocks, &cluster, &s.catalogue.view.load_full()),
-                            &s.node,
+                            for_shared_bucket(
+                                meta,
+                                &setup.own_blocks,
+                                &cluster,
+                                &setup.catalogue.view.load_full(),
+                            ),
+                            &setup.node,
                         )
                         .await?
                 }
             };
-            let view = s.catalogue.refresh().await?;
+            let view = setup.catalogue.refresh().await?;
             if !has_block(&view, meta) && !view.blocks().contains_key(&id) {
                 return Err("it was copied, but the bucket does not show it yet".into());
             }
         }
-        let seen = async {
-            while !(s.peers_see)() {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        };
         // After this time a peer reads the block by its id, as that of a head that was cut.
-        let _ = tokio::time::timeout(PEERS_PATIENCE, seen).await;
-        s.moved.add(&[id], (meta.min_time, meta.max_time))?;
+        wait_for_peers(&*setup.peers_see, PEERS_PATIENCE).await;
+        setup.moved.add(&[id], (meta.min_time, meta.max_time))?;
         source.finish(meta)?;
         tracing::info!(block = %id, "block copied from the former bucket");
         Ok(())

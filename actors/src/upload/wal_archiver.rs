@@ -113,7 +113,7 @@ struct ArchiverState {
 pub struct WalArchiver {
     setup: Arc<WalArchiverSetup>,
     /// Outlives a restart, so that the next upload waits for one that still runs.
-    memory: Arc<Mutex<ArchiverState>>,
+    state: Arc<Mutex<ArchiverState>>,
     _exit_guard: ExitGuard,
 }
 
@@ -121,11 +121,11 @@ impl WalArchiver {
     /// Starts the actor.
     pub fn start(runtime: &NodeRuntime, setup: WalArchiverSetup) -> Mailbox<Self> {
         let setup = Arc::new(setup);
-        let memory = Arc::new(Mutex::default());
+        let state = Arc::new(Mutex::default());
         let mailbox = Mailbox::new("shipper", BOUND);
         runtime.start_actor(&mailbox, "background", move |exit_guard| Self {
             setup: setup.clone(),
-            memory: memory.clone(),
+            state: state.clone(),
             _exit_guard: exit_guard,
         });
         mailbox
@@ -143,8 +143,8 @@ impl Actor for WalArchiver {
 fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
     let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(LOOK);
     ctx.run_later(every, |me, ctx| {
-        let (setup, memory) = (me.setup.clone(), me.memory.clone());
-        let work = me.setup.net.spawn(async move { setup.archive_if_due(&mut *memory.lock().await).await });
+        let (setup, state) = (me.setup.clone(), me.state.clone());
+        let work = me.setup.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });
         ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
             let outcome = joined.unwrap_or_else(|e| Err(e.into()));
             if let Err(why) = outcome {
@@ -168,8 +168,8 @@ impl Handler<BoundedMessage<FinishArchive>> for WalArchiver {
     type Result = ResponseFuture<Result<(), String>>;
 
     fn handle(&mut self, m: BoundedMessage<FinishArchive>, _: &mut Context<Self>) -> Self::Result {
-        let (setup, memory) = (self.setup.clone(), self.memory.clone());
-        let work = self.setup.net.spawn(async move { setup.finish(&mut *memory.lock().await).await });
+        let (setup, state) = (self.setup.clone(), self.state.clone());
+        let work = self.setup.net.spawn(async move { setup.finish(&mut *state.lock().await).await });
         Box::pin(async move {
             let _held = m.permit;
             Ok(work.await.map_err(StorageError::from)??)
@@ -183,14 +183,14 @@ impl WalArchiverSetup {
     }
 
     /// The saved state of the archive, or that of a new one.
-    fn ledger<'a>(&self, memory: &'a mut ArchiverState) -> &'a mut ArchiveState {
-        if memory.ledger.is_none() {
+    fn ledger<'a>(&self, state: &'a mut ArchiverState) -> &'a mut ArchiveState {
+        if state.ledger.is_none() {
             let ledger = ArchiveState::load(&self.dir).filter(|ledger| ledger.log >= self.born);
             let ledger = ledger.unwrap_or_else(|| ArchiveState::new(self.generation));
             self.stats.log.store(ledger.log, Relaxed);
-            memory.ledger = Some(ledger);
+            state.ledger = Some(ledger);
         }
-        memory.ledger.as_mut().expect("BUG: the state was set above")
+        state.ledger.as_mut().expect("BUG: the state was set above")
     }
 
     /// Whether the WAL belongs into the bucket now. One without samples would only look like missing data to others.
@@ -204,76 +204,75 @@ impl WalArchiverSetup {
         }
     }
 
-    async fn archive_if_due(&self, memory: &mut ArchiverState) -> Result<(), StorageError> {
+    async fn archive_if_due(&self, state: &mut ArchiverState) -> Result<(), StorageError> {
         if !(self.ready)() {
             return Ok(());
         }
-        self.ledger(memory);
+        self.ledger(state);
         if !self.is_enabled() {
             *self.stats.current_ns.lock() = None;
-            return self.remove_archive(memory).await;
+            return self.remove_archive(state).await;
         }
         let now = self.clock.mono_ns();
         self.stats.current_ns.lock().get_or_insert(now);
         let syncers = self.syncers().await?;
-        if self.is_due(memory, &syncers, now) { self.archive(memory, &syncers).await } else { Ok(()) }
+        if self.is_due(state, &syncers, now) { self.archive(state, &syncers).await } else { Ok(()) }
     }
 
-    async fn finish(&self, memory: &mut ArchiverState) -> Result<(), StorageError> {
-        self.ledger(memory);
+    async fn finish(&self, state: &mut ArchiverState) -> Result<(), StorageError> {
+        self.ledger(state);
         if !self.is_enabled() {
-            return self.remove_archive(memory).await;
+            return self.remove_archive(state).await;
         }
         let syncers = self.syncers().await?;
-        self.archive(memory, &syncers).await
+        self.archive(state, &syncers).await
     }
 
     async fn syncers(&self) -> Result<Vec<WalSyncer>, StorageError> {
         let mut all = Vec::new();
         for shard in self.distributor.shards() {
-            let asked = shard.ask(GetWalSyncer, PATIENCE).await?;
-            all.push(asked?);
+            all.push(shard.ask(GetWalSyncer, PATIENCE).await??);
         }
         Ok(all)
     }
 
     /// Whether an upload is due: after the interval, or when enough was written since the last one.
-    fn is_due(&self, memory: &ArchiverState, syncers: &[WalSyncer], now: u64) -> bool {
+    fn is_due(&self, state: &ArchiverState, syncers: &[WalSyncer], now: u64) -> bool {
         let interval = self.interval_ms.unsigned_abs() * 1_000_000;
-        if memory.shipped_ns.is_none_or(|at| now.saturating_sub(at) >= interval) {
+        if state.shipped_ns.is_none_or(|at| now.saturating_sub(at) >= interval) {
             return true;
         }
         let grown = |(i, s): (usize, &WalSyncer)| {
-            let (before, written) = (memory.written.get(i).copied().unwrap_or(0), s.written().0);
+            let (before, written) = (state.written.get(i).copied().unwrap_or(0), s.written().0);
             // A position has the segment number in the upper 32 bits and the offset in the lower 32.
             if before >> 32 == written >> 32 { written - before } else { written & u64::from(u32::MAX) }
         };
         syncers.iter().enumerate().map(grown).sum::<u64>() >= BUNDLE_BYTES
     }
 
-    async fn archive(&self, memory: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), StorageError> {
+    async fn archive(&self, state: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), StorageError> {
         let begun = self.clock.mono_ns();
         let window = self.heads.stats().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
         let settled = HeadSummary::min_time_bound(None, self.clock.now_ms(), window, 1);
-        memory.shipped_ns = Some(begun);
-        memory.written = syncers.iter().map(|s| s.written().0).collect();
+        state.shipped_ns = Some(begun);
+        state.written = syncers.iter().map(|s| s.written().0).collect();
         let files = self.files(syncers).await?;
-        if self.ledger(memory).pending(&files) > 0 {
-            self.confirm_ownership(memory, CHAIN_NS).await?;
+        if self.ledger(state).pending(&files) > 0 {
+            self.confirm_ownership(state, CHAIN_NS).await?;
         }
         loop {
-            let todo = self.ledger(memory).next_object(&files);
+            let todo = self.ledger(state).next_object(&files);
             if todo.is_empty() {
                 break;
             }
             let Some(parts) = self.read(syncers, todo).await? else { return Ok(()) };
-            let ledger = self.ledger(memory);
+            let ledger = self.ledger(state);
             let is_last =
                 parts.iter().map(|(_, own)| own.len() as u64).sum::<u64>() == ledger.pending(&files);
             self.upload(ledger, parts, is_last.then_some(settled)).await?;
         }
         *self.stats.current_ns.lock() = Some(begun);
-        self.remove(memory, ArchiveState::obsolete_objects).await
+        self.remove(state, ArchiveState::obsolete_objects).await
     }
 
     async fn files(&self, syncers: &[WalSyncer]) -> Result<Vec<(u16, WalFile)>, StorageError> {
@@ -341,12 +340,12 @@ impl WalArchiverSetup {
 
     /// Makes sure that the last decision in the chain is this process' own. Starts a new archive if a peer
     /// recovered this one, and from the beginning if objects of it are gone.
-    async fn confirm_ownership(&self, memory: &mut ArchiverState, fresh_ns: u64) -> Result<(), StorageError> {
+    async fn confirm_ownership(&self, state: &mut ArchiverState, fresh_ns: u64) -> Result<(), StorageError> {
         let now = self.clock.mono_ns();
-        if memory.checked_ns.is_some_and(|at| now.saturating_sub(at) < fresh_ns) {
+        if state.checked_ns.is_some_and(|at| now.saturating_sub(at) < fresh_ns) {
             return Ok(());
         }
-        let log = self.log(self.ledger(memory));
+        let log = self.log(self.ledger(state));
         let seen = decisions::read_wal_state(&self.bucket, &log).await?;
         match resume_action(&log, self.generation, &seen) {
             ResumeAction::Continue => {}
@@ -362,12 +361,12 @@ impl WalArchiverSetup {
                 ledger.save(&self.dir)?;
                 self.stats.log.store(ledger.log, Relaxed);
                 let new = self.log(&ledger);
-                memory.ledger = Some(ledger);
+                state.ledger = Some(ledger);
                 let seen = decisions::read_wal_state(&self.bucket, &new).await?;
                 self.resume(&new, seen.next_term()).await?;
             }
         }
-        let ledger = self.ledger(memory);
+        let ledger = self.ledger(state);
         if !ledger.is_empty() {
             let present = decisions::list_object_numbers(&self.bucket, &self.log(ledger)).await?;
             if ledger.compare_with_bucket(&present) {
@@ -375,7 +374,7 @@ impl WalArchiverSetup {
                 ledger.save(&self.dir)?;
             }
         }
-        memory.checked_ns = Some(now);
+        state.checked_ns = Some(now);
         Ok(())
     }
 
@@ -393,27 +392,27 @@ impl WalArchiverSetup {
         }
     }
 
-    async fn remove_archive(&self, memory: &mut ArchiverState) -> Result<(), StorageError> {
-        self.remove(memory, ArchiveState::object_numbers).await
+    async fn remove_archive(&self, state: &mut ArchiverState) -> Result<(), StorageError> {
+        self.remove(state, ArchiveState::object_numbers).await
     }
 
     /// Deletes the objects that `select` names, unless a peer recovered the WAL: then that peer deletes them.
     async fn remove(
         &self,
-        memory: &mut ArchiverState,
+        state: &mut ArchiverState,
         select: fn(&ArchiveState) -> Vec<u64>,
     ) -> Result<(), StorageError> {
-        if select(self.ledger(memory)).is_empty() {
+        if select(self.ledger(state)).is_empty() {
             return Ok(());
         }
-        self.confirm_ownership(memory, 0).await?;
-        let log = self.log(self.ledger(memory));
-        for number in select(self.ledger(memory)) {
+        self.confirm_ownership(state, 0).await?;
+        let log = self.log(self.ledger(state));
+        for number in select(self.ledger(state)) {
             self.bucket.delete(&log.segment_key(number)).await?;
-            self.ledger(memory).record_removed(number);
+            self.ledger(state).record_removed(number);
             self.stats.removed.fetch_add(1, Relaxed);
         }
-        self.ledger(memory).save(&self.dir)
+        self.ledger(state).save(&self.dir)
     }
 }
 

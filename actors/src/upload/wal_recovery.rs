@@ -259,8 +259,7 @@ impl WalRecovery {
             if memory.has_recoveries || !catalogue.view.load().archives().unknown.is_empty() {
                 catalogue.refresh().await?;
             }
-            let told = catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), PATIENCE).await;
-            told?;
+            catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), PATIENCE).await?;
         }
         self.stats.coverage.store(coverage);
         Ok(())

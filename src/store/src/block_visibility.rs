@@ -49,8 +49,8 @@ pub struct BlockMarks {
 /// The reason from a mark's JSON. The mark counts even if it gives no valid reason.
 pub(crate) fn mark_reason(bytes: &[u8]) -> String {
     let mark: Value = serde_json::from_slice(bytes).unwrap_or_default();
-    let said = ["reason", "details"].into_iter().filter_map(|f| mark[f].as_str()).filter(|t| !t.is_empty());
-    let why: String = said.collect::<Vec<_>>().join(": ").chars().take(WHY_CHARS_MAX).collect();
+    let texts = ["reason", "details"].into_iter().filter_map(|f| mark[f].as_str()).filter(|t| !t.is_empty());
+    let why: String = texts.collect::<Vec<_>>().join(": ").chars().take(WHY_CHARS_MAX).collect();
     if why.is_empty() { "no reason given".to_owned() } else { why }
 }
 
@@ -88,8 +88,10 @@ impl VisibilityDelays {
 
 /// When a block was uploaded: the time in its `meta.json`, else the time in its id.
 fn uploaded_ms(meta: &BlockMeta) -> i64 {
-    let said = meta.thanos.as_ref().and_then(|t| t.other.get("upload_time")).and_then(Value::as_str);
-    said.and_then(parse_time).unwrap_or_else(|| i64::try_from(meta.ulid.timestamp_ms()).unwrap_or(i64::MAX))
+    let written = meta.thanos.as_ref().and_then(|t| t.other.get("upload_time")).and_then(Value::as_str);
+    written
+        .and_then(parse_time)
+        .unwrap_or_else(|| i64::try_from(meta.ulid.timestamp_ms()).unwrap_or(i64::MAX))
 }
 
 /// When a block was marked for deletion, wall-clock milliseconds, from the mark's JSON.
@@ -150,10 +152,10 @@ mod tests {
 
     #[test]
     fn a_mark_that_leaves_a_block_alone_needs_no_reason() {
-        let said = br#"{"id":"x","version":1,"details":"by hand","no_compact_time":5,"reason":"manual"}"#;
-        assert_eq!(mark_reason(said), "manual: by hand");
-        for said in [&b"{half"[..], b"{}", b"[]"] {
-            assert_eq!(mark_reason(said), "no reason given");
+        let mark = br#"{"id":"x","version":1,"details":"by hand","no_compact_time":5,"reason":"manual"}"#;
+        assert_eq!(mark_reason(mark), "manual: by hand");
+        for mark in [&b"{half"[..], b"{}", b"[]"] {
+            assert_eq!(mark_reason(mark), "no reason given");
         }
     }
 

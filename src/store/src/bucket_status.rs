@@ -66,7 +66,7 @@ impl FormerBucket {
     }
 }
 
-/// See the module documentation.
+/// The problems of the bucket, and the former buckets that queries read too.
 #[derive(Default)]
 pub struct BucketStatus {
     notices: RwLock<BTreeMap<BucketIssue, BucketNotice>>,

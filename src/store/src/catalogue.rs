@@ -297,8 +297,8 @@ impl Catalogue {
         }
         let now_ns = self.clock.mono_ns();
         let due = self.marks_ns.is_none_or(|t| now_ns.saturating_sub(t) >= MARKS_EVERY_NS);
-        let told = self.refresh_flag.swap(false, Ordering::AcqRel);
-        if !(due || told) || known.is_empty() {
+        let is_requested = self.refresh_flag.swap(false, Ordering::AcqRel);
+        if !(due || is_requested) || known.is_empty() {
             return Ok(());
         }
         let found = self.bucket.blocks_with_files(&MARKS).await?;

@@ -18,7 +18,7 @@ use crate::slot_naming::SlotNaming;
 /// Returns the identity of this cluster; empty while it has none, or where it is not needed.
 pub type ClusterIdentity = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// See the module documentation.
+/// Tells the blocks of this cluster from those of others.
 #[derive(Clone)]
 pub struct OwnBlocks {
     labels: Reloadable<Labels>,

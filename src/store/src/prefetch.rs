@@ -148,8 +148,8 @@ impl Prefetcher<'_> {
         }
         for some in numbers.chunks(SERIES_AT_ONCE) {
             let numbers: Arc<[u32]> = some.into();
-            let asked = numbers.clone();
-            let entries = self.work(move |b| Ok(b.block().needed_series(&asked))).await??;
+            let requested = numbers.clone();
+            let entries = self.work(move |b| Ok(b.block().needed_series(&requested))).await??;
             self.ensure_present(entries, BlockPart::Series).await?;
             if question.depth != PrefetchDepth::Chunks {
                 continue;

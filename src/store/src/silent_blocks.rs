@@ -14,7 +14,7 @@ use crate::error::StoreError;
 
 const SILENT_MAX: usize = 10_000;
 
-/// See the module documentation.
+/// The blocks for which the object store did not answer.
 #[derive(Debug, Default)]
 pub(crate) struct SilentBlocks {
     /// The error of the last read of each.

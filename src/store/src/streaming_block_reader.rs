@@ -140,9 +140,9 @@ impl BlockStream {
     }
 
     fn discard_behind(&self, segment: Option<usize>, front: ReadWindow) {
-        let asked = front.here.start..front.requested_until();
+        let requested = front.here.start..front.requested_until();
         front.coming.into_iter().for_each(|(_, task)| task.abort());
-        self.sparse.drop_range(segment, asked);
+        self.sparse.drop_range(segment, requested);
     }
 
     fn wait(&self, task: JoinHandle<Result<(), StoreError>>) -> Result<(), BlockError> {

@@ -61,8 +61,8 @@ impl BlockMerger {
     ///
     /// # Errors
     /// When the directory cannot be created.
-    pub fn new(site: &WorkerContext, group: &str) -> MergeResult<Self, StorageError> {
-        let dir = site.scratch.join(group);
+    pub fn new(context: &WorkerContext, group: &str) -> MergeResult<Self, StorageError> {
+        let dir = context.scratch.join(group);
         let _ = std::fs::remove_dir_all(&dir);
         std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
         Ok(Self { dir })
@@ -85,13 +85,14 @@ impl BlockMerger {
     /// `WorkStopped::Failed` when the object store does not respond.
     pub async fn merge(
         &self,
-        site: &WorkerContext,
+        context: &WorkerContext,
         order: MergeOrder,
         may_go_on: impl Fn() -> bool + Send + Sync + 'static,
         how: impl FnOnce(&[Block], MergeOptions<'_>) -> MergeResult<Vec<BlockMeta>> + Send + 'static,
     ) -> MergeResult<MergeOutput, WorkStopped> {
-        let passage = StreamingBlockReader::new(site.bucket.clone(), Handle::current(), order.sources.len());
-        let opened = match self.open(site, &passage, &order.sources).await? {
+        let passage =
+            StreamingBlockReader::new(context.bucket.clone(), Handle::current(), order.sources.len());
+        let opened = match self.open(context, &passage, &order.sources).await? {
             Ok(opened) => opened,
             Err(e) => {
                 return Ok(MergeOutput {
@@ -103,10 +104,10 @@ impl BlockMerger {
             }
         };
         let pauses = Arc::new(AtomicU32::new(order.from.as_ref().map_or(0, |(kept, _)| kept.entries)));
-        let (carrier, road) = upload_channel(site.bucket.clone(), pauses.clone(), order.deletions);
+        let (carrier, road) = upload_channel(context.bucket.clone(), pauses.clone(), order.deletions);
         let from = order.from.map(|(kept, files)| (kept.at, files));
-        let streamed = StreamedOutput { to: Arc::new(carrier), segment_bytes: site.segment_bytes, from };
-        let (parent, stop) = (self.dir.clone(), site.stop.clone());
+        let streamed = StreamedOutput { to: Arc::new(carrier), segment_bytes: context.segment_bytes, from };
+        let (parent, stop) = (self.dir.clone(), context.stop.clone());
         let work = move || {
             let local =
                 opened.iter().filter(|b| !b.dir().starts_with(&parent)).map(Block::bytes).sum::<u64>();
@@ -122,7 +123,7 @@ impl BlockMerger {
         };
         // The one that ends first also ends the other: the merge drops its sender, or the upload drops its
         // receiver.
-        let (done, carried) = tokio::join!(site.pool.run(work), road.run());
+        let (done, carried) = tokio::join!(context.pool.run(work), road.run());
         let (local, blocks) = done?;
         let (read, paused) = (local + passage.fetched_bytes(), pauses.load(Ordering::Relaxed) > 0);
         Ok(MergeOutput { blocks, read, written: carried?, paused })
@@ -131,16 +132,16 @@ impl BlockMerger {
     /// Opens the source blocks. The inner error names a corrupted one.
     async fn open(
         &self,
-        site: &WorkerContext,
+        context: &WorkerContext,
         passage: &StreamingBlockReader,
         ids: &[BlockId],
     ) -> MergeResult<MergeResult<Vec<Block>>, WorkStopped> {
         let mut opened = Vec::with_capacity(ids.len());
         for &id in ids {
-            let block = match site.bucket.local_block_dir(id) {
+            let block = match context.bucket.local_block_dir(id) {
                 Some(dir) => {
                     let open = move || Block::open(&dir).map_err(StoreError::Block);
-                    site.pool.run(open).await?
+                    context.pool.run(open).await?
                 }
                 None => passage.open(&self.dir, id).await,
             };

@@ -81,7 +81,7 @@ impl BucketScanner {
         let marked = |id: &BlockId| lying.get(id).is_some_and(|l| l.has(BlockMark::Deletion.file_name()));
         self.deletions.retain(|id, _| marked(id));
         self.tombstones.retain(|id, _| lying.contains_key(id));
-        let mut picture =
+        let mut snapshot =
             BucketSnapshot { damaged: view.damaged_blocks().clone(), newest_ms, ..BucketSnapshot::default() };
         for (id, meta) in view.blocks() {
             let Some(lies) = lying.get(id) else { continue };
@@ -104,12 +104,12 @@ impl BucketScanner {
             seen.no_downsample = lies.has(BlockMark::NoDownsample.file_name());
             seen.held = lies.has(BlockMark::Hold.file_name());
             if !files.complete {
-                picture.short.insert(*id);
+                snapshot.short.insert(*id);
             }
-            picture.blocks.insert(*id, seen);
+            snapshot.blocks.insert(*id, seen);
         }
-        picture.lying = lying;
-        Ok(picture)
+        snapshot.lying = lying;
+        Ok(snapshot)
     }
 
     async fn deleted_ranges(&mut self, id: BlockId, bytes: u64) -> Result<u64, StorageError> {

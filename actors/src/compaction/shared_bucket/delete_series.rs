@@ -152,7 +152,7 @@ pub async fn delete_series(
     leases: &Arc<LeaseManager>,
     deletion: &SeriesDeletion,
 ) -> Result<u64, StorageError> {
-    let grip = acquire_deletion_lease(leases).await?;
+    let guard = acquire_deletion_lease(leases).await?;
     let mut pass = DeletionPass::default();
     // The first record is for the recovery of WALs, should this process stop. A merge that sees it may still read
     // the old tombstones of its sources, so a second one follows when they are written.
@@ -166,7 +166,7 @@ pub async fn delete_series(
             break;
         }
     }
-    grip.release().await;
+    guard.release().await;
     if pass.refused.is_empty() { Ok(pass.touched) } else { Err(pass.refused.join("; ").into()) }
 }
 
@@ -209,9 +209,9 @@ pub(super) async fn acquire_deletion_lease(leases: &Arc<LeaseManager>) -> Result
         let terms = leases.list_terms().await?.remove(GROUP).unwrap_or_default();
         let seen = leases.read_state(GROUP, &terms).await?;
         if let Some(term) = watch.update(leases.clock.mono_ns(), seen, 0)
-            && let Some(grip) = leases.try_acquire(GROUP, term, "series deletion").await?
+            && let Some(guard) = leases.try_acquire(GROUP, term, "series deletion").await?
         {
-            return Ok(grip);
+            return Ok(guard);
         }
         tokio::time::sleep(PAUSE).await;
     }

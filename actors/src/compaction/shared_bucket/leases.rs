@@ -109,20 +109,20 @@ impl LeaseManager {
                 self.bucket.delete(&path).await?;
             }
         }
-        let grip = Arc::new(LeaseRenewal {
+        let guard = Arc::new(LeaseRenewal {
             leases: self.clone(),
             group: group.to_owned(),
             term,
             held: Mutex::new(held),
             beat: Mutex::default(),
             lost: AtomicBool::new(false),
-            ending: Notify::new(),
+            stop: Notify::new(),
             series: AtomicU64::new(0),
             step_ns: AtomicU64::new(begun_ns),
         });
-        let state = grip.clone();
+        let state = guard.clone();
         let renewing = self.net.spawn(async move { state.renew().await });
-        Ok(Some(LeaseGuard { state: grip, renewing }))
+        Ok(Some(LeaseGuard { state: guard, renewing }))
     }
 
     async fn group_terms(&self, group: &str) -> Result<Vec<u64>, StorageError> {
@@ -163,7 +163,7 @@ struct LeaseRenewal {
     beat: Mutex<LeaseHeartbeat>,
     lost: AtomicBool,
     /// Stops the renewal.
-    ending: Notify,
+    stop: Notify,
     /// Number of series that the current step has processed, and the time when it started, monotonic
     /// nanoseconds.
     series: AtomicU64,
@@ -182,7 +182,7 @@ impl LeaseRenewal {
             }
             tokio::select! {
                 () = tokio::time::sleep(every) => {}
-                () = self.ending.notified() => return,
+                () = self.stop.notified() => return,
             }
         }
     }
@@ -253,7 +253,7 @@ impl LeaseGuard {
     /// Releases the lease, so that other nodes can take it at once.
     pub async fn release(mut self) {
         // Stops the renewal first. Otherwise a heartbeat in progress could overwrite the release.
-        self.state.ending.notify_one();
+        self.state.stop.notify_one();
         let _ = (&mut self.renewing).await;
         if self.is_valid()
             && let Err(why) = self.state.write_heartbeat(true).await

@@ -53,9 +53,9 @@ pub async fn apply_new_deletions(
     if written.is_subset(known) {
         return Ok(written);
     }
-    let grip = acquire_deletion_lease(leases).await?;
+    let guard = acquire_deletion_lease(leases).await?;
     let done = apply(&leases.bucket, dir, meta, known).await;
-    grip.release().await;
+    guard.release().await;
     done
 }
 

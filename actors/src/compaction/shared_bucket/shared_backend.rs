@@ -67,10 +67,10 @@ pub struct WorkerContext {
 
 /// A run on one group of a shared bucket.
 pub struct SharedBackend {
-    site: WorkerContext,
+    context: WorkerContext,
     group: String,
-    grip: LeaseGuard,
-    maker: BlockMerger,
+    guard: LeaseGuard,
+    merger: BlockMerger,
     /// Origin of the last output.
     origin: BlockOrigin,
     /// Series deletions recorded before its source blocks were opened.
@@ -85,38 +85,41 @@ impl GroupWorker<SharedBackend> {
     /// # Errors
     /// When the temporary directory cannot be created.
     pub fn new(
-        site: WorkerContext,
+        context: WorkerContext,
         policy: CompactionPolicy,
-        (group, grip): (String, LeaseGuard),
+        (group, guard): (String, LeaseGuard),
         (blocks, failed): (BTreeMap<BlockId, BlockState>, BTreeSet<BlockId>),
     ) -> Result<Self, StorageError> {
-        let maker = BlockMerger::new(&site, &group)?;
+        let merger = BlockMerger::new(&context, &group)?;
         let (origin, deletions, begun) =
             (BlockOrigin::default(), BTreeSet::new(), (BlockId::from_parts(0, 0), false));
-        let backend = SharedBackend { site, group, grip, maker, origin, deletions, begun };
+        let backend = SharedBackend { context, group, guard, merger, origin, deletions, begun };
         Ok(Self::over(backend, policy, blocks, failed))
     }
 
-    /// Runs steps until there are none. `told` is called before each step.
+    /// Runs steps until there are none. `on_step` is called before each step.
     ///
     /// # Errors
     /// Why it ended early. Finished steps are kept.
-    pub async fn run(&mut self, told: &(dyn Fn(&CompactionStep) + Send + Sync)) -> Result<(), WorkStopped> {
-        for id in list_pending(&self.backend.site.bucket).await? {
+    pub async fn run(
+        &mut self,
+        on_step: &(dyn Fn(&CompactionStep) + Send + Sync),
+    ) -> Result<(), WorkStopped> {
+        for id in list_pending(&self.backend.context.bucket).await? {
             // The process that published the block stopped too early, or is about to finish it.
             let Some(seen) = self.blocks.get(&id).filter(|s| s.deletion_ms.is_none()) else { continue };
-            let (meta, dir) = (seen.meta.clone(), self.backend.maker.block_dir(id));
-            if !complete_publish(self.backend.grip.leases(), &dir, &meta).await? {
+            let (meta, dir) = (seen.meta.clone(), self.backend.merger.block_dir(id));
+            if !complete_publish(self.backend.guard.leases(), &dir, &meta).await? {
                 self.did.passed_over.insert(id, "files are missing, or its index cannot be read".to_owned());
                 self.failed.insert(id);
             }
         }
-        self.run_steps(told).await
+        self.run_steps(on_step).await
     }
 
     /// Releases the lease and returns the result.
     pub async fn finish(self) -> WorkReport {
-        self.backend.grip.release().await;
+        self.backend.guard.release().await;
         self.did
     }
 }
@@ -125,29 +128,29 @@ impl SharedBackend {
     /// An id that no other attempt uses.
     fn new_block_id(&self, sources: &[BlockId]) -> BlockId {
         let text: Vec<String> = sources.iter().map(ToString::to_string).collect();
-        let attempt = format!("{}\n{}\n{}", self.site.by, self.grip.term(), self.site.clock.mono_ns());
+        let attempt = format!("{}\n{}\n{}", self.context.by, self.guard.term(), self.context.clock.mono_ns());
         let of = |name, text: &str| u128::from(Labels::from_pairs([(name, text)]).hash64());
         // The parts of a split output use the following ids.
         let random = (of("sources", &text.join(" ")) << 64 | of("attempt", &attempt)) & !0xffff;
-        BlockId::from_parts(self.site.clock.now_ms().max(0) as u64, random)
+        BlockId::from_parts(self.context.clock.now_ms().max(0) as u64, random)
     }
 }
 
 impl CompactionBackend for SharedBackend {
     fn bucket(&self) -> &Bucket {
-        &self.site.bucket
+        &self.context.bucket
     }
 
     fn clock(&self) -> &dyn Clock {
-        &*self.site.clock
+        &*self.context.clock
     }
 
     fn memory(&self) -> &RequestMemory {
-        &self.site.memory
+        &self.context.memory
     }
 
     fn check(&self) -> Result<(), WorkStopped> {
-        match (self.site.stop.load(Ordering::Relaxed), self.grip.is_valid()) {
+        match (self.context.stop.load(Ordering::Relaxed), self.guard.is_valid()) {
             (true, _) => Err(WorkStopped::Stopped),
             (_, false) => Err(WorkStopped::LeaseLost),
             _ => Ok(()),
@@ -155,11 +158,11 @@ impl CompactionBackend for SharedBackend {
     }
 
     fn start_job(&self, step: &CompactionStep, series: u64) {
-        self.grip.start_job(&step.to_string(), series);
+        self.guard.start_job(&step.to_string(), series);
     }
 
     fn add_samples(&self, samples: u64) {
-        self.grip.add_samples(samples);
+        self.guard.add_samples(samples);
     }
 
     async fn make(
@@ -169,9 +172,9 @@ impl CompactionBackend for SharedBackend {
     ) -> Result<StepOutput, WorkStopped> {
         let OutputOrder { step, sources, estimate, known } = order;
         let output = self.new_block_id(sources);
-        let (group, by) = (self.group.clone(), self.site.by.clone());
-        let origin = BlockOrigin { group, by, term: self.grip.term(), ..BlockOrigin::default() };
-        let claim = claim_plan(self.grip.leases(), origin, step, (output, self.maker.dir()), |id| {
+        let (group, by) = (self.group.clone(), self.context.by.clone());
+        let origin = BlockOrigin { group, by, term: self.guard.term(), ..BlockOrigin::default() };
+        let claim = claim_plan(self.guard.leases(), origin, step, (output, self.merger.dir()), |id| {
             known.contains(&id)
         });
         let (origin, from) = match claim.await? {
@@ -181,18 +184,18 @@ impl CompactionBackend for SharedBackend {
         self.origin = origin;
         // Every merge acquires memory first, then disk space, so two merges cannot block each other.
         let memory_bytes = estimate.as_ref().map_or(0, |e| e.memory_bytes);
-        let disk_bytes = estimate.map_or(0, |e| e.streamed(self.site.segment_bytes, READ_WINDOWS_BYTES));
-        let _memory = self.site.budget.acquire(memory_bytes).await;
-        let _disk = self.site.disk.acquire(disk_bytes).await;
-        (self.site.make_room)(disk_bytes)?;
+        let disk_bytes = estimate.map_or(0, |e| e.streamed(self.context.segment_bytes, READ_WINDOWS_BYTES));
+        let _memory = self.context.budget.acquire(memory_bytes).await;
+        let _disk = self.context.disk.acquire(disk_bytes).await;
+        (self.context.make_room)(disk_bytes)?;
         self.check()?;
         self.deletions = match &from {
             // The resumed part does not include later deletions.
             Some((kept, _)) => kept.deletions.clone(),
-            None => list_deletions(&self.site.bucket).await?,
+            None => list_deletions(&self.context.bucket).await?,
         };
         let order = MergeOrder { sources: sources.to_vec(), output, deletions: self.deletions.clone(), from };
-        let made = self.maker.merge(&self.site, order, self.grip.cancel_check(), how).await?;
+        let made = self.merger.merge(&self.context, order, self.guard.cancel_check(), how).await?;
         failpoint::crash_point("compaction built");
         self.begun = (output, made.paused);
         Ok(StepOutput::New { blocks: made.blocks, read: made.read, written: made.written })
@@ -200,21 +203,21 @@ impl CompactionBackend for SharedBackend {
 
     /// Uploads the rest of the output from the temporary directory and publishes it.
     async fn publish(&mut self, mut meta: BlockMeta) -> Result<Option<(BlockMeta, u64)>, WorkStopped> {
-        let dir = self.maker.block_dir(meta.ulid);
+        let dir = self.merger.block_dir(meta.ulid);
         // The file is empty. Thanos keeps none in a bucket, and readers do not need it.
         let _ = std::fs::remove_file(dir.join("tombstones"));
         if let Some(thanos) = &mut meta.thanos {
-            let time = rfc3339(self.site.clock.now_ms());
+            let time = rfc3339(self.context.clock.now_ms());
             thanos.other.insert("upload_time".to_owned(), time.into());
         }
-        let bucket = &self.site.bucket;
+        let bucket = &self.context.bucket;
         // Applies deletions recorded since the source blocks were opened: before the output is visible, and
         // once more after that.
-        let known = apply_new_deletions(self.grip.leases(), &dir, &meta, &self.deletions).await?;
+        let known = apply_new_deletions(self.guard.leases(), &dir, &meta, &self.deletions).await?;
         mark_pending(bucket, meta.ulid, &known).await?;
         let (outcome, bytes) = publish(bucket, &dir, &meta, &self.origin).await?;
         if outcome == PublishOutcome::Published {
-            apply_new_deletions(self.grip.leases(), &dir, &meta, &known).await?;
+            apply_new_deletions(self.guard.leases(), &dir, &meta, &known).await?;
         }
         clear_pending(bucket, meta.ulid).await?;
         let _ = std::fs::remove_dir_all(&dir);
@@ -230,8 +233,8 @@ impl CompactionBackend for SharedBackend {
         block: BlockId,
         details: &MarkDetails<'_>,
     ) -> Result<(), WorkStopped> {
-        let now_ms = self.site.clock.now_ms();
-        put_mark(&self.site.bucket, mark, block, details, now_ms).await.map_err(Into::into)
+        let now_ms = self.context.clock.now_ms();
+        put_mark(&self.context.bucket, mark, block, details, now_ms).await.map_err(Into::into)
     }
 
     async fn set_aside(
@@ -246,12 +249,12 @@ impl CompactionBackend for SharedBackend {
             return Err(why.to_string().into());
         }
         // The next attempt uses other source blocks.
-        delete_partial_output(&self.site.bucket, self.begun.0).await?;
+        delete_partial_output(&self.context.bucket, self.begun.0).await?;
         let details = why.to_string();
         self.mark(mark, block, &MarkDetails { details: &details, reason: UNREADABLE, replaced_by: &[] }).await
     }
 
     async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
-        delete_block(&self.site.bucket, block).await.map_err(Into::into)
+        delete_block(&self.context.bucket, block).await.map_err(Into::into)
     }
 }

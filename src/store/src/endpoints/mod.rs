@@ -266,9 +266,9 @@ impl EndpointSet {
                 }
             },
         };
-        let asked = client.info(CHECK_INTERVAL).await;
+        let response = client.info(CHECK_INTERVAL).await;
         let now = self.clock.now_ms();
-        let (info, error, well_ms) = match asked {
+        let (info, error, well_ms) = match response {
             Ok(info) => (Some(info), None, Some(now)),
             Err(e) => {
                 let last = last.as_ref();

@@ -37,7 +37,7 @@ pub struct ClusterPeer {
 struct SidecarState {
     node: ClusterPeer,
     /// The generation that answered last.
-    asked: Option<u64>,
+    probed: Option<u64>,
     has: bool,
 }
 
@@ -89,12 +89,12 @@ impl SidecarRegistry {
     pub async fn update_peers(&self, nodes: Vec<ClusterPeer>) -> (bool, bool) {
         let (mut changed, strangers) = self.merge_peers(nodes);
         let access = self.access.lock().clone();
-        let asked = join_all(strangers.into_iter().map(|node| async {
+        let probes = join_all(strangers.into_iter().map(|node| async {
             let has = probe_sidecar(&node, access.clone()).await;
             (node, has)
         }));
         let mut all = true;
-        for (node, has) in asked.await {
+        for (node, has) in probes.await {
             let Some(has) = has else {
                 all = false;
                 continue;
@@ -102,7 +102,7 @@ impl SidecarRegistry {
             let mut known = self.known.lock();
             let Some(k) = known.get_mut(&node.name).filter(|k| k.node == node) else { continue };
             changed |= k.has != has;
-            (k.asked, k.has) = (Some(node.generation), has);
+            (k.probed, k.has) = (Some(node.generation), has);
         }
         (changed, all)
     }
@@ -113,13 +113,13 @@ impl SidecarRegistry {
         let before: Vec<ClusterPeer> = known.values().filter(|k| k.has).map(|k| k.node.clone()).collect();
         let next = nodes.into_iter().map(|node| {
             let last = known.get(&node.name).cloned();
-            let (asked, has) = last.map_or((None, false), |k| (k.asked, k.has));
-            (node.name.clone(), SidecarState { node, asked, has })
+            let (probed, has) = last.map_or((None, false), |k| (k.probed, k.has));
+            (node.name.clone(), SidecarState { node, probed, has })
         });
         *known = next.collect();
         let after = known.values().filter(|k| k.has).map(|k| &k.node);
         let changed = !before.iter().map(|n| (&n.name, &n.address)).eq(after.map(|n| (&n.name, &n.address)));
-        let strangers = known.values().filter(|k| k.node.alive && k.asked != Some(k.node.generation));
+        let strangers = known.values().filter(|k| k.node.alive && k.probed != Some(k.node.generation));
         (changed, strangers.map(|k| k.node.clone()).collect())
     }
 }
@@ -150,7 +150,7 @@ mod tests {
         let (changed, strangers) = sidecars.merge_peers(vec![node("a", 1, 1), node("b", 1, 2)]);
         assert_eq!((changed, names(strangers)), (false, vec!["a".into(), "b".into()]));
         for k in sidecars.known.lock().values_mut() {
-            (k.asked, k.has) = (Some(1), k.node.name == "a");
+            (k.probed, k.has) = (Some(1), k.node.name == "a");
         }
         assert_eq!(names(sidecars.all()), ["a"]);
         let (changed, strangers) = sidecars.merge_peers(vec![node("a", 1, 1), node("b", 1, 2)]);

@@ -146,10 +146,10 @@ impl ApiResourceService {
         let via = visited_clusters(request.metadata());
         let question = request.into_inner();
         let abort = is_abort_strategy(false, strategy(&question));
-        let told = side.facts().fetch(ask(question), via).await?;
-        check_warnings(&told.warnings, abort)?;
-        let mut parts: Vec<M> = told.found.iter().flat_map(found).collect();
-        parts.extend(told.warnings.into_iter().map(warning));
+        let fetched = side.facts().fetch(ask(question), via).await?;
+        check_warnings(&fetched.warnings, abort)?;
+        let mut parts: Vec<M> = fetched.found.iter().flat_map(found).collect();
+        parts.extend(fetched.warnings.into_iter().map(warning));
         Ok(Response::new(Box::pin(stream::iter(parts.into_iter().map(Ok)))))
     }
 }

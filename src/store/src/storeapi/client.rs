@@ -284,12 +284,12 @@ impl EndpointClient {
         with_timeout(cost.timeout, async {
             let mut client = StoreClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
             let mut stream = client.series(self.sign(request, &ask.via, cost.timeout)).await?.into_inner();
-            let mut told = WithWarnings { found: Vec::new(), warnings: Vec::new() };
+            let mut fetched = WithWarnings { found: Vec::new(), warnings: Vec::new() };
             while let Some(response) = stream.message().await? {
-                self.merge_response(response, info, &mut told, cost)?;
+                self.merge_response(response, info, &mut fetched, cost)?;
             }
-            told.found.iter_mut().for_each(|s| sort_dedup_chunks(&mut s.chunks));
-            Ok(told)
+            fetched.found.iter_mut().for_each(|s| sort_dedup_chunks(&mut s.chunks));
+            Ok(fetched)
         })
         .await
     }
@@ -298,7 +298,7 @@ impl EndpointClient {
         &self,
         response: pb::SeriesResponse,
         info: &EndpointInfo,
-        told: &mut WithWarnings<SeriesChunks>,
+        fetched: &mut WithWarnings<SeriesChunks>,
         cost: &ResponseLimits<'_>,
     ) -> Result<(), Status> {
         use pb::series_response::Result as Part;
@@ -306,7 +306,7 @@ impl EndpointClient {
             Some(Part::Series(one)) => vec![one],
             Some(Part::Batch(batch)) => batch.series,
             Some(Part::Warning(words)) => {
-                told.warnings.push(words);
+                fetched.warnings.push(words);
                 return Ok(());
             }
             Some(Part::Hints(_)) | None => return Ok(()),
@@ -319,11 +319,11 @@ impl EndpointClient {
                 chunks.extend(read);
             }
             cost.charge_bytes(&chunks)?;
-            match told.found.last_mut() {
+            match fetched.found.last_mut() {
                 Some(last) if last.labels == labels && last.slot == slot => last.chunks.extend(chunks),
-                _ => told.found.push(SeriesChunks { labels, slot, chunks }),
+                _ => fetched.found.push(SeriesChunks { labels, slot, chunks }),
             }
-            cost.check_series(told.found.len())?;
+            cost.check_series(fetched.found.len())?;
         }
         Ok(())
     }
@@ -395,12 +395,12 @@ impl EndpointClient {
             ApiResourceRequest::Rules(r) => {
                 let mut client = pb::rules_client::RulesClient::new(channel);
                 let stream = client.rules(self.sign(r, via, timeout)).await?.into_inner();
-                let told = collect_stream(stream, |m| match m.result? {
+                let fetched = collect_stream(stream, |m| match m.result? {
                     Rules::Group(g) => Some(Ok(api_resources_pb::group_json(&g))),
                     Rules::Warning(w) => Some(Err(w)),
                 });
-                let told = told.await?;
-                Ok(WithWarnings { found: vec![Value::Array(told.found)], warnings: told.warnings })
+                let fetched = fetched.await?;
+                Ok(WithWarnings { found: vec![Value::Array(fetched.found)], warnings: fetched.warnings })
             }
             ApiResourceRequest::Targets(r) => {
                 let mut client = pb::targets_client::TargetsClient::new(channel);
@@ -423,12 +423,12 @@ impl EndpointClient {
             ApiResourceRequest::Exemplars(r) => {
                 let mut client = pb::exemplars_client::ExemplarsClient::new(channel);
                 let stream = client.exemplars(self.sign(r, via, timeout)).await?.into_inner();
-                let told = collect_stream(stream, |m| match m.result? {
+                let fetched = collect_stream(stream, |m| match m.result? {
                     Exemplars::Data(d) => Some(Ok(api_resources_pb::exemplars_json(&d))),
                     Exemplars::Warning(w) => Some(Err(w)),
                 });
-                let told = told.await?;
-                Ok(WithWarnings { found: vec![Value::Array(told.found)], warnings: told.warnings })
+                let fetched = fetched.await?;
+                Ok(WithWarnings { found: vec![Value::Array(fetched.found)], warnings: fetched.warnings })
             }
             ApiResourceRequest::Status(r) => {
                 let mut client = pb::status_client::StatusClient::new(channel);
@@ -448,18 +448,18 @@ async fn collect_stream<M>(
     mut stream: Streaming<M>,
     read: impl Fn(M) -> Option<Result<Value, String>>,
 ) -> Result<WithWarnings<Value>, Status> {
-    let mut told = WithWarnings { found: Vec::new(), warnings: Vec::new() };
+    let mut fetched = WithWarnings { found: Vec::new(), warnings: Vec::new() };
     while let Some(message) = stream.message().await? {
         match read(message) {
-            Some(Ok(fact)) => told.found.push(fact),
-            Some(Err(words)) => told.warnings.push(words),
+            Some(Ok(fact)) => fetched.found.push(fact),
+            Some(Err(words)) => fetched.warnings.push(words),
             None => {}
         }
-        if told.found.len() + told.warnings.len() > FACTS_MAX {
+        if fetched.found.len() + fetched.warnings.len() > FACTS_MAX {
             return Err(Status::resource_exhausted(format!("the answer has more than {FACTS_MAX} parts")));
         }
     }
-    Ok(told)
+    Ok(fetched)
 }
 
 /// Reads series from this node's own sidecar.
@@ -468,10 +468,10 @@ async fn read_local_sidecar(
     ask: &SeriesRequest,
     cost: &ResponseLimits<'_>,
 ) -> Result<WithWarnings<SeriesChunks>, Status> {
-    let told = with_timeout(cost.timeout, source.series(ask.clone())).await?;
-    cost.check_series(told.found.len())?;
-    told.found.iter().try_for_each(|s| cost.charge_bytes(&s.chunks))?;
-    Ok(told)
+    let fetched = with_timeout(cost.timeout, source.series(ask.clone())).await?;
+    cost.check_series(fetched.found.len())?;
+    fetched.found.iter().try_for_each(|s| cost.charge_bytes(&s.chunks))?;
+    Ok(fetched)
 }
 
 /// Sorts the chunks by time and removes duplicates.

@@ -28,8 +28,8 @@ pub fn aggregates_to_pb(wanted: &[Aggregate]) -> Vec<i32> {
 }
 
 /// Converts aggregates from protobuf. Requests for none, or for raw samples, get all aggregates.
-pub fn aggregates_from_pb(asked: &[i32]) -> Vec<Aggregate> {
-    let found = |p: &pb::Aggr| asked.contains(&(*p as i32));
+pub fn aggregates_from_pb(requested: &[i32]) -> Vec<Aggregate> {
+    let found = |p: &pb::Aggr| requested.contains(&(*p as i32));
     let some: Vec<Aggregate> = ASKABLE.iter().filter(|(p, _)| found(p)).map(|(_, a)| *a).collect();
     if some.is_empty() { ASKABLE.iter().map(|(_, a)| *a).collect() } else { some }
 }

@@ -109,12 +109,12 @@ async fn label_values(
         let found = BTreeSet::from_iter(words).into_iter().map(str::to_owned).collect();
         return Ok(WithWarnings { found, warnings });
     }
-    let mut told = source.label_values(ask, name).await?;
+    let mut fetched = source.label_values(ask, name).await?;
     let has_slots = || source.tsdb_infos().iter().any(|s| s.labels.get(slot_label).is_some());
-    if name.is_empty() && !told.found.is_empty() && has_slots() {
-        told.found.push(slot_label.to_owned());
+    if name.is_empty() && !fetched.found.is_empty() && has_slots() {
+        fetched.found.push(slot_label.to_owned());
     }
-    Ok(told)
+    Ok(fetched)
 }
 
 /// Whether a partial response is an error for the client.
@@ -245,10 +245,10 @@ impl Store for StoreService {
             without_labels: r.without_replica_labels,
             ..ask
         };
-        let told = source.series(ask).await?;
-        check_warnings(&told.warnings, abort)?;
-        let series = shape.sorted(told.found);
-        Ok(Response::new(responses(series, shape, told.warnings, permit)))
+        let fetched = source.series(ask).await?;
+        check_warnings(&fetched.warnings, abort)?;
+        let series = shape.sorted(fetched.found);
+        Ok(Response::new(responses(series, shape, fetched.warnings, permit)))
     }
 
     async fn label_names(
@@ -260,11 +260,12 @@ impl Store for StoreService {
             (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
         let (source, r) = (side.source(), request.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
-        let mut told = label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, "").await?;
-        check_warnings(&told.warnings, abort)?;
-        told.found.retain(|n| !r.without_replica_labels.contains(n));
-        let names = sort_dedup_limit(told.found, r.limit);
-        Ok(Response::new(pb::LabelNamesResponse { names, warnings: told.warnings, hints: None }))
+        let mut fetched =
+            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, "").await?;
+        check_warnings(&fetched.warnings, abort)?;
+        fetched.found.retain(|n| !r.without_replica_labels.contains(n));
+        let names = sort_dedup_limit(fetched.found, r.limit);
+        Ok(Response::new(pb::LabelNamesResponse { names, warnings: fetched.warnings, hints: None }))
     }
 
     async fn label_values(
@@ -282,11 +283,11 @@ impl Store for StoreService {
         if r.without_replica_labels.contains(&r.label) {
             return Ok(Response::new(pb::LabelValuesResponse::default()));
         }
-        let told =
+        let fetched =
             label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, &r.label).await?;
-        check_warnings(&told.warnings, abort)?;
-        let values = sort_dedup_limit(told.found, r.limit);
-        Ok(Response::new(pb::LabelValuesResponse { values, warnings: told.warnings, hints: None }))
+        check_warnings(&fetched.warnings, abort)?;
+        let values = sort_dedup_limit(fetched.found, r.limit);
+        Ok(Response::new(pb::LabelValuesResponse { values, warnings: fetched.warnings, hints: None }))
     }
 }
 
