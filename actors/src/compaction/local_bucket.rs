@@ -122,7 +122,7 @@ impl LocalBucket {
 
     /// Reads the bucket again and returns the new list of blocks.
     pub(crate) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, StorageError> {
-        self.setup.catalogue.try_refresh().await
+        self.setup.catalogue.refresh().await
     }
 
     /// Runs once: opens every block to detect corruption.

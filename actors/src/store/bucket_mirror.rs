@@ -70,8 +70,7 @@ impl BucketMirror {
         tasks.supervise(name, self.clone(), Self::run);
     }
 
-    /// Synchronizes after each change and at intervals, until the runtime ends.
-    pub async fn run(self: Arc<Self>) {
+    async fn run(self: Arc<Self>) {
         let mut was_failing = false;
         loop {
             let result = self.sync(SYNC_TIMEOUT).await;

@@ -53,11 +53,7 @@ impl CatalogueHandle {
     ///
     /// # Errors
     /// Why the bucket could not be read. The last list stays in use.
-    pub async fn refresh(&self) -> Result<Arc<CatalogueView>, String> {
-        Ok(self.try_refresh().await?)
-    }
-
-    pub(crate) async fn try_refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
+    pub async fn refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
         // A refresh that is already running may have started too early, so another one follows it.
         for _ in 0..TRIES {
             match self.mailbox.ask(Refresh, PATIENCE).await? {

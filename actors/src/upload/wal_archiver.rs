@@ -161,18 +161,18 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
 pub struct FinishArchive;
 
 impl Message for FinishArchive {
-    type Result = Result<(), String>;
+    type Result = Result<(), StorageError>;
 }
 
 impl Handler<BoundedMessage<FinishArchive>> for WalArchiver {
-    type Result = ResponseFuture<Result<(), String>>;
+    type Result = ResponseFuture<Result<(), StorageError>>;
 
     fn handle(&mut self, m: BoundedMessage<FinishArchive>, _: &mut Context<Self>) -> Self::Result {
         let (setup, state) = (self.setup.clone(), self.state.clone());
         let work = self.setup.net.spawn(async move { setup.finish(&mut *state.lock().await).await });
         Box::pin(async move {
             let _held = m.permit;
-            Ok(work.await.map_err(StorageError::from)??)
+            work.await?
         })
     }
 }

@@ -506,7 +506,7 @@ impl WalRecovery {
             }
         }
         match &self.catalogue {
-            Some(catalogue) => catalogue.try_refresh().await.map(drop),
+            Some(catalogue) => catalogue.refresh().await.map(drop),
             None => Ok(()),
         }
     }

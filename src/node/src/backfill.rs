@@ -1,9 +1,2 @@
-//! Old paths of moved code.
+//! Empty. Goes with its line in `main.rs`.
 // MOVED
-
-use crate::components::NodeComponents;
-use crate::settings::Settings;
-
-pub async fn start(settings: &Settings, node: &NodeComponents, name: &str) {
-    node.blocks.start_backfill(settings, name).await;
-}

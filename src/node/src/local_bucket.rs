@@ -1,9 +1,2 @@
-//! Old paths of moved code.
+//! Empty. Goes with its line in `main.rs`.
 // MOVED
-
-pub use koios_actors::compaction::policy::retention_text;
-
-pub use crate::components::storage_flags::retention;
-
-/// `NodeBucket::open` does this now.
-pub fn remove_unfinished_blocks(_: &crate::settings::Settings, _: &koios_objstore::Bucket) {}

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::departure::StopAnswer;
+use koios_actors::compaction::policy::retention_text;
 use koios_actors::configuration::{ConfigLoaderHandle, NodeConfiguration};
 use koios_actors::ingest::scrape::{Discovery, TargetRegistry};
 use koios_actors::ingest::{HeadViews, head_reports};
@@ -61,7 +62,7 @@ impl NodeApi for NodeApiHandler {
             reload_ok: status.is_ok,
             config_time_ms: status.loaded_ms,
             corruptions: self.components.ingest.wal_corruptions.load(Ordering::Relaxed),
-            retention: crate::local_bucket::retention_text(&self.components.blocks.retention.get()),
+            retention: retention_text(&self.components.blocks.retention.get()),
         }
     }
 

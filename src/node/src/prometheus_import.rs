@@ -1,9 +1,2 @@
-//! Old paths of moved code.
+//! Empty. Goes with its line in `main.rs`.
 // MOVED
-
-pub async fn run(
-    settings: &crate::settings::Settings,
-    node: &crate::components::NodeComponents,
-) -> Result<(), String> {
-    Ok(node.blocks.import_prometheus(settings, &node.ingest).await?)
-}

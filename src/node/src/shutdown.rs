@@ -25,7 +25,7 @@ use koios_cluster::{EventLog, Gossip, NodeState};
 use koios_http::Readiness;
 
 use crate::components::NodeComponents;
-use crate::shared_bucket;
+use crate::shared_bucket::CompactionStop;
 
 /// Everything that the shutdown needs.
 pub struct DrainContext {
@@ -38,7 +38,7 @@ pub struct DrainContext {
     /// `None` if there is no WAL archive.
     pub shipper: Option<Mailbox<WalArchiver>>,
     /// Compaction of the shared bucket.
-    pub leading: shared_bucket::CompactionStop,
+    pub leading: CompactionStop,
     pub http: ServerHandle,
     pub events: Arc<EventLog>,
     /// The permission to stop, and copies on the remaining nodes.
@@ -78,7 +78,7 @@ impl DrainContext {
         });
         if let Some(shipper) = self.shipper.clone() {
             drain.step("finish the WAL archive", STEP, async move {
-                shipper.ask(FinishArchive, STEP).await.map_err(|e| e.to_string())?
+                Ok(shipper.ask(FinishArchive, STEP).await.map_err(|e| e.to_string())??)
             });
         }
         if let Some(limit) = copy_limit {

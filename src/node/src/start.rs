@@ -15,6 +15,7 @@ use actix_web::web;
 use koios_actors::cluster::join::{ClusterJoin, wait_for_bucket};
 use koios_actors::cluster::{SetState, StaticPeers};
 use koios_actors::ingest::scrape::SharedSources as TargetSources;
+use koios_actors::store::{NodeBucket, endpoints};
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
@@ -34,7 +35,6 @@ use tokio::sync::Notify;
 
 use crate::api_resources::ClusterResourceSource;
 use crate::banner::Banner;
-use crate::bucket::{self, NodeBucket};
 use crate::cli::RunArgs;
 use crate::components::DepartureComponents;
 use crate::components::configuration::start_loader;
@@ -45,7 +45,6 @@ use crate::components::{NodeComponents, tenants};
 use crate::identity::Identity;
 use crate::metrics::MetricSources;
 use crate::node_api::NodeApiHandler;
-use crate::peer_reports::LocalReports;
 use crate::servers;
 use crate::servers::grpc::GrpcServices;
 use crate::servers::http::Signals;
@@ -99,8 +98,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
     let security = crate::components::security::open(&settings, &me.name, clock.clone())?;
     let listeners = Listeners::open(&settings.args)?;
-    let opened = Arc::new(bucket::open(&settings, &*clock, &net).await?);
-    crate::local_bucket::remove_unfinished_blocks(&settings, &opened.bucket);
+    let opened = Arc::new(crate::components::open_bucket(&settings, &*clock, &net).await?);
     let components =
         Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone(), security));
     let gossiping =
@@ -181,6 +179,7 @@ impl RunningNode {
         let caught_up = departure.admin.deletions.caught_up();
         let discovery = f.ingest.open_discovery(s, &self.me, f, gossip, &peers, &sources);
         tenants::register(s, &f.cluster.calls);
+        f.blocks.register_calls(&f.cluster.calls);
         let port = Arc::new(NodeApiHandler {
             storage: s.args.storage_path.clone(),
             components: f.clone(),
@@ -271,14 +270,13 @@ impl RunningNode {
         };
         let security = f.cluster.security.clone();
         servers::grpc::start(&f.runtime, grpc, services, security, f.cluster.peer_bytes.clone())?;
-        crate::endpoints::start(&f.runtime.net, &f.queries.endpoints, &self.gossiping.gossip);
+        endpoints::start(&f.runtime.tasks, &f.queries.endpoints, &self.gossiping.gossip);
         Ok(())
     }
 
-    /// Creates the reports and actions for peers.
-    fn reports(&self) -> Arc<LocalReports> {
-        let f = &self.components;
-        Arc::new(LocalReports { block_pool: f.blocks.block_pool.clone(), leading: f.blocks.leading.clone() })
+    /// Refuses the calls that have no handler.
+    fn reports(&self) -> Arc<crate::peer_reports::UnknownCalls> {
+        Arc::new(crate::peer_reports::UnknownCalls)
     }
 
     /// Replays the WAL and starts the actors that store samples and write blocks.
@@ -288,10 +286,10 @@ impl RunningNode {
         port: &Arc<NodeApiHandler>,
     ) -> Result<DrainContext, String> {
         let (f, s, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        crate::prometheus_import::run(s, f).await?;
+        f.blocks.import_prometheus(s, &f.ingest).await?;
         f.blocks.open_former_buckets(s, self.opened.former(), &self.me.name, gossip).await;
         f.blocks.open_catalogue(s);
-        self.opened.clone().follow(&s.args.storage_path, gossip, &f.blocks.catalogue, &f.runtime.net);
+        self.opened.follow(&f.runtime.tasks, gossip, &f.blocks.catalogue);
         f.ingest.open_shards(s, &f.cluster).await?;
         f.blocks.open_compactor(s);
         port.departure.start_surplus_removal(f);
@@ -354,7 +352,7 @@ impl RunningNode {
             configuration.wait_for_decision(joined == JoinResult::Met).await;
             wait_for_bucket(&bucket, &catalogue).await;
             join.finish_first_join().await;
-            crate::endpoints::wait_for_sidecars(&endpoints, &gossip).await;
+            endpoints::wait_for_sidecars(&endpoints, &gossip).await;
             configuration.restart_if_needed();
             let _ = deletions.caught_up().wait_for(|done| *done).await;
             Ok::<_, String>(joined)
@@ -365,7 +363,7 @@ impl RunningNode {
             joined = self.components.runtime.net.spawn(work) => {
                 let joined = joined.map_err(|e| e.to_string())?.map_err(|problem| format!("cannot join: {problem}"))?;
                 // After the deletions that the node has missed, which are not meant for these blocks.
-                crate::backfill::start(&self.settings, &self.components, &self.me.name).await;
+                self.components.blocks.start_backfill(&self.settings, &self.me.name).await;
                 set(NodeState::Ready).await.map_err(|e| e.to_string())?;
                 self.components.runtime.readiness.store(Readiness::Ready as u8, Ordering::Release);
                 Ok(Some(joined))

@@ -9,15 +9,14 @@ use koios_chunk::encode_xor;
 use koios_cluster::{Liveness, Member, NodeRecord, NodeState, UnreplicatedTracker};
 use koios_model::{Labels, SampleColumns, SystemClock};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_store::{BlockPool, VisibilityDelays};
+use koios_store::BlockPool;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 
 use super::sender::send_block;
 use super::*;
 use crate::actix_ext::{Arbiters, ComputePool, Mailbox, Supervisor};
 use crate::store::catalogue;
-use crate::store::catalogue::{CatalogueActor, CatalogueHandle};
+use crate::store::catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup};
 
 fn id(n: u64) -> BlockId {
     BlockId::from_parts(n, 7)
@@ -64,23 +63,13 @@ impl Taker {
             mailbox: Mailbox::new("catalogue", catalogue::BOUND),
             refresh_flag: Arc::default(),
         };
-        let (view, open, net, arbiters) =
-            (catalogue.view.clone(), block_pool.clone(), Handle::current(), Arbiters::new());
+        let arbiters = Arbiters::new();
+        let setup = CatalogueSetup::plain(bucket, &catalogue, block_pool.clone(), SystemClock::shared());
         let supervisor = Supervisor::start(
             &koios_runtime::Tasks::current(),
             catalogue.mailbox.clone(),
             arbiters.arbiter("test"),
-            move |exit_guard| {
-                let seeing = (SystemClock::shared(), VisibilityDelays::default());
-                CatalogueActor::new(
-                    bucket.clone(),
-                    view.clone(),
-                    open.clone(),
-                    seeing,
-                    net.clone(),
-                    exit_guard,
-                )
-            },
+            CatalogueActor::factory(setup),
         );
         catalogue.refresh().await.unwrap();
         let receiver = CopyReceiver {

@@ -110,7 +110,7 @@ async fn repeat_lookup(address: String, interval: Duration, results: watch::Send
         let lookup = async { resolve(&EndpointSpec::parse(&address, false)?).await };
         match lookup.await {
             Ok(found) => drop(results.send_replace(found)),
-            Err(err) => tracing::warn!(address, err, "cannot look up Alertmanagers; keeping the last ones"),
+            Err(err) => tracing::warn!(address, %err, "cannot look up Alertmanagers; keeping the last ones"),
         }
         tokio::time::sleep(interval).await;
     }

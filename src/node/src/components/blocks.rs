@@ -7,11 +7,12 @@ use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_actors::compaction::policy::slot_naming;
-use koios_actors::compaction::shared_bucket::{CompactionStats, LeaseManager};
+use koios_actors::compaction::shared_bucket::LeaseManager;
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
 use koios_actors::store::node_bucket::KNOWN_BLOCKS;
 use koios_actors::store::{
-    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState, block_loader, catalogue,
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState,
+    block_loader, catalogue,
 };
 use koios_actors::upload::recently_cut::RecentlyCutBlocks;
 use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats, block_uploader};
@@ -47,7 +48,7 @@ pub struct BlockComponents {
     /// Leases over groups of a shared bucket.
     pub leases: Arc<OnceLock<Arc<LeaseManager>>>,
     /// Statistics of compaction in the shared bucket.
-    pub leading: Arc<CompactionStats>,
+    pub leading: crate::shared_bucket::SharedCompactionStats,
     /// Blocks that contain samples which were recently removed from the head.
     pub moved: Arc<RecentlyCutBlocks>,
     /// Number of failures to write the head to a block and upload it.
@@ -130,7 +131,7 @@ impl BlockComponents {
             block_pool: self.block_pool.clone(),
             clock: self.runtime.clock.clone(),
             visibility: settings.visibility,
-            selector: Some(settings.selector.0.clone()),
+            selector: Some(settings.selector.clone()),
             cache_file: Some(settings.args.storage_path.join(KNOWN_BLOCKS)),
             net: self.runtime.net.clone(),
         };

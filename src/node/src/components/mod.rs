@@ -19,7 +19,6 @@ mod runtime;
 pub mod security;
 mod status;
 mod storage;
-pub mod storage_flags;
 pub mod tenants;
 mod wal_archive;
 

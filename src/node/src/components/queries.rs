@@ -53,7 +53,7 @@ impl QueryComponents {
         let cluster =
             Arc::new(move || ring.membership().cluster().map_or("none".to_owned(), |id| id.to_string()));
         let endpoints = EndpointSet::new(cluster, settings.endpoints.clone(), files, runtime.clock.clone())
-            .with_default_tls(crate::endpoints::default_tls(&settings.args));
+            .with_default_tls(crate::settings::storage::endpoint_tls(&settings.args));
         let (ring, now) = (settings.ring.clone(), runtime.clock.clone());
         endpoints.set_peer_access(PeerAccess {
             connector: connector.clone(),

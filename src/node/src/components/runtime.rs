@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use koios_actors::actix_ext::NodeRuntime;
-use koios_actors::ingest::scrape::polled_sources::{LEADER_TIMEOUT, RequestReport};
 use koios_model::{Clock, RequestMemory};
-use koios_peer::PeerClients;
 use koios_runtime::Tasks;
 use koios_runtime::free_memory::FreeMemory;
 use tokio::runtime::Handle;
@@ -37,15 +35,4 @@ async fn follow_panic_requests(tasks: Tasks, directory: PathBuf) {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-}
-
-/// Returns a function that requests a report from a node.
-pub fn report_requester(peers: &Arc<PeerClients>) -> RequestReport {
-    let peers = peers.clone();
-    Arc::new(move |member, kind| {
-        let peers = peers.clone();
-        Box::pin(async move {
-            peers.report(&member, &kind, LEADER_TIMEOUT).await.map_err(|e| e.message().to_owned())
-        })
-    })
 }

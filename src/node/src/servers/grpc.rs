@@ -24,6 +24,7 @@ use koios_store::storeapi::ApiSources;
 use koios_store::storeapi::api_resources::ApiResourceService;
 use koios_store::storeapi::info::InfoService;
 use koios_store::storeapi::server::StoreService;
+use koios_store::storeapi::snappy::SnappyService;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
@@ -31,7 +32,6 @@ use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::grpc_snappy::SnappyService;
 use crate::servers::open_files;
 use koios_security::NodeSecurity;
 use koios_security::counted_stream::{CountedStream, PeerBytes};

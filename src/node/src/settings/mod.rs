@@ -13,6 +13,7 @@ pub mod pages;
 pub mod query_frontend;
 pub mod rules;
 pub mod status_flags;
+pub mod storage;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -29,13 +30,11 @@ use koios_model::duration::parse_duration;
 use koios_objstore::BucketConfig;
 use koios_objstore::config::flags::{bucket_yaml, read_bucket};
 use koios_query::ReplicaLabels;
-use koios_store::VisibilityDelays;
 use koios_store::endpoints::spec::EndpointSpec;
 use koios_store::served_block::REPLICA_LABEL;
+use koios_store::{BlockSelector, VisibilityDelays};
 use koios_tsdb::SyncMode;
 
-use crate::block_selector::BlockSelector;
-use crate::local_bucket;
 use cli::RunArgs;
 use features::Features;
 
@@ -124,7 +123,7 @@ impl Settings {
         Ok(Self {
             visibility: visibility(&args)?,
             tenancy: args.tenants.read(&config, &args.frontend.tenant_headers())?,
-            selector: BlockSelector::read(&args.blocks)?,
+            selector: args.blocks.read()?,
             notifier: crate::settings::alerting::notifier_config(&args, &config)?,
             query_timeout_ms: timeout.max(1) as u64,
             query_concurrency: args.query_max_concurrency.unwrap_or(k.query.max_concurrency).clamp(1, 10_000)
@@ -143,8 +142,8 @@ impl Settings {
             bucket,
             bucket_yaml,
             own_bucket,
-            retention: local_bucket::retention(&args, &config)?,
-            endpoints: crate::endpoints::specs(&args)?,
+            retention: storage::retention(&args, &config)?,
+            endpoints: storage::endpoint_specs(&args)?,
             wal_sync,
             config,
             configuration: Arc::new(configuration),

@@ -16,6 +16,7 @@ pub mod client;
 pub mod info;
 pub mod series_frames;
 pub mod server;
+pub mod snappy;
 
 use std::sync::Arc;
 

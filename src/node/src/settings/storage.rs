@@ -10,7 +10,7 @@ use koios_model::size::parse_size;
 use koios_store::BlockSelector;
 use koios_store::endpoints::spec::{EndpointSpec, EndpointTls, read_yaml};
 
-use crate::cli::RunArgs;
+use crate::settings::cli::RunArgs;
 
 /// Flags that select blocks.
 #[derive(Args, Clone, Debug, Default)]
@@ -119,7 +119,9 @@ pub fn endpoint_specs(args: &RunArgs) -> Result<Vec<EndpointSpec>, String> {
     if let Some(file) = &args.endpoint_sd_config_file {
         let named = |e: String| format!("--endpoint.sd-config-file {}: {e}", file.display());
         let text = std::fs::read_to_string(file).map_err(|e| named(format!("{e}. Check the path")))?;
-        all.extend(read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(|e| named(e.to_string()))?);
+        all.extend(
+            read_yaml(&text, file.parent().unwrap_or(Path::new("."))).map_err(|e| named(e.to_string()))?,
+        );
     }
     Ok(all)
 }
@@ -142,7 +144,7 @@ mod tests {
     use koios_actors::compaction::policy::retention_text;
 
     fn read(flags: &[&str], yaml: &str) -> Result<String, String> {
-        let args = crate::cli::Cli::parse_from([&["koios"], flags].concat()).run;
+        let args = crate::settings::cli::Cli::parse_from([&["koios"], flags].concat()).run;
         let config = koios_config::parse(yaml, "test").map_err(|e| e.to_string())?;
         retention(&args, &config).map(|r| retention_text(&r))
     }
