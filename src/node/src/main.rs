@@ -16,7 +16,6 @@ mod kubernetes_pod;
 mod local_bucket;
 mod metrics;
 mod node_api;
-mod peer_reports;
 mod prometheus_import;
 mod servers;
 mod settings;

@@ -173,7 +173,6 @@ impl RunningNode {
         let rules = RuleComponents::start(s, f, gossip, &peers, &frontend, distributor, &registry);
         let sources = f.ingest.sources(s, gossip, &peers);
         self.metric_sources(&receiver, &querier, &sources).register(&registry);
-        f.cluster.calls.set_fallback(self.reports());
         let departure = DepartureComponents::start(s, &self.me, f, gossip, &peers);
         departure.copies.export(&registry);
         let caught_up = departure.admin.deletions.caught_up();
@@ -272,11 +271,6 @@ impl RunningNode {
         servers::grpc::start(&f.runtime, grpc, services, security, f.cluster.peer_bytes.clone())?;
         endpoints::start(&f.runtime.tasks, &f.queries.endpoints, &self.gossiping.gossip);
         Ok(())
-    }
-
-    /// Refuses the calls that have no handler.
-    fn reports(&self) -> Arc<crate::peer_reports::UnknownCalls> {
-        Arc::new(crate::peer_reports::UnknownCalls)
     }
 
     /// Replays the WAL and starts the actors that store samples and write blocks.

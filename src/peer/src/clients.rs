@@ -184,37 +184,6 @@ impl PeerClients {
         old_peers.insert((node.record.rpc, node.generation));
     }
 
-    /// A report of `node`, as JSON.
-    ///
-    /// # Errors
-    /// Why there is no response.
-    pub async fn report(&self, node: &Member, kind: &str, timeout: Duration) -> Result<Vec<u8>, CallError> {
-        self.send(node, ChannelPurpose::Control, timeout, |client| {
-            let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
-            let request = self.sign(pb::ReportRequest { kind: kind.to_owned() }, timeout);
-            async move { Ok(client.report(request).await?.into_inner().body) }
-        })
-        .await
-    }
-
-    /// Has `node` do its part of an administrative action.
-    ///
-    /// # Errors
-    /// See `CallError`.
-    pub async fn run_admin_action(
-        &self,
-        node: &Member,
-        body: impl Into<Vec<u8>>,
-        timeout: Duration,
-    ) -> Result<(), CallError> {
-        let request = pb::ActRequest { body: body.into() };
-        self.send_once(node, timeout, async {
-            let mut client = self.client(node, ChannelPurpose::Control);
-            client.act(self.sign(request, timeout)).await.map(drop)
-        })
-        .await
-    }
-
     /// Has `node` write a copy of pushed samples. All copies may be in `one_zone`. Returns the result, or why the
     /// node cannot write now.
     ///

@@ -89,7 +89,7 @@ const NOTHING: &[u8] = b"null";
 
 /// A call in its old form.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum OldRequest {
+enum OldRequest {
     Report(String),
     Act(Vec<u8>),
 }
@@ -99,7 +99,7 @@ fn find(table: &[(&'static str, Arguments)], name: &[u8]) -> Option<(&'static st
 }
 
 /// The old form of a call, if it has one.
-pub(crate) fn to_old(name: &str, body: &[u8]) -> Option<OldRequest> {
+fn to_old(name: &str, body: &[u8]) -> Option<OldRequest> {
     if let Some((_, arguments)) = find(REPORTS, name.as_bytes()) {
         return Some(OldRequest::Report(match arguments {
             Arguments::None => name.to_owned(),

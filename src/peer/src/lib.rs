@@ -45,5 +45,5 @@ mod server;
 pub use call::{Body, CallKind, CallRefusal, PeerCall, Raw, WithData};
 pub use channels::ChannelPurpose;
 pub use clients::{CallError, PeerClients};
-pub use registry::{Frames, NodeReports, PeerCalls};
+pub use registry::{Frames, PeerCalls};
 pub use server::{Addressee, PeerService, QueryService, ReplicaWriter, Replies, WRITES_MAX, sender};

@@ -3,9 +3,8 @@
 //! Bound: `BLOCKING_MAX` threads for each synchronous handler. Further calls of that name wait.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use koios_proto::peer as pb;
@@ -14,7 +13,6 @@ use tokio::sync::Semaphore;
 use tonic::Streaming;
 
 use crate::call::{Body, CallRefusal, PeerCall};
-use crate::legacy::{self, OldRequest};
 
 const BLOCKING_MAX: usize = 8;
 
@@ -40,29 +38,10 @@ impl Frames {
     }
 }
 
-/// Answers the calls that have no handler, in their old form.
-#[async_trait]
-pub trait NodeReports: Send + Sync + 'static {
-    /// The report called `kind`; `None` when there is no such report.
-    fn report(&self, kind: &str) -> Option<String>;
-
-    /// A report that takes long to make, or why it cannot be made; `None` when `kind` is no such report.
-    async fn slow_report(&self, _kind: &str) -> Option<Result<Vec<u8>, String>> {
-        None
-    }
-
-    /// Does this node's part of an administrative action on the cluster.
-    ///
-    /// # Errors
-    /// A message for the operator.
-    async fn run_admin_action(&self, body: &[u8]) -> Result<(), String>;
-}
-
 /// The calls that this node answers. Clones share the handlers.
 #[derive(Clone, Default)]
 pub struct PeerCalls {
     handlers: Arc<RwLock<HashMap<&'static str, Arc<Handler>>>>,
-    fallback: Arc<OnceLock<Arc<dyn NodeReports>>>,
 }
 
 impl PeerCalls {
@@ -95,11 +74,6 @@ impl PeerCalls {
         self.insert(C::NAME, Handler::Stream(Box::new(run)));
     }
 
-    /// Lets `reports` answer the calls that have no handler.
-    pub fn set_fallback(&self, reports: Arc<dyn NodeReports>) {
-        let _ = self.fallback.set(reports);
-    }
-
     /// Calls this node's own handler.
     ///
     /// # Errors
@@ -115,16 +89,10 @@ impl PeerCalls {
     /// The refusal of the handler; `NoAnswer` unless it was registered with `register_blocking`.
     pub fn call_blocking<C: PeerCall>(&self, request: &C::Request) -> Result<C::Response, CallRefusal> {
         let body = request.encode().map_err(CallRefusal::Invalid)?;
-        let response = match self.handler(C::NAME).as_deref() {
-            Some(Handler::Blocking(run, _)) => run(body)?,
-            _ => match (self.fallback.get(), legacy::to_old(C::NAME, &body)) {
-                (Some(reports), Some(OldRequest::Report(kind))) => {
-                    reports.report(&kind).ok_or(CallRefusal::NoAnswer)?.into_bytes()
-                }
-                _ => return Err(CallRefusal::NoAnswer),
-            },
-        };
-        Body::decode(response).map_err(CallRefusal::failed)
+        match self.handler(C::NAME).as_deref() {
+            Some(Handler::Blocking(run, _)) => Body::decode(run(body)?).map_err(CallRefusal::failed),
+            _ => Err(CallRefusal::NoAnswer),
+        }
     }
 
     pub(crate) async fn answer(&self, name: &str, body: Vec<u8>) -> Encoded {
@@ -139,8 +107,7 @@ impl PeerCalls {
                 // A panic must not look like a refusal, which callers take for a decision.
                 work.await.unwrap_or_else(|error| Err(CallRefusal::Unavailable(error.to_string())))
             }
-            Some(Handler::Stream(_)) => Err(CallRefusal::NoAnswer),
-            None => self.fall_back(name, &body).await,
+            Some(Handler::Stream(_)) | None => Err(CallRefusal::NoAnswer),
         }
     }
 
@@ -148,19 +115,6 @@ impl PeerCalls {
         match self.handler(name).as_deref() {
             Some(Handler::Stream(run)) => run(body, frames).await,
             _ => Err(CallRefusal::NoAnswer),
-        }
-    }
-
-    async fn fall_back(&self, name: &str, body: &[u8]) -> Encoded {
-        let reports = self.fallback.get().ok_or(CallRefusal::NoAnswer)?;
-        match legacy::to_old(name, body).ok_or(CallRefusal::NoAnswer)? {
-            OldRequest::Report(kind) => match reports.slow_report(&kind).await {
-                Some(report) => report.map_err(CallRefusal::Failed),
-                None => reports.report(&kind).map(String::into_bytes).ok_or(CallRefusal::NoAnswer),
-            },
-            OldRequest::Act(body) => {
-                encode(reports.run_admin_action(&body).await.map_err(CallRefusal::Failed)?)
-            }
         }
     }
 
