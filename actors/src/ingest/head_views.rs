@@ -11,8 +11,8 @@ use arc_swap::ArcSwapOption;
 use koios_chunk::{SeriesChunks, Window};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher};
-use koios_query::HeadReader;
 use koios_query::traits::{FoundCopies, FoundSeries};
+use koios_query::{HeadError, HeadReader};
 use koios_tsdb::{self as tsdb, ExemplarStats, HeadStats, HeadView, SeriesExemplars};
 
 use super::head_metrics::WalMetrics;
@@ -25,10 +25,9 @@ const LARGEST: usize = 100;
 #[error("shard {0} of the head is not open yet")]
 pub struct ShardNotOpen(usize);
 
-/// For the traits of the query crate, whose errors are texts.
-impl From<ShardNotOpen> for String {
-    fn from(error: ShardNotOpen) -> Self {
-        error.to_string()
+impl From<ShardNotOpen> for HeadError {
+    fn from(ShardNotOpen(shard): ShardNotOpen) -> Self {
+        Self::NotOpen(shard)
     }
 }
 
@@ -150,7 +149,7 @@ impl HeadReader for HeadViews {
         mint: i64,
         maxt: i64,
         keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String> {
+    ) -> Result<Vec<SeriesChunks>, HeadError> {
         self.select_while(matchers, (mint, maxt), keep, &|_| true)
     }
 
@@ -160,10 +159,12 @@ impl HeadReader for HeadViews {
         (mint, maxt): (i64, i64),
         keep: &dyn Fn(&Labels) -> bool,
         add: &dyn Fn(&SeriesChunks) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String> {
+    ) -> Result<Vec<SeriesChunks>, HeadError> {
         let mut series = Vec::new();
         for view in self.all()? {
-            series.extend(view.select_while(matchers, mint, maxt, keep, add).map_err(|e| e.to_string())?);
+            series.extend(
+                view.select_while(matchers, mint, maxt, keep, add).map_err(|e| HeadError::Read(e.into()))?,
+            );
         }
         Ok(series)
     }
@@ -174,7 +175,7 @@ impl HeadReader for HeadViews {
         mint: i64,
         maxt: i64,
         keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String> {
+    ) -> Result<Vec<SeriesChunks>, HeadError> {
         let window = Window { mint, maxt, newest_at: None };
         Ok(self.all()?.iter().flat_map(|view| view.find(matchers, &window).labels(keep)).collect())
     }
@@ -187,7 +188,7 @@ impl HeadReader for HeadViews {
         self.all().map_or(0, |views| views.iter().map(|v| v.matching_at_most(matchers)).sum())
     }
 
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, String> {
+    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
         let found: Vec<tsdb::FoundSeries> =
             self.all()?.iter().map(|v| v.find_with_digests(matchers, window)).collect();
         let copies = found.iter().flat_map(|f| f.copies()).copied().collect();
@@ -204,7 +205,7 @@ impl HeadReader for HeadViews {
         ranges.fold((i64::MAX, i64::MIN), |a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
-    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, String> {
+    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError> {
         let views = self.all()?;
         Ok(views.iter().filter(|v| in_range(v, mint, maxt)).flat_map(|v| v.label_names(matchers)).collect())
     }
@@ -215,7 +216,7 @@ impl HeadReader for HeadViews {
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, HeadError> {
         let views = self.all()?;
         Ok(views
             .iter()
@@ -229,10 +230,10 @@ impl HeadReader for HeadViews {
 struct FoundInShards(Vec<tsdb::FoundSeries>);
 
 impl FoundSeries for FoundInShards {
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, String> {
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, HeadError> {
         let (mut series, mut before) = (Vec::new(), 0);
         for shard in &self.0 {
-            series.extend(shard.read(&|at| wanted(before + at)).map_err(|e| e.to_string())?);
+            series.extend(shard.read(&|at| wanted(before + at)).map_err(|e| HeadError::Read(e.into()))?);
             before += shard.copies().len();
         }
         Ok(series)

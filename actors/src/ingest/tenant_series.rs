@@ -65,7 +65,8 @@ impl SeriesLimitedPush {
     }
 
     async fn read_head(&self, mark: &str) -> Result<HashSet<u64>, String> {
-        let (views, matchers) = (self.heads.all()?, [Matcher::equal(STORED_LABEL, mark)]);
+        let (views, matchers) =
+            (self.heads.all().map_err(|e| e.to_string())?, [Matcher::equal(STORED_LABEL, mark)]);
         let read = tokio::task::spawn_blocking(move || {
             let mut hashes = HashSet::new();
             for view in views {

@@ -248,7 +248,7 @@ impl ClusterApiResources {
             }
             ApiResourceRequest::Exemplars(r) => {
                 let external = self.querier.coordinator().parts.block_pool.own_labels();
-                let told = match without_external_matchers(&r.query, &external)? {
+                let told = match without_external_matchers(&r.query, &external).map_err(|e| e.to_string())? {
                     Some(query) => {
                         let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;
                         let request = query_exemplars::request(&expr, r.start, r.end, self.tenants());

@@ -41,4 +41,4 @@ pub use request::select_params::SelectParams;
 pub use samples::replica_labels::ReplicaLabels;
 pub use samples::sample_reader::SampleReader;
 pub use stats::{CoordinatorStats, ServedStats};
-pub use traits::{CpuPool, HeadReader, QueryAdmission, QueryPermit};
+pub use traits::{CpuPool, HeadError, HeadReader, QueryAdmission, QueryPermit};

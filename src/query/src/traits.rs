@@ -14,33 +14,44 @@ use tokio::runtime::Handle;
 
 use crate::request::error::QueryError;
 
+/// Why the head cannot answer.
+#[derive(Debug, thiserror::Error)]
+pub enum HeadError {
+    /// The shard with this number has not replayed its WAL yet.
+    #[error("shard {0} of the head is not open yet")]
+    NotOpen(usize),
+    /// Chunks cannot be read.
+    #[error(transparent)]
+    Read(Box<dyn std::error::Error + Send + Sync>),
+}
+
 /// Samples of this node that are not in a block yet.
 pub trait HeadReader: Send + Sync + 'static {
     /// Series with chunks that overlap `[mint, maxt]`, in any order, replica slots apart. Only series for which
     /// `keep` is true are returned, and only their chunks are read.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
+    /// When the head cannot answer.
     fn select(
         &self,
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
         keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String>;
+    ) -> Result<Vec<SeriesChunks>, HeadError>;
 
     /// As `select`. `add` is called with each series that was read. After it has returned false, the result
     /// is not needed any more.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
+    /// When the head cannot answer.
     fn select_while(
         &self,
         matchers: &[Matcher],
         (mint, maxt): (i64, i64),
         keep: &dyn Fn(&Labels) -> bool,
         add: &dyn Fn(&SeriesChunks) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String> {
+    ) -> Result<Vec<SeriesChunks>, HeadError> {
         let series = self.select(matchers, mint, maxt, keep)?;
         let _ = series.iter().all(add);
         Ok(series)
@@ -49,14 +60,14 @@ pub trait HeadReader: Send + Sync + 'static {
     /// As `select`, without chunks.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
+    /// When the head cannot answer.
     fn series(
         &self,
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
         keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String> {
+    ) -> Result<Vec<SeriesChunks>, HeadError> {
         let mut series = self.select(matchers, mint, maxt, keep)?;
         series.iter_mut().for_each(|s| s.chunks.clear());
         Ok(series)
@@ -77,8 +88,8 @@ pub trait HeadReader: Send + Sync + 'static {
     /// all matching series.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, String> {
+    /// When the head cannot answer.
+    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
         let found = self.select(matchers, window.mint, window.maxt, &|_| true)?;
         let copy = |s: &SeriesChunks| SeriesCopy {
             hash: s.labels.hash64(),
@@ -104,20 +115,20 @@ pub trait HeadReader: Send + Sync + 'static {
     /// Label names of matching series.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
-    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, String>;
+    /// When the head cannot answer.
+    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError>;
 
     /// Values of one label among matching series.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
+    /// When the head cannot answer.
     fn label_values(
         &self,
         name: &str,
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-    ) -> Result<Vec<String>, String>;
+    ) -> Result<Vec<String>, HeadError>;
 }
 
 /// Matching series of a head, found once and read as often as needed.
@@ -125,12 +136,12 @@ pub trait FoundSeries: Send + Sync {
     /// Labels and chunks of the series at wanted positions, at least as new as when they were found.
     ///
     /// # Errors
-    /// A text when the head cannot answer.
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, String>;
+    /// When the head cannot answer.
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, HeadError>;
 }
 
 impl FoundSeries for Vec<SeriesChunks> {
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, String> {
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, HeadError> {
         Ok(self.iter().enumerate().filter(|(at, _)| wanted(*at)).map(|(_, s)| s.clone()).collect())
     }
 }

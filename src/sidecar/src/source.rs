@@ -219,7 +219,8 @@ impl PrometheusSource {
                 prometheus.get("/api/v1/metadata", &params).await?
             }
             ApiResourceRequest::Exemplars(r) => {
-                let Some(query) = without_external_matchers(&r.query, external)? else {
+                let Some(query) = without_external_matchers(&r.query, external).map_err(|e| e.to_string())?
+                else {
                     return Ok((json!([]), Vec::new()));
                 };
                 let (start, end) = (r.start.max(0), r.end.min(self.clock.now_ms().saturating_add(FUTURE_MS)));

@@ -76,7 +76,7 @@ pub(super) fn share_of(whole: (i64, i64), range: (i64, i64)) -> f64 {
 fn head_size(head: &dyn HeadReader, matchers: &[Matcher], range: (i64, i64)) -> Result<ReadSize, String> {
     let read = Cell::new(0);
     let add = |_: &SeriesChunks| read.replace(read.get() + 1) < SERIES_READ;
-    let some = head.select_while(matchers, range, &|_| true, &add)?;
+    let some = head.select_while(matchers, range, &|_| true, &add).map_err(|e| e.to_string())?;
     let series = if some.len() <= SERIES_READ { some.len() } else { head.matching(matchers) };
     let (mut samples, mut bytes) = (0.0, 0.0);
     for chunk in some.iter().flat_map(|s| &s.chunks) {

@@ -179,8 +179,11 @@ pub fn selector_text(matchers: &[Matcher]) -> String {
 ///
 /// # Errors
 /// When the expression does not parse.
-pub fn without_external_matchers(query: &str, external: &Labels) -> Result<Option<String>, String> {
-    let expr = koios_promql::parse(query).map_err(|e| e.to_string())?;
+pub fn without_external_matchers(
+    query: &str,
+    external: &Labels,
+) -> Result<Option<String>, koios_promql::ParseError> {
+    let expr = koios_promql::parse(query)?;
     let inner = expr.selectors().into_iter().filter_map(|s| match_external_labels(external, s));
     let texts = Vec::from_iter(inner.map(|matchers| selector_text(&matchers)));
     Ok((!texts.is_empty()).then(|| texts.join(" or ")))

@@ -95,8 +95,9 @@ impl FragmentReader<'_> {
                 answer.series.extend(series);
                 answer.served.push(DataPart::NodeData);
             }
-            Err(detail) => {
+            Err(error) => {
                 let reason = MissingReason::Corrupt;
+                let detail = error.to_string();
                 answer.missing.push(MissingPart { part: DataPart::NodeData, range: None, reason, detail });
             }
         }

@@ -64,7 +64,7 @@ impl LocalQuerier {
         let found = run_cancellable(&*self.pool, move |_| head.find(&matchers, &window)).await?;
         let (found, copies) = match found {
             Ok(found) => found,
-            Err(why) => return Ok(Err(why)),
+            Err(error) => return Ok(Err(error.to_string())),
         };
         if self.has_blocks(request, &scope) {
             return Ok(Err("blocks may have some of it".to_owned()));
@@ -97,7 +97,7 @@ impl LocalQuerier {
                     refused.set(memory.add(SERIES_BYTES).err());
                     true
                 };
-                let mut series = held.found.read(&wanted).map_err(QueryError::Internal)?;
+                let mut series = held.found.read(&wanted).map_err(|e| QueryError::Internal(e.to_string()))?;
                 show_to_tenants(&mut series, tenant.as_deref());
                 refused.get().map_or(Ok(series), |e| Err(QueryError::from(e)))
             };

@@ -27,7 +27,7 @@ use crate::request::fragment::{
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::stats::{CoordinatorStats, ServedStats};
-use crate::traits::{CpuPool, HeadReader, run_cancellable};
+use crate::traits::{CpuPool, HeadError, HeadReader, run_cancellable};
 use koios_peer::request_admission::RequestAdmission;
 use koios_peer::request_queue::RequestKind;
 
@@ -223,7 +223,7 @@ impl LocalQuerier {
                     "" => block.label_names(&matchers, (mint, maxt), label_mode),
                     name => block.label_values(name, &matchers, label_mode),
                 };
-                add_label_values(&mut words, DataPart::Block(block.id()), read.map_err(|e| e.to_string()));
+                add_label_values(&mut words, DataPart::Block(block.id()), read);
             }
             words.values.sort_unstable();
             words.values.dedup();
@@ -469,7 +469,7 @@ fn head_label_values(
     name: &str,
     matchers: &[Matcher],
     (mint, maxt): (i64, i64),
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, HeadError> {
     let Some(inner) = match_external_labels(external, matchers) else { return Ok(Vec::new()) };
     let mut words = match (name, external.get(name)) {
         ("", _) | (_, Some(_)) => head.label_names(&inner, mint, maxt)?,
@@ -485,13 +485,14 @@ fn head_label_values(
     Ok(words)
 }
 
-fn add_label_values(words: &mut LabelValues, part: DataPart, read: Result<Vec<String>, String>) {
+fn add_label_values(words: &mut LabelValues, part: DataPart, read: Result<Vec<String>, impl ToString>) {
     match read {
         Ok(values) => {
             words.values.extend(values);
             words.served.push(part);
         }
-        Err(detail) => {
+        Err(error) => {
+            let detail = error.to_string();
             words.missing.push(MissingPart { part, range: None, reason: MissingReason::Corrupt, detail })
         }
     }

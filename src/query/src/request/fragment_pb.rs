@@ -19,7 +19,7 @@ pub const MATCHERS_MAX: usize = 256;
 pub const BLOCKS_MAX: usize = 100_000;
 
 /// Encodes a request for `node`.
-pub fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, deadline_ms: u64) -> pb::Scope {
+pub(crate) fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, deadline_ms: u64) -> pb::Scope {
     pb::Scope {
         query_id: s.query_id.clone(),
         node: node.name.clone(),
@@ -47,7 +47,7 @@ pub fn scope_to_pb(s: &FragmentRequest, node: &Member, ring_hash: u64, deadline_
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
+pub(crate) fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
     if s.blocks.len() > BLOCKS_MAX {
         return Err(format!("{} blocks in one request, at most {BLOCKS_MAX}", s.blocks.len()));
     }
@@ -83,7 +83,7 @@ pub fn scope_from_pb(s: &pb::Scope) -> Result<FragmentRequest, String> {
 }
 
 /// Encodes matchers.
-pub fn matchers_to_pb(matchers: &[Matcher]) -> Vec<pb::Matcher> {
+pub(crate) fn matchers_to_pb(matchers: &[Matcher]) -> Vec<pb::Matcher> {
     let kind = |k| match k {
         MatchType::Equal => pb::MatchKind::Equal,
         MatchType::NotEqual => pb::MatchKind::NotEqual,
@@ -100,7 +100,7 @@ pub fn matchers_to_pb(matchers: &[Matcher]) -> Vec<pb::Matcher> {
 ///
 /// # Errors
 /// What is wrong with them.
-pub fn matchers_from_pb(matchers: &[pb::Matcher]) -> Result<Vec<Matcher>, String> {
+pub(crate) fn matchers_from_pb(matchers: &[pb::Matcher]) -> Result<Vec<Matcher>, String> {
     if matchers.len() > MATCHERS_MAX {
         return Err(format!("{} matchers in one request, at most {MATCHERS_MAX}", matchers.len()));
     }
@@ -136,7 +136,7 @@ pub(crate) fn labels_from_pb(texts: &[String]) -> Result<Labels, String> {
 }
 
 /// Encodes a series.
-pub fn series_to_pb(s: SeriesChunks) -> pb::Series {
+pub(crate) fn series_to_pb(s: SeriesChunks) -> pb::Series {
     pb::Series {
         labels: labels_to_pb(&s.labels),
         slot: u32::from(s.slot.0),
@@ -157,7 +157,7 @@ pub fn series_to_pb(s: SeriesChunks) -> pb::Series {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
+pub(crate) fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
     let labels = labels_from_pb(&s.labels)?;
     let slot = u8::try_from(s.slot).map_err(|_| format!("slot {} does not exist", s.slot))?;
     let chunk = |c: pb::Chunk| {
@@ -170,7 +170,7 @@ pub fn series_from_pb(s: pb::Series) -> Result<SeriesChunks, String> {
 }
 
 /// Encodes which parts were served and which are missing.
-pub fn trailer_to_pb(
+pub(crate) fn trailer_to_pb(
     served: &[DataPart],
     missing: &[MissingPart],
     moved: &[BlockId],
@@ -202,7 +202,7 @@ pub fn trailer_to_pb(
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn merge_trailer(t: pb::Trailer, answer: &mut FragmentResponse) -> Result<(), String> {
+pub(crate) fn merge_trailer(t: pb::Trailer, answer: &mut FragmentResponse) -> Result<(), String> {
     let part = |text: &str| {
         if text.is_empty() {
             Ok(DataPart::NodeData)

@@ -7,7 +7,7 @@ pub(crate) mod copies_pb;
 pub mod error;
 pub mod fragment;
 pub mod fragment_limits;
-pub mod fragment_pb;
+pub(crate) mod fragment_pb;
 pub mod missing_range;
 pub mod pending_requests;
 pub mod pushdown;

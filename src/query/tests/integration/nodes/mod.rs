@@ -24,7 +24,7 @@ use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::Peer;
 use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
-use koios_query::traits::{CpuPool, HeadReader};
+use koios_query::traits::{CpuPool, HeadError, HeadReader};
 use koios_query::{
     Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
@@ -70,7 +70,7 @@ impl HeadReader for Head {
         mint: i64,
         maxt: i64,
         keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, String> {
+    ) -> Result<Vec<SeriesChunks>, HeadError> {
         self.reading.store(true, Ordering::SeqCst);
         let begun = std::time::Duration::from_secs(30);
         let clock = SystemClock::shared();
@@ -89,12 +89,12 @@ impl HeadReader for Head {
         Ok(matching.into_iter().filter(|s| keep(&s.labels)).cloned().collect())
     }
 
-    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, String> {
+    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError> {
         let matching = self.select(matchers, mint, maxt, &|_| true)?;
         Ok(matching.iter().flat_map(|s| s.labels.iter().map(|(n, _)| n.to_owned())).collect())
     }
 
-    fn label_values(&self, _: &str, _: &[Matcher], _: i64, _: i64) -> Result<Vec<String>, String> {
+    fn label_values(&self, _: &str, _: &[Matcher], _: i64, _: i64) -> Result<Vec<String>, HeadError> {
         Ok(Vec::new())
     }
 }
