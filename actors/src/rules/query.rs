@@ -95,7 +95,7 @@ pub fn to_request(query: RuleQuery<'_>) -> QueryRequest {
         lookback_ms: query.lookback_ms,
         timeout_ms: None,
         partial: Some(query.partial != PartialStrategy::Abort),
-        terms: QueryOptions::default(),
+        options: QueryOptions::default(),
     }
 }
 
@@ -127,7 +127,7 @@ fn to_batch(samples: &[VectorSample], stored: impl Fn(&Labels) -> Labels) -> Pus
 impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let mut request = to_request(query);
-        request.terms.tenants = self.tenant();
+        request.options.tenants = self.tenant();
         let prepared = self.frontend.querier().prepare(request).await.map_err(to_failure)?;
         let response =
             self.frontend.rule_query(&prepared, &self.file, &self.group).await.map_err(to_failure)?;

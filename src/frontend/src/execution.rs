@@ -51,7 +51,7 @@ impl<'a> Execution<'a> {
         let limits = CostLimits::of(
             &frontend.settings.limits,
             &running.caller.tenant,
-            query.request.terms.tenants.as_ref(),
+            query.request.options.tenants.as_ref(),
         );
         let mut work = QueryWork::default();
         work.cache.steps = steps.count();
@@ -133,7 +133,7 @@ impl<'a> Execution<'a> {
             false => 0.0,
         };
         let (caller, pool, asked_ns) =
-            (&self.running.caller, &querier.coordinator().parts.pool, clock.mono_ns());
+            (&self.running.caller, &querier.coordinator().local_querier.pool, clock.mono_ns());
         self.is_heavy = work >= HEAVY_WORK;
         self.setup.is_parallel = !(self.is_heavy && recent.has_other_than(caller.id(), asked_ns));
         // A query over several tenants takes a turn and a slot of one of them, and gets none of its own.
@@ -177,7 +177,8 @@ impl<'a> Execution<'a> {
     /// Evaluates runs of steps, some at a time. Together their results have the limit of one.
     pub async fn evaluate_parts(&mut self, parts: &[Range<usize>]) -> Result<Vec<QueryResponse>, QueryError> {
         let querier = &self.frontend.querier;
-        let threads = if self.setup.is_parallel { querier.coordinator().parts.pool.threads() } else { 1 };
+        let threads =
+            if self.setup.is_parallel { querier.coordinator().local_querier.pool.threads() } else { 1 };
         let at_once = threads.min(self.frontend.settings.parallelism).min(parts.len()).max(1);
         let setup = EvaluationSetup { shards: self.setup.shards.div_ceil(at_once), ..self.setup.clone() };
         let evaluations: Vec<_> =

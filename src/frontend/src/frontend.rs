@@ -75,7 +75,7 @@ impl Frontend {
     ) -> Arc<Self> {
         let cache =
             Arc::new(ResultCache::open(&settings.cache, &settings.dir.join("query-cache"), clock.clone()));
-        let memory = querier.coordinator().parts.memory.clone();
+        let memory = querier.coordinator().local_querier.memory.clone();
         tasks.supervise("query-cache-expiry", (cache.clone(), memory), |(cache, memory)| async move {
             loop {
                 tokio::time::sleep(EXPIRY_INTERVAL).await;
@@ -152,7 +152,7 @@ impl Frontend {
         file: &str,
         group: &str,
     ) -> Result<QueryResponse, QueryError> {
-        let tenant = query.request.terms.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
+        let tenant = query.request.options.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
         let caller =
             Caller { tenant, rule_file: file.to_owned(), rule_group: group.to_owned(), ..Caller::default() };
         Ok(self.answer(query, QueryKind::Rule, caller).await?.response)

@@ -69,9 +69,9 @@ impl Frontend {
         let text = format!("{function}({})", arguments.join(", "));
         let middle = self
             .middle(&request)
-            .filter(|_| !caller.no_store && request.terms.stores.is_empty())
+            .filter(|_| !caller.no_store && request.options.stores.is_empty())
             .map(|range| {
-                let options = (range, &request.terms, &self.querier.limits().replica_labels);
+                let options = (range, &request.options, &self.querier.limits().replica_labels);
                 let (key, steps) = (
                     CacheKey::of(&caller.tenant, &format!("{options:?} {text}")),
                     Steps { start: 0, end: 0, step: 1 },
@@ -95,7 +95,7 @@ impl Frontend {
 
     /// The part of the range that is worth caching.
     fn middle(&self, request: &MetadataRequest) -> Option<(i64, i64)> {
-        let (view, data) = (self.querier.view(), &self.querier.coordinator().parts);
+        let (view, data) = (self.querier.view(), &self.querier.coordinator().local_querier);
         // A node with a bucket of its own publishes the oldest time of that. `read_split` checks the real heads.
         let usual_ms = self.clock.now_ms() - HEAD_MS;
         let heads = view.members.values().filter_map(|m| Some(m.record.head.min_time?.max(usual_ms)));

@@ -70,7 +70,7 @@ impl Frontend {
     }
 
     async fn answer_peer(&self, request: PeerRequest) -> Result<Vec<u8>, String> {
-        let data = &self.querier.coordinator().parts;
+        let data = &self.querier.coordinator().local_querier;
         match request {
             PeerRequest::Version(VersionRequest { steps, .. }) | PeerRequest::Extent(_, steps)
                 if !steps.is_valid() =>

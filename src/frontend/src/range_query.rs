@@ -87,7 +87,7 @@ impl Execution<'_> {
         let obstacles = [
             (self.running.kind != QueryKind::Range || !steps.is_valid(), "only range queries are cached"),
             (self.running.caller.no_store, "the request has Cache-Control: no-store"),
-            (!request.terms.stores.is_empty(), "the request has storeMatch[]"),
+            (!request.options.stores.is_empty(), "the request has storeMatch[]"),
             (plan.selects().is_empty(), "the query reads no data"),
             (self.time_left().is_zero(), "its time is over"),
         ];
@@ -107,7 +107,7 @@ impl Execution<'_> {
             .unwrap_or_default();
         let aligned =
             QueryParams { start_ms: steps.start.rem_euclid(steps.step), end_ms: 0, ..params.clone() };
-        let options = (&request.terms, resolution_ms, &self.frontend.querier.limits().replica_labels);
+        let options = (&request.options, resolution_ms, &self.frontend.querier.limits().replica_labels);
         let key = CacheKey::of(&self.running.caller.tenant, &format!("{aligned:?} {options:?} {normalized}"));
         let text = xxh3_64(request.query.as_bytes());
         let request = VersionRequest { key, steps, windows, range, resolution_ms: *resolution_ms };
@@ -181,7 +181,7 @@ impl Execution<'_> {
         let bytes = old_bytes + parts.iter().map(|(_, r)| memory_bytes(matrix(&r.output))).sum::<u64>();
         // Without memory for the copy, the plain evaluation waits for it or says what is missing.
         if cached.is_some_and(|cached| !notes.add_cached(cached, steps))
-            || querier.coordinator().parts.memory.request().add(bytes).is_err()
+            || querier.coordinator().local_querier.memory.request().add(bytes).is_err()
         {
             return Ok(None);
         }

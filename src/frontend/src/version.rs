@@ -198,11 +198,13 @@ impl Frontend {
             );
         }
         let me = view.local_member().ok_or("this node has not joined the cluster")?;
-        let plan = plan_fragments(view, &coordinator.parts.catalogue.load(), &[], &|_| false, request.range);
+        let plan =
+            plan_fragments(view, &coordinator.local_querier.catalogue.load(), &[], &|_| false, request.range);
         if !missing_ranges(&plan.absent, mint, maxt).is_empty() {
             return Err("the answer may be incomplete".to_owned());
         }
-        let own = request.answer(&coordinator.parts, 0).map_err(|why| format!("{}: {why}", me.name))?;
+        let own =
+            request.answer(&coordinator.local_querier, 0).map_err(|why| format!("{}: {why}", me.name))?;
         let question = &PeerRequest::Version(request.clone());
         let mut calls = Vec::new();
         for node in view.members.values().filter(|m| m.name != me.name && m.serves_own_data()) {

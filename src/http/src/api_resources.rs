@@ -99,7 +99,8 @@ impl ClusterApiResources {
             return WithWarnings { found: Vec::new(), warnings: Vec::new() };
         }
         let replica_labels = &self.querier.limits().replica_labels;
-        let query = ResourceQuery { ask, via, replica_labels, keeps_replica_labels: self.is_external };
+        let query =
+            ResourceQuery { request: ask, via, replica_labels, keeps_replica_labels: self.is_external };
         query.send(&self.querier.coordinator().endpoints).await
     }
 
@@ -109,7 +110,7 @@ impl ClusterApiResources {
             put_external_labels(
                 resource,
                 &mut report,
-                &self.querier.coordinator().parts.block_pool.own_labels(),
+                &self.querier.coordinator().local_querier.block_pool.own_labels(),
             );
         } else if resource == ApiResource::Exemplars {
             let names = self.querier.limits().replica_labels.of_own_series();
@@ -247,7 +248,7 @@ impl ClusterApiResources {
                 one(metadata::merge(&told.found, limit, metadata::METADATA_PER_FAMILY_MAX), told.warnings)
             }
             ApiResourceRequest::Exemplars(r) => {
-                let external = self.querier.coordinator().parts.block_pool.own_labels();
+                let external = self.querier.coordinator().local_querier.block_pool.own_labels();
                 let told = match without_external_matchers(&r.query, &external).map_err(|e| e.to_string())? {
                     Some(query) => {
                         let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;

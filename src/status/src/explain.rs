@@ -43,7 +43,7 @@ pub fn explain_range(input: &StatusInput<'_>, mint: i64, maxt: i64) -> PlanExpla
     let first =
         fragment_plan::plan_fragments(input.view, input.catalogue, &cover, input.ejected, (mint, maxt));
     let asked: Vec<NodeFragments> = first
-        .ask
+        .fragments
         .iter()
         .map(|fragment| NodeFragments {
             node: fragment.node.name.clone(),

@@ -95,7 +95,7 @@ pub fn with_status_input<T>(
     compute: impl FnOnce(&StatusInput<'_>) -> T,
 ) -> T {
     let coordinator = querier.coordinator();
-    let local = &coordinator.parts;
+    let local = &coordinator.local_querier;
     let view = querier.view();
     let mut catalogue = local.catalogue.load_full();
     let silent = local.block_pool.silent();

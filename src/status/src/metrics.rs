@@ -69,7 +69,7 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
 /// fragments.
 fn hedging(e: &mut MetricWriter, querier: &Querier) {
     let hedger = &querier.coordinator().hedger;
-    let served = &querier.coordinator().parts.served;
+    let served = &querier.coordinator().local_querier.served;
     for (name, help, counter) in [
         (
             "koios_query_hedges_total",
@@ -121,7 +121,7 @@ fn hedging(e: &mut MetricWriter, querier: &Querier) {
         e.counter(name, help, &[], counter.load(Ordering::Relaxed) as f64);
     }
     let help = "Number of requests from peers that wait because this node is busy.";
-    let waiting = querier.coordinator().parts.peer_requests.length().waiting;
+    let waiting = querier.coordinator().local_querier.peer_requests.length().waiting;
     e.gauge("koios_fragment_requests_waiting", help, &[], waiting as f64);
     for (reason, n) in HedgeDenied::NAMES.iter().zip(&hedger.denied) {
         let n = n.load(Ordering::Relaxed) as f64;

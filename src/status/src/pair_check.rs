@@ -32,7 +32,7 @@ impl PairCheck {
             return;
         }
         let labels = &querier.limits().replica_labels;
-        let local = &querier.coordinator().parts;
+        let local = &querier.coordinator().local_querier;
         // An operator who has named replica labels has decided what `replica` is.
         let is_decided =
             |name: &str| labels.is_named && (name == "replica" || labels.names.iter().any(|n| n == name));

@@ -35,7 +35,7 @@ async fn run(querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
     loop {
         tokio::time::sleep(if has_failed { RETRY_INTERVAL.min(interval) } else { interval }).await;
         let view = querier.view();
-        let local = &querier.coordinator().parts;
+        let local = &querier.coordinator().local_querier;
         local.problems.set("single copy", single_copy.update(&view, clock.now_ms()));
         local.problems.set(
             "shared bucket",
@@ -67,7 +67,7 @@ async fn check(querier: &Querier, now_ms: i64) -> Option<Problem> {
         lookback_ms: Some(1),
         timeout_ms: Some(TIMEOUT_MS),
         partial: Some(true),
-        terms: QueryOptions::default(),
+        options: QueryOptions::default(),
     };
     match querier.query(request).await {
         Ok(response) => response.gaps.first().map(|gap| Problem {

@@ -117,7 +117,7 @@ impl Frontend {
     /// # Errors
     /// When the query is invalid.
     pub async fn query_cost(&self, request: QueryRequest, caller: &Caller) -> Result<Value, QueryError> {
-        let limits = CostLimits::of(&self.settings.limits, &caller.tenant, request.terms.tenants.as_ref());
+        let limits = CostLimits::of(&self.settings.limits, &caller.tenant, request.options.tenants.as_ref());
         let cost = self.estimate(&self.querier.view(), &self.prepare(request).await?, TIMEOUT).await;
         let mut answer = json!(cost);
         answer["refusal"] = json!(limits.check(&cost).err());
@@ -127,7 +127,7 @@ impl Frontend {
 
     /// More than `QueryCost::work` is likely to be. Takes microseconds: it assumes that peers hold as much as this node.
     pub(crate) fn work_at_most(&self, view: &ClusterView, query: &PreparedQuery) -> f64 {
-        let data = &self.querier.coordinator().parts;
+        let data = &self.querier.coordinator().local_querier;
         let (catalogue, head) = (data.catalogue.load(), data.head.time_range());
         let of_select = |s: &Select| {
             let range = (s.min_time_ms, s.max_time_ms);
@@ -180,17 +180,17 @@ impl Frontend {
         let (coordinator, resolution_ms) =
             (self.querier.coordinator(), resolution_of(select, query.resolution_ms));
         let (mint, maxt, catalogue) =
-            (select.min_time_ms, select.max_time_ms, coordinator.parts.catalogue.load_full());
+            (select.min_time_ms, select.max_time_ms, coordinator.local_querier.catalogue.load_full());
         let cover: Vec<BlockId> =
             catalogue.covering_block_ranges(mint, maxt, resolution_ms).into_keys().collect();
         let plan = plan_fragments(view, &catalogue, &cover, &|m| coordinator.should_avoid(m), (mint, maxt));
         let mut stored = select.matchers.clone();
-        if let Some(scope) = self.querier.tenants_or_default(query.request.terms.tenants.as_ref()) {
+        if let Some(scope) = self.querier.tenants_or_default(query.request.options.tenants.as_ref()) {
             scope.restrict(&mut stored);
         }
         let matchers: Vec<String> = stored.iter().map(Matcher::to_string).collect();
         let mut calls = Vec::new();
-        for part in plan.ask {
+        for part in plan.fragments {
             let request = CostRequest {
                 selector: format!("{{{}}}", matchers.join(",")),
                 range: (mint, maxt),
@@ -201,9 +201,10 @@ impl Frontend {
             };
             calls.push(async move {
                 match part.node.name == view.me {
-                    true => {
-                        tokio::time::timeout(timeout, request.answer(&coordinator.parts)).await.ok()?.ok()
-                    }
+                    true => tokio::time::timeout(timeout, request.answer(&coordinator.local_querier))
+                        .await
+                        .ok()?
+                        .ok(),
                     false => {
                         self.ask::<NodeCost>(&part.node, &PeerRequest::Cost(request), timeout).await.ok()
                     }
@@ -222,7 +223,7 @@ impl Frontend {
         let has_name = select.matchers.iter().any(|m| m.name == METRIC_NAME && m.kind == MatchType::Equal);
         let mut ways =
             vec![if has_name { "add label matchers to it" } else { "give it one metric name" }.to_owned()];
-        let catalogue = self.querier.coordinator().parts.catalogue.load();
+        let catalogue = self.querier.coordinator().local_querier.catalogue.load();
         if query.resolution_ms == 0
             && catalogue.active_blocks().any(|m| m.resolution() > 0 && m.overlaps(mint, maxt))
         {

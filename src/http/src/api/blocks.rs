@@ -32,8 +32,8 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         "loaded" => true,
         other => return Err(invalid("view", &format!("{other:?} is invalid; use `global` or `loaded`"))),
     };
-    let parts = &state.querier.coordinator().parts;
-    let (view, block_pool) = (parts.catalogue.load_full(), &parts.block_pool);
+    let local_querier = &state.querier.coordinator().local_querier;
+    let (view, block_pool) = (local_querier.catalogue.load_full(), &local_querier.block_pool);
     let wanted = |id: &BlockId| !loaded || block_pool.is_loaded(*id);
     let ids: Vec<BlockId> = view.blocks().keys().copied().filter(wanted).collect();
     let shown = &ids[ids.len().saturating_sub(limit)..];
@@ -55,7 +55,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 
 /// Answers `/api/v1/status/tsdb/blocks`, Prometheus' form: the meta.json of the blocks in use, oldest first.
 pub async fn in_use(state: web::Data<ApiState>) -> HttpResponse {
-    let view = state.querier.coordinator().parts.catalogue.load_full();
+    let view = state.querier.coordinator().local_querier.catalogue.load_full();
     let is_used =
         |id| !view.is_superseded(id) && view.marks(id).is_none_or(|marks| marks.deletion_ms.is_none());
     let mut blocks: Vec<_> =

@@ -70,7 +70,7 @@ async fn newest(
     // count.
     let mint = now - querier.limits().lookback_ms + 1;
     let (mut points, mut missing) = (Vec::new(), Vec::new());
-    let memory = Arc::new(querier.coordinator().parts.memory.request());
+    let memory = Arc::new(querier.coordinator().local_querier.memory.request());
     for matchers in selectors {
         let memory = memory.clone();
         let question = ReadSelect {

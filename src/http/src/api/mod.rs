@@ -64,8 +64,8 @@ pub(crate) fn metadata_request(
     let mint = params.metadata_time("start", range.map_or(MIN_TIME_MS, |ms| state.clock.now_ms() - ms))?;
     let maxt = params.metadata_time("end", MAX_TIME_MS)?;
     let selectors = params.selectors().map_err(wrap)?;
-    let (partial, terms) = (params.partial()?, query_options(params)?);
-    Ok((MetadataRequest { selectors, mint, maxt, partial, terms }, limit))
+    let (partial, options) = (params.partial()?, query_options(params)?);
+    Ok((MetadataRequest { selectors, mint, maxt, partial, options }, limit))
 }
 
 /// Reports of all nodes, this node first. If a node does not report, a warning names it.

@@ -50,7 +50,7 @@ pub(crate) fn request(
         lookback_ms: params.duration("lookback_delta")?.filter(|ms| *ms > 0),
         timeout_ms,
         partial: params.partial()?,
-        terms: query_options(params)?,
+        options: query_options(params)?,
     })
 }
 

@@ -177,7 +177,7 @@ fn repeat_by_weight(samples: &SampleColumns, mint: i64) -> SampleColumns {
 /// Creates a response of the type `SAMPLES`, compressed as one snappy block.
 async fn sampled_response(state: &ApiState, found: Vec<ReadResult>) -> Result<HttpResponse, ApiError> {
     let bytes_max = state.querier.limits().fetch_bytes_max;
-    let memory = state.querier.coordinator().parts.memory.request();
+    let memory = state.querier.coordinator().local_querier.memory.request();
     let take = move |bytes: usize| memory.add(bytes as u64).map_err(|e| ApiError::unavailable(e.to_string()));
     let encode = move || {
         let mut encoded = 0;

@@ -182,7 +182,7 @@ impl QueryComponents {
         };
         let coordinator = Coordinator {
             peers: peers.clone(),
-            parts: local,
+            local_querier: local,
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.runtime.clock.clone(), k.query.hedging)),
             endpoints: self.endpoints.clone(),

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A request to all endpoints.
 pub struct ResourceQuery<'a> {
     /// What is asked.
-    pub ask: &'a ApiResourceRequest,
+    pub request: &'a ApiResourceRequest,
     /// Koios clusters that forwarded the request.
     pub via: &'a [String],
     /// The labels in which the replicas of a pair differ.
@@ -39,57 +39,60 @@ fn label_sets(endpoint: &Endpoint) -> &[Labels] {
 impl ResourceQuery<'_> {
     /// The answers of all endpoints that have the resource, and what is missing.
     pub async fn send(&self, endpoints: &EndpointSet) -> WithWarnings<Value> {
-        let mut told = WithWarnings { found: Vec::new(), warnings: Vec::new() };
-        let Some(via) = forward_path(endpoints, self.via) else { return told };
-        let (resource, view) = (self.ask.resource(), endpoints.view());
+        let mut response = WithWarnings { found: Vec::new(), warnings: Vec::new() };
+        let Some(via) = forward_path(endpoints, self.via) else { return response };
+        let (resource, view) = (self.request.resource(), endpoints.view());
         let missing = |from: &Endpoint, why: &str| {
             format!("no {} from {}: {why}", resource.as_str(), from.display_name())
         };
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for endpoint in view.values() {
             match (&endpoint.info, &endpoint.error) {
                 (Some(info), _) if !info.offers.contains(&resource) => {}
-                (Some(_), None) => asked.extend(self.request_for(endpoint).map(|ask| (&**endpoint, ask))),
+                (Some(_), None) => {
+                    requests.extend(self.request_for(endpoint).map(|request| (&**endpoint, request)))
+                }
                 (_, Some(why)) if endpoints.must_report_missing(endpoint) => {
-                    told.warnings.push(missing(endpoint, why))
+                    response.warnings.push(missing(endpoint, why))
                 }
                 _ => {}
             }
         }
-        let calls = asked
-            .iter()
-            .map(|(e, ask)| endpoints.while_responding(e, e.client.api_resource(ask.clone(), &via, TIMEOUT)));
+        let calls = requests.iter().map(|(e, request)| {
+            endpoints.while_responding(e, e.client.api_resource(request.clone(), &via, TIMEOUT))
+        });
         let mut answers = Vec::new();
-        for (answer, (endpoint, _)) in join_all(calls).await.into_iter().zip(&asked) {
+        for (answer, (endpoint, _)) in join_all(calls).await.into_iter().zip(&requests) {
             match answer {
                 Ok(more) => {
                     answers.extend(more.found.into_iter().map(|value| (*endpoint, value)));
                     let name = endpoint.display_name();
-                    told.warnings
+                    response
+                        .warnings
                         .extend(more.warnings.into_iter().map(|w| format!("warning from {name}: {w}")));
                 }
-                Err(e) => told.warnings.push(missing(endpoint, e.message())),
+                Err(e) => response.warnings.push(missing(endpoint, e.message())),
             }
         }
-        told.found = match resource {
+        response.found = match resource {
             ApiResource::Status => self.one_head_of_each_pair(answers),
             _ => answers
                 .into_iter()
                 .map(|(endpoint, value)| self.without_replica_labels(endpoint, value))
                 .collect(),
         };
-        told
+        response
     }
 
     /// Thanos' sidecar leaves matchers on its external labels to the client. `None` if they rule the endpoint out.
     fn request_for(&self, endpoint: &Endpoint) -> Option<ApiResourceRequest> {
-        let mut ask = self.ask.clone();
-        if let (ApiResourceRequest::Exemplars(request), [external]) = (&mut ask, label_sets(endpoint))
-            && let Ok(query) = without_external_matchers(&request.query, external)
+        let mut request = self.request.clone();
+        if let (ApiResourceRequest::Exemplars(exemplars), [external]) = (&mut request, label_sets(endpoint))
+            && let Ok(query) = without_external_matchers(&exemplars.query, external)
         {
-            request.query = query?;
+            exemplars.query = query?;
         }
-        Some(ask)
+        Some(request)
     }
 
     fn without_replica_labels(&self, endpoint: &Endpoint, mut value: Value) -> Value {
@@ -98,7 +101,7 @@ impl ResourceQuery<'_> {
             label_sets(endpoint).iter().any(|set| set.get(name).is_some_and(|external| value == external))
         };
         if !self.keeps_replica_labels {
-            change_label_sets(self.ask.resource(), &mut value, |labels| {
+            change_label_sets(self.request.resource(), &mut value, |labels| {
                 labels
                     .retain(|name, value| !(names.contains(name) && (*is_named || is_external(name, value))));
             });

@@ -37,7 +37,7 @@ const RAW_AGE_MIN_MS: i64 = 40 * HOUR;
 struct EndpointRequest {
     endpoint: Arc<Endpoint>,
     info: EndpointInfo,
-    ask: SeriesRequest,
+    request: SeriesRequest,
     /// External labels that it shares with the cluster's own data; the result does not show them.
     home: Labels,
     /// Those that only some of the label sets of a sidecar share.
@@ -53,33 +53,34 @@ impl EndpointRequest {
         limits: &ResponseLimits<'_>,
     ) -> Result<WithWarnings<SeriesChunks>, tonic::Status> {
         let (client, info) = (&self.endpoint.client, &self.info);
-        let mut told = client.series(info, &self.ask, wanted, limits).await?;
-        if self.ask.max_resolution_ms == 0
+        let mut response = client.series(info, &self.request, wanted, limits).await?;
+        if self.request.max_resolution_ms == 0
             || info.slot_label.is_some()
             || !matches!(&*info.kind, "store" | "query")
         {
-            return Ok(told);
+            return Ok(response);
         }
-        for resolution in [FIVE_MINUTES, HOUR].into_iter().filter(|r| *r > self.ask.max_resolution_ms) {
-            let first = told.found.iter().flat_map(|s| &s.chunks).map(|chunk| chunk.min_time).min();
-            let maxt = first.map_or(self.ask.maxt, |t| t.saturating_sub(1));
-            let (mint, newest) = (self.ask.mint.max(info.mint), self.endpoint.checked_ms - RAW_AGE_MIN_MS);
+        for resolution in [FIVE_MINUTES, HOUR].into_iter().filter(|r| *r > self.request.max_resolution_ms) {
+            let first = response.found.iter().flat_map(|s| &s.chunks).map(|chunk| chunk.min_time).min();
+            let maxt = first.map_or(self.request.maxt, |t| t.saturating_sub(1));
+            let (mint, newest) =
+                (self.request.mint.max(info.mint), self.endpoint.checked_ms - RAW_AGE_MIN_MS);
             if maxt.min(newest).saturating_sub(mint) < first.map_or(0, |_| resolution) {
                 break;
             }
-            let ask = SeriesRequest { maxt, max_resolution_ms: resolution, ..self.ask.clone() };
-            let more = client.series(info, &ask, wanted, limits).await?;
-            told.found.extend(more.found);
-            told.warnings.extend(more.warnings);
+            let request = SeriesRequest { maxt, max_resolution_ms: resolution, ..self.request.clone() };
+            let more = client.series(info, &request, wanted, limits).await?;
+            response.found.extend(more.found);
+            response.warnings.extend(more.warnings);
         }
-        Ok(told)
+        Ok(response)
     }
 }
 
 /// Requests to send, and endpoints that do not respond, with the reason.
 #[derive(Default)]
 struct EndpointRequests {
-    asked: Vec<EndpointRequest>,
+    requests: Vec<EndpointRequest>,
     absent: Vec<(Arc<Endpoint>, String)>,
 }
 
@@ -93,11 +94,11 @@ fn shared_external_labels(own: &Labels, info: &EndpointInfo) -> Labels {
 }
 
 /// Removes matchers on labels that the result does not show; `None` if one of them does not match.
-fn without_shared_matchers(ask: &SeriesRequest, home: &Labels) -> Option<SeriesRequest> {
-    let mut ask = ask.clone();
-    let (hidden, left): (Vec<_>, _) = ask.matchers.into_iter().partition(|m| home.get(&m.name).is_some());
-    ask.matchers = left;
-    hidden.iter().all(|m| m.matches("")).then_some(ask)
+fn without_shared_matchers(request: &SeriesRequest, home: &Labels) -> Option<SeriesRequest> {
+    let mut request = request.clone();
+    let (hidden, left): (Vec<_>, _) = request.matchers.into_iter().partition(|m| home.get(&m.name).is_some());
+    request.matchers = left;
+    hidden.iter().all(|m| m.matches("")).then_some(request)
 }
 
 /// Whether `tenant_id` names the tenant of the endpoint's series. For a sidecar only an external label does, as in the
@@ -150,7 +151,7 @@ fn matching_endpoints(
 ) -> EndpointRequests {
     let mut found = EndpointRequests::default();
     let Some(via) = forward_path(endpoints, &select.outside.via) else { return found };
-    let ask = SeriesRequest {
+    let request = SeriesRequest {
         mint: select.mint,
         maxt: select.maxt,
         matchers: select.matchers.clone(),
@@ -169,23 +170,23 @@ fn matching_endpoints(
             (Some(info), ExternalLabelMode::WithoutClusterLabels) => shared_external_labels(own, info),
             _ => Labels::empty(),
         };
-        let Some(mut ask) = without_shared_matchers(&ask, &home) else { continue };
-        if !translate_tenants(endpoint, &mut ask.matchers) {
+        let Some(mut request) = without_shared_matchers(&request, &home) else { continue };
+        if !translate_tenants(endpoint, &mut request.matchers) {
             continue;
         }
         let partly = match (&endpoint.info, select.label_mode) {
             (Some(info), ExternalLabelMode::WithoutClusterLabels) if endpoint.sidecar.is_some() => {
-                PartlySharedLabels::new(own, &info.label_sets, &mut ask.matchers)
+                PartlySharedLabels::new(own, &info.label_sets, &mut request.matchers)
             }
             _ => PartlySharedLabels::default(),
         };
         match (&endpoint.info, &endpoint.error) {
-            (Some(info), _) if !info.may_match(&ask) => {}
+            (Some(info), _) if !info.may_match(&request) => {}
             (Some(info), None) => {
-                found.asked.push(EndpointRequest {
+                found.requests.push(EndpointRequest {
                     endpoint: endpoint.clone(),
                     info: info.clone(),
-                    ask,
+                    request,
                     home,
                     partly,
                 });
@@ -247,7 +248,7 @@ pub(crate) fn has_matching_endpoint(endpoints: &EndpointSet, own: &Labels, selec
         return false;
     }
     let found = matching_endpoints(endpoints, own, select, true);
-    !found.asked.is_empty() || !found.absent.is_empty()
+    !found.requests.is_empty() || !found.absent.is_empty()
 }
 
 /// Shorter than the query's timeout: an endpoint that is late is missing, and the query goes on without it.
@@ -271,14 +272,14 @@ pub(crate) async fn select_series(
     form: SeriesForm,
     (budget, catalogue): (&FetchBudget, &CatalogueView),
 ) -> (Vec<FragmentResponse>, Vec<MissingRange>) {
-    let EndpointRequests { asked, mut absent } =
+    let EndpointRequests { requests, mut absent } =
         matching_endpoints(endpoints, own, select, form == SeriesForm::Labels);
     let (wanted, take) = (aggregates(select), |bytes: u64| budget.charge(bytes));
     let cost = ResponseLimits { timeout: timeout_for(select), series_max: select.series_max, take: &take };
-    let calls = asked.iter().map(|a| endpoints.while_responding(&a.endpoint, a.series(&wanted, &cost)));
+    let calls = requests.iter().map(|a| endpoints.while_responding(&a.endpoint, a.series(&wanted, &cost)));
     let (mut answers, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
-    for (told, a) in join_all(calls).await.into_iter().zip(&asked) {
-        let Some(mut series) = collect_result(told, select, &a.endpoint, (&mut gaps, &mut absent)) else {
+    for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
+        let Some(mut series) = collect_result(response, select, &a.endpoint, (&mut gaps, &mut absent)) else {
             continue;
         };
         answering.push(a.info.clone());
@@ -302,18 +303,18 @@ pub(crate) async fn select_series(
 
 /// Collects results. Warnings become missing ranges; endpoints that fail are absent.
 fn collect_result<T>(
-    told: Result<WithWarnings<T>, tonic::Status>,
+    response: Result<WithWarnings<T>, tonic::Status>,
     select: &SelectParams,
     endpoint: &Arc<Endpoint>,
     (gaps, absent): (&mut Vec<MissingRange>, &mut Vec<(Arc<Endpoint>, String)>),
 ) -> Option<Vec<T>> {
-    match told {
-        Ok(told) => {
+    match response {
+        Ok(response) => {
             let range = (select.mint, select.maxt);
             gaps.extend(
-                told.warnings.into_iter().map(|w| missing_range(range, endpoint, format!("warns: {w}"))),
+                response.warnings.into_iter().map(|w| missing_range(range, endpoint, format!("warns: {w}"))),
             );
-            Some(told.found)
+            Some(response.found)
         }
         Err(e) => {
             absent.push((endpoint.clone(), e.message().to_owned()));
@@ -338,15 +339,17 @@ pub(crate) async fn label_values(
     name: &str,
     catalogue: &CatalogueView,
 ) -> (Vec<String>, Vec<MissingRange>) {
-    let EndpointRequests { mut asked, mut absent } = matching_endpoints(endpoints, own, select, true);
-    asked.retain(|a| a.home.get(name).is_none());
-    let calls = asked.iter().map(|a| {
-        endpoints
-            .while_responding(&a.endpoint, a.endpoint.client.label_values(&a.ask, name, timeout_for(select)))
+    let EndpointRequests { mut requests, mut absent } = matching_endpoints(endpoints, own, select, true);
+    requests.retain(|a| a.home.get(name).is_none());
+    let calls = requests.iter().map(|a| {
+        endpoints.while_responding(
+            &a.endpoint,
+            a.endpoint.client.label_values(&a.request, name, timeout_for(select)),
+        )
     });
     let (mut all, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
-    for (told, a) in join_all(calls).await.into_iter().zip(&asked) {
-        let found = collect_result(told, select, &a.endpoint, (&mut gaps, &mut absent));
+    for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
+        let found = collect_result(response, select, &a.endpoint, (&mut gaps, &mut absent));
         let Some(found) = found else { continue };
         answering.push(a.info.clone());
         let shown = |w: &String| a.partly.shows(name, w) && (!name.is_empty() || a.home.get(w).is_none());
@@ -386,14 +389,17 @@ mod tests {
         assert_eq!(home, labels(&[("cluster", "eu")]));
         assert_eq!(shared_external_labels(&own, &info(&[])), Labels::empty());
         assert_eq!(shared_external_labels(&own, &info(&[&[("cluster", "us")]])), Labels::empty());
-        let asks = |kind, value: &str| {
+        let matchers_left = |kind, value: &str| {
             let matchers = [("cluster", kind, value), ("job", MatchType::Equal, "x")];
             let matchers = matchers.map(|(n, k, v)| Matcher::new(k, n, v).unwrap()).into();
             without_shared_matchers(&SeriesRequest { matchers, ..SeriesRequest::default() }, &home)
                 .map(|a| a.matchers.len())
         };
-        assert_eq!(asks(MatchType::Equal, "eu"), None, "as with the cluster's own data");
-        assert_eq!((asks(MatchType::NotEqual, "eu"), asks(MatchType::Equal, "")), (Some(1), Some(1)));
+        assert_eq!(matchers_left(MatchType::Equal, "eu"), None, "as with the cluster's own data");
+        assert_eq!(
+            (matchers_left(MatchType::NotEqual, "eu"), matchers_left(MatchType::Equal, "")),
+            (Some(1), Some(1))
+        );
         let series = labels(&[("__name__", "m"), ("cluster", "eu")]);
         assert_eq!(without(&series, &home), labels(&[("__name__", "m")]));
     }

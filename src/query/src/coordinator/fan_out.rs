@@ -52,14 +52,14 @@ pub(crate) type FragmentReply<T> = (Arc<Member>, FragmentRequest, FragmentResult
 
 /// Sends the requests of one query.
 pub(crate) struct FanOut<'a, 'b, T> {
-    pub ask: &'a SendFragment<'b, T>,
+    pub send_fragment: &'a SendFragment<'b, T>,
     pub hedger: &'a Hedger,
     /// Name of this node.
     pub me: &'a str,
     /// Number of nodes in the cluster.
     pub nodes: usize,
     /// Whether label values are requested, not series.
-    pub words: bool,
+    pub is_for_labels: bool,
     /// How much time is left for all rounds.
     pub left: &'a (dyn Fn() -> Duration + Sync),
 }
@@ -185,7 +185,7 @@ impl<T: Send> FanOut<'_, '_, T> {
     ) -> Vec<FragmentReply<T>> {
         let second = join_all(others.into_iter().map(|(n, s)| async move {
             let answer = match n.name == self.me {
-                true => (self.ask)(n.clone(), s.clone()).await,
+                true => (self.send_fragment)(n.clone(), s.clone()).await,
                 false => self.send_timed(self.class(&s), n.clone(), s.clone()).await,
             };
             (n, s, answer)
@@ -227,7 +227,7 @@ impl<T: Send> FanOut<'_, '_, T> {
     async fn send_patiently(&self, node: Arc<Member>, scope: FragmentRequest) -> FragmentResult<T> {
         let mut pause = RETRY_PAUSE;
         loop {
-            let answer = (self.ask)(node.clone(), scope.clone()).await;
+            let answer = (self.send_fragment)(node.clone(), scope.clone()).await;
             if !scope.own || !matches!(answer, Err(CallError::Full(_))) || (self.left)() <= pause {
                 return answer;
             }
@@ -238,7 +238,7 @@ impl<T: Send> FanOut<'_, '_, T> {
     }
 
     fn class(&self, scope: &FragmentRequest) -> RequestClass {
-        match (self.words, scope.own) {
+        match (self.is_for_labels, scope.own) {
             (true, _) => RequestClass::Labels,
             (false, true) => RequestClass::Head,
             (false, false) => RequestClass::Blocks,

@@ -46,7 +46,7 @@ impl Coordinator {
             keep_finest(&mut list, edges, asked, range);
             SelectResult { content: list.content(), series: SelectedSeries::List(list), gaps }
         };
-        run_on_pool(&*self.parts.pool, work).await
+        run_on_pool(&*self.local_querier.pool, work).await
     }
 }
 

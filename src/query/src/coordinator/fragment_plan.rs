@@ -34,7 +34,7 @@ pub struct NodeFragment {
 #[derive(Clone, Debug, Default)]
 pub struct FragmentPlan {
     /// Requests, by node name.
-    pub ask: Vec<NodeFragment>,
+    pub fragments: Vec<NodeFragment>,
     /// Nodes that cannot be asked.
     pub absent: Vec<AbsentNode>,
 }
@@ -48,7 +48,7 @@ pub fn plan_fragments(
     ejected: &dyn Fn(&Member) -> bool,
     range: (i64, i64),
 ) -> FragmentPlan {
-    let mut parts: BTreeMap<String, NodeFragment> = BTreeMap::new();
+    let mut by_node: BTreeMap<String, NodeFragment> = BTreeMap::new();
     let mut absent = Vec::from_iter(AbsentNode::from_archives(view, catalogue));
     let my_bucket = view.local_member().map(|m| m.record.bucket.clone()).unwrap_or_default();
     for m in view.members.values() {
@@ -56,14 +56,14 @@ pub fn plan_fragments(
             .extend(m.record.head.holes.iter().map(|lost| AbsentNode::from_lost_range(m, *lost, catalogue)));
         if m.serves_own_data() || m.name == view.me {
             if m.name == view.me || may_have_head_data(m, range.1) {
-                part(&mut parts, m).own = true;
+                part(&mut by_node, m).own = true;
             }
         } else if !is_starting(m) || m.record.head.min_time.is_some() {
             absent.push(AbsentNode::from_member(view, m, &format!("is {}", m.shown_state()), catalogue));
         }
     }
     for (m, id) in assign_blocks(view, cover, &my_bucket, ejected) {
-        part(&mut parts, &m).blocks.push(id);
+        part(&mut by_node, &m).blocks.push(id);
     }
     let foreign: BTreeSet<String> = view
         .members
@@ -73,10 +73,10 @@ pub fn plan_fragments(
         .collect();
     for bucket in foreign {
         if let Some(m) = bucket_representatives(view, &bucket, ejected).into_iter().next() {
-            part(&mut parts, &m).whole_bucket = true;
+            part(&mut by_node, &m).whole_bucket = true;
         }
     }
-    FragmentPlan { ask: parts.into_values().collect(), absent }
+    FragmentPlan { fragments: by_node.into_values().collect(), absent }
 }
 
 /// Nodes that can serve a whole bucket, best first.
@@ -162,8 +162,8 @@ fn assign_blocks(
     dealt
 }
 
-fn part<'a>(parts: &'a mut BTreeMap<String, NodeFragment>, m: &Arc<Member>) -> &'a mut NodeFragment {
-    parts.entry(m.name.clone()).or_insert_with(|| NodeFragment {
+fn part<'a>(by_node: &'a mut BTreeMap<String, NodeFragment>, m: &Arc<Member>) -> &'a mut NodeFragment {
+    by_node.entry(m.name.clone()).or_insert_with(|| NodeFragment {
         node: m.clone(),
         own: false,
         blocks: Vec::new(),
@@ -204,13 +204,13 @@ mod tests {
         let v = view("a", vec![member("a", "B"), member("b", "B"), member("c", "B")]);
         let cover = ids(60);
         let f = plan(&v, &cover, &|_| false, (0, 10));
-        assert!(f.ask.iter().all(|p| p.own && !p.whole_bucket) && f.ask.len() == 3);
-        let mut dealt: Vec<BlockId> = f.ask.iter().flat_map(|p| p.blocks.clone()).collect();
+        assert!(f.fragments.iter().all(|p| p.own && !p.whole_bucket) && f.fragments.len() == 3);
+        let mut dealt: Vec<BlockId> = f.fragments.iter().flat_map(|p| p.blocks.clone()).collect();
         dealt.sort();
         assert_eq!(dealt, cover);
-        assert!(f.ask.iter().all(|p| p.blocks.len() > 5), "rendezvous spreads them");
+        assert!(f.fragments.iter().all(|p| p.blocks.len() > 5), "rendezvous spreads them");
         let without_c = plan(&v, &cover, &|m| m.name == "c", (0, 10));
-        let c = without_c.ask.iter().find(|p| p.node.name == "c").unwrap();
+        let c = without_c.fragments.iter().find(|p| p.node.name == "c").unwrap();
         assert!(c.own && c.blocks.is_empty(), "an ejected node still is the only holder of its head");
     }
 
@@ -219,7 +219,7 @@ mod tests {
         let [a, b, mut c] = ["a", "b", "c"].map(|n| member(n, "B"));
         let dealt = |members: Vec<Member>, ejected: &dyn Fn(&Member) -> bool| -> BTreeMap<BlockId, String> {
             let f = plan(&view("a", members), &ids(60), ejected, (0, 10));
-            f.ask.iter().flat_map(|p| p.blocks.iter().map(|id| (*id, p.node.name.clone()))).collect()
+            f.fragments.iter().flat_map(|p| p.blocks.iter().map(|id| (*id, p.node.name.clone()))).collect()
         };
         let before = dealt(vec![a.clone(), b.clone()], &|_| false);
         let after = dealt(vec![a.clone(), b.clone(), c.clone()], &|_| false);
@@ -270,8 +270,8 @@ mod tests {
     fn foreign_buckets_have_one_representative() {
         let v = view("a", vec![member("a", "B"), member("b", "F"), member("c", "F")]);
         let f = plan(&v, &[], &|_| false, (0, 10));
-        assert_eq!(f.ask.iter().filter(|p| p.whole_bucket).count(), 1);
-        assert!(!f.ask.iter().any(|p| p.whole_bucket && p.node.name == "a"));
+        assert_eq!(f.fragments.iter().filter(|p| p.whole_bucket).count(), 1);
+        assert!(!f.fragments.iter().any(|p| p.whole_bucket && p.node.name == "a"));
     }
 
     #[test]
@@ -296,7 +296,7 @@ mod tests {
             77 + koios_cluster::ownership::replica_placement::RING_GRACE_MS,
             "it may be cut off only"
         );
-        let asked: Vec<_> = f.ask.iter().map(|p| (p.node.name.as_str(), p.own)).collect();
+        let asked: Vec<_> = f.fragments.iter().map(|p| (p.node.name.as_str(), p.own)).collect();
         assert_eq!(asked, [("a", true), ("e", true)], "one that joins has read its log");
     }
 
@@ -308,7 +308,7 @@ mod tests {
         c.record.head.min_time = Some(0);
         c.liveness = Liveness::Dead { since: 77 };
         let f = plan(&view("a", vec![member("a", "B"), b, c]), &[], &|_| false, (0, 10));
-        assert_eq!(f.ask.len(), 2);
+        assert_eq!(f.fragments.len(), 2);
         let mut alone = f.absent[..1].to_vec();
         alone[0].unreplicated = vec![(0, 6), (8, i64::MAX)];
         let lost: Vec<_> = crate::coordinator::completeness::missing_ranges(&alone, 0, 100)
@@ -330,7 +330,7 @@ mod tests {
         let mut young = member("b", "B");
         young.record.head.min_time = Some(10_000_000);
         let v = view("a", vec![member("a", "B"), young]);
-        assert_eq!(plan(&v, &[], &|_| false, (0, 7_000_000)).ask.len(), 1);
-        assert_eq!(plan(&v, &[], &|_| false, (0, 7_600_000)).ask.len(), 2);
+        assert_eq!(plan(&v, &[], &|_| false, (0, 7_000_000)).fragments.len(), 1);
+        assert_eq!(plan(&v, &[], &|_| false, (0, 7_600_000)).fragments.len(), 2);
     }
 }

@@ -134,11 +134,11 @@ impl FragmentScheduler {
         let blocks: Vec<BlockId> = cover.keys().copied().collect();
         let first =
             fragment_plan::plan_fragments(view, &catalogue, &blocks, ejected, (select.mint, select.maxt));
-        let ask = |f: fragment_plan::NodeFragment| match f.node.name == view.me {
+        let requests_of = |f: fragment_plan::NodeFragment| match f.node.name == view.me {
             true => select.local_fragments(&cover, f),
             false => select.peer_fragments(&catalogue, &cover, f),
         };
-        let questions = first.ask.into_iter().flat_map(ask).collect();
+        let questions = first.fragments.into_iter().flat_map(requests_of).collect();
         let rounds = Self {
             view: view.clone(),
             select: select.clone(),
@@ -166,16 +166,16 @@ impl FragmentScheduler {
         scope: &FragmentRequest,
         avoid: &dyn Fn(&Member) -> bool,
     ) -> FragmentRequests {
-        let mut asked: BTreeMap<String, (Arc<Member>, Vec<BlockId>)> = BTreeMap::new();
+        let mut by_node: BTreeMap<String, (Arc<Member>, Vec<BlockId>)> = BTreeMap::new();
         let Some(me) = self.view.local_member() else { return Vec::new() };
         for id in &scope.blocks {
             let ranked = fragment_plan::block_candidates(&self.view, *id, &me.record.bucket, avoid);
             let other = ranked.into_iter().find(|m| m.name != node.name && !avoid(m));
             let other = other.unwrap_or_else(|| me.clone());
-            asked.entry(other.name.clone()).or_insert_with(|| (other, Vec::new())).1.push(*id);
+            by_node.entry(other.name.clone()).or_insert_with(|| (other, Vec::new())).1.push(*id);
         }
         let same = |blocks| FragmentRequest { blocks, may_split: false, ..scope.clone() };
-        asked.into_values().map(|(m, ids)| (m, same(ids))).collect()
+        by_node.into_values().map(|(m, ids)| (m, same(ids))).collect()
     }
 
     /// Whether the response would be complete without the heads of these nodes.

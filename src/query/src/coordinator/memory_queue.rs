@@ -99,7 +99,7 @@ impl Querier {
         run: &RunningQuery,
         form: SeriesForm,
     ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
-        let (mut turn, memory) = (MemoryTurn::default(), &*self.coordinator.parts.memory);
+        let (mut turn, memory) = (MemoryTurn::default(), &*self.coordinator.local_querier.memory);
         loop {
             let running = self.memory_queue.begin();
             let answered = match self.execute(run, form).await {
@@ -122,7 +122,7 @@ impl Querier {
     /// Counts a request that failed because there was no memory for it.
     pub(super) fn count_failure(&self, error: &QueryError) {
         if error.no_memory().is_some() {
-            self.coordinator.parts.memory.count_failure();
+            self.coordinator.local_querier.memory.count_failure();
         }
     }
 }

@@ -63,7 +63,7 @@ pub(super) struct RunningQuery {
     pub view: Arc<ClusterView>,
     pub exclude_local: bool,
     pub resolution_ms: i64,
-    pub terms: QueryOptions,
+    pub options: QueryOptions,
     pub id: String,
     pub plan: Arc<QueryPlan>,
     pub query: String,
@@ -88,7 +88,7 @@ impl Querier {
         };
         let is_short = request.query.len() <= SHORT_QUERY_BYTES;
         let (plan, expr) = if is_short { read()? } else { self.run_on_pool(read).await?? };
-        let scope = request.terms.tenants.as_ref();
+        let scope = request.options.tenants.as_ref();
         scope.into_iter().try_for_each(|scope| check_query_length(scope, &plan, &params))?;
         let matchers = plan.selects().iter().flat_map(|select| &select.matchers);
         let bytes = request.query.len() * PARSED_FACTOR + matchers.map(Matcher::memory_bytes).sum::<usize>();
@@ -123,7 +123,7 @@ impl Querier {
             true => query.plan.clone(),
             false => Arc::new(QueryPlan::new(&query.expr, &params)?),
         };
-        let (view, exclude_local) = request.terms.filter_view(setup.view.clone());
+        let (view, exclude_local) = request.options.filter_view(setup.view.clone());
         let run = RunningQuery {
             view,
             exclude_local,
@@ -131,14 +131,14 @@ impl Querier {
             id: self.query_id(),
             plan,
             query: request.query.clone(),
-            terms: request.terms.clone(),
+            options: request.options.clone(),
             params,
             deadline_ns: query.deadline_ns,
             partial: request.partial.unwrap_or(self.limits().partial_response),
             pending: PendingRequests::default(),
             setup: setup.clone(),
         };
-        let form = if run.terms.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
+        let form = if run.options.allow_pushdown() { SeriesForm::Lazy } else { SeriesForm::Chunks };
         let executed = PAUSE_HOOK.scope(setup.pause.clone(), self.execute_with_memory(&run, form)).await;
         let is_late = self.clock.mono_ns() >= run.deadline_ns;
         let (output, gaps, fetched_ns) =

@@ -87,7 +87,7 @@ pub struct QueryRequest {
     /// Whether a partial response is accepted; `None` for the default policy.
     pub partial: Option<bool>,
     /// Resolution, replicas, and what is left out.
-    pub terms: QueryOptions,
+    pub options: QueryOptions,
 }
 
 /// The response to a query.
@@ -124,7 +124,7 @@ pub struct MetadataRequest {
     /// Whether a partial response is accepted; `None` for the default policy.
     pub partial: Option<bool>,
     /// Replicas, and what is left out.
-    pub terms: QueryOptions,
+    pub options: QueryOptions,
 }
 
 /// Answers queries over the whole cluster.
@@ -198,12 +198,12 @@ impl Querier {
 
     /// The coarsest resolution to read, milliseconds between samples.
     pub(super) fn resolution(&self, request: &QueryRequest) -> i64 {
-        request.terms.resolution.millis(self.limits.auto_downsampling, request.step_ms)
+        request.options.resolution.millis(self.limits.auto_downsampling, request.step_ms)
     }
 
-    fn replica_labels(&self, terms: &QueryOptions) -> ReplicaLabels {
+    fn replica_labels(&self, options: &QueryOptions) -> ReplicaLabels {
         let configured = self.limits.replica_labels.clone();
-        match &terms.replica_labels {
+        match &options.replica_labels {
             Some(names) => ReplicaLabels { names: names.as_slice().into(), is_named: true, ..configured },
             None => configured,
         }
@@ -265,8 +265,8 @@ impl Querier {
         let (fetched, pushed) = worked.map_err(|_| QueryError::timeout(&run.pending))??;
 
         let (mut inputs, mut gaps) = (Vec::with_capacity(fetched.len()), Vec::new());
-        let (mut thanos, mut warnings) = (run.terms.named, Vec::new());
-        let is_explicit = matches!(run.terms.resolution, MaxResolution::Fixed(_));
+        let (mut thanos, mut warnings) = (run.options.named, Vec::new());
+        let is_explicit = matches!(run.options.resolution, MaxResolution::Fixed(_));
         for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(fetched) {
             let Some(selected) = selected else {
                 inputs.push(SelectedSeries::List(MergedList::default()));
@@ -308,11 +308,11 @@ impl Querier {
         pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
     ) -> Result<QueryOutput, QueryError> {
         let (clock, deadline_ns) = (self.clock.clone(), run.deadline_ns);
-        let memory = Arc::new(self.coordinator.parts.memory.request());
+        let memory = Arc::new(self.coordinator.local_querier.memory.request());
         let is_late = move || clock.mono_ns() > deadline_ns;
         let control = QueryControl::with_deadline(is_late).with_memory(memory);
         let _stop = CancelQueryOnDrop(control.clone());
-        let pool = self.coordinator.parts.pool.clone();
+        let pool = self.coordinator.local_querier.pool.clone();
         let helpers =
             Arc::new(PoolHelpers { pool, net: Handle::current(), is_allowed: run.setup.is_parallel });
         if run.setup.shards > 1
@@ -335,9 +335,9 @@ impl Querier {
         let selects = run.plan.selects();
         let first = selects.iter().map(|s| s.min_time_ms).min().unwrap_or(0);
         let last = selects.iter().map(|s| s.max_time_ms).max().unwrap_or(0);
-        let replica_labels = self.replica_labels(&run.terms);
+        let replica_labels = self.replica_labels(&run.options);
         let label_mode =
-            if run.terms.has_external_labels { ExternalLabelMode::All } else { Default::default() };
+            if run.options.has_external_labels { ExternalLabelMode::All } else { Default::default() };
         let select = |s: &Select| {
             let max_resolution_ms = resolution_of(s, run.resolution_ms);
             SelectParams {
@@ -358,17 +358,21 @@ impl Querier {
                         ..read_options(&s.hints.func, s.hints.range_ms, run.params.lookback_ms)
                     },
                     replica_labels: replica_labels.clone(),
-                    keep_replicas: run.terms.keep_replicas,
-                    shard: run.terms.shard.clone(),
+                    keep_replicas: run.options.keep_replicas,
+                    shard: run.options.shard.clone(),
                     ..SampleReader::default()
                 },
                 exclude_local: run.exclude_local,
-                outside: run.terms.endpoint_options(),
+                outside: run.options.endpoint_options(),
                 pending: run.pending.clone(),
                 trace: run.setup.trace.clone(),
             }
         };
-        selects.iter().map(select).map(|select| self.restricted(select, run.terms.tenants.as_ref())).collect()
+        selects
+            .iter()
+            .map(select)
+            .map(|select| self.restricted(select, run.options.tenants.as_ref()))
+            .collect()
     }
 
     /// Has other nodes evaluate parts of the query. Not after fetched data turned out to be damaged.
@@ -409,7 +413,7 @@ impl Querier {
         request: &MetadataRequest,
     ) -> Result<(Vec<Labels>, Vec<MissingRange>), QueryError> {
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
-        let (view, exclude_local) = request.terms.filter_view(self.view());
+        let (view, exclude_local) = request.options.filter_view(self.view());
         for matchers in &request.selectors {
             let select = SelectParams { exclude_local, ..self.metadata_want(request, matchers.clone()) };
             let selected = self.coordinator.select(&view, &select, SeriesForm::Labels).await?;
@@ -433,7 +437,7 @@ impl Querier {
         let everything = [Vec::new()];
         let selectors = if request.selectors.is_empty() { &everything[..] } else { &request.selectors };
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
-        let (view, exclude_local) = request.terms.filter_view(self.view());
+        let (view, exclude_local) = request.options.filter_view(self.view());
         for matchers in selectors {
             let select = SelectParams { exclude_local, ..self.metadata_want(request, matchers.clone()) };
             let (words, more) = self.coordinator.label_values(&view, &select, name).await?;
@@ -441,7 +445,7 @@ impl Querier {
             gaps.extend(more);
         }
         // Only replica labels given in the request are removed: users search for values of the configured ones.
-        if let Some(replicas) = &request.terms.replica_labels {
+        if let Some(replicas) = &request.options.replica_labels {
             all.retain(|word| !replicas.iter().any(|r| if name.is_empty() { r == word } else { r == name }));
         }
         all.sort();
@@ -457,7 +461,7 @@ impl Querier {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, QueryError> {
-        run_on_pool(&*self.coordinator.parts.pool, job).await
+        run_on_pool(&*self.coordinator.local_querier.pool, job).await
     }
 
     fn metadata_want(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
@@ -473,15 +477,15 @@ impl Querier {
             // Any resolution will do: retention may have left only coarse blocks.
             max_resolution_ms: i64::MAX,
             reader: SampleReader {
-                keep_replicas: request.terms.keep_replicas,
-                replica_labels: self.replica_labels(&request.terms),
-                shard: request.terms.shard.clone(),
+                keep_replicas: request.options.keep_replicas,
+                replica_labels: self.replica_labels(&request.options),
+                shard: request.options.shard.clone(),
                 ..SampleReader::default()
             },
-            outside: request.terms.endpoint_options(),
+            outside: request.options.endpoint_options(),
             ..SelectParams::default()
         };
-        self.restricted(select, request.terms.tenants.as_ref())
+        self.restricted(select, request.options.tenants.as_ref())
     }
 
     pub(super) fn query_id(&self) -> String {

@@ -62,7 +62,7 @@ pub struct Coordinator {
     /// Clients of all peers.
     pub peers: Arc<PeerClients>,
     /// This node's own data.
-    pub parts: LocalQuerier,
+    pub local_querier: LocalQuerier,
     /// Counters for metrics.
     pub stats: Arc<CoordinatorStats>,
     /// Decides on hedged requests.
@@ -74,7 +74,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// Whether a select concerns any endpoint beside the cluster.
     pub fn needs_endpoints(&self, select: &SelectParams) -> bool {
-        endpoints::has_matching_endpoint(&self.endpoints, &self.parts.block_pool.own_labels(), select)
+        endpoints::has_matching_endpoint(&self.endpoints, &self.local_querier.block_pool.own_labels(), select)
     }
 
     /// The series as the nodes and endpoints send them.
@@ -91,9 +91,9 @@ impl Coordinator {
         let labels_only = form == SeriesForm::Labels;
         let left = &self.time_left(select);
         let (ring_hash, budget) =
-            (view.ring_hash(), &FetchBudget::new(select.bytes_max, self.parts.memory.request()));
-        let ask = |node: Arc<Member>,
-                   mut scope: FragmentRequest|
+            (view.ring_hash(), &FetchBudget::new(select.bytes_max, self.local_querier.memory.request()));
+        let send_fragment = |node: Arc<Member>,
+                             mut scope: FragmentRequest|
          -> BoxFuture<'_, FragmentResult<FragmentResponse>> {
             Box::pin(async move {
                 let _pending = select.pending.add(describe(&node, &scope));
@@ -101,13 +101,13 @@ impl Coordinator {
                 scope.may_split &= !labels_only;
                 let begun = self.hedger.now_us();
                 let mut answer = if node.name == view.me {
-                    let own = self.parts.select(&scope, select.matchers.clone(), own_form).await;
+                    let own = self.local_querier.select(&scope, select.matchers.clone(), own_form).await;
                     own.map_err(own_failure)?
                 } else {
                     let matchers = &select.matchers;
-                    let asked =
+                    let response =
                         self.select_at(&node, ring_hash, &scope, matchers, labels_only, (left(), budget));
-                    asked.await.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?
+                    response.await.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?
                 };
                 let cost = SourceCost::of_response(&answer, self.micros_since(begun));
                 select.trace.add(&node.name, scope.source_kind(), cost);
@@ -119,11 +119,12 @@ impl Coordinator {
                 Ok((answer, account))
             })
         };
-        let catalogue = self.parts.catalogue.load_full();
-        let own = self.parts.block_pool.own_labels();
+        let catalogue = self.local_querier.catalogue.load_full();
+        let own = self.local_querier.block_pool.own_labels();
         let begun = self.hedger.now_us();
         let outside = endpoints::select_series(&self.endpoints, &own, select, form, (budget, &catalogue));
-        let (inside, (beside, missing)) = tokio::join!(self.run_rounds(view, select, &ask, false), outside);
+        let (inside, (beside, missing)) =
+            tokio::join!(self.run_rounds(view, select, &send_fragment, false), outside);
         let (mut answers, mut gaps) = inside?;
         if let Some(e) = budget.no_memory() {
             return Err(e.into());
@@ -139,7 +140,7 @@ impl Coordinator {
         gaps.extend(missing);
         let reader = select.reader.clone();
         let work = move || merge(answers, reader).map(|series| (series.content(), series));
-        let (content, series) = crate::traits::run_on_pool(&*self.parts.pool, work).await??;
+        let (content, series) = crate::traits::run_on_pool(&*self.local_querier.pool, work).await??;
         if content.needs_choice {
             select.trace.record_replica_choice();
         }
@@ -180,26 +181,30 @@ impl Coordinator {
         name: &str,
     ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
         let (left, ring_hash) = (&self.time_left(select), view.ring_hash());
-        let ask = |node: Arc<Member>,
-                   mut scope: FragmentRequest|
-         -> BoxFuture<'_, FragmentResult<LabelValues>> {
-            Box::pin(async move {
-                let _pending = select.pending.add(describe(&node, &scope));
-                scope.timeout = left();
-                let mut words = if node.name == view.me {
-                    let own = self.parts.label_values(&scope, name.to_owned(), select.matchers.clone()).await;
-                    own.map_err(own_failure)?
-                } else {
-                    self.label_values_at(&node, ring_hash, &scope, name, &select.matchers, left()).await?
-                };
-                let (missing, moved) = (std::mem::take(&mut words.missing), std::mem::take(&mut words.moved));
-                Ok((words, FragmentTrailer { missing, moved, split: 0 }))
-            })
-        };
-        let catalogue = self.parts.catalogue.load_full();
-        let own = &self.parts.block_pool.own_labels();
+        let send_fragment =
+            |node: Arc<Member>, mut scope: FragmentRequest| -> BoxFuture<'_, FragmentResult<LabelValues>> {
+                Box::pin(async move {
+                    let _pending = select.pending.add(describe(&node, &scope));
+                    scope.timeout = left();
+                    let mut values = if node.name == view.me {
+                        let own = self
+                            .local_querier
+                            .label_values(&scope, name.to_owned(), select.matchers.clone())
+                            .await;
+                        own.map_err(own_failure)?
+                    } else {
+                        self.label_values_at(&node, ring_hash, &scope, name, &select.matchers, left()).await?
+                    };
+                    let (missing, moved) =
+                        (std::mem::take(&mut values.missing), std::mem::take(&mut values.moved));
+                    Ok((values, FragmentTrailer { missing, moved, split: 0 }))
+                })
+            };
+        let catalogue = self.local_querier.catalogue.load_full();
+        let own = &self.local_querier.block_pool.own_labels();
         let outside = endpoints::label_values(&self.endpoints, own, select, name, &catalogue);
-        let (inside, (beside, missing)) = tokio::join!(self.run_rounds(view, select, &ask, true), outside);
+        let (inside, (beside, missing)) =
+            tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);
         let (answers, mut gaps) = inside?;
         gaps.extend(missing);
         let all: BTreeSet<String> = answers.into_iter().flat_map(|w| w.values).chain(beside).collect();
@@ -226,8 +231,8 @@ impl Coordinator {
         &self,
         view: &Arc<ClusterView>,
         select: &SelectParams,
-        ask: &SendFragment<'_, T>,
-        words: bool,
+        send_fragment: &SendFragment<'_, T>,
+        is_for_labels: bool,
     ) -> Result<(Vec<T>, Vec<MissingRange>), QueryError> {
         if view.local_member().is_none() {
             // Without a view no node, not even this one, would be asked.
@@ -237,14 +242,15 @@ impl Coordinator {
         }
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
-        let catalogue = || self.parts.catalogue.load_full();
+        let catalogue = || self.local_querier.catalogue.load_full();
         let left = &self.time_left(select);
-        let asking = FanOut { ask, hedger, me: &view.me, nodes: view.members.len(), words, left };
+        let fan_out =
+            FanOut { send_fragment, hedger, me: &view.me, nodes: view.members.len(), is_for_labels, left };
         let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);
         let mut payloads = Vec::new();
         while !questions.is_empty() {
             let mut split = Vec::new();
-            for (node, scope, result) in asking.send_all(&rounds, questions, &avoid).await {
+            for (node, scope, result) in fan_out.send_all(&rounds, questions, &avoid).await {
                 trace_failure(select, &node, &scope, &result);
                 match result {
                     Ok((_, account)) if account.split > 0 => {

@@ -128,24 +128,24 @@ impl Coordinator {
         select: &SelectParams,
         name: &str,
     ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
-        let (mut words, mut gaps) = self.fetch_label_values(view, select, name).await?;
-        let Some(scope) = &select.reader.tenants else { return Ok((words, gaps)) };
+        let (mut values, mut gaps) = self.fetch_label_values(view, select, name).await?;
+        let Some(scope) = &select.reader.tenants else { return Ok((values, gaps)) };
         if name == STORED_LABEL {
-            words.clear();
-        } else if name.is_empty() && !words.is_empty() {
-            words.retain(|word| word != STORED_LABEL);
-            words.extend(scope.shown_label().map(str::to_owned));
+            values.clear();
+        } else if name.is_empty() && !values.is_empty() {
+            values.retain(|value| value != STORED_LABEL);
+            values.extend(scope.shown_label().map(str::to_owned));
         } else if Some(name) == scope.shown_label() {
             let (marks, more) = match scope.names() {
                 Some(names) => (names.iter().cloned().collect(), Vec::new()),
                 None => self.fetch_label_values(view, select, STORED_LABEL).await?,
             };
-            words.extend(marks.into_iter().chain([scope.default_tenant().to_owned()]));
-            words.retain(|tenant| scope.contains(Some(tenant)));
+            values.extend(marks.into_iter().chain([scope.default_tenant().to_owned()]));
+            values.retain(|tenant| scope.contains(Some(tenant)));
             gaps.extend(more);
         }
-        words.sort_unstable();
-        words.dedup();
-        Ok((words, gaps))
+        values.sort_unstable();
+        values.dedup();
+        Ok((values, gaps))
     }
 }

@@ -18,12 +18,12 @@ type Replies = Vec<Result<pb::HeadsReply, Status>>;
 
 /// Serves one call; its first message was read already. The permit is given up while the coordinator chooses.
 pub(crate) async fn serve(
-    parts: LocalQuerier,
+    local_querier: LocalQuerier,
     part: PushdownRequest,
     mut requests: Streaming<pb::HeadsRequest>,
     permit: RequestPermit,
 ) -> Result<impl Stream<Item = Result<pb::HeadsReply, Status>>, Status> {
-    let held = parts.find_copies(&part).await.map_err(|e| status(&e))?;
+    let held = local_querier.find_copies(&part).await.map_err(|e| status(&e))?;
     let copies = match &held {
         Ok(held) => copies_to_pb(&held.copies),
         Err(why) => vec![pb::SeriesCopies { declined: why.clone(), ..Default::default() }],
@@ -41,7 +41,7 @@ pub(crate) async fn serve(
             Err(e) => return (vec![Err(e)], None),
         };
         let choice = CopyChoice { evaluate: CopyBits(choice.evaluate), send: CopyBits(choice.send) };
-        match tokio::time::timeout(permit.time_left(), chosen(&parts, &part, held, choice)).await {
+        match tokio::time::timeout(permit.time_left(), chosen(&local_querier, &part, held, choice)).await {
             Ok(replies) => (replies, Some(permit)),
             Err(_) => (vec![Err(Status::deadline_exceeded("the time of the request is over"))], None),
         }
@@ -58,12 +58,12 @@ pub(crate) async fn serve(
 
 /// The rows and chunks of the chosen copies.
 async fn chosen(
-    parts: &LocalQuerier,
+    local_querier: &LocalQuerier,
     part: &PushdownRequest,
     held: HeldSeries,
     choice: CopyChoice,
 ) -> Replies {
-    match parts.answer(part, held, choice).await {
+    match local_querier.answer(part, held, choice).await {
         Ok((evaluated, series)) => {
             let series = series_batches(series).map(|series| pb::HeadsReply { series, ..Default::default() });
             let rows = row_batches(evaluated).map(|r| pb::HeadsReply {

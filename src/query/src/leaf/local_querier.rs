@@ -187,21 +187,21 @@ impl LocalQuerier {
         matchers: Vec<Matcher>,
     ) -> Result<LabelValues, QueryError> {
         let (mint, maxt, until) = (scope.mint, scope.maxt, deadline(scope, FETCH_SHARE));
-        let mut words = LabelValues::default();
+        let mut response = LabelValues::default();
         if scope.own {
             let (head, name, wanted) = (self.head.clone(), name.clone(), matchers.clone());
             let external = self.head_labels(scope);
-            words = run_cancellable(&*self.pool, move |_| {
+            response = run_cancellable(&*self.pool, move |_| {
                 let read = head_label_values(&*head, &external, &name, &wanted, (mint, maxt));
-                let mut words = LabelValues::default();
-                add_label_values(&mut words, DataPart::NodeData, read);
-                words
+                let mut response = LabelValues::default();
+                add_label_values(&mut response, DataPart::NodeData, read);
+                response
             })
             .await?;
         }
         let former = self.former_blocks(scope);
         // After the head was read, as in `select`.
-        words.moved = self.recently_cut_blocks(scope);
+        response.moved = self.recently_cut_blocks(scope);
         let (blocks, mut missing) =
             self.open_blocks(scope, &matchers, former, deadline(scope, OPEN_SHARE)).await;
         let label_mode = scope.label_mode;
@@ -216,22 +216,22 @@ impl LocalQuerier {
         };
         let found = (&mut missing, until);
         let blocks = self.prefetch(blocks, &question, found, |_, _| Ok(())).await.unwrap_or_default();
-        let mut words = run_cancellable(&*self.pool, move |_| {
-            words.missing.extend(missing);
+        let mut response = run_cancellable(&*self.pool, move |_| {
+            response.missing.extend(missing);
             for (block, _) in blocks {
                 let read = match name.as_str() {
                     "" => block.label_names(&matchers, (mint, maxt), label_mode),
                     name => block.label_values(name, &matchers, label_mode),
                 };
-                add_label_values(&mut words, DataPart::Block(block.id()), read);
+                add_label_values(&mut response, DataPart::Block(block.id()), read);
             }
-            words.values.sort_unstable();
-            words.values.dedup();
-            words
+            response.values.sort_unstable();
+            response.values.dedup();
+            response
         })
         .await?;
-        self.add_ranges(&mut words.missing);
-        Ok(words)
+        self.add_ranges(&mut response.missing);
+        Ok(response)
     }
 
     /// Blocks that were cut lately, for the response. Call it after the head was read, never before. A block
@@ -471,29 +471,29 @@ fn head_label_values(
     (mint, maxt): (i64, i64),
 ) -> Result<Vec<String>, HeadError> {
     let Some(inner) = match_external_labels(external, matchers) else { return Ok(Vec::new()) };
-    let mut words = match (name, external.get(name)) {
+    let mut response = match (name, external.get(name)) {
         ("", _) | (_, Some(_)) => head.label_names(&inner, mint, maxt)?,
         (name, None) => return head.label_values(name, &inner, mint, maxt),
     };
-    if words.is_empty() {
-        return Ok(words);
+    if response.is_empty() {
+        return Ok(response);
     }
     match external.get(name) {
-        Some(value) => words = vec![value.to_owned()],
-        None => words.extend(external.iter().map(|(n, _)| n.to_owned())),
+        Some(value) => response = vec![value.to_owned()],
+        None => response.extend(external.iter().map(|(n, _)| n.to_owned())),
     }
-    Ok(words)
+    Ok(response)
 }
 
-fn add_label_values(words: &mut LabelValues, part: DataPart, read: Result<Vec<String>, impl ToString>) {
+fn add_label_values(response: &mut LabelValues, part: DataPart, read: Result<Vec<String>, impl ToString>) {
     match read {
         Ok(values) => {
-            words.values.extend(values);
-            words.served.push(part);
+            response.values.extend(values);
+            response.served.push(part);
         }
         Err(error) => {
             let detail = error.to_string();
-            words.missing.push(MissingPart { part, range: None, reason: MissingReason::Corrupt, detail })
+            response.missing.push(MissingPart { part, range: None, reason: MissingReason::Corrupt, detail })
         }
     }
 }

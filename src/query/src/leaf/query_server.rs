@@ -39,22 +39,22 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// Serves the parts of queries for peers.
 pub struct QueryServer {
     addressee: Addressee,
-    parts: LocalQuerier,
+    local_querier: LocalQuerier,
     caught_up: watch::Receiver<bool>,
 }
 
 impl QueryServer {
-    /// Serves the data of `parts`, and answers health calls with its state. `caught_up` is true as soon as this node
+    /// Serves the data of `local_querier`, and answers health calls with its state. `caught_up` is true as soon as this node
     /// has deleted what its peers deleted while it was away.
     pub fn new(
         addressee: Addressee,
-        parts: LocalQuerier,
+        local_querier: LocalQuerier,
         caught_up: watch::Receiver<bool>,
         calls: &PeerCalls,
     ) -> Arc<Self> {
-        let reporter = parts.clone();
+        let reporter = local_querier.clone();
         health_calls::register(calls, move || reporter.health());
-        Arc::new(Self { addressee, parts, caught_up })
+        Arc::new(Self { addressee, local_querier, caught_up })
     }
 
     /// Waits for the turn of a request. If it does not come in time another node may be free. Nodes of older versions
@@ -65,8 +65,8 @@ impl QueryServer {
         kind: RequestKind,
         timeout: Duration,
     ) -> Result<RequestPermit, Status> {
-        self.parts.peer_requests.admit(peer, kind, timeout).await.map_err(|why| {
-            CoordinatorStats::count(&self.parts.served.full);
+        self.local_querier.peer_requests.admit(peer, kind, timeout).await.map_err(|why| {
+            CoordinatorStats::count(&self.local_querier.served.full);
             overloaded_status(format!("{} is overloaded: {why}", self.addressee.node))
         })
     }
@@ -110,10 +110,10 @@ impl QueryService for QueryServer {
         self.wait_until_caught_up().await.map_err(unavailable)?;
         let (peer, request) = (sender(&request), request.into_inner());
         let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
-        let permit = self.admit(peer, self.parts.request_kind(&scope, &matchers), timeout).await?;
+        let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
         scope.timeout = permit.time_left();
         let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
-        let answer = self.parts.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
+        let answer = self.local_querier.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
         let replies = response_messages(answer).map(move |r| {
             let _held = &permit;
             Ok(r)
@@ -130,7 +130,7 @@ impl QueryService for QueryServer {
         let (scope, _, timeout) = self.decode_request(request.scope.take(), &[])?;
         let part = pushdown_pb::request_from_pb(request, scope).map_err(Status::invalid_argument)?;
         let permit = self.admit(peer, RequestKind::Blocks, timeout).await?;
-        let evaluated = self.parts.evaluate(&part).await.map_err(|e| status(&e))?;
+        let evaluated = self.local_querier.evaluate(&part).await.map_err(|e| status(&e))?;
         let replies = row_batches(evaluated).map(move |r| {
             let _held = &permit;
             Ok(r)
@@ -150,18 +150,20 @@ impl QueryService for QueryServer {
         let part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
         // Only selectors of many series are evaluated in this way.
         let permit = self.admit(peer, RequestKind::Head, timeout).await?;
-        Ok(Box::pin(head_server::serve(self.parts.clone(), part, requests, permit).await?))
+        Ok(Box::pin(head_server::serve(self.local_querier.clone(), part, requests, permit).await?))
     }
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
         self.wait_until_caught_up().await.map_err(unavailable)?;
         let (peer, request) = (sender(&request), request.into_inner());
         let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
-        let permit = self.admit(peer, self.parts.request_kind(&scope, &matchers), timeout).await?;
+        let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
         scope.timeout = permit.time_left();
-        let words = self.parts.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
-        let trailer = fragment_pb::trailer_to_pb(&words.served, &words.missing, &words.moved, Vec::new());
-        Ok(pb::LabelsReply { values: words.values, trailer: Some(trailer) })
+        let response =
+            self.local_querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
+        let trailer =
+            fragment_pb::trailer_to_pb(&response.served, &response.missing, &response.moved, Vec::new());
+        Ok(pb::LabelsReply { values: response.values, trailer: Some(trailer) })
     }
 }
 

@@ -46,26 +46,28 @@ pub struct StoreApiSource {
 impl StoreApiSource {
     /// Whether this node knows such a series: from its head, or from an earlier request.
     fn has_series_with_slot_label(&self) -> bool {
-        let (head, name) =
-            (&self.querier.coordinator().parts.head, &self.querier.limits().replica_labels.slot_label);
+        let (head, name) = (
+            &self.querier.coordinator().local_querier.head,
+            &self.querier.limits().replica_labels.slot_label,
+        );
         self.has_seen_slot_label.load(Ordering::Relaxed)
             || head.label_values(name, &[], i64::MIN, i64::MAX).is_ok_and(|values| !values.is_empty())
     }
 
-    fn select_params(&self, ask: SeriesRequest) -> SelectParams {
+    fn select_params(&self, request: SeriesRequest) -> SelectParams {
         let limits = self.querier.limits();
         let select = SelectParams {
             query_id: "storeapi".to_owned(),
-            mint: ask.mint,
-            maxt: ask.maxt,
-            matchers: ask.matchers,
+            mint: request.mint,
+            maxt: request.maxt,
+            matchers: request.matchers,
             series_max: limits.engine.series_max,
             bytes_max: limits.fetch_bytes_max,
             samples_max: limits.fetch_samples_max,
             timeout: std::time::Duration::from_millis(limits.timeout_ms),
-            max_resolution_ms: ask.max_resolution_ms,
+            max_resolution_ms: request.max_resolution_ms,
             label_mode: ExternalLabelMode::All,
-            outside: EndpointOptions { via: ask.via, ..EndpointOptions::default() },
+            outside: EndpointOptions { via: request.via, ..EndpointOptions::default() },
             ..SelectParams::default()
         };
         self.querier.restricted(select, self.tenants.as_ref())
@@ -131,31 +133,32 @@ fn unite(replicas: Replicas, is_up: bool) -> Result<Vec<Vec<koios_chunk::Chunk>>
 
 #[async_trait]
 impl ClusterSource for StoreApiSource {
-    async fn series(&self, mut ask: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
-        let form = if ask.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
-        let names = std::mem::take(&mut ask.without_labels).into();
+    async fn series(&self, mut request: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
+        let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
+        let names = std::mem::take(&mut request.without_labels).into();
         let labels = ReplicaLabels { names, ..self.querier.limits().replica_labels.clone() };
         // With an external label of that name, the whole cluster is one replica to another Koios cluster too.
         let is_replica = self.own.get().get(&labels.slot_label).is_some();
-        let client = (!ask.keeps_slots || is_replica).then(|| {
-            let matchers = ask.matchers.extract_if(.., |m| *m.name == *labels.slot_label).collect();
+        let client = (!request.keeps_slots || is_replica).then(|| {
+            let matchers = request.matchers.extract_if(.., |m| *m.name == *labels.slot_label).collect();
             ClientView { labels, matchers }
         });
-        let (view, select) = (self.querier.view(), self.select_params(ask));
-        let mut told = with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
+        let (view, select) = (self.querier.view(), self.select_params(request));
+        let mut response =
+            with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
         if let Some(client) = client {
-            let stored = std::mem::take(&mut told.found);
+            let stored = std::mem::take(&mut response.found);
             let has_label =
                 |s: &SeriesChunks| !s.slot.is_foreign() && s.labels.get(&client.labels.slot_label).is_some();
             self.has_seen_slot_label.fetch_or(stored.iter().any(has_label), Ordering::Relaxed);
             let united = self.querier.run_on_pool(move || client.series(stored)).await;
-            told.found = united.map_err(|e| status(&e))?.map_err(Status::data_loss)?;
+            response.found = united.map_err(|e| status(&e))?.map_err(Status::data_loss)?;
         }
-        Ok(told)
+        Ok(response)
     }
 
-    async fn label_values(&self, ask: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
-        let (view, select) = (self.querier.view(), self.select_params(ask));
+    async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
+        let (view, select) = (self.querier.view(), self.select_params(request));
         with_warnings(self.querier.coordinator().label_values(&view, &select, name).await)
     }
 
@@ -170,13 +173,13 @@ impl ClusterSource for StoreApiSource {
     fn tsdb_infos(&self) -> Vec<TsdbInfo> {
         let scope = self.querier.tenants_or_default(self.tenants.as_ref());
         let is_visible = |tenant: Option<&str>| scope.as_ref().is_none_or(|scope| scope.contains(tenant));
-        let catalogue = self.querier.coordinator().parts.catalogue.load_full();
+        let catalogue = self.querier.coordinator().local_querier.catalogue.load_full();
         let mut streams: BTreeMap<Labels, (i64, i64)> = BTreeMap::new();
         let mut add = |labels: Labels, (mint, maxt): (i64, i64)| {
             let range = streams.entry(labels).or_insert((mint, maxt));
             *range = (range.0.min(mint), range.1.max(maxt));
         };
-        let own = self.querier.coordinator().parts.block_pool.own_blocks();
+        let own = self.querier.coordinator().local_querier.block_pool.own_blocks();
         let view = self.querier.view();
         let heads = view.members.values().filter_map(|m| m.record.head.min_time).min();
         let mut own_range = heads.map(|mint| (mint, i64::MAX));

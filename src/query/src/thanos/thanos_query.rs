@@ -47,7 +47,7 @@ impl QueryService {
     fn options<T>(&self, request: &Request<T>) -> QueryOptions {
         QueryOptions {
             named: true,
-            has_external_labels: !self.querier.coordinator().parts.block_pool.own_labels().is_empty(),
+            has_external_labels: !self.querier.coordinator().local_querier.block_pool.own_labels().is_empty(),
             via: visited_clusters(request.metadata()),
             tenants: request.extensions().get::<TenantAccess>().map(|access| access.scope.clone()),
             ..QueryOptions::default()
@@ -124,7 +124,7 @@ impl QueryRequestFields {
             lookback_ms: (lookback_ms > 0).then_some(lookback_ms),
             timeout_ms: u64::try_from(timeout_ms).ok().filter(|ms| *ms > 0),
             partial: Some(self.enable_partial_response),
-            terms: QueryOptions {
+            options: QueryOptions {
                 resolution: MaxResolution::Fixed(ms(
                     self.max_resolution_seconds.max(0),
                     "max_resolution_seconds",

@@ -39,7 +39,7 @@ async fn blocks_of_a_late_node_come_from_another_one_and_it_is_let_go() {
     assert_eq!(a.hedger.hedges.load(Ordering::Relaxed), 0, "nobody is late");
 
     c.nodes[1].pool.delay_ms.store(4000, Ordering::SeqCst);
-    let stopped = || c.nodes[1].parts.served.stopped.load(Ordering::Relaxed);
+    let stopped = || c.nodes[1].local_querier.served.stopped.load(Ordering::Relaxed);
     let clock = koios_model::clock::SystemClock::shared();
     let (again, gaps) = c.all(&a, 0, &want(12)).await;
     let took = Duration::from_nanos(clock.mono_ns());
@@ -88,7 +88,7 @@ async fn work_ends_soon_after_its_asker_is_gone() {
     let took = until("nobody reads it any more", || !b.head.reading.load(Ordering::SeqCst)).await;
     // Promised are 100 ms; the machine of a test may be busy. Left alone it would read for 30 s.
     assert!(took < Duration::from_millis(600), "{took:?}");
-    let stopped = || b.parts.served.stopped.load(Ordering::Relaxed);
+    let stopped = || b.local_querier.served.stopped.load(Ordering::Relaxed);
     until("it is counted", || stopped() >= 1).await;
 }
 
@@ -116,13 +116,20 @@ async fn any_number_of_parts_gives_the_same_bits() {
         let mut series = Vec::new();
         for index in 0..count {
             let scope = FragmentRequest { shard: FragmentShard { index, count }, ..whole_scope(&whole) };
-            let answer =
-                whole.nodes[2].parts.select(&scope, want(14).matchers, SeriesForm::Chunks).await.unwrap();
+            let answer = whole.nodes[2]
+                .local_querier
+                .select(&scope, want(14).matchers, SeriesForm::Chunks)
+                .await
+                .unwrap();
             series.extend(answer.series);
         }
         let scope = whole_scope(&whole);
-        let one =
-            whole.nodes[2].parts.select(&scope, want(14).matchers, SeriesForm::Chunks).await.unwrap().series;
+        let one = whole.nodes[2]
+            .local_querier
+            .select(&scope, want(14).matchers, SeriesForm::Chunks)
+            .await
+            .unwrap()
+            .series;
         let sorted = |mut list: Vec<koios_chunk::SeriesChunks>| {
             list.sort_by(|a, b| {
                 (&a.labels, a.slot, a.chunks[0].min_time).cmp(&(&b.labels, b.slot, b.chunks[0].min_time))
@@ -174,7 +181,7 @@ async fn a_busy_node_answers_when_it_can() {
     let (a, all_of_it) = (c.coordinator(0), want(12));
     let whole = c.all(&a, 0, &all_of_it).await;
     assert_eq!(whole.1, []);
-    let b = &c.nodes[1].parts;
+    let b = &c.nodes[1].local_querier;
     let mut held = Vec::new();
     for port in 0..8 {
         let permit = b.peer_requests.admit(([127, 0, 0, 1], port).into(), RequestKind::Small, LONG).await;

@@ -43,9 +43,10 @@ fn explain_query(state: &ApiState, params: &Params, query: String) -> Result<Htt
     let end_ms = params.time("end", Some(params.time("time", Some(now))?))?;
     let start_ms = params.time("start", Some(end_ms))?;
     let step_ms = if start_ms == end_ms { 0 } else { params.duration("step")?.unwrap_or(15_000) };
-    let terms = QueryOptions::default();
+    let options = QueryOptions::default();
     let (lookback_ms, timeout_ms, partial) = (None, None, None);
-    let request = QueryRequest { query, start_ms, end_ms, step_ms, lookback_ms, timeout_ms, partial, terms };
+    let request =
+        QueryRequest { query, start_ms, end_ms, step_ms, lookback_ms, timeout_ms, partial, options };
     let (mut selects, mut lines) = (Vec::new(), Vec::new());
     for s in state.querier.plan_selects(&request)? {
         let e = koios_status::with_status_input(&state.querier, now, |facts| {

@@ -27,7 +27,7 @@ impl Coordinator {
         node: &Member,
         ring_hash: u64,
         part: &PushdownRequest,
-        talk: HeadExchange,
+        exchange: HeadExchange,
         timeout: Duration,
     ) -> Result<HeadAnswer, CallError> {
         let scope = fragment_pb::scope_to_pb(&part.scope, node, ring_hash, timeout.as_millis() as u64);
@@ -45,10 +45,10 @@ impl Coordinator {
                     Err(declined) => return Ok((Err(declined), Vec::new())),
                 };
                 // If the receiver is gone, another node declined.
-                if talk.copies.send(copies).is_err() {
+                if exchange.copies.send(copies).is_err() {
                     return Ok((Err("another holder declined".to_owned()), Vec::new()));
                 }
-                let Ok(CopyChoice { evaluate, send }) = talk.choice.await else {
+                let Ok(CopyChoice { evaluate, send }) = exchange.choice.await else {
                     return Ok((Err("another holder declined".to_owned()), Vec::new()));
                 };
                 let choice = Some(pb::CopyChoice { evaluate: evaluate.0, send: send.0 });

@@ -49,48 +49,54 @@ impl Coordinator {
         // If this fails there must be time left to fetch chunks.
         let (mint, maxt, timeout) = (select.mint, select.maxt, select.timeout / 2);
         let avoid = |m: &Member| self.should_avoid(m);
-        let first =
-            fragment_plan::plan_fragments(view, &self.parts.catalogue.load(), &[], &avoid, (mint, maxt));
-        let others = || first.ask.iter().filter(|f| f.node.name != view.me);
+        let first = fragment_plan::plan_fragments(
+            view,
+            &self.local_querier.catalogue.load(),
+            &[],
+            &avoid,
+            (mint, maxt),
+        );
+        let others = || first.fragments.iter().filter(|f| f.node.name != view.me);
         if others().next().is_none() || !missing_ranges(&first.absent, mint, maxt).is_empty() {
             return None;
         }
         let declined =
             |why: &str| tracing::debug!(reason = why, "pushdown not possible; fetching chunks instead");
-        if self.parts.head.matching(&select.matchers) < COPIES_MIN {
+        if self.local_querier.head.matching(&select.matchers) < COPIES_MIN {
             return None;
         }
-        let (mut told, mut choices, mut talks) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut copy_lists, mut choices, mut exchanges) = (Vec::new(), Vec::new(), Vec::new());
         for f in others() {
-            let (copies, copies_told) = oneshot::channel();
+            let (copies, copy_list) = oneshot::channel();
             let (choice_made, choice) = oneshot::channel();
-            told.push(copies_told);
+            copy_lists.push(copy_list);
             choices.push(choice_made);
-            let talk = HeadExchange { copies, choice };
-            talks.push(self.evaluate_heads_at(&f.node, view.ring_hash(), request, talk, timeout));
+            let exchange = HeadExchange { copies, choice };
+            exchanges.push(self.evaluate_heads_at(&f.node, view.ring_hash(), request, exchange, timeout));
         }
-        let (own_copies, own_told) = oneshot::channel();
+        let (own_copies, own_list) = oneshot::channel();
         let (own_made, own_choice) = oneshot::channel();
-        told.push(own_told);
+        copy_lists.push(own_list);
         choices.push(own_made);
         let choosing = async {
-            let holders = join_all(told).await.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
+            let holders = join_all(copy_lists).await.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
             let most = request.scope.series_max;
             let window = part_window(request).ok()?;
-            let made =
-                run_on_pool(&*self.parts.pool, move || choose(&window, &holders, most)).await.ok()??;
+            let made = run_on_pool(&*self.local_querier.pool, move || choose(&window, &holders, most))
+                .await
+                .ok()??;
             choices.into_iter().zip(made).try_for_each(|(to, choice)| to.send(choice)).ok()
         };
         let own = async {
-            let mut held = self.parts.find_copies(request).await.map_err(|e| e.to_string())??;
+            let mut held = self.local_querier.find_copies(request).await.map_err(|e| e.to_string())??;
             let nothing = || "another holder declined".to_owned();
             own_copies.send(std::mem::take(&mut held.copies)).map_err(|_| nothing())?;
             let choice = own_choice.await.map_err(|_| nothing())?;
-            self.parts.answer(request, held, choice).await.map_err(|e| e.to_string())
+            self.local_querier.answer(request, held, choice).await.map_err(|e| e.to_string())
         };
         let names: Vec<&String> = others().map(|f| &f.node.name).chain([&view.me]).collect();
-        let (talks, begun) = (join_all(talks), self.hedger.now_us());
-        let (_, (others, own)) = join(choosing, join(talks, own)).await;
+        let (exchanges, begun) = (join_all(exchanges), self.hedger.now_us());
+        let (_, (others, own)) = join(choosing, join(exchanges, own)).await;
         let others = others.into_iter().map(|a| a.map_err(|e| e.message().to_owned()));
         let answers: Result<Vec<HeadAnswer>, String> = others.chain([own]).collect();
         let rows = match answers {
@@ -115,8 +121,8 @@ impl Coordinator {
             sent.extend(series);
         }
         if !sent.is_empty() {
-            let (request, memory) = (request.clone(), Arc::new(self.parts.memory.request()));
-            let work = run_cancellable(&*self.parts.pool, move |stop| {
+            let (request, memory) = (request.clone(), Arc::new(self.local_querier.memory.request()));
+            let work = run_cancellable(&*self.local_querier.pool, move |stop| {
                 let plan = QueryPlan::new(&parse(&request.query)?, &request.params)?;
                 let stop = stop.clone();
                 let control = QueryControl::with_deadline(move || stop.is_set()).with_memory(memory);

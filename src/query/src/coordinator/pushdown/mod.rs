@@ -62,7 +62,7 @@ fn pushdown_nodes(
     let Some(me) = view.local_member() else { return Vec::new() };
     let first = fragment_plan::plan_fragments(view, catalogue, cover, avoid, range);
     let only_blocks = |f: &fragment_plan::NodeFragment| f.node.name == view.me || !(f.own || f.whole_bucket);
-    let blocks_only = first.ask.iter().all(only_blocks) && (1..=BLOCKS_MAX).contains(&cover.len());
+    let blocks_only = first.fragments.iter().all(only_blocks) && (1..=BLOCKS_MAX).contains(&cover.len());
     if !blocks_only || !missing_ranges(&first.absent, range.0, range.1).is_empty() {
         return Vec::new();
     }
@@ -105,7 +105,7 @@ impl Coordinator {
         what: &PushdownPart,
         select: &SelectParams,
     ) -> Option<Option<Vec<PushdownRows>>> {
-        let catalogue = self.parts.catalogue.load_full();
+        let catalogue = self.local_querier.catalogue.load_full();
         let cover = covering_blocks(&catalogue, select);
         let fits = what.partial || may_be_smaller(params, (select.mint, select.maxt));
         if select.exclude_local
@@ -160,12 +160,12 @@ impl Coordinator {
             return None;
         }
         let head = select.fragment(true, Vec::new(), false);
-        let own = self.parts.select(&head, select.matchers.clone(), SeriesForm::Labels).await.ok()?;
+        let own = self.local_querier.select(&head, select.matchers.clone(), SeriesForm::Labels).await.ok()?;
         if !own.series.is_empty() || !own.missing.is_empty() {
             return None;
         }
         let count = nodes.len() as u32;
-        let asks = nodes.into_iter().zip(0..).map(|(node, index)| {
+        let calls = nodes.into_iter().zip(0..).map(|(node, index)| {
             let scope = FragmentRequest {
                 shard: FragmentShard { index, count },
                 timeout: select.timeout / 2,
@@ -180,9 +180,9 @@ impl Coordinator {
                 Some(rows)
             }
         });
-        let rows: Option<Vec<PushdownRows>> = join_all(asks).await.into_iter().collect();
+        let rows: Option<Vec<PushdownRows>> = join_all(calls).await.into_iter().collect();
         // A new block may have samples that a head dropped meanwhile.
-        let same = covering_blocks(&self.parts.catalogue.load(), select) == cover;
+        let same = covering_blocks(&self.local_querier.catalogue.load(), select) == cover;
         Some(rows.filter(|_| same))
     }
 
@@ -195,13 +195,17 @@ impl Coordinator {
     ) -> Option<PushdownRows> {
         // If this fails there must be time left to fetch chunks.
         let timeout = timeout / 2;
-        let said = if node.name == view.me {
-            tokio::time::timeout(timeout, self.parts.evaluate(request)).await.ok()?.map_err(|e| e.to_string())
+        let result = if node.name == view.me {
+            tokio::time::timeout(timeout, self.local_querier.evaluate(request))
+                .await
+                .ok()?
+                .map_err(|e| e.to_string())
         } else {
-            let asked = self.evaluate_at(node, view.ring_hash(), request, timeout).await;
-            asked.map_err(|e| e.message().to_owned())
+            let response = self.evaluate_at(node, view.ring_hash(), request, timeout).await;
+            response.map_err(|e| e.message().to_owned())
         };
-        said.and_then(|evaluated| evaluated)
+        result
+            .and_then(|evaluated| evaluated)
             .map_err(|why| {
                 tracing::debug!(node = node.name, err = why, "pushdown not possible; fetching chunks instead")
             })

@@ -158,7 +158,7 @@ pub struct TestNode {
     pub addr: SocketAddr,
     pub pool: Arc<Pool>,
     pub head: Arc<Head>,
-    pub parts: LocalQuerier,
+    pub local_querier: LocalQuerier,
 }
 
 /// The nodes and what they share.
@@ -233,7 +233,7 @@ impl Cluster {
                 Bucket::open(&BucketConfig::directory(root.clone()), BlockId::from_parts(9, 9)).await;
             let cache = dir.path().join(format!("cache-{name}"));
             let (pool, head) = (Arc::new(Pool::default()), Arc::new(head));
-            let parts = LocalQuerier {
+            let local_querier = LocalQuerier {
                 head: head.clone(),
                 block_pool: Arc::new(BlockPool::new(bucket.unwrap(), cache, Labels::from_pairs([OWN_LABEL]))),
                 catalogue: Arc::new(arc_swap::ArcSwap::from(catalogue.clone())),
@@ -249,7 +249,7 @@ impl Cluster {
                 (Addressee { node: name.to_owned(), generation: 1 }, PeerCalls::default());
             let caught_up = tokio::sync::watch::channel(true).1;
             let service = PeerService {
-                queries: QueryServer::new(addressee.clone(), parts.clone(), caught_up, &calls),
+                queries: QueryServer::new(addressee.clone(), local_querier.clone(), caught_up, &calls),
                 addressee,
                 ring: ring.clone(),
                 clock: clock.clone(),
@@ -267,7 +267,7 @@ impl Cluster {
             } else {
                 tokio::spawn(server.add_service(service.into_server()).serve_with_incoming(incoming));
             }
-            nodes.push(TestNode { name, addr, pool, head, parts });
+            nodes.push(TestNode { name, addr, pool, head, local_querier });
         }
         Self { nodes, blocks, unreplicated: Vec::new(), heads_from: None, ring, clock, _dir: dir }
     }
@@ -295,7 +295,7 @@ impl Cluster {
         let reach = Arc::new(Reachability::new(self.clock.clone()));
         Coordinator {
             peers: Arc::new(PeerClients::new(self.ring.clone(), self.clock.clone(), reach)),
-            parts: self.nodes[i].parts.clone(),
+            local_querier: self.nodes[i].local_querier.clone(),
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.clock.clone(), true)),
             endpoints: Arc::new(EndpointSet::empty(Arc::new(|| "test".to_owned()), self.clock.clone())),
