@@ -3,7 +3,6 @@
 //! This crate has the command line and the settings (`settings`), the start sequence (`start`), the components and
 //! their actors (`components`) and the shutdown sequence (`shutdown`). All other logic is in the library crates.
 
-mod api_resources;
 mod backfill;
 mod banner;
 mod block_selector;

@@ -33,7 +33,6 @@ use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use crate::api_resources::ClusterResourceSource;
 use crate::banner::Banner;
 use crate::cli::RunArgs;
 use crate::components::DepartureComponents;
@@ -53,6 +52,7 @@ use crate::settings::Settings;
 use crate::shutdown::DrainContext;
 use crate::unsupported_config;
 use crate::version::{REVISION, VERSION};
+use koios_http::resource_source::ClusterResourceSource;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 

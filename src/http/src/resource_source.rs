@@ -1,13 +1,13 @@
-//! Metadata of the whole cluster for the gRPC services. Connects `koios_http`, which merges the responses of
-//! nodes and endpoints, with `koios_store`, which implements the protocol. An invalid request returns
+//! API resources of the whole cluster for the gRPC services of `koios_store`. An invalid request returns
 //! `INVALID_ARGUMENT`.
 
 use async_trait::async_trait;
-use koios_http::api_resources::ClusterApiResources;
 use koios_store::storeapi::WithWarnings;
 use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest, ApiResourceSource};
 use serde_json::Value;
 use tonic::Status;
+
+use crate::api_resources::ClusterApiResources;
 
 /// Serves API resources of the whole cluster.
 pub struct ClusterResourceSource(pub ClusterApiResources);
