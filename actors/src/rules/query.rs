@@ -97,7 +97,7 @@ pub fn to_request(query: RuleQuery<'_>) -> QueryRequest {
         lookback_ms: query.lookback_ms,
         timeout_ms: None,
         partial: Some(query.partial != PartialStrategy::Abort),
-        terms: QueryOptions::default(),
+        options: QueryOptions::default(),
     }
 }
 
@@ -129,9 +129,9 @@ fn to_batch(samples: &[VectorSample], stored: impl Fn(&Labels) -> Labels) -> Pus
 impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
         let mut request = to_request(query);
-        request.terms.tenants = self.tenant();
+        request.options.tenants = self.tenant();
         let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
-        let tenant = request.terms.tenants.as_ref().and_then(|scope| scope.names()?.first());
+        let tenant = request.options.tenants.as_ref().and_then(|scope| scope.names()?.first());
         let work = tenant.map(|tenant| TenantWork::new(self.pool.clone(), tenant));
         let evaluation = async move {
             let prepared = frontend.querier().prepare(request).await?;

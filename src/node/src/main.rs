@@ -3,7 +3,6 @@
 //! This crate has the command line and the settings (`settings`), the start sequence (`start`), the components and
 //! their actors (`components`) and the shutdown sequence (`shutdown`). All other logic is in the library crates.
 
-mod api_resources;
 mod backfill;
 mod banner;
 mod block_selector;
@@ -16,14 +15,12 @@ mod kubernetes_pod;
 mod local_bucket;
 mod metrics;
 mod node_api;
-mod peer_reports;
 mod prometheus_import;
 mod servers;
 mod settings;
 mod shared_bucket;
 mod shutdown;
 mod start;
-mod storage_metrics;
 mod tenants;
 mod version;
 mod wal_archive;

@@ -15,6 +15,7 @@ use actix_web::web;
 use koios_actors::cluster::join::{ClusterJoin, wait_for_bucket};
 use koios_actors::cluster::{SetState, StaticPeers};
 use koios_actors::ingest::scrape::SharedSources as TargetSources;
+use koios_actors::store::{NodeBucket, endpoints};
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
@@ -33,9 +34,7 @@ use koios_telemetry::{LogFormat, Registry, init_logging, install_panic_hook};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use crate::api_resources::ClusterResourceSource;
 use crate::banner::Banner;
-use crate::bucket::{self, NodeBucket};
 use crate::cli::RunArgs;
 use crate::components::DepartureComponents;
 use crate::components::configuration::start_loader;
@@ -44,9 +43,8 @@ use crate::components::remote_write::{self, WritePath};
 use crate::components::rules::RuleComponents;
 use crate::components::{NodeComponents, tenants};
 use crate::identity::Identity;
-use crate::metrics::{self, MetricSources};
+use crate::metrics::MetricSources;
 use crate::node_api::NodeApiHandler;
-use crate::peer_reports::LocalReports;
 use crate::servers;
 use crate::servers::grpc::GrpcServices;
 use crate::servers::http::Signals;
@@ -55,6 +53,7 @@ use crate::settings::Settings;
 use crate::shutdown::DrainContext;
 use crate::unsupported_config;
 use crate::version::{REVISION, VERSION};
+use koios_http::resource_source::ClusterResourceSource;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -100,8 +99,7 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     crate::kubernetes_pod::apply_zone(&mut settings).await?;
     let security = crate::components::security::open(&settings, &me.name, clock.clone())?;
     let listeners = Listeners::open(&settings.args)?;
-    let opened = Arc::new(bucket::open(&settings, &*clock, &net).await?);
-    crate::local_bucket::remove_unfinished_blocks(&settings, &opened.bucket);
+    let opened = Arc::new(crate::components::open_bucket(&settings, &*clock, &net).await?);
     let components =
         Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone(), security));
     let gossiping =
@@ -175,14 +173,13 @@ impl RunningNode {
             WritePath::start(s, f, gossip, &peers, &registry);
         let rules = RuleComponents::start(s, f, gossip, &peers, &frontend, distributor, &registry);
         let sources = f.ingest.sources(s, gossip, &peers);
-        metrics::register(&registry, self.sources(&receiver, &querier, &sources));
-        metrics::register_components(&registry, f.clone(), s.args.storage_path.clone());
-        f.cluster.calls.set_fallback(self.reports());
+        self.metric_sources(&receiver, &querier, &sources).register(&registry);
         let departure = DepartureComponents::start(s, &self.me, f, gossip, &peers);
         departure.copies.export(&registry);
         let caught_up = departure.admin.deletions.caught_up();
         let discovery = f.ingest.open_discovery(s, &self.me, f, gossip, &peers, &sources);
         tenants::register(s, &f.cluster.calls);
+        f.blocks.register_calls(&f.cluster.calls);
         let port = Arc::new(NodeApiHandler {
             storage: s.args.storage_path.clone(),
             components: f.clone(),
@@ -276,14 +273,8 @@ impl RunningNode {
         };
         let security = f.cluster.security.clone();
         servers::grpc::start(&f.runtime, grpc, services, security, f.cluster.peer_bytes.clone())?;
-        crate::endpoints::start(&f.runtime.net, &f.queries.endpoints, &self.gossiping.gossip);
+        endpoints::start(&f.runtime.tasks, &f.queries.endpoints, &self.gossiping.gossip);
         Ok(())
-    }
-
-    /// Creates the reports and actions for peers.
-    fn reports(&self) -> Arc<LocalReports> {
-        let f = &self.components;
-        Arc::new(LocalReports { block_pool: f.blocks.block_pool.clone(), leading: f.blocks.leading.clone() })
     }
 
     /// Replays the WAL and starts the actors that store samples and write blocks.
@@ -293,10 +284,10 @@ impl RunningNode {
         port: &Arc<NodeApiHandler>,
     ) -> Result<DrainContext, String> {
         let (f, s, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        crate::prometheus_import::run(s, f).await?;
+        f.blocks.import_prometheus(s, &f.ingest).await?;
         f.blocks.open_former_buckets(s, self.opened.former(), &self.me.name, gossip).await;
         f.blocks.open_catalogue(s);
-        self.opened.clone().follow(&s.args.storage_path, gossip, &f.blocks.catalogue, &f.runtime.net);
+        self.opened.follow(&f.runtime.tasks, gossip, &f.blocks.catalogue);
         f.ingest.open_shards(s, &f.cluster).await?;
         f.blocks.open_compactor(s);
         port.departure.start_surplus_removal(f);
@@ -359,7 +350,7 @@ impl RunningNode {
             configuration.wait_for_decision(joined == JoinResult::Met).await;
             wait_for_bucket(&bucket, &catalogue).await;
             join.finish_first_join().await;
-            crate::endpoints::wait_for_sidecars(&endpoints, &gossip).await;
+            endpoints::wait_for_sidecars(&endpoints, &gossip).await;
             configuration.restart_if_needed();
             let _ = deletions.caught_up().wait_for(|done| *done).await;
             Ok::<_, String>(joined)
@@ -370,7 +361,7 @@ impl RunningNode {
             joined = self.components.runtime.net.spawn(work) => {
                 let joined = joined.map_err(|e| e.to_string())?.map_err(|problem| format!("cannot join: {problem}"))?;
                 // After the deletions that the node has missed, which are not meant for these blocks.
-                crate::backfill::start(&self.settings, &self.components, &self.me.name).await;
+                self.components.blocks.start_backfill(&self.settings, &self.me.name).await;
                 set(NodeState::Ready).await.map_err(|e| e.to_string())?;
                 self.components.runtime.readiness.store(Readiness::Ready as u8, Ordering::Release);
                 Ok(Some(joined))
@@ -389,36 +380,20 @@ impl RunningNode {
         tracing::info!("stopped");
     }
 
-    fn sources(
+    fn metric_sources(
         &self,
         receiver: &Option<Arc<Receiver>>,
         querier: &Arc<Querier>,
         targets: &Arc<TargetSources>,
     ) -> MetricSources {
-        let f = &self.components;
         MetricSources {
-            version: VERSION.to_owned(),
-            revision: REVISION.to_owned(),
-            heads: f.ingest.heads.clone(),
-            actors: f.runtime.clone(),
-            target_registry: f.ingest.target_registry.clone(),
-            targets: targets.clone(),
-            scrape_load: f.ingest.scrape_load.clone(),
-            gossip: self.gossiping.gossip.clone(),
-            catalogue: f.blocks.catalogue.view.clone(),
-            block_pool: f.blocks.block_pool.clone(),
-            compactor: f.blocks.compactor.clone(),
-            leading: f.blocks.leading.clone(),
-            shipping: f.blocks.shipping.clone(),
-            peer_bytes: f.cluster.peer_bytes.clone(),
+            components: self.components.clone(),
+            storage: self.settings.args.storage_path.clone(),
             configuration: self.settings.configuration.clone(),
-            wal_corruptions: f.ingest.wal_corruptions.clone(),
+            gossip: self.gossiping.gossip.clone(),
+            targets: targets.clone(),
             receiver: receiver.clone(),
             querier: querier.clone(),
-            clock: f.runtime.clock.clone(),
-            series_limit: f.ingest.series_limit.clone(),
-            memory: f.runtime.memory.clone(),
-            cuts_failed: f.blocks.cuts_failed.clone(),
         }
     }
 

@@ -7,11 +7,12 @@ use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_actors::compaction::policy::slot_naming;
-use koios_actors::compaction::shared_bucket::{CompactionStats, LeaseManager};
+use koios_actors::compaction::shared_bucket::LeaseManager;
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
 use koios_actors::store::node_bucket::KNOWN_BLOCKS;
 use koios_actors::store::{
-    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState, catalogue,
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, WarmupState,
+    block_loader, catalogue,
 };
 use koios_actors::upload::recently_cut::RecentlyCutBlocks;
 use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats, block_uploader};
@@ -20,11 +21,11 @@ use koios_compact::disk_usage::file_system_bytes;
 use koios_compact::retention::Retention;
 use koios_model::{Labels, Reloadable};
 use koios_objstore::Bucket;
-use koios_peer::PeerClients;
+use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{BlockPool, CatalogueView, OwnBlocks};
 
-use super::runtime::{NodeRuntime, report_requester};
+use super::runtime::NodeRuntime;
 use super::{ClusterComponents, IngestComponents};
 use crate::settings::Settings;
 
@@ -47,7 +48,7 @@ pub struct BlockComponents {
     /// Leases over groups of a shared bucket.
     pub leases: Arc<OnceLock<Arc<LeaseManager>>>,
     /// Statistics of compaction in the shared bucket.
-    pub leading: Arc<CompactionStats>,
+    pub leading: crate::shared_bucket::SharedCompactionStats,
     /// Blocks that contain samples which were recently removed from the head.
     pub moved: Arc<RecentlyCutBlocks>,
     /// Number of failures to write the head to a block and upload it.
@@ -116,6 +117,12 @@ impl BlockComponents {
         }
     }
 
+    /// Lets peers ask for the open blocks and the compactions of this node.
+    pub fn register_calls(&self, calls: &PeerCalls) {
+        block_loader::register_calls(calls, self.block_pool.clone());
+        self.leading.clone().register_calls(calls);
+    }
+
     /// Starts the catalogue, which immediately reads the bucket.
     pub fn open_catalogue(&self, settings: &Settings) {
         let setup = CatalogueSetup {
@@ -124,7 +131,7 @@ impl BlockComponents {
             block_pool: self.block_pool.clone(),
             clock: self.runtime.clock.clone(),
             visibility: settings.visibility,
-            selector: Some(settings.selector.0.clone()),
+            selector: Some(settings.selector.clone()),
             cache_file: Some(settings.args.storage_path.join(KNOWN_BLOCKS)),
             net: self.runtime.net.clone(),
         };
@@ -138,7 +145,7 @@ impl BlockComponents {
             catalogue: self.catalogue.view.clone(),
             block_pool: self.block_pool.clone(),
             warmup_state: self.warmup_state.clone(),
-            ask: report_requester(peers),
+            peers: peers.clone(),
             net: self.runtime.net.clone(),
             clock: self.runtime.clock.clone(),
         };
