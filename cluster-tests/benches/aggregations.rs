@@ -16,7 +16,7 @@ use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const TARGETS: usize = 10;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long the owners of targets must have been the same before queries start.
@@ -74,7 +74,7 @@ async fn start(dir: &Path, nodes: usize, series: usize) -> Vec<Node> {
     }
     for node in &running {
         let api = node.api();
-        until("all nodes are ready", PATIENCE, || api.all_ready(nodes)).await;
+        until("all nodes are ready", TIMEOUT, || api.all_ready(nodes)).await;
     }
     running
 }

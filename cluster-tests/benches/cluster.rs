@@ -17,7 +17,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(10);
 /// Samples per series in a push.
@@ -35,7 +35,7 @@ async fn start(dir: &Path, nodes: usize, koios: &str, flags: impl Fn(NodeSpec) -
     let running: Vec<Node> = specs.into_iter().map(|s| flags(s).without_block_checks().start()).collect();
     for node in &running {
         let api = node.api();
-        until("all nodes are ready", PATIENCE, || api.all_ready(nodes)).await;
+        until("all nodes are ready", TIMEOUT, || api.all_ready(nodes)).await;
     }
     running
 }

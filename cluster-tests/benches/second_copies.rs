@@ -15,7 +15,7 @@ use koios_cluster_tests::push::ms;
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 /// The largest blocks that the default retention allows, so that nothing is compacted.
 const RANGE_MS: i64 = 18 * 3_600_000;
 const BLOCKS: i64 = 16;
@@ -42,7 +42,7 @@ async fn measure(when: &str, api: &Api, is_done: impl Fn() -> bool) {
     let queries = ["count(up) or vector(0)", "sum(avg_over_time(load{n=~\"00000.\"}[14d]))"];
     let (begun, mut durations) = (Instant::now(), [Vec::new(), Vec::new()]);
     while !is_done() {
-        assert!(begun.elapsed() < PATIENCE, "it does not end");
+        assert!(begun.elapsed() < TIMEOUT, "it does not end");
         for (query, durations) in queries.iter().zip(&mut durations) {
             let asked = Instant::now();
             api.number(query, now()).await.expect("a complete result");
@@ -76,8 +76,8 @@ async fn main() {
     }
     let mut nodes: Vec<Node> = specs.iter().map(NodeSpec::start).collect();
     let api = nodes[0].api();
-    until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
-    until("two copies", PATIENCE, || api.has_two_copies()).await;
+    until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
+    until("two copies", TIMEOUT, || api.has_two_copies()).await;
     let begun = Instant::now();
     measure("before", &api, || begun.elapsed().as_secs() > 15).await;
 

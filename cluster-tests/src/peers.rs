@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::{free_ports, until};
 
-const STORE_PATIENCE: Duration = Duration::from_secs(60);
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The process of such a program; killed on drop.
 pub struct PeerProcess {
@@ -167,7 +167,7 @@ pub async fn s3_at(port: u16) -> PeerProcess {
         &["-H".to_owned(), "127.0.0.1".to_owned(), "-p".to_owned(), port.to_string()],
     );
     let client = reqwest::Client::builder().no_proxy().build().expect("HTTP client");
-    until("the S3 server answers", STORE_PATIENCE, || async {
+    until("the S3 server answers", STORE_TIMEOUT, || async {
         let made =
             client.put(format!("http://127.0.0.1:{port}/koios")).send().await.map_err(|e| e.to_string())?;
         if made.status().is_success() { Ok(()) } else { Err(made.status().to_string()) }
@@ -214,7 +214,7 @@ pub async fn azure(dir: &Path) -> PeerProcess {
     let mut args: Vec<String> = args.map(str::to_owned).into();
     args.extend([dir.display().to_string(), "--blobPort".to_owned(), port.to_string()]);
     let peer = start("azurite-blob", port, &args);
-    until("the Azure server listens", STORE_PATIENCE, || async {
+    until("the Azure server listens", STORE_TIMEOUT, || async {
         tokio::net::TcpStream::connect(("127.0.0.1", port)).await.map(drop).map_err(|e| e.to_string())
     })
     .await;

@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(AskError::from_mailbox("deaf", MailboxError::Timeout).code(), ErrorCode::Timeout);
         let waiting =
             tokio::time::timeout(Duration::from_millis(50), mailbox.ask(Ask, Duration::from_secs(60))).await;
-        assert!(waiting.is_err(), "without patience of its own a caller would wait on");
+        assert!(waiting.is_err(), "without timeout of its own a caller would wait on");
     }
 }

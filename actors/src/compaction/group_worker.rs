@@ -27,7 +27,7 @@ use crate::store::StorageError;
 /// Most steps per run.
 const STEPS_MAX: usize = 100_000;
 /// How often and how long a merge waits for memory.
-const MEMORY_LOOKS: usize = 60;
+const MEMORY_CHECKS: usize = 60;
 const MEMORY_PAUSE: Duration = Duration::from_secs(1);
 /// Most skipped blocks in the report.
 const PASSED_OVER_MAX: usize = 1000;
@@ -293,7 +293,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
     /// Waits while requests need the memory. Estimates are upper limits, so a merge that would never have
     /// enough goes on in the end.
     async fn wait_for_memory(&self, bytes: u64) -> Result<(), WorkStopped> {
-        for _ in 0..MEMORY_LOOKS {
+        for _ in 0..MEMORY_CHECKS {
             if self.backend.memory().available() >= bytes {
                 break;
             }

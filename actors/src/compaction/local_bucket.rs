@@ -25,7 +25,7 @@ use crate::store::StorageError;
 use crate::store::catalogue::{CatalogueHandle, WithdrawBlocks};
 use koios_scheduler::ComputePool;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Dependencies of the local bucket.
 pub struct LocalBucketSetup {
@@ -170,7 +170,7 @@ impl LocalBucket {
             return Ok(());
         }
         // Always sends all of them, because the catalogue loses this list when it restarts.
-        Ok(self.setup.catalogue.mailbox.ask(WithdrawBlocks(withdrawn), PATIENCE).await?)
+        Ok(self.setup.catalogue.mailbox.ask(WithdrawBlocks(withdrawn), TIMEOUT).await?)
     }
 
     /// Deletes the files of blocks that were retired long enough ago. Returns their number.

@@ -24,10 +24,10 @@ use crate::store::StorageError;
 /// Bound of the mailbox.
 pub const BOUND: usize = 8;
 /// Longest time between rounds. With short blocks there are four rounds per block range.
-const LOOK_MAX: Duration = Duration::from_secs(60);
-const LOOK_MIN: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The first round starts soon, because it finds damaged blocks.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(5);
 
 /// Result of a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Actor for LocalCompactor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        tick(ctx, FIRST_LOOK.min(self.blocks.round_interval()));
+        tick(ctx, FIRST_CHECK_DELAY.min(self.blocks.round_interval()));
     }
 }
 
@@ -83,7 +83,7 @@ fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
 impl LocalBucket {
     pub(crate) fn round_interval(&self) -> Duration {
         let block_ms = self.setup.policy.ranges_ms.first().copied().unwrap_or(i64::MAX);
-        Duration::from_millis(block_ms.max(0) as u64 / 4).clamp(LOOK_MIN, LOOK_MAX)
+        Duration::from_millis(block_ms.max(0) as u64 / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
     /// Runs one round, as described at the top of this module.

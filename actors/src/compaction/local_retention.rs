@@ -32,9 +32,10 @@ impl LocalBucket {
                 let extents: Vec<BlockSize> = counting.iter().map(extent).collect();
                 me.stats.bytes.store(extents.iter().map(|e| e.bytes).sum(), Ordering::Relaxed);
                 let limits = me.setup.retention.get();
-                let bytes_max = match limits.percentage > 0.0 {
-                    true => limits.bytes_max(file_system_bytes(root).map_err(StorageError::other)?),
-                    false => limits.bytes_max(0),
+                let bytes_max = if limits.percentage > 0.0 {
+                    limits.bytes_max(file_system_bytes(root).map_err(StorageError::other)?)
+                } else {
+                    limits.bytes_max(0)
                 };
                 Ok::<_, StorageError>(expired_blocks(
                     &extents,

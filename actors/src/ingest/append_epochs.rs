@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Longest wait for running appends: as long as an append may take.
-const PATIENCE: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An append has not ended in time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an append takes longer than {} s", PATIENCE.as_secs())]
+#[error("an append takes longer than {} s", TIMEOUT.as_secs())]
 pub struct SlowAppend;
 
 /// The running appends and the oldest timestamp of the current and the last epoch.
@@ -76,10 +76,10 @@ impl AppendEpochs {
     async fn wait_for(&self, place: usize) -> Result<(), SlowAppend> {
         let ended = async {
             while self.running[place].load(Ordering::SeqCst) > 0 {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
-        let waited = tokio::time::timeout(PATIENCE, ended).await;
+        let waited = tokio::time::timeout(TIMEOUT, ended).await;
         waited.map_err(|_| SlowAppend)
     }
 
@@ -111,7 +111,7 @@ mod tests {
         {
             let mut settled = std::pin::pin!(epochs.settle());
             assert!(
-                tokio::time::timeout(LOOK * 4, &mut settled).await.is_err(),
+                tokio::time::timeout(CHECK_INTERVAL * 4, &mut settled).await.is_err(),
                 "the early append still runs"
             );
             let late = epochs.begin(70);

@@ -38,7 +38,7 @@ use super::pending_copies::PendingCopies;
 use super::send_permits::SendPermits;
 
 /// Timeout of a request to a node. A sender waits 30 s, so there is time to try another node.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// `Retry-After` for the sender when there is no quorum: nodes usually come back, or are recognized as dead,
 /// in seconds.
 const RETRY: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ pub trait ReplicaClient: Send + Sync {
 impl ReplicaClient for PeerClients {
     async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
         let response =
-            self.write(node, batch, one_zone, PATIENCE).await.map_err(|e| e.message().to_owned())?;
+            self.write(node, batch, one_zone, TIMEOUT).await.map_err(|e| e.message().to_owned())?;
         response.map_err(|why| format!("{}: {why}", node.name))
     }
 
@@ -190,7 +190,7 @@ impl Distributor {
         let pending = self.setup.pending.begin();
         self.setup.net.spawn(async move {
             let _pending = pending;
-            let result = match permits.acquire(&node.name, || batch.memory_bytes(), PATIENCE / 2).await {
+            let result = match permits.acquire(&node.name, || batch.memory_bytes(), TIMEOUT / 2).await {
                 Ok(_permit) if is_me => to_local(&*local, &batch, &samples, &bare).await,
                 Ok(_permit) => to_peer(&*peers, &node, &batch, &samples, &bare, one_zone).await,
                 Err(why) => Err(why),

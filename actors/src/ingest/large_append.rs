@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::actix_ext::{Mailbox, Supervisor};
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn batch(name: &str, series: usize) -> AppendBatch {
         let entry = |i: usize| SampleEntry {
@@ -145,14 +145,14 @@ mod tests {
         let size = 40 * PART + 1;
         let asks = ["large", "second"].map(|name| {
             let (mailbox, large) = (mailbox.clone(), batch(name, size));
-            actix::spawn(async move { mailbox.ask(Append(large), PATIENCE).await })
+            actix::spawn(async move { mailbox.ask(Append(large), TIMEOUT).await })
         });
         while mailbox.depth() < 2 {
             tokio::task::yield_now().await;
         }
         let mut passed = 0;
         while seen("large") == 0 {
-            mailbox.ask(Append(batch(&format!("small_{passed}"), 1)), PATIENCE).await.unwrap().unwrap();
+            mailbox.ask(Append(batch(&format!("small_{passed}"), 1)), TIMEOUT).await.unwrap().unwrap();
             assert_eq!(seen(&format!("small_{passed}")), 1, "readable at once");
             assert!([0, size].contains(&seen("large")), "a part of a batch is visible");
             passed += 1;

@@ -26,7 +26,7 @@ use super::large_append::{LargeAppends, PART};
 use crate::actix_ext::{AskError, BoundedMessage, ExitGuard};
 
 /// Time between checks whether the WAL needs a repair.
-const HEAL_EVERY: Duration = Duration::from_secs(2);
+const HEAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Bound of the mailbox of a shard.
 pub const BOUND: usize = 128;
 
@@ -65,7 +65,7 @@ impl ShardActor {
     /// After a failed sync: writes the WAL again on a separate thread, and retries later if that fails. Reads
     /// continue meanwhile.
     fn repair_wal(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_later(HEAL_EVERY, |me, ctx| {
+        ctx.run_later(HEAL_INTERVAL, |me, ctx| {
             let number = me.number;
             let Ok((shard, _)) = &mut me.shard else { return };
             if !shard.is_poisoned() {
@@ -327,9 +327,10 @@ impl Handler<BoundedMessage<Truncate>> for ShardActor {
         let (reply, done) = tokio::sync::oneshot::channel();
         let Truncate { before, is_stopping } = m.body;
         let begun = self.open_shard().and_then(|(shard, _)| {
-            match is_stopping {
-                true => shard.begin_flush(before)?,
-                false => shard.begin_truncate(before)?,
+            if is_stopping {
+                shard.begin_flush(before)?
+            } else {
+                shard.begin_truncate(before)?
             }
             Ok(())
         });
@@ -421,7 +422,7 @@ mod tests {
     use super::*;
     use crate::actix_ext::{Mailbox, Supervisor};
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[actix::test]
     async fn the_interval_mode_syncs_without_being_asked() {
@@ -447,13 +448,13 @@ mod tests {
         );
         let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
         let batch = AppendBatch { entries: vec![SampleEntry { series, t: 1_000, v: 1.0.into() }] };
-        let appended = mailbox.ask(Append(batch), PATIENCE).await.unwrap().unwrap();
+        let appended = mailbox.ask(Append(batch), TIMEOUT).await.unwrap().unwrap();
         let synced = async {
             while syncer.durable() < appended.lsn {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, synced).await.expect("a sync in time");
+        tokio::time::timeout(TIMEOUT, synced).await.expect("a sync in time");
         supervisor.stop();
         arbiter.stop();
     }

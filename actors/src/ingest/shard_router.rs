@@ -25,7 +25,7 @@ use super::shard::{Append, AppendExemplars, AppendMetadata, AwaitAppends, Delete
 use crate::actix_ext::Mailbox;
 
 /// Longest wait until a shard has stored and synced a batch.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SHARD_SHIFT: u32 = 56;
 /// Samples that are routed before other tasks of the thread run: less than a millisecond.
 const ROUTED_UNYIELDING: usize = 8192;
@@ -168,7 +168,7 @@ impl ShardRouter {
     pub async fn settle(&self) -> Result<(), IngestError> {
         self.epochs.settle().await?;
         // A write whose caller gave up may still be in a mailbox, or half done.
-        for response in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, PATIENCE))).await {
+        for response in join_all(self.shards.iter().map(|s| s.ask(AwaitAppends, TIMEOUT))).await {
             response??;
         }
         Ok(())
@@ -217,7 +217,7 @@ impl ShardRouter {
         }
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (batch, positions))| async move {
-                (shard, positions, self.shards[shard].ask(Append(batch), PATIENCE).await)
+                (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
             },
         );
         for (shard, positions, response) in join_all(requests).await {
@@ -256,7 +256,7 @@ impl ShardRouter {
         }
         let requests = parts.into_iter().enumerate().filter(|(_, (e, _))| !e.is_empty()).map(
             |(shard, (entries, positions))| async move {
-                (positions, self.shards[shard].ask(AppendExemplars(entries), PATIENCE).await)
+                (positions, self.shards[shard].ask(AppendExemplars(entries), TIMEOUT).await)
             },
         );
         for (positions, response) in join_all(requests).await {
@@ -283,7 +283,7 @@ impl ShardRouter {
             parts[shard].push((name, m));
         }
         let requests = parts.into_iter().enumerate().filter(|(_, part)| !part.is_empty());
-        let requests = requests.map(|(shard, part)| self.shards[shard].ask(AppendMetadata(part), PATIENCE));
+        let requests = requests.map(|(shard, part)| self.shards[shard].ask(AppendMetadata(part), TIMEOUT));
         let mut changed = 0;
         for response in join_all(requests).await {
             changed += response??;
@@ -296,7 +296,7 @@ impl ShardRouter {
     /// # Errors
     /// When a shard could not delete its part. It is safe to repeat the call.
     pub async fn delete(&self, deletion: Arc<HeadDeletion>) -> Result<u64, IngestError> {
-        let requests = self.shards.iter().map(|s| s.ask(DeleteSamples(deletion.clone()), PATIENCE));
+        let requests = self.shards.iter().map(|s| s.ask(DeleteSamples(deletion.clone()), TIMEOUT));
         let mut series = 0;
         for response in join_all(requests).await {
             series += response??;

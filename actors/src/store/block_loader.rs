@@ -42,10 +42,10 @@ const ROUND: Duration = Duration::from_secs(1);
 /// Number of blocks loaded at a time.
 const LOADS: usize = 4;
 /// Rounds between two checks when nothing changed.
-const LOOK_EVERY: u64 = 60;
+const CHECK_INTERVAL: u64 = 60;
 /// Rounds between two checks which blocks to close. An owner then responds twice before its first response
 /// expires.
-const CLOSE_EVERY: u64 = 10;
+const CLOSE_INTERVAL: u64 = 10;
 
 /// State shared by the block loader and membership.
 #[derive(Debug)]
@@ -127,12 +127,12 @@ impl BlockLoader {
         let stores = nodes_on_bucket(&view, &me.record.bucket);
         let nodes = stores.iter().map(|m| (m.name.clone(), m.generation)).collect();
         let seen = Some((nodes, catalogue.digest()));
-        if self.seen != seen || self.round.is_multiple_of(LOOK_EVERY) {
+        if self.seen != seen || self.round.is_multiple_of(CHECK_INTERVAL) {
             self.seen = seen;
             self.update_warmup(&me.name, &stores, &catalogue);
         }
         self.load(ctx);
-        if self.round.is_multiple_of(CLOSE_EVERY) {
+        if self.round.is_multiple_of(CLOSE_INTERVAL) {
             self.unload(&me.name, &stores, ctx);
             let block_pool = self.setup.block_pool.clone();
             self.setup.net.spawn(async move { block_pool.check_silent().await });

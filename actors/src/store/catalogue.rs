@@ -33,7 +33,7 @@ use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox};
 pub const BOUND: usize = 16;
 /// Time between regular refreshes.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: usize = 40;
 
@@ -56,7 +56,7 @@ impl CatalogueHandle {
     pub async fn refresh(&self) -> Result<Arc<CatalogueView>, StorageError> {
         // A refresh that is already running may have started too early, so another one follows it.
         for _ in 0..TRIES {
-            match self.mailbox.ask(Refresh, PATIENCE).await? {
+            match self.mailbox.ask(Refresh, TIMEOUT).await? {
                 Ok(()) => return Ok(self.view.load_full()),
                 Err(RefreshError::Running) => tokio::time::sleep(PAUSE).await,
                 Err(RefreshError::Failed(why)) => return Err(why),
@@ -152,14 +152,11 @@ impl CatalogueActor {
 
     /// The problem for users when the bucket cannot be read.
     fn unreadable(&self, why: &StoreError) -> BucketNotice {
-        let advice = match self.setup.bucket.is_elsewhere() {
-            true => {
-                "mount the volume or correct the configuration. New samples stay in the WAL of this node until \
+        let advice = if self.setup.bucket.is_elsewhere() {
+            "mount the volume or correct the configuration. New samples stay in the WAL of this node until \
                  then. If the new bucket is right, run `koios bucket accept` on this node and restart it"
-            }
-            false => {
-                "restore it or the connection to it. New samples stay in the WAL of this node until then"
-            }
+        } else {
+            "restore it or the connection to it. New samples stay in the WAL of this node until then"
         };
         BucketNotice {
             cause: format!("the bucket {} cannot be read: {why}", self.setup.bucket.place()),

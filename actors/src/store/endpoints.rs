@@ -9,9 +9,9 @@ use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
 
 /// How often the list of nodes is checked.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait at the start for the nodes to report their sidecars.
-const MEET_PATIENCE: Duration = Duration::from_secs(5);
+const MEET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refreshes the endpoints until the runtime ends.
 pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) {
@@ -31,7 +31,7 @@ pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) 
                 let have_all_reported = endpoints.update_peers(peers.clone()).await;
                 reported = have_all_reported.then_some(peers);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     });
 }
@@ -40,11 +40,11 @@ pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) 
 pub async fn wait_for_sidecars(endpoints: &EndpointSet, gossip: &Gossip) {
     let met = async {
         while !endpoints.update_peers(cluster_peers(gossip)).await {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         endpoints.refresh().await;
     };
-    if tokio::time::timeout(MEET_PATIENCE, met).await.is_err() {
+    if tokio::time::timeout(MEET_TIMEOUT, met).await.is_err() {
         tracing::warn!("some nodes have not reported yet whether they are a sidecar");
     }
 }

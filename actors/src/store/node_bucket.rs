@@ -20,9 +20,9 @@ use super::{CatalogueHandle, StorageError};
 use crate::upload::former_buckets::start::{own_directory_id, sort_lists};
 
 /// How long the start waits for the bucket.
-const FIRST_PATIENCE: Duration = Duration::from_secs(4);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time limit for a later attempt.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Time between checks that the identity is still in the bucket. In a directory a check costs nothing.
@@ -119,7 +119,7 @@ impl NodeBucket {
         let bucket = Bucket::closed(config, &choice.known_id);
         recall_blocks(&storage.join(KNOWN_BLOCKS), &bucket);
         let opened = Self { bucket: bucket.clone(), storage, choice, configured, options: options.clone() };
-        let attempt = async move { tokio::time::timeout(FIRST_PATIENCE, bucket.connect(&options)).await };
+        let attempt = async move { tokio::time::timeout(FIRST_TIMEOUT, bucket.connect(&options)).await };
         match net.spawn(attempt).await? {
             Ok(Err(e)) if is_wrong_configuration(&e) => {
                 return Err(StorageError::context("cannot open the bucket", e));
@@ -187,9 +187,9 @@ impl NodeBucket {
     ) {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
-            let connected = tokio::time::timeout(PATIENCE, self.bucket.connect(&self.options)).await;
+            let connected = tokio::time::timeout(TIMEOUT, self.bucket.connect(&self.options)).await;
             let connected = connected.unwrap_or_else(|_| {
-                Err(ObjstoreError::Closed(format!("no response within {} s", PATIENCE.as_secs())))
+                Err(ObjstoreError::Closed(format!("no response within {} s", TIMEOUT.as_secs())))
             });
             if self.bucket.access() > known {
                 gossip.update_record(|r| self.bucket.id().clone_into(&mut r.bucket));

@@ -26,11 +26,11 @@ use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, pub
 use crate::store::{CatalogueHandle, StorageError};
 use koios_scheduler::ComputePool;
 
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a failure of the bucket or the disk.
 const RETRY: Duration = Duration::from_secs(30);
 /// How long the start of the node waits for the blocks that are there already.
-const START_PATIENCE: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of ids tried. The block keeps its own unless an upload under it was treated as abandoned.
 const ATTEMPTS: u32 = 8;
 
@@ -84,10 +84,10 @@ pub async fn start(tasks: &Tasks, importer: BlockImporter, root: &Path, sidecar_
             if let Err(why) = &result {
                 tracing::warn!(err = %why, "cannot import a block from the storage directory, will retry");
             }
-            tokio::time::sleep(if result.is_ok() { LOOK } else { RETRY }).await;
+            tokio::time::sleep(if result.is_ok() { CHECK_INTERVAL } else { RETRY }).await;
         }
     });
-    let _ = tokio::time::timeout(START_PATIENCE, checked.notified()).await;
+    let _ = tokio::time::timeout(START_TIMEOUT, checked.notified()).await;
 }
 
 impl Backfill {

@@ -37,12 +37,12 @@ use koios_scheduler::ComputePool;
 /// Bound of the mailbox.
 pub const BOUND: usize = 4;
 /// Longest time between checks whether a range is complete. With short ranges there are 20 checks per range.
-const LOOK_MAX: Duration = Duration::from_secs(5);
-const LOOK_MIN: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the uploader waits for peers to see a new block before it removes the samples from the head
 /// anyway. Peers refresh every 10 s, and a dead peer must not keep the samples in the head for ever.
-const PEERS_PATIENCE: Duration = Duration::from_secs(45);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Number of ids tried per block. An id cannot be used again after its upload was treated as abandoned.
 const ATTEMPTS: u32 = 8;
@@ -118,7 +118,7 @@ impl Actor for BlockUploader {
 
 fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
     let every = Duration::from_millis((me.setup.block_range_ms / 20).max(0) as u64);
-    ctx.run_later(every.clamp(LOOK_MIN, LOOK_MAX), |me, ctx| {
+    ctx.run_later(every.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), |me, ctx| {
         let setup = me.setup.clone();
         let work = me.setup.net.clone().spawn(async move { setup.cut_complete_ranges().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
@@ -226,7 +226,7 @@ impl BlockUploaderSetup {
         report: &mut CutReport,
     ) -> Result<(), StorageError> {
         for shard in self.distributor.shards() {
-            shard.ask(RefuseBefore(maxt), PATIENCE).await??;
+            shard.ask(RefuseBefore(maxt), TIMEOUT).await??;
         }
         let views = self.heads.all().map_err(StorageError::other)?;
         let mut made = Vec::new();
@@ -241,7 +241,7 @@ impl BlockUploaderSetup {
         self.moved.add(&made, (mint, maxt))?;
         for shard in self.distributor.shards() {
             let truncate = Truncate { before: maxt, is_stopping };
-            let truncated = shard.ask(truncate, PATIENCE).await?;
+            let truncated = shard.ask(truncate, TIMEOUT).await?;
             let (_, checkpoint) = truncated?;
             let written = self.pool.run(move || checkpoint.run()).await?;
             self.heads.wal_metrics.count_truncation(written.is_ok());
@@ -329,7 +329,7 @@ impl BlockUploaderSetup {
     }
 
     async fn wait_for_peers(&self) {
-        if !wait_for_peers(&*self.peers_see, PEERS_PATIENCE).await {
+        if !wait_for_peers(&*self.peers_see, PEERS_TIMEOUT).await {
             tracing::warn!(
                 "some peers have not seen the new blocks yet; removing their samples from the head anyway"
             );

@@ -33,9 +33,9 @@ pub mod start;
 /// Pause while there is nothing to do, or after an error.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Time between two reads of a former bucket, nanoseconds.
-const READ_EVERY_NS: u64 = 60_000_000_000;
+const READ_INTERVAL_NS: u64 = 60_000_000_000;
 /// How long peers may take to see a copied block, as for a new one.
-const PEERS_PATIENCE: Duration = Duration::from_secs(45);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(45);
 /// File with the ids of the blocks that are done, one per line.
 const DONE: &str = "done";
 
@@ -76,7 +76,7 @@ impl FormerSource {
     /// Why it cannot be read. The last list stays in use.
     pub async fn refresh(&mut self, clock: &dyn Clock) -> Result<(), StorageError> {
         let now = clock.mono_ns();
-        if self.read_ns.is_some_and(|at| now.saturating_sub(at) < READ_EVERY_NS) {
+        if self.read_ns.is_some_and(|at| now.saturating_sub(at) < READ_INTERVAL_NS) {
             return Ok(());
         }
         if self.former.bucket.access() == BucketAccess::Closed {
@@ -321,7 +321,7 @@ impl FormerBuckets {
             }
         }
         // After this time a peer reads the block by its id, as that of a head that was cut.
-        wait_for_peers(&*setup.peers_see, PEERS_PATIENCE).await;
+        wait_for_peers(&*setup.peers_see, PEERS_TIMEOUT).await;
         setup.moved.add(&[id], (meta.min_time, meta.max_time))?;
         source.finish(meta)?;
         tracing::info!(block = %id, "block copied from the former bucket");

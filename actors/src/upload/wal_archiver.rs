@@ -35,8 +35,8 @@ use koios_scheduler::ComputePool;
 /// Bound of the mailbox.
 const BOUND: usize = 4;
 /// Time between checks whether an upload is due.
-const LOOK: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// If the chain of decisions was read longer ago than this, it is read again before an upload.
 const CHAIN_NS: u64 = 60_000_000_000;
 
@@ -142,7 +142,7 @@ impl Actor for WalArchiver {
 }
 
 fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
-    let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(LOOK);
+    let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(CHECK_INTERVAL);
     ctx.run_later(every, |me, ctx| {
         let (setup, state) = (me.setup.clone(), me.state.clone());
         let work = me.setup.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });
@@ -232,7 +232,7 @@ impl WalArchiverSetup {
     async fn syncers(&self) -> Result<Vec<WalSyncer>, StorageError> {
         let mut all = Vec::new();
         for shard in self.distributor.shards() {
-            all.push(shard.ask(GetWalSyncer, PATIENCE).await??);
+            all.push(shard.ask(GetWalSyncer, TIMEOUT).await??);
         }
         Ok(all)
     }

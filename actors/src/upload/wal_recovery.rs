@@ -48,7 +48,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const URGENT_INTERVAL_NS: u64 = 3_000_000_000;
 /// The shards of a WAL are replayed in this many batches, so that a recovery needs a part of a head's memory.
 const BATCHES: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The WAL recovery, with its dependencies.
 pub struct WalRecovery {
@@ -259,7 +259,7 @@ impl WalRecovery {
             if memory.has_recoveries || !catalogue.view.load().archives().unknown.is_empty() {
                 catalogue.refresh().await?;
             }
-            catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), PATIENCE).await?;
+            catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), TIMEOUT).await?;
         }
         self.stats.coverage.store(coverage);
         Ok(())

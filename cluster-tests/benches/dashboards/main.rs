@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const REFRESH: Duration = Duration::from_secs(10);
 /// Requests that a browser sends at a time.
 const CONNECTIONS: usize = 6;
@@ -46,7 +46,7 @@ impl Server {
     async fn fill(address: SocketAddr, all: &[Labels], head_from: i64) -> (Self, JoinSet<()>) {
         let (api, all, mut sent, mut tasks) =
             (Api::new(address), all.to_vec(), ms() / INTERVAL * INTERVAL, JoinSet::new());
-        until("it has the blocks", PATIENCE, || api.number("count(node_load1)", head_from as f64 / 1000.0))
+        until("it has the blocks", TIMEOUT, || api.number("count(node_load1)", head_from as f64 / 1000.0))
             .await;
         data::push(address, &all, (head_from, sent)).await;
         tasks.spawn(async move {
@@ -165,7 +165,7 @@ async fn stopping(root: &Path, first: NodeSpec, all: &[Labels], head_from: i64) 
         .join(&first);
     let nodes = [first.start(), second.start()];
     let apis = [nodes[0].api(), nodes[1].api()];
-    until("both are ready", PATIENCE, || apis[0].all_ready(2)).await;
+    until("both are ready", TIMEOUT, || apis[0].all_ready(2)).await;
     let (server, _pushing) = Server::fill(first.http(), all, head_from).await;
     let watch = async |when: &str| {
         let cpu = async |n: usize| apis[n].metric("process_cpu_seconds_total").await.expect("metrics");

@@ -15,9 +15,9 @@ use koios_cluster_tests::{Api, until};
 use koios_model::{Labels, SampleColumns};
 
 /// Maximum time to wait for one response.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between two memory measurements.
-const LOOK: Duration = Duration::from_millis(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Cost of one query.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +66,7 @@ impl Running {
     /// A process that listens on `addr`.
     pub fn over(addr: SocketAddr, pid: u32, process: Box<dyn Any>) -> Self {
         // Without compression. Otherwise the figures for large responses would be those of gzip.
-        let client = reqwest::Client::builder().timeout(PATIENCE).no_gzip();
+        let client = reqwest::Client::builder().timeout(TIMEOUT).no_gzip();
         let client = client.build().expect("HTTP client");
         Self { addr, pid, client, _process: process }
     }
@@ -125,7 +125,7 @@ impl Watch {
         let looking = std::thread::spawn(move || {
             while !done.load(Ordering::Relaxed) {
                 seen.fetch_max(anonymous_kib(pid), Ordering::Relaxed);
-                std::thread::sleep(LOOK);
+                std::thread::sleep(CHECK_INTERVAL);
             }
             seen.fetch_max(anonymous_kib(pid), Ordering::Relaxed);
         });

@@ -309,13 +309,13 @@ impl Oracle {
         got: &[(Ms, f64)],
         held: impl Iterator<Item = Ms>,
     ) {
-        let is_old = |t: &Ms| match series >= SCRAPED {
-            true => self
-                .scraped
-                .get(&series)
-                .and_then(|c| c.get(t))
-                .is_some_and(|(by, at)| by >> holder & 1 == 1 && *at < asked.at),
-            false => {
+        let is_old = |t: &Ms| {
+            if series >= SCRAPED {
+                self.scraped
+                    .get(&series)
+                    .and_then(|c| c.get(t))
+                    .is_some_and(|(by, at)| by >> holder & 1 == 1 && *at < asked.at)
+            } else {
                 let sent = self.sent.get(&series).and_then(|c| c.get(t));
                 sent.and_then(|s| s.acked).is_some_and(|at| at < asked.at)
             }

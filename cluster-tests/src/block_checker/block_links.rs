@@ -76,9 +76,10 @@ impl BlockLinks {
                 continue;
             }
             let to = self.side.join(entry.id.to_string());
-            let linked = match self.seen.len() < BLOCKS_MAX {
-                true => link(&entry.path, &to).map_err(|e| (e.kind() == ErrorKind::NotFound, e.to_string())),
-                false => Err((false, format!("more than {BLOCKS_MAX} blocks"))),
+            let linked = if self.seen.len() < BLOCKS_MAX {
+                link(&entry.path, &to).map_err(|e| (e.kind() == ErrorKind::NotFound, e.to_string()))
+            } else {
+                Err((false, format!("more than {BLOCKS_MAX} blocks")))
             };
             let described = linked.and_then(|()| BlockMeta::read(&to).map_err(|e| (false, e.to_string())));
             match described {

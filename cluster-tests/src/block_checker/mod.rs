@@ -255,9 +255,10 @@ fn compared(links: &BlockLinks, made: BlockId, origin: &SourceBlocks, budget: &m
     // Blocks of other producers may have been deduplicated by either rule. If labels were removed, it was usually by
     // penalty.
     let labels = block.meta().external_labels();
-    let rules = match sources.iter().all(|s| s.meta().external_labels() == labels) {
-        true => [DedupRule::Exact, DedupRule::Penalty],
-        false => [DedupRule::Penalty, DedupRule::Exact],
+    let rules = if sources.iter().all(|s| s.meta().external_labels() == labels) {
+        [DedupRule::Exact, DedupRule::Penalty]
+    } else {
+        [DedupRule::Penalty, DedupRule::Exact]
     };
     if !block.meta().is_foreign() {
         return compare::merged(&sources, &block, DedupRule::Exact, budget);

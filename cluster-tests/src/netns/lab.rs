@@ -19,7 +19,7 @@ use crate::{Api, Node, NodeSpec, until};
 /// HTTP, gRPC and cluster port of every node.
 pub const PORTS: [u16; 3] = [9090, 10_901, 7946];
 /// Maximum time for a cluster to form on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum time until unreplicated ranges end. A node that lost peers while all of them started reports such a range
 /// for more than a minute.
@@ -98,13 +98,13 @@ pub async fn all_ready(nodes: &[Node]) {
     for node in nodes {
         let api = node.api();
         let what = format!("{} lists {} ready nodes", node.spec.name, nodes.len());
-        until(&what, PATIENCE, || api.all_ready(nodes.len())).await;
+        until(&what, TIMEOUT, || api.all_ready(nodes.len())).await;
     }
 }
 
 /// Waits until `api` reports node `name` in `state`.
 pub async fn state_is(api: &Api, name: &str, state: &str) {
-    until(&format!("{name} is {state}"), PATIENCE, || async {
+    until(&format!("{name} is {state}"), TIMEOUT, || async {
         let states = api.nodes().await?;
         if states.get(name).is_some_and(|s| s == state) { Ok(()) } else { Err(format!("{states:?}")) }
     })

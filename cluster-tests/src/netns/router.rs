@@ -22,7 +22,7 @@ const WAY_MAX: usize = 100_000;
 /// Maximum number of packets read from one device before the others get their turn.
 const TURN: usize = 64;
 /// Maximum sleep, after which new devices and the stop signal are noticed.
-const LOOK: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Packet counters of one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -209,8 +209,9 @@ impl Carrier {
                 locked(&self.state).devices.iter().map(|(id, d)| (*id, d.clone())).collect();
             let mut fds: Vec<PollFd<'_>> =
                 devices.iter().map(|(_, d)| PollFd::new(&**d, PollFlags::IN)).collect();
-            let next = self.way.peek().map_or(LOOK, |d| d.at.saturating_duration_since(Instant::now()));
-            let wait = next.min(LOOK);
+            let next =
+                self.way.peek().map_or(CHECK_INTERVAL, |d| d.at.saturating_duration_since(Instant::now()));
+            let wait = next.min(CHECK_INTERVAL);
             let wait = Timespec { tv_sec: 0, tv_nsec: wait.subsec_nanos().into() };
             let _ = poll(&mut fds, Some(&wait));
             let readable: VecDeque<usize> =

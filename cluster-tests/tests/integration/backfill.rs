@@ -7,7 +7,7 @@ use std::time::Duration;
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::{NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn create_block(storage: &Path, name: &str, at: f64) {
     let file = storage.with_extension("om");
@@ -27,16 +27,13 @@ async fn blocks_are_imported_once(spec: NodeSpec) {
     let api = node.api();
     std::fs::create_dir(spec.dir.join("01ARZ3NDEKTSV4RRFFQ69G5FAV")).unwrap();
     create_block(&spec.dir, "while_running", at);
-    assert_eq!(until("the block", PATIENCE, || api.number("while_running{replica=''}", at)).await, 12.0);
+    assert_eq!(until("the block", TIMEOUT, || api.number("while_running{replica=''}", at)).await, 12.0);
     assert!(node.log().contains("block cannot be read and is not imported"));
     node.kill();
     create_block(&spec.dir, "while_stopped", at);
     let node = spec.start();
     node.ready().await;
-    assert_eq!(
-        until("both blocks", PATIENCE, || api.number("while_running + while_stopped", at)).await,
-        24.0
-    );
+    assert_eq!(until("both blocks", TIMEOUT, || api.number("while_running + while_stopped", at)).await, 24.0);
     assert_eq!(node.log().matches("block imported").count(), 2, "{}", node.log());
 }
 

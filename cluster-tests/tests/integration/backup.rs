@@ -12,7 +12,7 @@ use koios_cluster_tests::until;
 
 use crate::readme_commands::printed;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const SAMPLES: i64 = 360;
 
 /// Runs the one code block of a section. Returns the node that its last command starts, if it does.
@@ -33,7 +33,7 @@ fn follow(machine: &Machine, section: &str) -> Option<Running> {
 /// Pushes a sample for each minute of the last six hours, so that some are in blocks and some in the head.
 async fn fill(machine: &Machine) {
     let api = machine.api();
-    until("the node is ready", PATIENCE, || api.ready()).await;
+    until("the node is ready", TIMEOUT, || api.ready()).await;
     let end = ms();
     let samples: Vec<(i64, f64)> = (0..SAMPLES).rev().map(|n| (end - n * 60_000, 1.0)).collect();
     let reply = Push::v1(vec![named("orders", &samples)]).to(SocketAddr::new(machine.ip, 9090)).await;
@@ -44,7 +44,7 @@ async fn fill(machine: &Machine) {
 async fn has_everything(machine: &Machine) {
     let api = machine.api();
     let query = "sum(count_over_time(orders[7h])) or vector(0)";
-    let found = until("a result without a warning", PATIENCE, || api.number(query, now())).await;
+    let found = until("a result without a warning", TIMEOUT, || api.number(query, now())).await;
     assert_eq!(found, SAMPLES as f64);
 }
 
@@ -64,7 +64,7 @@ async fn a_shared_bucket_brings_everything_back() {
     let node = follow(machine, "Replace all nodes");
     fill(machine).await;
     let (api, pushed) = (machine.api(), now());
-    until("the WAL is archived", PATIENCE, || async {
+    until("the WAL is archived", TIMEOUT, || async {
         let since = now() - pushed;
         let lag = api.metric("koios_wal_archive_lag_seconds").await?;
         let is_archived = api.metric("koios_wal_archived_bytes_total").await? > 0.0 && lag + 1.0 < since;

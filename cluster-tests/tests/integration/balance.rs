@@ -12,7 +12,7 @@ const INTERVAL_S: u64 = 5;
 const HUGE: usize = 20_000;
 const SMALL: usize = 1_000;
 const SMALL_TARGETS: usize = 40;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn ownership(api: &Api) -> Result<Value, String> {
     api.data("/api/v1/cluster/ownership", &[]).await
@@ -51,11 +51,11 @@ async fn the_owner_of_a_huge_target_hands_small_ones_over_without_a_gap() {
     let nodes = [first.start(), join("b").start(), join("c").start()];
     for n in &nodes {
         let api = n.api();
-        until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
     }
     let api = nodes[0].api();
     let huge = targets[0].addr.to_string();
-    let since = until("every target is scraped by one node", PATIENCE, || async {
+    let since = until("every target is scraped by one node", TIMEOUT, || async {
         let there = api.number("count(probe_value{n=\"0\"})", now()).await?;
         let data = ownership(&api).await?;
         match (there as usize, &data["uncovered"], &data["double"]) {
@@ -65,7 +65,7 @@ async fn the_owner_of_a_huge_target_hands_small_ones_over_without_a_gap() {
     })
     .await;
     let before = ownership(&api).await.expect("ownership");
-    let data = until("small ones have moved and nobody scrapes twice", PATIENCE, || async {
+    let data = until("small ones have moved and nobody scrapes twice", TIMEOUT, || async {
         let data = ownership(&api).await?;
         let series = series_by_node(&data, &huge);
         let mean = series.values().sum::<usize>() as f64 / 3.0;
@@ -108,7 +108,7 @@ async fn small_ones_left(api: &Api, data: &Value, huge: &str) {
 /// ended.
 async fn no_gap(api: &Api, since: f64, targets: usize) {
     let settled = now();
-    until("two rounds after the move", PATIENCE, || async {
+    until("two rounds after the move", TIMEOUT, || async {
         let oldest = api.number("min(timestamp(probe_value{n=\"0\"}))", now()).await?;
         if oldest > settled + INTERVAL_S as f64 { Ok(()) } else { Err(format!("{oldest}")) }
     })

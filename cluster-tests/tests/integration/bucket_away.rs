@@ -12,7 +12,7 @@ use koios_cluster_tests::test_blocks::{START_MS, samples, serving, write_block};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 use koios_model::Labels;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the time between two refreshes of the catalogue.
 const AWAY: Duration = Duration::from_secs(14);
 const OLD: &str = "count(count_over_time(old[1h]))";
@@ -40,7 +40,7 @@ async fn the_bucket_is_away_for_a_while() {
     let nodes = [first.start(), spec("b").join(&first).start()];
     for node in &nodes {
         let api = node.api();
-        until("both ready", PATIENCE, || api.all_ready(2)).await;
+        until("both ready", TIMEOUT, || api.all_ready(2)).await;
     }
     let long_ago = START_MS as f64 / 1000.0 + 600.0;
     let mut sent = Vec::new();
@@ -65,7 +65,7 @@ async fn the_bucket_is_away_for_a_while() {
     std::fs::rename(&elsewhere, &bucket).expect("it comes back");
     for node in &nodes {
         let api = node.api();
-        until("older times are whole again", PATIENCE, || async {
+        until("older times are whole again", TIMEOUT, || async {
             match api.number(OLD, long_ago).await? {
                 5.0 => Ok(()),
                 n => panic!("silently short: {n}"),
@@ -86,13 +86,13 @@ async fn a_bucket_of_another_cluster_is_not_touched() {
     first.ready().await;
     let elsewhere = scratch();
     let stranger = serving(elsewhere.path(), &bucket, "cluster: {name: us}");
-    let (ended, log) = stranger.run_to_end(PATIENCE);
+    let (ended, log) = stranger.run_to_end(TIMEOUT);
     assert!(ended.is_some_and(|s| !s.success()), "it ends by itself");
     for words in ["cannot open the bucket", "_koios/cluster", "\"eu\"", "\"us\"", "--cluster.name=eu"] {
         assert!(log.contains(words), "want {words:?} in:\n{log}");
     }
     first.terminate();
-    assert!(first.wait(PATIENCE).is_some_and(|s| s.success()));
+    assert!(first.wait(TIMEOUT).is_some_and(|s| s.success()));
     let again = own.start();
     again.ready().await;
     assert_eq!(std::fs::read_to_string(bucket.join("_koios/cluster")).expect("the name"), "eu");

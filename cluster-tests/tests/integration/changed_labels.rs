@@ -19,7 +19,7 @@ use koios_proto::thanos as pb;
 use koios_testing::require;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR_S: i64 = 3600;
 
 /// Configuration of a bucket that several nodes share.
@@ -60,16 +60,17 @@ async fn scraping(spec: &NodeSpec, target: &Exporter, labels: &str) -> Node {
 /// each of `others`, a value of the label `cluster`. Returns their number.
 async fn one_series(api: &Api, samples: f64, others: &[&str]) -> f64 {
     let want: BTreeSet<&str> = others.iter().copied().chain([""]).collect();
-    until("more samples in one series", PATIENCE, || async {
+    until("more samples in one series", TIMEOUT, || async {
         let data = api.query("count_over_time(up{job=\"x\"}[1h])", now()).await?;
         let list = data["result"].as_array().cloned().unwrap_or_default();
         let found: BTreeSet<&str> =
             list.iter().map(|s| s["metric"]["cluster"].as_str().unwrap_or("")).collect();
         let own = list.iter().find(|s| s["metric"]["cluster"].is_null() && s["metric"]["region"].is_null());
         let number = own.and_then(|s| s["value"][1].as_str()?.parse::<f64>().ok()).unwrap_or(0.0);
-        match list.len() == want.len() && found == want && number > samples {
-            true => Ok(number),
-            false => Err(data.to_string()),
+        if list.len() == want.len() && found == want && number > samples {
+            Ok(number)
+        } else {
+            Err(data.to_string())
         }
     })
     .await
@@ -78,7 +79,7 @@ async fn one_series(api: &Api, samples: f64, others: &[&str]) -> f64 {
 /// Stops a node, which writes its head to blocks.
 fn stop(mut node: Node) {
     node.terminate();
-    assert!(node.wait(PATIENCE).is_some_and(|s| s.success()), "{}", node.log());
+    assert!(node.wait(TIMEOUT).is_some_and(|s| s.success()), "{}", node.log());
 }
 
 const LABELS: [&str; 4] = ["cluster: eu1", "cluster: eu2", "cluster: eu2, region: r", ""];
@@ -111,7 +112,7 @@ async fn own_history_stays_one_series_in_a_shared_bucket_and_others_keep_theirs(
     }
     // Another cluster writes to the bucket. Its labels were never those of the first one, which it does not know.
     let other = scraping(&NodeSpec::new("other", root.path()).arg(&bucket), &target, "cluster: us").await;
-    until("data of its own", PATIENCE, || async {
+    until("data of its own", TIMEOUT, || async {
         let n = other.api().number("count_over_time(up{job=\"x\", cluster=\"\"}[1h])", now()).await?;
         if n > 2.0 { Ok(()) } else { Err(format!("{n} samples")) }
     })
@@ -122,7 +123,7 @@ async fn own_history_stays_one_series_in_a_shared_bucket_and_others_keep_theirs(
     one_series(&first.api(), samples + 2.0, &["us"]).await;
     let second =
         scraping(&NodeSpec::new("n1", root.path()).arg(&bucket).join(&spec), &target, "cluster: eu4").await;
-    until("two ready nodes", PATIENCE, || async { second.api().all_ready(2).await }).await;
+    until("two ready nodes", TIMEOUT, || async { second.api().all_ready(2).await }).await;
     one_series(&second.api(), samples + 2.0, &["us"]).await;
     for (query, series) in [("eu1", 0), ("eu4", 0), ("us", 1)] {
         let found =
@@ -204,7 +205,7 @@ impl Stage {
         let beside = spec.clone().arg(format!("--prometheus.data-dir={}", data(path).display()));
         let nodes = vec![beside.start(), node("n1").join(&beside).start()];
         let stage = Self { nodes, spec, prometheus, start, samples: 120, root };
-        until("two ready nodes", PATIENCE, || async { stage.nodes[1].api().all_ready(2).await }).await;
+        until("two ready nodes", TIMEOUT, || async { stage.nodes[1].api().all_ready(2).await }).await;
         stage.uploaded(1).await;
         stage.each_sample_counts_once().await;
         stage
@@ -213,7 +214,7 @@ impl Stage {
     /// Waits until so many blocks are in the bucket and both nodes read them there.
     async fn uploaded(&self, blocks: usize) {
         for node in &self.nodes {
-            until("the blocks are read from the bucket", PATIENCE, || async {
+            until("the blocks are read from the bucket", TIMEOUT, || async {
                 let at = now().to_string();
                 let query = "sum(count_over_time(visits[3d]))";
                 let nobody = "{__address__=\"nobody:1\"}";
@@ -233,7 +234,7 @@ impl Stage {
         let (status, body) = their.post_form("/-/reload", "").await.expect("an answer");
         assert_eq!(status, 200, "{body}");
         for node in &self.nodes {
-            until("the nodes know the labels", PATIENCE, || async {
+            until("the nodes know the labels", TIMEOUT, || async {
                 let (_, stores) = node.api().get("/api/v1/stores", &[]).await?;
                 if stores.contains(shown) { Ok(()) } else { Err(stores) }
             })
@@ -262,7 +263,7 @@ impl Stage {
             // Complete answers have no warning. The nodes may not know yet that the Prometheus is back.
             let api = node.api();
             let ask = || api.data("/api/v1/query_range", &range);
-            let line = until("a complete answer", PATIENCE, ask).await;
+            let line = until("a complete answer", TIMEOUT, ask).await;
             let points = line["result"][0]["values"].as_array().cloned().unwrap_or_default();
             let wrong: Vec<&Value> = points.iter().filter(|p| p[1] != "1").collect();
             assert!(points.len() == self.samples && wrong.is_empty(), "{}: {wrong:?}", points.len());
@@ -285,7 +286,7 @@ async fn a_renamed_prometheus_counts_once() {
     stage.each_sample_counts_once().await;
     stage.prometheus = start_prometheus(&root, port);
     let their = Api::new(([127, 0, 0, 1], port).into());
-    until("the Prometheus", PATIENCE, || their.ready()).await;
+    until("the Prometheus", TIMEOUT, || their.ready()).await;
     stage.each_sample_counts_once().await;
     stage.each_moment_has_one_series().await;
     stage.rename("cluster: eu, site: new, member: a", "\"member\"").await;
@@ -314,7 +315,7 @@ async fn a_renamed_prometheus_counts_once_without_its_data_directory() {
     stage.nodes[0].kill();
     stage.nodes[0] = stage.spec.start();
     stage.nodes[0].ready().await;
-    until("two ready nodes", PATIENCE, || async { stage.nodes[1].api().all_ready(2).await }).await;
+    until("two ready nodes", TIMEOUT, || async { stage.nodes[1].api().all_ready(2).await }).await;
     stage.rename("cluster: us, site: old", "\"us\"").await;
     stage.nodes[0].kill();
     stage.nodes[0] = stage.spec.start();

@@ -10,7 +10,7 @@ use koios_cluster_tests::{Api, binary, free_ports, scratch, until, within};
 use koios_model::Labels;
 use koios_testing::{certs, require};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A name, the prefix of paths, the number of flags without effect, and the arguments.
 type UsualLine = (&'static str, &'static str, usize, &'static str);
@@ -140,7 +140,7 @@ async fn start(dir: &Path, (name, prefix, notes, line): UsualLine, peer: u16) ->
         .stderr(File::create(&log).unwrap());
     let process = Process { child: command.spawn().unwrap(), log, ports };
     let path = format!("{prefix}/-/ready");
-    let ready = within(PATIENCE, || text(ports[0], &path, &[])).await;
+    let ready = within(TIMEOUT, || text(ports[0], &path, &[])).await;
     let log = fs::read_to_string(&process.log).unwrap();
     assert!(ready.is_ok(), "{name}: {log}");
     assert_eq!(log.matches("has no effect here, because").count(), notes, "{name}: {log}");
@@ -178,7 +178,7 @@ async fn ten_usual_command_lines_start() {
     let query = start(dir, QUERY_OF_CHART, store.ports[1]).await;
 
     let (port, at) = (query.ports[0], START_MS / 1000 + 3600);
-    until("the query reads the store over TLS", PATIENCE, || async {
+    until("the query reads the store over TLS", TIMEOUT, || async {
         let params = [("query", "sum_over_time(a[1m:])"), ("time", &at.to_string())];
         let body = text(port, "/thanos/api/v1/query", &params).await?;
         if body.contains("\"42\"") && !body.contains("warnings") { Ok(()) } else { Err(body) }

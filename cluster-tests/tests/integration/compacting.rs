@@ -16,7 +16,7 @@ use koios_model::{BlockId, Labels, SampleColumns};
 use koios_testing::{require, shared};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the compaction tool on the bucket below `root`.
 fn compact(root: &Path, flags: &[&str]) -> Output {
@@ -108,9 +108,9 @@ async fn debians_tools_read_it(root: &Path) {
     let theirs = prometheus(&root.join("bucket"), &config);
     let api = Api::new(([127, 0, 0, 1], theirs.port).into());
     let ask = [("query", "count({__name__=~\"demo_.*\"})"), ("time", "1790300000")];
-    let data = until("Prometheus reads the blocks", PATIENCE, || api.data("/api/v1/query", &ask)).await;
+    let data = until("Prometheus reads the blocks", TIMEOUT, || api.data("/api/v1/query", &ask)).await;
     assert_eq!(data["result"][0]["value"][1], "61");
-    theirs.end(PATIENCE);
+    theirs.end(TIMEOUT);
 }
 
 /// An unreadable block is marked and stays, an incomplete upload is deleted, and the other blocks are compacted.
@@ -197,7 +197,7 @@ async fn a_lone_node_downsamples_its_own_blocks() {
         let values = data["result"].as_array().into_iter().flatten();
         Ok::<_, String>(values.map(|s| s["value"][1].as_str().unwrap_or("").to_owned()).collect::<Vec<_>>())
     };
-    until("raw samples go, and queries for them say so", PATIENCE, async || {
+    until("raw samples go, and queries for them say so", TIMEOUT, async || {
         let params =
             [("query", "count_over_time(gauge[243m])"), ("time", &at), ("max_source_resolution", "0s")];
         let (_, body) = api.get("/api/v1/query", &params).await?;

@@ -10,7 +10,7 @@ use koios_cluster_tests::{Api, Node, NodeSpec, binary, scratch, until};
 use koios_testing::data;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node on a copy of a storage directory, with the configuration that wrote it.
 fn on_copy_of(name: &str, root: &Path) -> NodeSpec {
@@ -26,7 +26,7 @@ async fn before_and_after_a_restart(spec: &NodeSpec, check: impl AsyncFn(&Node))
         node.ready().await;
         check(&node).await;
         node.terminate();
-        assert!(node.wait(PATIENCE).is_some_and(|status| status.success()), "{}", node.log());
+        assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()), "{}", node.log());
     }
 }
 
@@ -134,6 +134,6 @@ async fn every_route_metric_and_field_is_still_there() {
 
     // Some metrics and lists appear with the first scrape.
     let (metrics, fields) = (promised("metric"), promised("field"));
-    until("all metrics", PATIENCE, || has_metrics(&api, &metrics)).await;
-    until("all fields", PATIENCE, || has_fields(&api, &fields)).await;
+    until("all metrics", TIMEOUT, || has_metrics(&api, &metrics)).await;
+    until("all fields", TIMEOUT, || has_fields(&api, &fields)).await;
 }

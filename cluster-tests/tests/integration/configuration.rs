@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Three jobs that scrape the node `own`: a simple one, one with a password, and one whose targets are in files.
 fn configuration(own: &NodeSpec, more: &str) -> String {
@@ -71,22 +71,22 @@ async fn a_node_without_a_file_follows_keeps_and_passes_on() {
     let mut b = NodeSpec::new("b", root.path()).join(&first).start();
     b.ready().await;
     assert!(b.log().contains("config   the cluster's, from a"));
-    until("b has it", PATIENCE, || has(&b, "job_name: open")).await;
+    until("b has it", TIMEOUT, || has(&b, "job_name: open")).await;
     // Without encryption, everything that needs a secret or a file stays on the node that has it, and both nodes report
     // that.
     for (api, who) in [(b.api(), "this node"), (a.api(), "b")] {
         let fix = "set --cluster.secret-file";
         let password = format!("{who} does not have job password: it contains a secret; {fix}");
         let files = format!("{who} does not have job files: it refers to files; {fix}");
-        until("what is left out is told", PATIENCE, || says(&api, &password)).await;
-        until("what is left out is told", PATIENCE, || says(&api, &files)).await;
+        until("what is left out is told", TIMEOUT, || says(&api, &password)).await;
+        until("what is left out is told", TIMEOUT, || says(&api, &files)).await;
     }
     // A node that joins with another file does not change what others follow, and is reported.
     let other = root.path().join("other.yml");
     fs::write(&other, "scrape_configs: [{job_name: other}]").expect("another configuration");
     let mut c = NodeSpec::new("c", root.path()).join(&first).config(&other).start();
     c.ready().await;
-    until("the difference is told", PATIENCE, || {
+    until("the difference is told", TIMEOUT, || {
         let api = b.api();
         async move {
             says(&api, "another configuration is on c: only there: job other; only here: global, job files")
@@ -98,16 +98,16 @@ async fn a_node_without_a_file_follows_keeps_and_passes_on() {
     // A change of the file reaches the other node.
     fs::write(&file, configuration(&first, "- job_name: new\n")).expect("a change");
     reload(&a).await;
-    until("b has the change", PATIENCE, || has(&b, "job_name: new")).await;
+    until("b has the change", TIMEOUT, || has(&b, "job_name: new")).await;
     // The configuration survives the node that had the file, and reaches new nodes.
     a.kill();
     let d = NodeSpec::new("d", root.path()).join(&b.spec).start();
-    until("d has it from b", PATIENCE, || has(&d, "job_name: new")).await;
+    until("d has it from b", TIMEOUT, || has(&d, "job_name: new")).await;
     drop(d);
     c.kill();
     b.kill();
     let b = b.spec.start();
-    until("b goes by what it kept", PATIENCE, || has(&b, "job_name: new")).await;
+    until("b goes by what it kept", TIMEOUT, || has(&b, "job_name: new")).await;
 }
 
 #[tokio::test]
@@ -122,10 +122,10 @@ async fn secrets_and_files_come_along_sealed() {
     a.ready().await;
     let b = NodeSpec::new("b", root.path()).join(&first).arg(&flag).start();
     b.ready().await;
-    until("b has all of it", PATIENCE, || has(&b, "job_name: files")).await;
+    until("b has all of it", TIMEOUT, || has(&b, "job_name: files")).await;
     has(&b, "job_name: password").await.expect("all of it");
     // Its external labels apply from the first response on.
-    until("its answers have the external labels", PATIENCE, || async {
+    until("its answers have the external labels", TIMEOUT, || async {
         let (_, series) = b.api().get("/federate", &[("match[]", "up")]).await?;
         let all = series.lines().filter(|l| l.starts_with("up{")).all(|l| l.contains("region=\"eu\""));
         assert!(all, "{series}");
@@ -136,7 +136,7 @@ async fn secrets_and_files_come_along_sealed() {
     let more = format!("\u{feff}- targets: ['{}']\r\n", b.spec.http());
     fs::write(file.with_file_name("targets").join("two.yml"), more).expect("more targets");
     let copies = b.spec.dir.join("cluster/configuration/files");
-    until("the new file is there", PATIENCE, || async {
+    until("the new file is there", TIMEOUT, || async {
         let dirs = fs::read_dir(&copies).map_err(|e| e.to_string())?;
         let found = dirs.flatten().any(|d| d.path().join("two.yml").exists());
         if found { Ok(()) } else { Err("not yet".to_owned()) }
@@ -145,7 +145,7 @@ async fn secrets_and_files_come_along_sealed() {
     // The remaining node scrapes all targets, with the labels from the files.
     a.kill();
     let api = b.api();
-    until("b scrapes all targets of the files", PATIENCE, || async {
+    until("b scrapes all targets of the files", TIMEOUT, || async {
         let targets = api.data("/api/v1/targets", &[("state", "active")]).await?;
         let active = targets["activeTargets"].as_array().ok_or("no targets")?;
         let files: std::collections::BTreeSet<&str> =
@@ -153,5 +153,5 @@ async fn secrets_and_files_come_along_sealed() {
         if files.into_iter().eq(["one", "two"]) { Ok(()) } else { Err(targets.to_string()) }
     })
     .await;
-    until("the one that lives is up", PATIENCE, || up(&api, "files", "file", &["two"])).await;
+    until("the one that lives is up", TIMEOUT, || up(&api, "files", "file", &["two"])).await;
 }

@@ -14,7 +14,7 @@ use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
 const TARGETS: usize = 5;
 const SERIES: usize = 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// After gossip has forgotten a node, its last sign of life is known to a minute only.
 const FORGOTTEN: Duration = Duration::from_secs(120);
 /// No sample has one copy for longer. Counted from the moment when a second node is ready.
@@ -56,7 +56,7 @@ impl Cluster {
         it.nodes.extend(names[1..].iter().map(|name| spec(name).join(&first).start()));
         for node in &it.nodes {
             let api = node.api();
-            until("all are ready", PATIENCE, || api.all_ready(names.len())).await;
+            until("all are ready", TIMEOUT, || api.all_ready(names.len())).await;
         }
         it
     }
@@ -154,9 +154,9 @@ async fn a_lost_disk_gets_its_second_copies_back() {
     c.nodes[2].ready().await;
     for node in &c.nodes {
         let api = node.api();
-        until("all are ready", PATIENCE, || api.all_ready(3)).await;
+        until("all are ready", TIMEOUT, || api.all_ready(3)).await;
     }
-    c.has_two_copies(PATIENCE).await;
+    c.has_two_copies(TIMEOUT).await;
     c.lose("n2");
     c.answers_for(Duration::from_secs(10)).await;
     c.has_every_sample().await;
@@ -184,7 +184,7 @@ async fn lose_two_nodes(koios: &str) {
         let api = node.api();
         until("two nodes are left", FORGOTTEN, || api.all_ready(2)).await;
     }
-    c.has_two_copies(PATIENCE).await;
+    c.has_two_copies(TIMEOUT).await;
     c.lose("n2");
     c.answers_for(Duration::from_secs(10)).await;
     c.has_every_sample().await;
@@ -201,7 +201,7 @@ async fn a_node_is_forgotten_by_command_also_by_nodes_that_were_down() {
     let down = c.nodes[1].spec.clone();
     c.nodes[1].kill();
     let api = c.nodes[0].api();
-    until("both are dead", PATIENCE, || async {
+    until("both are dead", TIMEOUT, || async {
         let states = api.nodes().await?;
         if states["n1"] == "dead" && states["n3"] == "dead" { Ok(()) } else { Err(format!("{states:?}")) }
     })
@@ -209,7 +209,7 @@ async fn a_node_is_forgotten_by_command_also_by_nodes_that_were_down() {
     assert!(api.number("count(probe_value)", now()).await.is_err(), "data is missing");
     let done = forget("n1", &c.nodes[0]);
     assert!(done.0 && done.1.contains("n1 is forgotten"), "{done:?}");
-    until("it is no longer listed", PATIENCE, || async {
+    until("it is no longer listed", TIMEOUT, || async {
         let states = api.nodes().await?;
         if states.contains_key("n1") { Err(format!("{states:?}")) } else { Ok(()) }
     })
@@ -217,14 +217,14 @@ async fn a_node_is_forgotten_by_command_also_by_nodes_that_were_down() {
     c.nodes[1] = down.start();
     for node in &c.nodes {
         let api = node.api();
-        until("two nodes are left", PATIENCE, || api.all_ready(2)).await;
-        until("answers are complete", PATIENCE, || api.number("count(probe_value)", now())).await;
+        until("two nodes are left", TIMEOUT, || api.all_ready(2)).await;
+        until("answers are complete", TIMEOUT, || api.number("count(probe_value)", now())).await;
     }
-    c.has_two_copies(PATIENCE).await;
+    c.has_two_copies(TIMEOUT).await;
     c.nodes[1].kill();
     c.nodes[1] = down.start();
     let api = c.nodes[1].api();
-    until("the list is kept on disk", PATIENCE, || api.all_ready(2)).await;
+    until("the list is kept on disk", TIMEOUT, || api.all_ready(2)).await;
     is_welcome_again(&mut c, "n1", &down).await;
 }
 
@@ -233,6 +233,6 @@ async fn is_welcome_again(c: &mut Cluster, name: &str, other: &NodeSpec) {
     c.nodes.push(NodeSpec::new(name, c.dir.path()).config(&config).join(other).start());
     for node in &c.nodes {
         let api: Api = node.api();
-        until("three nodes again", PATIENCE, || api.all_ready(3)).await;
+        until("three nodes again", TIMEOUT, || api.all_ready(3)).await;
     }
 }

@@ -12,7 +12,7 @@ use koios_cluster_tests::test_blocks::write_block_at;
 use koios_cluster_tests::{Api, Node, NodeSpec, all_cases, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const MINUTE: i64 = 60_000;
 const ADMIN: &str = "--web.enable-admin-api";
@@ -85,7 +85,7 @@ impl Run {
         let (t, at) = (self.time_within(minutes), self.any_node());
         self.steps.push(format!("write {t}"));
         let http = self.nodes[at].spec.http();
-        until("the write is taken", PATIENCE, || async move {
+        until("the write is taken", TIMEOUT, || async move {
             let reply = Push::v1(NAMES.map(|name| named(name, &[(t, 1.0)])).to_vec()).to(http).await?;
             if reply.status == 204 { Ok(()) } else { Err(format!("{reply:?}")) }
         })
@@ -110,7 +110,7 @@ impl Run {
         self.model.extend(NAMES.map(|name| (name.to_owned(), t)));
         for node in &self.nodes {
             let api = node.api();
-            until("the block is imported", PATIENCE, || async {
+            until("the block is imported", TIMEOUT, || async {
                 if stored(&api).await?.contains(&("c".to_owned(), t)) { Ok(()) } else { Err(node.log()) }
             })
             .await;
@@ -133,7 +133,7 @@ impl Run {
         let at = self.any_node();
         self.steps.push(format!("{deletion:?} on {}", self.nodes[at].spec.name));
         let run = &*self;
-        until("the deletion is done", PATIENCE, || async move {
+        until("the deletion is done", TIMEOUT, || async move {
             let (status, body) = run.send(at, deletion).await;
             assert!([204, 503].contains(&status), "{status} {body}: {:#?}", run.steps);
             if status == 204 { Ok(()) } else { Err(body) }
@@ -172,7 +172,7 @@ impl Run {
         self.steps.push(format!("stop {}, clean: {is_clean}", node.spec.name));
         if is_clean {
             node.terminate();
-            assert!(node.wait(PATIENCE).is_some(), "{}", node.log());
+            assert!(node.wait(TIMEOUT).is_some(), "{}", node.log());
         }
         self.away = Some(node.spec.clone());
         drop(node);
@@ -196,8 +196,8 @@ impl Run {
         all_ready(&self.nodes).await;
         for node in &self.nodes {
             let api = node.api();
-            until("all nodes answer", PATIENCE, || api.data("/api/v1/rules", &[])).await;
-            until("all nodes are ready", PATIENCE, || api.all_ready(self.nodes.len())).await;
+            until("all nodes answer", TIMEOUT, || api.data("/api/v1/rules", &[])).await;
+            until("all nodes are ready", TIMEOUT, || api.all_ready(self.nodes.len())).await;
         }
     }
 
@@ -206,7 +206,7 @@ impl Run {
         for node in &self.nodes {
             let (api, name) = (node.api(), &node.spec.name);
             let found = match self.away {
-                None => until("an answer without a warning", PATIENCE, || stored(&api)).await,
+                None => until("an answer without a warning", TIMEOUT, || stored(&api)).await,
                 Some(_) => stored(&api).await.unwrap_or_default(),
             };
             let lacks = Vec::from_iter(self.model.difference(&found).filter(|_| self.away.is_none()));

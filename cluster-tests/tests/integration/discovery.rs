@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 const REFRESH: Duration = Duration::from_secs(2);
 const TARGETS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response of the server, and the requests that it got.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Server {
     /// Waits for this many more requests and returns how long that took.
     async fn asked(&self, more: usize) -> Duration {
         let (start, wanted) = (Instant::now(), self.requests() + more);
-        until("the server is asked", PATIENCE, || async {
+        until("the server is asked", TIMEOUT, || async {
             let n = self.requests();
             if n >= wanted { Ok(()) } else { Err(format!("{n} requests, {wanted} wanted")) }
         })
@@ -114,7 +114,7 @@ async fn targets(api: &Api) -> Result<u64, String> {
 async fn until_targets(nodes: &[&Node], wanted: u64) {
     for n in nodes {
         let api = n.api();
-        until("the targets are scraped", PATIENCE, || async {
+        until("the targets are scraped", TIMEOUT, || async {
             match targets(&api).await? {
                 n if n == wanted => Ok(()),
                 n => Err(format!("{n} targets, {wanted} wanted")),
@@ -160,11 +160,11 @@ async fn a_source_is_asked_once_a_zone_and_no_error_of_it_costs_a_target() {
     let mut nodes = vec![first.start(), join("b").start(), join("c").start()];
     for n in &nodes {
         let api = n.api();
-        until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
     }
     let all: Vec<&Node> = nodes.iter().collect();
     until_targets(&all, TARGETS as u64).await;
-    let leads = until("one of them leads", PATIENCE, || leader(&all)).await;
+    let leads = until("one of them leads", TIMEOUT, || leader(&all)).await;
 
     // One request per refresh interval, not three.
     let took = server.asked(5).await;
@@ -180,14 +180,14 @@ async fn a_source_is_asked_once_a_zone_and_no_error_of_it_costs_a_target() {
     server.tell(500, "text/plain", "away");
     nodes.remove(leads).kill();
     let all: Vec<&Node> = nodes.iter().collect();
-    until("another leads", PATIENCE, || leader(&all)).await;
+    until("another leads", TIMEOUT, || leader(&all)).await;
     server.asked(2).await;
     server.tell(200, "text/html", &list.replace("x", "y"));
     server.asked(2).await;
     server.tell(200, "application/json", "[{\"targets\": [\"a:");
     server.asked(2).await;
     until_targets(&all, TARGETS as u64).await;
-    let leads = until("one leads", PATIENCE, || leader(&all)).await;
+    let leads = until("one leads", TIMEOUT, || leader(&all)).await;
     let failures = metric(&all[leads].api(), "prometheus_sd_refresh_failures_total").await.expect("metrics");
     assert!(failures >= 5.0, "{failures} failures");
 
@@ -202,7 +202,7 @@ async fn a_source_is_asked_once_a_zone_and_no_error_of_it_costs_a_target() {
 /// All nodes stop. After a restart they still know their targets, although the server is gone.
 async fn remembered(nodes: Vec<Node>, server: Server, addresses: &[String]) {
     let specs: Vec<NodeSpec> = nodes.iter().map(|n| n.spec.clone()).collect();
-    until("the lists are on disk", PATIENCE, || async {
+    until("the lists are on disk", TIMEOUT, || async {
         let kept = |s: &NodeSpec| {
             let mut files = std::fs::read_dir(s.dir.join("discovery")).map_err(|e| e.to_string())?;
             let file = files.next().ok_or("no list")?.map_err(|e| e.to_string())?;

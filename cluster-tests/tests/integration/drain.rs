@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 const INTERVAL_MS: i64 = 1000;
 const SERIES: usize = 20;
 const DRAIN: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// A time this many seconds ago gets no more samples.
 const SETTLED_S: f64 = 3.0;
 
@@ -47,7 +47,7 @@ async fn samples(api: &Api, at: f64) -> Result<Samples, String> {
 
 /// Waits until every series has `count` samples. Returns a settled time and the samples up to it.
 async fn grown(api: &Api, targets: usize, count: usize) -> (f64, Samples) {
-    until("enough samples", PATIENCE, || async {
+    until("enough samples", TIMEOUT, || async {
         let at = now() - SETTLED_S;
         let all = samples(api, at).await?;
         let least = all.values().map(Vec::len).min().unwrap_or(0);
@@ -121,7 +121,7 @@ fn drain(node: &mut Node) {
 
 /// Waits until a node sees another one as ready.
 async fn knows(api: &Api, name: &str) {
-    until("the news of a ready node", PATIENCE, || async {
+    until("the news of a ready node", TIMEOUT, || async {
         let nodes = api.nodes().await?;
         if nodes.get(name).is_some_and(|s| s == "ready") { Ok(()) } else { Err(format!("{nodes:?}")) }
     })
@@ -180,8 +180,8 @@ async fn a_drained_node_leaves_nothing_behind() {
     let second = on_bucket("b").join(&first);
     let (mut a, mut b) = (first.start(), second.start());
     let (api_a, api_b) = (a.api(), b.api());
-    until("two ready nodes", PATIENCE, || api_b.all_ready(2)).await;
-    until("two ready nodes", PATIENCE, || api_a.all_ready(2)).await;
+    until("two ready nodes", TIMEOUT, || api_b.all_ready(2)).await;
+    until("two ready nodes", TIMEOUT, || api_a.all_ready(2)).await;
 
     let (at, before) = grown(&api_b, 3, 12).await;
     assert_eq!(samples(&api_a, at).await.expect("complete"), before, "both nodes answer the same");
@@ -194,7 +194,7 @@ async fn a_drained_node_leaves_nothing_behind() {
         ranges.iter().any(|(min, _)| *min <= head.0) && ranges.iter().any(|(_, max)| *max > head.1),
         "{ranges:?} do not cover {head:?}"
     );
-    until("b knows that a left", PATIENCE, || async {
+    until("b knows that a left", TIMEOUT, || async {
         let nodes = api_b.nodes().await?;
         let states = (nodes.get("a").map(String::as_str), nodes.get("b").map(String::as_str));
         if states == (Some("left"), Some("ready")) { Ok(()) } else { Err(format!("{nodes:?}")) }
@@ -216,7 +216,7 @@ async fn a_drained_node_leaves_nothing_behind() {
     let third = on_bucket("c").join(&second);
     let c = third.start();
     let api_c = c.api();
-    until("c and b are ready, a has left", PATIENCE, || async {
+    until("c and b are ready, a has left", TIMEOUT, || async {
         let nodes = api_c.nodes().await?;
         let ready = nodes.values().filter(|s| *s == "ready").count();
         if ready == 2 { Ok(()) } else { Err(format!("{nodes:?}")) }
@@ -225,7 +225,7 @@ async fn a_drained_node_leaves_nothing_behind() {
     assert_eq!(samples(&api_c, at).await.expect("complete beside b"), before);
     knows(&api_b, "c").await;
     drain(&mut b);
-    until("c alone answers", PATIENCE, || async {
+    until("c alone answers", TIMEOUT, || async {
         let found = samples(&api_c, at).await?;
         assert_eq!(found, before, "a silently different answer");
         Ok(())

@@ -5,7 +5,7 @@ use std::time::Duration;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Exporter, Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Every `koios_` metric of release 4e4120c.
 const METRICS: &str = "\
@@ -99,10 +99,8 @@ async fn node(has_bucket: bool) -> (tempfile::TempDir, Exporter, Node) {
     let text = format!("type: FILESYSTEM\nconfig:\n  directory: {}\n", dir.path().join("bucket").display());
     std::fs::write(&bucket, text).expect("bucket file");
     let spec = NodeSpec::new("solo", dir.path()).config(&config);
-    let spec = match has_bucket {
-        true => spec.arg(format!("--objstore.config-file={}", bucket.display())),
-        false => spec,
-    };
+    let spec =
+        if has_bucket { spec.arg(format!("--objstore.config-file={}", bucket.display())) } else { spec };
     let node = spec.start();
     node.ready().await;
     (dir, target, node)
@@ -112,7 +110,7 @@ async fn node(has_bucket: bool) -> (tempfile::TempDir, Exporter, Node) {
 async fn every_old_metric_is_exported() {
     let (_dir, _target, shared) = node(true).await;
     let (_own_dir, _own_target, own) = node(false).await;
-    until("all metrics", PATIENCE, || async {
+    until("all metrics", TIMEOUT, || async {
         let text = shared.api().get("/metrics", &[]).await?.1 + &own.api().get("/metrics", &[]).await?.1;
         let has = |name: &&str| text.contains(&format!("\n# TYPE {name} "));
         let missing: Vec<&str> = METRICS.split_whitespace().filter(|name| !has(name)).collect();
@@ -125,7 +123,7 @@ async fn every_old_metric_is_exported() {
 async fn every_old_field_of_the_cluster_is_answered() {
     let (_dir, _target, node) = node(true).await;
     for (path, fields) in FIELDS.iter().chain(NEW_FIELDS) {
-        until("all fields", PATIENCE, || async {
+        until("all fields", TIMEOUT, || async {
             let data = node.api().data(path, &[]).await?;
             let is_missing = |field: &&str| data.pointer(&format!("/{field}")).is_none();
             let missing: Vec<&str> = fields.split_whitespace().filter(is_missing).collect();

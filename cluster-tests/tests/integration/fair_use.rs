@@ -9,7 +9,7 @@ use koios_cluster_tests::test_blocks::{START_MS, samples, served, serving, write
 use koios_cluster_tests::{Api, Exporter, NodeSpec, scratch, until};
 use koios_model::Labels;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_queries_pass_expensive_ones() {
@@ -41,7 +41,7 @@ async fn small_queries_pass_expensive_ones() {
         let used = api.metric("process_cpu_seconds_total").await? - before;
         if used > 1.0 { Ok(()) } else { Err(format!("{used} s of CPU time")) }
     };
-    until("the expensive queries run", PATIENCE, running).await;
+    until("the expensive queries run", TIMEOUT, running).await;
     for i in 0..20 {
         let small = format!("load{{i=\"{i:03}\"}}");
         assert!(api.number(&small, at).await.is_ok(), "{small}");
@@ -66,9 +66,9 @@ async fn the_self_check_finds_that_queries_get_no_answer() {
         let (_, page) = node.api().get("/cluster", &[]).await?;
         if page.contains(words) { Ok(()) } else { Err(page) }
     };
-    until("the problem is shown", PATIENCE, || says("does not answer a small query")).await;
+    until("the problem is shown", TIMEOUT, || says("does not answer a small query")).await;
     client.abort();
-    until("it is over", PATIENCE, || says("healthy")).await;
+    until("it is over", TIMEOUT, || says("healthy")).await;
 }
 
 /// Times and values of the series `up` of a job in the last 30 s, milliseconds.
@@ -104,7 +104,7 @@ async fn a_target_that_hangs_or_is_large_costs_only_its_own_scrapes() {
         let up = large.iter().filter(|(_, up)| up == "1").count();
         if up > 2 && hangs.len() > 8 { Ok(()) } else { Err(format!("large {large:?}, hanging {hangs:?}")) }
     };
-    until("both were scraped several times", PATIENCE, scraped).await;
+    until("both were scraped several times", TIMEOUT, scraped).await;
     for (job, up) in [("hangs", "0"), ("small", "1")] {
         let seen = ups(&api, job).await.expect("scraped");
         assert!(seen.iter().all(|(_, value)| value == up), "{job}: {seen:?}");

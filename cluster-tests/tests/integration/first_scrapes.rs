@@ -6,7 +6,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Exporter, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn only_the_first_node_scrapes_before_the_scheduled_time() {
@@ -22,12 +22,12 @@ async fn only_the_first_node_scrapes_before_the_scheduled_time() {
     std::fs::write(&file, format!("scrape_configs:\n{}", jobs.concat())).unwrap();
     let first = NodeSpec::new("n0", dir.path()).config(&file).start();
     let api = first.api();
-    let at = until("the first sample", PATIENCE, || api.number("timestamp(up{job='rare'})", now())).await;
+    let at = until("the first sample", TIMEOUT, || api.number("timestamp(up{job='rare'})", now())).await;
     assert!(at >= begun, "the sample has its real time");
 
     let second = NodeSpec::new("n1", dir.path()).config(&file).join(&first.spec).start();
     let api = second.api();
-    until("several scrapes by the second node", PATIENCE, || async {
+    until("several scrapes by the second node", TIMEOUT, || async {
         let stored = api.metric(r#"prometheus_tsdb_head_samples_appended_total{type="float"}"#).await?;
         if stored >= 18.0 { Ok(()) } else { Err(format!("{stored} samples")) }
     })

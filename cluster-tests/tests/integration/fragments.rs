@@ -12,7 +12,7 @@ use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use koios_model::{BlockId, Labels, SampleColumns};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: i64 = 3_600_000;
 const SERIES: i64 = 40;
 
@@ -66,17 +66,17 @@ async fn three(dir: &Path, hours: i64, query: [&str; 3]) -> Vec<Node> {
     let nodes: Vec<Node> = specs.iter().map(NodeSpec::start).collect();
     for node in &nodes {
         let api = node.api();
-        until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
         let seen = async || match api.number("count(made_total)", START_MS as f64 / 1000.0 + 1800.0).await? {
             n if n == SERIES as f64 => Ok(()),
             n => Err(format!("{n} series")),
         };
-        until("the bucket is seen", PATIENCE, seen).await;
+        until("the bucket is seen", TIMEOUT, seen).await;
         let shared = async || match api.metric("koios_cluster_nodes_loading_blocks").await? {
             0.0 => Ok(()),
             n => Err(format!("{n} nodes still load their blocks")),
         };
-        until("all are asked", PATIENCE, shared).await;
+        until("all are asked", TIMEOUT, shared).await;
     }
     nodes
 }

@@ -22,7 +22,7 @@ use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, until};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const DRAIN: Duration = Duration::from_secs(60);
 const TARGETS: usize = 24;
 const SERIES: usize = 6;
@@ -79,7 +79,7 @@ impl Load {
                 };
                 Push::v1((0..WRITTEN).map(row).collect())
             };
-            until("the batch is taken", PATIENCE, || async {
+            until("the batch is taken", TIMEOUT, || async {
                 match batch().to(self.node()).await {
                     Ok(reply) if reply.status == 204 => Ok(()),
                     other => {
@@ -142,7 +142,7 @@ impl Cluster {
         self.nodes.extend(self.specs[from..to].iter().map(NodeSpec::start));
         for node in &self.nodes {
             let api = node.api();
-            until("all are ready", PATIENCE, || api.all_ready(to)).await;
+            until("all are ready", TIMEOUT, || api.all_ready(to)).await;
         }
         *locked(&self.load.open) = self.nodes.iter().map(|n| n.spec.http()).collect();
     }
@@ -165,7 +165,7 @@ impl Cluster {
             assert!(status.is_some_and(|s| s.success()), "{}: {status:?}\n{}", last.spec.name, last.log());
             for node in &self.nodes {
                 let api = node.api();
-                until("all know that it left", PATIENCE, || async {
+                until("all know that it left", TIMEOUT, || async {
                     let nodes = api.nodes().await?;
                     if nodes[&last.spec.name] == "left" { Ok(()) } else { Err(format!("{nodes:?}")) }
                 })
@@ -327,7 +327,7 @@ async fn three_five_three_without_a_bucket() {
 
 /// Checks that every acknowledged sample exists exactly once, and no sample that was never sent.
 async fn check_pushed(api: &Api, acked: &BTreeMap<usize, BTreeSet<i64>>) {
-    let all = until("whole answers", PATIENCE, || points(api, "load", now())).await;
+    let all = until("whole answers", TIMEOUT, || points(api, "load", now())).await;
     assert_eq!(all.len(), WRITERS * WRITTEN);
     for (labels, list) in &all {
         let labels: Value = serde_json::from_str(labels).expect("labels");
@@ -344,7 +344,7 @@ async fn check_pushed(api: &Api, acked: &BTreeMap<usize, BTreeSet<i64>>) {
 /// Checks that every series of every target has a sample for each interval, with increasing scrape counts.
 async fn check_scraped(api: &Api) {
     let at = now() - SETTLED_S;
-    let all = until("whole answers", PATIENCE, || points(api, "probe_value", at)).await;
+    let all = until("whole answers", TIMEOUT, || points(api, "probe_value", at)).await;
     assert_eq!(all.len(), TARGETS * SERIES);
     for (labels, list) in &all {
         for pair in list.windows(2) {
@@ -358,6 +358,6 @@ async fn check_scraped(api: &Api) {
             assert!(pair[1].1 > pair[0].1, "{labels}: {pair:?}");
         }
     }
-    let up = until("whole answers", PATIENCE, || points(api, "up", at)).await;
+    let up = until("whole answers", TIMEOUT, || points(api, "up", at)).await;
     assert!(up.len() == TARGETS && up.values().flatten().all(|(_, v)| *v == 1.0), "{up:?}");
 }

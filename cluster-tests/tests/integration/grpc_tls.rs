@@ -9,7 +9,7 @@ use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 use koios_testing::certs::authority;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn secured(spec: NodeSpec, certs: &Path) -> NodeSpec {
     let file = |name: &str| certs.join(name).display().to_string();
@@ -50,12 +50,12 @@ async fn who_has_the_certificates_is_answered_and_nobody_else() {
     let second = secured(NodeSpec::new("s1", certs), certs).join(&spec).start();
     for node in [&first, &second] {
         let api = node.api();
-        until("two ready nodes", PATIENCE, || api.all_ready(2)).await;
+        until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
     }
     let sent = Push::v1(vec![named("kept_private", &[(ms(), 7.0)])]).to(spec.http()).await.unwrap();
     assert!(sent.status < 300, "{sent:?}");
     for node in [&first, &second] {
-        until("nodes of the cluster ask each other", PATIENCE, || sees(node)).await;
+        until("nodes of the cluster ask each other", TIMEOUT, || sees(node)).await;
     }
 
     let address = format!("localhost:{}", spec.ports[1]);
@@ -65,7 +65,7 @@ async fn who_has_the_certificates_is_answered_and_nobody_else() {
         node.arg("--cluster.name=elsewhere").start()
     };
     let guest = start("guest", "ours-ca.pem", Some("guests"));
-    until("a guest is answered", PATIENCE, || sees(&guest)).await;
+    until("a guest is answered", TIMEOUT, || sees(&guest)).await;
     let wrong = [
         start("gullible", "strangers-ca.pem", Some("guests")),
         start("nameless", "ours-ca.pem", None),
@@ -74,7 +74,7 @@ async fn who_has_the_certificates_is_answered_and_nobody_else() {
     let bare = NodeSpec::new("bare", certs).arg(format!("--endpoint-strict={address}"));
     let bare = bare.arg("--cluster.name=elsewhere").start();
     for node in wrong.iter().chain([&bare]) {
-        until("it is told that the endpoint does not answer", PATIENCE, || async {
+        until("it is told that the endpoint does not answer", TIMEOUT, || async {
             let (_, body) = node
                 .api()
                 .get("/api/v1/query", &[("query", "kept_private"), ("partial_response", "true")])
@@ -92,6 +92,6 @@ fn a_key_of_another_certificate_is_refused_at_start() {
     authority(dir.path(), "ours");
     authority(dir.path(), "guests");
     std::fs::copy(dir.path().join("guests.key"), dir.path().join("ours.key")).unwrap();
-    let (status, said) = secured(NodeSpec::new("s0", dir.path()), dir.path()).run_to_end(PATIENCE);
+    let (status, said) = secured(NodeSpec::new("s0", dir.path()), dir.path()).run_to_end(TIMEOUT);
     assert!(status.is_some_and(|s| !s.success()) && said.contains("--grpc-server-tls"), "{said}");
 }

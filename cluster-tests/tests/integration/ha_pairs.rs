@@ -6,7 +6,7 @@ use std::time::Duration;
 use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn spec(name: &str, root: &Path, koios: &str) -> NodeSpec {
     let file = root.join(format!("{name}.yml"));
@@ -16,7 +16,7 @@ fn spec(name: &str, root: &Path, koios: &str) -> NodeSpec {
 
 async fn push(node: &Node, tenant: &'static str, labels: &[(&str, &str)], t: i64) {
     let labels = [&[("__name__", "m")], labels].concat();
-    until("the sample is accepted", PATIENCE, || async {
+    until("the sample is accepted", TIMEOUT, || async {
         let headers = [("X-Scope-OrgID", tenant)];
         let request =
             Push::v1(vec![series(&labels, &[(t, 1.0)])]).headers(&headers[..usize::from(!tenant.is_empty())]);
@@ -36,7 +36,7 @@ async fn a_pair_that_nobody_has_named_is_noted_and_merged_on_request() {
     for replica in ["a", "b"] {
         push(&node, "", &[("replica", replica)], now).await;
     }
-    let health = until("the status has a note", PATIENCE, || async {
+    let health = until("the status has a note", TIMEOUT, || async {
         let health = api.data("/api/v1/cluster", &[]).await?["health"].take();
         if health.to_string().contains("--query.replica-label=replica") {
             Ok(health)
@@ -61,7 +61,7 @@ async fn a_pair_is_stored_once_and_a_failover_leaves_no_gap() {
     let others = ["n1", "n2"].map(|name| spec(name, root.path(), koios).join(&first));
     let nodes = [&first, &others[0], &others[1]].map(NodeSpec::start);
     for api in nodes.iter().map(Node::api) {
-        until("all nodes are ready", PATIENCE, || api.all_ready(3)).await;
+        until("all nodes are ready", TIMEOUT, || api.all_ready(3)).await;
     }
     let start = ms() - 1_000_000;
     // Each request goes to another node, as behind a load balancer. The first sender stops after 10 samples.
@@ -73,7 +73,7 @@ async fn a_pair_is_stored_once_and_a_failover_leaves_no_gap() {
         }
     }
     let api = nodes[1].api();
-    let stored = until("the samples of the second sender are stored", PATIENCE, || async {
+    let stored = until("the samples of the second sender are stored", TIMEOUT, || async {
         let result = api.data("/api/v1/query", &[("query", "m[1h]")]).await?["result"].take();
         let count = result[0]["values"].as_array().map_or(0, Vec::len);
         if count >= 30 { Ok(result) } else { Err(result.to_string()) }

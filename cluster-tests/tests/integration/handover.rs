@@ -20,7 +20,7 @@ use koios_testing::require;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const BLOCKS: i64 = 12;
 const RANGE_MS: i64 = 7_200_000;
 const START_MS: i64 = 1_700_006_400_000 / RANGE_MS * RANGE_MS;
@@ -114,7 +114,7 @@ impl Asker {
     /// Waits for some more results.
     async fn more(&self) {
         let before = self.asked.load(Ordering::Relaxed);
-        until("more answers", PATIENCE, || async {
+        until("more answers", TIMEOUT, || async {
             assert!(!self.task.is_finished(), "the asker met a wrong answer");
             let now = self.asked.load(Ordering::Relaxed);
             if now > before + 20 { Ok(()) } else { Err(format!("{now} after {before}")) }
@@ -148,7 +148,7 @@ async fn block_metrics(api: &Api) -> Result<BlockMetrics, String> {
 }
 
 async fn has_all_loaded(node: &Node) {
-    until(&format!("{} has all blocks loaded", node.spec.name), PATIENCE, || async {
+    until(&format!("{} has all blocks loaded", node.spec.name), TIMEOUT, || async {
         let s = block_metrics(&node.api()).await?;
         if s.loaded == BLOCKS as f64 { Ok(()) } else { Err(format!("{s:?}")) }
     })
@@ -215,7 +215,7 @@ async fn blocks_change_hands_while_questions_are_answered() {
 async fn watch(old: &[&Node], new: &Node, joined: Instant) -> Vec<BlockMetrics> {
     let mut seen = Vec::new();
     loop {
-        assert!(joined.elapsed() < 2 * PATIENCE, "nothing changes hands; last {:?}", seen.last());
+        assert!(joined.elapsed() < 2 * TIMEOUT, "nothing changes hands; last {:?}", seen.last());
         tokio::time::sleep(Duration::from_millis(50)).await;
         let mut closed = 0.0;
         for node in old {

@@ -13,7 +13,7 @@ use serde_json::Value;
 /// Timeout of every expensive query. The rest of the second is for a build without optimisation on a busy machine.
 const TIMEOUT: &str = "400ms";
 /// Time within which a query must have ended.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Additional memory that the node may use: twice the limit of one query.
 const MEMORY_MAX_KIB: u64 = 2 * 128 * 1024;
 
@@ -162,7 +162,7 @@ async fn hostile_queries_end_within_a_second_and_hurt_nobody() {
         if !kinds.contains(&kind.as_str()) {
             faults.push(format!("{name}: {kind:?} instead of {kinds:?}: {error}"));
         }
-        if took > PATIENCE || waited > PATIENCE {
+        if took > WAIT_TIMEOUT || waited > WAIT_TIMEOUT {
             faults.push(format!("{name}: took {took:?}, and another query {waited:?}"));
         }
         if n != Ok(SERIES as f64 / 10.0) {
@@ -194,5 +194,5 @@ async fn a_client_that_leaves_stops_its_query() {
     let waited = begun.elapsed();
     println!("after the client left: {n:?} in {} ms", waited.as_millis());
     assert_eq!(n, Ok(SERIES as f64));
-    assert!(waited < PATIENCE, "{waited:?}");
+    assert!(waited < WAIT_TIMEOUT, "{waited:?}");
 }

@@ -15,7 +15,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 const SERIES: usize = 10;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
 /// A node that scrapes one target.
@@ -53,7 +53,7 @@ impl Site {
     /// A site with scraped samples.
     async fn scraped(behaviour: Behaviour, series: usize) -> Self {
         let site = Self::start(behaviour, &[]).await;
-        until("samples", PATIENCE, || async {
+        until("samples", TIMEOUT, || async {
             let found = site.api.vector("{job=\"probe\",n!=\"\"}", now()).await?;
             if found.len() == series { Ok(()) } else { Err(format!("{found:?}")) }
         })
@@ -333,7 +333,7 @@ async fn debians_prometheus_says_the_same() {
     let prometheus = peers::prometheus(&root.path().join("data"), &empty);
     let theirs = Api::new(([127, 0, 0, 1], prometheus.port).into());
     let site = Site::start(Behaviour::Series(1), &[]).await;
-    until("prometheus is ready", PATIENCE, || theirs.ready()).await;
+    until("prometheus is ready", TIMEOUT, || theirs.ready()).await;
     for (path, params, ..) in EXACT {
         let path = format!("/api/v1/{path}");
         let (ours, peers) =
@@ -531,7 +531,7 @@ async fn jobs(api: &Api) -> Result<Vec<String>, String> {
 }
 
 async fn jobs_become(api: &Api, wanted: &[&str]) {
-    until(&format!("jobs {wanted:?}"), PATIENCE, || async {
+    until(&format!("jobs {wanted:?}"), TIMEOUT, || async {
         let found = jobs(api).await?;
         if found == wanted { Ok(()) } else { Err(format!("{found:?}")) }
     })
@@ -570,7 +570,7 @@ async fn reload_takes_the_good_and_leaves_the_broken() {
     let (ok, third) = runtime(&site.api).await;
     assert!(!ok && third == second, "the old one stays in force");
     let scrapes = site.target.scrapes();
-    until("scraping goes on", PATIENCE, || async {
+    until("scraping goes on", TIMEOUT, || async {
         let n = site.target.scrapes();
         if n > scrapes + 4 { Ok(()) } else { Err(format!("{n}")) }
     })

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 const SHOPS: usize = 12;
 const INTERVAL_MS: i64 = 1_000;
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Writes jobs with twelve targets each, given by name and by the value of the label `version` that all their targets
 /// have.
@@ -101,23 +101,23 @@ async fn a_new_configuration_reaches_nodes_one_after_the_other() {
     let api = nodes[0].api();
     for n in &nodes {
         let api = n.api();
-        until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
     }
-    until("the old job is scraped", PATIENCE, || is_whole(&api, "old", i64::MAX)).await;
+    until("the old job is scraped", TIMEOUT, || is_whole(&api, "old", i64::MAX)).await;
     // The first node gets a new job, and another label on the targets of the old one.
     let mut since_ms = 0;
     for n in &nodes {
         write_config(&file(&n.spec.name), exporter.addr, &[("old", 2), ("new", 1)]);
         reload(n).await;
         since_ms = if since_ms == 0 { (now() * 1000.0) as i64 + 4 * INTERVAL_MS } else { since_ms };
-        until("the new job is scraped at once", PATIENCE, || is_whole(&api, "new", since_ms)).await;
+        until("the new job is scraped at once", TIMEOUT, || is_whole(&api, "new", since_ms)).await;
         is_whole(&api, "old", i64::MAX).await.expect("the old job is scraped all the while");
         for n in &nodes {
-            until("everybody lists it", PATIENCE, || async { lists(&n.api(), "new", SHOPS).await }).await;
+            until("everybody lists it", TIMEOUT, || async { lists(&n.api(), "new", SHOPS).await }).await;
         }
     }
-    until("nothing lingers", PATIENCE, || async { nothing_lingers(&nodes.each_ref()).await }).await;
-    until("the old labels have ended", PATIENCE, || async {
+    until("nothing lingers", TIMEOUT, || async { nothing_lingers(&nodes.each_ref()).await }).await;
+    until("the old labels have ended", TIMEOUT, || async {
         let left = api.vector("up{job=\"old\", version=\"1\"}", now()).await?;
         if left.is_empty() { Ok(()) } else { Err(format!("{} are left", left.len())) }
     })
@@ -146,28 +146,28 @@ async fn targets_stay_with_the_node_that_knows_them_and_are_missed_without_it() 
     let first = NodeSpec::new("a", root.path()).config(&file("a", &[("shop", 1)]));
     let mut a = first.start();
     a.ready().await;
-    until("the job is scraped", PATIENCE, || async { is_whole(&a.api(), "shop", i64::MAX).await }).await;
+    until("the job is scraped", TIMEOUT, || async { is_whole(&a.api(), "shop", i64::MAX).await }).await;
     let join = |name: &str| NodeSpec::new(name, root.path()).config(&others).join(&first).start();
     let (b, c) = (join("b"), join("c"));
     for n in [&a, &b, &c] {
         let api = n.api();
-        until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
-        until("all targets are listed", PATIENCE, || lists(&api, "shop", SHOPS)).await;
-        until("the other job, too", PATIENCE, || lists(&api, "other", SHOPS)).await;
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
+        until("all targets are listed", TIMEOUT, || lists(&api, "shop", SHOPS)).await;
+        until("the other job, too", TIMEOUT, || lists(&api, "other", SHOPS)).await;
     }
-    until("nothing lingers", PATIENCE, || async { nothing_lingers(&[&a, &b, &c]).await }).await;
+    until("nothing lingers", TIMEOUT, || async { nothing_lingers(&[&a, &b, &c]).await }).await;
     is_whole(&b.api(), "shop", i64::MAX).await.expect("no scrape was left out");
     assert!(!issues(&b.api()).await.expect("issues").contains("scraped by nobody"));
     a.kill();
-    until("the targets are missed", PATIENCE, || async {
+    until("the targets are missed", TIMEOUT, || async {
         let said = issues(&b.api()).await?;
         let expected = "12 targets are scraped by nobody: only a, which is dead, knows them";
         if said.contains(expected) { Ok(()) } else { Err(said) }
     })
     .await;
     let a = first.start();
-    until("they are back", PATIENCE, || async { lists(&b.api(), "shop", SHOPS).await }).await;
-    until("nothing is missed", PATIENCE, || async {
+    until("they are back", TIMEOUT, || async { lists(&b.api(), "shop", SHOPS).await }).await;
+    until("nothing is missed", TIMEOUT, || async {
         let said = issues(&b.api()).await?;
         if said.contains("scraped by nobody") { Err(said) } else { Ok(()) }
     })

@@ -12,7 +12,7 @@ use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Node, NodeSpec, binary, free_ports, peers, scratch, until};
 use koios_testing::require;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A node that scrapes nothing.
 fn spec(root: &Path) -> NodeSpec {
@@ -40,13 +40,13 @@ async fn push(node: &Node, name: &str) {
 
 async fn stop(mut node: Node) {
     node.terminate();
-    assert!(node.wait(PATIENCE).is_some_and(|s| s.success()), "{}", node.log());
+    assert!(node.wait(TIMEOUT).is_some_and(|s| s.success()), "{}", node.log());
 }
 
 /// The one sample of each name is found, without a warning.
 async fn has(node: &Node, names: &[&str]) {
     for name in names {
-        until(&format!("{name} is complete"), PATIENCE, || async {
+        until(&format!("{name} is complete"), TIMEOUT, || async {
             let n = node.api().number(&format!("count_over_time({name}[1h])"), now() + 1.0).await?;
             if n == 1.0 { Ok(()) } else { Err(format!("{n} samples")) }
         })
@@ -57,7 +57,7 @@ async fn has(node: &Node, names: &[&str]) {
 /// Recent data is answered without a warning, whatever is missing before it.
 async fn has_now(node: &Node, name: &str) {
     let api = node.api();
-    until("recent data is complete", PATIENCE, || api.number(name, now() + 1.0)).await;
+    until("recent data is complete", TIMEOUT, || api.number(name, now() + 1.0)).await;
 }
 
 async fn status(node: &Node) -> String {
@@ -109,7 +109,7 @@ async fn a_bucket_that_is_not_mounted_is_not_made_anew() {
         std::fs::remove_dir(&bucket).expect("empty");
         std::fs::rename(&disk, &bucket).expect("it comes while the node runs");
         has(&node, &["before", "between"]).await;
-        until("the node is healthy again", PATIENCE, || async {
+        until("the node is healthy again", TIMEOUT, || async {
             let page = status(&node).await;
             if page.contains("healthy") { Ok(()) } else { Err(page) }
         })
@@ -168,10 +168,11 @@ async fn what_a_node_kept_comes_with_it_from_bucket_to_bucket() {
         push(&node, name).await;
         names.push(name);
         has(&node, &names).await;
-        until("all blocks are in the new bucket", PATIENCE, || async {
-            match blocks(dir) + 1 == names.len() {
-                true => Ok(()),
-                false => Err(format!("{} blocks\n{}", blocks(dir), status(&node).await)),
+        until("all blocks are in the new bucket", TIMEOUT, || async {
+            if blocks(dir) + 1 == names.len() {
+                Ok(())
+            } else {
+                Err(format!("{} blocks\n{}", blocks(dir), status(&node).await))
             }
         })
         .await;
@@ -195,7 +196,7 @@ async fn an_object_store_that_is_away_at_the_start_comes_later() {
     let page = status(&node).await;
     assert!(page.contains("s3://") && page.contains("cannot be read"), "{page}");
     let _store = peers::s3_at(port).await;
-    until("the bucket is in use", PATIENCE, || async {
+    until("the bucket is in use", TIMEOUT, || async {
         let page = status(&node).await;
         if page.contains("healthy") { Ok(()) } else { Err(page) }
     })

@@ -8,7 +8,7 @@ use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const SERIES: usize = 400;
 const RACKS: usize = 8;
 
@@ -17,7 +17,7 @@ async fn three_nodes(dir: &std::path::Path) -> [Node; 3] {
     let next = |name: &str| NodeSpec::new(name, dir).join(&first);
     let nodes = [first.clone().start(), next("n1").start(), next("n2").start()];
     let api = nodes[0].api();
-    until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
+    until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
     let load = (0..SERIES).map(|i| {
         let samples: Vec<(i64, f64)> =
             (0..60).map(|k| (ms() - 300_000 + 5000 * k, (i as i64 * k) as f64)).collect();
@@ -66,8 +66,8 @@ async fn given_up(api: &Api) {
             });
         }
         // The clients go away while the node waits for its peers.
-        let patience = Duration::from_millis(20 + 5 * (round % 8));
-        let _ = tokio::time::timeout(patience, asked.join_all()).await;
+        let timeout = Duration::from_millis(20 + 5 * (round % 8));
+        let _ = tokio::time::timeout(timeout, asked.join_all()).await;
         let (_, status) = api.get("/cluster", &[]).await.expect("the status");
         assert!(!status.contains("cannot be reached"), "{status}");
     }

@@ -7,12 +7,12 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::recorded::copy;
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn all_meet(nodes: &[Node], count: usize) {
     for node in nodes {
         let api = node.api();
-        until(&format!("{} sees {count}", node.spec.name), PATIENCE, || api.all_ready(count)).await;
+        until(&format!("{} sees {count}", node.spec.name), TIMEOUT, || api.all_ready(count)).await;
     }
 }
 
@@ -21,7 +21,7 @@ async fn all_answer(nodes: &[Node]) {
     for node in nodes {
         let api = node.api();
         let what = format!("{} answers for all", node.spec.name);
-        until(&what, PATIENCE, || api.vector("no_such_series", now())).await;
+        until(&what, TIMEOUT, || api.vector("no_such_series", now())).await;
     }
 }
 
@@ -46,7 +46,7 @@ async fn a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_node() 
     // Watch from the start, because it is unknown when the hundredth frame arrives.
     let watched = nodes[1].api();
     let said = tokio::spawn(async move {
-        until("it says that it is not ready", PATIENCE, || async {
+        until("it says that it is not ready", TIMEOUT, || async {
             match watched.ready().await {
                 // It may have started before its seed.
                 Err(why) if why.contains("waits for its seed") => Err(why),
@@ -63,15 +63,15 @@ async fn a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_node() 
         said.contains("gossip stopped and is restarting"),
         "while gossip does not run the node is not ready: {said}"
     );
-    let before = until("its generation", PATIENCE, || generation(&first, "n1")).await;
-    until("the alarm", PATIENCE, || async {
+    let before = until("its generation", TIMEOUT, || generation(&first, "n1")).await;
+    until("the alarm", TIMEOUT, || async {
         match ill.metric("koios_gossip_task_restarts_total").await? {
             1.0 => Ok(()),
             n => Err(format!("{n} restarts")),
         }
     })
     .await;
-    until("gossip runs again", PATIENCE, || async {
+    until("gossip runs again", TIMEOUT, || async {
         match ill.metric("koios_gossip_running").await? {
             1.0 => Ok(()),
             _ => Err("not yet".to_owned()),
@@ -81,7 +81,7 @@ async fn a_gossip_task_that_panics_is_started_again_and_nobody_loses_the_node() 
     assert!(nodes[1].log().contains("gossip task ended"), "{}", nodes[1].log());
     all_meet(&nodes, 3).await;
     all_answer(&nodes).await;
-    let after = until("its generation", PATIENCE, || generation(&first, "n1")).await;
+    let after = until("its generation", TIMEOUT, || generation(&first, "n1")).await;
     assert_eq!(before, after, "for its peers it is the same process");
 }
 
@@ -98,7 +98,7 @@ async fn the_second_process_on_a_copied_disk_refuses_and_says_why() {
     nodes[1] = first.start();
     all_meet(&nodes, 2).await;
     let second = NodeSpec { dir: copied, ..NodeSpec::new("twin", dir.path()).join(&seed) };
-    let (ended, log) = second.run_to_end(PATIENCE);
+    let (ended, log) = second.run_to_end(TIMEOUT);
     assert!(ended.is_some_and(|s| !s.success()), "the second one ends by itself: {log}");
     assert!(log.contains("--node.name") && log.contains("--storage.path"), "{log}");
     assert!(nodes[1].running(), "the first one stays: {}", nodes[1].log());
@@ -135,7 +135,7 @@ async fn a_new_secret_rolls_through_three_processes() {
                 assert_eq!(status, 200, "{body}");
             }
             let told = format!("{} reloaded its cluster secrets", node.spec.name);
-            until(&told, PATIENCE, || async {
+            until(&told, TIMEOUT, || async {
                 let times = node.log().matches("cluster secrets changed").count();
                 if times == step + 1 { Ok(()) } else { Err(format!("{times} times")) }
             })
@@ -148,7 +148,7 @@ async fn a_new_secret_rolls_through_three_processes() {
         let (_, events) = node.api().get("/api/v1/cluster/events", &[]).await.unwrap();
         assert!(!events.contains("→ dead"), "somebody was lost: {events}");
     }
-    let (ended, log) = with_secret("late", OLD).join(&seed).run_to_end(PATIENCE);
+    let (ended, log) = with_secret("late", OLD).join(&seed).run_to_end(TIMEOUT);
     assert!(ended.is_some_and(|s| !s.success()) && log.contains("cluster secret"), "{log}");
     let young = with_secret("young", NEW).join(&seed).start();
     young.ready().await;

@@ -12,7 +12,7 @@ use koios_cluster_tests::{Api, Node, NodeSpec, all_cases, free_ports, scratch, u
 use koios_testing::require;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Copies the rules of the mixin. Only the time for which `KoiosNodeDown` is pending is shortened.
 fn copy_rules(to: &Path) {
@@ -40,19 +40,19 @@ fn configure(dir: &Path, specs: &[NodeSpec], alertmanager: u16) -> PathBuf {
 
 async fn all_ready(nodes: &[Node]) {
     for api in nodes.iter().map(Node::api) {
-        until("all are ready", PATIENCE, || api.all_ready(3)).await;
+        until("all are ready", TIMEOUT, || api.all_ready(3)).await;
     }
 }
 
 async fn restart(node: &mut Node) {
     let api = node.api();
-    until("it may stop", PATIENCE, || async {
+    until("it may stop", TIMEOUT, || async {
         let (status, why) = api.get("/-/safe-to-stop", &[("restart", "true")]).await?;
         if status == 200 { Ok(()) } else { Err(why) }
     })
     .await;
     node.terminate();
-    assert!(node.wait(PATIENCE).is_some_and(|status| status.success()), "{}", node.log());
+    assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()), "{}", node.log());
     *node = node.spec.start();
 }
 
@@ -108,11 +108,11 @@ async fn rounds(has_bucket: bool) {
         }
         let restarted = now();
         for api in nodes.iter().map(Node::api) {
-            until("everything has two copies", PATIENCE, || api.has_two_copies()).await;
+            until("everything has two copies", TIMEOUT, || api.has_two_copies()).await;
         }
         let (victim, killed) = (round % nodes.len(), now());
         nodes[victim].kill();
-        until("KoiosNodeDown arrives", PATIENCE, || async {
+        until("KoiosNodeDown arrives", TIMEOUT, || async {
             for (_, node) in nodes.iter().enumerate().filter(|(at, _)| *at != victim) {
                 assert_undisturbed(node, killed).await;
             }

@@ -8,7 +8,7 @@ use koios_cluster_tests::netns::machines::{Machine, Running};
 use koios_cluster_tests::netns::{Machines, Network};
 use koios_cluster_tests::until;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const CONFIG: &str = "global: {scrape_interval: 1s}\n\
     scrape_configs: [{job_name: own, static_configs: [{targets: ['127.0.0.1:9090']}]}]\n";
 
@@ -20,7 +20,7 @@ fn start(machine: &Machine, flags: &str) -> Running {
 /// Checks that every machine sees all nodes as ready at their addresses and can query all of them.
 async fn at_their_addresses(machines: &[Machine]) {
     for m in machines {
-        until(&format!("{} has the others' addresses and answers", m.ip), PATIENCE, || async {
+        until(&format!("{} has the others' addresses and answers", m.ip), TIMEOUT, || async {
             let api = m.api();
             api.all_ready(machines.len()).await?;
             let nodes = api.data("/api/v1/cluster/nodes", &[]).await?.to_string();
@@ -41,7 +41,7 @@ async fn an_address_that_comes_late_or_changes_is_told_within_seconds() {
     machines.all.iter().for_each(|m| m.has_no_address().unwrap());
     let flags = ["", "--join=10.99.0.1", "--join=10.99.0.1"];
     let running: Vec<Running> = machines.all.iter().zip(flags).map(|(m, flags)| start(m, flags)).collect();
-    until("the first one runs without a network", PATIENCE, || async {
+    until("the first one runs without a network", TIMEOUT, || async {
         if running[0].log().contains("127.0.0.1:7946") { Ok(()) } else { Err(running[0].log()) }
     })
     .await;
@@ -78,7 +78,7 @@ async fn all_nodes_return_at_new_addresses() {
     }
     let _running = start_all(&machines.all);
     let api = machines.all[2].api();
-    until("a node looks for its peers", PATIENCE, || api.nodes()).await;
+    until("a node looks for its peers", TIMEOUT, || api.nodes()).await;
     machines.all.iter().for_each(|m| m.knows(&machines.names()));
     at_their_addresses(&machines.all).await;
     assert_eq!(api.number("count(up)", before).await, Ok(1.0));
@@ -89,7 +89,7 @@ async fn all_nodes_return_at_new_addresses() {
 async fn the_card_of_the_peers_is_told_although_the_way_out_is_another() {
     let machines = Machines::start(3, Network::SecondCard);
     let _first = start(&machines.all[0], "");
-    until("the first one", PATIENCE, || async { machines.all[0].api().all_ready(1).await }).await;
+    until("the first one", TIMEOUT, || async { machines.all[0].api().all_ready(1).await }).await;
     let _others = [start(&machines.all[1], "--join=koios-1"), start(&machines.all[2], "--join=koios-1")];
     at_their_addresses(&machines.all).await;
 }
@@ -100,7 +100,7 @@ async fn an_address_that_leads_nowhere_is_named_with_the_flag() {
     let machines = Machines::start(2, Network::NoWayOut);
     let _first = start(&machines.all[0], "");
     let wrong = start(&machines.all[1], "--join=koios-1 --cluster.advertise-address=10.99.0.200:7946");
-    until("the line in the log and on the page", PATIENCE, || async {
+    until("the line in the log and on the page", TIMEOUT, || async {
         let (_, page) = machines.all[1].api().get("/cluster", &[]).await?;
         let is_said =
             |text: &str| text.contains("10.99.0.200:7946") && text.contains("--cluster.advertise-address");

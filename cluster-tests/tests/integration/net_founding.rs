@@ -9,7 +9,7 @@ use koios_cluster_tests::netns::machines::{Machine, Running};
 use koios_cluster_tests::netns::{Machines, Network};
 use koios_cluster_tests::until;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const KOIOS: &str = "./target/release/koios --node.name=$(basename $PWD)";
 
 fn start(machine: &Machine, flags: &str) -> Running {
@@ -18,7 +18,7 @@ fn start(machine: &Machine, flags: &str) -> Running {
 
 async fn ready(machines: &[Machine], count: usize) {
     for m in machines {
-        until(&format!("{} sees {count} ready nodes", m.ip), PATIENCE, || async {
+        until(&format!("{} sees {count} ready nodes", m.ip), TIMEOUT, || async {
             m.api().all_ready(count).await
         })
         .await;
@@ -82,7 +82,7 @@ async fn two_clusters_that_meet_by_a_wrong_seed_stay_apart_and_say_so() {
     for (who, running) in
         [("the seed koios-1", &fourth), ("koios-4, whose seeds name this node", &founders[0])]
     {
-        until("it is said", PATIENCE, || async {
+        until("it is said", TIMEOUT, || async {
             let log = running.log();
             let said = log.contains("another cluster") && log.contains(who) && log.contains("--join");
             if said { Ok(()) } else { Err(log) }
@@ -109,7 +109,7 @@ async fn two_clusters_that_meet_by_a_wrong_seed_stay_apart_and_say_so() {
 async fn who_waits_for_its_seed_says_so() {
     let machines = Machines::start(2, Network::NoWayOut);
     let _waits = start(&machines.all[1], "--join=koios-1");
-    until("the reason", PATIENCE, || async {
+    until("the reason", TIMEOUT, || async {
         let why = machines.all[1].api().ready().await.expect_err("it must not begin alone");
         if why.contains("waits for its seed koios-1") { Ok(()) } else { Err(why) }
     })

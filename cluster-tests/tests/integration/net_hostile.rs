@@ -73,7 +73,7 @@ async fn garbage_forged_oversized_and_replayed_gossip() {
     let nodes = lab.cluster(&specs).await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("flooded", 20, &nodes);
-    writer.goes_on(0, 5, lab::PATIENCE).await;
+    writer.goes_on(0, 5, lab::TIMEOUT).await;
     let api = nodes[0].api();
     let genuine = lab.net.router.tapped();
     assert_eq!(genuine.len(), 64);
@@ -116,7 +116,7 @@ async fn garbage_forged_oversized_and_replayed_gossip() {
     writer.stop().await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
 }
 

@@ -52,7 +52,7 @@ async fn storage_copied_to_two_nodes() {
     let lab = Lab::start(4, 14);
     let mut nodes = lab.cluster(&[lab.spec(0), lab.spec(1), lab.spec(3)]).await;
     let mut writer = Writer::start("copied", 20, &nodes);
-    writer.goes_on(1, 10, lab::PATIENCE).await;
+    writer.goes_on(1, 10, lab::TIMEOUT).await;
     let api = nodes[0].api();
     let before = who(&api, "n1").await;
     copy(&nodes[1].spec.dir, &lab.dir.path().join("copy"));
@@ -64,13 +64,13 @@ async fn storage_copied_to_two_nodes() {
     assert_eq!(who(&api, "n1").await, before);
     let events = api.data("/api/v1/cluster/events", &[]).await.unwrap().to_string();
     assert!(!events.contains("n1 started again") && !events.contains("n1 ready →"), "{events}");
-    writer.goes_on(1, 3, lab::PATIENCE).await;
+    writer.goes_on(1, 3, lab::TIMEOUT).await;
     writer.stop().await;
     nodes[1].kill();
     copy(&nodes[1].spec.dir, &lab.dir.path().join("successor"));
     let successor = moved(&lab, 2, "successor").start();
     nodes[1] = successor;
-    until("the successor's address", lab::PATIENCE, || async {
+    until("the successor's address", lab::TIMEOUT, || async {
         let (_, gossip, _) = who(&api, "n1").await;
         if gossip == "10.77.0.3:7946" { Ok(()) } else { Err(gossip) }
     })
@@ -78,7 +78,7 @@ async fn storage_copied_to_two_nodes() {
     lab::all_ready(&nodes).await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
 }
 
@@ -103,19 +103,19 @@ async fn duplicate_name_wrong_zone_and_changed_address() {
     assert_eq!(api.nodes().await.unwrap().len(), 2);
 
     let mut writer = Writer::start("moved", 20, &nodes[..1]);
-    writer.goes_on(0, 10, lab::PATIENCE).await;
+    writer.goes_on(0, 10, lab::TIMEOUT).await;
     writer.stop().await;
     nodes[1].kill();
     nodes[1] = moved(&lab, 2, "n1").arg("--zone=west").start();
     lab::all_ready(&nodes).await;
-    until("the new address and zone", lab::PATIENCE, || async {
+    until("the new address and zone", lab::TIMEOUT, || async {
         let (_, gossip, zone) = who(&api, "n1").await;
         if gossip == "10.77.0.3:7946" && zone == "west" { Ok(()) } else { Err(format!("{gossip} {zone}")) }
     })
     .await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
 }
 
@@ -157,26 +157,26 @@ async fn behind_a_translating_gateway() {
     let nodes = [lab.spec(0).start(), told.start()];
     let apis = [nodes[0].api(), Api::new(SocketAddr::new(outside.into(), lab::PORTS[0]))];
     for api in &apis {
-        until("two ready nodes", lab::PATIENCE, || api.all_ready(2)).await;
+        until("two ready nodes", lab::TIMEOUT, || api.all_ready(2)).await;
     }
     assert_eq!(who(&apis[0], "n1").await.1, format!("{outside}:7946"));
     let mut writer = Writer::start("outside", 20, &nodes[..1]);
-    writer.goes_on(0, 10, lab::PATIENCE).await;
+    writer.goes_on(0, 10, lab::TIMEOUT).await;
     writer.stop().await;
     for api in &apis {
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(api)).await;
     }
 }
 
 async fn pushed_and_answered(nodes: &[Node]) {
     let mut writer = Writer::start("ordinary", 20, nodes);
     for at in 0..nodes.len() {
-        writer.goes_on(at, 5, lab::PATIENCE).await;
+        writer.goes_on(at, 5, lab::TIMEOUT).await;
     }
     writer.stop().await;
     for node in nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
 }
 
@@ -196,7 +196,7 @@ async fn partition_longer_than_the_grace() {
     .unwrap();
     let nodes = lab.whole().await;
     let mut writer = Writer::start("graceless", 20, &nodes);
-    writer.goes_on(0, 10, lab::PATIENCE).await;
+    writer.goes_on(0, 10, lab::TIMEOUT).await;
     lab.net.router.between(&[0, 1], &[2, 3], &Link::cut(Cut::All));
     for (at, other) in [(0, "n2"), (1, "n3"), (2, "n0"), (3, "n1")] {
         lab::state_is(&nodes[at].api(), other, "dead").await;
@@ -210,7 +210,7 @@ async fn partition_longer_than_the_grace() {
     writer.stop().await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
     eprintln!("30: met again after {met:?}");
 }
@@ -244,7 +244,7 @@ async fn seed_dead_gone_for_ever_and_reused() {
     lab::all_ready(&nodes).await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("seedless", 20, &nodes[1..]);
-    writer.goes_on(0, 10, lab::PATIENCE).await;
+    writer.goes_on(0, 10, lab::TIMEOUT).await;
     writer.stop().await;
 
     nodes.iter_mut().for_each(Node::kill);
@@ -256,14 +256,14 @@ async fn seed_dead_gone_for_ever_and_reused() {
     let rest: Vec<Node> = nodes[1..].iter().map(|n| n.spec.start()).collect();
     for node in &rest {
         let api = node.api();
-        until("both are ready without their seed", lab::PATIENCE, || async {
+        until("both are ready without their seed", lab::TIMEOUT, || async {
             let states = api.nodes().await?;
             let well = states["n1"] == "ready" && states["n2"] == "ready" && states.len() == 3;
             if well { api.ready().await } else { Err(format!("{states:?}")) }
         })
         .await;
         assert!(node.log().contains("belongs to cluster"), "{}", node.log());
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
     assert_eq!(other.api().nodes().await.unwrap().len(), 1, "the other cluster");
 }

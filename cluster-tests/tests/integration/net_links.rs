@@ -59,7 +59,7 @@ async fn loss_reordering_duplication_and_delay() {
     let nodes = lab.whole().await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("lossy", 20, &nodes);
-    writer.goes_on(2, 10, lab::PATIENCE).await;
+    writer.goes_on(2, 10, lab::TIMEOUT).await;
     let (api, at) = (nodes[0].api(), koios_cluster_tests::api::now());
     let slow = Link { delay: Duration::from_millis(150), ..Link::open() };
     everywhere(&lab, &slow);
@@ -68,7 +68,7 @@ async fn loss_reordering_duplication_and_delay() {
         Link { loss: 40, tcp_loss: 1, double: 10, late: 20, late_by: Duration::from_millis(40), ..slow };
     everywhere(&lab, &link);
     let (deaths, during) = tokio::join!(false_deaths(&nodes, Duration::from_secs(15)), async {
-        writer.goes_on(0, 5, lab::PATIENCE).await;
+        writer.goes_on(0, 5, lab::TIMEOUT).await;
         median(&api, at, 15).await
     });
     let (looks, dead) = deaths;
@@ -90,7 +90,7 @@ async fn loss_reordering_duplication_and_delay() {
     writer.stop().await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
 }
 
@@ -143,12 +143,12 @@ async fn static_peers_instead_of_gossip() {
     let mut nodes = lab.cluster(&specs).await;
     let mut writer = Writer::start("static", 50, &nodes);
     for at in 0..nodes.len() {
-        writer.goes_on(at, 5, lab::PATIENCE).await;
+        writer.goes_on(at, 5, lab::TIMEOUT).await;
     }
     writer.stop().await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
     nodes[2].kill();
     lab::state_is(&nodes[0].api(), "n2", "dead").await;
@@ -156,7 +156,7 @@ async fn static_peers_instead_of_gossip() {
     lab::all_ready(&nodes).await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
     for (a, b) in pairs(3) {
         let udp = lab.net.router.count(a, b, Some(UDP), None);
@@ -181,14 +181,14 @@ async fn mtu_of_1280_and_no_fragments() {
     let nodes = lab.whole().await;
     let mut writer = Writer::start("narrow", 200, &nodes);
     for at in 0..nodes.len() {
-        writer.goes_on(at, 5, lab::PATIENCE).await;
+        writer.goes_on(at, 5, lab::TIMEOUT).await;
     }
     let (looks, dead) = false_deaths(&nodes, Duration::from_secs(8)).await;
     assert!(dead * 100 < looks, "{dead} false deaths in {looks} looks");
     writer.stop().await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
     let mut longest = 0;
     for (a, b) in pairs(nodes.len()) {
@@ -211,9 +211,9 @@ async fn half_open_connections() {
     let nodes = lab.whole().await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("halfopen", 20, &nodes);
-    writer.goes_on(0, 10, lab::PATIENCE).await;
+    writer.goes_on(0, 10, lab::TIMEOUT).await;
     let api = nodes[0].api();
-    until("a whole answer", lab::PATIENCE, || writer.whole(&api)).await;
+    until("a whole answer", lab::TIMEOUT, || writer.whole(&api)).await;
     lab.net.router.between(&[0], &[1], &Link::cut(Cut::Tcp));
     let (begun, mut took, mut whole) = (Instant::now(), Vec::new(), 0);
     while begun.elapsed() < Duration::from_secs(12) {
@@ -232,7 +232,7 @@ async fn half_open_connections() {
     writer.stop().await;
     for node in &nodes {
         let api = node.api();
-        until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+        until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
     }
     eprintln!("44 half-open: {whole} whole answers, {usual:?} each, slowest {longest:?}");
 }
@@ -258,7 +258,7 @@ async fn connection_storm_and_slow_readers() {
     let lab = Lab::start(2, 45);
     let nodes = lab.whole().await;
     let mut writer = Writer::start("storm", 400, &nodes);
-    writer.goes_on(0, 20, lab::PATIENCE).await;
+    writer.goes_on(0, 20, lab::TIMEOUT).await;
     let mut silent = Vec::new();
     for port in lab::PORTS {
         for _ in 0..600 {
@@ -302,5 +302,5 @@ async fn connection_storm_and_slow_readers() {
     assert!(memory < 1024, "{memory} MiB");
     drop(slow);
     writer.stop().await;
-    until("every acknowledged sample", lab::PATIENCE, || writer.whole(&api)).await;
+    until("every acknowledged sample", lab::TIMEOUT, || writer.whole(&api)).await;
 }

@@ -94,11 +94,11 @@ async fn symmetric_partition_without_bucket() {
 async fn partition(lab: &Lab, nodes: &[Node], small: &[usize], large: &[usize]) {
     let mut writer = Writer::start("partition", 20, nodes);
     for at in 0..nodes.len() {
-        writer.goes_on(at, 5, lab::PATIENCE).await;
+        writer.goes_on(at, 5, lab::TIMEOUT).await;
     }
     // The node that started first is alone with its first moments until it has copied them.
     for api in nodes.iter().map(Node::api) {
-        until("everything has two copies", lab::PATIENCE, || api.has_two_copies()).await;
+        until("everything has two copies", lab::TIMEOUT, || api.has_two_copies()).await;
     }
     lab.net.router.between(small, large, &Link::cut(Cut::All));
     let cut = Instant::now();
@@ -167,7 +167,7 @@ async fn scraped(seed: u64) -> Scraped {
     let nodes = lab.whole().await;
     let api = nodes[0].api();
     lab::settled(&nodes).await;
-    until("two scrapers each", lab::PATIENCE, || async {
+    until("two scrapers each", lab::TIMEOUT, || async {
         let owners = owners(&api).await?;
         let well = owners.len() == 6 && owners.values().all(|o| o.len() == 2);
         if well { Ok(()) } else { Err(format!("{owners:?}")) }
@@ -185,7 +185,7 @@ async fn scraped(seed: u64) -> Scraped {
 async fn pair_cut() {
     let Scraped { lab, nodes, targets } = scraped(291).await;
     let mut writer = Writer::start("pair", 20, &nodes);
-    writer.goes_on(1, 5, lab::PATIENCE).await;
+    writer.goes_on(1, 5, lab::TIMEOUT).await;
     let (api1, api2) = (nodes[1].api(), nodes[2].api());
     let before = owners(&nodes[0].api()).await.unwrap();
     let seq = [events(&api1, 0).await.1, events(&api2, 0).await.1];
@@ -239,7 +239,7 @@ async fn deaf_node() {
 async fn one_sided(seed: u64, spoil: impl Fn(&Lab)) {
     let Scraped { lab, nodes, targets: _targets } = scraped(seed).await;
     let mut writer = Writer::start("sided", 20, &nodes);
-    writer.goes_on(1, 5, lab::PATIENCE).await;
+    writer.goes_on(1, 5, lab::TIMEOUT).await;
     let api = nodes[0].api();
     let seq = events(&api, 0).await.1;
     spoil(&lab);
@@ -271,7 +271,7 @@ async fn zones_are_lost() {
     let nodes = lab.cluster(&specs).await;
     lab::settled(&nodes).await;
     let mut writer = Writer::start("zones", 40, &nodes);
-    writer.goes_on(4, 10, lab::PATIENCE).await;
+    writer.goes_on(4, 10, lab::TIMEOUT).await;
     lab.net.router.between(&[0, 1], &[2, 3, 4], &Link::cut(Cut::All));
     for (name, node) in ["n0", "n1"].iter().flat_map(|name| nodes[2..].iter().map(move |node| (name, node))) {
         lab::state_is(&node.api(), name, "dead").await;
@@ -292,7 +292,7 @@ async fn zones_are_lost() {
         lab::state_is(&nodes[4].api(), name, "dead").await;
     }
     let pushed = writer.acked_by(4);
-    until("writes are refused", lab::PATIENCE, || async {
+    until("writes are refused", lab::TIMEOUT, || async {
         let series = push::named("late", &[(push::ms(), 1.0)]);
         let reply = Push::v1(vec![series]).to(nodes[4].spec.http()).await?;
         if reply.status == 503 && reply.body.contains("quorum") { Ok(()) } else { Err(format!("{reply:?}")) }

@@ -9,7 +9,7 @@ use koios_cluster_tests::{Node, until};
 async fn whole_everywhere(nodes: &[Node], writer: &Writer) {
     for node in nodes {
         let api = node.api();
-        until(&format!("{} has all of it", node.spec.name), lab::PATIENCE, || writer.whole(&api)).await;
+        until(&format!("{} has all of it", node.spec.name), lab::TIMEOUT, || writer.whole(&api)).await;
     }
 }
 
@@ -24,7 +24,7 @@ async fn killed_while_it_appends() {
     let mut nodes = lab.whole().await;
     let mut writer = Writer::start("killed", 50, &nodes);
     for round in 0..5 {
-        writer.goes_on(0, 8 + round, lab::PATIENCE).await;
+        writer.goes_on(0, 8 + round, lab::TIMEOUT).await;
         // Kill it while a push is in progress, not between two pushes.
         let acked = writer.acked();
         tokio::time::sleep(Duration::from_millis(23 * (round as u64 + 1))).await;
@@ -49,7 +49,7 @@ async fn all_nodes_start_again_at_once() {
     let mut nodes = lab.whole().await;
     let mut writer = Writer::start("restarted", 100, &nodes);
     for at in 0..nodes.len() {
-        writer.goes_on(at, 10, lab::PATIENCE).await;
+        writer.goes_on(at, 10, lab::TIMEOUT).await;
     }
     nodes.iter_mut().for_each(Node::kill);
     let begun = Instant::now();
@@ -58,7 +58,7 @@ async fn all_nodes_start_again_at_once() {
     let ready = begun.elapsed();
     assert!(ready < Duration::from_secs(120), "ready after {ready:?}");
     for at in 0..nodes.len() {
-        writer.goes_on(at, 3, lab::PATIENCE).await;
+        writer.goes_on(at, 3, lab::TIMEOUT).await;
     }
     writer.stop().await;
     whole_everywhere(&nodes, &writer).await;
@@ -93,7 +93,7 @@ async fn ten_times_the_churn() {
     let mut writer = Writer::start("churned", 20, &nodes);
     let begun = Instant::now();
     for restart in 0..9 {
-        writer.goes_on(0, 3, lab::PATIENCE).await;
+        writer.goes_on(0, 3, lab::TIMEOUT).await;
         let at = 1 + restart % 3;
         nodes[at].kill();
         nodes[at] = nodes[at].spec.start();
@@ -138,7 +138,7 @@ async fn stopped_for_ten_seconds() {
     lab::settled(&nodes).await;
     let mut writer = Writer::start("stopped", 20, &nodes);
     for at in 0..nodes.len() {
-        writer.goes_on(at, 10, lab::PATIENCE).await;
+        writer.goes_on(at, 10, lab::TIMEOUT).await;
     }
     nodes[0].signal("-STOP");
     let stopped = Instant::now();
@@ -153,7 +153,7 @@ async fn stopped_for_ten_seconds() {
     let (to, body) = (nodes[0].spec.http(), batch());
     let hanging = tokio::spawn(async move { body.to(to).await });
     lab::state_is(&nodes[1].api(), "n0", "dead").await;
-    let reply = until("a write while one is stopped", lab::PATIENCE, || async {
+    let reply = until("a write while one is stopped", lab::TIMEOUT, || async {
         let reply = batch().to(nodes[1].spec.http()).await?;
         if reply.status == 204 { Ok(reply) } else { Err(format!("{reply:?}")) }
     })
@@ -170,7 +170,7 @@ async fn stopped_for_ten_seconds() {
     }
     let late = hanging.await.expect("the task");
     lab::all_ready(&nodes).await;
-    writer.goes_on(0, 5, lab::PATIENCE).await;
+    writer.goes_on(0, 5, lab::TIMEOUT).await;
     writer.stop().await;
     whole_everywhere(&nodes, &writer).await;
     for node in &nodes {

@@ -17,7 +17,7 @@ use koios_objstore::{Bucket, BucketConfig, ObjstoreError, block_transfer};
 use koios_testing::require;
 use tokio::task::JoinHandle;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn azure_yaml(port: u16, prefix: &str) -> String {
     let (account, key) = peers::AZURE_ACCOUNT;
@@ -95,13 +95,13 @@ async fn two_nodes_share_it(yaml: &str) {
     one.ready().await;
     let counted = format!("sum(count_over_time(up{{instance=\"{}\"}}[5m]))", first.http());
     let least =
-        until("it scraped itself", PATIENCE, || async { one.api().number(&counted, now()).await }).await;
+        until("it scraped itself", TIMEOUT, || async { one.api().number(&counted, now()).await }).await;
     one.terminate();
-    assert!(one.wait(PATIENCE).is_some_and(|s| s.success()), "{}", one.log());
+    assert!(one.wait(TIMEOUT).is_some_and(|s| s.success()), "{}", one.log());
 
     let two = second.start_with(&secret);
     two.ready().await;
-    until("the second answers from the bucket", PATIENCE, || async {
+    until("the second answers from the bucket", TIMEOUT, || async {
         let got = two.api().number(&counted, now()).await?;
         if got >= least { Ok(()) } else { Err(format!("{got} of {least}")) }
     })
@@ -129,10 +129,10 @@ async fn is_compacted(yaml: &str) {
     let secret = (S3_SECRET.0, S3_SECRET.1.to_owned());
     let crash = (failpoint::VARIABLE, "compaction paused:2".to_owned());
     let mut first = spec("first").start_with(&[secret.clone(), crash]);
-    assert!(first.wait(PATIENCE).is_some(), "{}", first.log());
+    assert!(first.wait(TIMEOUT).is_some(), "{}", first.log());
     let second = spec("second").start_with(&[secret]);
     second.ready().await;
-    until("sources are gone", PATIENCE, || async {
+    until("sources are gone", TIMEOUT, || async {
         let jobs = second.api().data("/api/v1/cluster/jobs", &[]).await?["jobs"].clone();
         let left = bucket.list_blocks().await.map_err(|e| e.to_string())?.len();
         if jobs == serde_json::json!([]) && left < 9 { Ok(()) } else { Err(format!("{left} blocks, {jobs}")) }

@@ -14,7 +14,7 @@ use koios_cluster_tests::peers::{PeerProcess, prometheus_at};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, free_ports, scratch, until};
 use koios_testing::require;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SERIES: usize = 5;
 /// Time between two rounds of queries.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ async fn a_prometheus_of_a_pair_stops_and_nobody_notices() {
     let nodes: [Node; 2] = [n0.clone().start(), spec("n1", ports[1]).join(&n0).start()];
     for node in &nodes {
         let api = node.api();
-        until("both nodes answer for both Prometheus", PATIENCE, || async {
+        until("both nodes answer for both Prometheus", TIMEOUT, || async {
             api.all_ready(2).await?;
             answers(&api).await
         })
@@ -75,7 +75,7 @@ async fn a_prometheus_of_a_pair_stops_and_nobody_notices() {
     }
     // Queries of the last seconds lie within the time that both have seen.
     let begun = Instant::now();
-    until("some seconds of data", PATIENCE, || async {
+    until("some seconds of data", TIMEOUT, || async {
         nodes[1].api().number("count_over_time(probe_value{n=\"0\"}[10s]) >= 9", now()).await.map(drop)
     })
     .await;
@@ -150,13 +150,13 @@ async fn restart_all(nodes: &mut [Node], targets: usize) -> (usize, Duration) {
         let is_back = Cell::new(false);
         let restart = async {
             let api = node.api();
-            until("it may stop", PATIENCE, || async {
+            until("it may stop", TIMEOUT, || async {
                 let (status, why) = api.get("/-/safe-to-stop", &[("restart", "true")]).await?;
                 if status == 200 { Ok(()) } else { Err(why) }
             })
             .await;
             node.terminate();
-            until("it ends", PATIENCE, || ready(if node.running() { Err("it runs".into()) } else { Ok(()) }))
+            until("it ends", TIMEOUT, || ready(if node.running() { Err("it runs".into()) } else { Ok(()) }))
                 .await;
             *node = node.spec.start();
             node.ready().await;
@@ -194,7 +194,7 @@ async fn any_node_dies_at_random_moments() {
     let next = |name: &str| NodeSpec::new(name, dir.path()).config(&config).join(&first);
     let mut nodes = vec![first.clone().start(), next("n1").start(), next("n2").start()];
     let api = nodes[0].api();
-    until("three ready nodes that know all targets", PATIENCE, || async {
+    until("three ready nodes that know all targets", TIMEOUT, || async {
         api.all_ready(3).await?;
         let up = api.number("sum(up{job=\"probe\"})", now()).await?;
         if up == targets as f64 { Ok(()) } else { Err(format!("{up} targets")) }
@@ -216,7 +216,7 @@ async fn any_node_dies_at_random_moments() {
         longest = longest.max(calm.1).max(away.1);
         nodes[killing.node] = nodes[killing.node].spec.start();
         let api = nodes[(killing.node + 1) % 3].api();
-        until(&format!("all are back after moment {moment}"), PATIENCE, || api.all_ready(3)).await;
+        until(&format!("all are back after moment {moment}"), TIMEOUT, || api.all_ready(3)).await;
     }
     let rolling = restart_all(&mut nodes, targets).await;
     eprintln!("rolling restart: {} queries, none failed; warnings for at most {:?}", rolling.0, rolling.1);
@@ -224,7 +224,7 @@ async fn any_node_dies_at_random_moments() {
     let range = format!("{}s", begun.elapsed().as_secs());
     for node in &nodes {
         let api = node.api();
-        until("all acknowledged samples", PATIENCE, || writer.whole(&api)).await;
+        until("all acknowledged samples", TIMEOUT, || writer.whole(&api)).await;
         let gaps = gaps(&api, &range).await;
         assert!(gaps.is_empty(), "{} series lack scrapes: {:?}", gaps.len(), &gaps[..gaps.len().min(5)]);
     }

@@ -11,7 +11,7 @@ use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
 const INTERVAL_S: u64 = 5;
 const TARGETS: usize = 12;
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// How long an old owner would continue without a notification: two intervals and ten seconds.
 const UNTOLD: Duration = Duration::from_secs(2 * INTERVAL_S + 10);
 
@@ -67,26 +67,26 @@ async fn a_joining_node_takes_slots_over_and_the_old_owner_stops_when_told() {
     let (a, b) = (first.start(), join("b").start());
     for n in [&a, &b] {
         let api = n.api();
-        until("two ready nodes", PATIENCE, || api.all_ready(2)).await;
+        until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
     }
     let all_scraped = || async {
         let least = times(&a.api()).await?;
         let fewest = least.values().map(Vec::len).min().unwrap_or(0);
         if least.len() == TARGETS && fewest >= 2 { Ok(()) } else { Err(format!("{least:?}")) }
     };
-    until("every target has samples", PATIENCE, all_scraped).await;
-    until("nothing moves", PATIENCE, || async {
+    until("every target has samples", TIMEOUT, all_scraped).await;
+    until("nothing moves", TIMEOUT, || async {
         if lingering(&[&a, &b]).await? == 0.0 { Ok(()) } else { Err("slots linger".to_owned()) }
     })
     .await;
     let c = join("c").start();
-    until("slots move", PATIENCE, || async {
+    until("slots move", TIMEOUT, || async {
         if lingering(&[&a, &b]).await? > 0.0 { Ok(()) } else { Err("none lingers".to_owned()) }
     })
     .await;
     let since = Instant::now();
     // While slots move, every target always has a current value: no series ends because its owner changed.
-    let seen = until("the old owners have stopped", PATIENCE, || async {
+    let seen = until("the old owners have stopped", TIMEOUT, || async {
         let there = a.api().number("count(probe_value)", now() - 1.0).await?;
         assert_eq!(there, TARGETS as f64, "a series ended although its target is there");
         match lingering(&[&a, &b]).await? {
@@ -100,7 +100,7 @@ async fn a_joining_node_takes_slots_over_and_the_old_owner_stops_when_told() {
     let moved = gauge(&c.api(), "koios_scrape_replica_slots_in_handover").await.expect("metrics");
     assert_eq!(moved, 0.0);
     let settled = now();
-    until("two rounds after the move", PATIENCE, || async {
+    until("two rounds after the move", TIMEOUT, || async {
         let all = times(&a.api()).await?;
         let newest = all.values().filter_map(|t| t.last()).min().copied().unwrap_or(0);
         if newest as f64 / 1000.0 > settled + INTERVAL_S as f64 { Ok(()) } else { Err(format!("{newest}")) }

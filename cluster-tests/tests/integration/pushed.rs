@@ -10,7 +10,7 @@ use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, exporter::Behaviour, pe
 use koios_testing::require;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn three_nodes(dir: &Path) -> Vec<Node> {
     let config = dir.join("nodes.yml");
@@ -20,7 +20,7 @@ async fn three_nodes(dir: &Path) -> Vec<Node> {
     let nodes: Vec<Node> = std::iter::once(&first).chain(&rest).map(NodeSpec::start).collect();
     for node in &nodes {
         let api = node.api();
-        until("three ready nodes", PATIENCE, || api.all_ready(3)).await;
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
     }
     nodes
 }
@@ -78,7 +78,7 @@ async fn a_real_sender_loses_nothing_while_nodes_die() {
     let scrapes = |n: f64| {
         let sender = sender.clone();
         async move {
-            until("scrapes", PATIENCE, || async {
+            until("scrapes", TIMEOUT, || async {
                 let got = sender.number("count_over_time(up{job=\"pushed\"}[2m])", now()).await?;
                 if got >= n { Ok(()) } else { Err(format!("{got} scrapes")) }
             })
@@ -94,21 +94,21 @@ async fn a_real_sender_loses_nothing_while_nodes_die() {
         scrapes(seen).await;
         nodes[dying] = nodes[dying].spec.start();
         let api = nodes[dying].api();
-        until("the node is back", PATIENCE, || api.all_ready(3)).await;
+        until("the node is back", TIMEOUT, || api.all_ready(3)).await;
         seen += 8.0;
         scrapes(seen).await;
     }
     let time = now();
     for node in &nodes {
         let api = node.api();
-        let samples = until("the sender's samples", PATIENCE, || same(&api, &sender, time)).await;
+        let samples = until("the sender's samples", TIMEOUT, || same(&api, &sender, time)).await;
         assert!(samples > 60 * 40, "{samples}");
         for query in ["count_over_time(probe_value[1m])", "sum_over_time(probe_value[1m])"] {
             let (ours, theirs) = (api.vector(query, time).await, sender.vector(query, time).await);
             assert!(ours.is_ok() && ours == theirs, "{query}: {ours:?} {theirs:?}");
         }
     }
-    prometheus.end(PATIENCE);
+    prometheus.end(TIMEOUT);
 }
 
 /// Pushes one sample of each of `series` series to a node.
@@ -123,7 +123,7 @@ async fn one_node_less_changes_nothing_and_two_are_named() {
     let dir = scratch();
     let mut nodes = three_nodes(dir.path()).await;
     for api in nodes.iter().map(Node::api) {
-        until("the first seconds have two copies", PATIENCE, || api.has_two_copies()).await;
+        until("the first seconds have two copies", TIMEOUT, || api.has_two_copies()).await;
     }
     let at = now();
     let t = (at * 1000.0) as i64;
@@ -139,7 +139,7 @@ async fn one_node_less_changes_nothing_and_two_are_named() {
     }
     // Two of three nodes are enough for a write.
     let more = ms();
-    until("a write with two nodes", PATIENCE, || async {
+    until("a write with two nodes", TIMEOUT, || async {
         let (status, body) = push(&nodes[0], "more", 50, more).await;
         if status == 204 { Ok(()) } else { Err(format!("{status}: {body}")) }
     })
@@ -160,7 +160,7 @@ async fn one_node_less_changes_nothing_and_two_are_named() {
     assert_eq!(status, 503, "{body}");
     assert!(body.contains("quorum"), "{body}");
     nodes[1] = nodes[1].spec.start();
-    until("all is well again", PATIENCE, || async {
+    until("all is well again", TIMEOUT, || async {
         let (status, body) = push(&nodes[0], "again", 10, ms()).await;
         if status == 204 { Ok(()) } else { Err(format!("{status}: {body}")) }
     })

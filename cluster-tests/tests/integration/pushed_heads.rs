@@ -9,7 +9,7 @@ use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const TARGETS: usize = 5;
 const SERIES: usize = 700;
 const QUERIES: [&str; 11] = [
@@ -45,7 +45,7 @@ async fn compare(pushing: &Api, fetching: &Api, query: &str, at: f64) {
             (false, true) => panic!("{query} at {at}:\n{pushed:?}\ninstead of\n{after:?}"),
         }
     };
-    until("an answer about samples that stand still", PATIENCE, same).await;
+    until("an answer about samples that stand still", TIMEOUT, same).await;
 }
 
 /// Pushes a sample for every `nth` series of the metric `written`.
@@ -92,14 +92,14 @@ async fn each_series_counts_once_while_a_node_restarts() {
         n if n == all && pushing.metric("koios_query_pushdown_fragments_total").await? > 0.0 => Ok(()),
         n => Err(format!("{n} series")),
     };
-    until("three ready nodes", PATIENCE, || pushing.all_ready(3)).await;
-    until("all series are counted where they are", PATIENCE, counted).await;
+    until("three ready nodes", TIMEOUT, || pushing.all_ready(3)).await;
+    until("all series are counted where they are", TIMEOUT, counted).await;
     // The first node wrote what it had alone to blocks for another node. Its samples are still in the heads.
     let copied = async || match copies_made(&nodes).await? {
         0.0 => Err("no second copy yet".to_owned()),
         _ => Ok(()),
     };
-    until("the first samples have a second copy", PATIENCE, copied).await;
+    until("the first samples have a second copy", TIMEOUT, copied).await;
     let before = pushing.metric("koios_query_pushdown_fragments_total").await.expect("a metric");
     let grows = async || match pushing.number("count(probe_value)", now()).await? {
         n if pushing.metric("koios_query_pushdown_fragments_total").await? > before => {
@@ -128,7 +128,7 @@ async fn each_series_counts_once_while_a_node_restarts() {
             assert_eq!(n, all, "{:?} after the end of a node", restarted.elapsed());
         }
     }
-    until("three ready nodes again", PATIENCE, || pushing.all_ready(3)).await;
+    until("three ready nodes again", TIMEOUT, || pushing.all_ready(3)).await;
     for query in QUERIES {
         compare(&pushing, &fetching, query, now() - 2.0).await;
     }

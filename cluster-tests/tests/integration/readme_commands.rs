@@ -9,7 +9,7 @@ use koios_cluster_tests::netns::machines::{Machine, Running};
 use koios_cluster_tests::netns::{Machines, Network};
 use koios_cluster_tests::{Api, until};
 
-const PATIENCE: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(50);
 const TARGETS: usize = 100;
 
 /// The commands in the code blocks of a section of a page, except those that build the binary.
@@ -69,7 +69,7 @@ async fn three_machines(network: Network) {
     let _running: Vec<Running> = machines.all.iter().map(|m| m.run(node)).collect();
     for m in &machines.all {
         let api = m.api();
-        until("three nodes and all targets", PATIENCE, || async {
+        until("three nodes and all targets", TIMEOUT, || async {
             api.all_ready(3).await?;
             each_scraped_by_two(&api).await?;
             match api.number("count(up == 1)", now()).await? {
@@ -78,7 +78,7 @@ async fn three_machines(network: Network) {
             }
         })
         .await;
-        until("the page", PATIENCE, || async {
+        until("the page", TIMEOUT, || async {
             let page = m.output(look);
             if page.contains("all 3 nodes are ready") { Ok(()) } else { Err(page) }
         })
@@ -119,7 +119,7 @@ async fn on_one_machine() {
     let (look, nodes) = blocks[1].split_last().expect("commands");
     assert_eq!(nodes.len(), 3, "{blocks:?}");
     let _running: Vec<Running> = nodes.iter().map(|node| machine.run(node)).collect();
-    until("three nodes", PATIENCE, || async {
+    until("three nodes", TIMEOUT, || async {
         let page = machine.output(look);
         if page.contains("all 3 nodes are ready") { Ok(()) } else { Err(page) }
     })

@@ -8,14 +8,14 @@ use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Exporter, NodeSpec, scratch, until};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn page_has(api: &Api, path: &str, part: &str) {
     let look = || async {
         let (_, text) = api.get(path, &[("match[]", "up")]).await?;
         if text.contains(part) { Ok(()) } else { Err(text) }
     };
-    until(part, PATIENCE, look).await;
+    until(part, TIMEOUT, look).await;
 }
 
 #[tokio::test]
@@ -85,7 +85,7 @@ async fn jobs_that_lack_targets_or_fail_are_reported() {
             let line = text.lines().filter(|line| line.contains(error)).nth(1).ok_or(text.clone())?;
             serde_json::from_str::<Value>(line).map_err(|e| e.to_string())
         };
-        assert_eq!(until(log, PATIENCE, read).await["job_name"], job);
+        assert_eq!(until(log, TIMEOUT, read).await["job_name"], job);
     }
     let metrics = api.metrics().await.unwrap();
     for (name, range) in [

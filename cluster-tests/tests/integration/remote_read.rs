@@ -20,7 +20,7 @@ use koios_testing::require;
 use prost::Message;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const STEP_MS: i64 = 15_000;
 const SAMPLES: i64 = 180;
 
@@ -36,7 +36,7 @@ async fn two_nodes(dir: &Path, more: &str) -> Vec<Node> {
     let nodes = vec![first.start(), second.start()];
     for node in &nodes {
         let api = node.api();
-        until("two ready nodes", PATIENCE, || api.all_ready(2)).await;
+        until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
     }
     nodes
 }
@@ -100,7 +100,7 @@ async fn filled(dir: &Path, target: &Exporter) -> (Vec<Node>, i64) {
     let reply = Push::v1(pushed(first)).to(nodes[0].spec.http()).await.expect("an answer");
     assert_eq!(reply.status, 204, "{}", reply.body);
     let api = nodes[1].api();
-    until("scrapes", PATIENCE, || async {
+    until("scrapes", TIMEOUT, || async {
         let n = api.number("min(count_over_time(probe_value{job=\"scraped\"}[1m]))", now()).await?;
         if n >= 8.0 { Ok(()) } else { Err(format!("{n} scrapes")) }
     })
@@ -217,7 +217,7 @@ async fn prometheus_reads_and_gives_equal_answers() {
     std::fs::write(&config, text).expect("configuration");
     let reader = peers::prometheus(&dir.path().join("reader"), &config);
     let (ours, theirs) = (nodes[1].api(), Api::new(([127, 0, 0, 1], reader.port).into()));
-    until("the reader", PATIENCE, || theirs.ready()).await;
+    until("the reader", TIMEOUT, || theirs.ready()).await;
     let settled = ((now() - 2.5) as i64) as f64 + 0.123;
     let pushed = ((first + (SAMPLES - 2) * STEP_MS) / 1000) as f64 + 0.123;
     let cases = QUERIES.iter().map(|q| (*q, pushed)).chain(SCRAPED.iter().map(|q| (*q, settled)));
@@ -239,11 +239,11 @@ async fn prometheus_reads_and_gives_equal_answers() {
     assert!(series > 300, "{series}");
     let log = nodes[0].log();
     assert!(!log.contains("panicked"), "{log}");
-    reader.end(PATIENCE);
+    reader.end(TIMEOUT);
 }
 
 async fn read(node: &Node, query: &str, body: Vec<u8>) -> (u16, reqwest::header::HeaderMap, Vec<u8>) {
-    let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().expect("HTTP client");
+    let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().expect("HTTP client");
     let url = format!("http://{}/api/v1/read{query}", node.spec.http());
     let response = client.post(url).body(body).send().await.expect("an answer");
     let (status, headers) = (response.status().as_u16(), response.headers().clone());
@@ -391,7 +391,7 @@ async fn what_is_wrong_or_missing_is_said() {
         let text = String::from_utf8_lossy(&text);
         assert!(status == 400 && text.contains(words), "{status}: {text}");
     }
-    let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().expect("HTTP client");
+    let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().expect("HTTP client");
     let federate = format!("http://{}/federate?match[]={{job=~\".%2B\"}}", nodes[0].spec.http());
     assert_eq!(read(&nodes[0], "", question(&all, &[1])).await.0, 200);
     let (status, headers, body) = read(&nodes[0], "", question(&[(0, "job", "nowhere")], &[1])).await;
@@ -438,7 +438,7 @@ async fn prometheus_federates_the_cluster() {
     for (query, series) in [(floats, 6 * 5), ("timestamp(temperature)", 6)] {
         let want: Vector = ours.vector(&shown(query), at).await.expect("our answer");
         assert_eq!(want.len(), series, "{want:?}");
-        until("federated samples", PATIENCE, || async {
+        until("federated samples", TIMEOUT, || async {
             let got = theirs.vector(query, at).await?;
             if got == want { Ok(()) } else { Err(format!("{got:?}\nnot\n{want:?}")) }
         })
@@ -450,5 +450,5 @@ async fn prometheus_federates_the_cluster() {
     assert!(lines[1].starts_with("temperature{instance=\"i4\",job=\"db\",cluster=\"eu\"} "), "{text}");
     assert_eq!(ours.get("/federate", &[]).await.unwrap(), (200, String::new()));
     assert_eq!(ours.get("/federate", &[("match[]", "{")]).await.unwrap().0, 400);
-    other.end(PATIENCE);
+    other.end(TIMEOUT);
 }

@@ -12,7 +12,7 @@ use koios_testing::require;
 use prost::Message;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A node that gets pushes.
 struct Site {
     node: Node,
@@ -276,7 +276,7 @@ async fn stale_markers_and_histograms_of_every_kind() {
 #[tokio::test]
 async fn a_series_that_is_scraped_and_pushed_is_one_series() {
     let site = Site::start(&[]).await;
-    let scraped = until("the node's own scrape", PATIENCE, || async {
+    let scraped = until("the node's own scrape", TIMEOUT, || async {
         let data = site.api.query("up", now()).await?;
         data["result"][0]["metric"].as_object().cloned().ok_or_else(|| data.to_string())
     })
@@ -322,7 +322,7 @@ async fn pusher(http: std::net::SocketAddr, name: String) -> Vec<i64> {
 async fn results_of<T>(tasks: Vec<tokio::task::JoinHandle<T>>) -> Vec<T> {
     let mut all = Vec::new();
     for task in tasks {
-        all.push(tokio::time::timeout(PATIENCE, task).await.expect("an end in time").expect("no panic"));
+        all.push(tokio::time::timeout(TIMEOUT, task).await.expect("an end in time").expect("no panic"));
     }
     all
 }
@@ -337,9 +337,7 @@ async fn what_was_acknowledged_survives_a_planned_stop() {
     acknowledged_is_kept(|node| {
         node.terminate();
         // The pushers continue meanwhile, so this wait must not block their thread.
-        tokio::task::block_in_place(|| {
-            assert!(node.wait(PATIENCE).is_some_and(|s| s.success()), "it drains")
-        });
+        tokio::task::block_in_place(|| assert!(node.wait(TIMEOUT).is_some_and(|s| s.success()), "it drains"));
     })
     .await;
 }
@@ -352,7 +350,7 @@ async fn acknowledged_is_kept(end: fn(&mut Node)) {
             .map(|p| tokio::spawn(pusher(site.node.spec.http(), format!("kill_{round}_{p}"))))
             .collect();
         let http = site.node.spec.http();
-        until("some acknowledged samples", PATIENCE, || async {
+        until("some acknowledged samples", TIMEOUT, || async {
             let api = Api::new(http);
             for p in 0..4 {
                 let n =
@@ -421,13 +419,13 @@ async fn a_real_prometheus_sends_everything() {
     let config = sender_config(dir.path(), &target, &site.node);
     let prometheus = peers::prometheus(&dir.path().join("data"), &config);
     let theirs = Api::new(([127, 0, 0, 1], prometheus.port).into());
-    let time = until("ten seconds of scrapes", PATIENCE, || async {
+    let time = until("ten seconds of scrapes", TIMEOUT, || async {
         let n = theirs.number("count_over_time(up{job=\"pushed\"}[1m])", now()).await?;
         if n >= 20.0 { Ok(now()) } else { Err(format!("{n} scrapes")) }
     })
     .await;
     // The sender leaves out what it scraped before its queue was ready. After that no sample may be missing.
-    until("the same samples on both", PATIENCE, || async {
+    until("the same samples on both", TIMEOUT, || async {
         let (sent, kept) = (raw(&theirs, time).await?, raw(&site.api, time).await?);
         if sent.len() < 5 || sent.len() != kept.len() {
             return Err(format!("{} series sent, {} kept", sent.len(), kept.len()));
@@ -450,11 +448,11 @@ async fn a_real_prometheus_sends_everything() {
         let (a, b): (f64, f64) = (sum.parse().expect("a number"), theirs[name].parse().expect("a number"));
         assert!((a - b).abs() <= b.abs() * 1e-9 || (a.is_nan() && b.is_nan()), "{name}: {a} {b}");
     }
-    until("metadata", PATIENCE, || async {
+    until("metadata", TIMEOUT, || async {
         let data = site.api.data("/api/v1/metadata", &[]).await?;
         let families = data.as_object().map_or(0, |m| m.len());
         if families > 0 { Ok(()) } else { Err(data.to_string()) }
     })
     .await;
-    prometheus.end(PATIENCE);
+    prometheus.end(TIMEOUT);
 }

@@ -9,7 +9,7 @@ use koios_cluster_tests::exporter::{Behaviour, Exporter};
 use koios_cluster_tests::push::{Push, Reply, ms, series};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node that scrapes `target` every second, with a section `koios`.
 fn node(root: &std::path::Path, target: Option<&Exporter>, koios: &str) -> NodeSpec {
@@ -41,7 +41,7 @@ async fn a_full_node_says_so() {
     let node = node(dir.path(), Some(&shop), "{storage: {max_head_series: 500}}").start();
     node.ready().await;
     let api = node.api();
-    until("the first scrape", PATIENCE, || async { count(&api, "up == 1").await }).await;
+    until("the first scrape", TIMEOUT, || async { count(&api, "up == 1").await }).await;
     let reply = push(&node, "logins_total", 2000, &[(ms(), 1.0)]).await;
     assert_eq!((reply.status, reply.retry_after.is_some()), (503, true), "{}", reply.body);
     let old = push(&node, "logins_total", 2000, &[(ms() - 300_000, 1.0)]).await;
@@ -55,13 +55,13 @@ async fn a_full_node_says_so() {
     std::fs::write(dir.path().join("koios.yml"), text).expect("configuration");
     node.signal("-HUP");
     let down = format!("up{{instance=\"{}\"}} == 0", new.addr);
-    until("a new target that is down", PATIENCE, || async { count(&api, &down).await }).await;
+    until("a new target that is down", TIMEOUT, || async { count(&api, &down).await }).await;
     for (path, words) in [("/api/v1/targets", "maximum of 500"), ("/api/v1/cluster", "broken")] {
         let names_the_cause = || async {
             let text = api.data(path, &[]).await?.to_string();
             if text.contains(words) && text.contains("logins_total") { Ok(()) } else { Err(text) }
         };
-        until("the metric with the most series", PATIENCE, names_the_cause).await;
+        until("the metric with the most series", TIMEOUT, names_the_cause).await;
     }
 }
 
@@ -78,7 +78,7 @@ async fn idle_clients_make_room() {
     assert_eq!(soft, hard, "the soft limit is raised");
     let connect = |_| {
         let mut client = TcpStream::connect(node.spec.http()).expect("a connection");
-        client.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        client.set_read_timeout(Some(TIMEOUT)).expect("timeout");
         client.write_all(b"GET /-/ready HTTP/1.1\r\nHost: koios\r\n\r\n").expect("a request");
         assert!(client.read(&mut [0; 1024]).expect("a response") > 0);
         client

@@ -9,7 +9,7 @@ use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Api, Exporter, Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn config(dir: &Path, text: &str) -> std::path::PathBuf {
     let path = dir.join("prometheus.yml");
@@ -27,7 +27,7 @@ async fn count(api: &Api, name: &str) -> Result<f64, String> {
 
 fn stop(mut node: Node) {
     node.terminate();
-    assert!(node.wait(PATIENCE).is_some_and(|s| s.success()), "a clean stop\n{}", node.log());
+    assert!(node.wait(TIMEOUT).is_some_and(|s| s.success()), "a clean stop\n{}", node.log());
 }
 
 /// Late samples come after each of several stops, for times that are in blocks already. All of them are kept.
@@ -88,7 +88,7 @@ async fn a_removed_block_is_no_gap() {
     let node = spec.start();
     node.ready().await;
     let api = node.api();
-    let block = until("a block", PATIENCE, || async {
+    let block = until("a block", TIMEOUT, || async {
         let blocks = std::fs::read_dir(spec.dir.join("bucket")).map_err(|e| e.to_string())?;
         let block = blocks.flatten().find(|b| b.path().join("meta.json").exists());
         block.map(|b| b.path()).ok_or_else(|| "none".to_owned())
@@ -96,7 +96,7 @@ async fn a_removed_block_is_no_gap() {
     .await;
     std::fs::remove_dir_all(&block).expect("the block is removed");
     let name = block.file_name().unwrap().to_string_lossy().into_owned();
-    until("the node noticed", PATIENCE, || async {
+    until("the node noticed", TIMEOUT, || async {
         let whole = api.number("count(probe_value)", now()).await;
         assert_eq!(whole, Ok(20.0), "{}", node.log());
         let (_, blocks) = api.get("/api/v1/blocks", &[]).await?;
@@ -119,8 +119,8 @@ async fn a_node_that_was_away_deletes_what_it_missed() {
     let first = NodeSpec::new("n0", dir.path()).config(&file).arg(allow);
     let second = NodeSpec::new("n1", dir.path()).config(&file).arg(allow).join(&first);
     let (mut n0, n1) = (first.start(), second.start());
-    until("two ready nodes", PATIENCE, || async { n1.api().all_ready(2).await }).await;
-    until("the first node remembers the other one", PATIENCE, || async {
+    until("two ready nodes", TIMEOUT, || async { n1.api().all_ready(2).await }).await;
+    until("the first node remembers the other one", TIMEOUT, || async {
         let book = std::fs::read_to_string(first.dir.join("cluster/peers.json")).unwrap_or_default();
         if book.contains("n1") { Ok(()) } else { Err(book) }
     })
@@ -136,14 +136,14 @@ async fn a_node_that_was_away_deletes_what_it_missed() {
             _ => Ok(()),
         }
     };
-    until("the other one noticed", PATIENCE, || gone(n1.api())).await;
+    until("the other one noticed", TIMEOUT, || gone(n1.api())).await;
     let done = n1.api().post_form("/api/v1/admin/tsdb/delete_series", "match[]=secret").await;
     assert_eq!(done.map(|d| d.0), Ok(204));
     drop(n1);
 
     let (n0, n1) = (first.start(), second.start());
     for node in [&n0, &n1] {
-        until("two ready nodes again", PATIENCE, || async { node.api().all_ready(2).await }).await;
+        until("two ready nodes again", TIMEOUT, || async { node.api().all_ready(2).await }).await;
     }
     for api in [n0.api(), n1.api()] {
         assert_eq!((count(&api, "secret").await, count(&api, "kept").await), (Ok(0.0), Ok(2.0)));

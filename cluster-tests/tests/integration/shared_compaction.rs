@@ -11,7 +11,7 @@ use koios_cluster_tests::{Node, NodeSpec, binary, block_checker, bucket_content,
 use koios_model::failpoint;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A node that compacts blocks in the bucket without a delay.
 fn node(name: &str, root: &Path, lease: &str) -> NodeSpec {
@@ -40,7 +40,7 @@ async fn jobs(node: &Node) -> Result<Vec<Value>, String> {
 /// Waits until nothing is left to compact or clean up, and checks that every sample still exists exactly once.
 async fn at_rest(nodes: &[&Node], root: &Path, want: &bucket_content::BucketContent, blocks: usize) {
     let bucket = root.join("bucket");
-    until("the bucket is at rest", PATIENCE, || async {
+    until("the bucket is at rest", TIMEOUT, || async {
         for node in nodes {
             let left = jobs(node).await?;
             if !left.is_empty() {
@@ -91,7 +91,7 @@ async fn three_nodes_share_the_work_and_do_each_job_once() {
         .chain(["n1", "n2"].map(|n| node(n, root.path(), "10s").join(&first)))
         .map(|spec| spec.start())
         .collect();
-    let leaders = until("groups have leaders", PATIENCE, || {
+    let leaders = until("groups have leaders", TIMEOUT, || {
         let asked = jobs(&nodes[1]);
         async {
             let led = |j: &Value| j["leader"].as_str().filter(|l| !l.is_empty()).map(str::to_owned);
@@ -102,7 +102,7 @@ async fn three_nodes_share_the_work_and_do_each_job_once() {
     .await;
     assert!(leaders.iter().all(|l| l.starts_with('n')), "{leaders:?}");
     let all: Vec<&Node> = nodes.iter().collect();
-    until("all groups are done", PATIENCE, || async {
+    until("all groups are done", TIMEOUT, || async {
         let left = jobs(&nodes[0]).await?.len() + jobs(&nodes[1]).await?.len() + jobs(&nodes[2]).await?.len();
         let there = bucket_content::blocks(&root.path().join("bucket"));
         if left == 0 && there < 6 * 24 { Ok(()) } else { Err(format!("{left} jobs, {there} blocks")) }
@@ -164,17 +164,17 @@ async fn goes_on_after(place: &str, stopped: bool) {
     let node = |name| patient(name, root.path(), "1s", if resumes { "1h" } else { "2s" });
     let first = node("n0");
     let mut leader = first.start_with(&[(variable, format!("{place}:1"))]);
-    until(place, PATIENCE, || {
+    until(place, TIMEOUT, || {
         let there = leader.log().contains("failpoint");
         async move { if there { Ok(()) } else { Err("not there yet".to_owned()) } }
     })
     .await;
     if !stopped {
-        assert!(leader.wait(PATIENCE).is_some());
+        assert!(leader.wait(TIMEOUT).is_some());
     }
     let other = node("n1").start();
     other.ready().await;
-    let blocks = until("the other does it", PATIENCE, || async {
+    let blocks = until("the other does it", TIMEOUT, || async {
         let (left, there) = (jobs(&other).await?.len(), bucket_content::blocks(&root.path().join("bucket")));
         let rested = other.log().contains("compaction group finished") || there < 9;
         if left == 0 && rested { Ok(there) } else { Err(format!("{left} jobs, {there} blocks")) }
@@ -237,7 +237,7 @@ async fn a_finished_output_lacks_what_was_deleted_since_it_was_made() {
     assert!(left.len() < all);
     let failpoint = (failpoint::VARIABLE, "compaction decided:1".to_owned());
     let mut leader = node("n0", root.path(), "1s").start_with(&[failpoint]);
-    assert!(leader.wait(PATIENCE).is_some());
+    assert!(leader.wait(TIMEOUT).is_some());
 
     let idle = root.path().join("idle.yml");
     std::fs::write(&idle, "scrape_configs: []\nkoios: {compact: {enabled: false}}\n").expect("a file");
@@ -252,7 +252,7 @@ async fn a_finished_output_lacks_what_was_deleted_since_it_was_made() {
     // With this setting nothing counts as abandoned during the test.
     let next = patient("n2", root.path(), "1s", "1h").start();
     next.ready().await;
-    until("the output is finished", PATIENCE, || async {
+    until("the output is finished", TIMEOUT, || async {
         let there = bucket_content::blocks(&bucket);
         if there < 9 { Ok(()) } else { Err(format!("{there} blocks")) }
     })

@@ -15,7 +15,7 @@ use koios_testing::require;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a block whose one series has the value `n`. Returns its id.
 fn block(dir: &Path, n: u8, source: &str, site: &str) -> String {
@@ -34,7 +34,7 @@ fn block(dir: &Path, n: u8, source: &str, site: &str) -> String {
 }
 
 async fn file_has(file: &Path, text: &str) {
-    until(&file.display().to_string(), PATIENCE, || async {
+    until(&file.display().to_string(), TIMEOUT, || async {
         let found = fs::read_to_string(file).map_err(|e| e.to_string())?;
         if found.contains(text) { Ok(()) } else { Err(found) }
     })
@@ -110,7 +110,7 @@ async fn the_environment_does_not_change_a_configured_bucket() {
     );
     env.extend(["AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID", "AWS_REGION"].map(|n| (n, "leaked".to_owned())));
     let _node = spec.start_with(&env);
-    let (stream, _) = tokio::time::timeout(PATIENCE, store.accept()).await.unwrap().unwrap();
+    let (stream, _) = tokio::time::timeout(TIMEOUT, store.accept()).await.unwrap().unwrap();
     let (mut reader, mut request) = (BufReader::new(stream), String::new());
     while reader.read_line(&mut request).await.unwrap() > "\r\n".len() {}
     assert!(request.starts_with("GET /koios/") && request.contains("Credential=a/"), "{request}");

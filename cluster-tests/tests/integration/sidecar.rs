@@ -23,7 +23,7 @@ use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const STEP_S: i64 = 15;
 /// Number of samples per series in the blocks: eight hours.
 const SAMPLES: i64 = 8 * 3600 / STEP_S;
@@ -133,9 +133,9 @@ impl Stage {
         let (beside, other) = (beside.start(), other.start());
         let stage = Self { prometheus, beside, other, range: (first, last), _target: target, root };
         let their = stage.theirs();
-        until("the Prometheus", PATIENCE, || their.ready()).await;
+        until("the Prometheus", TIMEOUT, || their.ready()).await;
         let api = stage.other.api();
-        until("two ready nodes", PATIENCE, || api.all_ready(2)).await;
+        until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
         stage.whole().await;
         stage
     }
@@ -147,7 +147,7 @@ impl Stage {
     /// Waits until the other node returns complete results with the data of the Prometheus.
     async fn whole(&self) {
         let (api, at) = (self.other.api(), self.range.1 as f64);
-        until("whole answers", PATIENCE, || async {
+        until("whole answers", TIMEOUT, || async {
             match api.number("count(made_level)", at).await? {
                 4.0 => Ok(()),
                 n => Err(format!("{n} series")),
@@ -158,7 +158,7 @@ impl Stage {
 
     async fn uploaded(&self) {
         let (from, to) = (data(self.root.path()), self.root.path().join("bucket"));
-        until("the blocks are uploaded", PATIENCE, || async {
+        until("the blocks are uploaded", TIMEOUT, || async {
             let (have, want) = (blocks(&to), blocks(&from));
             if !have.is_superset(&want) {
                 return Err(format!("{have:?} of {want:?}"));
@@ -269,7 +269,7 @@ async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
     let bucket = root.join("bucket");
     same_blocks(&root, &bucket);
     // From now on the cluster sees all data twice: in the bucket and in the Prometheus.
-    until("the bucket is seen", PATIENCE, || async { bucket_is_seen(&stage).await }).await;
+    until("the bucket is seen", TIMEOUT, || async { bucket_is_seen(&stage).await }).await;
     equal(&stage, &stage.other.api()).await;
     equal(&stage, &stage.beside.api()).await;
 
@@ -292,7 +292,7 @@ async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
     fill(&root, stage.range.0 - 86_400, 480, "older");
     stage.uploaded().await;
     let ago = stage.range.0 - 86_400 + 3600;
-    until("the block more", PATIENCE, || async {
+    until("the block more", TIMEOUT, || async {
         let at = ago.to_string();
         let params = [("query", "count(older_level)"), ("time", at.as_str()), ("partial_response", "true")];
         let (_, body) = api.get("/api/v1/query", &params).await?;
@@ -301,7 +301,7 @@ async fn queries_equal_and_blocks_are_whole_and_killing_loses_nothing() {
     .await;
     stage.prometheus = prometheus(&root, stage.prometheus.port);
     let their = stage.theirs();
-    until("the Prometheus", PATIENCE, || their.ready()).await;
+    until("the Prometheus", TIMEOUT, || their.ready()).await;
     stage.whole().await;
 
     // Without the sidecar, which is killed during an upload.
@@ -392,14 +392,14 @@ async fn facts_are_those_of_the_prometheus_and_of_the_cluster() {
     let labels =
         |v: &Value| (v["cluster"].as_str().map(str::to_owned), v["replica"].as_str().map(str::to_owned));
     let of_eu = (Some("eu".to_owned()), None);
-    until("targets of the Prometheus", PATIENCE, || async {
+    until("targets of the Prometheus", TIMEOUT, || async {
         let data = api.data("/api/v1/targets", &[]).await?;
         let active = data["activeTargets"].as_array().cloned().unwrap_or_default();
         let found = active.iter().find(|t| t["scrapePool"] == "scraped" && t["health"] == "up");
         found.filter(|t| labels(&t["labels"]) == of_eu).map(drop).ok_or(data.to_string())
     })
     .await;
-    until("metadata", PATIENCE, || async {
+    until("metadata", TIMEOUT, || async {
         let data = api.data("/api/v1/metadata", &[("metric", "hits_total")]).await?;
         let other = api.data("/api/v1/metadata", &[("metric", "hits")]).await?;
         let help = "Hits of all kinds.";
@@ -408,7 +408,7 @@ async fn facts_are_those_of_the_prometheus_and_of_the_cluster() {
     })
     .await;
     let span = [("start", format!("{:.0}", now() - 600.0)), ("end", format!("{:.0}", now() + 600.0))];
-    until("exemplars", PATIENCE, || async {
+    until("exemplars", TIMEOUT, || async {
         let params =
             [("query", "rate(hits_total{cluster=\"eu\"}[1m])"), ("start", &span[0].1), ("end", &span[1].1)];
         let data = api.data("/api/v1/query_exemplars", &params).await?;
@@ -432,7 +432,7 @@ fn has_label(set: &Option<pb::LabelSet>, name: &str, value: &str) -> bool {
 /// Rule groups after the alert fires. The Prometheus evaluates rules every second and may not have seen two hits at
 /// first.
 async fn firing(channel: &Channel) -> Vec<pb::RuleGroup> {
-    until("the alert fires", PATIENCE, || async {
+    until("the alert fires", TIMEOUT, || async {
         let ask = pb::RulesRequest { r#type: 1, ..Default::default() };
         let groups = rules(channel.clone(), ask).await.map_err(|e| e.to_string())?;
         match &groups[0].rules[0].result {

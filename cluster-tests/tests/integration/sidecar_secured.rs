@@ -9,7 +9,7 @@ use koios_cluster_tests::{Node, NodeSpec, free_ports, scratch, until};
 use koios_testing::certs::authority;
 use koios_testing::require;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const START_S: i64 = 1_700_006_400;
 const QUESTION: &str = "sum(kept)";
 
@@ -76,7 +76,7 @@ async fn a_prometheus_that_wants_tls_and_a_password() {
     };
     let by_text = start("by-text", &inline("beside"));
     for node in [&by_file, &by_text] {
-        let got = until("it answers from the Prometheus", PATIENCE, || answers(node)).await;
+        let got = until("it answers from the Prometheus", TIMEOUT, || answers(node)).await;
         assert_eq!(got, 7.0);
     }
     let flags = by_text.api().data("/api/v1/status/flags", &[]).await.expect("flags").to_string();
@@ -93,7 +93,7 @@ async fn a_prometheus_that_wants_tls_and_a_password() {
         ),
     ];
     for (node, why) in &strangers {
-        until("it is said what is wrong", PATIENCE, || async {
+        until("it is said what is wrong", TIMEOUT, || async {
             let said = answers(node).await.expect_err("nothing is answered");
             if said.contains(why) { Ok(()) } else { Err(said) }
         })

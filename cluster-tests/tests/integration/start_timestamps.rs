@@ -9,7 +9,7 @@ use koios_cluster_tests::{Exporter, NodeSpec, scratch, until};
 use koios_proto::write_v2 as v2;
 use prost::Message;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/openmetrics-text\r\n\r\n\
                         # TYPE jobs counter\njobs_total 3\njobs_created 1234.5\n# EOF\n";
 
@@ -54,7 +54,7 @@ async fn they_reach_the_engine_from_head_wal_and_block() {
         .arg("--enable-feature=use-start-timestamps")
         .start();
     let api = querier.api();
-    until("a scrape", PATIENCE, || api.number("jobs_total", now())).await;
+    until("a scrape", TIMEOUT, || api.number("jobs_total", now())).await;
     let at = now();
     for empty in ["jobs_created", "start_timestamp(jobs_total)"] {
         assert!(storing.api().vector(empty, at).await.unwrap().is_empty(), "{empty}");
@@ -65,7 +65,7 @@ async fn they_reach_the_engine_from_head_wal_and_block() {
             ("sum(increase(pushed_total[5m]))", 5.0),
             ("histogram_count(increase(sizes[5m]))", 4.0),
         ] {
-            assert_eq!(until(place, PATIENCE, || api.number(query, at)).await, want, "{query} from {place}");
+            assert_eq!(until(place, TIMEOUT, || api.number(query, at)).await, want, "{query} from {place}");
         }
     };
     check("the head").await;
@@ -74,7 +74,7 @@ async fn they_reach_the_engine_from_head_wal_and_block() {
     storing.ready().await;
     check("the WAL").await;
     storing.terminate();
-    assert!(storing.wait(PATIENCE).is_some_and(|status| status.success()));
+    assert!(storing.wait(TIMEOUT).is_some_and(|status| status.success()));
     let storing = spec.start();
     storing.ready().await;
     check("a block").await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use koios_cluster_tests::{Api, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn ask(api: &Api) -> (u16, String) {
     api.get("/-/safe-to-stop", &[]).await.expect("an answer")
@@ -19,7 +19,7 @@ async fn of_two_that_ask_at_the_same_moment_one_waits_for_the_other() {
     let mut nodes: Vec<_> = std::iter::once(&first).chain(&others).map(NodeSpec::start).collect();
     for node in &nodes {
         let api = node.api();
-        until("all are ready", PATIENCE, || api.all_ready(4)).await;
+        until("all are ready", TIMEOUT, || api.all_ready(4)).await;
     }
     let (a, b) = (nodes[2].api(), nodes[3].api());
     let (said_a, said_b) = tokio::join!(ask(&a), ask(&b));
@@ -33,13 +33,13 @@ async fn of_two_that_ask_at_the_same_moment_one_waits_for_the_other() {
 
     nodes[winner].terminate();
     let next = nodes[loser].api();
-    until("the other has its turn", PATIENCE, || async {
+    until("the other has its turn", TIMEOUT, || async {
         let (status, text) = ask(&next).await;
         if status == 200 { Ok(()) } else { Err(text) }
     })
     .await;
     let log = nodes[winner].log();
     assert!(log.contains("the remaining nodes have all data of this node"), "no yes before that: {log}");
-    let ended = nodes[winner].wait(PATIENCE);
+    let ended = nodes[winner].wait(TIMEOUT);
     assert!(ended.is_some_and(|s| s.success()), "{ended:?}");
 }

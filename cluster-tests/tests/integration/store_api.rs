@@ -23,7 +23,7 @@ use koios_testing::shared;
 use pb::label_matcher::Type;
 use tonic::Code;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Times of the first and the last sample in the bucket, milliseconds.
 const ALL: (i64, i64) = (1_790_208_000_000, 1_792_195_200_000);
 /// A day with downsampled blocks.
@@ -401,7 +401,7 @@ async fn the_same_answers_through_the_store_api_alone() {
         .arg(endpoint)
         .start();
     second.ready().await;
-    until("the endpoint is known", PATIENCE, || async {
+    until("the endpoint is known", TIMEOUT, || async {
         let data = second.api().data("/api/v1/label/replica/values", &[]).await?;
         if data.as_array().is_some_and(|v| v.len() == 2) { Ok(()) } else { Err(data.to_string()) }
     })
@@ -424,7 +424,7 @@ async fn an_endpoint_that_dies_is_named() {
         .start();
     second.ready().await;
     let query = [("query", "count(demo_up)"), ("time", "1792180800")];
-    until("the endpoint answers", PATIENCE, || async {
+    until("the endpoint answers", TIMEOUT, || async {
         let data = second.api().data("/api/v1/query", &query).await?;
         if data["result"][0]["value"][1] == "4" { Ok(()) } else { Err(data.to_string()) }
     })
@@ -442,6 +442,6 @@ async fn an_endpoint_that_dies_is_named() {
     assert!(status == 200 && body.contains("\"warnings\"") && body.contains("endpoint 127.0.0.1:"), "{body}");
     first = first.spec.start();
     first.ready().await;
-    until("it is back", PATIENCE, || async { second.api().data("/api/v1/query", &query).await.map(drop) })
+    until("it is back", TIMEOUT, || async { second.api().data("/api/v1/query", &query).await.map(drop) })
         .await;
 }

@@ -15,7 +15,7 @@ use pb::label_matcher::Type;
 use prost::Message;
 use tonic::Code;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SERIES: usize = 3;
 
 /// Writes `m{cluster="inner", n="0"..}` to a block of the producer `{cluster="outer"}`.
@@ -121,7 +121,7 @@ async fn questions_in_snappy_are_understood() {
     let body = [&[1], &(packed.len() as u32).to_be_bytes()[..], &packed].concat();
     let client = reqwest::Client::builder().no_proxy().http2_prior_knowledge().build().expect("a client");
     let url = format!("http://{}:{}/thanos.Store/Series", node.spec.ip, node.spec.ports[1]);
-    let answer = until("an answer", PATIENCE, || async {
+    let answer = until("an answer", TIMEOUT, || async {
         let request = client.post(&url).header("content-type", "application/grpc").header("te", "trailers");
         let request = request.header("grpc-encoding", "snappy").header("grpc-accept-encoding", "snappy");
         request.body(body.clone()).send().await.map_err(|e| e.to_string())

@@ -7,14 +7,14 @@ use koios_block::{BlockMeta, list_blocks};
 use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Node, NodeSpec, scratch, until};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const SERIES: u64 = 200;
 /// The samples that are counted are this old, milliseconds.
 const AGE_MS: i64 = 600_000;
 
 async fn push(node: &Node, name: &str, t: i64) {
     let one = |n: u64| series(&[("__name__", name), ("n", &n.to_string())], &[(t, 1.0)]);
-    until("the write", PATIENCE, || async {
+    until("the write", TIMEOUT, || async {
         let reply = Push::v1((0..SERIES).map(one).collect()).to(node.spec.http()).await?;
         if reply.status == 204 { Ok(()) } else { Err(reply.body) }
     })
@@ -31,10 +31,10 @@ fn samples_on_disk(node: &Node, t: i64) -> u64 {
 
 async fn settle(nodes: &[Node]) {
     for api in nodes.iter().map(Node::api) {
-        until("all are ready", PATIENCE, || api.all_ready(nodes.len())).await;
+        until("all are ready", TIMEOUT, || api.all_ready(nodes.len())).await;
     }
     for api in nodes.iter().map(Node::api) {
-        until("everything has two copies", PATIENCE, || api.has_two_copies()).await;
+        until("everything has two copies", TIMEOUT, || api.has_two_copies()).await;
     }
 }
 
@@ -54,7 +54,7 @@ async fn copies_of_a_head_go_when_three_other_nodes_have_the_series() {
     let mut nodes = vec![first.start()];
     nodes.extend((1..5).map(|n| spec(&format!("n{n}"), dir.path()).join(&first).start()));
     for api in nodes.iter().map(Node::api) {
-        until("all are ready", PATIENCE, || api.all_ready(5)).await;
+        until("all are ready", TIMEOUT, || api.all_ready(5)).await;
     }
     let t = ms() - AGE_MS;
     push(&nodes[0], "orders", t).await;
@@ -63,14 +63,14 @@ async fn copies_of_a_head_go_when_three_other_nodes_have_the_series() {
     std::fs::remove_dir_all(&nodes[4].spec.dir).expect("its disk");
     nodes[4] = nodes[4].spec.start();
     let total = |nodes: &[Node]| nodes.iter().map(|node| samples_on_disk(node, t)).sum::<u64>();
-    until("the heads are copied", PATIENCE, || async {
+    until("the heads are copied", TIMEOUT, || async {
         (total(&nodes) > 0).then_some(()).ok_or_else(String::new)
     })
     .await;
     settle(&nodes).await;
     // Later samples let the nodes cut their heads.
     push(&nodes[0], "later", ms()).await;
-    until("surplus copies are removed", PATIENCE, || async {
+    until("surplus copies are removed", TIMEOUT, || async {
         let has_removed = nodes.iter().any(|node| node.log().contains("have enough copies"));
         let samples = total(&nodes);
         let is_done = has_removed && (2 * SERIES..=SERIES * 31 / 10).contains(&samples);

@@ -12,7 +12,7 @@ use koios_objstore::{Bucket, BucketConfig};
 use koios_testing::{data, require, shared};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn spec(name: &str, root: &Path) -> NodeSpec {
     on_thanos_bucket(name, root).arg("--query.replica-label=replica")
@@ -96,7 +96,7 @@ async fn by_ranges_from_an_object_store() {
         assert_eq!(fetched > 0.0, first, "{fetched} bytes fetched");
         cases.truncate(20);
         node.terminate();
-        assert!(node.wait(PATIENCE).is_some_and(|s| s.success()), "{}", node.log());
+        assert!(node.wait(TIMEOUT).is_some_and(|s| s.success()), "{}", node.log());
     }
 }
 
@@ -111,7 +111,7 @@ async fn two_nodes_answer_the_same() {
     let nodes = [first.start(), second.start()];
     for node in &nodes {
         let api = node.api();
-        until("two ready nodes", PATIENCE, || api.all_ready(2)).await;
+        until("two ready nodes", TIMEOUT, || api.all_ready(2)).await;
     }
     let cases = cases(&shared("fixtures/thanos-bucket/expected.json.gz"));
     for (node, from) in nodes.iter().zip([0, 3]) {

@@ -13,7 +13,7 @@ use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const SERIES: usize = 20;
 const HOUR_MS: i64 = 3_600_000;
 /// Time before a recovery, in milliseconds: shorter than any test.
@@ -56,7 +56,7 @@ impl Pair {
     async fn run_a(&self) -> Node {
         let a = self.a.start_with(&[("KOIOS_ADOPT_AFTER_MS", self.silence.to_owned())]);
         a.ready().await;
-        until("both ready", PATIENCE, || self.api_b_ready()).await;
+        until("both ready", TIMEOUT, || self.api_b_ready()).await;
         a
     }
 
@@ -85,7 +85,7 @@ impl Pair {
     async fn shipped(&self, a: &Node) {
         let acked = Instant::now();
         let api = a.api();
-        until("the log is shipped", PATIENCE, || async {
+        until("the log is shipped", TIMEOUT, || async {
             let (lag, bytes) = (
                 api.metric("koios_wal_archive_lag_seconds").await?,
                 api.metric("koios_wal_archived_bytes_total").await?,
@@ -112,7 +112,7 @@ impl Pair {
     }
 
     async fn adopted(&self, node: &Node, times: f64) {
-        until("the log is adopted", PATIENCE, || async {
+        until("the log is adopted", TIMEOUT, || async {
             let n = node.api().metric("koios_wal_recoveries_total").await?;
             if n >= times { Ok(()) } else { Err(format!("{n} of {times}")) }
         })
@@ -174,12 +174,12 @@ async fn a_peer_adopts_the_log_of_a_lost_node() {
     pair.shipped(&a).await;
     lose_disk(&mut a);
     pair.adopted(&pair.b, 1.0).await;
-    until("all samples on the peer", PATIENCE, || pair.same(&pair.b)).await;
+    until("all samples on the peer", TIMEOUT, || pair.same(&pair.b)).await;
     assert!(pair.logs().is_empty(), "the objects are gone: {:?}", pair.logs());
     assert!(pair.b.api().metric("koios_wal_recovered_blocks_total").await.expect("metric") >= 2.0);
     // The archive is known to be complete except for the out-of-order window, so results for earlier times have no
     // warning.
-    let whole = until("an answer without a warning", PATIENCE, || async {
+    let whole = until("an answer without a warning", TIMEOUT, || async {
         pair.b.api().number("count(last_over_time(kept[30m]))", now() - 2.0 * 3600.0).await
     });
     assert_eq!(whole.await, SERIES as f64);
@@ -201,14 +201,14 @@ async fn a_node_that_returns_in_time_goes_on_with_its_log() {
     pair.shipped(&a).await;
     assert_eq!(pair.logs(), before, "one log all the time");
     for node in [&a, &pair.b] {
-        until("all samples", PATIENCE, || pair.same(node)).await;
+        until("all samples", TIMEOUT, || pair.same(node)).await;
     }
     // A drain deletes the archive, because the head is in blocks then.
     a.terminate();
-    let ended = a.wait(PATIENCE);
+    let ended = a.wait(TIMEOUT);
     assert!(ended.is_some_and(|s| s.success()), "{ended:?}");
     assert!(pair.logs().is_empty(), "{:?}", pair.logs());
-    until("all samples on the peer", PATIENCE, || pair.same(&pair.b)).await;
+    until("all samples on the peer", TIMEOUT, || pair.same(&pair.b)).await;
     assert_eq!(pair.b.api().metric("koios_wal_recoveries_total").await, Ok(0.0));
 }
 
@@ -223,14 +223,14 @@ async fn a_node_that_returns_late_begins_a_new_log() {
     pair.adopted(&pair.b, 1.0).await;
     let mut a = pair.run_a().await;
     for node in [&a, &pair.b] {
-        until("all samples, each once", PATIENCE, || pair.same(node)).await;
+        until("all samples, each once", TIMEOUT, || pair.same(node)).await;
     }
     pair.push(&a, 5_000, 10).await;
     pair.shipped(&a).await;
     assert_eq!(pair.logs().len(), 1, "the adopted log has no objects: {:?}", pair.logs());
     lose_disk(&mut a);
     pair.adopted(&pair.b, 2.0).await;
-    until("all samples of both logs", PATIENCE, || pair.same(&pair.b)).await;
+    until("all samples of both logs", TIMEOUT, || pair.same(&pair.b)).await;
 }
 
 #[tokio::test]
@@ -243,7 +243,7 @@ async fn a_node_that_returns_without_its_disk_adopts_its_own_log() {
     lose_disk(&mut a);
     let a = pair.run_a().await;
     for node in [&a, &pair.b] {
-        until("all samples", PATIENCE, || pair.same(node)).await;
+        until("all samples", TIMEOUT, || pair.same(node)).await;
     }
 }
 
@@ -260,7 +260,7 @@ async fn a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
     let mut a = spec("a").join(&b.spec).start();
     let both_ready = async |a: &Node, b: &Node| {
         for node in [a, b] {
-            until("both ready", PATIENCE, || async { node.api().all_ready(2).await }).await;
+            until("both ready", TIMEOUT, || async { node.api().all_ready(2).await }).await;
         }
     };
     both_ready(&a, &b).await;
@@ -275,7 +275,7 @@ async fn a_node_that_returns_without_its_disk_is_told_what_it_alone_held() {
         let covers = |r: &Value| r["from"].as_i64() <= Some(t) && r["until"].as_i64().is_none_or(|u| u >= t);
         if ranges.as_array().into_iter().flatten().any(covers) { Ok(()) } else { Err(data.to_string()) }
     };
-    until("b knows that a is alone with it", PATIENCE, || claimed(b.api(), "sole")).await;
+    until("b knows that a is alone with it", TIMEOUT, || claimed(b.api(), "sole")).await;
     lose_disk(&mut a);
     a = a.spec.start();
     both_ready(&a, &b).await;
@@ -326,7 +326,7 @@ async fn a_new_cluster_on_the_old_bucket_warns_until_it_has_everything() {
     let new = spec.start_with(&[("KOIOS_ADOPT_AFTER_MS", "5000".to_owned())]);
     new.ready().await;
     let api = new.api();
-    let found = until("a result without a warning", PATIENCE, || async {
+    let found = until("a result without a warning", TIMEOUT, || async {
         api.number("sum(count_over_time(kept[1h])) or vector(0)", now()).await.inspect_err(|warning| {
             assert!(warning.contains("the archived WAL of a is not recovered yet"), "{warning}");
         })

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 /// Largest file, bytes.
 const FILE_MAX: u64 = 16 << 20;
 /// A file that is written in place is empty for a moment, and an empty web configuration admits everyone.
-const REWRITE_PATIENCE: Duration = Duration::from_millis(200);
+const REWRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Inode, size and time of the last change. `None` for a missing file.
 type Stamp = Option<(u64, u64, i64, i64)>;
@@ -63,7 +63,7 @@ impl FileReader {
         let mut read = || std::fs::File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut bytes);
         let mut size = read();
         if matches!(size, Ok(0)) && self.had_content.iter().any(|known| known == path) {
-            std::thread::sleep(REWRITE_PATIENCE);
+            std::thread::sleep(REWRITE_TIMEOUT);
             size = read();
         }
         let text = match size {

@@ -23,7 +23,7 @@ const MAX_AGE_NS: u64 = 300_000_000_000;
 const PAUSE_NS: u64 = 5_000_000_000;
 /// Time after which a fetch that failed is repeated, nanoseconds.
 const RETRY_NS: u64 = 15_000_000_000;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone)]
@@ -139,7 +139,7 @@ impl ProviderKeys {
     async fn get(&self, url: &str) -> Result<Value, String> {
         let get = async {
             let request = self.client.request(reqwest::Method::GET, url).await.map_err(|e| e.to_string())?;
-            let response = request.timeout(PATIENCE).send().await.map_err(|e| reason(&e))?;
+            let response = request.timeout(TIMEOUT).send().await.map_err(|e| reason(&e))?;
             if !response.status().is_success() {
                 return Err(format!("status {}", response.status()));
             }

@@ -18,7 +18,7 @@ use crate::authenticator::Refusal;
 /// Cached results of each kind.
 const RESULTS_MAX: usize = 16_384;
 /// Longest wait for a check.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Passwords {
     /// Random, for the digests in `results`.
@@ -53,7 +53,7 @@ impl Passwords {
         if let Some(is_right) = cached() {
             return Ok(is_right);
         }
-        let Ok(Ok(turn)) = tokio::time::timeout(PATIENCE, self.turn.clone().acquire_owned()).await else {
+        let Ok(Ok(turn)) = tokio::time::timeout(TIMEOUT, self.turn.clone().acquire_owned()).await else {
             return Err(Refusal::Unavailable("too many logins wait for their check. Try again"));
         };
         if let Some(is_right) = cached() {

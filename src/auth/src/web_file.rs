@@ -27,13 +27,16 @@ impl WebFile {
     /// All mistakes of the file, or the first certificate or key that cannot be used.
     pub fn open(path: &Path) -> Result<Self, String> {
         let path = path.to_owned();
-        let read = move |files: &mut FileReader| match path.as_os_str().is_empty() {
-            true => Ok(WebConfig::default()),
-            // Without the lines of the file: if it does not parse, nobody knows which have keys and hashes.
-            false => WebConfig::parse(&files.text(&path)?, &path.to_string_lossy()).map_err(|errors| {
-                Vec::from_iter(errors.0.into_iter().map(|error| ConfigErrors(vec![error]).summary()))
-                    .join("\n")
-            }),
+        let read = move |files: &mut FileReader| {
+            if path.as_os_str().is_empty() {
+                Ok(WebConfig::default())
+            } else {
+                // Without the lines of the file: if it does not parse, nobody knows which have keys and hashes.
+                WebConfig::parse(&files.text(&path)?, &path.to_string_lossy()).map_err(|errors| {
+                    Vec::from_iter(errors.0.into_iter().map(|error| ConfigErrors(vec![error]).summary()))
+                        .join("\n")
+                })
+            }
         };
         let (config, was_on) = (FileValue::new(read.clone()), AtomicBool::new(false));
         let tls = FileValue::new(move |files| {

@@ -272,9 +272,10 @@ impl Block {
     /// # Errors
     /// `BlockError`.
     pub fn has_series(&self, matchers: &[Matcher]) -> Result<bool, BlockError> {
-        match matchers.is_empty() {
-            true => Ok(!self.index.label_names().is_empty()),
-            false => Ok(!self.index.select(matchers)?.is_empty()),
+        if matchers.is_empty() {
+            Ok(!self.index.label_names().is_empty())
+        } else {
+            Ok(!self.index.select(matchers)?.is_empty())
         }
     }
 

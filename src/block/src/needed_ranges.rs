@@ -168,8 +168,9 @@ impl Block {
 
 /// Estimated end of the part at `start`: the start of the next part if that is near, otherwise the usual length.
 fn likely_end(start: u64, next: u64, guess: u64) -> u64 {
-    match next > start && next - start <= guess.saturating_mul(2) {
-        true => next,
-        false => start.saturating_add(guess.max(GUESS_BYTES_MIN)).min(next.max(start + 1)),
+    if next > start && next - start <= guess.saturating_mul(2) {
+        next
+    } else {
+        start.saturating_add(guess.max(GUESS_BYTES_MIN)).min(next.max(start + 1))
     }
 }

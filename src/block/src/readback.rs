@@ -48,10 +48,7 @@ pub(crate) fn read_segment(path: &Path, file: &str, wanted: OrderedChecksum) -> 
         at = frame.end;
         behind.passed(at as u64);
     }
-    match sum == wanted {
-        true => Ok(()),
-        false => Err(damaged(file, 0, "chunks are not those that were written")),
-    }
+    if sum == wanted { Ok(()) } else { Err(damaged(file, 0, "chunks are not those that were written")) }
 }
 
 /// Series and chunks of an index, to compare with the writer's values.
@@ -151,9 +148,10 @@ mod tests {
                 bad[i] ^= 1;
                 let flipped = dir.path().join("flipped");
                 std::fs::write(&flipped, bad).unwrap();
-                let read = match file == segment {
-                    true => read_segment(&flipped, segment, sum),
-                    false => read_index(&flipped).map(drop),
+                let read = if file == segment {
+                    read_segment(&flipped, segment, sum)
+                } else {
+                    read_index(&flipped).map(drop)
                 };
                 // Versions 2 and 3 do not differ for these series.
                 let harmless = if file == index { good[i] == 0 || i == 4 } else { (5..8).contains(&i) };

@@ -169,12 +169,11 @@ impl SegmentReader {
     fn or_absent<T>(&self, reference: u64, read: Result<T, BlockError>, len: u64) -> Result<T, BlockError> {
         let offset = reference & 0xffff_ffff;
         let Some(present) = self.present.get((reference >> 32) as usize) else { return read };
-        match present.covers(offset..offset.saturating_add(len)) {
-            true => read,
-            false => {
-                let (file, ..) = self.segment(reference)?;
-                Err(BlockError::Absent { file: file.to_owned(), offset })
-            }
+        if present.covers(offset..offset.saturating_add(len)) {
+            read
+        } else {
+            let (file, ..) = self.segment(reference)?;
+            Err(BlockError::Absent { file: file.to_owned(), offset })
         }
     }
 

@@ -18,7 +18,7 @@ use crate::index::ChunkRef;
 use crate::segment::RawChunk;
 
 /// Bytes that the kernel maps around an accessed page (`fault_around_bytes`).
-const LOOK_BYTES: u64 = 64 << 10;
+const CHECK_INTERVAL_BYTES: u64 = 64 << 10;
 /// Bytes that are sufficient to read the length of an entry or a chunk.
 const LENGTH_BYTES: u64 = 10;
 
@@ -117,8 +117,8 @@ impl<'a> SequentialReader<'a> {
     }
 
     fn touch_chunk(&self, at: &ChunkRef, bytes: u64) {
-        let is_near = at.reference.abs_diff(self.last.replace(at.reference)) < LOOK_BYTES;
-        self.touch(if is_near { bytes } else { bytes.max(LOOK_BYTES) });
+        let is_near = at.reference.abs_diff(self.last.replace(at.reference)) < CHECK_INTERVAL_BYTES;
+        self.touch(if is_near { bytes } else { bytes.max(CHECK_INTERVAL_BYTES) });
     }
 
     fn touch(&self, bytes: u64) {

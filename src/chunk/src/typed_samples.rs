@@ -203,9 +203,10 @@ impl ChunkPacker {
     ) -> (i64, HistogramAppender<C>) {
         let stored = (self.holds_starts || start != 0).then_some(start);
         let Some((from, mut a)) = open else { return (t, HistogramAppender::first(None, t, h, stored)) };
-        let next = match a.count() < self.per_chunk {
-            true => a.append_with_start(t, h, start),
-            false => Some(HistogramAppender::first(Some(&a), t, h, stored)),
+        let next = if a.count() < self.per_chunk {
+            a.append_with_start(t, h, start)
+        } else {
+            Some(HistogramAppender::first(Some(&a), t, h, stored))
         };
         match next {
             None => (from, a),

@@ -45,9 +45,10 @@ pub(crate) fn dedup_series(
                 before = Some(*part);
             }
             _ => {
-                match run.iter().all(|(_, c)| c.encoding == Encoding::Xor) {
-                    true => choose_floats(&run, floats, &mut out)?,
-                    false => choose(&run, &mut out)?,
+                if run.iter().all(|(_, c)| c.encoding == Encoding::Xor) {
+                    choose_floats(&run, floats, &mut out)?
+                } else {
+                    choose(&run, &mut out)?
                 }
                 before = Some(usize::MAX);
             }

@@ -69,9 +69,10 @@ impl Downsampler {
             }
             let (part, later) = rest.split_at(len);
             rest = later;
-            match kind {
-                true => downsample_histograms::downsample_further(part, to, &mut out)?,
-                false => out.extend(self.downsample_further(part, to)?),
+            if kind {
+                downsample_histograms::downsample_further(part, to, &mut out)?
+            } else {
+                out.extend(self.downsample_further(part, to)?)
             }
         }
         Ok(out)

@@ -129,9 +129,10 @@ pub fn estimate_merge(sources: &[SourceStats]) -> MergeEstimate {
     let mut ranges: Vec<(i64, i64)> = sources.iter().map(|s| s.range).collect();
     ranges.sort_unstable();
     let chunks = sources.iter().map(|s| s.chunk_bytes).sum::<u64>();
-    let more = match ranges.windows(2).any(|w| w[1].0 < w[0].1) {
-        true => sources.iter().map(|s| s.samples).sum::<u64>() * INTERLEAVED_BYTES,
-        false => 0,
+    let more = if ranges.windows(2).any(|w| w[1].0 < w[0].1) {
+        sources.iter().map(|s| s.samples).sum::<u64>() * INTERLEAVED_BYTES
+    } else {
+        0
     };
     MergeEstimate::new(sources, chunks + more)
 }

@@ -334,10 +334,9 @@ fn lineage(
 ) -> BlockMetaExtras {
     let sources: BTreeSet<BlockId> = metas
         .iter()
-        .flat_map(|m| match m.compaction.sources.is_empty() {
-            true => vec![m.ulid],
-            false => m.compaction.stored_sources(),
-        })
+        .flat_map(
+            |m| if m.compaction.sources.is_empty() { vec![m.ulid] } else { m.compaction.stored_sources() },
+        )
         .collect();
     let mut sources = Vec::from_iter(sources);
     if part.is_some() || metas.iter().any(|m| m.compaction.stored_sources().len() == sources.len()) {

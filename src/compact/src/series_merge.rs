@@ -58,9 +58,10 @@ pub(crate) fn merge_series(
             out.push(if follows { chunk } else { chunk.with_unknown_reset() });
             before = Some(first);
         } else {
-            match group.iter().all(|p| at(p).encoding == Encoding::Xor) {
-                true => interleave_floats(&lanes, group, up, floats, &mut out)?,
-                false => merge_samples(&lanes, group, up, &mut out)?,
+            if group.iter().all(|p| at(p).encoding == Encoding::Xor) {
+                interleave_floats(&lanes, group, up, floats, &mut out)?
+            } else {
+                merge_samples(&lanes, group, up, &mut out)?
             }
             before = None;
         }

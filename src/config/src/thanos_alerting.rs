@@ -31,9 +31,10 @@ fn read_set(mut s: Section<'_>) -> AlertmanagerConfig {
         let has_login = client.section("basic_auth").is_some_and(|login| {
             login.keys().any(|(key, _)| login.raw(key).is_some_and(|value| !value.is_empty()))
         });
-        set.targets.http = match has_login {
-            true => HttpClientConfig::read(&mut client),
-            false => HttpClientConfig { basic_auth: None, ..HttpClientConfig::read_fields(&mut client) },
+        set.targets.http = if has_login {
+            HttpClientConfig::read(&mut client)
+        } else {
+            HttpClientConfig { basic_auth: None, ..HttpClientConfig::read_fields(&mut client) }
         };
         client.finish();
     }

@@ -128,9 +128,10 @@ impl<'a> Execution<'a> {
     pub async fn admit(&mut self, share: f64) -> Result<(), QueryError> {
         let Frontend { querier, clock, settings, recent, .. } = self.frontend;
         let worth_estimate = HEAVY_WORK.min(settings.split_samples as f64);
-        let work = match self.frontend.work_at_most(&self.setup.view, self.query) * share >= worth_estimate {
-            true => self.estimate().await.work * share,
-            false => 0.0,
+        let work = if self.frontend.work_at_most(&self.setup.view, self.query) * share >= worth_estimate {
+            self.estimate().await.work * share
+        } else {
+            0.0
         };
         let (caller, pool, asked_ns) =
             (&self.running.caller, &querier.coordinator().local_querier.pool, clock.mono_ns());

@@ -152,9 +152,10 @@ impl VersionRequest {
             let factor = xxh3_64(bucket.as_bytes()) | 1;
             for (at, version) in versions.iter_mut().enumerate() {
                 // While nodes see different blocks, the answer depends on which one is asked.
-                let blocks = match lists.iter().all(|list| list[at] == lists[0][at]) {
-                    true => lists[0][at],
-                    false => lists.iter().fold(xxh3_64(me.as_bytes()), |sum, list| mix(list[at], sum)),
+                let blocks = if lists.iter().all(|list| list[at] == lists[0][at]) {
+                    lists[0][at]
+                } else {
+                    lists.iter().fold(xxh3_64(me.as_bytes()), |sum, list| mix(list[at], sum))
                 };
                 *version = version.wrapping_add(blocks.wrapping_mul(factor));
             }
@@ -211,11 +212,12 @@ impl Frontend {
             calls.push(async move {
                 let version: NodeVersion = self.ask(node, question, timeout).await?;
                 // Until gossip has told, whether this head is asked depends on the range.
-                match version.head_from <= maxt
+                if version.head_from <= maxt
                     && node.record.may_hold_from().is_some_and(|t| version.head_from < t)
                 {
-                    true => Err(format!("{} has older samples than it has published", node.name)),
-                    false => Ok((node, version)),
+                    Err(format!("{} has older samples than it has published", node.name))
+                } else {
+                    Ok((node, version))
                 }
             });
         }

@@ -84,9 +84,10 @@ impl Scope {
     /// An empty namespace or selector selects all.
     pub(crate) fn new(resource: Resource, namespace: &str, label: &str, field: &str) -> Self {
         let (_, group, plural) = resource.names();
-        let path = match resource.has_namespace() && !namespace.is_empty() {
-            true => format!("/{group}/namespaces/{}/{plural}", escape(namespace)),
-            false => format!("/{group}/{plural}"),
+        let path = if resource.has_namespace() && !namespace.is_empty() {
+            format!("/{group}/namespaces/{}/{plural}", escape(namespace))
+        } else {
+            format!("/{group}/{plural}")
         };
         let path = Self { resource, path }.with(&[("fieldSelector", field), ("labelSelector", label)]);
         Self { resource, path }

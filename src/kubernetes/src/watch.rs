@@ -197,8 +197,9 @@ impl Collection {
 }
 
 fn check_size(bytes: usize) -> Result<(), String> {
-    match bytes > STORE_MAX {
-        true => Err(format!("the labels take more than {STORE_MAX} bytes. Set `namespaces` or `selectors`")),
-        false => Ok(()),
+    if bytes > STORE_MAX {
+        Err(format!("the labels take more than {STORE_MAX} bytes. Set `namespaces` or `selectors`"))
+    } else {
+        Ok(())
     }
 }

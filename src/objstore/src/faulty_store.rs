@@ -158,16 +158,18 @@ impl FaultyStore {
         if self.has(StoreFault::Away) {
             return Err(failure("no route to the store"));
         }
-        match self.hit(|f| if let StoreFault::Errors { share } = f { Some(*share) } else { None }) {
-            true => Err(failure("503 slow down")),
-            false => Ok(()),
+        if self.hit(|f| if let StoreFault::Errors { share } = f { Some(*share) } else { None }) {
+            Err(failure("503 slow down"))
+        } else {
+            Ok(())
         }
     }
 
     fn check_write(&self, path: &Path) -> Result<()> {
-        match self.has(StoreFault::ReadOnly) {
-            true => Err(Error::PermissionDenied { path: path.to_string(), source: "403 read-only".into() }),
-            false => Ok(()),
+        if self.has(StoreFault::ReadOnly) {
+            Err(Error::PermissionDenied { path: path.to_string(), source: "403 read-only".into() })
+        } else {
+            Ok(())
         }
     }
 
@@ -177,9 +179,10 @@ impl FaultyStore {
             memory.fresh.push((path.clone(), false));
         }
         drop(memory);
-        match self.hit(|f| if let StoreFault::LostReply { share } = f { Some(*share) } else { None }) {
-            true => Err(failure("connection reset")),
-            false => Ok(()),
+        if self.hit(|f| if let StoreFault::LostReply { share } = f { Some(*share) } else { None }) {
+            Err(failure("connection reset"))
+        } else {
+            Ok(())
         }
     }
 
@@ -191,9 +194,10 @@ impl FaultyStore {
     }
 
     fn unseen(&self) -> Vec<Path> {
-        match self.has(StoreFault::StaleLists) {
-            true => self.memory.lock().fresh.iter().map(|(p, _)| p.clone()).collect(),
-            false => Vec::new(),
+        if self.has(StoreFault::StaleLists) {
+            self.memory.lock().fresh.iter().map(|(p, _)| p.clone()).collect()
+        } else {
+            Vec::new()
         }
     }
 

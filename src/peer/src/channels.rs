@@ -2,7 +2,7 @@
 //!
 //! Owns one connection for each peer and purpose, so that a failure of one does not affect another purpose, and the
 //! time at which bytes last came from a peer over any of them. If nothing came for `PING_AFTER` while a call waits,
-//! an HTTP/2 ping is sent; without any bytes within `PING_PATIENCE` the connection is closed. This limits silence,
+//! an HTTP/2 ping is sent; without any bytes within `PING_TIMEOUT` the connection is closed. This limits silence,
 //! not the length of a response. Limits: 1 s to connect, messages of 16 MiB, 4,096 peers.
 
 use std::collections::HashMap;
@@ -28,7 +28,7 @@ use crate::protocol::MESSAGE_BYTES_MAX;
 const CONNECT: Duration = Duration::from_secs(1);
 const PING_AFTER: Duration = Duration::from_secs(2);
 /// On a slow link a ping waits behind data that is being sent.
-const PING_PATIENCE: Duration = Duration::from_secs(8);
+const PING_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) const PEERS_MAX: usize = 4096;
 
 /// What a connection is for.
@@ -108,7 +108,7 @@ impl PeerChannels {
         let uri = Uri::builder().scheme("http").authority(address.to_string()).path_and_query("/").build();
         let endpoint = may_cancel(Endpoint::from(uri.expect("BUG: a socket address is an authority")))
             .http2_keep_alive_interval(PING_AFTER)
-            .keep_alive_timeout(PING_PATIENCE);
+            .keep_alive_timeout(PING_TIMEOUT);
         let clock = self.clock.clone();
         let track = move |stream| -> Box<dyn ByteStream> {
             Box::new(TrackedStream { stream, clock: clock.clone(), heard_ns: heard_ns.clone() })

@@ -4,7 +4,7 @@
 //! and again at once after a failure. `koios_cluster::Reachability` decides what the results mean. The answer also says
 //! what waits and fails at the peer. Nodes of older versions refuse the call, which counts as an answer too.
 //!
-//! Limits: one message a second for each peer, one call at a time, a timeout of `PATIENCE`, or `PATIENCE_EJECTED` for an
+//! Limits: one message a second for each peer, one call at a time, a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
 //! ejected peer.
 
 use std::collections::HashMap;
@@ -20,13 +20,13 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::{PeerCalls, PeerClients};
 
-const EVERY: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between a first failure and the next call.
 const AGAIN: Duration = Duration::from_millis(50);
 /// Timeout of a call.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout when the peer is ejected and nothing waits for the result: a new connection may be slow.
-const PATIENCE_EJECTED: Duration = Duration::from_secs(3);
+const EJECTED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The peer's name, generation and address.
 type CalledPeer = (String, u64, std::net::SocketAddr);
@@ -95,21 +95,21 @@ async fn call_for_ever(peers: Arc<PeerClients>, member: Arc<Member>) {
     let (name, generation, addr) = (&member.name, member.generation, member.record.rpc);
     loop {
         let is_ejected = peers.reachability().is_ejected(name, generation);
-        let timeout = if is_ejected { PATIENCE_EJECTED } else { PATIENCE };
+        let timeout = if is_ejected { EJECTED_TIMEOUT } else { TIMEOUT };
         let pause = match peers.check(&member, timeout).await {
             Ok(report) => {
                 peers.reachability().record_success(name, generation);
                 if let Some(report) = report {
                     peers.reachability().record_report(name, generation, report);
                 }
-                EVERY
+                INTERVAL
             }
             Err(why) => {
                 if peers.reachability().record_failure(name, generation) {
                     peers.renew(&member);
                     tracing::info!(node = name, %addr, err = why, "a peer does not answer health calls");
                 }
-                if peers.reachability().is_ejected(name, generation) { EVERY } else { AGAIN }
+                if peers.reachability().is_ejected(name, generation) { INTERVAL } else { AGAIN }
             }
         };
         tokio::time::sleep(pause).await;

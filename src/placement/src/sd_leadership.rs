@@ -101,11 +101,11 @@ impl SdLeadership {
             return PollAction::PollLeader(leader.clone());
         }
         let rank = ranks.iter().position(|m| m.name == view.me).unwrap_or(ranks.len()) as u64;
-        let patience = self.refresh_ns.saturating_mul(1 + RANK_REFRESHES * rank) + SLACK_NS;
+        let timeout = self.refresh_ns.saturating_mul(1 + RANK_REFRESHES * rank) + SLACK_NS;
         // A node that has no list yet does not wait for another refresh interval.
         let refresh_ns = self.heard_ns.map_or(0, |_| self.refresh_ns);
         let is_lost = self.is_open && is_due(Some(self.reached_ns), refresh_ns + SLACK_NS);
-        let is_silent = is_due(Some(self.heard_ns.unwrap_or(self.since_ns)), patience);
+        let is_silent = is_due(Some(self.heard_ns.unwrap_or(self.since_ns)), timeout);
         if ask_source && (is_lost || is_silent) { PollAction::PollSource } else { PollAction::Wait }
     }
 

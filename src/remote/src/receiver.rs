@@ -199,9 +199,10 @@ impl Receiver {
         let lines = Vec::from_iter(limits.iter().map(ToString::to_string).chain([words]));
         let answer = WriteResponse::from_outcome(head, stored, lines.join("\n"));
         // Thanos' status for its limit. vmagent would repeat the request for ever.
-        match answer.status == 400 && limits.iter().any(|limit| limit.key == "head_series_limit") {
-            true => WriteResponse { status: 429, ..answer },
-            false => answer,
+        if answer.status == 400 && limits.iter().any(|limit| limit.key == "head_series_limit") {
+            WriteResponse { status: 429, ..answer }
+        } else {
+            answer
         }
     }
 

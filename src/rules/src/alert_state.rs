@@ -83,9 +83,12 @@ impl AlertSet {
 
     /// Takes the result of the evaluation at `t_ms`.
     pub fn advance(&mut self, rule: &Rule, result: AlertResult, t_ms: i64) {
-        self.0.retain(|labels, alert| match result.contains_key(labels) {
-            true => alert.resolved_at.is_none(),
-            false => alert.advance_absent(rule, t_ms),
+        self.0.retain(|labels, alert| {
+            if result.contains_key(labels) {
+                alert.resolved_at.is_none()
+            } else {
+                alert.advance_absent(rule, t_ms)
+            }
         });
         for (labels, content) in result {
             let alert = self.0.entry(labels).or_insert_with(|| Alert { active_at: t_ms, ..Alert::default() });

@@ -88,9 +88,10 @@ impl AlertingState {
         self.alerts.advance(rule, result, e.t_ms);
         (self.evaluated_at, self.held_since, self.is_stored) = (Some(e.t_ms), None, false);
         let (active, limit) = (self.alerts.active().count(), e.loaded.group.limit);
-        let checked = match limit > 0 && active as u64 > limit {
-            true => Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {active} alerts"))),
-            false => check_alerts(active, e.options.alerts_max),
+        let checked = if limit > 0 && active as u64 > limit {
+            Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {active} alerts")))
+        } else {
+            check_alerts(active, e.options.alerts_max)
         };
         checked.inspect_err(|_| self.alerts.0.clear())?;
         Ok(self.alerts.samples(e.sample_ms()))

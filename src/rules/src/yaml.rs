@@ -62,10 +62,10 @@ pub(crate) fn from_yaml_within<T: serde::de::DeserializeOwned>(
     };
     serde_saphyr::from_str_with_options(text, serde_saphyr::options! { budget: budget }).map_err(|e| {
         let why = koios_config::hide_secrets(text, &e.without_snippet().to_string());
-        match why.contains("from_str_multiple") {
-            true => "a second YAML document starts in this file (`---`); put everything into the first one"
-                .to_owned(),
-            false => why,
+        if why.contains("from_str_multiple") {
+            "a second YAML document starts in this file (`---`); put everything into the first one".to_owned()
+        } else {
+            why
         }
     })
 }

@@ -31,7 +31,7 @@ const KEPT_MAX: i32 = 1 << 20;
 const RETRIES: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 /// Time between two looks at the memory of the process.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 static RESERVED: AtomicPtr<u8> = AtomicPtr::new(std::ptr::null_mut());
 /// The reserve was needed and is not whole yet.
@@ -113,7 +113,7 @@ pub fn start() {
     let run = || {
         let (mut schedule, mut load) = (TrimSchedule::default(), RecentLoad::default());
         loop {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(CHECK_INTERVAL);
             restore_reserve();
             let used = crate::free_memory::used_bytes();
             let has_finished = load.has_ended(cpu_time());
@@ -184,7 +184,7 @@ struct RecentLoad {
 impl RecentLoad {
     /// Called once for each look.
     fn has_ended(&mut self, cpu_time: Duration) -> bool {
-        let is_idle = std::mem::replace(&mut self.last, cpu_time) + LOOK / 4 > cpu_time;
+        let is_idle = std::mem::replace(&mut self.last, cpu_time) + CHECK_INTERVAL / 4 > cpu_time;
         is_idle && std::mem::replace(&mut self.last_idle, cpu_time) + Duration::from_secs(1) < cpu_time
     }
 }

@@ -155,9 +155,10 @@ impl MemoryGroup {
         let total = self.limit()?;
         let used = self.number(if self.is_v2 { "memory.current" } else { "memory.usage_in_bytes" })?;
         let stat = fs::read_to_string(self.dir.join("memory.stat")).unwrap_or_default();
-        let caches = match self.is_v2 {
-            true => ["active_file", "inactive_file", "slab_reclaimable"],
-            false => ["total_active_file", "total_inactive_file", ""],
+        let caches = if self.is_v2 {
+            ["active_file", "inactive_file", "slab_reclaimable"]
+        } else {
+            ["total_active_file", "total_inactive_file", ""]
         };
         let caches: u64 = caches.iter().filter_map(|name| value(&stat, name)).sum();
         Some(MemoryLeft { total, free: total.saturating_sub(used.saturating_sub(caches)) })

@@ -1,7 +1,7 @@
 //! Queries for which there was no memory wait here, and then run one after the other: each may have had room
 //! alone.
 //!
-//! Limits: a query waits at most `PATIENCE`, and only `QUIET` while no other query runs. Then it fails.
+//! Limits: a query waits at most `TIMEOUT`, and only `QUIET` while no other query runs. Then it fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,11 +11,11 @@ use koios_model::{Clock, NoMemory, RequestMemory};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Longest wait for memory.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait while no other query runs. The result of the last one may still be on its way to a client.
 const QUIET: Duration = Duration::from_secs(2);
 /// Time between two looks at the free memory.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Queries that run, and the one that tries again.
 pub struct MemoryQueue {
@@ -65,8 +65,8 @@ impl MemoryQueue {
         clock: &dyn Clock,
         deadline_ns: u64,
     ) -> bool {
-        let patience = clock.mono_ns().saturating_add(PATIENCE.as_nanos() as u64);
-        let until_ns = *turn.until_ns.get_or_insert(patience.min(deadline_ns));
+        let timeout = clock.mono_ns().saturating_add(TIMEOUT.as_nanos() as u64);
+        let until_ns = *turn.until_ns.get_or_insert(timeout.min(deadline_ns));
         let left = || Duration::from_nanos(until_ns.saturating_sub(clock.mono_ns()));
         if turn.permit.is_none() {
             match tokio::time::timeout(left(), self.turn.clone().acquire_owned()).await {
@@ -75,9 +75,9 @@ impl MemoryQueue {
             }
         }
         while !left().is_zero() && turn.quiet < self.quiet {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let is_alone = self.running.load(Relaxed) == 0;
-            turn.quiet = if is_alone { turn.quiet + LOOK } else { Duration::ZERO };
+            turn.quiet = if is_alone { turn.quiet + CHECK_INTERVAL } else { Duration::ZERO };
             if memory.available() >= refused.needed {
                 return true;
             }
@@ -99,18 +99,18 @@ mod tests {
         let (free, clock) = (Arc::new(AtomicU64::new(10)), SystemClock::shared());
         let measured = free.clone();
         let memory = RequestMemory::new(Box::new(move || measured.load(Relaxed)), clock.clone());
-        let queue = MemoryQueue { quiet: LOOK * 2, ..MemoryQueue::default() };
+        let queue = MemoryQueue { quiet: CHECK_INTERVAL * 2, ..MemoryQueue::default() };
         let refused = NoMemory { needed: 50, available: 10 };
         let wait = async |turn: &mut MemoryTurn| queue.wait(turn, refused, &memory, &*clock, u64::MAX).await;
         assert!(!wait(&mut MemoryTurn::default()).await, "nobody else runs, so it will never have room");
         let (other, mut first) = (queue.begin(), MemoryTurn::default());
         let freed = async {
-            tokio::time::sleep(LOOK * 6).await;
+            tokio::time::sleep(CHECK_INTERVAL * 6).await;
             free.store(60, Relaxed);
         };
         assert!(tokio::join!(wait(&mut first), freed).0, "another query has ended");
         let mut second = MemoryTurn::default();
-        assert!(tokio::time::timeout(LOOK, wait(&mut second)).await.is_err(), "not its turn");
+        assert!(tokio::time::timeout(CHECK_INTERVAL, wait(&mut second)).await.is_err(), "not its turn");
         drop((first, other));
         assert!(wait(&mut second).await);
     }

@@ -29,11 +29,10 @@ pub struct TaggedStream<T> {
 
 impl<T: StreamTag> TaggedStream<T> {
     fn open(&mut self) -> io::Result<Pin<&mut Box<dyn ByteStream>>> {
-        match self.tag.is_closed() {
-            true => {
-                Err(io::Error::other("the certificates or the zone policy no longer allow this connection"))
-            }
-            false => Ok(Pin::new(&mut self.stream)),
+        if self.tag.is_closed() {
+            Err(io::Error::other("the certificates or the zone policy no longer allow this connection"))
+        } else {
+            Ok(Pin::new(&mut self.stream))
         }
     }
 }

@@ -69,9 +69,12 @@ impl FormerLabels {
     /// Whether a block with these external labels, which ends at `max_time`, is from this Prometheus. A compactor of
     /// Thanos may have removed labels that distinguish replicas.
     pub fn has_block(&self, labels: &Pairs, max_time: i64, compacted: bool) -> bool {
-        let same = |own: &Pairs| match compacted {
-            true => !labels.is_empty() && labels.iter().all(|pair| own.get(pair.0) == Some(pair.1)),
-            false => labels == own,
+        let same = |own: &Pairs| {
+            if compacted {
+                !labels.is_empty() && labels.iter().all(|pair| own.get(pair.0) == Some(pair.1))
+            } else {
+                labels == own
+            }
         };
         same(&self.record.current)
             || self.record.former.iter().any(|f| max_time <= f.until_ms && same(&f.labels))

@@ -67,15 +67,14 @@ fn external_labels(yaml: &str) -> Result<Labels, String> {
     let config: Config = serde_saphyr::from_str(yaml)
         .map_err(|e| format!("cannot parse its configuration: {}", e.without_snippet()))?;
     let labels = Labels::from_pairs(config.global.external_labels.iter());
-    match labels.is_empty() {
-        true => {
-            let fix = "set global.external_labels in its configuration, different at each Prometheus";
-            Err(format!(
-                "Prometheus has no external labels, so its series cannot be told apart from those of \
+    if labels.is_empty() {
+        let fix = "set global.external_labels in its configuration, different at each Prometheus";
+        Err(format!(
+            "Prometheus has no external labels, so its series cannot be told apart from those of \
                  other servers. To fix it: {fix}"
-            ))
-        }
-        false => Ok(labels),
+        ))
+    } else {
+        Ok(labels)
     }
 }
 

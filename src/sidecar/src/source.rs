@@ -156,9 +156,10 @@ impl PrometheusSource {
         };
         let one = |set| SeriesChunks { labels: labels(set), slot: ReplicaSlot::FOREIGN, chunks: Vec::new() };
         let found: Vec<SeriesChunks> = sets.map(one).collect();
-        match found.len() as u64 > self.limits.series {
-            true => Err(format!("the response has more than {} series", self.limits.series)),
-            false => Ok(WithWarnings { found, warnings }),
+        if found.len() as u64 > self.limits.series {
+            Err(format!("the response has more than {} series", self.limits.series))
+        } else {
+            Ok(WithWarnings { found, warnings })
         }
     }
 

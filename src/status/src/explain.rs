@@ -97,9 +97,10 @@ fn why_asked(input: &StatusInput<'_>, fragment: &fragment_plan::NodeFragment) ->
 }
 
 fn why_not(m: &Member) -> String {
-    match m.can_answer() {
-        true => "it has no data in this time range".to_owned(),
-        false => format!("it is {}", m.shown_state()),
+    if m.can_answer() {
+        "it has no data in this time range".to_owned()
+    } else {
+        format!("it is {}", m.shown_state())
     }
 }
 

@@ -103,14 +103,15 @@ pub fn agreement(view: &ClusterView) -> ViewAgreement {
         .map(|m| m.name.clone())
         .collect();
     let agreeing = ready.len() - differing.len();
-    let mut line = match differing.is_empty() {
-        true => format!("all views agree ({agreeing}/{})", ready.len()),
-        false => format!(
+    let mut line = if differing.is_empty() {
+        format!("all views agree ({agreeing}/{})", ready.len())
+    } else {
+        format!(
             "views differ ({agreeing}/{} agree): {} see a different set of ready nodes than {}",
             ready.len(),
             differing.join(", "),
             view.me
-        ),
+        )
     };
     if !other_blocks.is_empty() {
         line.push_str(&format!("; {} see a different set of blocks in the bucket", other_blocks.join(", ")));
@@ -182,9 +183,10 @@ fn reported(problem: &Problem) -> HealthIssue {
 fn absent_endpoint(input: &StatusInput<'_>, e: &AbsentEndpoint) -> HealthIssue {
     let duration = |at: i64| format!(" for {}", format_seconds((input.now_ms - at).max(0) / 1000));
     let duration = e.last_seen_ms.map(duration).unwrap_or_default();
-    let (level, effect) = match e.is_covered {
-        true => (HealthLevel::Degraded, "its replica answers"),
-        false => (HealthLevel::Broken, "results lack its data"),
+    let (level, effect) = if e.is_covered {
+        (HealthLevel::Degraded, "its replica answers")
+    } else {
+        (HealthLevel::Broken, "results lack its data")
     };
     HealthIssue {
         level,
@@ -232,9 +234,10 @@ fn unscraped(found: &UnscrapedTarget) -> HealthIssue {
     HealthIssue {
         level: HealthLevel::Broken,
         cause: unscraped_cause(found),
-        advice: match is_running {
-            true => format!("give the configuration of {names} to a node with the role scrape"),
-            false => format!("start {names} again, or give its configuration to another node"),
+        advice: if is_running {
+            format!("give the configuration of {names} to a node with the role scrape")
+        } else {
+            format!("start {names} again, or give its configuration to another node")
         },
     }
 }

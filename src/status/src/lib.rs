@@ -105,9 +105,12 @@ pub fn with_status_input<T>(
     }
     let reach = coordinator.peers.reachability();
     let ejected = |m: &Member| reach.is_ejected(&m.name, m.generation);
-    let queue = |m: &Member| match m.name == view.me {
-        true => local.peer_requests.length(),
-        false => reach.report(&m.name, m.generation).queue,
+    let queue = |m: &Member| {
+        if m.name == view.me {
+            local.peer_requests.length()
+        } else {
+            reach.report(&m.name, m.generation).queue
+        }
     };
     let replica_labels = &querier.limits().replica_labels.names;
     let endpoints = &absent_endpoints(&coordinator.endpoints, replica_labels, &catalogue, now_ms)[..];

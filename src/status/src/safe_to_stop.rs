@@ -99,11 +99,10 @@ fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
     later
         .map(|g| {
             let with: Vec<&str> = g.holders.iter().map(String::as_str).filter(|h| *h != me.name).collect();
-            let why = match with.is_empty() {
-                true => {
-                    format!("this node has the only copy of some of it{}", second_copies::outlook(input, me))
-                }
-                false => format!("{} {} too", with.join(" and "), "is away"),
+            let why = if with.is_empty() {
+                format!("this node has the only copy of some of it{}", second_copies::outlook(input, me))
+            } else {
+                format!("{} {} too", with.join(" and "), "is away")
             };
             format!(
                 "data from {} to {} would be missing while this node is away: {why}",

@@ -28,7 +28,7 @@ use crate::meta_cache::MetaCache;
 /// Maximum number of blocks in a catalogue; beyond that the newest are kept.
 pub const BLOCKS_MAX: usize = 100_000;
 /// Time between two searches for marks: five minutes.
-const MARKS_EVERY_NS: u64 = 300_000_000_000;
+const MARKS_INTERVAL_NS: u64 = 300_000_000_000;
 
 /// An immutable snapshot of the bucket's blocks.
 #[derive(Clone, Debug, Default)]
@@ -296,7 +296,7 @@ impl Catalogue {
             return Ok(());
         }
         let now_ns = self.clock.mono_ns();
-        let due = self.marks_ns.is_none_or(|t| now_ns.saturating_sub(t) >= MARKS_EVERY_NS);
+        let due = self.marks_ns.is_none_or(|t| now_ns.saturating_sub(t) >= MARKS_INTERVAL_NS);
         let is_requested = self.refresh_flag.swap(false, Ordering::AcqRel);
         if !(due || is_requested) || known.is_empty() {
             return Ok(());

@@ -180,9 +180,8 @@ fn size(dir: &Path) -> u64 {
     // Count the allocated space, not the length: holes in sparse files take none.
     let bytes =
         |e: &std::fs::DirEntry| e.metadata().map_or(0, |m| if m.is_file() { m.blocks() * 512 } else { 0 });
-    let inner = |e: &std::fs::DirEntry| match e.path().is_dir() {
-        true => files(&e.path()).iter().map(bytes).sum(),
-        false => bytes(e),
+    let inner = |e: &std::fs::DirEntry| {
+        if e.path().is_dir() { files(&e.path()).iter().map(bytes).sum() } else { bytes(e) }
     };
     files(dir).iter().map(inner).sum()
 }

@@ -111,9 +111,10 @@ impl DiskRoom {
     /// `StorageFull`, or that of the write.
     pub fn write(&self, bytes: u64, write: impl FnOnce() -> std::io::Result<()>) -> std::io::Result<()> {
         let pending = self.pending.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
-        let written = match pending <= self.now().spare_bytes() {
-            true => write(),
-            false => Err(std::io::ErrorKind::StorageFull.into()),
+        let written = if pending <= self.now().spare_bytes() {
+            write()
+        } else {
+            Err(std::io::ErrorKind::StorageFull.into())
         };
         self.pending.fetch_sub(bytes, Ordering::Relaxed);
         written

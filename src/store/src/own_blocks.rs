@@ -93,9 +93,10 @@ impl OwnBlocks {
 
     /// External labels of the series of a block in answers of this cluster.
     pub fn visible_labels(&self, meta: &BlockMeta) -> Labels {
-        match self.contains(meta) {
-            true => Labels::empty(),
-            false => different_labels(&labels_without_slot(meta), &self.labels()),
+        if self.contains(meta) {
+            Labels::empty()
+        } else {
+            different_labels(&labels_without_slot(meta), &self.labels())
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::sparse_block::SparseBlock;
 const SERIES_AT_ONCE: usize = 4096;
 /// Maximum number of checks of the same parts: a guess of their length, the rest, and another fetch after a wrong
 /// checksum.
-const LOOKS_MAX: usize = 8;
+const CHECKS_MAX: usize = 8;
 /// Maximum number of fetches of a part whose checksum is wrong.
 const WRONG_MAX: usize = 2;
 /// Bytes at the start of a part that contain its length.
@@ -195,7 +195,7 @@ impl Prefetcher<'_> {
         if !look.open.is_empty() {
             let _mine = self.sparse.filling.lock().await;
             let mut wrong = 0;
-            for _ in 0..LOOKS_MAX {
+            for _ in 0..CHECKS_MAX {
                 look = self.check_pieces(std::mem::take(&mut look.open)).await?;
                 bytes += look.bytes;
                 wrong += usize::from(look.wrong.is_some());
@@ -256,11 +256,13 @@ impl PieceCheck {
                 look.miss(piece, likely);
                 continue;
             }
-            let checked =
-                block.block().exact_range(&piece).and_then(|exact| match present.covers(exact.clone()) {
-                    true => block.block().verify_part(&piece).map(|()| (exact, true)),
-                    false => Ok((exact, false)),
-                });
+            let checked = block.block().exact_range(&piece).and_then(|exact| {
+                if present.covers(exact.clone()) {
+                    block.block().verify_part(&piece).map(|()| (exact, true))
+                } else {
+                    Ok((exact, false))
+                }
+            });
             match checked {
                 Ok((exact, true)) => look.bytes += exact.end - exact.start,
                 Ok((exact, false)) => look.miss(piece, exact),

@@ -181,9 +181,10 @@ impl ByteSource for BlockStream {
         let mut front = files.open.remove(&segment).unwrap_or_else(new);
         if at < front.here.start || at > front.requested_until() {
             files.jumps += u32::from(at < front.here.start);
-            match keeps {
-                true => front.coming.into_iter().for_each(|(_, task)| task.abort()),
-                false => self.discard_behind(segment, front),
+            if keeps {
+                front.coming.into_iter().for_each(|(_, task)| task.abort())
+            } else {
+                self.discard_behind(segment, front)
             }
             front = new();
         }

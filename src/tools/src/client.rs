@@ -60,13 +60,11 @@ impl ToolClient {
         let response = request.timeout(timeout).send().await.map_err(|e| failed(reason(&e)))?;
         let status = response.status();
         let text = response.text().await.map_err(|e| failed(reason(&e)))?;
-        match status == StatusCode::UNAUTHORIZED || text.starts_with("Forbidden: ") {
-            true => Err(format!(
-                "{shown}: {}. Name a file with credentials in --http.config.file",
-                text.trim_end()
-            )
-            .into()),
-            false => Ok((status, text)),
+        if status == StatusCode::UNAUTHORIZED || text.starts_with("Forbidden: ") {
+            Err(format!("{shown}: {}. Name a file with credentials in --http.config.file", text.trim_end())
+                .into())
+        } else {
+            Ok((status, text))
         }
     }
 }

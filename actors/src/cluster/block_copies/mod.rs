@@ -181,9 +181,10 @@ fn file_sizes(dir: &Path) -> Result<FileSizes, CopyError> {
             }
         }
     }
-    match files.len() <= FILES_MAX {
-        true => Ok(files),
-        false => Err(CopyError::Refused(format!("{} has more than {FILES_MAX} files", dir.display()))),
+    if files.len() <= FILES_MAX {
+        Ok(files)
+    } else {
+        Err(CopyError::Refused(format!("{} has more than {FILES_MAX} files", dir.display())))
     }
 }
 

@@ -38,7 +38,7 @@ use crate::upload::block_uploader::block_id;
 use crate::upload::block_uploader::wait_for_peers;
 use crate::upload::head_parts::HeadPart;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an error.
 const RETRY: Duration = Duration::from_secs(10);
 /// After the head was copied, the pause is this many times as long as writing its blocks took.
@@ -127,7 +127,7 @@ impl SecondCopies {
             pass: CopyPass::default(),
             settled_ms: None,
             spent: Duration::ZERO,
-            late_backoff: Backoff::new(2 * LOOK, LATE_PAUSE_MAX),
+            late_backoff: Backoff::new(2 * CHECK_INTERVAL, LATE_PAUSE_MAX),
             is_zone_safe: true,
             is_to_bucket: false,
         }
@@ -160,7 +160,7 @@ impl SecondCopies {
             self.pass.blocks.clear();
             self.is_zone_safe = true;
             self.publish_backlog(None);
-            return LOOK;
+            return CHECK_INTERVAL;
         };
         match self.step(&due, me, &to).await {
             Ok(pause) => pause,
@@ -206,7 +206,7 @@ impl SecondCopies {
         let held = TimeRange { from: head.min_time, until: head.max_time };
         let catalogue = self.setup.catalogue.view.load_full();
         if !catalogue.was_read() {
-            return Ok(LOOK);
+            return Ok(CHECK_INTERVAL);
         }
         let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
         // The copy of a head is a second copy already, for as long as that head exists.
@@ -220,7 +220,7 @@ impl SecondCopies {
             }
         };
         match next_step(due, Some(held).filter(|h| h.from <= h.until), &blocks, &self.pass) {
-            CopyStep::Wait => return Ok(LOOK),
+            CopyStep::Wait => return Ok(CHECK_INTERVAL),
             CopyStep::Head(part) => self.copy_head(part, me, to).await?,
             CopyStep::Block(m) => {
                 self.publish_backlog(Some(self.backlog(due, &blocks)));
@@ -230,7 +230,7 @@ impl SecondCopies {
                 self.pass.blocks.insert(m.ulid);
             }
             // Blocks that are on their way from a former bucket are not in this list yet.
-            CopyStep::Covered(range) if is_moving(&catalogue, range) => return Ok(LOOK),
+            CopyStep::Covered(range) if is_moving(&catalogue, range) => return Ok(CHECK_INTERVAL),
             CopyStep::Covered(range) => return self.finish(range),
         }
         Ok(Duration::ZERO)
@@ -361,8 +361,11 @@ impl SecondCopies {
             copied.until = safe;
             return Ok(Duration::ZERO);
         }
-        let pause =
-            (self.spent * REST_SHARE).max(if self.pass.head.is_some() { LOOK } else { Duration::ZERO });
+        let pause = (self.spent * REST_SHARE).max(if self.pass.head.is_some() {
+            CHECK_INTERVAL
+        } else {
+            Duration::ZERO
+        });
         self.spent = Duration::ZERO;
         if until < range.until {
             // What came too late needs another copy.

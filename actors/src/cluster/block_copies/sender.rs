@@ -143,8 +143,9 @@ fn read_part(path: &Path, offset: u64, size: u64) -> Result<Vec<u8>, CopyError> 
     file.seek(SeekFrom::Start(offset)).map_err(failed)?;
     let mut data = Vec::with_capacity(wanted as usize);
     file.take(wanted).read_to_end(&mut data).map_err(failed)?;
-    match data.len() as u64 == wanted {
-        true => Ok(data),
-        false => Err(CopyError::Refused(format!("{} became shorter", path.display()))),
+    if data.len() as u64 == wanted {
+        Ok(data)
+    } else {
+        Err(CopyError::Refused(format!("{} became shorter", path.display())))
     }
 }

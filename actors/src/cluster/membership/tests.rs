@@ -10,7 +10,7 @@ use koios_model::{ManualClock, SystemClock};
 use super::*;
 use crate::actix_ext::{Mailbox, Supervisor};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const NOW_MS: i64 = 1_700_000_000_000;
 
 /// An address that was free for UDP a moment ago.
@@ -80,7 +80,7 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
     let own = gossip(dir.path(), "me", NodeState::Joining, &seeds).await;
     let mut views = own.subscribe();
     let met = views.wait_for(|v| v.local_member().is_some() && v.ready_members("scrape").len() == peers);
-    tokio::time::timeout(PATIENCE, met).await.expect("peers in time").unwrap();
+    tokio::time::timeout(TIMEOUT, met).await.expect("peers in time").unwrap();
     let setup = setup(dir.path(), &own);
     let (mailbox, arbiter) = (Mailbox::new("membership", BOUND), Arbiter::new());
     let supervisor = Supervisor::start(
@@ -89,7 +89,7 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
         arbiter.handle(),
         move |exit_guard| Membership::new(setup.clone(), exit_guard),
     );
-    mailbox.ask(SetState(NodeState::Ready), PATIENCE).await.unwrap();
+    mailbox.ask(SetState(NodeState::Ready), TIMEOUT).await.unwrap();
     // Before the next regular update, which follows after 500 ms.
     let first = own.record();
     supervisor.stop();

@@ -280,9 +280,10 @@ impl CompactionScheduler {
         terms: &[u64],
         job: &mut CompactionJob,
     ) -> Result<(), StorageError> {
-        let place = match self.running.groups.lock().contains(&group.id) {
-            true => None,
-            false => self.running.permits.clone().try_acquire_owned().ok(),
+        let place = if self.running.groups.lock().contains(&group.id) {
+            None
+        } else {
+            self.running.permits.clone().try_acquire_owned().ok()
         };
         let Some(place) = place else {
             "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);

@@ -32,7 +32,7 @@ use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 8;
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a changed job goes on as it was while a new source has not answered, so that no series ends meanwhile.
 const PENDING_NS: u64 = 15_000_000_000;
 
@@ -289,7 +289,7 @@ impl Actor for Discovery {
 }
 
 fn again(ctx: &mut Context<Discovery>) {
-    ctx.run_later(LOOK, |me, ctx| {
+    ctx.run_later(CHECK_INTERVAL, |me, ctx| {
         me.poll(false);
         again(ctx);
     });

@@ -331,9 +331,10 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
 
     fn handle(&mut self, m: BoundedMessage<SetJobTargets>, _: &mut Context<Self>) {
         let SetJobTargets { config, set } = m.body;
-        let config = match self.setup.router.stores_start_timestamps() {
-            true => Arc::new(config.with_start_timestamps()),
-            false => config,
+        let config = if self.setup.router.stores_start_timestamps() {
+            Arc::new(config.with_start_timestamps())
+        } else {
+            config
         };
         let runtime = match &self.job {
             Some((old, runtime, _)) if **old == *config && runtime.refused == set.limit_error => {

@@ -139,9 +139,10 @@ impl ScrapeWriter {
     /// `up` must say so, so it is written after them.
     fn split_reports(&mut self) -> Vec<ScrapedSample> {
         let is_new = |at| self.state.reference(self.batch.series(at)).is_none();
-        match (0..self.batch.len()).any(is_new) {
-            true => self.batch.floats.split_off(self.state.report_start(&self.batch.floats)),
-            false => Vec::new(),
+        if (0..self.batch.len()).any(is_new) {
+            self.batch.floats.split_off(self.state.report_start(&self.batch.floats))
+        } else {
+            Vec::new()
         }
     }
 

@@ -116,9 +116,10 @@ impl BlockCopier<'_> {
 
     fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
         std::fs::create_dir_all(self.dir).map_err(StorageError::file(self.dir))?;
-        match has_room_for(self.dir, bytes).map_err(StorageError::other)? {
-            true => Ok(()),
-            false => Err(format!("{} has no room for another {bytes} bytes", self.dir.display()).into()),
+        if has_room_for(self.dir, bytes).map_err(StorageError::other)? {
+            Ok(())
+        } else {
+            Err(format!("{} has no room for another {bytes} bytes", self.dir.display()).into())
         }
     }
 

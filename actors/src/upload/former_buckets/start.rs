@@ -24,7 +24,7 @@ use crate::store::node_bucket::KNOWN_BLOCKS;
 
 const NOTES: &str = "former-buckets";
 /// How long the start waits for the lists of blocks.
-const FIRST_PATIENCE: Duration = Duration::from_secs(3);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A former bucket may use this fraction (1/n) of the disk cache.
 const CACHE_SHARE: u64 = 10;
 
@@ -108,7 +108,7 @@ impl FormerReaders {
             let mut source = self.source(&known, &setup);
             let clock = setup.clock.clone();
             let read = async move {
-                let read = tokio::time::timeout(FIRST_PATIENCE, source.refresh(&*clock)).await;
+                let read = tokio::time::timeout(FIRST_TIMEOUT, source.refresh(&*clock)).await;
                 (read.is_ok_and(|read| read.is_ok()), source)
             };
             let Ok((is_read, source)) = tasks.net().spawn(read).await else { continue };
@@ -160,9 +160,10 @@ pub fn copier_rank(
         if is_used || is_expired {
             return None;
         }
-        let stores = match own_bucket {
-            true => view.ready_members("store"),
-            false => nodes_on_bucket(&view, &view.local_member()?.record.bucket),
+        let stores = if own_bucket {
+            view.ready_members("store")
+        } else {
+            nodes_on_bucket(&view, &view.local_member()?.record.bucket)
         };
         let order = owners(&stores, block_key(meta.ulid), stores.len());
         let place = order.iter().position(|m| m.name == view.me)?;

@@ -24,7 +24,7 @@ use prost::Message;
 
 use layout::{Case, END_MS, INTERVAL_MS, Layout, STEP_MAX};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const CASES: usize = 36;
 const REPLICA_LABELS: [&str; 2] = ["replica", "prometheus_replica"];
 const FUNCTIONS: [&str; 4] = ["count_over_time", "sum_over_time", "max_over_time", "increase"];
@@ -155,7 +155,7 @@ async fn over_remote_read(node: &Node, function: &str) -> Values {
     };
     let request = wire::ReadRequest { queries: vec![query], accepted_response_types: Vec::new() };
     let body = snap::raw::Encoder::new().compress_vec(&request.encode_to_vec()).unwrap();
-    let client = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build().unwrap();
+    let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().unwrap();
     let response =
         client.post(format!("http://{}/api/v1/read", node.spec.http())).body(body).send().await.unwrap();
     let message = snap::raw::Decoder::new().decompress_vec(&response.bytes().await.unwrap()).unwrap();
@@ -204,7 +204,7 @@ async fn start(root: &Path, layout: &Layout, rng: &mut Rng, storage: Storage) ->
     let above = spec("above", root, "").arg(format!("--endpoint={}:{}", first.ip, first.ports[1]));
     let nodes = [first, second, above].map(|spec| spec.start());
     for api in nodes[..2].iter().map(Node::api) {
-        until("both nodes are ready", PATIENCE, || api.all_ready(2)).await;
+        until("both nodes are ready", TIMEOUT, || api.all_ready(2)).await;
     }
     let pushed = layout.pushed.iter().map(|(case, replica, samples)| {
         let labels = [("__name__", "m"), ("case", &case.to_string()), ("prometheus_replica", replica)];
@@ -213,7 +213,7 @@ async fn start(root: &Path, layout: &Layout, rng: &mut Rng, storage: Storage) ->
     let reply = Push::v1(pushed.collect()).to(nodes[0].spec.http()).await.unwrap();
     assert_eq!(reply.status, 204, "{reply:?}");
     for node in &nodes {
-        until("the blocks and the heads are served", PATIENCE, || async {
+        until("the blocks and the heads are served", TIMEOUT, || async {
             let found =
                 over_http(node, "/api/v1/query", "count by (case) (m and on (case) truth)", &[]).await?;
             if found.is_empty() { Err("no series".to_owned()) } else { Ok(()) }

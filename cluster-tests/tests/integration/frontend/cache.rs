@@ -73,7 +73,7 @@ async fn nodes_share_results_until_blocks_change() {
         found.len()
     };
     // Until `a` has the block list of `b`, its results may be stored under another key.
-    until("the series come from the cache", PATIENCE, || async {
+    until("the series come from the cache", TIMEOUT, || async {
         assert_eq!(hosts(&a).await, 15);
         let stats = a.api().data("/api/v1/cluster/query_stats", &[]).await?;
         let row = stats["queries"].as_array().unwrap().iter().find(|q| q["query"] == "series(m)").unwrap();
@@ -89,7 +89,7 @@ async fn nodes_share_results_until_blocks_change() {
     std::fs::remove_dir_all(dir.path().join(format!("store/{oldest}"))).unwrap();
     for api in [a.api(), b.api()] {
         let changed = || api.number("count(m offset -8h) unless count(m)", (START_MS + HOUR) as f64 / 1000.0);
-        until("both changes are seen", PATIENCE, changed).await;
+        until("both changes are seen", TIMEOUT, changed).await;
     }
     assert_eq!((OVER_BLOCKS.evaluated(&a).await, hosts(&a).await), (12 + 13, 14));
 }
@@ -107,7 +107,7 @@ async fn data_of_other_producers_is_cached_for_one_range_or_not_at_all() {
     let endpoint = format!("--endpoint=127.0.0.1:{}", store.spec.ports[1]);
     let outer = started(&spec("o", dir.path(), "").arg("--cluster.name=outer").arg(endpoint)).await;
     let api = outer.api();
-    until("the endpoint answers", PATIENCE, || api.number("m", panel.2 as f64 / 1000.0)).await;
+    until("the endpoint answers", TIMEOUT, || api.number("m", panel.2 as f64 / 1000.0)).await;
     assert_eq!([panel.evaluated(&outer).await, panel.evaluated(&outer).await], [61, 61]);
     let stats = panel.stats(&outer).await;
     assert!(stats["cache"]["bypassed"].to_string().contains("endpoint"), "{stats}");
@@ -129,7 +129,7 @@ async fn a_lost_or_restarted_node_leaves_no_wrong_result() {
     let a = started(&a.spec).await;
     all_ready(&[&a, &b]).await;
     let api = b.api();
-    until("it answers again", PATIENCE, || api.number("m", t as f64 / 1000.0)).await;
+    until("it answers again", TIMEOUT, || api.number("m", t as f64 / 1000.0)).await;
     panel.until_cached(&b).await;
 }
 
@@ -139,7 +139,7 @@ async fn a_late_sample_in_an_empty_head_comes_and_goes() {
     let mut node = started(&spec("n", dir.path(), "")).await;
     push(&node, &M, &each_minute(t, 20)).await;
     node.terminate();
-    assert!(node.wait(PATIENCE).is_some());
+    assert!(node.wait(TIMEOUT).is_some());
     let node = started(&node.spec).await;
     let panel = Panel("sum_over_time(m[2m])", t - 4 * MINUTE, t + 20 * MINUTE, MINUTE);
     panel.until_cached(&node).await;

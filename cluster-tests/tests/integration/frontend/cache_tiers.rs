@@ -10,7 +10,7 @@ async fn server(program: &str, port: u16, flags: &str) -> PeerProcess {
     let process = peers::start(program, port, &flags.split(' ').map(str::to_owned).collect::<Vec<_>>());
     let connect =
         || async { tokio::net::TcpStream::connect(("127.0.0.1", port)).await.map_err(|e| e.to_string()) };
-    until("it listens", PATIENCE, connect).await;
+    until("it listens", TIMEOUT, connect).await;
     process
 }
 
@@ -21,7 +21,7 @@ async fn evaluated(node: &Node, panel: Panel<'_>) -> i64 {
     let is_written = || async {
         (steps == 0 || counter(node, "cache_writes").await > writes).then_some(()).ok_or_else(|| node.log())
     };
-    until("it is written", PATIENCE, is_written).await;
+    until("it is written", TIMEOUT, is_written).await;
     steps
 }
 

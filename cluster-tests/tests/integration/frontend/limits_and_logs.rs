@@ -72,7 +72,7 @@ async fn queries_are_logged_and_counted_with_their_callers() {
     let read = || async {
         serde_json::from_slice(&std::fs::read(dir.path().join("q.log")).unwrap()).map_err(|e| e.to_string())
     };
-    let line: Value = until("one line", PATIENCE, read).await;
+    let line: Value = until("one line", TIMEOUT, read).await;
     let time = koios_model::timestamp::rfc3339(START_MS);
     assert_eq!(line["params"], json!({ "query": "m + on () m", "start": time, "end": time, "step": 60 }));
     assert_eq!(
@@ -111,7 +111,7 @@ async fn the_command_line_of_thanos_passes_queries_on_or_joins() {
             &line.split_whitespace().map(str::to_owned).collect::<Vec<_>>(),
         );
         let (api, start) = (Api::new(([127, 0, 0, 1], port).into()), START_MS / 1000);
-        assert_eq!(until("it answers", PATIENCE, || api.number("count(m)", start as f64)).await, 10.0);
+        assert_eq!(until("it answers", TIMEOUT, || api.number("count(m)", start as f64)).await, 10.0);
         let form = format!("query=count(m)&start={0}&end={0}&step=60", start + 7);
         let (_, body) = api.post_form("/api/v1/query_range", &form).await.unwrap();
         assert!(body.contains(&format!("[[{},\"10\"]]", start + first_step)), "{body}");

@@ -15,7 +15,7 @@ use koios_cluster_tests::{Node, NodeSpec, until};
 use koios_model::{Labels, SampleColumns};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
 const NO_STORE: [(&str, &str); 1] = [("Cache-Control", "no-store")];
@@ -59,7 +59,7 @@ async fn started(spec: &NodeSpec) -> Node {
 
 async fn all_ready(nodes: &[&Node]) {
     for api in nodes.iter().map(|node| node.api()) {
-        until("all nodes are ready", PATIENCE, || api.all_ready(nodes.len())).await;
+        until("all nodes are ready", TIMEOUT, || api.all_ready(nodes.len())).await;
     }
 }
 
@@ -74,7 +74,7 @@ fn seconds(ms: i64) -> String {
 
 async fn delete(node: &Node, selector: &str, (from, to): (i64, i64)) {
     let (api, form) = (node.api(), format!("match[]={selector}&start={}&end={}", seconds(from), seconds(to)));
-    until("it is deleted", PATIENCE, || async {
+    until("it is deleted", TIMEOUT, || async {
         let answer = api.post_form("/api/v1/admin/tsdb/delete_series", &form).await?;
         if answer.0 == 204 { Ok(()) } else { Err(answer.1) }
     })
@@ -114,7 +114,7 @@ impl Panel<'_> {
         let check = || async {
             Some(self.evaluated(node).await).filter(|n| *n > 0).map_or(Ok(()), |n| Err(n.to_string()))
         };
-        until("no step is evaluated", PATIENCE, check).await;
+        until("no step is evaluated", TIMEOUT, check).await;
     }
 
     async fn stats(self, node: &Node) -> Value {

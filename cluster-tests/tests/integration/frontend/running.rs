@@ -9,7 +9,7 @@ const ENDLESS: Panel = Panel("sum(mad_over_time(m[6h:100ms]))", START_MS, START_
 
 /// Waits until exactly so many range queries are listed, of which one runs.
 async fn listed(node: &Node, count: usize) -> Vec<Value> {
-    until("the queries are listed", PATIENCE, || async {
+    until("the queries are listed", TIMEOUT, || async {
         let data = node.api().data("/api/v1/cluster/queries", &[]).await?;
         let all: Vec<Value> =
             data["queries"].as_array().unwrap().iter().filter(|q| q["kind"] == "range").cloned().collect();
@@ -45,7 +45,7 @@ async fn a_query_is_stopped_from_another_node_and_by_hanging_up() {
     }
     listed(&b, 0).await;
     for api in [a.api(), b.api()] {
-        until("the node is idle", PATIENCE / 3, || async {
+        until("the node is idle", TIMEOUT / 3, || async {
             let before = api.metric("process_cpu_seconds_total").await?;
             tokio::time::sleep(Duration::from_millis(500)).await;
             let used = api.metric("process_cpu_seconds_total").await? - before;
@@ -72,7 +72,7 @@ async fn rules_pass_a_full_queue_and_a_crash_leaves_the_queries_in_the_log() {
     let crash = async {
         listed(&node, 2).await;
         let before = of_rules();
-        until("rules go on", PATIENCE, || async {
+        until("rules go on", TIMEOUT, || async {
             (of_rules() > before + 1).then_some(()).ok_or_else(String::new)
         })
         .await;

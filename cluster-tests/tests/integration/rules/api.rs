@@ -71,7 +71,7 @@ async fn reloads_keep_alerts_end_series_and_survive_a_broken_file() {
     assert_eq!(first.metric("prometheus_config_last_reload_successful").await, Ok(0.0));
     assert!(first.get("/cluster", &[]).await.expect("the page").1.contains("cannot be loaded"));
     let still_runs = format!("late > {}", now() - 58.0);
-    until("the old group", PATIENCE, || follower.number(&still_runs, now())).await;
+    until("the old group", TIMEOUT, || follower.number(&still_runs, now())).await;
     assert!(nodes[0].log().contains("cannot load a rule file"));
 
     let changed = RULES.replace("for: 1h", "for: 2h").replace("dropped", "added").replace("- {name: c", "#");
@@ -83,9 +83,9 @@ async fn reloads_keep_alerts_end_series_and_survive_a_broken_file() {
     assert_eq!(first.metric("koios_rule_files_invalid").await, Ok(0.0));
 
     nodes[0].terminate();
-    nodes[0].wait(PATIENCE).expect("it ends");
+    nodes[0].wait(TIMEOUT).expect("it ends");
     let goes_on = format!("timestamp(one) > {0} and on () late > {0} - 60", now());
-    until("the follower evaluates all groups", PATIENCE, || follower.number(&goes_on, now())).await;
+    until("the follower evaluates all groups", TIMEOUT, || follower.number(&goes_on, now())).await;
     until_equal(before, &active_at).await;
 }
 
@@ -143,7 +143,7 @@ async fn a_backfill_joins_the_live_series_and_can_be_repeated() {
         "groups: [{name: g, rules: [{record: clock, expr: time()}, {record: half, expr: clock % 100 < 50}]}]";
     let mut nodes = cluster(&configure(dir.path(), rules, "scrape_configs: [{job_name: none}]"), 2).await;
     let (api, start) = (nodes[1].api(), now().floor() - 10_000.0);
-    until("the first evaluation", PATIENCE, || api.number("clock", now())).await;
+    until("the first evaluation", TIMEOUT, || api.number("clock", now())).await;
     let line =
         format!("rules backfill --url=http://{} --start={start} --end={}", nodes[0].spec.http(), now());
     let (code, text) = command(dir.path(), &format!("{line} --dry-run clock"));
@@ -151,7 +151,7 @@ async fn a_backfill_joins_the_live_series_and_can_be_repeated() {
     assert!(command(dir.path(), &format!("{line} other")).1.contains("no recording rule"));
     let (code, text) = command(dir.path(), &format!("{line} rules.yml"));
     assert_eq!(code, 0, "{text}");
-    until("no gap", PATIENCE, || has_no_gap(&api, "clock", start)).await;
+    until("no gap", TIMEOUT, || has_no_gap(&api, "clock", start)).await;
     let (_, text) = command(dir.path(), &format!("{line} clock"));
     assert!(text.ends_with(": 0 samples written\n"), "{text}");
     for node in &nodes {

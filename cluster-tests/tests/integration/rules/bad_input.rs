@@ -43,14 +43,14 @@ async fn each_has_an_error_and_other_groups_go_on() {
     let node =
         NodeSpec::new("n", dir.path()).config(&config).arg(format!("--rules.max-series={limit}")).start();
     let api = node.api();
-    let since = until("the first evaluation", PATIENCE, || api.number("clock", now())).await;
+    let since = until("the first evaluation", TIMEOUT, || api.number("clock", now())).await;
     for (name, field, text) in [
         ("huge", "/lastError", format!("would record {} series, and the limit is {limit}", series * 10)),
         ("doubles", "/lastError", "--rules.max-series".to_owned()),
         ("Endless", "/alerts/49/annotations/loop", "<error expanding template".to_owned()),
         ("Endless", "/alerts/49/annotations/deep", "<error expanding template".to_owned()),
     ] {
-        until(&text, PATIENCE, || async {
+        until(&text, TIMEOUT, || async {
             let found = rule(&api, name).await?.pointer(field).map(Value::to_string).unwrap_or_default();
             if found.contains(&text) { Ok(()) } else { Err(found) }
         })
@@ -59,7 +59,7 @@ async fn each_has_an_error_and_other_groups_go_on() {
     let errors = api.data("/api/v1/cluster/rules", &[]).await.expect("owners")["loadErrors"].to_string();
     assert!(errors.contains("rules2.yml: line 3") && errors.contains("repeated"), "{errors}");
     until_equal(1.0, async || api.number("counter > bool 5", now()).await).await;
-    until("no gap", PATIENCE, || has_no_gap(&api, "clock", since)).await;
+    until("no gap", TIMEOUT, || has_no_gap(&api, "clock", since)).await;
     let missed = format!(
         "prometheus_rule_group_iterations_missed_total{{rule_group=\"{}/rules.yml;good\"}}",
         dir.path().display()

@@ -77,7 +77,7 @@ async fn series_alerts_and_api_are_those_of_prometheus() {
     let _target = tokio::spawn(serve(target, (now() + 2.0, end)));
     for api in [&ours, &theirs] {
         let query = format!("min(timestamp(r:range0)) > {}", end + 10.0);
-        until("the end", PATIENCE + Duration::from_secs(seconds), || async {
+        until("the end", TIMEOUT + Duration::from_secs(seconds), || async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             api.number(&query, now()).await
         })

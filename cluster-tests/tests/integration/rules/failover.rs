@@ -55,11 +55,11 @@ async fn survive(trouble: &str, lab: &Lab, nodes: &mut [Node], receiver: &HttpRe
     switch(&nodes[0], "always", 1.0).await;
     switch(&nodes[0], &ends, 1.0).await;
     notified(receiver, &ends, &["firing"]).await;
-    let at = until("one owner", PATIENCE, || owner(nodes)).await;
+    let at = until("one owner", TIMEOUT, || owner(nodes)).await;
     let (other, since) = ((at + 1) % 3, format!("ALERTS_FOR_STATE{{id=\"{begins}\"}}"));
     let api = nodes[other].api();
     switch(&nodes[other], &begins, 1.0).await;
-    let active_at = until("pending", PATIENCE, || api.number(&since, now())).await;
+    let active_at = until("pending", TIMEOUT, || api.number(&since, now())).await;
     switch(&nodes[other], &ends, 0.0).await;
     let begun = now();
     match trouble {
@@ -75,17 +75,17 @@ async fn survive(trouble: &str, lab: &Lab, nodes: &mut [Node], receiver: &HttpRe
         received(receiver, &begins)[0]["startsAt"].as_str().and_then(koios_model::timestamp::parse_rfc3339);
     assert_eq!(starts.map(|ms| ms / 1000), Some(active_at as i64 + 4), "{trouble}: `for` went on");
     if let "kill" | "drain" = trouble {
-        nodes[at].wait(PATIENCE).expect("it ends");
+        nodes[at].wait(TIMEOUT).expect("it ends");
         nodes[at] = nodes[at].spec.start();
     } else if all_cases() {
         let passed = format!("clock > {}", begun + 60.0);
-        until("a minute", PATIENCE, || api.number(&passed, now())).await;
+        until("a minute", TIMEOUT, || api.number(&passed, now())).await;
     }
     nodes[at].signal("-CONT");
     lab.net.router.heal();
     all_ready(nodes).await;
     until_equal(at, async || owner(nodes).await).await;
-    assert_eq!(until("its start", PATIENCE, || api.number(&since, now())).await, active_at, "{trouble}");
+    assert_eq!(until("its start", TIMEOUT, || api.number(&since, now())).await, active_at, "{trouble}");
     switch(&nodes[other], &begins, 0.0).await;
     notified(receiver, &begins, &["firing", "resolved"]).await;
 }
@@ -104,13 +104,13 @@ async fn each_state_is_notified_once_and_series_have_no_gap() {
     std::fs::rename(configure(lab.dir.path(), RULES, &more), lab.config()).expect("configuration");
     let mut nodes =
         lab.cluster(&[0, 1, 2].map(|n| lab.spec(n).arg("--web.external-url=http://koios.example"))).await;
-    until("one owner", PATIENCE, || owner(&nodes)).await;
+    until("one owner", TIMEOUT, || owner(&nodes)).await;
     let (since, troubles) = (now(), ["kill", "pause", "cut", "drain"]);
     for trouble in troubles {
         survive(trouble, &lab, &mut nodes, &receiver).await;
     }
     let (api, always) = (nodes[0].api(), received(&receiver, "always"));
-    until("no gap", PATIENCE, || has_no_gap(&api, "clock", since)).await;
+    until("no gap", TIMEOUT, || has_no_gap(&api, "clock", since)).await;
     assert_eq!(always.len(), 1);
     for id in troubles.iter().flat_map(|trouble| [format!("{trouble} ends"), format!("{trouble} begins")]) {
         assert_eq!(received(&receiver, &id).len(), 2, "{:?}", received(&receiver, &id));

@@ -17,7 +17,7 @@ async fn what_keeps_an_alert_from_arriving_is_in_the_first_line() {
     let api = nodes[0].api();
     let says = async |words: &str| {
         assert_eq!(api.post_form("/-/reload", "").await.map(|(status, _)| status), Ok(200));
-        until(words, PATIENCE, || async {
+        until(words, TIMEOUT, || async {
             let health = api.data("/api/v1/cluster", &[]).await?["health"].clone();
             let line = format!("{} {}", health["level"], health["sentence"]);
             if line.contains(words) { Ok(()) } else { Err(line) }

@@ -14,7 +14,7 @@ use koios_cluster_tests::netns::lab::all_ready;
 use koios_cluster_tests::{Api, Node, NodeSpec};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Writes `rules.yml`, and returns a configuration with `more` that evaluates it every second.
 fn configure(dir: &Path, rules: &str, more: &str) -> PathBuf {

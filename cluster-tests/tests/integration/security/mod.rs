@@ -15,7 +15,7 @@ use koios_cluster_tests::binary::koios;
 use koios_cluster_tests::wait::until_equal;
 use koios_cluster_tests::{Node, NodeSpec};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Of the password `secret`.
 const HASH: &str = "$2b$04$vjgqqo3QTNzRbwx1VakDEukb8plqD57bRay78COhPHDmHgwA9dlsC";
 /// The files of `certs::authority(dir, "ours")`.
@@ -61,7 +61,7 @@ async fn start_https(spec: NodeSpec, flags: &str) -> Node {
 
 /// Starts a node that must end with this message.
 fn assert_refused(spec: &NodeSpec, message: &str) {
-    let (status, said) = spec.run_to_end(PATIENCE);
+    let (status, said) = spec.run_to_end(TIMEOUT);
     assert!(status.is_some_and(|s| !s.success()) && said.contains(message), "{message}: {said}");
 }
 
@@ -69,7 +69,7 @@ fn assert_refused(spec: &NodeSpec, message: &str) {
 async fn until_contains(part: &str, read: impl AsyncFn() -> Result<String, String>) {
     let check =
         || async { read().await.and_then(|text| if text.contains(part) { Ok(()) } else { Err(text) }) };
-    koios_cluster_tests::until(part, PATIENCE, check).await;
+    koios_cluster_tests::until(part, TIMEOUT, check).await;
 }
 
 /// Waits until `/cluster` has this text.

@@ -48,7 +48,7 @@ async fn rotate(dir: &Path, nodes: &[Node], writer: &Writer) {
                 ))
             })
             .await;
-            writer.goes_on(at, 2, PATIENCE).await;
+            writer.goes_on(at, 2, TIMEOUT).await;
         }
         new_ca = report(&nodes[0]).await.unwrap()["trustedCAs"][trusted - 1].take();
     }

@@ -86,11 +86,14 @@ async fn second_copies_and_recovered_wals_keep_tenants_apart() {
         peer.args.clone_from(&first.spec.args);
         let peer = peer.join(&first.spec).start_with(&[("KOIOS_ADOPT_AFTER_MS", "1500".to_owned())]);
         peer.ready().await;
-        let is_safe = async || match is_shared {
-            true => Ok(first.api().metric("koios_wal_archived_bytes_total").await? > 0.0
-                && written.elapsed().as_secs_f64()
-                    > first.api().metric("koios_wal_archive_lag_seconds").await? + 1.0),
-            false => Ok(levels(&bucket).len() == 3),
+        let is_safe = async || {
+            if is_shared {
+                Ok(first.api().metric("koios_wal_archived_bytes_total").await? > 0.0
+                    && written.elapsed().as_secs_f64()
+                        > first.api().metric("koios_wal_archive_lag_seconds").await? + 1.0)
+            } else {
+                Ok(levels(&bucket).len() == 3)
+            }
         };
         until_equal(true, is_safe).await;
         first.kill();

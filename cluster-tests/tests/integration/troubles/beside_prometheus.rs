@@ -14,7 +14,7 @@ use koios_cluster_tests::{Api, all_cases, peers, report_share, until};
 use koios_testing::require;
 
 use super::activities::{Activity, Failure, all_work};
-use super::cluster::{Cluster, PATIENCE, PUSHED_SERIES, Setup, TARGETS};
+use super::cluster::{Cluster, PUSHED_SERIES, Setup, TARGETS, TIMEOUT};
 use super::table::{TROUBLES, Trouble};
 
 const WHOLE_SECONDS: usize = 1800;
@@ -74,7 +74,7 @@ async fn random_troubles(setup: Setup, seed: u64) {
     std::fs::write(&config, c.scrape_configuration()).expect("configuration");
     let process = peers::prometheus(&c.dir.path().join("peer"), &config);
     let (peer, all_up) = (Api::new(([127, 0, 0, 1], process.port).into()), format!("sum(up) == {TARGETS}"));
-    until("Prometheus scrapes all targets", PATIENCE, || peer.number(&all_up, now())).await;
+    until("Prometheus scrapes all targets", TIMEOUT, || peer.number(&all_up, now())).await;
 
     let mut writer = Writer::start("acknowledged", 2, &c.nodes);
     let troubles: Vec<&Trouble> =
@@ -93,14 +93,14 @@ async fn random_troubles(setup: Setup, seed: u64) {
             eprintln!("          {activity:?}: {why}");
             wrong.push(format!("{}: {activity:?}: {why}", trouble.name));
         }
-        until("all activities work again", PATIENCE, || all_work(&c.nodes)).await;
+        until("all activities work again", TIMEOUT, || all_work(&c.nodes)).await;
     }
     writer.stop().await;
 
     let ended = now() - 2.0;
     let theirs = scrapes(&peer, begun, ended).await.expect("the samples of Prometheus");
     for api in c.apis() {
-        until("all acknowledged samples", PATIENCE, || writer.whole(&api)).await;
+        until("all acknowledged samples", TIMEOUT, || writer.whole(&api)).await;
         let ours = scrapes(&api, begun, ended).await.expect("a complete result");
         assert!(ours.keys().eq(theirs.keys()) && ours.len() == TARGETS, "{:?}", ours.keys());
         for (t, what) in ours.values().zip(theirs.values()).flat_map(|(a, b)| differences(a, b)) {

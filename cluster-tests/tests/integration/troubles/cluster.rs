@@ -15,7 +15,7 @@ use koios_testing::data;
 use super::activities::{self, Failure};
 use crate::slow_store::upload;
 
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const TARGETS: usize = 6;
 /// Series of the metric `pushed`, which panels read.
 pub const PUSHED_SERIES: usize = 400;
@@ -94,7 +94,7 @@ impl Cluster {
         }
         c.all_ready().await;
         assert_eq!(c.push("pushed", PUSHED_SERIES, 60).await, 204);
-        until("all activities work", PATIENCE, || activities::all_work(&c.nodes)).await;
+        until("all activities work", TIMEOUT, || activities::all_work(&c.nodes)).await;
         c
     }
 
@@ -153,11 +153,11 @@ impl Cluster {
     /// Waits until all nodes see each other, and all targets were scraped since.
     pub async fn all_ready(&self) {
         for api in self.apis() {
-            until("all nodes are ready", PATIENCE, || api.all_ready(self.nodes.len())).await;
+            until("all nodes are ready", TIMEOUT, || api.all_ready(self.nodes.len())).await;
         }
         let query = format!("count(timestamp(up{{job=\"probe\"}}) > {}) == {TARGETS}", now());
         let api = self.last().api();
-        until("all targets are scraped", PATIENCE, || api.number(&query, now())).await;
+        until("all targets are scraped", TIMEOUT, || api.number(&query, now())).await;
     }
 
     /// Waits until the other nodes have a copy of all that the last one has. With an object store, that has the copy of
@@ -165,7 +165,7 @@ impl Cluster {
     pub async fn has_two_copies(&self) {
         let api = self.last().api();
         if self.nodes.len() > 1 && self.store.is_some() {
-            until("new samples have two copies", 2 * PATIENCE, || async {
+            until("new samples have two copies", 2 * TIMEOUT, || async {
                 let data = api.data("/api/v1/cluster/nodes", &[]).await?;
                 let nodes = data["nodes"].as_array().ok_or("no nodes")?;
                 let mut ranges =
@@ -176,7 +176,7 @@ impl Cluster {
             .await;
         } else if self.nodes.len() > 1 {
             // A range counts as copied only when no more late samples arrive for it, and writes here are a minute late.
-            until("everything has two copies", 5 * PATIENCE, || api.has_two_copies()).await;
+            until("everything has two copies", 5 * TIMEOUT, || api.has_two_copies()).await;
         }
     }
 
@@ -184,7 +184,7 @@ impl Cluster {
     pub fn stop_last(&mut self) -> NodeSpec {
         let mut node = self.nodes.pop().expect("a node");
         node.terminate();
-        assert!(node.wait(PATIENCE).is_some_and(|s| s.success()), "a clean stop");
+        assert!(node.wait(TIMEOUT).is_some_and(|s| s.success()), "a clean stop");
         node.spec.clone()
     }
 
@@ -208,7 +208,7 @@ impl Cluster {
     /// Waits until the status of every node has a problem with these words.
     pub async fn reports(&self, words: &str) {
         for api in self.apis() {
-            until(&format!("the status says {words:?}"), PATIENCE, || async {
+            until(&format!("the status says {words:?}"), TIMEOUT, || async {
                 let issues = api.data("/api/v1/cluster", &[]).await?["health"]["issues"].to_string();
                 if issues.contains(words) { Ok(()) } else { Err(issues) }
             })

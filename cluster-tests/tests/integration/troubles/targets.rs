@@ -4,7 +4,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::{Exporter, until};
 
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::{Cluster, TIMEOUT};
 
 /// Observes the cluster while it has one more target, whose `up` must get this value. The activity of reloading
 /// applies the configuration.
@@ -18,7 +18,7 @@ async fn beside_target(c: &mut Cluster, behaviour: Behaviour, interval: &str, up
     ));
     c.observe().await;
     let (api, query) = (c.last().api(), format!("up{{job=\"other\"}} == {up}"));
-    until("the target is scraped", PATIENCE, || api.number(&query, now())).await;
+    until("the target is scraped", TIMEOUT, || api.number(&query, now())).await;
     c.configure("");
 }
 

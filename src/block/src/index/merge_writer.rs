@@ -31,7 +31,7 @@ const RUN_BYTES: usize = 24 << 20;
 /// One of this many symbol positions is kept in memory.
 const STRIDE: usize = 8;
 /// Number of postings lists after which the pages of the symbols are released from memory.
-const LOOKS_MAX: u32 = 1 << 10;
+const CHECKS_MAX: u32 = 1 << 10;
 /// Size of a postings list and its table entry without series numbers and symbols: lengths, checksum, padding,
 /// offset.
 const LIST_BYTES: u64 = 22;
@@ -427,7 +427,7 @@ fn write_postings(
     let mut close =
         |out: &mut IndexFile, (name, value): (u32, u32), list: &mut Vec<u8>| -> Result<(), BlockError> {
             out.pad_to(4)?;
-            if entries.is_multiple_of(LOOKS_MAX) {
+            if entries.is_multiple_of(CHECKS_MAX) {
                 texts.bytes.release_all_pages();
             }
             entry.clear();

@@ -164,9 +164,10 @@ impl IndexReader {
     }
 
     fn inside(&self, start: u64, end: u64) -> Result<Range<u64>, BlockError> {
-        match end <= self.bytes.len() as u64 {
-            true => Ok(start..end),
-            false => Err(damaged(INDEX_FILE, start, "ends too early")),
+        if end <= self.bytes.len() as u64 {
+            Ok(start..end)
+        } else {
+            Err(damaged(INDEX_FILE, start, "ends too early"))
         }
     }
 

@@ -243,10 +243,7 @@ impl PostingsTable {
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, range.samples[low])?;
         let (_, mut entry) = read_entry(&mut d)?;
         for i in low * STRIDE..range.count {
-            let next = match i + 1 < range.count {
-                true => read_entry(&mut d)?.1,
-                false => ("", self.after(Some(at))?),
-            };
+            let next = if i + 1 < range.count { read_entry(&mut d)?.1 } else { ("", self.after(Some(at))?) };
             if entry.0 >= start && !visit(entry.0, self.span(entry.1, next.1)) {
                 break;
             }

@@ -135,9 +135,10 @@ pub(super) fn in_order(chunks: &[ChunkRef]) -> bool {
 /// The error for a series that does not sort after the previous one (`after` is false), or whose chunks are not in
 /// order.
 pub(super) fn out_of_order(labels: &Labels, after: bool) -> BlockError {
-    BlockError::Write(match after {
-        false => format!("series {labels} does not sort after the one before it"),
-        true => format!("chunks of series {labels} are not in time order"),
+    BlockError::Write(if after {
+        format!("chunks of series {labels} are not in time order")
+    } else {
+        format!("series {labels} does not sort after the one before it")
     })
 }
 

@@ -199,9 +199,12 @@ impl<C: Coder> HistogramAppender<C> {
         } else {
             // A gauge that lacks a bucket on one side gets the union of buckets on both sides. A counter gets it
             // only on that side.
-            std::array::from_fn(|i| match sides[i].backward || (gauge && backward) {
-                true => union(&self.layout.spans[i], &theirs[i]),
-                false => theirs[i].clone(),
+            std::array::from_fn(|i| {
+                if sides[i].backward || (gauge && backward) {
+                    union(&self.layout.spans[i], &theirs[i])
+                } else {
+                    theirs[i].clone()
+                }
             })
         };
         let counts = C::counts_of(v);

@@ -192,10 +192,10 @@ impl SealedSocket {
             };
             let (now_ms, mono_ns) = (self.clock.now_ms(), self.clock.mono_ns());
             // Without a secret gossip is for private networks only.
-            let accepted = match (self.ring.has_secret() || is_private(from.ip())) && self.stats.admits(from)
-            {
-                true => self.reassembler.accept(&self.ring, from, &buf[..len], now_ms, mono_ns),
-                false => Err(FrameRejected::NotAFrame),
+            let accepted = if (self.ring.has_secret() || is_private(from.ip())) && self.stats.admits(from) {
+                self.reassembler.accept(&self.ring, from, &buf[..len], now_ms, mono_ns)
+            } else {
+                Err(FrameRejected::NotAFrame)
             };
             koios_model::failpoint::panic_point("gossip receive");
             match accepted {

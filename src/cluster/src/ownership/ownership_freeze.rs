@@ -21,7 +21,7 @@ pub const FREEZE_NS: u64 = 60_000_000_000;
 /// A view is settled when the ready nodes have not changed for this long, nanoseconds.
 pub const SETTLED_NS: u64 = 120_000_000_000;
 /// Maximum number of remembered peer sets. Beyond that, the second oldest is dropped.
-const LOOKS_MAX: usize = 64;
+const CHECKS_MAX: usize = 64;
 
 type PeerSet = BTreeSet<(String, u64)>;
 
@@ -77,7 +77,7 @@ impl OwnershipFreeze {
             _ => {}
         }
         if self.looks.back().is_none_or(|(_, p)| *p != peers) {
-            if self.looks.len() == LOOKS_MAX {
+            if self.looks.len() == CHECKS_MAX {
                 self.looks.remove(1);
             }
             self.looks.push_back((now_ns, peers));

@@ -87,7 +87,7 @@ impl Sixty {
                     self.nodes[i] = Some(g);
                     return;
                 }
-                Err(e) => assert!(start.elapsed() < support::PATIENCE, "{e}"),
+                Err(e) => assert!(start.elapsed() < support::TIMEOUT, "{e}"),
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -155,7 +155,7 @@ impl Sixty {
             if again > 0 {
                 self.restart(again).await;
             }
-            best = best.min(within("all agree again", support::PATIENCE, || self.agreed()).await);
+            best = best.min(within("all agree again", support::TIMEOUT, || self.agreed()).await);
             if best <= AGREE_MAX {
                 break;
             }
@@ -174,7 +174,7 @@ async fn sixty_nodes_restart_agree_within_five_seconds_and_notice_the_dead() {
     for i in 0..NODES {
         sixty.start(i).await;
     }
-    let met = within("all meet", support::PATIENCE, || sixty.agreed()).await;
+    let met = within("all meet", support::TIMEOUT, || sixty.agreed()).await;
     let state = full_record(0).encode().iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
     assert!(state <= STATE_BYTES_MAX, "{state} bytes of state");
 
@@ -209,7 +209,7 @@ async fn sixty_nodes_restart_agree_within_five_seconds_and_notice_the_dead() {
         if open == 0 { Ok(()) } else { Err(format!("{open} still think a dead node alive")) }
     })
     .await;
-    within("the rest agrees", support::PATIENCE, || sixty.agreed()).await;
+    within("the rest agrees", support::TIMEOUT, || sixty.agreed()).await;
     let mut times: Vec<Duration> = noticed.into_iter().flatten().flatten().collect();
     times.sort_unstable();
     let restarts: u64 = sixty.up().map(|g| g.health().task_restarts()).sum();

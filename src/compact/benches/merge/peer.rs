@@ -17,8 +17,8 @@ use koios_model::{Labels, SampleColumns, SystemClock};
 use crate::{Took, id, open, said, samples, wanted};
 
 /// It looks for work once a minute.
-const PATIENCE_NS: u64 = 600_000_000_000;
-const LOOK: Duration = Duration::from_millis(10);
+const TIMEOUT_NS: u64 = 600_000_000_000;
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const SUFFIX: &str = ".tmp-for-creation";
 
 /// Ends with the bench.
@@ -39,8 +39,8 @@ fn wait<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = found() {
             return found;
         }
-        assert!(clock.mono_ns() - start < PATIENCE_NS, "{what}: not within ten minutes");
-        std::thread::sleep(LOOK);
+        assert!(clock.mono_ns() - start < TIMEOUT_NS, "{what}: not within ten minutes");
+        std::thread::sleep(CHECK_INTERVAL);
     }
 }
 

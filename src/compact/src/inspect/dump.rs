@@ -124,10 +124,7 @@ fn line_head(labels: &Labels, format: DumpFormat) -> String {
 
 fn quoted<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let quote = koios_model::format::go_quote;
-    let name = |n: &str| match koios_model::labels::is_legacy_label_name(n) {
-        true => n.to_owned(),
-        false => quote(n),
-    };
+    let name = |n: &str| if koios_model::labels::is_legacy_label_name(n) { n.to_owned() } else { quote(n) };
     let pairs: Vec<String> = pairs.map(|(n, v)| format!("{}={}", name(n), quote(v))).collect();
     format!("{{{}}}", pairs.join(", "))
 }

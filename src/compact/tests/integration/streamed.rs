@@ -82,12 +82,12 @@ fn series(names: Range<usize>, from: i64) -> Data {
 
 type Work<'a> = &'a dyn Fn(&MergeOptions<'_>) -> Result<Option<koios_block::BlockMeta>, CompactError>;
 
-/// Does the work, interrupted after every `patience` series, until it comes to an end. How often it was begun, and the output.
-fn insisted(dir: &Path, patience: usize, work: Work<'_>) -> (u64, Block) {
+/// Does the work, interrupted after every `timeout` series, until it comes to an end. How often it was begun, and the output.
+fn insisted(dir: &Path, timeout: usize, work: Work<'_>) -> (u64, Block) {
     let kept = Kept::new(&dir.join("kept"));
     for attempt in 1.. {
         let series = AtomicUsize::new(0);
-        let stop = || series.fetch_add(1, Ordering::Relaxed) >= patience;
+        let stop = || series.fetch_add(1, Ordering::Relaxed) >= timeout;
         let (to, from) = (kept.clone(), kept.standing.lock().clone());
         let segments = |attempt| kept.dir.join(id(1000 + attempt).to_string());
         if from.is_some() {
@@ -117,19 +117,19 @@ fn an_interrupted_merge_goes_on_where_it_was() {
     let plain = merge_blocks(&blocks, &MergeOptions::new(dir.path(), id(9), &|| false)).unwrap().remove(0);
     let plain = Block::open(&dir.path().join(plain.ulid.to_string())).unwrap();
     let work = |merge: &MergeOptions<'_>| merge_blocks(&blocks, merge).map(|mut made| made.pop());
-    for patience in [usize::MAX, 100, 37] {
+    for timeout in [usize::MAX, 100, 37] {
         let into = tempfile::tempdir().unwrap();
-        let (attempts, block) = insisted(into.path(), patience, &work);
-        assert_eq!(attempts > 1, patience < 300, "{patience}");
-        assert_eq!(read(&block), read(&plain), "{patience}");
+        let (attempts, block) = insisted(into.path(), timeout, &work);
+        assert_eq!(attempts > 1, timeout < 300, "{timeout}");
+        assert_eq!(read(&block), read(&plain), "{timeout}");
         assert_eq!(block.meta().stats, plain.meta().stats);
         assert_eq!(block.meta().compaction, plain.meta().compaction);
     }
 
     let coarse = |merge: &MergeOptions<'_>| downsample_block(&plain, FIVE_MINUTES, merge);
-    let [(_, whole), (attempts, parts)] = [usize::MAX, 90].map(|patience| {
+    let [(_, whole), (attempts, parts)] = [usize::MAX, 90].map(|timeout| {
         let into = tempfile::tempdir().unwrap();
-        insisted(into.path(), patience, &coarse)
+        insisted(into.path(), timeout, &coarse)
     });
     assert!(attempts > 1);
     assert_eq!(whole.meta().stats, parts.meta().stats);

@@ -122,9 +122,12 @@ impl YamlFields {
         if names.is_empty() {
             return Err(format!("`config.{list}` is missing. Name the servers as HOST:PORT"));
         }
-        let address = |name: &String| match name.contains('@') {
-            true => Err(format!("`{list}` has a login. Write HOST:PORT, and use `username` and `password`")),
-            false => EndpointSpec::parse(name.trim(), false).map_err(|e| e.to_string()),
+        let address = |name: &String| {
+            if name.contains('@') {
+                Err(format!("`{list}` has a login. Write HOST:PORT, and use `username` and `password`"))
+            } else {
+                EndpointSpec::parse(name.trim(), false).map_err(|e| e.to_string())
+            }
         };
         Ok(RemoteConfig {
             addresses: names.iter().map(address).collect::<Result<_, _>>()?,

@@ -200,14 +200,10 @@ impl Frontend {
                 timeout_ms: timeout.as_millis() as u64 / 2,
             };
             calls.push(async move {
-                match part.node.name == view.me {
-                    true => tokio::time::timeout(timeout, request.answer(&coordinator.local_querier))
-                        .await
-                        .ok()?
-                        .ok(),
-                    false => {
-                        self.ask::<NodeCost>(&part.node, &PeerRequest::Cost(request), timeout).await.ok()
-                    }
+                if part.node.name == view.me {
+                    tokio::time::timeout(timeout, request.answer(&coordinator.local_querier)).await.ok()?.ok()
+                } else {
+                    self.ask::<NodeCost>(&part.node, &PeerRequest::Cost(request), timeout).await.ok()
                 }
             });
         }

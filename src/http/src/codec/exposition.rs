@@ -63,9 +63,10 @@ impl Exposition {
         for family in points.chunk_by(|a, b| family_of(a) == family_of(b)) {
             let (name, kind) = family_of(&family[0]);
             let name = self.form.escape(name, true);
-            match is_protobuf {
-                true => write_family(&mut out, &name, kind, family.iter().map(|p| (self.labels(p), p))),
-                false => self.text_family(&mut out, &name, family),
+            if is_protobuf {
+                write_family(&mut out, &name, kind, family.iter().map(|p| (self.labels(p), p)))
+            } else {
+                self.text_family(&mut out, &name, family)
             }
         }
         if self.form.format == Format::OpenMetrics {

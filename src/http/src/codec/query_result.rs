@@ -202,9 +202,10 @@ impl OutputBuffer {
     #[inline]
     fn push_point(&mut self, separator: u8, stamp: &PointTimestamp, v: f64) {
         let is_again = v.to_bits() == self.last.bits && self.last.len > 0;
-        let again = match is_again {
-            true => self.bytes.get(self.last.at..).and_then(|b| b.first_chunk::<FLOAT_ROOM>()).copied(),
-            false => None,
+        let again = if is_again {
+            self.bytes.get(self.last.at..).and_then(|b| b.first_chunk::<FLOAT_ROOM>()).copied()
+        } else {
+            None
         };
         let Some(room) = self.bytes[self.len..].first_chunk_mut::<POINT_ROOM>() else {
             unreachable!("BUG: a point without room")

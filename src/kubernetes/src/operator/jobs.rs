@@ -113,9 +113,10 @@ impl JobBuilder<'_> {
     }
 
     fn service_monitor(mut self, endpoint: &Value) -> Result<Self, String> {
-        let (role, prefix) = match self.spec["serviceDiscoveryRole"] == "EndpointSlice" {
-            true => ("endpointslice", "endpointslice"),
-            false => ("endpoints", "endpoint"),
+        let (role, prefix) = if self.spec["serviceDiscoveryRole"] == "EndpointSlice" {
+            ("endpointslice", "endpointslice")
+        } else {
+            ("endpoints", "endpoint")
         };
         self.discover(self.spec, &[role, "service"])?;
         let port = self.select_port(endpoint, &format!("{prefix}_port_name"));

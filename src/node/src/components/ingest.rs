@@ -30,7 +30,7 @@ use crate::identity::{Identity, hostname};
 use crate::settings::Settings;
 
 const SCRAPE_ARBITERS: usize = 2;
-const RELOAD_PATIENCE: Duration = Duration::from_secs(30);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Head and scraping of a node.
 pub struct IngestComponents {
@@ -165,7 +165,7 @@ impl IngestComponents {
         if limits != self.head_limits.get() {
             for shard in self.distributor.shards() {
                 shard
-                    .ask(limits, RELOAD_PATIENCE)
+                    .ask(limits, RELOAD_TIMEOUT)
                     .await
                     .map_err(|e| e.to_string())?
                     .map_err(|e| e.to_string())?;

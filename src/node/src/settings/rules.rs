@@ -44,9 +44,10 @@ pub struct RuleArgs {
 
 fn link_template(text: &str) -> Result<String, String> {
     let text = text.replace("{{ .Expr", "{{.Expr").replace(".Expr }}", ".Expr}}");
-    match text.replace(EXPRESSION, "").contains("{{") {
-        true => Err(format!("only {EXPRESSION} is replaced in it")),
-        false => Ok(text),
+    if text.replace(EXPRESSION, "").contains("{{") {
+        Err(format!("only {EXPRESSION} is replaced in it"))
+    } else {
+        Ok(text)
     }
 }
 

@@ -199,9 +199,10 @@ impl BucketConfig {
             kind => return Err(config_error("", &format!("unknown type {kind:?}"), KINDS)),
         };
         let is_asked_for = raw.hedging_config.is_some() || matches!(provider, Provider::Filesystem(_));
-        let hedging = match is_asked_for {
-            true => hedging(raw.hedging_config)?,
-            false => Some(HedgingConfig { up_to: three(), quantile: ninety() }),
+        let hedging = if is_asked_for {
+            hedging(raw.hedging_config)?
+        } else {
+            Some(HedgingConfig { up_to: three(), quantile: ninety() })
         };
         Ok(Self {
             provider,

@@ -24,13 +24,14 @@ use crate::open_store::{client, refused, retry};
 /// What is wrong with the settings of a role.
 pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreError> {
     let env = &c.environment;
-    let keys = match c.access_key.is_empty() {
-        false => credential(Some(&c.access_key), Some(&c.secret_key), Some(&c.session_token)),
-        true => credential(
+    let keys = if c.access_key.is_empty() {
+        credential(
             env.get("AWS_ACCESS_KEY_ID").or(env.get("AWS_ACCESS_KEY")),
             env.get("AWS_SECRET_ACCESS_KEY").or(env.get("AWS_SECRET_KEY")),
             env.get("AWS_SESSION_TOKEN").or(Some(&c.session_token)),
-        ),
+        )
+    } else {
+        credential(Some(&c.access_key), Some(&c.secret_key), Some(&c.session_token))
     };
     if let Some(keys) = keys {
         return Ok(Arc::new(StaticCredentialProvider::new(keys)));

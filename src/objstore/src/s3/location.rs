@@ -46,13 +46,15 @@ pub(super) fn endpoint(c: &S3Config, region: &str) -> (String, bool) {
     // A wildcard certificate covers one label, so no name with dots.
     let is_label = c.bucket.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
     let prefers_host = amazon_service(c).is_some() || host(c).ends_with(".aliyuncs.com");
-    let address = match host(c) == GLOBAL_ENDPOINT && region != DEFAULT_REGION {
-        true => format!("s3.{region}.amazonaws.com"),
-        false => c.endpoint.trim_end_matches('/').to_owned(),
+    let address = if host(c) == GLOBAL_ENDPOINT && region != DEFAULT_REGION {
+        format!("s3.{region}.amazonaws.com")
+    } else {
+        c.endpoint.trim_end_matches('/').to_owned()
     };
-    match c.virtual_hosted.unwrap_or(prefers_host && is_label) {
-        true => (format!("{scheme}://{}.{address}", c.bucket), true),
-        false => (format!("{scheme}://{address}"), false),
+    if c.virtual_hosted.unwrap_or(prefers_host && is_label) {
+        (format!("{scheme}://{}.{address}", c.bucket), true)
+    } else {
+        (format!("{scheme}://{address}"), false)
     }
 }
 

@@ -14,9 +14,12 @@ fn identity(server: &Server) -> String {
 #[tokio::test]
 async fn aws_credentials_come_whole_from_the_first_place_that_has_them() {
     let role = json!({"AccessKeyId": "role", "SecretAccessKey": "s", "Token": "t3", "Expiration": "2100-01-01T00:00:00Z"});
-    let server = Server::start(move |r| match r.line.ends_with("/name") {
-        true => Some((200, role.to_string())),
-        false => r.line.contains("/latest/").then(|| (200, "name".to_owned())),
+    let server = Server::start(move |r| {
+        if r.line.ends_with("/name") {
+            Some((200, role.to_string()))
+        } else {
+            r.line.contains("/latest/").then(|| (200, "name".to_owned()))
+        }
     });
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join(".aws/credentials");

@@ -87,9 +87,10 @@ struct EndpointRequests {
 /// External labels that the cluster and all producers of an endpoint have with the same value.
 fn shared_external_labels(own: &Labels, info: &EndpointInfo) -> Labels {
     let common = |n: &str, v: &str| info.label_sets.iter().all(|set| set.get(n) == Some(v));
-    match info.label_sets.is_empty() {
-        true => Labels::empty(),
-        false => Labels::from_pairs(own.iter().filter(|(n, v)| common(n, v))),
+    if info.label_sets.is_empty() {
+        Labels::empty()
+    } else {
+        Labels::from_pairs(own.iter().filter(|(n, v)| common(n, v)))
     }
 }
 

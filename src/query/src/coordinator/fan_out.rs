@@ -184,9 +184,10 @@ impl<T: Send> FanOut<'_, '_, T> {
         others: FragmentRequests,
     ) -> Vec<FragmentReply<T>> {
         let second = join_all(others.into_iter().map(|(n, s)| async move {
-            let answer = match n.name == self.me {
-                true => (self.send_fragment)(n.clone(), s.clone()).await,
-                false => self.send_timed(self.class(&s), n.clone(), s.clone()).await,
+            let answer = if n.name == self.me {
+                (self.send_fragment)(n.clone(), s.clone()).await
+            } else {
+                self.send_timed(self.class(&s), n.clone(), s.clone()).await
             };
             (n, s, answer)
         }));

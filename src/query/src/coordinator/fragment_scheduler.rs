@@ -134,9 +134,12 @@ impl FragmentScheduler {
         let blocks: Vec<BlockId> = cover.keys().copied().collect();
         let first =
             fragment_plan::plan_fragments(view, &catalogue, &blocks, ejected, (select.mint, select.maxt));
-        let requests_of = |f: fragment_plan::NodeFragment| match f.node.name == view.me {
-            true => select.local_fragments(&cover, f),
-            false => select.peer_fragments(&catalogue, &cover, f),
+        let requests_of = |f: fragment_plan::NodeFragment| {
+            if f.node.name == view.me {
+                select.local_fragments(&cover, f)
+            } else {
+                select.peer_fragments(&catalogue, &cover, f)
+            }
         };
         let questions = first.fragments.into_iter().flat_map(requests_of).collect();
         let rounds = Self {

@@ -31,9 +31,10 @@ impl Querier {
         });
         let outputs = try_join_all(evaluations).await?;
         let output = self.run_on_pool(move || join(outputs)).await?;
-        match output.stats.samples_peak > run.params.limits.samples_max {
-            true => Err(EvalError::TooManySamples.into()),
-            false => Ok(output),
+        if output.stats.samples_peak > run.params.limits.samples_max {
+            Err(EvalError::TooManySamples.into())
+        } else {
+            Ok(output)
         }
     }
 }

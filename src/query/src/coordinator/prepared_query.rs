@@ -117,9 +117,10 @@ impl Querier {
     ) -> Result<QueryResponse, QueryError> {
         let (request, begun_ns) = (&query.request, self.clock.mono_ns());
         let params = QueryParams { start_ms, end_ms, ..query.params.clone() };
-        let plan = match params == query.params {
-            true => query.plan.clone(),
-            false => Arc::new(QueryPlan::new(&query.expr, &params)?),
+        let plan = if params == query.params {
+            query.plan.clone()
+        } else {
+            Arc::new(QueryPlan::new(&query.expr, &params)?)
         };
         let (view, exclude_local) = request.options.filter_view(setup.view.clone());
         let run = RunningQuery {

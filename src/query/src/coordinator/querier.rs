@@ -328,9 +328,12 @@ impl Querier {
         }
         let (plan, inputs) =
             (run.plan.clone(), inputs.into_iter().map(SelectedSeries::into_series_set).collect());
-        let evaluate = move || match pushed.is_empty() {
-            true => plan.evaluate_sets(inputs, &control, helpers),
-            false => plan.evaluate_with_pushdown(inputs, pushed, &control, helpers),
+        let evaluate = move || {
+            if pushed.is_empty() {
+                plan.evaluate_sets(inputs, &control, helpers)
+            } else {
+                plan.evaluate_with_pushdown(inputs, pushed, &control, helpers)
+            }
         };
         Ok(self.run_on_pool(evaluate).await??)
     }
@@ -503,9 +506,10 @@ impl Querier {
         partial: Option<bool>,
     ) -> Result<(Vec<T>, Vec<MissingRange>), QueryError> {
         gaps.dedup();
-        match gaps.is_empty() || partial.unwrap_or(self.limits.partial_response) {
-            true => Ok((all, gaps)),
-            false => Err(QueryError::Incomplete(gaps)),
+        if gaps.is_empty() || partial.unwrap_or(self.limits.partial_response) {
+            Ok((all, gaps))
+        } else {
+            Err(QueryError::Incomplete(gaps))
         }
     }
 }

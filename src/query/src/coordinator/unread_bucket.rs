@@ -24,9 +24,10 @@ pub fn unread_bucket(
     }
     let until = last_unknown(view, catalogue)?.min(maxt);
     let is_failing = catalogue.status().notices().contains_key(&BucketIssue::Read);
-    let (reason, remedy) = match is_failing {
-        true => ("cannot be read", Remedy::CheckBucket),
-        false => ("has not been read yet", Remedy::Wait),
+    let (reason, remedy) = if is_failing {
+        ("cannot be read", Remedy::CheckBucket)
+    } else {
+        ("has not been read yet", Remedy::Wait)
     };
     (mint <= until).then(|| MissingRange {
         from: mint,

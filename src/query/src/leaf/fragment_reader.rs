@@ -74,9 +74,10 @@ impl FragmentReader<'_> {
             }
             refused.get().is_none()
         };
-        let read = match self.labels_only {
-            true => head.series(&matchers, scope.mint, scope.maxt, &keep),
-            false => head.select_while(&matchers, (scope.mint, scope.maxt), &keep, &add),
+        let read = if self.labels_only {
+            head.series(&matchers, scope.mint, scope.maxt, &keep)
+        } else {
+            head.select_while(&matchers, (scope.mint, scope.maxt), &keep, &add)
         };
         if let Some(e) = refused.get() {
             return Err(StopReason::LimitExceeded(e.into()));

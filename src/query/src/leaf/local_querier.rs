@@ -153,9 +153,10 @@ impl LocalQuerier {
             return RequestKind::Blocks;
         }
         let inner = match_external_labels(&self.head_labels(scope), matchers);
-        match inner.is_none_or(|m| self.head.matching_at_most(&m) <= SMALL_SERIES_MAX) {
-            true => RequestKind::Small,
-            false => RequestKind::Head,
+        if inner.is_none_or(|m| self.head.matching_at_most(&m) <= SMALL_SERIES_MAX) {
+            RequestKind::Small
+        } else {
+            RequestKind::Head
         }
     }
 
@@ -259,9 +260,10 @@ impl LocalQuerier {
     /// that have left this list.
     fn former_blocks(&self, scope: &FragmentRequest) -> Vec<(Arc<FormerBucket>, BlockRanges)> {
         let status = self.catalogue.load().status().clone();
-        match scope.own {
-            true => status.former_ranges(scope.mint, scope.maxt, scope.max_resolution_ms),
-            false => Vec::new(),
+        if scope.own {
+            status.former_ranges(scope.mint, scope.maxt, scope.max_resolution_ms)
+        } else {
+            Vec::new()
         }
     }
 
@@ -275,9 +277,10 @@ impl LocalQuerier {
         until: Instant,
     ) -> (Vec<BlockRange>, Vec<MissingPart>) {
         let (mint, maxt) = (scope.mint, scope.maxt);
-        let mut wanted = match scope.whole_bucket {
-            true => self.catalogue.load().covering_block_ranges(mint, maxt, scope.max_resolution_ms),
-            false => BlockRanges::new(),
+        let mut wanted = if scope.whole_bucket {
+            self.catalogue.load().covering_block_ranges(mint, maxt, scope.max_resolution_ms)
+        } else {
+            BlockRanges::new()
         };
         wanted.retain(|id, _| !self.catalogue.load().is_of_other_tenant(*id, matchers));
         wanted.extend(scope.blocks.iter().map(|id| (*id, vec![(mint, maxt)])));

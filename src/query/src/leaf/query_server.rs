@@ -30,7 +30,7 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_SERIES: usize = 2000;
 /// How long a request waits until this node has applied the deletions that it missed. It takes a moment after
 /// the node has found its peers.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Requests of peers served at the same time. Others wait.
 pub const REQUESTS_MAX: usize = 64;
 /// The most time that a peer can give a request.
@@ -77,7 +77,7 @@ impl QueryServer {
     /// `Unavailable` if the node does not catch up in time.
     pub async fn wait_until_caught_up(&self) -> Result<(), CallRefusal> {
         let mut caught_up = self.caught_up.clone();
-        let waited = tokio::time::timeout(CATCH_UP_PATIENCE, caught_up.wait_for(|done| *done)).await;
+        let waited = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up.wait_for(|done| *done)).await;
         waited.map(drop).map_err(|_| {
             CallRefusal::Unavailable(format!(
                 "{} is starting and does not know yet which series were deleted meanwhile",

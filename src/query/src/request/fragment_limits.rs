@@ -76,12 +76,13 @@ impl FragmentSize {
             ),
         ] {
             if held > left.min(most) {
-                let text = match left <= most {
-                    true => query_limit_text(what, left, of_query),
-                    false => format!(
+                let text = if left <= most {
+                    query_limit_text(what, left, of_query)
+                } else {
+                    format!(
                         "the query reads more than {most} {what} on one node. Select fewer series or a shorter \
                              time range, or raise koios.query.{of_fragment} on that node"
-                    ),
+                    )
                 };
                 return Err(QueryError::Limit(text));
             }

@@ -139,9 +139,10 @@ pub(crate) fn end_to_pb(evaluated: PushdownResult) -> (Vec<PushdownRow>, pb::Eva
 pub(crate) fn end_from_pb(end: pb::Evaluated, rows: Vec<PushdownRow>) -> PushdownResult {
     let (samples_read, samples_queryable) = (end.samples_read, end.samples_queryable);
     let sums = SumBounds { size: end.sum_size, unit: end.sum_unit, elements: end.sum_elements };
-    match end.declined.is_empty() {
-        true => Ok(PushdownRows { rows, infos: end.infos, samples_read, samples_queryable, sums }),
-        false => Err(end.declined),
+    if end.declined.is_empty() {
+        Ok(PushdownRows { rows, infos: end.infos, samples_read, samples_queryable, sums })
+    } else {
+        Err(end.declined)
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-const PATIENCE: Duration = Duration::from_millis(400);
+const TIMEOUT: Duration = Duration::from_millis(400);
 
 fn member(name: &str, rpc: SocketAddr) -> Member {
     let record =
@@ -123,7 +123,7 @@ async fn who_does_not_answer_health_calls_is_asked_last_and_keeps_what_it_owns()
     let block = (0..1_000).map(|i| BlockId::from_parts(i, 1)).find(|id| best(*id) == "silent").unwrap();
     let hash = view.ring_hash();
 
-    let answer = peers.call::<Members>(&silent, &(), PATIENCE).await;
+    let answer = peers.call::<Members>(&silent, &(), TIMEOUT).await;
     assert!(matches!(answer, Err(CallError::Late(_))), "{answer:?}");
     assert_eq!(best(block), "silent", "what becomes of a request ejects nobody");
     let _views = calls(&peers, &view);

@@ -119,9 +119,10 @@ impl FrameReader {
     /// # Errors
     /// When the response ended inside a frame.
     pub fn finish(self) -> Result<Vec<SeriesChunks>, ReadResponseError> {
-        match self.waiting.is_empty() {
-            true => Ok(self.found),
-            false => Err(ReadResponseError::Broken("it ends inside a frame".to_owned())),
+        if self.waiting.is_empty() {
+            Ok(self.found)
+        } else {
+            Err(ReadResponseError::Broken("it ends inside a frame".to_owned()))
         }
     }
 
@@ -180,9 +181,10 @@ fn add(
 }
 
 fn check_bytes(bytes: u64, limits: &ReadResponseLimits) -> Result<(), ReadResponseError> {
-    match bytes > limits.bytes {
-        true => Err(ReadResponseError::TooMuch { what: "bytes", max: limits.bytes }),
-        false => Ok(()),
+    if bytes > limits.bytes {
+        Err(ReadResponseError::TooMuch { what: "bytes", max: limits.bytes })
+    } else {
+        Ok(())
     }
 }
 
@@ -201,9 +203,10 @@ fn chunked(frame: &Bytes, message: &[u8]) -> Result<SeriesChunks, ReadResponseEr
 }
 
 fn named(labels: &[(&str, &str)]) -> Result<Labels, ReadResponseError> {
-    match labels.len() > LABELS_MAX {
-        true => Err(ReadResponseError::TooMuch { what: "labels in a series", max: LABELS_MAX as u64 }),
-        false => Ok(Labels::from_pairs(labels.iter().copied())),
+    if labels.len() > LABELS_MAX {
+        Err(ReadResponseError::TooMuch { what: "labels in a series", max: LABELS_MAX as u64 })
+    } else {
+        Ok(Labels::from_pairs(labels.iter().copied()))
     }
 }
 

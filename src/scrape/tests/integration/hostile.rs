@@ -398,11 +398,10 @@ async fn fetch_with_token(only_form: bool, requests: usize) {
         let request = request.to_ascii_lowercase();
         let authorized = request.contains("authorization: bearer abc\r\n");
         // "id:s" in base64.
-        let known = match only_form {
-            false => {
-                request.contains("authorization: basic awq6cw==\r\n") && !request.contains("client_secret")
-            }
-            true => request.contains("client_id=id&client_secret=s"),
+        let known = if only_form {
+            request.contains("client_id=id&client_secret=s")
+        } else {
+            request.contains("authorization: basic awq6cw==\r\n") && !request.contains("client_secret")
         };
         if token {
             counted.fetch_add(1, std::sync::atomic::Ordering::SeqCst);

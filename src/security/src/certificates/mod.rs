@@ -111,9 +111,12 @@ impl NodeCertificates {
 
     /// What users must look into.
     pub fn problem(&self) -> Option<String> {
-        let invalid = || match self.is_waiting() {
-            true => Some("waiting for a node with --cluster.ca-dir to issue it".to_owned()),
-            false => self.valid().err().map(String::from),
+        let invalid = || {
+            if self.is_waiting() {
+                Some("waiting for a node with --cluster.ca-dir to issue it".to_owned())
+            } else {
+                self.valid().err().map(String::from)
+            }
         };
         let failure = self.failure.lock().clone();
         failure.or_else(invalid).map(|why| format!("node certificate: {why}"))

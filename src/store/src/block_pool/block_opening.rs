@@ -24,7 +24,7 @@ use crate::sparse_block::{BlockListing, SparseBlock};
 /// Attempts to open a block: a truncated or corrupted response may be correct the next time.
 const FETCH_TRIES: usize = 2;
 /// How long a query waits for a block for which the store was silent before.
-const SILENT_PATIENCE: Duration = Duration::from_secs(1);
+const SILENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of opening a block, for all who wait for it.
 type Opening = Shared<BoxFuture<'static, Result<SharedBlock, Arc<StoreError>>>>;
@@ -79,7 +79,7 @@ impl BlockPool {
         read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let until = match self.silent.get(id) {
-            Some(_) => until.min(tokio::time::sleep(SILENT_PATIENCE).deadline()),
+            Some(_) => until.min(tokio::time::sleep(SILENT_TIMEOUT).deadline()),
             None => until,
         };
         tokio::time::timeout_at(until, read).await.unwrap_or_else(|_| Err(self.late(id)))

@@ -18,7 +18,7 @@ use crate::storeapi::client::EndpointClient;
 use crate::storeapi::{PeerAccess, SIDECAR_HEADER, SidecarSource};
 
 /// Time limit for the answer of a node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl SidecarRegistry {
 /// Whether a node has a sidecar; `None` when it does not answer.
 async fn probe_sidecar(node: &ClusterPeer, access: Option<PeerAccess>) -> Option<bool> {
     let client = EndpointClient::to_sidecar_of(&node.address, access).ok()?;
-    match client.info(PATIENCE).await {
+    match client.info(TIMEOUT).await {
         Ok(_) => Some(true),
         Err(e) if e.code() == Code::FailedPrecondition => Some(false),
         // The node has a sidecar whose Prometheus does not answer.

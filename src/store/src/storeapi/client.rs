@@ -125,16 +125,18 @@ pub struct ResponseLimits<'a> {
 
 impl ResponseLimits<'_> {
     fn charge_bytes(&self, chunks: &[Chunk]) -> Result<(), Status> {
-        match (self.take)(chunks.iter().map(|c| c.data.len() as u64 + 16).sum()) {
-            true => Ok(()),
-            false => Err(Status::resource_exhausted("the response is larger than the query may fetch")),
+        if (self.take)(chunks.iter().map(|c| c.data.len() as u64 + 16).sum()) {
+            Ok(())
+        } else {
+            Err(Status::resource_exhausted("the response is larger than the query may fetch"))
         }
     }
 
     fn check_series(&self, series: usize) -> Result<(), Status> {
-        match series as u64 <= self.series_max {
-            true => Ok(()),
-            false => Err(Status::resource_exhausted("the response has more series than the query may fetch")),
+        if series as u64 <= self.series_max {
+            Ok(())
+        } else {
+            Err(Status::resource_exhausted("the response has more series than the query may fetch"))
         }
     }
 }

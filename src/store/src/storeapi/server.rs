@@ -86,9 +86,10 @@ fn has_inner(source: &dyn ClusterSource, matchers: &[Matcher]) -> Result<(), Sta
     }
     let streams = source.tsdb_infos();
     let external = |name: &str| !streams.is_empty() && streams.iter().all(|s| s.labels.get(name).is_some());
-    match matchers.iter().any(|m| !external(&m.name)) {
-        true => Ok(()),
-        false => Err(Status::invalid_argument("no matchers specified (excluding external labels)")),
+    if matchers.iter().any(|m| !external(&m.name)) {
+        Ok(())
+    } else {
+        Err(Status::invalid_argument("no matchers specified (excluding external labels)"))
     }
 }
 

@@ -63,9 +63,8 @@ impl Bench {
 fn used(dir: &std::path::Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let bytes = |e: std::fs::DirEntry| match e.path().is_dir() {
-        true => used(&e.path()),
-        false => e.metadata().map_or(0, |m| m.blocks() * 512),
+    let bytes = |e: std::fs::DirEntry| {
+        if e.path().is_dir() { used(&e.path()) } else { e.metadata().map_or(0, |m| m.blocks() * 512) }
     };
     entries.map(bytes).sum()
 }

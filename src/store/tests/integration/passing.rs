@@ -66,9 +66,8 @@ fn backwards(dir: &Path, block: &Block) -> std::path::PathBuf {
 /// Disk space of the files below a directory, in bytes.
 fn taken(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap());
-    let of = |e: std::fs::DirEntry| match e.file_type().unwrap().is_dir() {
-        true => taken(&e.path()),
-        false => e.metadata().unwrap().blocks() * 512,
+    let of = |e: std::fs::DirEntry| {
+        if e.file_type().unwrap().is_dir() { taken(&e.path()) } else { e.metadata().unwrap().blocks() * 512 }
     };
     entries.map(of).sum()
 }

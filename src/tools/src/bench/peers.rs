@@ -20,13 +20,13 @@ use super::queries::{QUERIES, QueryRound, measure_query};
 use super::targets::BenchTargets;
 
 /// Timeout for a server to become ready, or to scrape all targets once.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Wait after the first scrape: series are created and buffers have grown.
 const SETTLE: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Timeout for the restart after a kill, which includes the WAL replay.
-const RESTART_PATIENCE: Duration = Duration::from_secs(300);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Duration of the benchmark and scrape interval.
 #[derive(Clone, Copy)]
@@ -99,7 +99,7 @@ async fn compare(
         rivals.push(victoria(&program, scratch.path(), &targets, length.interval)?);
     }
     for rival in &mut rivals {
-        rival.ready(&client, PATIENCE).await?;
+        rival.ready(&client, TIMEOUT).await?;
     }
     tokio::time::sleep(SETTLE).await;
     let empty: Vec<ResourceUsage> = rivals.iter().map(|r| r.measure(&targets)).collect();
@@ -170,7 +170,7 @@ impl BenchServer {
         self.process.kill();
         let start = clock.mono_ns();
         self.process = ChildProcess::start(&self.program, &self.args)?;
-        self.ready(client, RESTART_PATIENCE).await?;
+        self.ready(client, RESTART_TIMEOUT).await?;
         let took = clock.mono_ns() - start;
         self.process.kill();
         Ok(took as f64 / 1e6)
@@ -180,7 +180,7 @@ impl BenchServer {
         let url = format!("{}/-/ready", self.base);
         let waited = tokio::time::timeout(timeout, async {
             while self.process.runs() {
-                let answer = client.get(&url).timeout(PATIENCE).send().await;
+                let answer = client.get(&url).timeout(TIMEOUT).send().await;
                 if answer.is_ok_and(|a| a.status().is_success()) {
                     return true;
                 }
@@ -198,7 +198,7 @@ async fn wait_for_all(
     series: u64,
     interval: u64,
 ) -> Result<(), String> {
-    let timeout = PATIENCE + 4 * Duration::from_secs(interval);
+    let timeout = TIMEOUT + 4 * Duration::from_secs(interval);
     let waited = tokio::time::timeout(timeout, async {
         while rivals.iter().any(|r| targets.served(r.path) < 2 * series) {
             tokio::time::sleep(PAUSE).await;

@@ -15,7 +15,7 @@ const SCRAPES: u64 = 4;
 const ROUNDS: usize = 15;
 /// Time limit per query. At least one round is measured.
 const BUDGET_NS: u64 = 2_500_000_000;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A query. `range` selects a range query with a step of 1 s. `WINDOW` in the expression stands for the
 /// duration of some scrapes.
@@ -112,7 +112,7 @@ async fn fetch(client: &reqwest::Client, base: &str, round: &QueryRound) -> Resu
     };
     let url = reqwest::Url::parse_with_params(&format!("{base}/api/v1/{path}"), &params)
         .map_err(|e| e.to_string())?;
-    let request = client.get(url).timeout(PATIENCE).header("Accept-Encoding", "identity");
+    let request = client.get(url).timeout(TIMEOUT).header("Accept-Encoding", "identity");
     // A repeat would measure the result cache.
     let request = request.header("Cache-Control", "no-store");
     let response = request.send().await.map_err(|e| format!("{base}: {e}"))?;

@@ -104,9 +104,8 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
 }
 
 fn csv(row: &[String; 13]) -> String {
-    let cell = |c: &String| match c.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", c.replace('"', "\"\"")),
-        false => c.clone(),
+    let cell = |c: &String| {
+        if c.contains([',', '"', '\n', '\r']) { format!("\"{}\"", c.replace('"', "\"\"")) } else { c.clone() }
     };
     row.iter().map(cell).collect::<Vec<_>>().join(",")
 }

@@ -84,9 +84,10 @@ impl HeadView {
                 let Some(cell) = index.cell(indexed.cell) else { return Ok(()) };
                 let state = cell.lock();
                 let Some(mut times) = state.times(window, reader.sees) else { return Ok(()) };
-                let digest = match with_digests && indexed.slot == ReplicaSlot::PUSHED {
-                    true => self.digest(&state, window, reader.sees, &mut chunks),
-                    false => None,
+                let digest = if with_digests && indexed.slot == ReplicaSlot::PUSHED {
+                    self.digest(&state, window, reader.sees, &mut chunks)
+                } else {
+                    None
                 };
                 drop(state);
                 // Of several copies of the series `up`, the healthiest counts, whatever its slot.
@@ -187,9 +188,10 @@ impl FoundSeries {
         if !series.is_regular_since(first) {
             let whole = std::mem::take(out).into_iter();
             for chunk in whole.filter(|c| c.min_time <= last) {
-                match chunk.max_time <= last {
-                    true => out.push(chunk),
-                    false => out.extend(chunk.retain(|t| t <= last)?),
+                if chunk.max_time <= last {
+                    out.push(chunk)
+                } else {
+                    out.extend(chunk.retain(|t| t <= last)?)
                 }
             }
         }

@@ -128,9 +128,10 @@ impl SeriesState {
     /// Appends a sample that is newer than all others. Returns the number of chunks that were opened, 0 or 1.
     #[inline]
     pub(crate) fn append(&mut self, t: i64, v: f64, start: i64, rule: ChunkRule) -> usize {
-        match is_stale(v) {
-            false => self.regular.add(self.last_time(), t),
-            true => self.regular.end(),
+        if is_stale(v) {
+            self.regular.end()
+        } else {
+            self.regular.add(self.last_time(), t)
         }
         if let Some(open) = &mut self.open
             && open.append_float(t, v, start, rule)

@@ -17,7 +17,7 @@ use crate::wal::record::BadRecord;
 /// How far the number of a pair may exceed those read so far: records between them may be damaged.
 const GAP_MAX: u64 = 1 << 20;
 /// One in this many hashes is checked.
-const CHECK_EVERY: u64 = 4096;
+const CHECK_INTERVAL: u64 = 4096;
 
 /// State while the records of a checkpoint are read.
 pub(super) struct CheckpointRestore {
@@ -68,7 +68,7 @@ impl CheckpointRestore {
             if !index.is_label_order(&pairs) {
                 return Err(BadRecord("labels of a series are not sorted"));
             }
-            if self.hashes_differ || self.seen.is_multiple_of(CHECK_EVERY) {
+            if self.hashes_differ || self.seen.is_multiple_of(CHECK_INTERVAL) {
                 let hash = series_hash(slot, &index.labels_of(&pairs));
                 self.hashes_differ |= hash != self.owner.hash;
                 self.owner.hash = hash;

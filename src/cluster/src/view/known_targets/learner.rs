@@ -14,7 +14,7 @@ use crate::view::cluster_view::{ClusterView, Member};
 
 /// How long this node waits before it asks about an unknown digest, in case its own targets change to the same set,
 /// nanoseconds.
-const PATIENCE_NS: u64 = 1_000_000_000;
+const TIMEOUT_NS: u64 = 1_000_000_000;
 /// Pause before a peer is asked again, nanoseconds.
 const AGAIN_NS: u64 = 5_000_000_000;
 /// How long the last known set of a peer counts while its current one is unknown, nanoseconds.
@@ -123,7 +123,7 @@ impl TargetLearner {
                 (peer.keys, peer.open_ns) = (keys.clone(), None);
                 continue;
             }
-            let due_ns = (*peer.open_ns.get_or_insert(now_ns) + PATIENCE_NS).max(peer.next_ns);
+            let due_ns = (*peer.open_ns.get_or_insert(now_ns) + TIMEOUT_NS).max(peer.next_ns);
             if now_ns >= due_ns && m.is_alive() && fetches.len() < FETCHES_MAX && asked.insert(digest) {
                 peer.next_ns = now_ns + AGAIN_NS;
                 fetches.push(TargetFetch { from: m.clone(), base: peer.keys.clone() });

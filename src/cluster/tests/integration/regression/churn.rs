@@ -5,7 +5,7 @@ use std::time::Duration;
 use koios_cluster::ownership::ownership_freeze::OwnershipFreeze;
 use koios_cluster::{Gossip, GossipOptions};
 
-use crate::support::{House, PATIENCE, free_addresses, ready, record, within};
+use crate::support::{House, TIMEOUT, free_addresses, ready, record, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const NODES: usize = 12;
@@ -64,7 +64,7 @@ async fn churn_leaves_few_identities_no_panic_and_no_settled_view_to_unload_by()
             Err(format!("{} sees {} of {NODES}; ids and restarts: {ills:?}", v.me, ready(&v)))
         })
     };
-    let took = within("all agree in the end", PATIENCE, agreed).await;
+    let took = within("all agree in the end", TIMEOUT, agreed).await;
     println!("churn: at most {most} identities of {ALL_IDS}; agreed after {took:?}");
     assert!(most < ALL_IDS, "{most}");
     assert_eq!(nodes.iter().flatten().map(|g| g.health().task_restarts()).sum::<u64>(), 0);
@@ -72,5 +72,5 @@ async fn churn_leaves_few_identities_no_panic_and_no_settled_view_to_unload_by()
         Some(n) if n > NODES as u64 => Err(format!("{n} identities")),
         _ => Ok(()),
     };
-    within("the dead are forgotten", PATIENCE, few).await;
+    within("the dead are forgotten", TIMEOUT, few).await;
 }

@@ -9,7 +9,7 @@ use koios_cluster::gossip::IDS_BYTES_MAX;
 use koios_cluster::{Gossip, GossipOptions};
 
 use super::hostile::{bare, pairs, sealed};
-use crate::support::{House, PATIENCE, Watch, free_address, ready, record, until, within};
+use crate::support::{House, TIMEOUT, Watch, free_address, ready, record, until, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,7 +50,7 @@ async fn twelve_hundred_identities_are_borne() {
                 Err(g.health().identity_count().to_string())
             }
         };
-        within("all are known", PATIENCE, knows).await;
+        within("all are known", TIMEOUT, knows).await;
     }
     assert!(a.health().identity_bytes() < IDS_BYTES_MAX * 3 / 4, "{}", a.health().identity_bytes());
     b.update_record(|r| r.weight = 5);
@@ -78,10 +78,10 @@ async fn at_thirty_three_hundred_identities_the_dead_are_forgotten_sooner() {
                 Err(a.health().identity_count().to_string())
             }
         };
-        within("they are known, or already too many", PATIENCE, enough).await;
+        within("they are known, or already too many", TIMEOUT, enough).await;
         drop(flooder);
     }
-    within("gossip goes on with a short memory", PATIENCE, || {
+    within("gossip goes on with a short memory", TIMEOUT, || {
         if a.health().generation() > 1 { Ok(()) } else { Err(format!("{} ids", a.health().identity_count())) }
     })
     .await;
@@ -93,7 +93,7 @@ async fn at_thirty_three_hundred_identities_the_dead_are_forgotten_sooner() {
                 Err(g.health().identity_count().to_string())
             }
         };
-        within("the dead are forgotten", PATIENCE, few).await;
+        within("the dead are forgotten", TIMEOUT, few).await;
         until(g, "a and b", |v| ready(v) == 2).await;
     }
     println!("at most {most} identities were known");

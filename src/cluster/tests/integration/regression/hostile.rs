@@ -13,7 +13,7 @@ use koios_cluster::gossip::transport::{SealedTransport, TransportStats};
 use koios_cluster::{Gossip, NodeState};
 use koios_model::SystemClock;
 
-use crate::support::{House, PATIENCE, SECRET, free_address, ready, record, ring, until, within};
+use crate::support::{House, SECRET, TIMEOUT, free_address, ready, record, ring, until, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -59,7 +59,7 @@ async fn real_messages_without_the_seal_junk_and_replays_change_nothing() {
     let support = House::new(INTERVAL);
     // A listener that is given as a seed receives real frames.
     let ear = UdpSocket::bind("127.0.0.1:0").unwrap();
-    ear.set_read_timeout(Some(PATIENCE)).unwrap();
+    ear.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (a, seed) = support.node("a", 7, &[ear.local_addr().unwrap()]).await;
     let (b, _) = support.node("b", 7, &[seed]).await;
     until(&a, "a and b", |v| ready(v) == 2).await;
@@ -91,7 +91,7 @@ async fn real_messages_without_the_seal_junk_and_replays_change_nothing() {
         n if n > bad / 2 => Ok(()),
         n => Err(format!("{n} rejected of {bad}; a busy system may drop some itself")),
     };
-    within("bad frames are counted", PATIENCE, counted).await;
+    within("bad frames are counted", TIMEOUT, counted).await;
     b.update_record(|r| r.state = NodeState::Draining);
     until(&a, "a still hears b", |v| v.members["b"].record.state == NodeState::Draining).await;
     assert_eq!(a.view().members["b"].generation, 7);
@@ -152,7 +152,7 @@ async fn a_member_that_talks_nonsense_is_not_seen_and_harms_nobody() {
     nonsense.iter_mut().filter(|(k, _)| k == "a").for_each(|(_, v)| *v = "1|nowhere|at all".into());
     let fool = bare("fool", (1, seed), ProtocolVersion::V1, &sealed(), nonsense).await;
     until(&a, "a and b", |v| ready(v) == 2).await;
-    within("the fool is known", PATIENCE, || {
+    within("the fool is known", TIMEOUT, || {
         if a.health().identity_count() == 3 { Ok(()) } else { Err(String::new()) }
     })
     .await;

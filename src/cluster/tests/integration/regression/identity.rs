@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use koios_cluster::{Gossip, GossipOptions};
 
-use crate::support::{House, PATIENCE, free_address, record, until, within};
+use crate::support::{House, TIMEOUT, free_address, record, until, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -57,7 +57,7 @@ async fn a_name_given_twice_is_noticed_and_the_second_one_told() {
     assert_eq!(a.health().duplicate_names(), 0);
     let (second, second_at) = support.node("b", 11, &[seed]).await;
     let rival = |g: &Gossip| g.rival().borrow().clone();
-    within("both know of each other", PATIENCE, || match (rival(&first), rival(&second)) {
+    within("both know of each other", TIMEOUT, || match (rival(&first), rival(&second)) {
         (Some(of_first), Some(of_second)) => {
             assert!(!of_first.i_am_second && of_second.i_am_second);
             assert_eq!((of_first.gossip, of_second.gossip), (second_at, first_at));
@@ -69,12 +69,12 @@ async fn a_name_given_twice_is_noticed_and_the_second_one_told() {
     let sees = |n: u64| {
         if a.health().duplicate_names() == n { Ok(()) } else { Err(a.health().duplicate_names().to_string()) }
     };
-    within("a third node knows it too", PATIENCE, || sees(1)).await;
+    within("a third node knows it too", TIMEOUT, || sees(1)).await;
     drop(second);
     until(&a, "the first b is left", |v| v.members["b"].is_ready() && v.members["b"].generation == 10).await;
-    within("nothing is double any more", PATIENCE, || sees(0)).await;
+    within("nothing is double any more", TIMEOUT, || sees(0)).await;
     let free = || rival(&first).map_or(Ok(()), |r| Err(format!("{r:?}")));
-    within("the first one has no rival any more", PATIENCE, free).await;
+    within("the first one has no rival any more", TIMEOUT, free).await;
 }
 
 /// The port of a dropped service is closed a moment later.

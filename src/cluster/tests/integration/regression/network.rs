@@ -10,7 +10,7 @@ use koios_cluster::gossip::transport::PacketDropRule;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::{Gossip, GossipOptions};
 
-use crate::support::{House, PATIENCE, Watch, free_address, free_addresses, ready, record, until, within};
+use crate::support::{House, TIMEOUT, Watch, free_address, free_addresses, ready, record, until, within};
 
 /// Drops all datagrams between the two sides while `is_cut` is set.
 fn cut(side: &[SocketAddr], other: &[SocketAddr], is_cut: &Arc<AtomicBool>) -> [PacketDropRule; 2] {
@@ -44,7 +44,7 @@ async fn halves_that_were_apart_for_longer_than_the_grace_find_each_other() {
         None => Ok(()),
         Some(g) => Err(format!("{} knows {}", g.view().me, g.health().identity_count())),
     };
-    within("each half has forgotten the other", PATIENCE, apart).await;
+    within("each half has forgotten the other", TIMEOUT, apart).await;
     assert!(
         nodes.iter().all(|g| ready(&g.view()) == 2 && g.view().members.len() == 4),
         "but says who is missing"
@@ -65,11 +65,14 @@ async fn a_cluster_outlives_its_only_seed() {
         until(g, "three ready nodes", |v| ready(v) == 3).await;
     }
     // The peer book is written every ten seconds.
-    let kept = || match PeerBook::open(&support.dir.path().join("b")).seeds().contains(&c_at) {
-        true => Ok(()),
-        false => Err("c is not in the book of b".to_owned()),
+    let kept = || {
+        if PeerBook::open(&support.dir.path().join("b")).seeds().contains(&c_at) {
+            Ok(())
+        } else {
+            Err("c is not in the book of b".to_owned())
+        }
     };
-    within("b keeps whom it knows", PATIENCE, kept).await;
+    within("b keeps whom it knows", TIMEOUT, kept).await;
     drop((seed, b));
     let options = support.options("b", free_address(), 2);
     let seeds = PeerBook::open(&options.state_dir).seeds();

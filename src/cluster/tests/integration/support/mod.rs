@@ -11,7 +11,7 @@ use koios_model::{Clock, SystemClock};
 
 pub const SECRET: &str = "0123456789abcdef";
 /// Time limit of any step on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn record(zone: &str) -> NodeRecord {
     let any: SocketAddr = ([127, 0, 0, 1], 1).into();
@@ -117,7 +117,7 @@ impl Watch {
 /// Waits until the view of a node meets a condition.
 pub async fn until(gossip: &Gossip, what: &str, ok: impl Fn(&ClusterView) -> bool) {
     let mut rx = gossip.subscribe();
-    let waited = tokio::time::timeout(PATIENCE, rx.wait_for(|v| ok(v))).await;
+    let waited = tokio::time::timeout(TIMEOUT, rx.wait_for(|v| ok(v))).await;
     assert!(waited.is_ok(), "never: {what}; last view: {}", shown(&gossip.view()));
 }
 

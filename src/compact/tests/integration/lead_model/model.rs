@@ -131,9 +131,12 @@ impl Table {
 
     /// A block that stands for `b` in the eyes of `leader` (its output), or of anybody.
     fn stood_for(&self, s: State, b: usize, leader: Option<usize>) -> bool {
-        let sound = |o: usize| match self.lacks(Rule::SoundBeforeMark) {
-            true => block(s, o) & (META | MARK) == META,
-            false => files(s, o).is_complete(),
+        let sound = |o: usize| {
+            if self.lacks(Rule::SoundBeforeMark) {
+                block(s, o) & (META | MARK) == META
+            } else {
+                files(s, o).is_complete()
+            }
         };
         let mine_wins = |o: usize| {
             let equal = self.holds[o] == self.holds[b] && o != b && o >= self.sources && b >= self.sources;
@@ -290,9 +293,10 @@ impl Table {
 
     /// What must never be: a sample that no query finds. After damage: one that is nowhere.
     pub fn is_loss(&self, s: State) -> bool {
-        match self.world.fault == Fault::Rot && s >> FAULTY & 1 == 1 {
-            true => self.gone(s),
-            false => self.missing(s, BlockFiles::is_complete),
+        if self.world.fault == Fault::Rot && s >> FAULTY & 1 == 1 {
+            self.gone(s)
+        } else {
+            self.missing(s, BlockFiles::is_complete)
         }
     }
 

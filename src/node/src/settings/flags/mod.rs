@@ -67,9 +67,10 @@ pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLin
         return Err(reader.faults.join("\n"));
     }
     for (old, flag) in std::mem::take(&mut reader.renamed) {
-        match reader.is_given(&flag.0) {
-            true => reader.ignore(&old, &format!("--{} is given too", flag.0)),
-            false => reader.kept.push(flag),
+        if reader.is_given(&flag.0) {
+            reader.ignore(&old, &format!("--{} is given too", flag.0))
+        } else {
+            reader.kept.push(flag)
         }
     }
     if is_of_thanos {
@@ -206,9 +207,10 @@ impl ArgumentReader<'_> {
         known.extend(self.command.get_arguments().flat_map(names));
         let (distance, near) =
             known.into_iter().map(|n| (strsim::osa_distance(name, n), n)).min().unwrap_or_default();
-        let hint = match distance <= (name.len() / 3).max(1) {
-            true => format!("did you mean --{near}?"),
-            false => format!("see koios --help; the nearest known flag is --{near}"),
+        let hint = if distance <= (name.len() / 3).max(1) {
+            format!("did you mean --{near}?")
+        } else {
+            format!("see koios --help; the nearest known flag is --{near}")
         };
         self.faults.push(format!("unknown flag --{name}: {hint}"));
     }

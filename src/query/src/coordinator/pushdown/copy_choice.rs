@@ -75,9 +75,10 @@ fn covers(window: &Window, copy: &SeriesCopy, other: &SeriesCopy) -> bool {
     if other_more && other_first > from {
         return false;
     }
-    let other_from = match other_first >= from {
-        true => other_first,
-        false => other_last - (other_last - from) / i64::from(other_step.max(1)) * i64::from(other_step),
+    let other_from = if other_first >= from {
+        other_first
+    } else {
+        other_last - (other_last - from) / i64::from(other_step.max(1)) * i64::from(other_step)
     };
     let in_step = (last - other_last) % i64::from(step.max(1)) == 0;
     let same_step = other_from == other_last || other_step == step;

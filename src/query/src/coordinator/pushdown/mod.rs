@@ -124,9 +124,10 @@ impl Coordinator {
             tenant: select.reader.tenants.clone(),
             heads: view.members.values().filter(|m| m.serves_own_data()).map(|m| m.head_id()).collect(),
         };
-        match request.blocks_beside_heads(&catalogue, (select.mint, select.maxt)).is_empty() {
-            true => self.push_heads(view, &request, select).await,
-            false => self.push_blocks(view, &catalogue, cover, &request, select).await,
+        if request.blocks_beside_heads(&catalogue, (select.mint, select.maxt)).is_empty() {
+            self.push_heads(view, &request, select).await
+        } else {
+            self.push_blocks(view, &catalogue, cover, &request, select).await
         }
     }
 
