@@ -107,7 +107,7 @@ impl<'a> Execution<'a> {
     }
 
     /// How long to wait for something without which the query can be answered too.
-    pub fn patience(&self) -> Duration {
+    pub fn optional_timeout(&self) -> Duration {
         PEER_TIMEOUT.min(self.time_left() / 20)
     }
 
@@ -117,7 +117,7 @@ impl<'a> Execution<'a> {
             None => {
                 // A limit must not pass a query only because the index was slow.
                 let timeout =
-                    if self.limits.needs_estimate() { self.time_left() / 4 } else { self.patience() };
+                    if self.limits.needs_estimate() { self.time_left() / 4 } else { self.optional_timeout() };
                 self.frontend.estimate(&self.setup.view, self.query, timeout).await
             }
         };

@@ -59,7 +59,7 @@ impl Execution<'_> {
         let question =
             ExtentQuestion { steps: self.steps, version: &plan.version, text: plan.text, wants_stats };
         let (cached, _evaluating) =
-            frontend.lookup(key, &question, (self.timeout(), self.time_left() / 4)).await;
+            frontend.lookup(key, &question, (self.optional_timeout(), self.time_left() / 4)).await;
         if let Some(cached) = cached.as_ref().filter(|cached| cached.count == count)
             && let Some((response, _)) =
                 self.join_parts(Some(cached), Vec::new(), Annotations::default()).await?
@@ -116,7 +116,7 @@ impl Execution<'_> {
 
     async fn version(&self, request: &VersionRequest) -> Result<DataVersion, String> {
         let selectors: Vec<&[Matcher]> = self.query.plan.selects().iter().map(|s| &s.matchers[..]).collect();
-        self.frontend.version(&self.setup.view, request, &selectors, self.timeout()).await
+        self.frontend.version(&self.setup.view, request, &selectors, self.optional_timeout()).await
     }
 
     /// The runs of steps to evaluate. A query that is over a limit on what it reads is not split to get below it.
