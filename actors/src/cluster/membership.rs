@@ -72,7 +72,7 @@ pub struct MembershipSetup {
     pub clock: Arc<dyn Clock>,
 }
 
-/// The actor; see the module documentation.
+/// The actor that publishes the state of this node, and decides which member list assigns targets and blocks.
 pub struct Membership {
     setup: MembershipSetup,
     freeze: OwnershipFreeze,

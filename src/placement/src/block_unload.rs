@@ -102,8 +102,8 @@ impl BlockUnload {
 impl LeavingBlock {
     fn is_loaded_elsewhere(&self, now_ns: u64, owners: &[Arc<Member>]) -> bool {
         let fresh = |m: &Arc<Member>| {
-            let said = self.loaded_by.get(&(m.name.clone(), m.generation));
-            said.is_some_and(|t| now_ns.saturating_sub(*t) <= REPORT_NS)
+            let reported = self.loaded_by.get(&(m.name.clone(), m.generation));
+            reported.is_some_and(|t| now_ns.saturating_sub(*t) <= REPORT_NS)
         };
         if now_ns.saturating_sub(self.since_ns) >= OWNERS_TIMEOUT_NS {
             owners.iter().any(fresh)
@@ -136,8 +136,8 @@ mod tests {
     fn a_block_goes_when_the_view_is_settled_and_all_new_owners_have_it() {
         let mut u = BlockUnload::default();
         let loaded: BTreeSet<_> = [id(1), id(2)].into();
-        let mut look = |now: u64, settled: bool, said: &[(&str, u64)]| {
-            said.iter().for_each(|(n, generation)| u.record_loaded(now * S, n, *generation, &[id(1)]));
+        let mut look = |now: u64, settled: bool, reported: &[(&str, u64)]| {
+            reported.iter().for_each(|(n, generation)| u.record_loaded(now * S, n, *generation, &[id(1)]));
             u.update(now * S, "me", &loaded, settled, &|b| {
                 owners(if b == id(1) { &["a", "b"] } else { &["me"] })
             })

@@ -180,8 +180,10 @@ impl ScrapeBalancer {
         self.load = (unknown * 10 <= held.len()).then_some(sum);
         self.gossiped_load = match (self.load, self.gossiped_load) {
             (None, _) => None,
-            (Some(load), Some(told)) if (load - f64::from(told)).abs() <= STEP * f64::from(told) => {
-                Some(told)
+            (Some(load), Some(published))
+                if (load - f64::from(published)).abs() <= STEP * f64::from(published) =>
+            {
+                Some(published)
             }
             (Some(load), _) => Some(load.round().min(f64::from(u32::MAX)) as u32),
         };

@@ -32,12 +32,13 @@ pub struct IdentityState {
 pub fn listen(
     c: &Chitchat,
     heard: &mut HashMap<ChitchatId, IdentityState>,
-    pulses: &mut HeartbeatTracker,
-    (interval, now_ns): (Duration, u64),
+    heartbeats: &mut HeartbeatTracker,
+    interval: Duration,
+    now_ns: u64,
     keeps_all: bool,
 ) {
     for (id, state) in c.node_states() {
-        pulses.record_counter(id, state.heartbeat().into(), now_ns);
+        heartbeats.record_counter(id, state.heartbeat().into(), now_ns);
         let version = state.max_version();
         // A restarted engine learns of an identity before it gets its keys. Until then the last record holds.
         if heard.get(id).is_none_or(|h| h.version < version || (h.version > version && !keeps_all)) {
@@ -48,11 +49,11 @@ pub fn listen(
     }
     if !keeps_all && heard.len() > c.node_states().len() {
         heard.retain(|id, _| c.node_state(id).is_some());
-        pulses.retain(|id| c.node_state(id).is_some());
+        heartbeats.retain(|id| c.node_state(id).is_some());
     }
     for (id, h) in heard.iter_mut() {
         let limit = c.failure_detection_timeout(id);
-        h.live = h.record.is_some() && pulses.is_live(id, limit, interval, now_ns);
+        h.live = h.record.is_some() && heartbeats.is_live(id, limit, interval, now_ns);
     }
 }
 

@@ -367,7 +367,7 @@ impl GossipTask {
         let me = self.options.node.clone();
         let (heard, heartbeats, interval) = (&mut self.heard, &mut self.heartbeats, self.options.interval);
         let keeps_all = now_ns < self.kept_until_ns;
-        self.handle.with_chitchat(|c| listen(c, heard, heartbeats, (interval, now_ns), keeps_all)).await;
+        self.handle.with_chitchat(|c| listen(c, heard, heartbeats, interval, now_ns, keeps_all)).await;
         self.update_health(now_ns);
         let heard = std::mem::take(&mut self.heard);
         // A process with heartbeats is alive, also under an identity that is only moments old.

@@ -76,7 +76,8 @@ pub fn may_found(heard: &[SeedResult]) -> bool {
 /// The next step of node `me` with `generation`, which has looked for a cluster for `waited`. `is_complete` means that
 /// `heard` is final: no name in the seed list can still resolve to further addresses.
 pub fn decide(
-    (me, generation): (&str, u64),
+    me: &str,
+    generation: u64,
     heard: &[SeedResult],
     waited: Duration,
     is_complete: bool,

@@ -74,7 +74,7 @@ struct HandshakeRequest {
 
 impl HandshakeRequest {
     fn signed(caller: &Caller, nonce: &str, keys: &KeyRing) -> Self {
-        let mut ask = Self {
+        let mut request = Self {
             koios: 1,
             nonce: nonce.to_owned(),
             node: caller.node.clone(),
@@ -84,8 +84,8 @@ impl HandshakeRequest {
             addresses: caller.addresses,
             proof: String::new(),
         };
-        ask.proof = keys.proof(&[b"caller", ask.text().as_bytes()]);
-        ask
+        request.proof = keys.proof(&[b"caller", request.text().as_bytes()]);
+        request
     }
 
     fn is_proven(&self, keys: &KeyRing) -> bool {
@@ -178,15 +178,15 @@ async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     BufReader::new(read.take(LINE_BYTES_MAX)).read_line(&mut line).await.ok()?;
-    let ask: HandshakeRequest = serde_json::from_str(&line).ok()?;
+    let request: HandshakeRequest = serde_json::from_str(&line).ok()?;
     let ring = &host.ring;
-    let is_peer = ask.node != host.node && ask.is_proven(ring);
+    let is_peer = request.node != host.node && request.is_proven(ring);
     let mut unreached = None;
     if is_peer {
-        let (generation, membership, by_seed) = (ask.generation, ask.membership, ask.by_seed);
-        host.callers.note(&ask.node, ReceivedCall { here, generation, membership, by_seed });
-        if let Some(addresses) = ask.addresses {
-            unreached = try_back(host, &ask, addresses).await;
+        let (generation, membership, by_seed) = (request.generation, request.membership, request.by_seed);
+        host.callers.note(&request.node, ReceivedCall { here, generation, membership, by_seed });
+        if let Some((gossip, rpc)) = request.addresses {
+            unreached = try_back(host, &request, gossip, rpc).await;
         }
     }
     let answer = HandshakeResponse {
@@ -195,12 +195,12 @@ async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
         cluster: ring.cluster().to_owned(),
         secret: ring.has_secret(),
         generation: host.generation,
-        name_holder: (host.known)(&ask.node),
+        name_holder: (host.known)(&request.node),
         membership: ring.membership(),
-        tried: is_peer && ask.addresses.is_some(),
+        tried: is_peer && request.addresses.is_some(),
         unreached,
-        tls_port: (host.tls_port)().filter(|_| ask.addresses.is_none()),
-        proof: ring.proof(&[b"doorbell", ask.nonce.as_bytes(), host.node.as_bytes()]),
+        tls_port: (host.tls_port)().filter(|_| request.addresses.is_none()),
+        proof: ring.proof(&[b"doorbell", request.nonce.as_bytes(), host.node.as_bytes()]),
     };
     let mut text = serde_json::to_string(&answer).ok()?;
     text.push('\n');
@@ -210,14 +210,15 @@ async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
 /// Connects to the caller's advertised addresses and returns the one that does not lead to the caller.
 async fn try_back(
     host: &Host,
-    ask: &HandshakeRequest,
-    (gossip, rpc): (SocketAddr, SocketAddr),
+    request: &HandshakeRequest,
+    gossip: SocketAddr,
+    rpc: SocketAddr,
 ) -> Option<SocketAddr> {
     let is_allowed = |a: SocketAddr| host.ring.has_secret() || is_private(a.ip());
     let me = Caller::new(&host.node, host.generation);
     let leads_there = async {
         let answer = Box::pin(handshake(gossip, "", &me, &host.ring)).await;
-        answer.is_ok_and(|a| a.node == ask.node && a.generation == ask.generation)
+        answer.is_ok_and(|a| a.node == request.node && a.generation == request.generation)
     };
     let answers = |a: SocketAddr| TcpStream::connect(a);
     if !is_allowed(gossip) || !tokio::time::timeout(CHECK_TIMEOUT, leads_there).await.unwrap_or(false) {
@@ -264,11 +265,11 @@ pub async fn handshake(
     Ok(answer)
 }
 
-async fn exchange(stream: TcpStream, ask: HandshakeRequest) -> std::io::Result<String> {
+async fn exchange(stream: TcpStream, request: HandshakeRequest) -> std::io::Result<String> {
     let (read, mut write) = stream.into_split();
-    let mut ask = serde_json::to_string(&ask)?;
-    ask.push('\n');
-    write.write_all(ask.as_bytes()).await?;
+    let mut request = serde_json::to_string(&request)?;
+    request.push('\n');
+    write.write_all(request.as_bytes()).await?;
     let mut line = String::new();
     BufReader::new(read.take(LINE_BYTES_MAX)).read_line(&mut line).await?;
     Ok(line)
@@ -373,8 +374,8 @@ mod tests {
         let id = crate::ClusterId::found(i64::MAX >> 20, std::slice::from_ref(&long)).unwrap();
         keys.set_membership(Membership::Member(id));
         let caller = Caller { by_seed: true, addresses: Some((wide, wide)), ..Caller::new(&long, u64::MAX) };
-        let ask = HandshakeRequest::signed(&caller, &"0".repeat(32), &keys);
-        assert!(ask.is_proven(&keys) && !ask.is_proven(&KeyRing::new(&long, &[])));
+        let request = HandshakeRequest::signed(&caller, &"0".repeat(32), &keys);
+        assert!(request.is_proven(&keys) && !request.is_proven(&KeyRing::new(&long, &[])));
         let answer = HandshakeResponse {
             koios: 1,
             node: long.clone(),
@@ -386,10 +387,10 @@ mod tests {
             tried: false,
             unreached: Some(wide),
             tls_port: None,
-            proof: ask.proof.clone(),
+            proof: request.proof.clone(),
         };
         let lengths =
-            [serde_json::to_string(&ask).unwrap().len(), serde_json::to_string(&answer).unwrap().len()];
+            [serde_json::to_string(&request).unwrap().len(), serde_json::to_string(&answer).unwrap().len()];
         assert!(lengths.iter().all(|l| *l < LINE_BYTES_MAX as usize), "{lengths:?}");
     }
 

@@ -149,7 +149,7 @@ impl Joiner {
         }));
         let me = self.gossip.view().me.clone();
         let absent = round.absent.join(", ");
-        let (cause, advice) = match decide((&me, self.caller.generation), &heard, waited, self.seeds.are_addresses()) {
+        let (cause, advice) = match decide(&me, self.caller.generation, &heard, waited, self.seeds.are_addresses()) {
             FoundingAction::Join(id) => {
                 tracing::info!(cluster = %id, "joining the cluster of a seed");
                 self.membership.set(Membership::Alone(id));

@@ -59,7 +59,7 @@ impl World {
         let now_ms = START_MS + now;
         self.nodes[me].membership = if node.membership.cluster().is_none() {
             let waited = Duration::from_millis(now - node.starts_at);
-            match decide((&format!("n{me}"), node.starts_at), &heard, waited, true) {
+            match decide(&format!("n{me}"), node.starts_at, &heard, waited, true) {
                 FoundingAction::Join(id) => Membership::Alone(id),
                 FoundingAction::Found => {
                     Membership::Alone(ClusterId::found(now_ms as i64, &self.lists[me]).unwrap())
@@ -154,15 +154,15 @@ proptest! {
 #[test]
 fn the_first_of_a_common_list_does_not_wait_for_ever() {
     let heard = [SeedResult::Myself, SeedResult::Absent, SeedResult::Absent];
-    assert_eq!(decide(("a", 1), &heard, Duration::ZERO, true), FoundingAction::WaitForAbsent);
-    assert_eq!(decide(("a", 1), &heard, FOUNDING_PATIENCE, true), FoundingAction::Found);
+    assert_eq!(decide("a", 1, &heard, Duration::ZERO, true), FoundingAction::WaitForAbsent);
+    assert_eq!(decide("a", 1, &heard, FOUNDING_PATIENCE, true), FoundingAction::Found);
     let other = SeedResult::Node(answered("b", 0, Membership::Candidate));
     let heard = [SeedResult::Myself, other, SeedResult::Absent];
-    assert_eq!(decide(("a", 1), &heard, FOUNDING_PATIENCE, true), FoundingAction::WaitForFounder("b".into()));
-    assert_eq!(decide(("a", 1), &[], Duration::ZERO, true), FoundingAction::Found, "no seeds");
-    assert_eq!(decide(("a", 1), &[SeedResult::Myself], Duration::ZERO, true), FoundingAction::Found);
+    assert_eq!(decide("a", 1, &heard, FOUNDING_PATIENCE, true), FoundingAction::WaitForFounder("b".into()));
+    assert_eq!(decide("a", 1, &[], Duration::ZERO, true), FoundingAction::Found, "no seeds");
+    assert_eq!(decide("a", 1, &[SeedResult::Myself], Duration::ZERO, true), FoundingAction::Found);
     assert_eq!(
-        decide(("a", 1), &[SeedResult::Myself], Duration::ZERO, false),
+        decide("a", 1, &[SeedResult::Myself], Duration::ZERO, false),
         FoundingAction::WaitForAbsent,
         "a name of many"
     );
@@ -171,13 +171,13 @@ fn the_first_of_a_common_list_does_not_wait_for_ever() {
 #[test]
 fn who_was_told_to_join_another_one_waits_for_it() {
     let long = Duration::from_secs(3_600);
-    assert_eq!(decide(("a", 1), &[SeedResult::Absent], long, true), FoundingAction::WaitForSeed);
+    assert_eq!(decide("a", 1, &[SeedResult::Absent], long, true), FoundingAction::WaitForSeed);
     let waits_too = SeedResult::Node(answered("b", 0, Membership::Waiting));
-    assert_eq!(decide(("a", 1), &[waits_too], long, true), FoundingAction::WaitForSeed);
+    assert_eq!(decide("a", 1, &[waits_too], long, true), FoundingAction::WaitForSeed);
     let (old, new) = (id(1, &[]), id(2, &[]));
     let member = |id| SeedResult::Node(answered("b", 0, Membership::Member(id)));
     assert_eq!(
-        decide(("a", 1), &[SeedResult::Absent, member(new), member(old)], long, true),
+        decide("a", 1, &[SeedResult::Absent, member(new), member(old)], long, true),
         FoundingAction::Join(old)
     );
 }
