@@ -3,27 +3,18 @@
 //! This crate has the command line and the settings (`settings`), the start sequence (`start`), the components and
 //! their actors (`components`) and the shutdown sequence (`shutdown`). All other logic is in the library crates.
 
-mod backfill;
 mod banner;
-mod block_selector;
-mod bucket;
 mod components;
-mod endpoints;
-mod grpc_snappy;
 mod identity;
 mod kubernetes_pod;
-mod local_bucket;
 mod metrics;
 mod node_api;
-mod prometheus_import;
 mod servers;
 mod settings;
-mod shared_bucket;
 mod shutdown;
 mod start;
 mod tenants;
 mod version;
-mod wal_archive;
 
 use std::process::ExitCode;
 

@@ -17,6 +17,7 @@ use futures::FutureExt;
 use koios_actors::actix_ext::{ComputePool, Mailbox, ShutdownSequence};
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::cluster::{Membership, SetState};
+use koios_actors::compaction::shared_bucket::CompactionStop;
 use koios_actors::ingest::scrape::StopAllJobs;
 use koios_actors::ingest::scrape::discovery::Discovery;
 use koios_actors::ingest::{Checkpoint, ShardRouter, SyncWal};
@@ -25,7 +26,6 @@ use koios_cluster::{EventLog, Gossip, NodeState};
 use koios_http::Readiness;
 
 use crate::components::NodeComponents;
-use crate::shared_bucket::CompactionStop;
 
 /// Everything that the shutdown needs.
 pub struct DrainContext {
@@ -38,7 +38,7 @@ pub struct DrainContext {
     /// `None` if there is no WAL archive.
     pub shipper: Option<Mailbox<WalArchiver>>,
     /// Compaction of the shared bucket.
-    pub leading: CompactionStop,
+    pub shared_compaction: CompactionStop,
     pub http: ServerHandle,
     pub events: Arc<EventLog>,
     /// The permission to stop, and copies on the remaining nodes.
@@ -56,7 +56,7 @@ impl DrainContext {
         let copy_limit = self.departure.wait_for_turn().await;
         self.components.runtime.readiness.store(Readiness::Stopping as u8, Ordering::Release);
         // Another node takes over its groups and starts unfinished merges again.
-        self.leading.stop();
+        self.shared_compaction.stop();
         // Gossip needs two intervals to spread the news. A node without peers does not wait. Peers without
         // heartbeats count too, because they may only be new or slow.
         let view = self.gossip.view();

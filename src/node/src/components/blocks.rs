@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::membership::peers_have_catalogue_now;
 use koios_actors::compaction::policy::slot_naming;
-use koios_actors::compaction::shared_bucket::LeaseManager;
+use koios_actors::compaction::shared_bucket::{CompactionStats, LeaseManager};
 use koios_actors::compaction::{LocalBucket, LocalCompactor};
 use koios_actors::store::node_bucket::KNOWN_BLOCKS;
 use koios_actors::store::{
@@ -48,13 +48,13 @@ pub struct BlockComponents {
     /// Leases over groups of a shared bucket.
     pub leases: Arc<OnceLock<Arc<LeaseManager>>>,
     /// Statistics of compaction in the shared bucket.
-    pub leading: crate::shared_bucket::SharedCompactionStats,
+    pub shared_compaction: Arc<CompactionStats>,
     /// Blocks that contain samples which were recently removed from the head.
     pub moved: Arc<RecentlyCutBlocks>,
     /// Number of failures to write the head to a block and upload it.
     pub cuts_failed: Arc<AtomicU64>,
     /// Statistics of the WAL archive.
-    pub shipping: WalArchivingStats,
+    pub wal_archiving: WalArchivingStats,
 }
 
 /// Limit for the bytes of fetched blocks on disk. A retention by size is for everything in the storage directory; a
@@ -109,10 +109,10 @@ impl BlockComponents {
             cutting: Arc::default(),
             compactor: Arc::default(),
             leases: Arc::default(),
-            leading: Arc::default(),
+            shared_compaction: Arc::default(),
             moved: Arc::new(moved),
             cuts_failed: Arc::default(),
-            shipping: WalArchivingStats::default(),
+            wal_archiving: WalArchivingStats::default(),
             runtime,
         }
     }
@@ -120,7 +120,7 @@ impl BlockComponents {
     /// Lets peers ask for the open blocks and the compactions of this node.
     pub fn register_calls(&self, calls: &PeerCalls) {
         block_loader::register_calls(calls, self.block_pool.clone());
-        self.leading.clone().register_calls(calls);
+        self.shared_compaction.clone().register_calls(calls);
     }
 
     /// Starts the catalogue, which immediately reads the bucket.

@@ -99,7 +99,7 @@ impl BlockComponents {
             leases: leases.clone(),
             config: shared_config(&settings.config, policy),
             rank: leader_rank(gossip),
-            stats: self.leading.clone(),
+            stats: self.shared_compaction.clone(),
             block_range_ms: settings.config.koios.storage.block_range_ms,
             consistency_delay_ms: compact.consistency_delay_ms,
             is_only_node: compact.only_node.as_deref() == Some(me.name.as_str()),

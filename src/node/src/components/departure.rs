@@ -129,7 +129,7 @@ fn admin_actions(
         moved: blocks.moved.clone(),
         compactor: blocks.compactor.clone(),
         leases: blocks.leases.clone(),
-        shared_compaction: blocks.leading.clone(),
+        shared_compaction: blocks.shared_compaction.clone(),
     })
 }
 

@@ -45,7 +45,7 @@ impl BlockComponents {
             interval_ms,
             ready: Arc::new(move || readiness.load(Ordering::Acquire) == Readiness::Ready as u8),
             cluster: Arc::new(move || ring.membership().cluster()),
-            stats: self.shipping.archiver.clone(),
+            stats: self.wal_archiving.archiver.clone(),
         };
         let gossip = gossip.clone();
         let interval_ns = interval_ms.unsigned_abs() * 1_000_000;
@@ -66,7 +66,7 @@ impl BlockComponents {
             view: Arc::new(move || gossip.view()),
             cluster: archiver.cluster.clone(),
             shipper: archiver.stats.clone(),
-            stats: self.shipping.recovery.clone(),
+            stats: self.wal_archiving.recovery.clone(),
         };
         recovery.start(&self.runtime.tasks);
         Some(WalArchiver::start(&self.runtime, archiver))

@@ -56,8 +56,8 @@ impl MetricSources {
         if let Some(receiver) = &self.receiver {
             receiver_metrics::export(e, receiver);
         }
-        blocks.shipping.export(e, runtime.clock.mono_ns());
-        blocks.leading.export(e);
+        blocks.wal_archiving.export(e, runtime.clock.mono_ns());
+        blocks.shared_compaction.export(e);
         koios_status::membership_metrics::export(e, &self.gossip);
         self.targets.export(e);
         scrape_balance(e, &ingest.scrape_load);

@@ -1,2 +1,0 @@
-//! Empty. Goes with its line in `main.rs`.
-// MOVED
