@@ -55,7 +55,7 @@ use crate::unsupported_config;
 use crate::version::{REVISION, VERSION};
 use koios_http::resource_source::ClusterResourceSource;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a node until it stops.
 pub fn run(args: RunArgs) -> ExitCode {
@@ -319,7 +319,7 @@ impl RunningNode {
         ending: &DrainContext,
         port: &Arc<NodeApiHandler>,
     ) -> Result<Option<JoinResult>, String> {
-        let set = |state| ending.membership.ask(SetState(state), PATIENCE);
+        let set = |state| ending.membership.ask(SetState(state), TIMEOUT);
         set(NodeState::Joining).await.map_err(|e| e.to_string())?;
         let (gossip, tasks) = (self.gossiping.gossip.clone(), self.components.runtime.tasks.clone());
         let (bucket, catalogue) =

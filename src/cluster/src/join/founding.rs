@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::join::cluster_id::{ClusterId, Membership};
 
 /// How long a node that may found a cluster waits for seeds that do not answer.
-pub const FOUNDING_PATIENCE: Duration = Duration::from_secs(6);
+pub const FOUNDING_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long after its founding a cluster counts as young, milliseconds.
 pub const YOUNG_MS: u64 = 3_600_000;
 
@@ -104,7 +104,7 @@ pub fn decide(
         return FoundingAction::WaitForFounder(founder.to_owned());
     }
     let all_answer = !heard.contains(&SeedResult::Absent) && (is_complete || nodes().next().is_some());
-    if all_answer || waited >= FOUNDING_PATIENCE {
+    if all_answer || waited >= FOUNDING_TIMEOUT {
         FoundingAction::Found
     } else {
         FoundingAction::WaitForAbsent

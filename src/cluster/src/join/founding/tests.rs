@@ -155,10 +155,10 @@ proptest! {
 fn the_first_of_a_common_list_does_not_wait_for_ever() {
     let heard = [SeedResult::Myself, SeedResult::Absent, SeedResult::Absent];
     assert_eq!(decide("a", 1, &heard, Duration::ZERO, true), FoundingAction::WaitForAbsent);
-    assert_eq!(decide("a", 1, &heard, FOUNDING_PATIENCE, true), FoundingAction::Found);
+    assert_eq!(decide("a", 1, &heard, FOUNDING_TIMEOUT, true), FoundingAction::Found);
     let other = SeedResult::Node(answered("b", 0, Membership::Candidate));
     let heard = [SeedResult::Myself, other, SeedResult::Absent];
-    assert_eq!(decide("a", 1, &heard, FOUNDING_PATIENCE, true), FoundingAction::WaitForFounder("b".into()));
+    assert_eq!(decide("a", 1, &heard, FOUNDING_TIMEOUT, true), FoundingAction::WaitForFounder("b".into()));
     assert_eq!(decide("a", 1, &[], Duration::ZERO, true), FoundingAction::Found, "no seeds");
     assert_eq!(decide("a", 1, &[SeedResult::Myself], Duration::ZERO, true), FoundingAction::Found);
     assert_eq!(
