@@ -54,7 +54,7 @@ pub struct BlockUploaderSetup {
     /// Read-only views of all shards.
     pub heads: Arc<HeadViews>,
     /// Shards whose head is truncated after the upload.
-    pub distributor: ShardRouter,
+    pub router: ShardRouter,
     /// Bucket for the blocks.
     pub bucket: Bucket,
     /// The list of blocks, to check that an uploaded block is visible.
@@ -225,7 +225,7 @@ impl BlockUploaderSetup {
         is_stopping: bool,
         report: &mut CutReport,
     ) -> Result<(), StorageError> {
-        for shard in self.distributor.shards() {
+        for shard in self.router.shards() {
             shard.ask(RefuseBefore(maxt), TIMEOUT).await??;
         }
         let views = self.heads.all().map_err(StorageError::other)?;
@@ -239,7 +239,7 @@ impl BlockUploaderSetup {
         self.wait_until_visible(&made).await?;
         self.wait_for_peers().await;
         self.moved.add(&made, (mint, maxt))?;
-        for shard in self.distributor.shards() {
+        for shard in self.router.shards() {
             let truncate = Truncate { before: maxt, is_stopping };
             let truncated = shard.ask(truncate, TIMEOUT).await?;
             let (_, checkpoint) = truncated?;

@@ -43,7 +43,7 @@ const CHAIN_NS: u64 = 60_000_000_000;
 /// Dependencies of the archiver.
 pub struct WalArchiverSetup {
     /// Shards whose WALs are archived.
-    pub distributor: ShardRouter,
+    pub router: ShardRouter,
     /// The head, for the time of its oldest sample.
     pub heads: Arc<HeadViews>,
     /// Bucket for the archive.
@@ -231,7 +231,7 @@ impl WalArchiverSetup {
 
     async fn syncers(&self) -> Result<Vec<WalSyncer>, StorageError> {
         let mut all = Vec::new();
-        for shard in self.distributor.shards() {
+        for shard in self.router.shards() {
             all.push(shard.ask(GetWalSyncer, TIMEOUT).await??);
         }
         Ok(all)

@@ -3,10 +3,10 @@
 use crate::global::GlobalConfig;
 use crate::http_client::{SecretSource, source};
 use crate::name_schemes::NameScheme;
+use crate::reader::section_reader::Section;
 use crate::relabel::{RelabelRule, rules};
 use crate::remote::{SigV4, sigv4};
 use crate::scrape::{Scheme, ScrapeConfig};
-use crate::section_reader::Section;
 
 /// A set of Alertmanagers with common settings.
 #[derive(Clone, Debug, PartialEq)]

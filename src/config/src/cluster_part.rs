@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use crate::config_file::Config;
 use crate::http_client::{HttpClientConfig, SecretSource, TlsConfig};
-use crate::redacted_yaml::{entry, mask_node, scalar, write_map};
+use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
 use crate::scrape::ScrapeConfig;
-use crate::secret::{Secret, mask_url};
-use crate::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
+use crate::secrets::redacted_yaml::{entry, mask_node, scalar, write_map};
+use crate::secrets::secret::{Secret, mask_url};
 
 /// Fields of `global` and of jobs that concern one node.
 const OF_ONE_NODE: [&str; 2] = ["query_log_file", "scrape_failure_log_file"];

@@ -5,7 +5,7 @@
 //! because a Thanos compactor may be working on them.
 
 use crate::koios_section::{at_least_one, positive, strings};
-use crate::section_reader::Section;
+use crate::reader::section_reader::Section;
 
 const HOUR_MS: i64 = 3_600_000;
 

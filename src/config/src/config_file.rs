@@ -14,15 +14,16 @@ use crate::error::{ConfigError, ConfigErrors, RelatedLocation, SourceLocation};
 use crate::glob::expand_globs;
 use crate::global::GlobalConfig;
 use crate::koios_section::KoiosSection;
-use crate::old_keys;
-use crate::redacted_yaml;
+use crate::reader::old_keys;
+use crate::reader::section_reader::{Ctx, Section};
+use crate::reader::yaml;
+use crate::reader::yaml::{YamlNode, YamlSpan};
 use crate::remote::{self, RemoteReadConfig, RemoteWriteConfig};
 use crate::scrape::{self, ScrapeConfig};
-use crate::section_reader::{Ctx, Section};
+use crate::secrets::redacted_yaml;
 use crate::service_discovery::glob_outside_name;
 use crate::storage::StorageConfig;
 use crate::telemetry::{OtlpConfig, RuntimeConfig, TracingConfig};
-use crate::yaml::{self, YamlNode, YamlSpan};
 
 /// Maximum size of a configuration file, bytes.
 const FILE_MAX: u64 = 64 << 20;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use koios_model::Labels;
 
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
-use crate::section_reader::{Section, SpannedText, one_of};
+use crate::reader::section_reader::{Section, SpannedText, one_of};
 
 /// Limits for one scrape; 0 means no limit. Samples and labels are counted after metric relabeling.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

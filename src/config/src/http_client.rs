@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use crate::error::ConfigErrors;
 use crate::oauth2::{OAuth2, oauth2};
-use crate::secret::{MaskedUrl, Secret, mask_url};
-use crate::section_reader::{Ctx, Section};
-use crate::yaml::{self, YamlNode, YamlSpan};
+use crate::reader::section_reader::{Ctx, Section};
+use crate::reader::yaml;
+use crate::reader::yaml::{YamlNode, YamlSpan};
+use crate::secrets::secret::{MaskedUrl, Secret, mask_url};
 
 /// A secret that is given inline or as the path of a file. The file is read at each use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -249,8 +250,10 @@ pub(crate) fn proxy(s: &mut Section<'_>) -> ProxyConfig {
     if let Some(map) = s.section("proxy_connect_header") {
         for (name, _) in map.keys() {
             // Each key is the name of a header, each value a list of secrets.
-            let values =
-                map.raw(name).map(|n| crate::section_reader::secret_list(map.ctx, n)).unwrap_or_default();
+            let values = map
+                .raw(name)
+                .map(|n| crate::reader::section_reader::secret_list(map.ctx, n))
+                .unwrap_or_default();
             connect_headers.push((name.to_owned(), values));
         }
     }
@@ -298,7 +301,7 @@ fn headers(s: &mut Section<'_>) -> Vec<HttpHeader> {
         h.allow("secrets");
         if let Some(node) = h.raw("secrets") {
             values.extend(
-                crate::section_reader::secret_list(h.ctx, node).into_iter().map(SecretSource::Inline),
+                crate::reader::section_reader::secret_list(h.ctx, node).into_iter().map(SecretSource::Inline),
             );
         }
         values.extend(h.texts("files").into_iter().map(|t| SecretSource::File(map.ctx.resolve(&t))));

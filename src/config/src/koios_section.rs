@@ -7,7 +7,7 @@ use koios_model::ReplicaSlot;
 
 use crate::compaction::CompactSection;
 use crate::name_schemes::NameScheme;
-use crate::section_reader::Section;
+use crate::reader::section_reader::Section;
 use crate::security::SecuritySection;
 
 /// `koios.node`

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use crate::http_client::{HttpClientConfig, TlsConfig};
-use crate::secret::{MaskedUrl, mask_url};
-use crate::section_reader::Section;
+use crate::reader::section_reader::Section;
+use crate::secrets::secret::{MaskedUrl, mask_url};
 
 /// The kind of object that targets are made from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,6 @@ mod alerting;
 mod cluster_part;
 mod compaction;
 mod config_file;
-mod document;
 mod error;
 mod glob;
 mod global;
@@ -25,25 +24,19 @@ mod koios_section;
 mod kubernetes_sd;
 mod name_schemes;
 mod oauth2;
-mod old_keys;
 mod providers;
-mod redacted_yaml;
+mod reader;
 mod relabel;
 mod relabel_list;
 mod remote;
 mod scrape;
-mod secret;
-mod secret_marks;
-mod secret_text;
-mod section_reader;
+mod secrets;
 mod security;
 mod service_discovery;
 mod storage;
-mod suggest;
 mod telemetry;
 mod thanos_alerting;
 mod web;
-mod yaml;
 
 pub use alerting::{AlertingConfig, AlertmanagerConfig};
 pub use cluster_part::{ClusterPart, SharedJob};
@@ -72,8 +65,8 @@ pub use remote::{
     MetadataConfig, QueueConfig, RemoteReadConfig, RemoteWriteConfig, RemoteWriteProtocol, SigV4,
 };
 pub use scrape::{Scheme, ScrapeConfig};
-pub use secret::{MaskedUrl, Secret};
-pub use secret_text::hide_secrets;
+pub use secrets::secret::{MaskedUrl, Secret};
+pub use secrets::secret_text::hide_secrets;
 pub use security::{
     AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport,
     ZonePolicy,

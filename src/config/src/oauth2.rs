@@ -3,9 +3,9 @@
 use serde_json::{Map, Value};
 
 use crate::http_client::{ProxyConfig, SecretSource, TlsConfig, proxy, source, tls, url};
-use crate::secret::MaskedUrl;
-use crate::section_reader::Section;
-use crate::yaml::{YamlKind, YamlNode};
+use crate::reader::section_reader::Section;
+use crate::reader::yaml::{YamlKind, YamlNode};
+use crate::secrets::secret::MaskedUrl;
 
 /// OAuth 2 settings.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +60,9 @@ pub(crate) fn oauth2(mut s: Section<'_>) -> OAuth2 {
         s.missing("token_url", "add the URL of the token endpoint");
     }
     let text =
-        |(k, v): (crate::section_reader::SpannedText, crate::section_reader::SpannedText)| (k.text, v.text);
+        |(k, v): (crate::reader::section_reader::SpannedText, crate::reader::section_reader::SpannedText)| {
+            (k.text, v.text)
+        };
     let out = OAuth2 {
         client_id,
         client_secret: source(&mut s, "client_secret", "client_secret_file"),

@@ -4,8 +4,8 @@ use koios_model::Regexp;
 use koios_model::labels::is_legacy_label_name;
 
 use crate::name_schemes::NameScheme;
-use crate::section_reader::{Section, SpannedText};
-use crate::yaml::YamlKind;
+use crate::reader::section_reader::{Section, SpannedText};
+use crate::reader::yaml::YamlKind;
 
 /// What a rule does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -148,7 +148,7 @@ fn action(s: &mut Section<'_>) -> Option<RelabelAction> {
     let Some(mut text) = s.text("action") else { return Some(RelabelAction::Replace) };
     // As in Prometheus, upper and lower case do not matter.
     text.text.make_ascii_lowercase();
-    crate::section_reader::one_of(s.ctx, "action", &text, RelabelAction::CHOICES)
+    crate::reader::section_reader::one_of(s.ctx, "action", &text, RelabelAction::CHOICES)
 }
 
 fn check(s: &Section<'_>, rule: &RelabelRule) {

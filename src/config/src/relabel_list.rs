@@ -2,9 +2,10 @@
 
 use crate::error::ConfigErrors;
 use crate::name_schemes::NameScheme;
+use crate::reader::section_reader::{Ctx, Section};
+use crate::reader::yaml;
+use crate::reader::yaml::{YamlKind, YamlNode};
 use crate::relabel::{self, RelabelRule};
-use crate::section_reader::{Ctx, Section};
-use crate::yaml::{self, YamlKind, YamlNode};
 
 /// Reads the rules. An empty document has none.
 ///

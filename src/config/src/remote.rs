@@ -3,10 +3,10 @@
 use crate::alerting::signing_key;
 use crate::http_client::{HttpClientConfig, SecretSource, check_header, url};
 use crate::name_schemes::NameScheme;
+use crate::reader::section_reader::Section;
+use crate::reader::yaml::YamlSpan;
 use crate::relabel::{RelabelRule, rules};
-use crate::secret::MaskedUrl;
-use crate::section_reader::Section;
-use crate::yaml::YamlSpan;
+use crate::secrets::secret::MaskedUrl;
 
 /// Message type of remote write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -158,7 +158,8 @@ pub(crate) fn readers(s: &mut Section<'_>) -> Vec<RemoteReadConfig> {
 
 fn endpoint(s: &mut Section<'_>, seen: &mut Vec<(String, YamlSpan)>) -> (MaskedUrl, Option<String>) {
     let address = url(s, "url");
-    if address.is_none() && s.raw("url").is_none_or(|n| matches!(n.kind, crate::yaml::YamlKind::Null)) {
+    if address.is_none() && s.raw("url").is_none_or(|n| matches!(n.kind, crate::reader::yaml::YamlKind::Null))
+    {
         s.missing("url", "add `url: https://host/api/v1/write` (or the read endpoint)");
     }
     let name = s.text("name").filter(|n| !n.text.is_empty());

@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
-use crate::document::read_document;
 use crate::error::GeneratedJobError;
 use crate::global::{GlobalConfig, ScrapeLimits, default_protocols, protocols, timeout_too_long};
 use crate::http_client::HttpClientConfig;
 use crate::kubernetes_sd::{self, KubernetesSd};
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 use crate::providers::{self, ProviderConfig};
+use crate::reader::document::read_document;
+use crate::reader::section_reader::{Section, SpannedText};
+use crate::reader::yaml::{YamlKind, YamlSpan};
 use crate::relabel::{RelabelRule, rules};
-use crate::section_reader::{Section, SpannedText};
 use crate::service_discovery::{self, FileSd, HttpSd, StaticGroup};
-use crate::yaml::{YamlKind, YamlSpan};
 
 /// URL scheme of targets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -289,8 +289,10 @@ fn params(s: &mut Section<'_>) -> Vec<(String, Vec<String>)> {
             }
         };
         let what = format!("a value of the parameter `{name}`");
-        let texts =
-            values.iter().filter_map(|n| crate::section_reader::scalar(map.ctx, n, &what)).map(|t| t.text);
+        let texts = values
+            .iter()
+            .filter_map(|n| crate::reader::section_reader::scalar(map.ctx, n, &what))
+            .map(|t| t.text);
         if name.is_empty() {
             map.ctx.error(1313, span, "a parameter needs a name", "write `params: {name: [value]}`");
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::cluster_part::secret_sources;
 use crate::http_client::{HttpClientConfig, SecretSource, proxy, source, tls, url};
 use crate::koios_section::strings;
-use crate::section_reader::{Section, one_of};
+use crate::reader::section_reader::{Section, one_of};
 
 /// `koios.security`
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -10,9 +10,10 @@ use crate::error::ConfigErrors;
 use crate::global::check_label_name;
 use crate::http_client::{HttpClientConfig, url};
 use crate::name_schemes::NameScheme;
-use crate::secret::MaskedUrl;
-use crate::section_reader::{Ctx, Section};
-use crate::yaml::{self, YamlKind, YamlNode};
+use crate::reader::section_reader::{Ctx, Section};
+use crate::reader::yaml;
+use crate::reader::yaml::{YamlKind, YamlNode};
+use crate::secrets::secret::MaskedUrl;
 
 /// A group of targets that share labels.
 #[derive(Clone, Debug, PartialEq)]

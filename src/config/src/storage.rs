@@ -1,6 +1,6 @@
 //! The `storage:` section of Prometheus: out-of-order window, retention, exemplars.
 
-use crate::section_reader::Section;
+use crate::reader::section_reader::Section;
 
 /// `storage.tsdb`. Times are milliseconds.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,7 +1,7 @@
 //! The sections `otlp:`, `tracing:` and `runtime:`.
 
 use crate::http_client::{TlsConfig, tls};
-use crate::section_reader::Section;
+use crate::reader::section_reader::Section;
 use crate::storage::fraction;
 
 /// The `otlp:` section, as in Prometheus.
@@ -39,7 +39,8 @@ impl OtlpConfig {
             ("NoUTF8EscapingWithSuffixes", "NoUTF8EscapingWithSuffixes"),
             ("NoTranslation", "NoTranslation"),
         ];
-        let texts = |v: Vec<crate::section_reader::SpannedText>| v.into_iter().map(|t| t.text).collect();
+        let texts =
+            |v: Vec<crate::reader::section_reader::SpannedText>| v.into_iter().map(|t| t.text).collect();
         let all = s.boolean("promote_all_resource_attributes").unwrap_or(false);
         if all {
             s.exclusive("promote_all_resource_attributes", "promote_resource_attributes");

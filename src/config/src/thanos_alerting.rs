@@ -5,12 +5,12 @@
 use koios_model::Labels;
 
 use crate::alerting::AlertmanagerConfig;
-use crate::document::read_document;
 use crate::error::ConfigErrors;
 use crate::http_client::{BasicAuth, HttpClientConfig, SecretSource};
+use crate::reader::document::read_document;
+use crate::reader::section_reader::Section;
 use crate::scrape::Scheme;
-use crate::secret::Secret;
-use crate::section_reader::Section;
+use crate::secrets::secret::Secret;
 use crate::service_discovery::{StaticGroup, file_sd};
 
 /// Reads the YAML. As in Thanos, relative paths start at the working directory.

@@ -2,12 +2,12 @@
 //!
 //! Opens none of the files that it names. The TLS server checks names of cipher suites and curves.
 
-use crate::document::read_document;
 use crate::error::ConfigErrors;
 use crate::http_client::{MinTlsVersion, SecretSource, VERSIONS};
 use crate::koios_section::strings;
-use crate::secret::Secret;
-use crate::section_reader::{Section, one_of};
+use crate::reader::document::read_document;
+use crate::reader::section_reader::{Section, one_of};
+use crate::secrets::secret::Secret;
 
 /// Settings of the HTTP server.
 #[derive(Clone, Debug, Default, PartialEq)]

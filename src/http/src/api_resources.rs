@@ -21,7 +21,8 @@ use koios_store::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use koios_tenant::{TenantAccess, TenantScope};
 use serde_json::{Map, Value, json};
 
-use crate::api::{metadata, query_exemplars, targets, unscraped};
+use crate::api::scrape::{targets, unscraped};
+use crate::api::{metadata, query_exemplars};
 use crate::api_state::NodeApi;
 use crate::codec::params::Params;
 use crate::rule_api::GroupDetail;

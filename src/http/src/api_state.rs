@@ -141,7 +141,7 @@ pub struct ApiState {
     /// The handlers of this node for the calls that go to all nodes.
     pub calls: PeerCalls,
     /// Constant properties of the process.
-    pub facts: NodeInfo,
+    pub node_info: NodeInfo,
     /// The network runtime, on which queries run.
     pub net: Handle,
     /// The clock of the node.
@@ -203,7 +203,7 @@ impl ApiState {
             querier: self.querier.clone(),
             node: self.node.clone(),
             calls: self.calls.clone(),
-            me: self.facts.node.clone(),
+            me: self.node_info.node.clone(),
             is_external: false,
             access: self
                 .querier

@@ -61,7 +61,7 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
                 .route(web::put().to(drain::quit))
                 .default_service(web::to(lifecycle::only_post)),
         )
-        .route("/version", web::get().to(api::status_buildinfo::version))
+        .route("/version", web::get().to(api::status::buildinfo::version))
         .route("/federate", web::get().to(api::federate::handle))
         .route("/metrics", web::get().to(lifecycle::metrics))
         .configure(pages::configure)
@@ -108,10 +108,12 @@ fn api_routes(config: &mut web::ServiceConfig) {
     }
     config
         .service(web::resource("/metadata").route(web::get().to(api::metadata::handle)))
-        .service(web::resource("/targets/metadata").route(web::get().to(api::targets_metadata::handle)))
+        .service(
+            web::resource("/targets/metadata").route(web::get().to(api::scrape::targets_metadata::handle)),
+        )
         .service(web::resource("/features").route(web::get().to(api::features::handle)))
-        .service(web::resource("/scrape_pools").route(web::get().to(api::scrape_pools::handle)))
-        .service(web::resource("/targets").route(web::get().to(api::targets::handle)))
+        .service(web::resource("/scrape_pools").route(web::get().to(api::scrape::scrape_pools::handle)))
+        .service(web::resource("/targets").route(web::get().to(api::scrape::targets::handle)))
         .service(web::resource("/alertmanagers").route(web::get().to(api::alertmanagers::handle)))
         .service(web::resource("/blocks").route(web::get().to(api::blocks::handle)))
         .service(web::resource("/cluster").route(web::get().to(api::cluster::handle)))
@@ -132,13 +134,13 @@ fn api_routes(config: &mut web::ServiceConfig) {
                 .route(web::get().to(api::cluster::jobs::handle)),
         )
         .service(web::resource("/cluster/explain").route(web::get().to(api::cluster::explain::handle)))
-        .service(web::resource("/status/buildinfo").route(web::get().to(api::status_buildinfo::handle)))
-        .service(web::resource("/status/config").route(web::get().to(api::status_config::handle)))
-        .service(web::resource("/status/flags").route(web::get().to(api::status_flags::handle)))
+        .service(web::resource("/status/buildinfo").route(web::get().to(api::status::buildinfo::handle)))
+        .service(web::resource("/status/config").route(web::get().to(api::status::config::handle)))
+        .service(web::resource("/status/flags").route(web::get().to(api::status::flags::handle)))
         .service(web::resource("/stores").route(web::get().to(api::stores::handle)))
-        .service(web::resource("/status/runtimeinfo").route(web::get().to(api::status_runtimeinfo::handle)))
-        .service(web::resource("/status/walreplay").route(web::get().to(api::status_walreplay::handle)))
-        .service(web::resource("/status/tsdb").route(web::get().to(api::status_tsdb::handle)));
+        .service(web::resource("/status/runtimeinfo").route(web::get().to(api::status::runtimeinfo::handle)))
+        .service(web::resource("/status/walreplay").route(web::get().to(api::status::walreplay::handle)))
+        .service(web::resource("/status/tsdb").route(web::get().to(api::status::tsdb::handle)));
 }
 
 fn query_routes(config: &mut web::ServiceConfig) {
@@ -152,7 +154,8 @@ fn query_routes(config: &mut web::ServiceConfig) {
 
 /// Routes that exist for the pages of Koios and of other programs.
 fn page_api_routes(config: &mut web::ServiceConfig) {
-    use api::{notifications, scrape_jobs, search, silences};
+    use api::scrape::scrape_jobs;
+    use api::{notifications, search, silences};
     config
         .service(
             web::resource("/search/{kind:metric_names|label_names|label_values}")
@@ -166,7 +169,7 @@ fn page_api_routes(config: &mut web::ServiceConfig) {
         )
         .service(web::resource("/scrape_pools/config").get(scrape_jobs::config))
         .service(web::resource("/status/tsdb/blocks").get(api::blocks::in_use))
-        .service(web::resource("/status/self_metrics").get(api::status_self_metrics::handle))
+        .service(web::resource("/status/self_metrics").get(api::status::self_metrics::handle))
         .service(web::resource("/notifications").get(notifications::handle))
         .service(web::resource("/notifications/live").get(notifications::live))
         .service(web::resource("/openapi.yaml").get(api::openapi::handle))

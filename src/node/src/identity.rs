@@ -2,7 +2,6 @@
 
 use std::fs::File;
 
-pub use koios_cluster::join::identity::hostname; // MOVED
 use koios_cluster::join::identity::{Generation, next_generation, node_name, replace_file};
 use koios_model::Clock;
 use koios_store::disk_cache::make_room_before_start;

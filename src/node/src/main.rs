@@ -13,18 +13,13 @@ mod servers;
 mod settings;
 mod shutdown;
 mod start;
-mod tenants;
 mod version;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
 
-use koios_tools as unsupported_config; // MOVED
-
 use settings::{cli, flags, status_flags};
-#[allow(unused_imports)] // MOVED
-use settings::{pages, query_frontend};
 
 #[global_allocator]
 static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;

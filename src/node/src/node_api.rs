@@ -1,8 +1,8 @@
-//! The node as seen by the HTTP API and by peers.
+//! The node as seen by the HTTP API.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
@@ -20,13 +20,15 @@ use koios_peer::PeerClients;
 use koios_telemetry::Registry;
 use tokio::sync::Notify;
 
-use crate::components::NodeComponents;
 use crate::components::rules::RuleComponents;
+use koios_compact::retention::Retention;
+use koios_model::Reloadable;
 
 /// Everything except queries that the node offers to the HTTP API.
 pub struct NodeApiHandler {
     pub storage: PathBuf,
-    pub components: Arc<NodeComponents>,
+    pub wal_corruptions: Arc<AtomicU64>,
+    pub retention: Reloadable<Retention>,
     pub target_registry: Arc<TargetRegistry>,
     pub heads: Arc<HeadViews>,
     pub registry: Arc<Registry>,
@@ -61,8 +63,8 @@ impl NodeApi for NodeApiHandler {
         RuntimeInfo {
             reload_ok: status.is_ok,
             config_time_ms: status.loaded_ms,
-            corruptions: self.components.ingest.wal_corruptions.load(Ordering::Relaxed),
-            retention: retention_text(&self.components.blocks.retention.get()),
+            corruptions: self.wal_corruptions.load(Ordering::Relaxed),
+            retention: retention_text(&self.retention.get()),
         }
     }
 

@@ -16,16 +16,17 @@ use koios_actors::cluster::join::{ClusterJoin, wait_for_bucket};
 use koios_actors::cluster::{SetState, StaticPeers};
 use koios_actors::ingest::scrape::SharedSources as TargetSources;
 use koios_actors::store::{NodeBucket, endpoints};
+use koios_cluster::NodeState;
 use koios_cluster::join::JoinResult;
 use koios_cluster::join::duplicate_name::wait_for_duplicate;
 use koios_cluster::join::identity::hostname;
-use koios_cluster::{EventLog, NodeState};
 use koios_http::{ApiState, NodeInfo, Readiness, RequestMetrics};
 use koios_model::SystemClock;
 
+use koios_frontend::Frontend;
 use koios_peer::{Addressee, PeerService, WRITES_MAX};
+use koios_query::QueryServer;
 use koios_query::thanos::store_api_source::StoreApiSource;
-use koios_query::{Querier, QueryServer};
 use koios_remote::Receiver;
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::sidecars::ClusterPeer;
@@ -35,7 +36,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::banner::Banner;
-use crate::cli::RunArgs;
 use crate::components::DepartureComponents;
 use crate::components::configuration::start_loader;
 use crate::components::gossip::{self, GossipStart};
@@ -50,8 +50,8 @@ use crate::servers::grpc::GrpcServices;
 use crate::servers::http::Signals;
 use crate::servers::listeners::Listeners;
 use crate::settings::Settings;
+use crate::settings::cli::RunArgs;
 use crate::shutdown::DrainContext;
-use crate::unsupported_config;
 use crate::version::{REVISION, VERSION};
 use koios_http::resource_source::ClusterResourceSource;
 
@@ -117,25 +117,25 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     )?;
     let mut node = RunningNode { settings, me, components, gossiping, opened, signals };
     let servers = node.start_servers(listeners.web, listeners.grpc)?;
-    let ending = node.start_storage(servers.http, &servers.port).await?;
-    let joined = node.join(&ending, &servers.port).await?;
+    let drain = node.start_storage(servers.http, &servers.api).await?;
+    let joined = node.join(&drain, &servers.api).await?;
     if let Some(joined) = joined {
         let seconds = (node.components.runtime.clock.mono_ns() - start_ns) as f64 / 1e9;
         node.banner(seconds, &joined).print();
-        let rival = wait_for_duplicate(&node.gossiping.gossip);
+        let duplicate = wait_for_duplicate(&node.gossiping.gossip);
         tokio::select! {
-            () = node.signals.serve(&servers.port) => {}
+            () = node.signals.serve(&servers.api) => {}
             // No normal shutdown: in the bucket, it would change the data of the other process.
-            why = rival => return Err(why),
+            why = duplicate => return Err(why),
         }
     }
-    node.drain(ending).await;
+    node.drain(drain).await;
     Ok(())
 }
 
 /// Logs the settings that have no effect.
 fn log_unused_settings(settings: &Settings) {
-    let notes = unsupported_config::unsupported_settings(&settings.config);
+    let notes = koios_tools::unsupported_settings(&settings.config);
     settings.features.notes.iter().chain(&notes).for_each(|note| tracing::warn!("{note}"));
     settings.args.ignored_flags.iter().for_each(|note| tracing::info!("{note}"));
     settings.bucket.ignored.iter().for_each(
@@ -155,82 +155,94 @@ struct RunningNode {
 /// The servers of the node.
 struct NodeServers {
     http: ServerHandle,
-    port: Arc<NodeApiHandler>,
+    api: Arc<NodeApiHandler>,
 }
 
 impl RunningNode {
     /// Starts HTTP and gRPC. Both report "not ready" until the node is ready.
     fn start_servers(&self, web: Vec<TcpListener>, grpc: TcpListener) -> Result<NodeServers, String> {
-        let (f, s, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        let (querier, peers) =
-            f.queries.open_querier(s, gossip, f.queries.local_querier(s, &f.ingest, &f.blocks));
-        let frontend = crate::query_frontend::start(s, f, &querier)?;
-        let (hostname, now) = (hostname(), f.runtime.clock.now_ms());
+        let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
+        let (querier, peers) = components.queries.open_querier(
+            settings,
+            gossip,
+            components.queries.local_querier(settings, &components.ingest, &components.blocks),
+        );
+        let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
+        let (hostname, now) = (hostname(), components.runtime.clock.now_ms());
         let registry = Registry::new();
-        f.cluster.security.start(&f.runtime.tasks, gossip, &registry, &f.cluster.calls, &f.queries.problems);
-        let events = EventLog::new(f.runtime.clock.clone());
+        components.cluster.security.start(
+            &components.runtime.tasks,
+            gossip,
+            &registry,
+            &components.cluster.calls,
+            &components.queries.problems,
+        );
+        let events = components.events.clone();
         let WritePath { distributor, receiver, replica_writer } =
-            WritePath::start(s, f, gossip, &peers, &registry);
-        let rules = RuleComponents::start(s, f, gossip, &peers, &frontend, distributor, &registry);
-        let sources = f.ingest.sources(s, gossip, &peers);
-        self.metric_sources(&receiver, &querier, &sources).register(&registry);
-        let departure = DepartureComponents::start(s, &self.me, f, gossip, &peers);
+            WritePath::start(settings, components, gossip, &peers, &registry);
+        let rules =
+            RuleComponents::start(settings, components, gossip, &peers, &frontend, distributor, &registry);
+        let sources = components.ingest.sources(settings, gossip, &peers);
+        self.metric_sources(&receiver, &frontend, &sources).register(&registry);
+        let departure = DepartureComponents::start(settings, &self.me, components, gossip, &peers);
         departure.copies.export(&registry);
         let caught_up = departure.admin.deletions.caught_up();
-        let discovery = f.ingest.open_discovery(s, &self.me, f, gossip, &peers, &sources);
-        tenants::register(s, &f.cluster.calls);
-        f.blocks.register_calls(&f.cluster.calls);
-        let port = Arc::new(NodeApiHandler {
-            storage: s.args.storage_path.clone(),
-            components: f.clone(),
-            target_registry: f.ingest.target_registry.clone(),
-            heads: f.ingest.heads.clone(),
+        let discovery =
+            components.ingest.open_discovery(settings, &self.me, components, gossip, &peers, &sources);
+        tenants::register(settings, &components.cluster.calls);
+        components.blocks.register_calls(&components.cluster.calls);
+        let api = Arc::new(NodeApiHandler {
+            storage: settings.args.storage_path.clone(),
+            wal_corruptions: components.ingest.wal_corruptions.clone(),
+            retention: components.blocks.retention.clone(),
+            target_registry: components.ingest.target_registry.clone(),
+            heads: components.ingest.heads.clone(),
             registry,
             gossip: gossip.clone(),
             peers: peers.clone(),
-            loader: start_loader(s, f, gossip, &peers, &rules.rules, &discovery, &events),
+            loader: start_loader(settings, components, gossip, &peers, &frontend, &rules.rules, &discovery),
             discovery,
             rules,
             told_to_drain: Notify::new(),
             events: events.clone(),
-            configuration: s.configuration.clone(),
+            configuration: settings.configuration.clone(),
             departure,
         });
         StaticPeers {
-            addresses: s.peers.clone(),
-            interval: gossip::interval(s),
+            addresses: settings.peers.clone(),
+            interval: gossip::interval(settings),
             gossip: gossip.clone(),
-            peers: port.peers.clone(),
+            peers: api.peers.clone(),
         }
-        .start(&f.runtime.tasks);
-        f.start_watchers(gossip, &peers, &events);
+        .start(&components.runtime.tasks);
+        components.start_watchers(gossip, &peers, &events);
         let state = web::Data::new(ApiState {
             querier,
             frontend,
-            downstream: crate::query_frontend::downstream(s)?,
-            node: port.clone(),
-            calls: f.cluster.calls.clone(),
-            facts: self.facts(&hostname, now),
-            net: f.runtime.net.clone(),
-            clock: f.runtime.clock.clone(),
-            readiness: f.runtime.readiness.clone(),
-            request_metrics: RequestMetrics::register(&port.registry),
-            lifecycle: s.args.web_enable_lifecycle,
-            admin: s.args.web_enable_admin_api,
-            pages: crate::pages::state(s, f, gossip.record().http),
+            downstream: crate::settings::query_frontend::downstream(settings)?,
+            node: api.clone(),
+            calls: components.cluster.calls.clone(),
+            node_info: self.node_info(&hostname, now),
+            net: components.runtime.net.clone(),
+            clock: components.runtime.clock.clone(),
+            readiness: components.runtime.readiness.clone(),
+            request_metrics: RequestMetrics::register(&api.registry),
+            lifecycle: settings.args.web_enable_lifecycle,
+            admin: settings.args.web_enable_admin_api,
+            pages: crate::settings::pages::state(settings, components, gossip.record().http),
             events,
-            replicas: s.config.koios.scrape.replicas,
-            ownership_view: f.cluster.ownership_view.subscribe(),
+            replicas: settings.config.koios.scrape.replicas,
+            ownership_view: components.cluster.ownership_view.subscribe(),
             receiver,
             shares: koios_http::tenants::RequestShares::new(
                 crate::servers::open_files::http_connections_max(),
-                f.runtime.pool.clone(),
+                components.runtime.pool.clone(),
             )
             .into(),
         });
-        let http = servers::http::start(web, state.clone(), s, f.cluster.security.clone())?;
+        let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
         self.start_grpc(grpc, caught_up, replica_writer, &state)?;
-        Ok(NodeServers { http, port })
+        Ok(NodeServers { http, api })
     }
 
     /// Starts gRPC, for peers and for clients of the Thanos APIs.
@@ -241,39 +253,48 @@ impl RunningNode {
         replica_writer: Option<Arc<dyn koios_peer::ReplicaWriter>>,
         state: &ApiState,
     ) -> Result<(), String> {
-        let (f, s) = (&self.components, &self.settings);
+        let (components, settings) = (&self.components, &self.settings);
         let addressee = Addressee { node: self.me.name.clone(), generation: self.me.generation.value };
-        let (parts, calls) = (f.queries.local_querier(s, &f.ingest, &f.blocks), f.cluster.calls.clone());
+        let (parts, calls) = (
+            components.queries.local_querier(settings, &components.ingest, &components.blocks),
+            components.cluster.calls.clone(),
+        );
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
         state.frontend.register(&calls, queries.clone());
         let service = PeerService {
             addressee,
-            ring: s.ring.clone(),
-            clock: f.runtime.clock.clone(),
+            ring: settings.ring.clone(),
+            clock: components.runtime.clock.clone(),
             queries,
             calls,
             replica_writer,
-            writes: RequestAdmission::new(WRITES_MAX, 1, f.runtime.clock.clone()),
+            writes: RequestAdmission::new(WRITES_MAX, 1, components.runtime.clock.clone()),
         };
         let services = GrpcServices {
             peer: service.into_server(),
             sources: ApiSources {
                 cluster: Arc::new(StoreApiSource {
                     querier: state.querier.clone(),
-                    own: f.blocks.external.clone(),
-                    slots: s.config.koios.scrape.replicas.max(1),
+                    own: components.blocks.external.clone(),
+                    slots: settings.config.koios.scrape.replicas.max(1),
                     tenants: None,
                     has_seen_slot_label: Arc::default(),
                 }),
                 facts: Arc::new(ClusterResourceSource(state.api_resources())),
-                sidecar: f.queries.endpoints.local_sidecar(),
+                sidecar: components.queries.endpoints.local_sidecar(),
             },
             querier: state.querier.clone(),
             shares: state.shares.clone(),
         };
-        let security = f.cluster.security.clone();
-        servers::grpc::start(&f.runtime, grpc, services, security, f.cluster.peer_bytes.clone())?;
-        endpoints::start(&f.runtime.tasks, &f.queries.endpoints, &self.gossiping.gossip);
+        let security = components.cluster.security.clone();
+        servers::grpc::start(
+            &components.runtime,
+            grpc,
+            services,
+            security,
+            components.cluster.peer_bytes.clone(),
+        )?;
+        endpoints::start(&components.runtime.tasks, &components.queries.endpoints, &self.gossiping.gossip);
         Ok(())
     }
 
@@ -281,45 +302,52 @@ impl RunningNode {
     async fn start_storage(
         &self,
         http: ServerHandle,
-        port: &Arc<NodeApiHandler>,
+        api: &Arc<NodeApiHandler>,
     ) -> Result<DrainContext, String> {
-        let (f, s, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        f.blocks.import_prometheus(s, &f.ingest).await?;
-        f.blocks.open_former_buckets(s, self.opened.former(), &self.me.name, gossip).await;
-        f.blocks.open_catalogue(s);
-        self.opened.follow(&f.runtime.tasks, gossip, &f.blocks.catalogue);
-        f.ingest.open_shards(s, &f.cluster).await?;
-        f.blocks.open_compactor(s);
-        port.departure.start_surplus_removal(f);
-        tenants::start(s, f, gossip, &port.peers, &port.registry);
-        f.blocks.open_store(&f.cluster, &port.peers);
+        let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
+        components.blocks.import_prometheus(settings, &components.ingest).await?;
+        components.blocks.open_former_buckets(settings, self.opened.former(), &self.me.name, gossip).await;
+        components.blocks.open_catalogue(settings);
+        self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.catalogue);
+        components.ingest.open_shards(settings, &components.cluster).await?;
+        components.blocks.open_compactor(settings);
+        api.departure.start_surplus_removal(components);
+        tenants::start(settings, components, gossip, &api.peers, &api.registry);
+        components.blocks.open_store(&components.cluster, &api.peers);
         Ok(DrainContext {
-            components: f.clone(),
+            runtime: components.runtime.clone(),
+            router: components.ingest.router.clone(),
+            notifier: components.notifier.clone(),
             gossip: gossip.clone(),
-            gossip_interval: gossip::interval(s),
-            membership: f.cluster.open_membership(s, gossip, &f.ingest, &f.blocks),
-            discovery: port.discovery.clone(),
-            uploader: f.blocks.open_uploader(
-                s,
-                format!("{}/{}", self.me.name, self.me.log_id(s)?),
-                &f.ingest,
+            gossip_interval: gossip::interval(settings),
+            membership: components.cluster.open_membership(
+                settings,
+                gossip,
+                &components.ingest,
+                &components.blocks,
+            ),
+            discovery: api.discovery.clone(),
+            uploader: components.blocks.open_uploader(
+                settings,
+                format!("{}/{}", self.me.name, self.me.log_id(settings)?),
+                &components.ingest,
                 gossip,
             ),
-            shipper: f.blocks.open_wal_archive(s, &self.me, &f.ingest, gossip),
-            shared_compaction: f.blocks.open_leader(s, &self.me, gossip),
+            archiver: components.blocks.open_wal_archive(settings, &self.me, &components.ingest, gossip),
+            shared_compaction: components.blocks.open_leader(settings, &self.me, gossip),
             http,
-            events: port.events.clone(),
-            departure: port.departure.actor.clone(),
+            events: api.events.clone(),
+            departure: api.departure.actor.clone(),
         })
     }
 
     /// Joins the cluster and becomes ready. Returns `None` if a signal came first.
     async fn join(
         &mut self,
-        ending: &DrainContext,
-        port: &Arc<NodeApiHandler>,
+        drain: &DrainContext,
+        api: &Arc<NodeApiHandler>,
     ) -> Result<Option<JoinResult>, String> {
-        let set = |state| ending.membership.ask(SetState(state), TIMEOUT);
+        let set = |state| drain.membership.ask(SetState(state), TIMEOUT);
         set(NodeState::Joining).await.map_err(|e| e.to_string())?;
         let (gossip, tasks) = (self.gossiping.gossip.clone(), self.components.runtime.tasks.clone());
         let (bucket, catalogue) =
@@ -330,11 +358,11 @@ impl RunningNode {
             restarted: self.me.generation.restarted,
             state_dir: self.settings.args.storage_path.join("cluster"),
             gossip: gossip.clone(),
-            peers: port.peers.clone(),
+            peers: api.peers.clone(),
             losses: self.components.cluster.losses.clone(),
             clock: self.components.runtime.clock.clone(),
         };
-        let deletions = port.departure.admin.deletions.clone();
+        let deletions = api.departure.admin.deletions.clone();
         let had_peers = join.had_peers();
         deletions.follow(join.restarted && (had_peers || !join.contacts.is_empty()));
         let (endpoints, configuration) =
@@ -355,9 +383,9 @@ impl RunningNode {
             let _ = deletions.caught_up().wait_for(|done| *done).await;
             Ok::<_, String>(joined)
         };
-        let rival = wait_for_duplicate(&self.gossiping.gossip);
+        let duplicate = wait_for_duplicate(&self.gossiping.gossip);
         tokio::select! {
-            why = rival => Err(why),
+            why = duplicate => Err(why),
             joined = self.components.runtime.net.spawn(work) => {
                 let joined = joined.map_err(|e| e.to_string())?.map_err(|problem| format!("cannot join: {problem}"))?;
                 // After the deletions that the node has missed, which are not meant for these blocks.
@@ -370,10 +398,10 @@ impl RunningNode {
         }
     }
 
-    async fn drain(&mut self, ending: DrainContext) {
+    async fn drain(&mut self, drain: DrainContext) {
         tracing::info!("shutting down. Send the signal again to exit immediately");
         tokio::select! {
-            () = ending.run() => {}
+            () = drain.run() => {}
             () = self.signals.stop() => tracing::warn!("second signal received: exiting without a clean shutdown"),
         }
         self.components.runtime.arbiters.stop();
@@ -383,7 +411,7 @@ impl RunningNode {
     fn metric_sources(
         &self,
         receiver: &Option<Arc<Receiver>>,
-        querier: &Arc<Querier>,
+        frontend: &Arc<Frontend>,
         targets: &Arc<TargetSources>,
     ) -> MetricSources {
         MetricSources {
@@ -393,11 +421,12 @@ impl RunningNode {
             gossip: self.gossiping.gossip.clone(),
             targets: targets.clone(),
             receiver: receiver.clone(),
-            querier: querier.clone(),
+            querier: frontend.querier().clone(),
+            frontend: frontend.clone(),
         }
     }
 
-    fn facts(&self, hostname: &str, start_ms: i64) -> NodeInfo {
+    fn node_info(&self, hostname: &str, start_ms: i64) -> NodeInfo {
         NodeInfo {
             node: self.me.name.clone(),
             version: VERSION.to_owned(),

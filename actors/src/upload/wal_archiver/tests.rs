@@ -32,7 +32,7 @@ impl World {
 
     fn shipper(&self, generation: u64) -> WalArchiverSetup {
         WalArchiverSetup {
-            distributor: ShardRouter::new(Vec::new()),
+            router: ShardRouter::new(Vec::new()),
             heads: Arc::new(HeadViews::new(0)),
             bucket: self.bucket.clone(),
             pool: ComputePool::new(1, 16),

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use crate::cluster_part::secret_sources;
 use crate::http_client::{HttpClientConfig, SecretSource};
-use crate::secret::MaskedUrl;
+use crate::secrets::secret::MaskedUrl;
 
 pub(crate) use reader::{read, valid_entries};
 

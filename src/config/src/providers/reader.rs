@@ -7,10 +7,10 @@ use super::mechanisms::{Client, Kind, MECHANISMS, Mechanism};
 use super::{ProviderConfig, Setting};
 use crate::cluster_part::{has_secret, resolve};
 use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
-use crate::redacted_yaml::{entry, mask_node, write_map};
-use crate::secret::MaskedUrl;
-use crate::section_reader::{Section, one_of};
-use crate::yaml::{YamlKind, YamlNode};
+use crate::reader::section_reader::{Section, one_of};
+use crate::reader::yaml::{YamlKind, YamlNode};
+use crate::secrets::redacted_yaml::{entry, mask_node, write_map};
+use crate::secrets::secret::MaskedUrl;
 
 /// The valid entries, and a message for each mistake in the others.
 pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) {
@@ -41,7 +41,7 @@ pub(crate) fn valid_entries<T>(
         let written = section.entries;
         let (entry, mistakes) = ctx.apart(|| read(section));
         if !mistakes.is_empty() {
-            crate::secret_marks::mark_unchecked_entries(ctx, written);
+            crate::secrets::secret_marks::mark_unchecked_entries(ctx, written);
         }
         valid.extend(entry.filter(|_| mistakes.is_empty()));
         errors.extend(mistakes);

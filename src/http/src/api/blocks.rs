@@ -43,7 +43,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let unreadable: BTreeMap<String, &String> =
         view.damaged_blocks().iter().filter(unreadable).map(|(id, why)| (id.to_string(), why)).collect();
     let data = json!({
-        "label": state.facts.node,
+        "label": state.node_info.node,
         "blocks": blocks,
         "total": ids.len(),
         "unreadable": unreadable,

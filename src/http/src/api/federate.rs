@@ -36,7 +36,7 @@ async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse,
     let selectors = params.selectors().map_err(ApiError::bad_data)?;
     let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
     let form = negotiate(accept);
-    let (querier, external) = (state.querier.clone(), state.facts.external.get());
+    let (querier, external) = (state.querier.clone(), state.node_info.external.get());
     let (now, timeout) = (state.clock.now_ms(), super::remote_read::request_timeout(state));
     let work = async move {
         let newest = newest(&querier, selectors, now, partial, params.tenants());

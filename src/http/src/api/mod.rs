@@ -21,22 +21,12 @@ pub mod query_range;
 pub mod remote_read;
 pub mod remote_write;
 pub mod rules;
-pub mod scrape_jobs;
-pub mod scrape_pools;
+pub mod scrape;
 pub mod search;
 pub mod series;
 pub mod silences;
-pub mod status_buildinfo;
-pub mod status_config;
-pub mod status_flags;
-pub mod status_runtimeinfo;
-pub mod status_self_metrics;
-pub mod status_tsdb;
-pub mod status_walreplay;
+pub mod status;
 pub mod stores;
-pub mod targets;
-pub mod targets_metadata;
-pub(crate) mod unscraped;
 
 use koios_peer::{PeerCall, Raw};
 use koios_query::MetadataRequest;
@@ -76,9 +66,10 @@ pub(crate) async fn reports<C: PeerCall<Response = Raw>>(
     state: &ApiState,
     request: C::Request,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
-    let facts = state.api_resources();
-    let told =
-        state.run_on_network(async move { Ok::<_, ApiError>(facts.reports::<C>(&request).await) }).await?;
+    let resources = state.api_resources();
+    let told = state
+        .run_on_network(async move { Ok::<_, ApiError>(resources.reports::<C>(&request).await) })
+        .await?;
     let (reports, warnings) = told;
     Ok((
         reports.into_iter().map(|(_, v)| v).collect(),
@@ -96,9 +87,9 @@ pub(crate) async fn api_resource_reports<C: PeerCall<Response = Raw>>(
     request: C::Request,
     ask: ApiResourceRequest,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
-    let facts = state.api_resources().for_request(params);
+    let resources = state.api_resources().for_request(params);
     let told = state
-        .run_on_network(async move { Ok::<_, ApiError>(facts.fetch_all::<C>(&request, &ask, &[]).await) })
+        .run_on_network(async move { Ok::<_, ApiError>(resources.fetch_all::<C>(&request, &ask, &[]).await) })
         .await?;
     Ok((told.found, ResponseNotes { warnings: told.warnings, ..ResponseNotes::default() }))
 }

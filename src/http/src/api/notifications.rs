@@ -24,7 +24,7 @@ type Notification = (&'static str, i64);
 fn active(state: &ApiState) -> Vec<Notification> {
     let mut all = match state.readiness() {
         Readiness::Starting => {
-            vec![("Koios is starting and replaying the write-ahead log (WAL).", state.facts.start_ms)]
+            vec![("Koios is starting and replaying the write-ahead log (WAL).", state.node_info.start_ms)]
         }
         Readiness::Ready => Vec::new(),
         Readiness::Stopping => vec![(STOPPING, state.clock.now_ms())],

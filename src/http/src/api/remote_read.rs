@@ -55,7 +55,7 @@ async fn answer(
     let querier = state.querier.clone();
     let opening = async move { querier.run_on_pool(move || ReadRequest::open(&body)).await };
     let asked = state.run_on_network(opening).await?.map_err(bad)?;
-    let (querier, external) = (state.querier.clone(), state.facts.external.get());
+    let (querier, external) = (state.querier.clone(), state.node_info.external.get());
     let (queries, kind) = (asked.queries, asked.kind);
     let timeout = request_timeout(state);
     let fetching = async move {

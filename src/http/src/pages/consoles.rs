@@ -59,7 +59,7 @@ fn expand(
     let time_ms = state.clock.now_ms();
     let query = |expr: &str| samples(state, caller.clone(), expr, time_ms).map_err(|e| e.message);
     let environment = Environment { time_ms, external_url: &pages.external_url, query: &query };
-    let data = ConsoleData { path, params, external_labels: &state.facts.external.get() };
+    let data = ConsoleData { path, params, external_labels: &state.node_info.external.get() };
     Template::parse_console(&format!("__console_/{path}"), &text, &libraries(&pages.console_libraries)?)
         .and_then(|template| template.expand_console(&data, &environment))
         .map_err(|e| ApiError::internal(&e.to_string()))

@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::Value;
 
 use super::app;
-use crate::api::targets::fetch;
+use crate::api::scrape::targets::fetch;
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
 use crate::codec::response::ApiError;

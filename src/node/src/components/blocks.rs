@@ -163,7 +163,7 @@ impl BlockComponents {
     ) -> Mailbox<BlockUploader> {
         let setup = Arc::new(BlockUploaderSetup {
             heads: ingest.heads.clone(),
-            distributor: ingest.distributor.clone(),
+            router: ingest.router.clone(),
             bucket: self.bucket.clone(),
             catalogue: self.catalogue.clone(),
             block_pool: self.block_pool.clone(),

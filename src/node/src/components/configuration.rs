@@ -13,10 +13,15 @@ use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
 use koios_actors::rules::NodeRules;
 use koios_cluster::{EventLog, Gossip, KeyRing};
+use koios_compact::retention::Retention;
 use koios_config::Config;
+use koios_frontend::Frontend;
+use koios_model::{Labels, Reloadable};
+use koios_notifier::Notifier;
 use koios_peer::PeerClients;
+use koios_security::NodeSecurity;
 
-use super::NodeComponents;
+use super::{IngestComponents, NodeComponents};
 use crate::settings::Settings;
 use crate::settings::cli::RunArgs;
 use crate::settings::features::Features;
@@ -27,13 +32,14 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Starts the actor that applies configurations, and the follower of the cluster's configuration.
 pub fn start_loader(
     settings: &Settings,
-    components: &Arc<NodeComponents>,
+    components: &NodeComponents,
     gossip: &Arc<Gossip>,
     peers: &Arc<PeerClients>,
+    frontend: &Arc<Frontend>,
     rules: &Arc<NodeRules>,
     discovery: &Mailbox<Discovery>,
-    events: &Arc<EventLog>,
 ) -> ConfigLoaderHandle {
+    let events = &components.events;
     let setup = ConfigLoaderSetup {
         configuration: settings.configuration.clone(),
         node: Box::new(ConfiguredComponents {
@@ -41,7 +47,13 @@ pub fn start_loader(
             args: settings.args.clone(),
             features: settings.features.clone(),
             ring: settings.ring.clone(),
-            components: components.clone(),
+            ingest: components.ingest.clone(),
+            security: components.cluster.security.clone(),
+            notifier: components.notifier.clone(),
+            frontend: frontend.clone(),
+            external_labels: components.blocks.external.clone(),
+            retention: components.blocks.retention.clone(),
+            subquery_step_ms: components.queries.subquery_step_ms.clone(),
             discovery: discovery.clone(),
             events: events.clone(),
         }),
@@ -61,7 +73,13 @@ struct ConfiguredComponents {
     args: RunArgs,
     features: Features,
     ring: Arc<KeyRing>,
-    components: Arc<NodeComponents>,
+    ingest: Arc<IngestComponents>,
+    security: Arc<NodeSecurity>,
+    notifier: Arc<Notifier>,
+    frontend: Arc<Frontend>,
+    external_labels: Reloadable<Labels>,
+    retention: Reloadable<Retention>,
+    subquery_step_ms: Reloadable<i64>,
     discovery: Mailbox<Discovery>,
     events: Arc<EventLog>,
 }
@@ -74,24 +92,22 @@ impl ConfiguredComponents {
     /// Applies the part of a configuration that belongs to the cluster.
     async fn apply_shared(&self, config: &Config) -> Result<(), ApplyError> {
         self.args.tenants.check(config)?;
-        self.components.cluster.security.apply(config);
-        self.components.notifier.apply(crate::settings::alerting::notifier_config(&self.args, config)?);
+        self.security.apply(config);
+        self.notifier.apply(crate::settings::alerting::notifier_config(&self.args, config)?);
         self.apply_jobs(jobs::configured(config)).await?;
-        self.components.blocks.external.set(config.external_labels().clone());
+        self.external_labels.set(config.external_labels().clone());
         let step_ms = self.args.subquery_step_or(config.global.evaluation_interval_ms);
-        self.components.queries.subquery_step_ms.set(step_ms);
+        self.subquery_step_ms.set(step_ms);
         Ok(())
     }
 
     /// Applies this node's file. The components that can refuse a value come first.
     async fn apply_file(&self, settings: &Settings) -> Result<(), ApplyError> {
-        self.components.cluster.security.check(&settings.config)?;
-        self.components.ingest.reload_head_limits(settings).await?;
+        self.security.check(&settings.config)?;
+        self.ingest.reload_head_limits(settings).await?;
         self.apply_shared(&settings.config).await?;
-        self.components.blocks.retention.set(settings.retention);
-        if let Some(frontend) = self.components.queries.frontend.get() {
-            frontend.set_query_log(settings.config.global.query_log_file.as_deref());
-        }
+        self.retention.set(settings.retention);
+        self.frontend.set_query_log(settings.config.global.query_log_file.as_deref());
         self.features.apply_float_encoding(&settings.config);
         Ok(())
     }
@@ -107,9 +123,9 @@ impl ConfigurableNode for ConfiguredComponents {
         if settings.config.file.is_some() {
             self.apply_file(&settings).await?;
         } else {
-            self.components.notifier.apply(settings.notifier);
+            self.notifier.apply(settings.notifier);
         }
-        if let Some((running, reloaded)) = self.components.ingest.tenancy.as_ref().zip(settings.tenancy) {
+        if let Some((running, reloaded)) = self.ingest.tenancy.as_ref().zip(settings.tenancy) {
             running.limits.set(reloaded.limits.get());
         }
         log_unsupported(&settings.config);

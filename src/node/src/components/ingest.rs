@@ -26,8 +26,9 @@ use tokio::sync::watch;
 
 use super::runtime::NodeRuntime;
 use super::{ClusterComponents, NodeComponents};
-use crate::identity::{Identity, hostname};
+use crate::identity::Identity;
 use crate::settings::Settings;
+use koios_cluster::join::identity::hostname;
 
 const SCRAPE_ARBITERS: usize = 2;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,7 +46,7 @@ pub struct IngestComponents {
     pub series_limit: Arc<SeriesLimit>,
     /// The limits after the last reload, for a shard that restarts.
     head_limits: Reloadable<SetHeadLimits>,
-    pub distributor: ShardRouter,
+    pub router: ShardRouter,
     pub target_registry: Arc<TargetRegistry>,
     pub applied: Arc<Mutex<ScrapeJobs>>,
     /// The text of each PrometheusRule object that discovery has read, by name.
@@ -72,7 +73,7 @@ impl IngestComponents {
             heads: Arc::new(HeadViews::new(cores)),
             series_limit: Arc::new(SeriesLimit::new(series_max)),
             head_limits: head_limits(settings).into(),
-            distributor: ShardRouter::new(shards)
+            router: ShardRouter::new(shards)
                 .with_start_timestamps(settings.features.encodings.start_timestamps),
             target_registry: Arc::default(),
             applied: Arc::default(),
@@ -127,7 +128,7 @@ impl IngestComponents {
             let first = Arc::new(Mutex::new(Some(shard)));
             let (heads, clock, options) =
                 (self.heads.clone(), self.runtime.clock.clone(), self.live_shard_options(settings, number));
-            let (mailbox, limits) = (self.distributor.shards()[number].clone(), self.head_limits.clone());
+            let (mailbox, limits) = (self.router.shards()[number].clone(), self.head_limits.clone());
             let arbiter = self.runtime.arbiters.arbiter(&format!("ingest-{number}"));
             self.runtime.start_actor_on(&mailbox, arbiter, move |exit_guard| {
                 let taken = first.lock().take();
@@ -163,7 +164,7 @@ impl IngestComponents {
     pub async fn reload_head_limits(&self, settings: &Settings) -> Result<(), String> {
         let limits = head_limits(settings);
         if limits != self.head_limits.get() {
-            for shard in self.distributor.shards() {
+            for shard in self.router.shards() {
                 shard
                     .ask(limits, RELOAD_TIMEOUT)
                     .await
@@ -208,7 +209,7 @@ impl IngestComponents {
                 tasks: self.runtime.tasks.clone(),
                 views: components.cluster.ownership_view.subscribe(),
                 replicas: settings.config.koios.scrape.replicas,
-                router: self.distributor.clone(),
+                router: self.router.clone(),
                 clock: self.runtime.clock.clone(),
                 net: self.runtime.net.clone(),
                 direct: koios_security::own_scrape::fetcher(

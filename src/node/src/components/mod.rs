@@ -24,6 +24,7 @@ mod wal_archive;
 
 use std::sync::Arc;
 
+use koios_cluster::EventLog;
 use koios_model::Clock;
 use koios_notifier::Notifier;
 use koios_objstore::Bucket;
@@ -44,7 +45,8 @@ use koios_security::NodeSecurity;
 pub struct NodeComponents {
     pub runtime: Arc<NodeRuntime>,
     pub notifier: Arc<Notifier>,
-    pub ingest: IngestComponents,
+    pub events: Arc<EventLog>,
+    pub ingest: Arc<IngestComponents>,
     pub blocks: BlockComponents,
     pub cluster: ClusterComponents,
     pub queries: QueryComponents,
@@ -64,7 +66,8 @@ impl NodeComponents {
         crate::settings::alerting::check_external_labels(&config, settings.node_name.as_deref());
         Self {
             notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.tasks.clone()),
-            ingest: IngestComponents::open(settings, runtime.clone()),
+            events: EventLog::new(runtime.clock.clone()),
+            ingest: Arc::new(IngestComponents::open(settings, runtime.clone())),
             blocks: BlockComponents::open(settings, runtime.clone(), bucket),
             cluster: ClusterComponents::open(settings, runtime.clone(), security.clone()),
             queries: QueryComponents::open(settings, runtime.clone(), security.peers.clone()),

@@ -1,12 +1,11 @@
 //! Everything that queries need on this node: its own data, its peers, and endpoints outside the cluster.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission, admission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
-use koios_frontend::Frontend;
 use koios_model::Reloadable;
 use koios_peer::PeerClients;
 use koios_peer::health_calls;
@@ -41,8 +40,6 @@ pub struct QueryComponents {
     /// What goes wrong on this node.
     pub problems: Arc<NodeProblems>,
     pub metrics: Arc<EngineMetrics>,
-    /// Set before the servers start.
-    pub frontend: OnceLock<Arc<Frontend>>,
     /// `evaluation_interval`, the step of a subquery without one. Milliseconds.
     pub subquery_step_ms: Reloadable<i64>,
 }
@@ -67,7 +64,6 @@ impl QueryComponents {
             endpoints: Arc::new(endpoints),
             peer_requests,
             problems: Arc::default(),
-            frontend: OnceLock::new(),
             metrics: EngineMetrics::new(settings.query_concurrency, runtime.clock.clone()),
             subquery_step_ms: settings
                 .args

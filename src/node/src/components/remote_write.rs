@@ -39,7 +39,7 @@ impl WritePath {
         let receive = &settings.config.koios.receive;
         let publish_unreplicated =
             publish_unreplicated_now(gossip, &cluster.unreplicated, &cluster.zone_unreplicated);
-        let shards = LocalPush::new(ingest.distributor.clone());
+        let shards = LocalPush::new(ingest.router.clone());
         let local: Arc<dyn WriteBackend> = match settings.tenancy.clone() {
             Some(tenancy) => {
                 Arc::new(SeriesLimitedPush::new(shards, ingest.heads.clone(), tenancy, gossip.subscribe()))

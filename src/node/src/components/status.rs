@@ -25,7 +25,7 @@ impl NodeComponents {
         let limit_watcher = LimitWatcher {
             limit: self.ingest.series_limit.clone(),
             heads: self.ingest.heads.clone(),
-            router: self.ingest.distributor.clone(),
+            router: self.ingest.router.clone(),
             memory: self.runtime.memory.clone(),
             gossip: gossip.clone(),
             problems: self.queries.problems.clone(),

@@ -46,7 +46,7 @@ impl BlockComponents {
             own_bucket: settings.own_bucket.then(|| self.bucket.clone()),
             external: self.external.get(),
             shards: (0..ingest.heads.shards()).map(|n| shard_options(settings, n)).collect(),
-            router: ingest.distributor.clone(),
+            router: ingest.router.clone(),
             block_range_ms: settings.config.koios.storage.block_range_ms,
         };
         prometheus_import::run(import, &self.runtime).await

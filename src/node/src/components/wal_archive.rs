@@ -30,7 +30,7 @@ impl BlockComponents {
         let ring = settings.ring.clone();
         let interval_ms = settings.config.koios.storage.wal_archive_interval_ms;
         let archiver = WalArchiverSetup {
-            distributor: ingest.distributor.clone(),
+            router: ingest.router.clone(),
             heads: ingest.heads.clone(),
             bucket: self.bucket.clone(),
             pool: self.runtime.pool.clone(),

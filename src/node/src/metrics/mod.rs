@@ -27,6 +27,7 @@ use crate::version::{REVISION, VERSION};
 /// Sources of the metrics.
 pub struct MetricSources {
     pub components: Arc<NodeComponents>,
+    pub frontend: Arc<koios_frontend::Frontend>,
     pub storage: PathBuf,
     pub configuration: Arc<NodeConfiguration>,
     pub gossip: Arc<Gossip>,
@@ -84,7 +85,7 @@ impl MetricSources {
             is_ready.into(),
         );
         queries.metrics.export(e);
-        queries.frontend.get().into_iter().for_each(|frontend| frontend.export(e));
+        self.frontend.export(e);
         blocks.export(e, &ingest.heads, &self.storage);
         self.components.notifier.export(e);
     }

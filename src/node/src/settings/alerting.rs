@@ -119,8 +119,10 @@ pub fn notifier_config(args: &RunArgs, config: &Config) -> Result<NotifierConfig
 pub fn check_external_labels(config: &NotifierConfig, node: Option<&str>) {
     let labels =
         koios_relabel::process(&config.external_labels.without(&config.dropped_labels), &config.relabel);
-    let (labels, host) =
-        (labels.filter(|_| !config.sets.is_empty()).unwrap_or_default(), crate::identity::hostname());
+    let (labels, host) = (
+        labels.filter(|_| !config.sets.is_empty()).unwrap_or_default(),
+        koios_cluster::join::identity::hostname(),
+    );
     for (name, _) in labels.iter().filter(|(_, value)| *value == host || Some(*value) == node) {
         tracing::warn!(
             "the external label `{name}` names this node. If other nodes have another value, their alerts count as \

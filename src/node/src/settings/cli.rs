@@ -185,7 +185,7 @@ pub struct RunArgs {
     #[command(flatten)]
     pub frontend: crate::settings::query_frontend::FrontendArgs,
     #[command(flatten)]
-    pub tenants: crate::tenants::TenantArgs,
+    pub tenants: crate::settings::tenants::TenantArgs,
     /// gRPC address of a Thanos component or another Koios cluster to query too: HOST:PORT or dns+HOST:PORT. Repeatable.
     #[arg(long = "endpoint", alias = "store", value_name = "ADDRESS")]
     pub endpoint: Vec<String>,

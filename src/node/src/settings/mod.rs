@@ -14,6 +14,7 @@ pub mod query_frontend;
 pub mod rules;
 pub mod status_flags;
 pub mod storage;
+pub mod tenants;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

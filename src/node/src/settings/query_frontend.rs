@@ -178,7 +178,7 @@ pub fn start(
     };
     let frontend = Frontend::start(querier.clone(), options, runtime.clock.clone(), &runtime.tasks);
     frontend.set_query_log(settings.config.global.query_log_file.as_deref());
-    Ok(components.queries.frontend.get_or_init(|| frontend).clone())
+    Ok(frontend)
 }
 
 /// The server to which the API is passed on.

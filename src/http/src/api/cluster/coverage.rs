@@ -28,7 +28,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     });
     let column = |c: &koios_status::CoverageInterval| json!({ "from": c.from, "until": c.until, "cover": c.cover.as_str() });
     let data = json!({
-        "observer": state.facts.node,
+        "observer": state.node_info.node,
         "hours": hours,
         "strip": c.columns.iter().map(|c| c.cover.glyph()).collect::<String>(),
         "columns": c.columns.iter().map(column).collect::<Value>(),

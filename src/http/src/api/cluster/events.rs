@@ -27,8 +27,8 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let since = since(&params)?.unwrap_or(0);
     let events: Value =
-        state.events.events_since(since).iter().map(|e| event(e, &state.facts.node)).collect();
-    let data = json!({ "observer": state.facts.node, "last": state.events.last_seq(), "events": events });
+        state.events.events_since(since).iter().map(|e| event(e, &state.node_info.node)).collect();
+    let data = json!({ "observer": state.node_info.node, "last": state.events.last_seq(), "events": events });
     Ok(success(&data.to_string(), ResponseNotes::default()))
 }
 
@@ -44,7 +44,7 @@ pub async fn live(
     let resumed = request.headers().get("Last-Event-ID").and_then(|v| v.to_str().ok()?.parse().ok());
     let from = resumed.or(since(&params)?).unwrap_or_else(|| state.events.last_seq());
     let Some(reader) = state.events.read_from(from) else { return Ok(HttpResponse::NoContent().finish()) };
-    let observer = state.facts.node.clone();
+    let observer = state.node_info.node.clone();
     let opening = stream::once(async { Ok::<_, actix_web::Error>(Bytes::from("retry: 2000\n: open\n\n")) });
     let events = stream::unfold((reader, observer), |(mut reader, observer)| async move {
         let text = match tokio::time::timeout(HEARTBEAT, reader.next()).await {

@@ -58,7 +58,7 @@ fn explain_query(state: &ApiState, params: &Params, query: String) -> Result<Htt
         lines.extend(to_sentences(&e));
         selects.push(select(&e, &matchers, &from, &until));
     }
-    let data = json!({ "observer": state.facts.node, "selects": selects, "lines": lines });
+    let data = json!({ "observer": state.node_info.node, "selects": selects, "lines": lines });
     Ok(field_names::answer(data, ResponseNotes::default()))
 }
 
@@ -159,7 +159,7 @@ async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, 
             "scrapers": scrapers.iter().map(|(n, s, _)| json!({ "node": n, "slot": s })).collect::<Value>(),
         }));
     }
-    let data = json!({ "observer": state.facts.node, "targets": targets, "lines": lines });
+    let data = json!({ "observer": state.node_info.node, "targets": targets, "lines": lines });
     Ok(field_names::answer(data, notes))
 }
 

@@ -15,7 +15,7 @@ use crate::codec::response::ResponseNotes;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let data = json!({ "observer": state.facts.node, "jobs": list_jobs(&state) });
+    let data = json!({ "observer": state.node_info.node, "jobs": list_jobs(&state) });
     field_names::answer(data, ResponseNotes::default())
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, Value)>, Res
     let own = state.calls.call::<Slots>(&()).await.map_err(|e| e.to_string());
     let mut notes = ResponseNotes::default();
     let mut out = Vec::new();
-    for (name, report) in [(state.facts.node.clone(), own)].into_iter().chain(peers) {
+    for (name, report) in [(state.node_info.node.clone(), own)].into_iter().chain(peers) {
         match report.and_then(|json| json.parse::<Vec<Value>>().map_err(|e| e.to_string())) {
             Ok(list) => out.extend(list.into_iter().map(|entry| (name.clone(), entry))),
             Err(why) => notes.warnings.push(format!("no scrape assignments from node {name}: {why}")),

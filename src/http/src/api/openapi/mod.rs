@@ -18,7 +18,7 @@ use crate::codec::response::ApiError;
 /// `internal` if the document cannot be written.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let is_newer = params.first("openapi_version").is_some_and(|version| version.starts_with("3.2"));
-    let yaml = document(if is_newer { "3.2.0" } else { "3.1.0" }, &state.facts.version)?;
+    let yaml = document(if is_newer { "3.2.0" } else { "3.1.0" }, &state.node_info.version)?;
     Ok(HttpResponse::Ok().content_type("application/yaml; charset=utf-8").body(yaml))
 }
 

@@ -12,10 +12,11 @@ use koios_model::duration::{BadDuration, parse_duration};
 use koios_model::size::{BadSize, parse_size};
 
 use crate::error::{ConfigError, ERRORS_MAX, RelatedLocation, SourceLocation};
-use crate::secret::Secret;
-use crate::secret_marks::{mark_secrets, mark_unchecked};
-use crate::yaml::{YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
-use crate::{secret_text, suggest};
+use crate::reader::suggest;
+use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
+use crate::secrets::secret::Secret;
+use crate::secrets::secret_marks::{mark_secrets, mark_unchecked};
+use crate::secrets::secret_text;
 
 /// One file while it is being read.
 pub(crate) struct Ctx<'a> {

@@ -1,8 +1,8 @@
 //! Marks the secrets in parts of a configuration that are not read field by field, so that it is shown without them.
 
-use crate::secret::mask_url;
-use crate::section_reader::Ctx;
-use crate::yaml::{YamlEntry, YamlKind, YamlNode};
+use crate::reader::section_reader::Ctx;
+use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode};
+use crate::secrets::secret::mask_url;
 
 /// Each name of a secret in the configuration of Prometheus contains one of these.
 const SECRET_NAMES: [&str; 7] = ["secret", "pass", "token", "key", "credential", "header", "certificate"];

@@ -10,12 +10,12 @@ use crate::codec::response::{ResponseNotes, success};
 
 /// Answers GET.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let (facts, now) = (&state.facts, state.node.runtime());
+    let (node_info, now) = (&state.node_info, state.node.runtime());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let data = json!({
-        "startTime": rfc3339(facts.start_ms),
-        "CWD": facts.cwd,
-        "hostname": facts.hostname,
+        "startTime": rfc3339(node_info.start_ms),
+        "CWD": node_info.cwd,
+        "hostname": node_info.hostname,
         "serverTime": rfc3339(state.clock.now_ms()),
         "reloadConfigSuccess": now.reload_ok,
         "lastConfigTime": rfc3339(now.config_time_ms),

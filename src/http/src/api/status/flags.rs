@@ -9,6 +9,6 @@ use crate::codec::response::{ResponseNotes, success};
 /// Answers GET.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
     let flags: Map<String, Value> =
-        state.facts.flags.iter().map(|(n, v)| (n.clone(), Value::from(v.as_str()))).collect();
+        state.node_info.flags.iter().map(|(n, v)| (n.clone(), Value::from(v.as_str()))).collect();
     success(&Value::Object(flags).to_string(), ResponseNotes::default())
 }

@@ -3,7 +3,7 @@
 //! The keys are renamed before the configuration is read. Hints, errors and `/api/v1/status/config` therefore
 //! show only the new names. If both names are set, the new one is used.
 
-use crate::yaml::{YamlEntry, YamlKind, YamlNode};
+use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode};
 
 /// Section and key: old name, new name.
 const RENAMED: &[([&str; 2], [&str; 2])] = &[

@@ -18,14 +18,14 @@ const LINES_MAX: usize = 100_000;
 /// # Errors
 /// `bad_data` if the selector or the limit is not valid.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let limit = super::metadata::number(&params, "limit", LINES_MAX)?;
+    let limit = crate::api::metadata::number(&params, "limit", LINES_MAX)?;
     let target = params.first("match_target");
     if let Some(text) = target {
         koios_promql::parse_selector(text).map_err(|e| invalid("match_target", &e.to_string()))?;
     }
     let metric = params.first("metric").map(str::to_owned);
     let request = TargetMetadataRequest { target: target.map(str::to_owned), metric, limit };
-    let (reports, notes) = super::reports::<TargetMetadata>(&state, request).await?;
+    let (reports, notes) = crate::api::reports::<TargetMetadata>(&state, request).await?;
     let mut seen = BTreeSet::new();
     let lines =
         reports.into_iter().filter_map(|r| if let Value::Array(lines) = r { Some(lines) } else { None });

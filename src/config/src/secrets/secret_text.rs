@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::secret::url_password;
+use crate::secrets::secret::url_password;
 
 /// Keys of secrets, of which a misspelt one is recognized too.
 const KEYS: [&str; 6] = ["password", "token", "secret", "credentials", "bearer_token", "client_secret"];
@@ -25,7 +25,7 @@ pub(crate) fn is_secret_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let is_secret = key == "key"
         || KEY_PARTS.iter().any(|part| key.contains(part))
-        || crate::suggest::nearest(&key, KEYS.iter().copied()).is_some();
+        || crate::reader::suggest::nearest(&key, KEYS.iter().copied()).is_some();
     is_secret && !HARMLESS_ENDS.iter().any(|end| key.ends_with(end))
 }
 

@@ -47,7 +47,7 @@ async fn job_report<C: PeerCall<Response = Raw>>(
     if let Some(own) = state.calls.call::<C>(&request).await.ok().and_then(|json| json.parse().ok()) {
         return Ok(own);
     }
-    super::reports::<C>(state, request).await?.0.pop().ok_or_else(|| {
+    crate::api::reports::<C>(state, request).await?.0.pop().ok_or_else(|| {
         ApiError::bad_data(format!("error retrieving scrape config: scrape pool {} not found", json!(job)))
     })
 }

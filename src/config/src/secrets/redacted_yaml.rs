@@ -7,8 +7,8 @@
 use koios_model::duration::format_duration;
 
 use crate::config_file::Config;
-use crate::secret::{Secret, mask_url};
-use crate::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
+use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
+use crate::secrets::secret::{Secret, mask_url};
 
 /// Renders the YAML tree of the file from which `config` was read.
 pub(crate) fn render(root: &YamlNode, config: &Config, secrets: &[YamlSpan]) -> String {
@@ -100,7 +100,7 @@ pub(crate) fn mask_node(node: &mut YamlNode, secrets: &[YamlSpan]) {
     let secret = node.span.line > 0 && secrets.contains(&node.span);
     match &mut node.kind {
         YamlKind::Scalar { text, plain } => {
-            if secret || crate::secret_text::has_secret_key(text) {
+            if secret || crate::secrets::secret_text::has_secret_key(text) {
                 (*text, *plain) = (Secret::MASK.to_owned(), true);
             } else if let Some(masked) = mask_url(text) {
                 *text = masked;

@@ -21,7 +21,7 @@ pub async fn version(state: web::Data<ApiState>) -> HttpResponse {
 }
 
 fn build_info(state: &ApiState) -> Value {
-    let f = &state.facts;
+    let f = &state.node_info;
     let mut info = json!({
         "version": API_LEVEL,
         "revision": f.revision,

@@ -1,8 +1,9 @@
 //! Reads a YAML mapping that is not part of the configuration file.
 
 use crate::error::ConfigErrors;
-use crate::section_reader::{Ctx, Section};
-use crate::yaml::{self, YamlNode, YamlSpan};
+use crate::reader::section_reader::{Ctx, Section};
+use crate::reader::yaml;
+use crate::reader::yaml::{YamlNode, YamlSpan};
 
 /// Reads the mapping with `read`. `name` is for messages; relative paths start at the working directory.
 pub(crate) fn read_document<T>(

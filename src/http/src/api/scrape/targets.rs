@@ -27,10 +27,11 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 
 /// `data` of the response, and the warnings.
 pub(crate) async fn fetch(state: &ApiState, params: &Params) -> Result<(Value, Vec<String>), ApiError> {
-    let facts = state.api_resources();
+    let resources = state.api_resources();
     let ask = ApiResourceRequest::Targets(TargetsRequest::default());
-    let told =
-        state.run_on_network(async move { Ok::<_, ApiError>(facts.all_targets(&ask, &[]).await) }).await?;
+    let told = state
+        .run_on_network(async move { Ok::<_, ApiError>(resources.all_targets(&ask, &[]).await) })
+        .await?;
     let wanted = params.first("state").unwrap_or("any").to_ascii_lowercase();
     let pool = params.first("scrapePool");
     Ok((merge(&told.found, &wanted, pool), told.warnings))

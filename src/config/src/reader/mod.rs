@@ -1,0 +1,7 @@
+//! Reads YAML into typed values, and reports all mistakes with their positions.
+
+pub mod document;
+pub mod old_keys;
+pub mod section_reader;
+pub mod suggest;
+pub mod yaml;

@@ -1,0 +1,9 @@
+//! `/api/v1/status`.
+
+pub mod buildinfo;
+pub mod config;
+pub mod flags;
+pub mod runtimeinfo;
+pub mod self_metrics;
+pub mod tsdb;
+pub mod walreplay;
