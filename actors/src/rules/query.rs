@@ -13,12 +13,9 @@ use koios_remote::{
 };
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
-use koios_scheduler::TenantWork;
-use koios_scheduler::{ComputePool, Work};
+use koios_scheduler::{ComputePool, TenantWork, Work};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
-
-use koios_scheduler::ComputePool;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;

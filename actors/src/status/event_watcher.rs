@@ -127,12 +127,8 @@ impl EventWatcher {
         seen.damaged = catalogue.damaged_blocks().keys().copied().collect();
         let failed = self.compactor.get().map_or(0, |(_, local)| local.stats.failed.load(Ordering::Relaxed));
         if failed > seen.merges_failed {
-            report(
-                EventKind::Node,
-                &me,
-                format!("compaction failed on {me}"),
-                "the log of that node has the error".to_owned(),
-            );
+            let why = "the log of that node has the error".to_owned();
+            report(EventKind::Node, &me, format!("compaction failed on {me}"), why);
         }
         seen.merges_failed = failed;
         let failed = self.cuts_failed.load(Ordering::Relaxed);

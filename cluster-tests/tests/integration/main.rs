@@ -85,6 +85,7 @@ mod surplus_copies;
 mod tenants;
 mod thanos_bucket;
 mod tidy;
+mod tidy_structure;
 mod tidy_tests;
 mod troubles;
 mod wal_recovery;

@@ -25,11 +25,11 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("tsdb", 2, &[]),
     ("compact", 2, &[]),
     ("promql", 2, &[]),
-    ("scrape", 2, &[]),
-    ("auth", 2, &["scrape"]),
-    ("discovery", 2, &["scrape"]),
-    ("kubernetes", 2, &["scrape"]),
-    ("objstore", 2, &[]),
+    ("scrape", 2, &["client"]),
+    ("auth", 2, &["client"]),
+    ("discovery", 2, &["client"]),
+    ("kubernetes", 2, &["client", "scrape"]),
+    ("objstore", 2, &["client"]),
     ("client", 2, &[]),
     ("scheduler", 2, &[]),
     ("cluster", 3, &[]),
@@ -67,11 +67,11 @@ const QUERY_MODULES: &[(&str, &[&str])] = &[
 /// Libraries that only some crates may name in their manifest.
 const LIBRARIES: [(&str, &[&str]); 6] = [
     ("actix", &["actors", "node"]),
-    ("actix-rt", &["actors", "node"]),
-    ("actix-web", &["http", "node"]),
+    ("actix-rt", &["actors", "security"]),
+    ("actix-web", &["http", "security", "node"]),
     ("chitchat", &["cluster"]),
     ("object_store", &["objstore"]),
-    ("tonic", &["proto", "query", "store", "node", "cluster-tests"]),
+    ("tonic", &["proto", "peer", "store", "query", "sidecar", "http", "security", "node", "cluster-tests"]),
 ];
 
 /// Texts that may appear only below these paths.
@@ -260,7 +260,7 @@ fn files_and_functions_are_short_and_open_with_a_comment() {
 
 /// Line, name and length of every function. In formatted code, a function's closing brace has the function's own
 /// indentation.
-fn functions(lines: &[&str]) -> Vec<(usize, String, usize)> {
+pub fn functions(lines: &[&str]) -> Vec<(usize, String, usize)> {
     let mut found = Vec::new();
     for (i, line) in lines.iter().enumerate() {
         let trimmed = line.trim_start();

@@ -230,7 +230,7 @@ async fn around_api(
             headers.insert(name, HeaderValue::from_static(value));
         }
     }
-    if let Some(node) = state.and_then(|s| HeaderValue::from_str(&s.facts.node).ok()) {
+    if let Some(node) = state.and_then(|s| HeaderValue::from_str(&s.node_info.node).ok()) {
         headers.insert(header::HeaderName::from_static("x-served-by"), node);
     }
     Ok(response)

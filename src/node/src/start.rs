@@ -168,7 +168,6 @@ impl RunningNode {
             components.queries.local_querier(settings, &components.ingest, &components.blocks),
         );
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
-        let (hostname, now) = (hostname(), components.runtime.clock.now_ms());
         let registry = Registry::new();
         components.cluster.security.start(
             &components.runtime.tasks,
@@ -216,21 +215,34 @@ impl RunningNode {
         }
         .start(&components.runtime.tasks);
         components.start_watchers(gossip, &peers, &events);
-        let state = web::Data::new(ApiState {
-            querier,
+        let state = web::Data::new(self.api_state(&api, frontend, receiver)?);
+        let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
+        self.start_grpc(grpc, caught_up, replica_writer, &state)?;
+        Ok(NodeServers { http, api })
+    }
+
+    fn api_state(
+        &self,
+        api: &Arc<NodeApiHandler>,
+        frontend: Arc<Frontend>,
+        receiver: Option<Arc<Receiver>>,
+    ) -> Result<ApiState, String> {
+        let Self { components, settings, .. } = self;
+        Ok(ApiState {
+            querier: frontend.querier().clone(),
             frontend,
             downstream: crate::settings::query_frontend::downstream(settings)?,
             node: api.clone(),
             calls: components.cluster.calls.clone(),
-            node_info: self.node_info(&hostname, now),
+            node_info: self.node_info(&hostname(), components.runtime.clock.now_ms()),
             net: components.runtime.net.clone(),
             clock: components.runtime.clock.clone(),
             readiness: components.runtime.readiness.clone(),
             request_metrics: RequestMetrics::register(&api.registry),
             lifecycle: settings.args.web_enable_lifecycle,
             admin: settings.args.web_enable_admin_api,
-            pages: crate::settings::pages::state(settings, components, gossip.record().http),
-            events,
+            pages: crate::settings::pages::state(settings, components, self.gossiping.gossip.record().http),
+            events: components.events.clone(),
             replicas: settings.config.koios.scrape.replicas,
             ownership_view: components.cluster.ownership_view.subscribe(),
             receiver,
@@ -239,10 +251,7 @@ impl RunningNode {
                 components.runtime.pool.clone(),
             )
             .into(),
-        });
-        let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
-        self.start_grpc(grpc, caught_up, replica_writer, &state)?;
-        Ok(NodeServers { http, api })
+        })
     }
 
     /// Starts gRPC, for peers and for clients of the Thanos APIs.

@@ -31,13 +31,6 @@ use super::peer_messages::{CALL_TIMEOUT, HexKey};
 use super::polled_client::PolledClient;
 use super::shared_sources::{LEADS_HELP, SourcesSetup, zone_ranks};
 
-/// Requests a report of a given kind from a node.
-pub type RequestReport =
-    Arc<dyn Fn(Arc<Member>, String) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
-
-/// Timeout of a request to the leader.
-pub const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-
 koios_peer::peer_call! {
     /// The target list of a source, from the leader of the zone. A node without the source has no answer.
     pub(super) SourceTargets = Read("source", SourceRequest) -> SourceResponse;

@@ -414,8 +414,13 @@ impl GossipTask {
         };
         members.insert(me.clone(), Arc::new(myself));
         self.leave_out_removed(&mut members, &me);
-        let (known, notices) =
-            (self.channels.known_rx.borrow().clone(), self.channels.notices_rx.borrow().clone());
+        self.send_view(me, members);
+    }
+
+    /// Publishes a view with these members, unless it equals the current one.
+    fn send_view(&self, me: String, members: BTreeMap<String, Arc<Member>>) {
+        let known = self.channels.known_rx.borrow().clone();
+        let notices = self.channels.notices_rx.borrow().clone();
         self.channels.view_tx.send_if_modified(|current| {
             let is_same = current.members == members && current.notices == notices;
             if is_same && Arc::ptr_eq(&current.known, &known) {
@@ -423,7 +428,7 @@ impl GossipTask {
             }
             *current = Arc::new(ClusterView {
                 seq: current.seq + 1,
-                me: me.clone(),
+                me,
                 cluster: self.options.ring.cluster().to_owned(),
                 members,
                 known,

@@ -1,5 +1,4 @@
 //! Reads typed values from the YAML tree. Errors are collected, so one run reports all of them.
-//!
 //! `Ctx` is the file with its errors and secrets. `Section` is the mapping that is being read. A getter
 //! returns `None` if the field is missing, null or invalid; it has then already reported an invalid value.
 //! Invariant: `finish` reports every field that no getter has read.
@@ -11,8 +10,8 @@ use std::sync::Arc;
 use koios_model::duration::{BadDuration, parse_duration};
 use koios_model::size::{BadSize, parse_size};
 
+use super::suggest;
 use crate::error::{ConfigError, ERRORS_MAX, RelatedLocation, SourceLocation};
-use crate::reader::suggest;
 use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
 use crate::secrets::secret::Secret;
 use crate::secrets::secret_marks::{mark_secrets, mark_unchecked};

@@ -130,11 +130,8 @@ impl Coordinator {
             return Err(e.into());
         }
         for answer in &beside {
-            select.trace.add(
-                &view.me,
-                "endpoints",
-                SourceCost::of_response(answer, self.micros_since(begun)),
-            );
+            let cost = SourceCost::of_response(answer, self.micros_since(begun));
+            select.trace.add(&view.me, "endpoints", cost);
         }
         answers.extend(beside);
         gaps.extend(missing);
@@ -236,9 +233,8 @@ impl Coordinator {
     ) -> Result<(Vec<T>, Vec<MissingRange>), QueryError> {
         if view.local_member().is_none() {
             // Without a view no node, not even this one, would be asked.
-            return Err(QueryError::Overloaded(
-                "this node has not joined the cluster yet. Try again when it is ready".into(),
-            ));
+            let why = "this node has not joined the cluster yet. Try again when it is ready";
+            return Err(QueryError::Overloaded(why.into()));
         }
         let hedger = &*self.hedger;
         let avoid = |m: &Member| self.should_avoid(m);
