@@ -13,7 +13,7 @@ use koios_remote::{
 };
 use koios_rules::backend::to_vector;
 use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGroup, RuleQuery};
-use koios_scheduler::{ComputePool, TenantWork, Work};
+use koios_scheduler::{ComputePool, TenantWork};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
 
