@@ -1,6 +1,6 @@
 //! Makes the supervised loops and actors of a node panic. Only debug builds of the node follow the requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::{Node, NodeSpec, until};
@@ -29,21 +29,35 @@ impl Node {
         Ok(self.api().metrics().await?.into_iter().filter_map(of_task).collect())
     }
 
-    /// Makes each running loop and actor panic once, and waits until it runs again. Returns their names.
-    pub async fn panic_each_task(&self) -> Vec<String> {
-        let mut running = self.by_task("koios_actors_running").await.expect("metrics");
-        running.retain(|_, count| *count > 0.0);
-        for name in running.keys() {
+    /// Makes each running loop and actor panic once, and waits until it runs again. Returns their names, except of those
+    /// that have ended before, such as a scraper whose target has moved.
+    pub async fn panic_each_task(&self) -> BTreeSet<String> {
+        let running = self.by_task("koios_actors_running").await.expect("metrics");
+        let mut restarted = BTreeSet::new();
+        for (name, _) in running.iter().filter(|(_, count)| **count > 0.0) {
             let before = self.by_task("koios_actor_restarts_total").await.expect("metrics")[name];
             std::fs::write(self.spec.dir.with_extension("panics").join(name), "").expect("a request");
-            until(&format!("{name} runs again"), RESTART_TIMEOUT, || async {
-                let restarts = self.by_task("koios_actor_restarts_total").await?[name] - before;
-                let count = self.by_task("koios_actors_running").await?[name];
-                let is_back = restarts == 1.0 && count > 0.0;
-                if is_back { Ok(()) } else { Err(format!("{restarts} restarts, {count} running")) }
-            })
-            .await;
+            let is_back = until(&format!("{name} runs again"), RESTART_TIMEOUT, || async {
+                let is_running = self.by_task("koios_actors_running").await?[name] > 0.0;
+                let has_restarted = self.by_task("koios_actor_restarts_total").await?[name] > before;
+                if is_running == has_restarted {
+                    Ok(is_running)
+                } else {
+                    Err(format!("running: {is_running}"))
+                }
+            });
+            restarted.extend(is_back.await.then(|| name.clone()));
         }
-        running.into_keys().collect()
+        restarted
+    }
+
+    /// Waits until these loops and actors run.
+    pub async fn runs_tasks(&self, names: &[&str]) {
+        until("the tasks run", RESTART_TIMEOUT, || async {
+            let running = self.by_task("koios_actors_running").await?;
+            let runs = |name: &&str| running.get(*name).is_some_and(|count| *count > 0.0);
+            if names.iter().all(runs) { Ok(()) } else { Err(format!("{running:?}")) }
+        })
+        .await;
     }
 }

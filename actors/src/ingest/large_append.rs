@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use koios_tsdb::{AppendBatch, AppendResult, OpenBatch, Shard, TsdbError};
+use koios_tsdb::{AppendBatch, AppendResult, OpenBatch, SampleEntry, SeriesKey, Shard, TsdbError};
 use tokio::sync::oneshot;
 
 use super::error::IngestError;
@@ -15,7 +15,22 @@ use super::shard::ShardActor;
 
 /// Most samples that are appended without a pause for other messages: less than a millisecond, or about five when all
 /// series are new.
-pub(super) const PART: usize = 2048;
+const PART: usize = 2048;
+/// Most bytes of labels in such a part.
+const PART_LABEL_BYTES: usize = 2 << 20;
+
+/// How many of these entries are appended without a pause.
+pub(super) fn part_len(entries: &[SampleEntry]) -> usize {
+    let mut bytes = 0;
+    let has_room = |entry: &&SampleEntry| {
+        let had_room = bytes < PART_LABEL_BYTES;
+        if let SeriesKey::New(_, labels) = &entry.series {
+            bytes += labels.heap_bytes();
+        }
+        had_room
+    };
+    entries.iter().take(PART).take_while(has_room).count()
+}
 
 type Reply = oneshot::Sender<Result<AppendResult, IngestError>>;
 
@@ -40,7 +55,7 @@ impl LargeAppend {
     /// Appends the next part. Returns whether it was the last one.
     fn step(&mut self, shard: &mut Shard) -> Result<bool, TsdbError> {
         let from = self.done.refs.len();
-        let to = (from + PART).min(self.batch.entries.len());
+        let to = from + part_len(&self.batch.entries[from..]);
         let open = self.open.get_or_insert_with(|| shard.begin_parts());
         let part = shard.append_part(open, &self.batch.entries[from..to])?;
         self.done.lsn = part.lsn;
@@ -96,7 +111,7 @@ mod tests {
 
     use actix::Arbiter;
     use koios_model::{Labels, ManualClock, MatchType, Matcher, ReplicaSlot};
-    use koios_tsdb::{SampleEntry, SeriesKey, ShardOptions};
+    use koios_tsdb::ShardOptions;
     use parking_lot::Mutex;
 
     use super::super::head_views::HeadViews;
@@ -165,5 +180,16 @@ mod tests {
         assert_eq!((seen("large"), seen("second")), (size, size));
         supervisor.stop();
         arbiter.stop();
+    }
+
+    #[test]
+    fn long_labels_make_parts_shorter() {
+        let entry = |bytes: usize| SampleEntry {
+            series: SeriesKey::New(ReplicaSlot::PUSHED, Labels::from_pairs([("a", "x".repeat(bytes))])),
+            t: 0,
+            v: koios_tsdb::HeadValue::Float(0.0),
+        };
+        let part = |bytes, count| part_len(&Vec::from_iter((0..count).map(|_| entry(bytes))));
+        assert_eq!([part(100, 3), part(100, 3000), part(1 << 19, 9), part(1 << 22, 2)], [3, PART, 4, 1]);
     }
 }

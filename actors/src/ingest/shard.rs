@@ -22,7 +22,7 @@ use koios_tsdb::{
 use super::error::IngestError;
 use super::group_commit::GroupCommitter;
 use super::head_views::HeadViews;
-use super::large_append::{LargeAppends, PART};
+use super::large_append::{LargeAppends, part_len};
 use crate::actix_ext::{AskError, BoundedMessage, ExitGuard};
 
 /// Time between checks whether the WAL needs a repair.
@@ -165,7 +165,7 @@ impl Handler<BoundedMessage<Append>> for ShardActor {
             .open_shard()
             .map(|(shard, journal)| (shard.sync_mode() == SyncMode::Batch).then(|| journal.clone()));
         let appended = match m.body.0 {
-            large if large.entries.len() > PART => Err(self.append_in_parts(large, ctx)),
+            large if part_len(&large.entries) < large.entries.len() => Err(self.append_in_parts(large, ctx)),
             batch => Ok(self.open_shard().and_then(|(shard, _)| Ok(shard.append(&batch)?))),
         };
         Box::pin(async move {

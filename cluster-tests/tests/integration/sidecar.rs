@@ -92,6 +92,10 @@ fn prometheus(root: &Path, port: u16) -> PeerProcess {
 
 impl Stage {
     async fn set() -> Self {
+        Self::set_with(NodeSpec::start).await
+    }
+
+    async fn set_with(start_sidecar: fn(&NodeSpec) -> Node) -> Self {
         let root = scratch();
         let path = root.path();
         let last = (now() as i64 - 1800) / STEP_S * STEP_S;
@@ -130,7 +134,7 @@ impl Stage {
             .arg(format!("--prometheus.url=http://127.0.0.1:{port}"))
             .arg(format!("--prometheus.data-dir={}", data(path).display()));
         let other = spec("n1").join(&beside);
-        let (beside, other) = (beside.start(), other.start());
+        let (beside, other) = (start_sidecar(&beside), other.start());
         let stage = Self { prometheus, beside, other, range: (first, last), _target: target, root };
         let their = stage.theirs();
         until("the Prometheus", TIMEOUT, || their.ready()).await;
@@ -563,4 +567,17 @@ async fn rules(channel: Channel, request: pb::RulesRequest) -> Result<Vec<pb::Ru
         }
     }
     Ok(groups)
+}
+
+#[tokio::test]
+#[ignore = "needs prometheus, promtool and a debug build"]
+async fn a_sidecar_goes_on_after_each_of_its_tasks_has_panicked() {
+    require(&["prometheus", "promtool"]);
+    let stage = Stage::set_with(NodeSpec::start_for_panics).await;
+    stage.uploaded().await;
+    let panicked = stage.beside.panic_each_task().await;
+    assert!(panicked.contains("sidecar-checker") && panicked.contains("sidecar-shipper"), "{panicked:?}");
+    fill(stage.root.path(), stage.range.0 - 4 * 3600, 100, "earlier");
+    stage.uploaded().await;
+    stage.whole().await;
 }

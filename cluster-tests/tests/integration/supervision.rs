@@ -1,5 +1,6 @@
 //! Each loop and actor of three nodes panics once. It is back within seconds, and its work goes on.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,9 +9,22 @@ use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::http_recorder::HttpRecorder;
 use koios_cluster_tests::netns::lab::all_ready;
 use koios_cluster_tests::push::{Push, ms, named};
-use koios_cluster_tests::{Exporter, Node, NodeSpec, scratch, until};
+use koios_cluster_tests::{Exporter, Node, NodeSpec, free_ports, scratch, until};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// What runs in every cluster that scrapes and alerts.
+const ALWAYS: &str = "alert-sender backfill bucket-identity catalogue config-follower config-loader departure discovery \
+    endpoints event-watcher gossip grpc-health ha-tracker health-calls limit-watcher membership missed-deletions \
+    node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-desk rule-assigner rules scrape-pool \
+    scraper second-copies security-review self-check shard store uploader";
+
+fn assert_all_panicked(panicked: &BTreeSet<String>, names: &[&str]) {
+    let missing = Vec::from_iter(
+        names.iter().flat_map(|names| names.split(' ')).filter(|name| !panicked.contains(*name)),
+    );
+    assert!(missing.is_empty(), "{missing:?} are not among {panicked:?}");
+}
 
 /// Writes a configuration whose job, recorded series and alert all have the name `round`.
 fn configure(dir: &Path, round: &str, target: &Exporter, alertmanager: &HttpRecorder) {
@@ -56,7 +70,7 @@ async fn push(node: &Node, name: &str) {
     assert_eq!(reply.status, 204, "{}", reply.body);
 }
 
-async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> Vec<String> {
+async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> BTreeSet<String> {
     let target = Exporter::start("target", Behaviour::Series(3)).await;
     let alertmanager = HttpRecorder::start(200, "").await;
     configure(dir, "before", &target, &alertmanager);
@@ -72,7 +86,7 @@ async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> Vec<String> 
     push(&nodes[0], "kept").await;
     push(&nodes[0], "deleted").await;
 
-    let mut names = Vec::new();
+    let mut names = BTreeSet::new();
     for node in &nodes {
         names.extend(node.panic_each_task().await);
     }
@@ -97,7 +111,7 @@ async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> Vec<String> 
 async fn without_a_bucket_all_work_goes_on_after_each_task_has_panicked() {
     let dir = scratch();
     let names = work_goes_on_after_panics(dir.path(), &[]).await;
-    println!("{names:?}");
+    assert_all_panicked(&names, &[ALWAYS, "compactor surplus-copies"]);
 }
 
 #[tokio::test]
@@ -108,5 +122,43 @@ async fn with_a_bucket_and_tenants_all_work_goes_on_after_each_task_has_panicked
         format!("{{type: FILESYSTEM, config: {{directory: {}}}}}", dir.path().join("shared").display());
     let flags = [format!("--objstore.config={bucket}"), "--tenants.enabled".to_owned()];
     let names = work_goes_on_after_panics(dir.path(), &flags).await;
-    println!("{names:?}");
+    assert_all_panicked(&names, &[ALWAYS, "adopter deletion-mirror leader rule-mirror shipper tenant-usage"]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn the_tasks_of_optional_features_come_back() {
+    let dir = scratch();
+    let dir = dir.path();
+    let [closed] = free_ports();
+    let mut init = std::process::Command::new(koios_cluster_tests::binary::koios());
+    assert!(init.args(["certs", "init"]).current_dir(dir).output().unwrap().status.success());
+    std::fs::write(dir.join("limits.yml"), "limits: {ingestion_rate: 1000}").unwrap();
+    let config = format!(
+        "scrape_configs: [{{job_name: j, scrape_failure_log_file: failures.log, scrape_interval: 1s, \
+         static_configs: [{{targets: ['127.0.0.1:{closed}']}}]}}]"
+    );
+    std::fs::write(dir.join("config.yml"), config).unwrap();
+    let secured = NodeSpec::new("secured", dir)
+        .config(&dir.join("config.yml"))
+        .arg("--cluster.ca-dir=koios-ca")
+        .arg("--cluster.secret-file=koios-ca/cluster-secret")
+        .arg("--tenants.enabled")
+        .arg("--tenants.limits-file=limits.yml")
+        .arg(format!("--alertmanagers.url=dns+http://127.0.0.1:{closed}"));
+    let store = format!(
+        "{{bucket: b, endpoint: '127.0.0.1:{closed}', region: r, insecure: true, access_key: a, secret_key: s}}"
+    );
+    let cut_off = NodeSpec::new("cut-off", dir)
+        .arg(format!("--cluster.static-peer=127.0.0.1:{closed}"))
+        .arg(format!("--objstore.config={{type: S3, config: {store}}}"));
+    for (spec, names) in [
+        (secured, &["alertmanager-lookup", "certificate-renewal", "scrape-failure-log", "tenant-limits"][..]),
+        (cut_off, &["block-cache", "bucket-connect", "static-peers"]),
+    ] {
+        let node = spec.start_for_panics();
+        node.ready().await;
+        node.runs_tasks(names).await;
+        assert_all_panicked(&node.panic_each_task().await, names);
+    }
 }

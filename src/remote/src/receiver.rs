@@ -92,16 +92,25 @@ impl Receiver {
         Ok(IncomingWrite { head, body: Vec::new(), held: InflightReservation::empty(&self.inflight, tenant) })
     }
 
+    /// Checks the length of the body, so far or as announced.
+    ///
+    /// # Errors
+    /// The response to send at once, if it is too long.
+    pub fn check_length(&self, intake: &IncomingWrite, bytes: usize) -> Result<(), WriteResponse> {
+        let max = self.limits.body_bytes;
+        if bytes <= max {
+            return Ok(());
+        }
+        let why = format!("the body has more than {max} bytes. Send fewer samples per request");
+        Err(self.count(&intake.head, WriteResponse::bad_request(&intake.head, why)))
+    }
+
     /// Adds a part of the body.
     ///
     /// # Errors
     /// The response to send at once: the body is too long, or all requests together need too much memory.
     pub fn push_body(&self, intake: &mut IncomingWrite, piece: &[u8]) -> Result<(), WriteResponse> {
-        if intake.body.len() + piece.len() > self.limits.body_bytes {
-            let max = self.limits.body_bytes;
-            let why = format!("the body has more than {max} bytes. Send fewer samples per request");
-            return Err(self.count(&intake.head, WriteResponse::bad_request(&intake.head, why)));
-        }
+        self.check_length(intake, intake.body.len() + piece.len())?;
         if !intake.held.reserve(piece.len()) {
             let answer = WriteResponse::overloaded(&intake.head, self.limits.bytes_in_flight);
             return Err(self.count(&intake.head, answer));

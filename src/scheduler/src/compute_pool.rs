@@ -112,7 +112,7 @@ impl ComputePool {
         if scheduler.begun.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_err() {
             return Err(ComputeError::Full(scheduler.bound));
         }
-        let begun = Begun(scheduler.clone());
+        let begun = QueuePlace(scheduler.clone());
         let job = move || {
             let _begun = begun;
             job()
@@ -162,9 +162,9 @@ pub(crate) struct Scheduler {
 }
 
 /// A place in the bounded queue.
-struct Begun(Arc<Scheduler>);
+struct QueuePlace(Arc<Scheduler>);
 
-impl Drop for Begun {
+impl Drop for QueuePlace {
     fn drop(&mut self) {
         self.0.begun.fetch_sub(1, Ordering::Relaxed);
     }

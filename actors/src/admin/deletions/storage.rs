@@ -131,6 +131,9 @@ impl Deletions {
     async fn apply(&self, entry: &DeletionEntry, _: &NoCut<'_>) -> Result<(), AdminError> {
         let deletion = &entry.deletion;
         let sets = matcher_sets(deletion)?;
+        let shared = sets.clone();
+        let compile = move || shared.iter().for_each(|set| koios_tsdb::compile_patterns(set));
+        koios_scheduler::compute(compile).await.map_err(AdminError::storage)?;
         let (mint, maxt, mut series) = (deletion.mint, entry.maxt(), 0);
         let scope = if let Some(blocks) = &entry.blocks {
             DeletionScope(blocks.clone())

@@ -12,7 +12,7 @@ use crate::cluster::block_copies::second_copies::receivers;
 use koios_block::BlockMeta;
 use koios_cluster::view::departure::Departure;
 
-use super::{DepartureState, Turn};
+use super::{DepartureState, StopTurn};
 use crate::cluster::block_copies::CopyError;
 
 /// Number of attempts. Between two attempts, a missing node may return.
@@ -29,7 +29,7 @@ const EARLY_COPY_DELAY: Duration = Duration::from_secs(2);
 impl DepartureState {
     /// Waits for the permission to stop. Meanwhile copies finished blocks, so that less is missing if the shutdown is
     /// aborted.
-    pub(super) async fn wait_for_turn(self: Arc<Self>) -> Turn {
+    pub(super) async fn wait_for_turn(self: Arc<Self>) -> StopTurn {
         // The set aborts the copying when the wait is over.
         let mut copying = tokio::task::JoinSet::new();
         if self.copies_blocks() {
@@ -45,7 +45,7 @@ impl DepartureState {
         } else {
             UNANNOUNCED_STOP_TIMEOUT
         };
-        Turn { copy_limit: (has_remaining_node && self.copies_blocks()).then_some(limit) }
+        StopTurn { copy_limit: (has_remaining_node && self.copies_blocks()).then_some(limit) }
     }
 
     /// Whether this node copies its blocks when it stops.

@@ -164,17 +164,17 @@ impl Handler<BoundedMessage<RequestStop>> for DepartureActor {
 struct WaitForTurn;
 
 /// What a node does after its wait for the permission to stop.
-struct Turn {
+struct StopTurn {
     /// Time limit for copying its blocks; `None` if it copies none.
     copy_limit: Option<Duration>,
 }
 
 impl Message for WaitForTurn {
-    type Result = Option<Turn>;
+    type Result = Option<StopTurn>;
 }
 
 impl Handler<BoundedMessage<WaitForTurn>> for DepartureActor {
-    type Result = ResponseFuture<Option<Turn>>;
+    type Result = ResponseFuture<Option<StopTurn>>;
 
     fn handle(&mut self, message: BoundedMessage<WaitForTurn>, _: &mut Context<Self>) -> Self::Result {
         self.on_net(message.permit, DepartureState::wait_for_turn)

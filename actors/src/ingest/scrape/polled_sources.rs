@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use koios_cluster::join::identity::replace_file;
 use koios_cluster::ClusterView;
+use koios_cluster::join::identity::replace_file;
 use koios_config::{ScrapeConfig, StaticGroup};
 use koios_peer::{CallError, CallRefusal};
 use koios_placement::sd_leadership::{PollAction, SdLeadership};

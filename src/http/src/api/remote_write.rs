@@ -79,6 +79,8 @@ async fn collect(
         },
         crate::tenants::scope(request).as_ref(),
     )?;
+    let length = text(header::CONTENT_LENGTH.as_str()).and_then(|length| length.parse().ok());
+    receiver.check_length(&intake, length.unwrap_or(0))?;
     while let Some(piece) = body.next().await {
         match piece {
             Ok(piece) => receiver.push_body(&mut intake, &piece)?,

@@ -211,6 +211,7 @@ impl HeadView {
     /// Exemplars with `start <= t <= end` of the series that satisfy all matchers of any set, sorted by labels
     /// and slot. Exemplars of series that were removed from the head stay until newer ones replace them.
     pub fn exemplars(&self, sets: &[Vec<Matcher>], start: i64, end: i64) -> Vec<SeriesExemplars> {
+        sets.iter().for_each(|set| super::compile_patterns(set));
         self.exemplars.read().select(sets, start, end)
     }
 
@@ -280,6 +281,7 @@ impl HeadView {
         matchers: &[Matcher],
         visit: &mut dyn FnMut(&HeadIndex, u32) -> Result<(), TsdbError>,
     ) -> Result<Result<(), Renumbered>, TsdbError> {
+        super::compile_patterns(matchers);
         let (epoch, found) = {
             let index = self.index.read();
             let Ok(found) = select_postings(&*index, matchers);
