@@ -37,7 +37,8 @@ impl Node {
         for (name, _) in running.iter().filter(|(_, count)| **count > 0.0) {
             let before = self.by_task("koios_actor_restarts_total").await.expect("metrics")[name];
             std::fs::write(self.spec.dir.with_extension("panics").join(name), "").expect("a request");
-            let is_back = until(&format!("{name} runs again"), RESTART_TIMEOUT, || async {
+            let what = format!("{name} runs again");
+            let is_back = until(&what, RESTART_TIMEOUT, || async {
                 let is_running = self.by_task("koios_actors_running").await?[name] > 0.0;
                 let has_restarted = self.by_task("koios_actor_restarts_total").await?[name] > before;
                 if is_running == has_restarted {

@@ -70,7 +70,7 @@ async fn apply(
     for path in written.difference(known) {
         let record = bucket.get(path).await?;
         let deletion: SeriesDeletion =
-            serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
+            serde_json::from_slice(&record).map_err(|e| StorageError::context(path, e))?;
         let (inside, range, dir) = (deletion.inside(meta)?, deletion.range, dir.to_path_buf());
         let work = move || {
             let block = Block::open(&dir)?;
