@@ -25,10 +25,11 @@ def field(number: int, body: bytes) -> bytes:
 def encode(series: list[Labels], time_ms: int, value: float) -> bytes:
     """The body of a request that gives each series this sample."""
     sample = field(2, b"\x09" + struct.pack("<d", value) + b"\x10" + varint(time_ms))
-    body = b""
+    encoded = []
     for labels in series:
         pairs = (field(1, name.encode()) + field(2, text.encode()) for name, text in sorted(labels.items()))
-        body += field(1, b"".join(field(1, pair) for pair in pairs) + sample)
+        encoded.append(field(1, b"".join(field(1, pair) for pair in pairs) + sample))
+    body = b"".join(encoded)
     # Snappy allows one literal for everything.
     return varint(len(body)) + b"\xfc" + struct.pack("<I", len(body) - 1) + body
 
