@@ -99,8 +99,14 @@ impl PeerCalls {
         match self.handler(name).as_deref() {
             Some(Handler::Async(run)) => run(body).await,
             Some(Handler::Blocking(run, threads)) => {
-                let (run, permit) = (run.clone(), threads.clone().acquire_owned().await);
-                let work = tokio::task::spawn_blocking(move || {
+                // The work of a busy tenant waits in its own share, where it must not keep a thread from others.
+                let permit = if koios_scheduler::gives_way() {
+                    None
+                } else {
+                    threads.clone().acquire_owned().await.ok()
+                };
+                let run = run.clone();
+                let work = koios_scheduler::compute(move || {
                     let _permit = permit;
                     run(body)
                 });

@@ -28,20 +28,19 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     if end < start {
         return Err(ApiError::bad_data("end timestamp must not be before start timestamp".to_owned()));
     }
-    let query = params.first("query").unwrap_or_default();
-    let parse = |query: &str| koios_promql::parse(query).map_err(|e| ApiError::bad_data(e.to_string()));
-    let expr = params.with_query(parse).await?;
-    if expr.selectors().is_empty() {
+    let tenants = params.tenants().cloned();
+    let read = move |query: &str| {
+        let expr = koios_promql::parse(query).map_err(|e| ApiError::bad_data(e.to_string()))?;
+        let of_endpoints =
+            ExemplarsRequest { query: query.to_owned(), start, end, ..ExemplarsRequest::default() };
+        Ok((request(&expr, start, end, tenants.as_ref()), ApiResourceRequest::Exemplars(of_endpoints)))
+    };
+    let (of_nodes, of_endpoints) = params.with_query(read).await?;
+    if of_nodes.selectors.is_empty() {
         return Ok(HttpResponse::NoContent().finish());
     }
-    let ask = ExemplarsRequest { query: query.to_owned(), start, end, ..ExemplarsRequest::default() };
-    let (reports, notes) = super::api_resource_reports::<Exemplars>(
-        &state,
-        &params,
-        request(&expr, start, end, params.tenants()),
-        ApiResourceRequest::Exemplars(ask),
-    )
-    .await?;
+    let (reports, notes) =
+        super::api_resource_reports::<Exemplars>(&state, &params, of_nodes, of_endpoints).await?;
     Ok(success(&merge(&reports).to_string(), notes))
 }
 
