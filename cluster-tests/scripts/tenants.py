@@ -147,16 +147,22 @@ def bucket_requests(nodes: list[Node]) -> int:
 
 
 def many(nodes: list[Node], count: int) -> int:
-    time.sleep(-time.time() % 60)
-    before, requests, end = sum(map(memory_mib, nodes)), bucket_requests(nodes), time.monotonic() + 45
-    while time.monotonic() < end:
+    def write_all() -> None:
         begun = time.monotonic()
         for n in range(count):
             write(nodes[n % len(nodes)], f"team-{n}", 10)
         time.sleep(max(0, begun + 15 - time.monotonic()))
+
+    before, requests, bucket = sum(map(memory_mib, nodes)), bucket_requests(nodes), nodes[0].root / "bucket"
+    write_all()
     print(f"in the head: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant, on all nodes together")
-    bucket = nodes[0].root / "bucket"
-    wait_until("each tenant has a block", lambda: len(list(bucket.glob("*/meta.json"))) >= count)
+
+    def has_blocks() -> bool:
+        # The head is cut when it spans one and a half block ranges.
+        write(nodes[0], "late", 100)
+        return len(list(bucket.glob("*/meta.json"))) >= count
+
+    wait_until("each tenant has a block", has_blocks)
     time.sleep(60)
     print(f"a minute after the cut: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant")
     print(f"blocks for each tenant: {len(list(bucket.glob('*/meta.json'))) / count:.1f}")
