@@ -2,19 +2,24 @@
 """Measures what tenants cost each other. Everything listens on loopback.
 
 greedy: on a node with 1 GB, one tenant sends the largest allowed input, and ten times that, by every route at once.
-Fails if a write, query or rule of another tenant does. many: memory and blocks for each of many small tenants.
+Fails if a write, query or rule of another tenant does. many: memory, blocks and requests to S3 for each of many small
+tenants; needs moto_server.
 """
 
 import argparse
+import contextlib
 import json
 import multiprocessing
 import os
+import re
 import resource
+import subprocess
 import sys
 import tempfile
 import threading
 import time
 import urllib.parse
+import urllib.request
 from collections import Counter
 from pathlib import Path
 
@@ -27,11 +32,12 @@ FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 MIB = 1 << 20
 
 
-def start(binary: Path, root: Path, count: int, config: str) -> list[Node]:
+def start(binary: Path, root: Path, count: int, config: str, store: str | None = None) -> list[Node]:
     (root / "koios.yml").write_text(config)
     ports = free_ports(3 * count)
     nodes = [Node(f"n{n}", root, ports[3 * n : 3 * n + 3], ports[2]) for n in range(count)]
     for node in nodes:
+        node.flags = [store if store and flag.startswith("--objstore.config=") else flag for flag in node.flags]
         node.start(binary)
     return nodes
 
@@ -141,9 +147,17 @@ def greedy(node: Node, seconds: float) -> int:
     return failures
 
 
-def bucket_requests(nodes: list[Node]) -> int:
-    lines = [line for node in nodes for line in node.request("/metrics").splitlines()]
-    return sum(int(float(line.split()[-1])) for line in lines if line.startswith("thanos_objstore_bucket_operations_total"))
+def start_s3(root: Path, stack: contextlib.ExitStack) -> str:
+    """Starts a server that logs each request. Returns the flag for its bucket."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    with open(root / "s3.log", "ab") as log:
+        server = subprocess.Popen(["moto_server", "-H", "127.0.0.1", "-p", address.split(":")[1]], stdout=log, stderr=log)
+    stack.callback(server.kill)
+    wait_until("S3 listens", lambda: "Running on" in (root / "s3.log").read_text())
+    request = urllib.request.Request(f"http://{address}/bucket", b"", {"Content-Type": "text/xml"}, method="PUT")
+    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30).close()
+    keys = "region: us-east-1, insecure: true, access_key: a, secret_key: s"
+    return f"--objstore.config={{type: S3, config: {{bucket: bucket, endpoint: '{address}', {keys}}}}}"
 
 
 def many(nodes: list[Node], count: int) -> int:
@@ -153,20 +167,24 @@ def many(nodes: list[Node], count: int) -> int:
             write(nodes[n % len(nodes)], f"team-{n}", 10)
         time.sleep(max(0, begun + 15 - time.monotonic()))
 
-    before, requests, bucket = sum(map(memory_mib, nodes)), bucket_requests(nodes), nodes[0].root / "bucket"
+    def blocks() -> int:
+        return len(set(re.findall(r"PUT /bucket/(\w{26})/meta.json", log.read_text())))
+
+    before, log = sum(map(memory_mib, nodes)), nodes[0].root / "s3.log"
     write_all()
     print(f"in the head: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant, on all nodes together")
 
     def has_blocks() -> bool:
         # The head is cut when it spans one and a half block ranges.
         write(nodes[0], "late", 100)
-        return len(list(bucket.glob("*/meta.json"))) >= count
+        return blocks() >= count
 
     wait_until("each tenant has a block", has_blocks)
     time.sleep(60)
     print(f"a minute after the cut: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant")
-    print(f"blocks for each tenant: {len(list(bucket.glob('*/meta.json'))) / count:.1f}")
-    print(f"requests to the bucket for each tenant: {(bucket_requests(nodes) - requests) / count:.1f}")
+    print(f"blocks for each tenant: {blocks() / count:.1f}")
+    methods = Counter(re.findall(r"(GET|HEAD|PUT|POST|DELETE) /bucket", log.read_text()))
+    print("requests to the bucket for each tenant:", {method: round(n / count, 1) for method, n in methods.items()})
     return int(len(nodes[0].query(f"team-{count - 1}", "last_over_time(orders[1h])", time.time())) != 10)
 
 
@@ -179,9 +197,9 @@ def main() -> int:
     args = parser.parse_args()
     is_greedy = args.kind == "greedy"
     short_blocks = "storage: {tsdb: {out_of_order_time_window: 10s}}\nkoios: {storage: {block_range: 1m}}"
-    with tempfile.TemporaryDirectory() as root:
+    with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as stack:
         config = "scrape_configs: []\n" + ("" if is_greedy else short_blocks)
-        nodes = start(args.binary.resolve(), Path(root), 1 if is_greedy else 3, config)
+        nodes = start(args.binary.resolve(), Path(root), 1 if is_greedy else 3, config, None if is_greedy else start_s3(Path(root), stack))
         try:
             return min(1, greedy(nodes[0], args.seconds) if is_greedy else many(nodes, args.tenants))
         finally:
