@@ -1,4 +1,4 @@
-# Three nodes with the defaults of the Helm chart. Needs the Secret koios-cluster: see docs/kubernetes.md.
+# Three nodes with the defaults of the Helm chart. Needs the Secret koios-cluster: see docs/start/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: monitoring

@@ -321,7 +321,7 @@ tests:
             exp_annotations:
               summary: Queries of Koios fail.
               description: a answers 10% of queries with a server error.
-              runbook: docs/runbooks/KoiosQueriesFailing.md
+              runbook: docs/operate/runbooks/KoiosQueriesFailing.md
 
   - name: KoiosNodeOverloaded
     interval: 1m

@@ -37,11 +37,11 @@ class Mixin(unittest.TestCase):
     def test_each_alert_has_a_unit_test_and_a_runbook(self):
         alerts = {rule["alert"]: rule for rule in RULES if "alert" in rule}
         tested = {test["name"] for test in yaml.safe_load((MIXIN / "tests.yml").read_text())["tests"]}
-        runbooks = DEPLOY.parent / "docs/runbooks"
+        runbooks = DEPLOY.parent / "docs/operate/runbooks"
         self.assertEqual(alerts.keys() - tested, set())
         self.assertEqual({page.stem for page in runbooks.glob("Koios*")}, set(alerts))
         for name, rule in alerts.items():
-            self.assertEqual(rule["annotations"]["runbook"], f"docs/runbooks/{name}.md")
+            self.assertEqual(rule["annotations"]["runbook"], f"docs/operate/runbooks/{name}.md")
             self.assertIn(f"({name}.md) | {rule['labels']['severity']} |", (runbooks / "README.md").read_text())
 
     def test_generated_files_are_current(self):

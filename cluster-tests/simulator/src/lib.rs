@@ -3,7 +3,7 @@
 //! A seed determines everything: nodes with inaccurate clocks; a network that delays, drops, duplicates, reorders and
 //! cuts single directions; disks that lose unsynced data; a bucket that is slow or down, returns outdated lists or
 //! loses replies; and a plan of faults. The nodes run the production logic of `koios-cluster` and `koios-query`.
-//! `docs/decisions/simulator.md` says what is only a model and what the simulation cannot find. A seed replays exactly.
+//! `docs/internals/decisions/simulator.md` says what is only a model and what the simulation cannot find. A seed replays exactly.
 
 mod apply_faults;
 mod bucket;

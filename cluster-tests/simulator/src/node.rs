@@ -4,7 +4,7 @@
 //! replica placement, quorum, scrape handover, ownership freeze, unloading, WAL recovery, second copies, the query plan and its
 //! rounds, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
 //! (`disk`), gossip (each node sends everything it knows to two peers), and the message types. The models follow the
-//! rules of the engine, see `docs/decisions/simulator.md`.
+//! rules of the engine, see `docs/internals/decisions/simulator.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

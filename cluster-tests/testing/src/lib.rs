@@ -27,7 +27,7 @@ pub fn data(name: &str) -> PathBuf {
 pub fn shared(name: &str) -> PathBuf {
     let dir = env::var_os("KOIOS_SHARED").map_or_else(|| repository().join("../shared"), PathBuf::from);
     let path = dir.join(name);
-    assert!(path.exists(), "this test needs {}, see docs/testing.md", path.display());
+    assert!(path.exists(), "this test needs {}, see docs/internals/testing.md", path.display());
     path
 }
 
@@ -46,7 +46,7 @@ pub fn is_installed(program: &str) -> bool {
 #[track_caller]
 pub fn require(programs: &[&str]) {
     let missing: Vec<&str> = programs.iter().copied().filter(|program| !is_installed(program)).collect();
-    assert!(missing.is_empty(), "this test needs {}, see docs/testing.md", missing.join(", "));
+    assert!(missing.is_empty(), "this test needs {}, see docs/internals/testing.md", missing.join(", "));
 }
 
 /// Fails the test unless `unshare` can create the namespaces of these flags.
@@ -55,7 +55,7 @@ pub fn require_namespaces(flags: &[&str]) {
     require(&["unshare"]);
     let tried = Command::new("unshare").args(flags).arg("true").output().expect("unshare runs");
     let why = String::from_utf8_lossy(&tried.stderr);
-    assert!(tried.status.success(), "this test needs root, see docs/testing.md: {why}");
+    assert!(tried.status.success(), "this test needs root, see docs/internals/testing.md: {why}");
 }
 
 #[cfg(test)]

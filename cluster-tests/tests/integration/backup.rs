@@ -17,7 +17,9 @@ const SAMPLES: i64 = 360;
 
 /// Runs the one code block of a section. Returns the node that its last command starts, if it does.
 fn follow(machine: &Machine, section: &str) -> Option<Running> {
-    let [commands] = &printed("docs/backup.md", section)[..] else { panic!("{section}: one code block") };
+    let [commands] = &printed("docs/operate/backup-and-restore.md", section)[..] else {
+        panic!("{section}: one code block")
+    };
     let mut node = None;
     for command in commands {
         if command.starts_with("koios ") {

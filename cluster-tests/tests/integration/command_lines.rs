@@ -202,7 +202,9 @@ fn all_flags_of_the_installed_prometheus_are_known() {
     let flags: Vec<_> =
         help.lines().filter_map(|l| l.strip_prefix("      --")?.split(['=', ' ']).next()).collect();
     assert!(flags.len() > 30, "{help}");
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/flags.md")).unwrap();
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/compatible-flags.md"))
+            .unwrap();
     for flag in flags {
         assert!(page.contains(&format!("`--{flag}`")), "{flag}");
     }

@@ -328,11 +328,11 @@ fn shipped_configurations_load_and_promised_documents_exist() {
     assert!(shipped >= 2, "config/ ships {shipped} files");
     for doc in [
         "README.md",
-        "docs/architecture.md",
-        "docs/life-of-a-sample.md",
-        "docs/life-of-a-query.md",
-        "docs/formats/wal.md",
-        "docs/formats/block.md",
+        "docs/internals/architecture.md",
+        "docs/internals/life-of-a-sample.md",
+        "docs/internals/life-of-a-query.md",
+        "docs/internals/formats/wal.md",
+        "docs/internals/formats/block.md",
     ] {
         assert!(root.join(doc).exists(), "{doc} is missing");
     }

@@ -1,4 +1,4 @@
-//! The project's rules for tests: none passes without running, and the data stays small. See `docs/testing.md`.
+//! The project's rules for tests: none passes without running, and the data stays small. See `docs/internals/testing.md`.
 
 use std::path::Path;
 

@@ -10,7 +10,7 @@ groups:
         annotations:
           summary: A Koios node cannot be scraped.
           description: '{{ $labels.instance }} does not answer on /metrics.'
-          runbook: docs/runbooks/KoiosNodeDown.md
+          runbook: docs/operate/runbooks/KoiosNodeDown.md
       - alert: KoiosNodeNotReady
         expr: prometheus_ready == 0 and on (cluster, namespace, job, instance) koios_build_info
         for: 20m
@@ -18,7 +18,7 @@ groups:
         annotations:
           summary: A Koios node is not ready.
           description: '{{ $labels.instance }} has been starting or stopping for 20 minutes.'
-          runbook: docs/runbooks/KoiosNodeNotReady.md
+          runbook: docs/operate/runbooks/KoiosNodeNotReady.md
       - alert: KoiosNodeRestarting
         expr: |-
           changes(process_start_time_seconds[30m]) > 3
@@ -27,7 +27,7 @@ groups:
         annotations:
           summary: A Koios node restarts often.
           description: '{{ $labels.instance }} started {{ $value }} times in 30 minutes.'
-          runbook: docs/runbooks/KoiosNodeRestarting.md
+          runbook: docs/operate/runbooks/KoiosNodeRestarting.md
       - alert: KoiosClusterDegraded
         expr: max by (cluster, namespace, job) (koios_cluster_health{state="degraded"}) == 1
         for: 30m
@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: A Koios cluster has a lasting problem.
           description: '/cluster of job {{ $labels.job }} names the problem and its fix.'
-          runbook: docs/runbooks/KoiosClusterDegraded.md
+          runbook: docs/operate/runbooks/KoiosClusterDegraded.md
       - alert: KoiosClusterBroken
         expr: max by (cluster, namespace, job) (koios_cluster_health{state="broken"}) == 1
         for: 5m
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: A Koios cluster cannot do all its work.
           description: '/cluster of job {{ $labels.job }} names the problem and its fix.'
-          runbook: docs/runbooks/KoiosClusterBroken.md
+          runbook: docs/operate/runbooks/KoiosClusterBroken.md
       - alert: KoiosPeersUnreachable
         expr: koios_cluster_peers_unreached > 0
         for: 10m
@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: A Koios node cannot connect to live peers.
           description: '{{ $labels.instance }} hears {{ $value }} nodes by gossip that it cannot call.'
-          runbook: docs/runbooks/KoiosPeersUnreachable.md
+          runbook: docs/operate/runbooks/KoiosPeersUnreachable.md
       - alert: KoiosNodesDisagree
         expr: koios_cluster_nodes_disagreeing > 0
         for: 10m
@@ -59,14 +59,14 @@ groups:
         annotations:
           summary: Koios nodes see different members.
           description: '{{ $value }} peers see other ready nodes than {{ $labels.instance }}.'
-          runbook: docs/runbooks/KoiosNodesDisagree.md
+          runbook: docs/operate/runbooks/KoiosNodesDisagree.md
       - alert: KoiosInternalError
         expr: increase(koios_panics_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: A Koios node hit a bug.
           description: 'The log of {{ $labels.instance }} has a panic.'
-          runbook: docs/runbooks/KoiosInternalError.md
+          runbook: docs/operate/runbooks/KoiosInternalError.md
       - alert: KoiosConfigReloadFailed
         expr: |-
           prometheus_config_last_reload_successful == 0
@@ -76,7 +76,7 @@ groups:
         annotations:
           summary: A Koios node could not load its configuration.
           description: '{{ $labels.instance }} still uses the previous configuration.'
-          runbook: docs/runbooks/KoiosConfigReloadFailed.md
+          runbook: docs/operate/runbooks/KoiosConfigReloadFailed.md
   - name: koios-ingestion
     rules:
       - alert: KoiosDiscoveryFailing
@@ -88,7 +88,7 @@ groups:
         annotations:
           summary: Service discovery of Koios fails.
           description: '{{ $labels.instance }} cannot refresh targets of {{ $labels.mechanism }}.'
-          runbook: docs/runbooks/KoiosDiscoveryFailing.md
+          runbook: docs/operate/runbooks/KoiosDiscoveryFailing.md
       - alert: KoiosScrapeLimitExceeded
         expr: |-
           increase(prometheus_target_scrapes_exceeded_sample_limit_total[5m])
@@ -99,7 +99,7 @@ groups:
         annotations:
           summary: Koios drops scrapes that exceed a limit.
           description: 'Targets of {{ $labels.instance }} exceed sample_limit or body_size_limit.'
-          runbook: docs/runbooks/KoiosScrapeLimitExceeded.md
+          runbook: docs/operate/runbooks/KoiosScrapeLimitExceeded.md
       - alert: KoiosSeriesNearLimit
         expr: prometheus_tsdb_head_series / koios_head_series_max > 0.9
         for: 15m
@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: A Koios node is near its maximum of series.
           description: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of max_head_series.'
-          runbook: docs/runbooks/KoiosSeriesNearLimit.md
+          runbook: docs/operate/runbooks/KoiosSeriesNearLimit.md
       - alert: KoiosSeriesRefused
         expr: increase(koios_head_series_limit_refused_samples_total[5m]) > 0
         for: 5m
@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: A Koios node refuses new series.
           description: '{{ $labels.instance }} has reached max_head_series.'
-          runbook: docs/runbooks/KoiosSeriesRefused.md
+          runbook: docs/operate/runbooks/KoiosSeriesRefused.md
       - alert: KoiosRemoteWriteFailing
         expr: instance:koios_remote_write_retries:ratio_rate5m > 0.05
         for: 15m
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: Koios cannot store remote write.
           description: '{{ $labels.instance }} asks senders to repeat {{ $value | humanizePercentage }} of their requests.'
-          runbook: docs/runbooks/KoiosRemoteWriteFailing.md
+          runbook: docs/operate/runbooks/KoiosRemoteWriteFailing.md
       - alert: KoiosRemoteWriteSamplesRejected
         expr: rate(koios_remote_write_samples_rejected_total[5m]) > 0
         for: 30m
@@ -131,7 +131,7 @@ groups:
         annotations:
           summary: Koios rejects received samples.
           description: '{{ $labels.instance }} rejects samples as {{ $labels.reason }}.'
-          runbook: docs/runbooks/KoiosRemoteWriteSamplesRejected.md
+          runbook: docs/operate/runbooks/KoiosRemoteWriteSamplesRejected.md
   - name: koios-storage
     rules:
       - alert: KoiosUploadsFailing
@@ -141,7 +141,7 @@ groups:
         annotations:
           summary: Koios cannot write or upload blocks.
           description: 'Recent samples of {{ $labels.instance }} do not reach the bucket.'
-          runbook: docs/runbooks/KoiosUploadsFailing.md
+          runbook: docs/operate/runbooks/KoiosUploadsFailing.md
       - alert: KoiosBucketUnreadable
         expr: |-
           increase(prometheus_tsdb_reloads_failures_total[10m]) > 0
@@ -151,7 +151,7 @@ groups:
         annotations:
           summary: Koios cannot list its bucket.
           description: '{{ $labels.instance }} does not see new blocks.'
-          runbook: docs/runbooks/KoiosBucketUnreadable.md
+          runbook: docs/operate/runbooks/KoiosBucketUnreadable.md
       - alert: KoiosWalArchiveFailing
         expr: increase(koios_wal_archive_failures_total[5m]) > 0
         for: 15m
@@ -159,7 +159,7 @@ groups:
         annotations:
           summary: Koios cannot archive its WAL.
           description: 'Samples that only {{ $labels.instance }} has are not copied to the bucket.'
-          runbook: docs/runbooks/KoiosWalArchiveFailing.md
+          runbook: docs/operate/runbooks/KoiosWalArchiveFailing.md
       - alert: KoiosWalCorrupted
         expr: |-
           prometheus_tsdb_wal_corruptions_total > 0 and time() - process_start_time_seconds < 3 * 3600
@@ -168,7 +168,7 @@ groups:
         annotations:
           summary: A Koios node found damage in its WAL.
           description: '{{ $labels.instance }} could not replay all its samples at the last start.'
-          runbook: docs/runbooks/KoiosWalCorrupted.md
+          runbook: docs/operate/runbooks/KoiosWalCorrupted.md
       - alert: KoiosBlockDamaged
         expr: koios_bucket_blocks_damaged > 0
         for: 15m
@@ -176,7 +176,7 @@ groups:
         annotations:
           summary: A block of Koios cannot be read.
           description: '{{ $labels.instance }} sees {{ $value }} damaged blocks.'
-          runbook: docs/runbooks/KoiosBlockDamaged.md
+          runbook: docs/operate/runbooks/KoiosBlockDamaged.md
       - alert: KoiosBlockCopiesFailing
         expr: increase(koios_block_copies_failed_total[15m]) > 0
         for: 30m
@@ -184,7 +184,7 @@ groups:
         annotations:
           summary: Koios cannot make second copies.
           description: 'Other nodes do not accept blocks of {{ $labels.instance }}.'
-          runbook: docs/runbooks/KoiosBlockCopiesFailing.md
+          runbook: docs/operate/runbooks/KoiosBlockCopiesFailing.md
       - alert: KoiosCompactionFailing
         expr: |-
           (increase(thanos_compact_group_compactions_failures_total[3h]) > 2
@@ -195,7 +195,7 @@ groups:
         annotations:
           summary: Compactions of Koios fail.
           description: '{{ $labels.instance }} failed to merge blocks several times in three hours.'
-          runbook: docs/runbooks/KoiosCompactionFailing.md
+          runbook: docs/operate/runbooks/KoiosCompactionFailing.md
   - name: koios-queries
     rules:
       - alert: KoiosDataMissing
@@ -205,7 +205,7 @@ groups:
         annotations:
           summary: Results of Koios may lack data.
           description: '{{ $value }} minutes of the last six hours may be incomplete.'
-          runbook: docs/runbooks/KoiosDataMissing.md
+          runbook: docs/operate/runbooks/KoiosDataMissing.md
       - alert: KoiosQueriesFailing
         expr: instance:koios_query_errors:ratio_rate5m > 0.05
         for: 15m
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: Queries of Koios fail.
           description: '{{ $labels.instance }} answers {{ $value | humanizePercentage }} of queries with a server error.'
-          runbook: docs/runbooks/KoiosQueriesFailing.md
+          runbook: docs/operate/runbooks/KoiosQueriesFailing.md
       - alert: KoiosNodeOverloaded
         expr: min_over_time(koios_fragment_requests_waiting[5m]) > 0
         for: 15m
@@ -221,7 +221,7 @@ groups:
         annotations:
           summary: A Koios node is too busy for the queries of its peers.
           description: 'Requests of other nodes wait at {{ $labels.instance }} all the time.'
-          runbook: docs/runbooks/KoiosNodeOverloaded.md
+          runbook: docs/operate/runbooks/KoiosNodeOverloaded.md
       - alert: KoiosRequestMemoryExhausted
         expr: increase(koios_request_memory_failed_total[5m]) > 0
         for: 10m
@@ -229,7 +229,7 @@ groups:
         annotations:
           summary: A Koios node has no memory for requests.
           description: 'Requests to {{ $labels.instance }} fail for lack of memory.'
-          runbook: docs/runbooks/KoiosRequestMemoryExhausted.md
+          runbook: docs/operate/runbooks/KoiosRequestMemoryExhausted.md
   - name: koios-rules
     rules:
       - alert: KoiosRuleEvaluationsFailing
@@ -241,7 +241,7 @@ groups:
         annotations:
           summary: Rules of Koios fail.
           description: '{{ $labels.instance }} cannot evaluate rules of {{ $labels.rule_group }}.'
-          runbook: docs/runbooks/KoiosRuleEvaluationsFailing.md
+          runbook: docs/operate/runbooks/KoiosRuleEvaluationsFailing.md
       - alert: KoiosRuleEvaluationsMissed
         expr: |-
           increase(prometheus_rule_group_iterations_missed_total[5m]) > 0
@@ -251,7 +251,7 @@ groups:
         annotations:
           summary: A rule group of Koios is too slow.
           description: '{{ $labels.rule_group }} takes longer than its interval.'
-          runbook: docs/runbooks/KoiosRuleEvaluationsMissed.md
+          runbook: docs/operate/runbooks/KoiosRuleEvaluationsMissed.md
       - alert: KoiosNotificationsFailing
         expr: |-
           rate(prometheus_notifications_errors_total[5m]) / rate(prometheus_notifications_sent_total[5m]) > 0.05
@@ -261,4 +261,4 @@ groups:
         annotations:
           summary: Koios cannot send alerts.
           description: '{{ $labels.instance }} fails to send alerts to {{ $labels.alertmanager }}.'
-          runbook: docs/runbooks/KoiosNotificationsFailing.md
+          runbook: docs/operate/runbooks/KoiosNotificationsFailing.md

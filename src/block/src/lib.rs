@@ -10,7 +10,7 @@
 //! - Every read checks bounds and checksums. Damaged or malicious bytes give a `BlockError`, never a panic.
 //! - An open block is never written to.
 //!
-//! `docs/formats/{index,chunk,block}.md` show the formats.
+//! `docs/internals/formats/{index,chunk,block}.md` show the formats.
 
 mod block;
 mod block_dir;

@@ -1,6 +1,6 @@
 //! Downsampled chunks: up to five chunks in one, each with one aggregate of the samples in a time window.
 //!
-//! The layout is Thanos' (`AggrChunk`, `docs/formats/chunk.md`): count, sum, min, max and counter in this order,
+//! The layout is Thanos' (`AggrChunk`, `docs/internals/formats/chunk.md`): count, sum, min, max and counter in this order,
 //! each as a uvarint of its length (0 when it is missing), a byte of encoding, and the bytes. Owns encoding,
 //! decoding without a copy, and removing windows. Queries interpret the aggregates.
 

@@ -1,6 +1,6 @@
 //! Start timestamps in the encodings 4 to 6: the third byte of the header, and the last field of a sample.
 //!
-//! The layout is in `docs/formats/chunk.md`. A start timestamp of 0 is unknown. Invariant: after the same samples,
+//! The layout is in `docs/internals/formats/chunk.md`. A start timestamp of 0 is unknown. Invariant: after the same samples,
 //! the state of a coder that wrote them equals that of one that read them.
 
 use crate::bits::{BitReader, BitWriter};

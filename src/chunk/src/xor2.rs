@@ -1,6 +1,6 @@
 //! Writes and reads XOR2 chunks (encoding 4): floats with optional start timestamps.
 //!
-//! The layout is that of Prometheus 3.11 and later, see `docs/formats/chunk.md`. Unlike in XOR chunks, time and value
+//! The layout is that of Prometheus 3.11 and later, see `docs/internals/formats/chunk.md`. Unlike in XOR chunks, time and value
 //! share one prefix, and a staleness marker has a code of its own and is never the base of the next value.
 
 use koios_model::{Sample, is_stale, stale_nan};

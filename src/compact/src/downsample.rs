@@ -1,6 +1,6 @@
 //! Downsampling: windows of five minutes and of an hour, each with count, sum, min, max and counter.
 //!
-//! The chunk layout is that of Thanos (`docs/formats/chunk.md`). A chunk has a batch of about 140 windows, and the
+//! The chunk layout is that of Thanos (`docs/internals/formats/chunk.md`). A chunk has a batch of about 140 windows, and the
 //! timestamp of a window is its end. The counter keeps the first and last raw value of the batch, which reveals resets
 //! between chunks. Downsampled chunks are never split when they are downsampled further, because raw values are known
 //! only at their ends. Histograms have count, sum and counter; integer buckets become floats, and custom bounds are

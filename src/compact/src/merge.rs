@@ -1,6 +1,6 @@
 //! Merges blocks into one, series by series.
 //!
-//! Reads all sources in label order and writes as it goes, in bounded memory (docs/life-of-a-block.md). Deleted ranges
+//! Reads all sources in label order and writes as it goes, in bounded memory (docs/internals/life-of-a-block.md). Deleted ranges
 //! are left out, so the output has no tombstones. The output is verified, and appears in `parent` complete or not at
 //! all. Of a `streamed` output, only the files that are not uploaded yet appear there.
 

@@ -6,7 +6,7 @@
 //! the frontends of a cluster ask of each other.
 //!
 //! Invariant: an answer has the bits and annotations of one plain evaluation. Where that cannot be shown, the query is
-//! evaluated plainly. See `docs/decisions/result-cache.md`.
+//! evaluated plainly. See `docs/internals/decisions/result-cache.md`.
 
 mod cache;
 mod caller;

@@ -5,7 +5,7 @@
 //! have in common.
 //!
 //! Invariant: data of the default tenant has no mark, so it is stored as without tenants. See
-//! `docs/decisions/tenants.md`.
+//! `docs/internals/decisions/tenants.md`.
 
 mod limit_files;
 mod limits;

@@ -1,7 +1,7 @@
 //! The extra scrapes at the start of a new cluster, so that its first query has data.
 //!
 //! They are outside the schedule and have their real time as timestamp, so no other node may make them too
-//! (`docs/decisions/scraping.md`). Bounds: once for each target, 100 targets, the first 10 s of scraping.
+//! (`docs/internals/decisions/scraping.md`). Bounds: once for each target, 100 targets, the first 10 s of scraping.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! of decisions.
 //!
 //! Used by `WalArchiver`, which uploads a WAL, and by `WalRecovery`, which turns one into blocks. Format and
-//! order of steps: `docs/formats/wal-archive.md`.
+//! order of steps: `docs/internals/formats/wal-archive.md`.
 
 pub mod archive_object;
 pub mod archive_state;

@@ -1,6 +1,6 @@
 //! The index of a block: its series with their labels and chunk references, and the postings.
 //!
-//! Writes version 2 and reads versions 1 to 3 of the file. `docs/formats/index.md` shows the layout, after
+//! Writes version 2 and reads versions 1 to 3 of the file. `docs/internals/formats/index.md` shows the layout, after
 //! Prometheus' `tsdb/docs/format/index.md`; the section order is that of Prometheus' current writer, without label
 //! indices. Invariants: series are sorted by labels and 16-byte aligned; a series number is its offset divided by
 //! 16 (version 1: its offset, unaligned); postings are big-endian and ascending.

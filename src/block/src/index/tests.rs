@@ -32,7 +32,7 @@ fn small() -> Vec<(Labels, Vec<ChunkRef>)> {
     ]
 }
 
-/// The expected bytes are written by hand from `docs/formats/index.md`, except the checksums.
+/// The expected bytes are written by hand from `docs/internals/formats/index.md`, except the checksums.
 #[test]
 fn golden_bytes() {
     let bytes = write(&small());

@@ -14,7 +14,7 @@ use crate::view::configuration::ConfigurationRecord;
 use crate::view::departure::Departure;
 use crate::view::removed_nodes::CopyRecord;
 
-/// Version of everything that nodes write for each other or for a later start; see `docs/formats/README.md`.
+/// Version of everything that nodes write for each other or for a later start; see `docs/internals/formats/README.md`.
 pub const FORMAT_VERSION: u32 = 1;
 /// Maximum number of keys that a node gossips.
 pub const KEYS_MAX: usize = 16;

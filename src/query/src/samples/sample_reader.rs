@@ -1,7 +1,7 @@
 //! What a select asks of `koios_chunk::replicas`, and which labels its series show.
 //!
 //! Owns the choice of the aggregate and of the resolution by the function around a selector. The rules are those of
-//! Thanos' querier: see `docs/decisions/thanos-data.md`.
+//! Thanos' querier: see `docs/internals/decisions/thanos-data.md`.
 
 use std::sync::Arc;
 

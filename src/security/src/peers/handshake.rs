@@ -1,4 +1,4 @@
-//! The start of a connection between two nodes with certificates; see docs/decisions/security.md.
+//! The start of a connection between two nodes with certificates; see docs/internals/decisions/security.md.
 //!
 //! Inside mutual TLS both say who they are, prove the cluster secret for this session, and say whether their policy asks
 //! for encryption. Only if neither does, the connection goes on without TLS. An error of the kind `PermissionDenied`

@@ -1,6 +1,6 @@
 //! The write-ahead log (WAL) of one shard: segments, their records, writing and syncing.
 //!
-//! Owns the files `NNNNNNNN.wal` and the framing (`docs/formats/wal.md`). Writing and syncing are separate: the
+//! Owns the files `NNNNNNNN.wal` and the framing (`docs/internals/formats/wal.md`). Writing and syncing are separate: the
 //! shard writes a batch with one call, and a `WalSyncer` on another thread makes everything written so far durable.
 //! Invariants: the bytes of a failed write are cut off before anything else is written; after a failed sync the WAL
 //! is closed, and a closed WAL never accepts or confirms anything again. A new one replaces it (`Wal::restart`).

@@ -1,4 +1,4 @@
-//! The record types of the WAL and of checkpoints. `docs/formats/wal.md` shows the layout of each.
+//! The record types of the WAL and of checkpoints. `docs/internals/formats/wal.md` shows the layout of each.
 //!
 //! | type | record | where |
 //! |---|---|---|

@@ -3,7 +3,7 @@
 //!
 //! Runs before the command line is parsed. A flag without effect is removed and reported in the log. A flag that protects
 //! something is never ignored: the start ends with the reason. All unknown flags are reported at once. A test keeps
-//! docs/flags.md equal to the tables.
+//! docs/reference/compatible-flags.md equal to the tables.
 
 mod prometheus;
 mod table;

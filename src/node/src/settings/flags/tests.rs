@@ -130,10 +130,14 @@ fn row((programs, names, treatment): &table::FlagGroup) -> String {
 
 #[test]
 fn the_page_has_the_rows_of_the_tables() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/flags.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/compatible-flags.md"
+    ))
+    .unwrap();
     let (_, tables) = page.split_once("## Flags of Prometheus").unwrap();
     let want: Vec<String> = prometheus::FLAGS.iter().chain(thanos::FLAGS).map(row).collect();
     let rows = tables.lines().filter(|line| line.starts_with("| `--"));
-    assert!(rows.eq(&want), "docs/flags.md must have these rows:\n{}", want.join("\n"));
+    assert!(rows.eq(&want), "docs/reference/compatible-flags.md must have these rows:\n{}", want.join("\n"));
     assert!(prometheus::OLD_FEATURES.iter().all(|(name, _)| page.contains(&format!("`{name}`"))));
 }
