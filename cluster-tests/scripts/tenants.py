@@ -81,7 +81,7 @@ def large_requests(factor: int) -> list[Request]:
 
 def flood(node: Node, ready: "multiprocessing.synchronize.Event", seconds: float) -> None:
     # The clients of a real tenant would have machines of their own.
-    os.nice(19)
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     requests, answers = large_requests(1) + large_requests(10), Counter[str]()
     write(node, "greedy", 1000)
     ready.set()

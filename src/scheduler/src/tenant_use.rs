@@ -1,4 +1,4 @@
-//! The processor time that each tenant has used lately. Pure: the caller passes the time.
+//! The processor time that each tenant has used lately, and the pace of its connections. Pure: the caller passes the time.
 //!
 //! A tenant is *busy* while it uses more than an eighth of the processors, and *light* otherwise.
 
@@ -11,10 +11,15 @@ pub type TenantId = u64;
 const DECAY_NS: f64 = 3e9;
 /// A tenant is active for this long after it has used a processor, nanoseconds.
 const ACTIVE_NS: u64 = 5_000_000_000;
+/// Bytes a second and processor that the connections of a tenant carry beside another tenant. More than a processor
+/// can store as remote write, so only oversized and refused requests are slowed.
+const TRANSFER_RATE: u64 = 32 << 20;
+/// A tenant that has been quiet may be ahead of `TRANSFER_RATE` by this time, nanoseconds.
+const TRANSFER_BURST_NS: u64 = 100_000_000;
 /// Time between two removals of inactive tenants, nanoseconds.
 const CLEANUP_INTERVAL_NS: u64 = 60_000_000_000;
 
-/// The last two different tenants of some kind, with the time of their last work. Two, so that one is not the asker.
+/// The last two different tenants of some kind, with the time of their last work. Two, so that one differs from any given tenant.
 #[derive(Debug, Default)]
 struct Latest([Option<(TenantId, u64)>; 2]);
 
@@ -37,6 +42,10 @@ pub struct TenantUse {
     busy_ns: f64,
     /// Used time as of a moment.
     used: HashMap<TenantId, (f64, u64)>,
+    /// Bytes a second for each tenant.
+    transfer_rate: u64,
+    /// When the bytes of a tenant are paid for at that rate, nanoseconds.
+    transfers_end_ns: HashMap<TenantId, u64>,
     latest: Latest,
     latest_light: Latest,
     cleaned_ns: u64,
@@ -47,6 +56,8 @@ impl TenantUse {
         Self {
             busy_ns: DECAY_NS * processors as f64 / 8.0,
             used: HashMap::new(),
+            transfer_rate: TRANSFER_RATE * processors as u64,
+            transfers_end_ns: HashMap::new(),
             latest: Latest::default(),
             latest_light: Latest::default(),
             cleaned_ns: 0,
@@ -69,16 +80,49 @@ impl TenantUse {
         if now_ns > self.cleaned_ns + CLEANUP_INTERVAL_NS {
             self.cleaned_ns = now_ns;
             self.used.retain(|_, (_, at_ns)| now_ns < *at_ns + CLEANUP_INTERVAL_NS);
+            self.transfers_end_ns.retain(|_, end_ns| now_ns < *end_ns);
         }
+    }
+
+    /// Counts bytes that a connection has carried. Returns for how long the connection pauses, nanoseconds.
+    pub fn transfer(&mut self, tenant: TenantId, now_ns: u64, bytes: u64) -> u64 {
+        if !self.has_other_tenant(tenant, now_ns) {
+            return 0;
+        }
+        let end_ns = self.transfers_end_ns.entry(tenant).or_default();
+        *end_ns = now_ns.max(*end_ns) + bytes * 1_000_000_000 / self.transfer_rate;
+        end_ns.saturating_sub(now_ns + TRANSFER_BURST_NS)
+    }
+
+    fn has_other_tenant(&self, tenant: TenantId, now_ns: u64) -> bool {
+        self.latest.active(now_ns).any(|other| other != tenant)
     }
 
     /// Whether the tenant is busy while another one is active.
     pub fn gives_way(&self, tenant: TenantId, now_ns: u64) -> bool {
-        self.latest.active(now_ns).any(|other| other != tenant) && self.used_ns(tenant, now_ns) > self.busy_ns
+        self.has_other_tenant(tenant, now_ns) && self.used_ns(tenant, now_ns) > self.busy_ns
     }
 
     /// Whether a light tenant is active.
     pub fn has_light_tenant(&self, now_ns: u64) -> bool {
         self.latest_light.active(now_ns).any(|tenant| self.used_ns(tenant, now_ns) <= self.busy_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfers_pause_only_beside_another_tenant_and_after_a_burst() {
+        let (mut tenants, second) = (TenantUse::new(2), 2 * TRANSFER_RATE);
+        tenants.charge(1, 0, 0);
+        assert_eq!(tenants.transfer(1, 0, 10 * second), 0);
+        tenants.charge(2, 0, 0);
+        assert_eq!(tenants.transfer(1, 0, second / 16), 0);
+        assert_eq!(tenants.transfer(1, 0, second / 16 * 15), 1_000_000_000 - TRANSFER_BURST_NS);
+        assert_eq!(tenants.transfer(2, 0, second / 16), 0, "each tenant has its own pace");
+        assert_eq!(tenants.transfer(1, 1_000_000_000, second / 16), 0);
+        assert_eq!(tenants.transfer(1, ACTIVE_NS, 10 * second), 0, "the other tenant has gone");
     }
 }

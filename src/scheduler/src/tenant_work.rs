@@ -8,6 +8,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use koios_model::cooperative::with_turn;
 use tokio::runtime::Handle;
@@ -104,6 +105,13 @@ impl TenantWork {
         }
     }
 
+    /// Counts bytes that a connection has carried for the tenant. Returns for how long the connection pauses.
+    pub fn transfer(&self, bytes: usize) -> Duration {
+        let scheduler = &self.pool.scheduler;
+        let now_ns = scheduler.clock.mono_ns();
+        Duration::from_nanos(scheduler.queue.lock().tenants.transfer(self.tenant, now_ns, bytes as u64))
+    }
+
     fn gives_way(&self) -> bool {
         let scheduler = &self.pool.scheduler;
         scheduler.queue.lock().tenants.gives_way(self.tenant, scheduler.clock.mono_ns())
@@ -149,8 +157,6 @@ impl Wake for Woken {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     async fn thread_after_a_timer() -> (bool, Option<TenantId>) {

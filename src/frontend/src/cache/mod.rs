@@ -18,6 +18,7 @@ use koios_model::Clock;
 use koios_telemetry::Counter;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -140,8 +141,10 @@ impl ResultCache {
         let extent = Arc::new(extent);
         self.keep_in_memory(key, extent.clone());
         let cache = self.clone();
-        tokio::spawn(async move {
-            let Ok(bytes) = spawn_blocking(move || codec::encode(key, &extent)).await else { return };
+        koios_scheduler::spawn(&Handle::current(), async move {
+            let Ok(bytes) = koios_scheduler::compute(move || codec::encode(key, &extent)).await else {
+                return;
+            };
             let count = |is_written: bool| if is_written { cache.writes.inc() } else { cache.failures.inc() };
             if let Some(remote) = cache.remote.as_ref().filter(|remote| remote.takes(bytes.len())) {
                 count(remote.call(key, Some(&bytes)).await.is_some());

@@ -3,16 +3,16 @@
 use actix_web::HttpResponse;
 
 use crate::codec::params::{Params, invalid};
-use crate::codec::response::{ApiError, ResponseNotes, success};
+use crate::codec::response::{ApiError, ResponseNotes, json_response, success_body};
 
 /// Answers GET and POST.
 ///
 /// # Errors
 /// `bad_data` if the expression does not parse.
-pub async fn handle(params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(mut params: Params) -> Result<HttpResponse, ApiError> {
     let parse = |query: &str| {
         let expr = koios_promql::parse(query).map_err(|e| invalid("query", &e.to_string()))?;
-        Ok(koios_promql::expr_to_json(&expr))
+        Ok(success_body(&koios_promql::expr_to_json(&expr), ResponseNotes::default()))
     };
-    Ok(success(&params.with_query(parse).await?, ResponseNotes::default()))
+    params.with_query(parse).await.map(json_response)
 }

@@ -21,29 +21,29 @@ use crate::codec::thanos_params::query_options;
 /// Those of Prometheus, and 503 if the result would be incomplete.
 pub async fn handle(
     state: web::Data<ApiState>,
-    params: Params,
+    mut params: Params,
     caller: RequestCaller,
 ) -> Result<HttpResponse, ApiError> {
     let limit = params.limit()?;
-    run(&state, instant_request(&state, &params)?, limit, &params, caller).await
+    run(&state, instant_request(&state, &mut params)?, limit, &params, caller).await
 }
 
 /// Reads the parameters of an instant query.
-pub(super) fn instant_request(state: &ApiState, params: &Params) -> Result<QueryRequest, ApiError> {
+pub(super) fn instant_request(state: &ApiState, params: &mut Params) -> Result<QueryRequest, ApiError> {
     let time = params.time("time", Some(state.clock.now_ms()))?;
     request(params, time, time, 0)
 }
 
 /// Reads the parameters that instant and range queries have in common.
 pub(crate) fn request(
-    params: &Params,
+    params: &mut Params,
     start_ms: i64,
     end_ms: i64,
     step_ms: i64,
 ) -> Result<QueryRequest, ApiError> {
     let timeout_ms = params.duration("timeout")?.map(|ms| ms.max(0) as u64);
     Ok(QueryRequest {
-        query: params.first("query").unwrap_or("").to_owned(),
+        query: params.take_query(),
         start_ms,
         end_ms,
         step_ms,

@@ -15,11 +15,11 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 /// Those of such a query that is invalid.
 pub async fn handle(
     state: web::Data<ApiState>,
-    params: Params,
+    mut params: Params,
     caller: RequestCaller,
 ) -> Result<HttpResponse, ApiError> {
     let is_range = params.first("start").or(params.first("end")).is_some();
-    let request = if is_range { range_request(&params)? } else { instant_request(&state, &params)? };
+    let request = if is_range { range_request(&mut params)? } else { instant_request(&state, &mut params)? };
     let frontend = state.frontend.clone();
     let cost = state.run_on_network(async move { frontend.query_cost(request, &caller.0).await }).await?;
     Ok(success(&cost.to_string(), ResponseNotes::default()))

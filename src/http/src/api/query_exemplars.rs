@@ -22,7 +22,7 @@ use crate::codec::response::{ApiError, success};
 ///
 /// # Errors
 /// `bad_data` for an invalid time, an end before the start, or an expression that does not parse.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(state: web::Data<ApiState>, mut params: Params) -> Result<HttpResponse, ApiError> {
     let start = params.metadata_time("start", super::MIN_TIME_MS)?;
     let end = params.metadata_time("end", super::MAX_TIME_MS)?;
     if end < start {

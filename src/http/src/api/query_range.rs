@@ -18,24 +18,22 @@ const STEPS_MAX: i64 = 11_000;
 /// Those of Prometheus.
 pub async fn handle(
     state: web::Data<ApiState>,
-    params: Params,
+    mut params: Params,
     caller: RequestCaller,
 ) -> Result<HttpResponse, ApiError> {
     let limit = params.limit()?;
-    run(&state, range_request(&params)?, limit, &params, caller).await
+    run(&state, range_request(&mut params)?, limit, &params, caller).await
 }
 
 /// Reads the parameters of a range query.
-pub(super) fn range_request(params: &Params) -> Result<QueryRequest, ApiError> {
+pub(super) fn range_request(params: &mut Params) -> Result<QueryRequest, ApiError> {
     let start = params.time("start", None)?;
     let end = params.time("end", None)?;
     if end < start {
         return Err(invalid("end", "end timestamp must not be before start time"));
     }
-    let step = match params.duration("step")? {
-        Some(step) => step,
-        None => return Err(invalid("step", "cannot parse \"\" to a valid duration")),
-    };
+    let step =
+        params.duration("step")?.ok_or_else(|| invalid("step", "cannot parse \"\" to a valid duration"))?;
     if step <= 0 {
         let why = "zero or negative query resolution step widths are not accepted. Try a positive integer";
         return Err(invalid("step", why));

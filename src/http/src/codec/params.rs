@@ -80,6 +80,12 @@ impl Params {
         self.pairs.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str()).filter(|v| !v.is_empty())
     }
 
+    /// Moves the text of the query out. It may have megabytes, which an HTTP worker must not copy.
+    pub(crate) fn take_query(&mut self) -> String {
+        let query = self.pairs.iter_mut().find(|(name, _)| name == "query");
+        query.map(|(_, text)| std::mem::take(text)).unwrap_or_default()
+    }
+
     /// All values of `name`.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.pairs.iter().filter(move |(n, _)| n == name).map(|(_, v)| v.as_str())
@@ -178,10 +184,10 @@ impl Params {
 
     /// Gives the parameter `query` to `work`, on another thread if parsing it may take long.
     pub(crate) async fn with_query<T: Send + 'static>(
-        &self,
+        &mut self,
         work: impl FnOnce(&str) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let query = self.first("query").unwrap_or_default().to_owned();
+        let query = self.take_query();
         if is_quick_to_parse(&query) { work(&query) } else { tenants::compute(move || work(&query)).await? }
     }
 
@@ -346,7 +352,12 @@ impl BodyKind {
                 pairs.extend(tenants::compute(decode).await??);
                 Ok(())
             }
-            BodyKind::Multipart(boundary) => multipart_pairs(body, boundary, pairs).await,
+            BodyKind::Multipart(boundary) => {
+                // The body is complete, so the parser never waits.
+                let decode = move || futures::executor::block_on(multipart_pairs(body, boundary));
+                pairs.extend(tenants::compute(decode).await??);
+                Ok(())
+            }
             // Like Go, unless the request then has no parameter at all.
             BodyKind::Other(kind) if query.is_empty() && !body.is_empty() => {
                 let known = "application/x-www-form-urlencoded or multipart/form-data";
@@ -363,11 +374,8 @@ impl BodyKind {
 /// Work on more bytes of a request than this would delay the other connections of its HTTP worker.
 const LARGE_BYTES: usize = 16 << 10;
 
-async fn multipart_pairs(
-    body: Vec<u8>,
-    boundary: String,
-    pairs: &mut Vec<(String, String)>,
-) -> Result<(), ApiError> {
+async fn multipart_pairs(body: Vec<u8>, boundary: String) -> Result<Vec<(String, String)>, ApiError> {
+    let mut pairs = Vec::new();
     let bad = |why: String| ApiError::bad_data(format!("error parsing form values: {why}"));
     let body = futures::stream::iter([Ok::<_, std::convert::Infallible>(body)]);
     let mut form = multer::Multipart::new(body, boundary);
@@ -381,7 +389,7 @@ async fn multipart_pairs(
             String::from_utf8(value.to_vec()).map_err(|_| bad("parameter is not valid UTF-8".to_owned()))?;
         pairs.push((name, value));
     }
-    Ok(())
+    Ok(pairs)
 }
 
 fn decode_pairs(text: &[u8], pairs: &mut Vec<(String, String)>) -> Result<(), ApiError> {
@@ -406,8 +414,8 @@ fn decode(text: &[u8]) -> Result<String, String> {
             b'%' => {
                 let hex = text.get(at + 1..at + 3).and_then(|h| std::str::from_utf8(h).ok());
                 let byte = hex.and_then(|h| u8::from_str_radix(h, 16).ok());
-                let shown = String::from_utf8_lossy(&text[at..text.len().min(at + 3)]).into_owned();
-                out.push(byte.ok_or_else(|| format!("invalid URL escape {}", quoted(&shown)))?);
+                let shown = || quoted(&String::from_utf8_lossy(&text[at..text.len().min(at + 3)]));
+                out.push(byte.ok_or_else(|| format!("invalid URL escape {}", shown()))?);
                 at += 2;
             }
             b => out.push(b),

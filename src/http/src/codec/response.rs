@@ -117,10 +117,20 @@ impl ResponseNotes {
 
 /// Creates the response `{"status":"success","data":…}` with warnings and infos.
 pub fn success(data: &str, notes: ResponseNotes) -> HttpResponse {
+    json_response(success_body(data, notes))
+}
+
+/// The body of `success`, for large data that is copied on another thread.
+pub fn success_body(data: &str, notes: ResponseNotes) -> String {
     let mut body = String::with_capacity(data.len() + 64);
     body.push_str("{\"status\":\"success\",\"data\":");
     body.push_str(data);
     push_end(&mut body, notes);
+    body
+}
+
+/// A response with status 200 and this JSON text.
+pub fn json_response(body: String) -> HttpResponse {
     HttpResponse::Ok().content_type(ContentType::json()).body(body)
 }
 

@@ -66,7 +66,8 @@ fn expand(
 }
 
 fn samples(state: &ApiState, caller: Caller, expr: &str, time_ms: i64) -> Result<Vec<Sample>, ApiError> {
-    let mut request = query::request(&Params::new(vec![("query".into(), expr.into())]), time_ms, time_ms, 0)?;
+    let mut request =
+        query::request(&mut Params::new(vec![("query".into(), expr.into())]), time_ms, time_ms, 0)?;
     // A console has no place for the warning that data is missing.
     request.partial = Some(false);
     let frontend = state.frontend.clone();

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use actix_web::body::{BoxBody, MessageBody};
-use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::dev::{Extensions, ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::middleware::Next;
 use actix_web::web::Bytes;
@@ -19,27 +19,29 @@ use actix_web::{Error, HttpMessage, HttpRequest, ResponseError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::codec::response::ApiError;
-pub use rewriter::LongQueries;
-use rewriter::{PLACEHOLDER, Rewriter};
+use crate::tenants::pace::ConnectionPace;
+use rewriter::{LongQueries, PLACEHOLDER, Rewriter};
 
-/// A connection of a client.
+/// A connection of a client, at the pace of its tenant.
 pub struct RawUrlStream<S> {
     /// The socket.
     pub socket: S,
     rewriter: Rewriter,
     /// Rewritten bytes that the server has not read yet.
     ready: Bytes,
+    pace: ConnectionPace,
 }
 
 impl<S> RawUrlStream<S> {
     /// Wraps a new connection.
     pub fn new(socket: S) -> Self {
-        Self { socket, rewriter: Rewriter::default(), ready: Bytes::new() }
+        Self { socket, rewriter: Rewriter::default(), ready: Bytes::new(), pace: ConnectionPace::default() }
     }
 
-    /// What `restore_query` needs in the data of the connection.
-    pub fn long_queries(&self) -> LongQueries {
-        self.rewriter.long_queries.clone()
+    /// Adds what the middlewares need to the data of the connection.
+    pub fn add_to(&self, data: &mut Extensions) {
+        data.insert(self.rewriter.long_queries.clone());
+        data.insert(self.pace.clone());
     }
 }
 
@@ -51,8 +53,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for RawUrlStream<S> {
     ) -> Poll<io::Result<()>> {
         let start = buf.filled().len();
         while self.ready.is_empty() {
+            // The server's buffer bounds a read.
+            ready!(self.pace.poll_permit(cx, buf.remaining()));
             ready!(Pin::new(&mut self.socket).poll_read(cx, buf))?;
             let read = &buf.filled()[start..];
+            self.pace.count(read.len());
             if read.is_empty() || self.rewriter.skip_body(read.len()) {
                 return Poll::Ready(Ok(()));
             }
@@ -67,7 +72,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for RawUrlStream<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for RawUrlStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, buf)
+        let permitted = ready!(self.pace.poll_permit(cx, buf.len()));
+        let written = ready!(Pin::new(&mut self.socket).poll_write(cx, &buf[..permitted]))?;
+        self.pace.count(written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

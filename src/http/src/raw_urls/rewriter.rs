@@ -20,7 +20,7 @@ pub(super) const PLACEHOLDER: &str = "koios-long-query=";
 
 /// The long query strings of a connection whose requests have not begun, by number.
 #[derive(Clone, Default)]
-pub struct LongQueries(Rc<RefCell<BTreeMap<u64, String>>>);
+pub(super) struct LongQueries(Rc<RefCell<BTreeMap<u64, String>>>);
 
 impl LongQueries {
     pub(super) fn take(&self, number: u64) -> Option<String> {

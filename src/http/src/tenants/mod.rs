@@ -2,6 +2,7 @@
 //!
 //! A route that is not listed here is for operators, so a new one shows a tenant nothing.
 
+pub(crate) mod pace;
 mod shares;
 pub(crate) mod visible;
 
@@ -20,6 +21,7 @@ use koios_tenant::{TenantAccess, TenantError, TenantGrant, TenantScope};
 
 use crate::api_state::ApiState;
 use crate::codec::response::ApiError;
+use pace::ConnectionPace;
 pub use shares::RequestShares;
 pub(crate) use shares::{REMOTE_READS_MAX, RequestShare};
 
@@ -121,6 +123,10 @@ impl From<TenantError> for ApiError {
     }
 }
 
+fn is_for_tenants(route: &str) -> bool {
+    [&READS[..], &OF_ONE, &PARSERS].iter().any(|routes| routes.contains(&route))
+}
+
 fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
     let principal = request.extensions().get::<Arc<Principal>>().cloned();
     let (Some(state), Some(principal)) = (request.app_data::<web::Data<ApiState>>(), principal) else {
@@ -130,16 +136,20 @@ fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
     let route = request.resource_map().match_pattern(request.match_info().as_str()).unwrap_or_default();
     let grant = grant(&principal, Rule::of_http(&route, request.method().as_str()));
     let access = find_tenants(state, request, &route, grant)?;
-    let (scope, is_write) = (access.as_ref().map(|access| &access.scope), WRITES.contains(&&*route));
+    let scope = access.as_ref().map(|access| &access.scope);
+    let is_write = WRITES.contains(&&*route);
     // Operators must be able to look at a node that is flooded.
-    let is_data =
-        route != "/metrics" && [&READS[..], &OF_ONE, &PARSERS].iter().any(|all| all.contains(&&*route));
+    let is_data = route != "/metrics" && is_for_tenants(&route);
+    let work = scope.filter(|_| is_data).and_then(|scope| state.shares.work(scope, is_write));
+    // Before the shares are taken, because the body of a refused request is read too.
+    if let Some(pace) = request.conn_data::<ConnectionPace>() {
+        pace.begin_request(work.clone());
+    }
     if is_data && (scope.is_some() || !is_write) {
         let share = state.shares.admit(scope, is_write)?;
         share.take_text(request.query_string().len())?;
         request.extensions_mut().insert(Arc::new(share));
     }
-    let work = scope.filter(|_| is_data).and_then(|scope| state.shares.work(scope, is_write));
     if let Some(access) = access {
         request.extensions_mut().insert(access);
     }
@@ -162,7 +172,7 @@ fn find_tenants(
     if WITHOUT_DATA.contains(&route) || crate::pages::has_no_data(route) {
         return Ok(None);
     }
-    if grant.is_operator && ![&READS[..], &OF_ONE, &PARSERS].iter().any(|all| all.contains(&route)) {
+    if grant.is_operator && !is_for_tenants(route) {
         grant.first = None;
     }
     let headers =

@@ -85,7 +85,7 @@ pub fn start(
             // If a client disconnects, its query is cancelled.
             .h1_allow_half_closed(false)
             .on_connect_ext(|stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {
-                data.insert(stream.long_queries());
+                stream.add_to(data);
                 data.insert(stream.socket.tag.clone());
             })
             .finish(map_config(app, |()| AppConfig::default()));
