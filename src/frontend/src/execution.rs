@@ -133,10 +133,10 @@ impl<'a> Execution<'a> {
         } else {
             0.0
         };
-        let (caller, pool, asked_ns) =
+        let (caller, pool, queued_ns) =
             (&self.running.caller, &querier.coordinator().local_querier.pool, clock.mono_ns());
         self.is_heavy = work >= HEAVY_WORK;
-        self.setup.is_parallel = !(self.is_heavy && recent.has_other_than(caller.id(), asked_ns));
+        self.setup.is_parallel = !(self.is_heavy && recent.has_other_than(caller.id(), queued_ns));
         // A query over several tenants takes a turn and a slot of one of them, and gets none of its own.
         let limit = self.limits.concurrency();
         let tenant =
@@ -156,7 +156,7 @@ impl<'a> Execution<'a> {
         if self.permit.is_none() {
             self.permit = Some(querier.admission().admit(class, self.time_left().as_millis() as u64).await?);
         }
-        self.work.timings.queue_ns += clock.mono_ns().saturating_sub(asked_ns);
+        self.work.timings.queue_ns += clock.mono_ns().saturating_sub(queued_ns);
         self.light = if self.is_heavy { None } else { pool.begin_light_query() };
         self.setup.heavy = (!self.setup.is_parallel).then(Default::default);
         self.running.is_waiting.store(false, Ordering::Relaxed);

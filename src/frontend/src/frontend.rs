@@ -154,7 +154,7 @@ impl Frontend {
     ) -> Result<FrontendResponse, QueryError> {
         let QueryRequest { query: text, start_ms, end_ms, step_ms, .. } = &query.request;
         let normalized = query.expr.normalized().unwrap_or_else(|| text.clone());
-        let mut record = self.begin(kind, (text, &normalized), (*start_ms, *end_ms, *step_ms), caller);
+        let mut record = self.begin(kind, text, &normalized, (*start_ms, *end_ms, *step_ms), caller);
         let running = record.query.clone();
         let mut execution = Execution::new(self, query, &running);
         let response = record.until_stopped(execution.run(&normalized)).await?;

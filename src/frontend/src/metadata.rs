@@ -78,7 +78,7 @@ impl Frontend {
                 );
                 VersionRequest { key, steps, windows: Vec::new(), range, resolution_ms: i64::MAX }
             });
-        let mut record = self.begin(kind, (&text, &text), (request.mint, request.maxt, 0), caller);
+        let mut record = self.begin(kind, &text, &text, (request.mint, request.maxt, 0), caller);
         let mut is_cached = false;
         let work = async {
             if let Some(middle) = &middle
@@ -141,8 +141,7 @@ impl Frontend {
         let inner = async {
             let question =
                 ExtentQuestion { steps: middle.steps, version: &version, text: 0, wants_stats: false };
-            let (cached, _evaluating) =
-                self.lookup(middle.key, &question, (PEER_TIMEOUT, PEER_TIMEOUT)).await;
+            let (cached, _evaluating) = self.lookup(middle.key, &question, PEER_TIMEOUT, PEER_TIMEOUT).await;
             if let Some(cached) = cached {
                 *is_cached = true;
                 return Ok((cached.extent.series.iter().map(|s| s.labels.clone()).collect(), Vec::new()));

@@ -93,7 +93,7 @@ impl Frontend {
         }
     }
 
-    pub(crate) async fn ask_bytes(
+    pub(crate) async fn call_for_bytes(
         &self,
         node: &Member,
         request: &PeerRequest,
@@ -106,13 +106,13 @@ impl Frontend {
         }
     }
 
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         node: &Member,
         request: &PeerRequest,
         timeout: Duration,
     ) -> Result<T, String> {
-        let body = self.ask_bytes(node, request, timeout).await?;
+        let body = self.call_for_bytes(node, request, timeout).await?;
         serde_json::from_slice(&body).map_err(|e| format!("{}: {e}", node.name))
     }
 
@@ -124,7 +124,7 @@ impl Frontend {
     ) -> Vec<String> {
         let (view, mut warnings) = (self.querier.view(), Vec::new());
         let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
-        let mut calls: FuturesUnordered<_> = peers.map(|node| self.ask(node, request, TIMEOUT)).collect();
+        let mut calls: FuturesUnordered<_> = peers.map(|node| self.call(node, request, TIMEOUT)).collect();
         while let Some(answer) = calls.next().await {
             match answer.map(&mut add) {
                 Ok(true) => {}

@@ -59,7 +59,7 @@ impl Execution<'_> {
         let question =
             ExtentQuestion { steps: self.steps, version: &plan.version, text: plan.text, wants_stats };
         let (cached, _evaluating) =
-            frontend.lookup(key, &question, (self.optional_timeout(), self.time_left() / 4)).await;
+            frontend.lookup(key, &question, self.optional_timeout(), self.time_left() / 4).await;
         if let Some(cached) = cached.as_ref().filter(|cached| cached.count == count)
             && let Some((response, _)) =
                 self.join_parts(Some(cached), Vec::new(), Annotations::default()).await?

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::cache::config::CacheConfig;
 
-/// See the module documentation. Durations are milliseconds.
+/// What the flags of the query frontend say. Durations are milliseconds.
 #[derive(Clone, Default)]
 pub struct FrontendSettings {
     /// The storage directory of the node.

@@ -210,7 +210,7 @@ impl Frontend {
         let mut calls = Vec::new();
         for node in view.members.values().filter(|m| m.name != me.name && m.serves_own_data()) {
             calls.push(async move {
-                let version: NodeVersion = self.ask(node, question, timeout).await?;
+                let version: NodeVersion = self.call(node, question, timeout).await?;
                 // Until gossip has told, whether this head is asked depends on the range.
                 if version.head_from <= maxt
                     && node.record.may_hold_from().is_some_and(|t| version.head_from < t)

@@ -94,14 +94,18 @@ impl ClusterApiResources {
     }
 
     /// Responses of the external endpoints, one entry per endpoint.
-    pub async fn endpoint_resources(&self, ask: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
+    pub async fn endpoint_resources(
+        &self,
+        resource: &ApiResourceRequest,
+        via: &[String],
+    ) -> WithWarnings<Value> {
         // Thanos does not keep these apart by tenant.
         if self.access.as_ref().is_some_and(|access| !access.is_operator) {
             return WithWarnings { found: Vec::new(), warnings: Vec::new() };
         }
         let replica_labels = &self.querier.limits().replica_labels;
         let query =
-            ResourceQuery { request: ask, via, replica_labels, keeps_replica_labels: self.is_external };
+            ResourceQuery { request: resource, via, replica_labels, keeps_replica_labels: self.is_external };
         query.send(&self.querier.coordinator().endpoints).await
     }
 
@@ -120,23 +124,23 @@ impl ClusterApiResources {
         report
     }
 
-    /// The reports of all nodes and responses of the external endpoints to `ask`, without names.
+    /// The reports of all nodes and responses of the external endpoints to `resource`, without names.
     pub async fn fetch_all<C: PeerCall<Response = Raw>>(
         &self,
         request: &C::Request,
-        ask: &ApiResourceRequest,
+        resource: &ApiResourceRequest,
         via: &[String],
     ) -> WithWarnings<Value> {
         let ((reports, mut warnings), outside) =
-            futures::future::join(self.reports::<C>(request), self.endpoint_resources(ask, via)).await;
+            futures::future::join(self.reports::<C>(request), self.endpoint_resources(resource, via)).await;
         let shown = |(_, report)| match self.tenants() {
-            Some(scope) => visible::report(scope, ask, report),
+            Some(scope) => visible::report(scope, resource, report),
             None => vec![report],
         };
         let own = reports
             .into_iter()
             .flat_map(shown)
-            .map(|report| self.with_visible_labels(ask.resource(), report));
+            .map(|report| self.with_visible_labels(resource.resource(), report));
         let found = own.chain(outside.found).collect();
         warnings.extend(outside.warnings);
         WithWarnings { found, warnings }
@@ -146,13 +150,13 @@ impl ClusterApiResources {
     ///
     /// # Errors
     /// A selector that does not parse.
-    pub async fn rule_groups(
+    pub(crate) async fn rule_groups(
         &self,
-        ask: &RulesRequest,
+        resource: &RulesRequest,
         via: &[String],
         detail: GroupDetail,
     ) -> Result<WithWarnings<Value>, String> {
-        let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(ask.clone()));
+        let (rules, request) = (self.node.rules(), ApiResourceRequest::Rules(resource.clone()));
         let (mut own, mut outside) =
             futures::future::join(rules.groups(detail), self.endpoint_resources(&request, via)).await;
         if let Some(scope) = self.tenants() {
@@ -163,33 +167,33 @@ impl ClusterApiResources {
         }
         outside.found.insert(0, Value::Array(own.groups));
         let mut picked =
-            pick_groups(merged_groups(outside.found, &self.querier.limits().replica_labels.names), ask)?;
+            pick_groups(merged_groups(outside.found, &self.querier.limits().replica_labels.names), resource)?;
         Ok(WithWarnings {
             found: each(&mut picked).map(Value::take).collect(),
             warnings: [own.warnings, outside.warnings].concat(),
         })
     }
 
-    async fn targets(&self, ask: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
-        let told = self.all_targets(ask, via).await;
-        let wanted = match ask {
+    async fn targets(&self, resource: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
+        let reported = self.all_targets(resource, via).await;
+        let wanted = match resource {
             ApiResourceRequest::Targets(r) if r.state == 1 => "active",
             ApiResourceRequest::Targets(r) if r.state == 2 => "dropped",
             _ => "any",
         };
-        let data = targets::merge(&told.found, wanted, None);
+        let data = targets::merge(&reported.found, wanted, None);
         let found = json!({ "active": data["activeTargets"], "dropped": data["droppedTargets"] });
-        WithWarnings { found: vec![found], warnings: told.warnings }
+        WithWarnings { found: vec![found], warnings: reported.warnings }
     }
 
     /// Targets of all nodes and external endpoints, with the node names. The name of an endpoint is empty.
     pub async fn all_targets(
         &self,
-        ask: &ApiResourceRequest,
+        resource: &ApiResourceRequest,
         via: &[String],
     ) -> WithWarnings<(String, Value)> {
         let ((mut found, mut warnings), outside) =
-            futures::future::join(self.reports::<Targets>(&()), self.endpoint_resources(ask, via)).await;
+            futures::future::join(self.reports::<Targets>(&()), self.endpoint_resources(resource, via)).await;
         let of_jobs = found.iter().filter_map(|(_, report)| report["warnings"].as_array()).flatten();
         warnings.extend(of_jobs.filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>());
         let (known, unscraped) = unscraped::report(self, &found).await;
@@ -202,10 +206,16 @@ impl ClusterApiResources {
         WithWarnings { found, warnings }
     }
 
-    async fn head_sizes(&self, limit: i32, ask: &ApiResourceRequest, via: &[String]) -> WithWarnings<Value> {
+    async fn head_sizes(
+        &self,
+        limit: i32,
+        resource: &ApiResourceRequest,
+        via: &[String],
+    ) -> WithWarnings<Value> {
         let request = TsdbRequest { limit: limit.unsigned_abs() as usize };
         let ((reports, mut warnings), outside) =
-            futures::future::join(self.reports::<Tsdb>(&request), self.endpoint_resources(ask, via)).await;
+            futures::future::join(self.reports::<Tsdb>(&request), self.endpoint_resources(resource, via))
+                .await;
         let own = reports.into_iter().map(|(node, sizes)| (format!("node {node}"), sizes));
         let mut all: Map<String, Value> = own.collect();
         for (name, head) in outside.found.iter().filter_map(Value::as_object).flatten() {
@@ -216,26 +226,24 @@ impl ClusterApiResources {
         warnings.extend(outside.warnings);
         WithWarnings { found: vec![Value::Object(all)], warnings }
     }
-}
 
-impl ClusterApiResources {
     /// Answers one request with one merged entry. `via` contains the clusters that have forwarded the
     /// request.
     ///
     /// # Errors
     /// Why the request is not valid.
-    pub async fn fetch(
+    pub(crate) async fn fetch(
         &self,
-        ask: ApiResourceRequest,
+        resource: ApiResourceRequest,
         via: Vec<String>,
     ) -> Result<WithWarnings<Value>, String> {
         let one = |found, warnings| WithWarnings { found: vec![found], warnings };
-        Ok(match &ask {
+        Ok(match &resource {
             ApiResourceRequest::Rules(r) => {
-                let told = self.rule_groups(r, &via, GroupDetail::Alerts).await?;
-                one(Value::Array(told.found), told.warnings)
+                let reported = self.rule_groups(r, &via, GroupDetail::Alerts).await?;
+                one(Value::Array(reported.found), reported.warnings)
             }
-            ApiResourceRequest::Targets(_) => self.targets(&ask, &via).await,
+            ApiResourceRequest::Targets(_) => self.targets(&resource, &via).await,
             ApiResourceRequest::Metadata(r) => {
                 let limit = usize::try_from(r.limit).unwrap_or(metadata::FAMILIES_MAX);
                 let metric = Some(&r.metric).filter(|m| !m.is_empty());
@@ -245,24 +253,28 @@ impl ClusterApiResources {
                     metadata::METADATA_PER_FAMILY_MAX,
                     self.tenants(),
                 );
-                let told = self.fetch_all::<Metadata>(&request, &ask, &via).await;
-                one(metadata::merge(&told.found, limit, metadata::METADATA_PER_FAMILY_MAX), told.warnings)
+                let reported = self.fetch_all::<Metadata>(&request, &resource, &via).await;
+                one(
+                    metadata::merge(&reported.found, limit, metadata::METADATA_PER_FAMILY_MAX),
+                    reported.warnings,
+                )
             }
             ApiResourceRequest::Exemplars(r) => {
                 let external = self.querier.coordinator().local_querier.block_pool.own_labels();
-                let told = match without_external_matchers(&r.query, &external).map_err(|e| e.to_string())? {
-                    Some(query) => {
-                        let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;
-                        let request = query_exemplars::request(&expr, r.start, r.end, self.tenants());
-                        self.fetch_all::<Exemplars>(&request, &ask, &via).await
-                    }
-                    None => self.endpoint_resources(&ask, &via).await,
-                };
-                one(query_exemplars::merge(&told.found), told.warnings)
+                let reported =
+                    match without_external_matchers(&r.query, &external).map_err(|e| e.to_string())? {
+                        Some(query) => {
+                            let expr = koios_promql::parse(&query).map_err(|e| e.to_string())?;
+                            let request = query_exemplars::request(&expr, r.start, r.end, self.tenants());
+                            self.fetch_all::<Exemplars>(&request, &resource, &via).await
+                        }
+                        None => self.endpoint_resources(&resource, &via).await,
+                    };
+                one(query_exemplars::merge(&reported.found), reported.warnings)
             }
             ApiResourceRequest::Status(r) => {
                 let limit = if r.limit > 0 { r.limit } else { TOP };
-                self.head_sizes(limit, &ask, &via).await
+                self.head_sizes(limit, &resource, &via).await
             }
         })
     }

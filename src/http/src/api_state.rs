@@ -3,7 +3,6 @@
 //! `NodeApi` is the interface to the node for everything except queries. Queries run on the network runtime,
 //! because the gRPC channels belong to it. A query is canceled when its client disconnects.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -215,27 +214,32 @@ impl ApiState {
     /// Runs a future on the network runtime, for the tenant of the request. It is aborted if the caller is dropped.
     ///
     /// # Errors
+    /// `internal` if it panicked.
+    pub async fn on_network<F>(&self, work: F) -> Result<F::Output, ApiError>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let why = "internal error while running the query. This is a bug; the log has the details";
+        let mut task = AbortOnDrop(koios_scheduler::spawn(&self.net, work));
+        (&mut task.0).await.map_err(|_| ApiError::internal(why))
+    }
+
+    /// `on_network` for a future that can fail.
+    ///
+    /// # Errors
     /// The error of the future, or `internal` if it panicked.
-    pub async fn run_on_network<T, E>(
+    pub async fn run_on_network<T: Send + 'static, E: Into<ApiError> + Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, E>> + Send + 'static,
-    ) -> Result<T, ApiError>
-    where
-        T: Send + 'static,
-        E: Into<ApiError> + Send + 'static,
-    {
-        struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
-        impl<T> Drop for AbortOnDrop<T> {
-            fn drop(&mut self) {
-                self.0.abort();
-            }
-        }
-        let mut task = AbortOnDrop(koios_scheduler::spawn(&self.net, work));
-        match (&mut task.0).await {
-            Ok(result) => result.map_err(Into::into),
-            Err(_) => Err(ApiError::internal(
-                "internal error while running the query. This is a bug; the log has the details",
-            )),
-        }
+    ) -> Result<T, ApiError> {
+        self.on_network(work).await?.map_err(Into::into)
+    }
+}
+
+struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }

@@ -1,12 +1,11 @@
 //! `/-/safe-to-stop` says whether this node may stop. `/-/drain` starts an orderly shutdown.
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_status::safe_to_stop;
 
 use crate::api_state::{ApiState, Readiness, Refusal};
-use crate::codec::response::ApiError;
+use crate::codec::response::plain_text;
 
 /// `/-/safe-to-stop`: 200 if, without this node, query results are complete and remote write has its quorum,
 /// and if no other node is about to stop. This node then has the permission to stop. Otherwise 409 with the
@@ -22,7 +21,7 @@ pub async fn safe_to_stop(state: web::Data<ApiState>, request: HttpRequest) -> H
         ),
         Readiness::Ready => check_safe_to_stop(&state, returns).await,
     };
-    HttpResponse::build(status).content_type(ContentType::plaintext()).body(body)
+    plain_text(status, body)
 }
 
 async fn check_safe_to_stop(state: &web::Data<ApiState>, returns: bool) -> (StatusCode, String) {
@@ -32,46 +31,46 @@ async fn check_safe_to_stop(state: &web::Data<ApiState>, returns: bool) -> (Stat
         return (StatusCode::CONFLICT, found.iter().map(|r| format!("no: {r}\n")).collect());
     }
     let node = state.node.clone();
-    let asked = state.run_on_network(async move { Ok::<_, ApiError>(node.may_stop(returns).await) }).await;
-    let say = |refusal: &Refusal| {
-        koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| match refusal {
-            Refusal::Held(by) => safe_to_stop::held(facts.view, by),
+    let permission = state.on_network(async move { node.may_stop(returns).await }).await;
+    let describe = |refusal: &Refusal| {
+        koios_status::with_status_input(&state.querier, state.clock.now_ms(), |status| match refusal {
+            Refusal::Held(by) => safe_to_stop::held(status.view, by),
             Refusal::AllStop => "all other nodes are stopping, so no node would remain".to_owned(),
             Refusal::Unknown => "too few nodes respond to agree on it. Try again, or see /cluster".to_owned(),
         })
     };
-    match asked {
+    match permission {
         Ok(Ok(())) => {
-            let yes = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| {
-                safe_to_stop::safe_text(facts.view)
+            let yes = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |status| {
+                safe_to_stop::safe_text(status.view)
             });
             (StatusCode::OK, format!("{yes}\n"))
         }
-        Ok(Err(refusal)) => (StatusCode::CONFLICT, format!("no: {}\n", say(&refusal))),
-        Err(_) => (StatusCode::CONFLICT, format!("no: {}\n", say(&Refusal::Unknown))),
+        Ok(Err(refusal)) => (StatusCode::CONFLICT, format!("no: {}\n", describe(&refusal))),
+        Err(_) => (StatusCode::CONFLICT, format!("no: {}\n", describe(&Refusal::Unknown))),
     }
 }
 
 /// `/-/quit`: Prometheus' name for `/-/drain`, with its texts.
 pub async fn quit(state: web::Data<ApiState>) -> HttpResponse {
     if !state.lifecycle {
-        return HttpResponse::Forbidden()
-            .content_type(ContentType::plaintext())
-            .body("Lifecycle API is not enabled.");
+        return plain_text(StatusCode::FORBIDDEN, "Lifecycle API is not enabled.");
     }
     state.node.drain();
-    HttpResponse::Ok().content_type(ContentType::plaintext()).body("Requesting termination... Goodbye!")
+    plain_text(StatusCode::OK, "Requesting termination... Goodbye!")
 }
 
 /// `/-/drain`: starts an orderly shutdown, as SIGTERM does.
 pub async fn drain(state: web::Data<ApiState>) -> HttpResponse {
     if !state.lifecycle {
-        return HttpResponse::Forbidden()
-            .content_type(ContentType::plaintext())
-            .body("Lifecycle API is not enabled; start the node with --web.enable-lifecycle.");
+        return plain_text(
+            StatusCode::FORBIDDEN,
+            "Lifecycle API is not enabled; start the node with --web.enable-lifecycle.",
+        );
     }
     state.node.drain();
-    HttpResponse::Accepted()
-        .content_type(ContentType::plaintext())
-        .body("draining: hands over its targets, uploads the head or copies it to other nodes, then exits\n")
+    plain_text(
+        StatusCode::ACCEPTED,
+        "draining: hands over its targets, uploads the head or copies it to other nodes, then exits\n",
+    )
 }

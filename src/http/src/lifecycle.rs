@@ -1,23 +1,23 @@
 //! Management endpoints: `/-/healthy`, `/-/ready`, `/-/reload`, `/metrics`.
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
 
 use crate::api_state::{ApiState, Readiness};
+use crate::codec::response::plain_text;
 use crate::tenants::{self, visible};
 
 /// `/-/healthy`: always 200.
 pub async fn healthy() -> HttpResponse {
-    HttpResponse::Ok().content_type(ContentType::plaintext()).body("Koios is Healthy.\n")
+    plain_text(StatusCode::OK, "Koios is Healthy.\n")
 }
 
 /// `/-/ready`: 200, or 503 with the reason.
 pub async fn ready(state: web::Data<ApiState>) -> HttpResponse {
     match (state.readiness(), state.node.not_ready_reason()) {
         (readiness, Some(why)) => service_unavailable(readiness, &format!("Service Unavailable: {why}\n")),
-        (Readiness::Ready, None) => {
-            HttpResponse::Ok().content_type(ContentType::plaintext()).body("Koios is Ready.\n")
-        }
+        (Readiness::Ready, None) => plain_text(StatusCode::OK, "Koios is Ready.\n"),
         (other, None) => not_ready(other),
     }
 }
@@ -38,23 +38,19 @@ fn service_unavailable(readiness: Readiness, body: &str) -> HttpResponse {
 /// `/-/reload`: reloads the configuration.
 pub async fn reload(state: web::Data<ApiState>) -> HttpResponse {
     if !state.lifecycle {
-        return HttpResponse::Forbidden()
-            .content_type(ContentType::plaintext())
-            .body("Lifecycle API is not enabled.");
+        return plain_text(StatusCode::FORBIDDEN, "Lifecycle API is not enabled.");
     }
     match state.node.reload().await {
         Ok(()) => HttpResponse::Ok().finish(),
-        Err(why) => HttpResponse::InternalServerError()
-            .content_type(ContentType::plaintext())
-            .body(format!("failed to reload config: {why}\n")),
+        Err(why) => {
+            plain_text(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to reload config: {why}\n"))
+        }
     }
 }
 
 /// The response to a lifecycle request with a method other than POST or PUT.
 pub async fn only_post() -> HttpResponse {
-    HttpResponse::MethodNotAllowed()
-        .content_type(ContentType::plaintext())
-        .body("Only POST or PUT requests allowed")
+    plain_text(StatusCode::METHOD_NOT_ALLOWED, "Only POST or PUT requests allowed")
 }
 
 /// `/metrics`: the metrics of this node. The default tenant has all scraped data; the others get only their own.

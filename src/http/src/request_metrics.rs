@@ -15,7 +15,7 @@ use koios_telemetry::{CounterVec, HistogramVec, Registry};
 
 use crate::api_state::ApiState;
 
-/// See the module documentation.
+/// Counts, durations and response sizes of requests.
 pub struct RequestMetrics {
     requests: CounterVec,
     seconds: HistogramVec,

@@ -14,9 +14,13 @@ pub struct ClusterResourceSource(pub ClusterApiResources);
 
 #[async_trait]
 impl ApiResourceSource for ClusterResourceSource {
-    async fn fetch(&self, ask: ApiResourceRequest, via: Vec<String>) -> Result<WithWarnings<Value>, Status> {
+    async fn fetch(
+        &self,
+        resource: ApiResourceRequest,
+        via: Vec<String>,
+    ) -> Result<WithWarnings<Value>, Status> {
         let resources = ClusterApiResources { is_external: true, ..self.0.clone() };
-        resources.fetch(ask, via).await.map_err(Status::invalid_argument)
+        resources.fetch(resource, via).await.map_err(Status::invalid_argument)
     }
 
     fn available(&self) -> Vec<ApiResource> {

@@ -5,7 +5,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::middleware::{Next, from_fn};
-use actix_web::{Error, HttpResponse, web};
+use actix_web::{Error, FromRequest, Handler, HttpResponse, Resource, Responder, web};
 
 use koios_model::Regexp;
 
@@ -42,25 +42,10 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
         .route("/-/healthy", web::head().to(lifecycle::healthy))
         .route("/-/ready", web::get().to(lifecycle::ready))
         .route("/-/ready", web::head().to(lifecycle::ready))
-        .service(
-            web::resource("/-/reload")
-                .route(web::post().to(lifecycle::reload))
-                .route(web::put().to(lifecycle::reload))
-                .default_service(web::to(lifecycle::only_post)),
-        )
+        .service(post_and_put("/-/reload", lifecycle::reload).default_service(web::to(lifecycle::only_post)))
         .route("/-/safe-to-stop", web::get().to(drain::safe_to_stop))
-        .service(
-            web::resource("/-/drain")
-                .route(web::post().to(drain::drain))
-                .route(web::put().to(drain::drain))
-                .default_service(web::to(lifecycle::only_post)),
-        )
-        .service(
-            web::resource("/-/quit")
-                .route(web::post().to(drain::quit))
-                .route(web::put().to(drain::quit))
-                .default_service(web::to(lifecycle::only_post)),
-        )
+        .service(post_and_put("/-/drain", drain::drain).default_service(web::to(lifecycle::only_post)))
+        .service(post_and_put("/-/quit", drain::quit).default_service(web::to(lifecycle::only_post)))
         .route("/version", web::get().to(api::status::buildinfo::version))
         .route("/federate", web::get().to(api::federate::handle))
         .route("/metrics", web::get().to(lifecycle::metrics))
@@ -76,80 +61,72 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
         .default_service(web::to(async || HttpResponse::NotFound().body("404 page not found\n")));
 }
 
+fn get_and_post<Args: FromRequest + 'static>(
+    path: &str,
+    handler: impl Handler<Args, Output: Responder + 'static>,
+) -> Resource {
+    web::resource(path).get(handler.clone()).post(handler)
+}
+
+fn post_and_put<Args: FromRequest + 'static>(
+    path: &str,
+    handler: impl Handler<Args, Output: Responder + 'static>,
+) -> Resource {
+    web::resource(path).post(handler.clone()).put(handler)
+}
+
 fn api_routes(config: &mut web::ServiceConfig) {
-    macro_rules! get_and_post {
-        ($path:literal, $handler:path) => {
-            config
-                .service(web::resource($path).route(web::get().to($handler)).route(web::post().to($handler)))
-        };
-    }
-    macro_rules! post_and_put {
-        ($path:literal, $handler:path) => {
-            config
-                .service(web::resource($path).route(web::post().to($handler)).route(web::put().to($handler)))
-        };
-    }
-    post_and_put!("/admin/tsdb/delete_series", api::admin_tsdb::delete_series);
-    post_and_put!("/admin/tsdb/clean_tombstones", api::admin_tsdb::clean_tombstones);
-    post_and_put!("/admin/tsdb/snapshot", api::admin_tsdb::snapshot);
-    post_and_put!("/cluster/forget", api::cluster::forget::handle);
-    get_and_post!("/query", api::query::handle);
-    get_and_post!("/query_range", api::query_range::handle);
-    get_and_post!("/query_cost", api::query_cost::handle);
-    get_and_post!("/query_exemplars", api::query_exemplars::handle);
-    get_and_post!("/series", api::series::handle);
-    get_and_post!("/labels", api::labels::handle);
-    get_and_post!("/label/{name}/values", api::label_values::handle);
-    get_and_post!("/format_query", api::format_query::handle);
-    get_and_post!("/parse_query", api::parse_query::handle);
-    config.service(web::resource("/read").route(web::post().to(api::remote_read::handle)));
+    config.service(post_and_put("/admin/tsdb/delete_series", api::admin_tsdb::delete_series));
+    config.service(post_and_put("/admin/tsdb/clean_tombstones", api::admin_tsdb::clean_tombstones));
+    config.service(post_and_put("/admin/tsdb/snapshot", api::admin_tsdb::snapshot));
+    config.service(post_and_put("/cluster/forget", api::cluster::forget::handle));
+    config.service(get_and_post("/query", api::query::handle));
+    config.service(get_and_post("/query_range", api::query_range::handle));
+    config.service(get_and_post("/query_cost", api::query_cost::handle));
+    config.service(get_and_post("/query_exemplars", api::query_exemplars::handle));
+    config.service(get_and_post("/series", api::series::handle));
+    config.service(get_and_post("/labels", api::labels::handle));
+    config.service(get_and_post("/label/{name}/values", api::label_values::handle));
+    config.service(get_and_post("/format_query", api::format_query::handle));
+    config.service(get_and_post("/parse_query", api::parse_query::handle));
+    config.service(web::resource("/read").post(api::remote_read::handle));
     for path in api::remote_write::PATHS {
-        config.service(web::resource(path).route(web::post().to(api::remote_write::handle)));
+        config.service(web::resource(path).post(api::remote_write::handle));
     }
     config
-        .service(web::resource("/metadata").route(web::get().to(api::metadata::handle)))
-        .service(
-            web::resource("/targets/metadata").route(web::get().to(api::scrape::targets_metadata::handle)),
-        )
-        .service(web::resource("/features").route(web::get().to(api::features::handle)))
-        .service(web::resource("/scrape_pools").route(web::get().to(api::scrape::scrape_pools::handle)))
-        .service(web::resource("/targets").route(web::get().to(api::scrape::targets::handle)))
-        .service(web::resource("/alertmanagers").route(web::get().to(api::alertmanagers::handle)))
-        .service(web::resource("/blocks").route(web::get().to(api::blocks::handle)))
-        .service(web::resource("/cluster").route(web::get().to(api::cluster::handle)))
-        .service(web::resource("/cluster/nodes").route(web::get().to(api::cluster::nodes::handle)))
+        .service(web::resource("/metadata").get(api::metadata::handle))
+        .service(web::resource("/targets/metadata").get(api::scrape::targets_metadata::handle))
+        .service(web::resource("/features").get(api::features::handle))
+        .service(web::resource("/scrape_pools").get(api::scrape::scrape_pools::handle))
+        .service(web::resource("/targets").get(api::scrape::targets::handle))
+        .service(web::resource("/alertmanagers").get(api::alertmanagers::handle))
+        .service(web::resource("/blocks").get(api::blocks::handle))
+        .service(web::resource("/cluster").get(api::cluster::handle))
+        .service(web::resource("/cluster/nodes").get(api::cluster::nodes::handle))
         .service(
             // The second of two paths is the old name.
             web::resource(["/cluster/scrape-assignments", "/cluster/ownership"])
-                .route(web::get().to(api::cluster::ownership::handle)),
+                .get(api::cluster::ownership::handle),
         )
-        .service(web::resource("/cluster/coverage").route(web::get().to(api::cluster::coverage::handle)))
-        .service(web::resource("/cluster/events").route(web::get().to(api::cluster::events::handle)))
-        .service(
-            web::resource(["/cluster/events/stream", "/cluster/live"])
-                .route(web::get().to(api::cluster::events::live)),
-        )
-        .service(
-            web::resource(["/cluster/compactions", "/cluster/jobs"])
-                .route(web::get().to(api::cluster::jobs::handle)),
-        )
-        .service(web::resource("/cluster/explain").route(web::get().to(api::cluster::explain::handle)))
-        .service(web::resource("/status/buildinfo").route(web::get().to(api::status::buildinfo::handle)))
-        .service(web::resource("/status/config").route(web::get().to(api::status::config::handle)))
-        .service(web::resource("/status/flags").route(web::get().to(api::status::flags::handle)))
-        .service(web::resource("/stores").route(web::get().to(api::stores::handle)))
-        .service(web::resource("/status/runtimeinfo").route(web::get().to(api::status::runtimeinfo::handle)))
-        .service(web::resource("/status/walreplay").route(web::get().to(api::status::walreplay::handle)))
-        .service(web::resource("/status/tsdb").route(web::get().to(api::status::tsdb::handle)));
+        .service(web::resource("/cluster/coverage").get(api::cluster::coverage::handle))
+        .service(web::resource("/cluster/events").get(api::cluster::events::handle))
+        .service(web::resource(["/cluster/events/stream", "/cluster/live"]).get(api::cluster::events::live))
+        .service(web::resource(["/cluster/compactions", "/cluster/jobs"]).get(api::cluster::jobs::handle))
+        .service(web::resource("/cluster/explain").get(api::cluster::explain::handle))
+        .service(web::resource("/status/buildinfo").get(api::status::buildinfo::handle))
+        .service(web::resource("/status/config").get(api::status::config::handle))
+        .service(web::resource("/status/flags").get(api::status::flags::handle))
+        .service(web::resource("/stores").get(api::stores::handle))
+        .service(web::resource("/status/runtimeinfo").get(api::status::runtimeinfo::handle))
+        .service(web::resource("/status/walreplay").get(api::status::walreplay::handle))
+        .service(web::resource("/status/tsdb").get(api::status::tsdb::handle));
 }
 
 fn query_routes(config: &mut web::ServiceConfig) {
     config
-        .service(web::resource("/cluster/queries").route(web::get().to(api::cluster::queries::list)))
-        .service(web::resource("/cluster/queries/{id}").route(web::delete().to(api::cluster::queries::stop)))
-        .service(
-            web::resource("/cluster/query_stats").route(web::get().to(api::cluster::queries::statistics)),
-        );
+        .service(web::resource("/cluster/queries").get(api::cluster::queries::list))
+        .service(web::resource("/cluster/queries/{id}").delete(api::cluster::queries::stop))
+        .service(web::resource("/cluster/query_stats").get(api::cluster::queries::statistics));
 }
 
 /// Routes that exist for the pages of Koios and of other programs.
@@ -157,25 +134,15 @@ fn page_api_routes(config: &mut web::ServiceConfig) {
     use api::scrape::scrape_jobs;
     use api::{notifications, search, silences};
     config
-        .service(
-            web::resource("/search/{kind:metric_names|label_names|label_values}")
-                .get(search::handle)
-                .post(search::handle),
-        )
-        .service(
-            web::resource("/targets/relabel_steps")
-                .get(scrape_jobs::relabel_steps)
-                .post(scrape_jobs::relabel_steps),
-        )
+        .service(get_and_post("/search/{kind:metric_names|label_names|label_values}", search::handle))
+        .service(get_and_post("/targets/relabel_steps", scrape_jobs::relabel_steps))
         .service(web::resource("/scrape_pools/config").get(scrape_jobs::config))
         .service(web::resource("/status/tsdb/blocks").get(api::blocks::in_use))
         .service(web::resource("/status/self_metrics").get(api::status::self_metrics::handle))
         .service(web::resource("/notifications").get(notifications::handle))
         .service(web::resource("/notifications/live").get(notifications::live))
         .service(web::resource("/openapi.yaml").get(api::openapi::handle))
-        .service(
-            web::resource("/alertmanagers/recipients").get(silences::recipients).post(silences::recipients),
-        )
+        .service(get_and_post("/alertmanagers/recipients", silences::recipients))
         .service(web::resource("/admin/silences").post(silences::create));
 }
 

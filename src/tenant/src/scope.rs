@@ -8,7 +8,7 @@ use koios_model::{Labels, MatchType, Matcher};
 use crate::limits::{Limit, Resource};
 use crate::names::{BLOCK_LABEL, STORED_LABEL, renamed, split_name, with_label};
 
-/// See the module documentation. Its `Debug` form is part of the keys of cached results.
+/// The tenants of a request, with their limits. Its `Debug` form is part of the keys of cached results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantScope {
     /// The tenant whose data has no mark.

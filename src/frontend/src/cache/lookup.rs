@@ -58,7 +58,8 @@ impl Frontend {
         &self,
         key: CacheKey,
         question: &ExtentQuestion<'_>,
-        (for_tier, for_equal): (Duration, Duration),
+        for_tier: Duration,
+        for_equal: Duration,
     ) -> (Option<CachedSteps>, Option<EvaluationGuard<'_>>) {
         let in_memory =
             || self.cache.extents(key).into_iter().filter_map(|e| question.check(e)).max_by_key(|c| c.count);
@@ -100,7 +101,9 @@ impl Frontend {
                 let node = question.version.holder.as_ref()?;
                 (
                     Some(node.name.clone()),
-                    self.ask_bytes(node, &PeerRequest::Extent(key, question.steps), timeout).await.ok()?,
+                    self.call_for_bytes(node, &PeerRequest::Extent(key, question.steps), timeout)
+                        .await
+                        .ok()?,
                 )
             }
             CacheTier::Disk => {

@@ -203,7 +203,7 @@ impl Frontend {
                 if part.node.name == view.me {
                     tokio::time::timeout(timeout, request.answer(&coordinator.local_querier)).await.ok()?.ok()
                 } else {
-                    self.ask::<NodeCost>(&part.node, &PeerRequest::Cost(request), timeout).await.ok()
+                    self.call::<NodeCost>(&part.node, &PeerRequest::Cost(request), timeout).await.ok()
                 }
             });
         }

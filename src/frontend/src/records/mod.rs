@@ -63,7 +63,8 @@ impl Frontend {
     pub(crate) fn begin<'a>(
         &'a self,
         kind: QueryKind,
-        (text, normalized): (&str, &'a str),
+        text: &str,
+        normalized: &'a str,
         times: (i64, i64, i64),
         caller: Caller,
     ) -> QueryRecord<'a> {

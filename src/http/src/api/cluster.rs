@@ -13,7 +13,7 @@ pub mod queries;
 
 use actix_web::{HttpResponse, web};
 use koios_model::timestamp::rfc3339;
-use koios_status::{ClusterHealth, HealthLevel, StatusInput};
+use koios_status::{ClusterHealth, StatusInput};
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
@@ -41,18 +41,18 @@ pub fn security(state: &ApiState) -> Value {
 }
 
 /// The state of the cluster as JSON.
-fn describe(facts: &StatusInput<'_>) -> Value {
-    let view = facts.view;
+fn describe(status: &StatusInput<'_>) -> Value {
+    let view = status.view;
     let agreement = koios_status::health::agreement(view);
-    let coverage = koios_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS);
+    let coverage = koios_status::coverage::compute(status, HOURS * HOUR_MS, COLUMNS);
     let count = |cover| coverage.columns.iter().filter(|c| c.cover == cover).count();
     json!({
         "observer": view.me,
-        "generatedAt": rfc3339(facts.now_ms),
+        "generatedAt": rfc3339(status.now_ms),
         "cluster": view.cluster,
         "epoch": view.seq,
         "ringHash": format!("{:016x}", view.ring_hash()),
-        "health": health(&koios_status::health::health(facts), &agreement.differing),
+        "health": health(&koios_status::health::health(status), &agreement.differing),
         "agreement": {
             "line": agreement.line,
             "ready": agreement.ready,
@@ -66,21 +66,17 @@ fn describe(facts: &StatusInput<'_>) -> Value {
             "missing": count(koios_status::CoverageLevel::Missing),
             "single": count(koios_status::CoverageLevel::SingleCopy),
         },
-        "nodes": nodes::list(facts),
+        "nodes": nodes::list(status),
     })
 }
 
 fn health(h: &ClusterHealth, differing: &[String]) -> Value {
-    let issue = |i: &koios_status::HealthIssue| json!({ "level": level(i.level), "cause": i.cause, "advice": i.advice });
+    let issue = |i: &koios_status::HealthIssue| json!({ "level": i.level.as_str(), "cause": i.cause, "advice": i.advice });
     json!({
         "state": h.level.colour(),
-        "level": level(h.level),
+        "level": h.level.as_str(),
         "sentence": h.sentence,
         "disagree": differing,
         "issues": h.issues.iter().map(issue).collect::<Value>(),
     })
-}
-
-fn level(level: HealthLevel) -> &'static str {
-    level.as_str()
 }

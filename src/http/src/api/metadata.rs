@@ -27,7 +27,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let limit = number(&params, "limit", FAMILIES_MAX)?;
     let per_metric = number(&params, "limit_per_metric", METADATA_PER_FAMILY_MAX)?;
     let metric = params.first("metric");
-    let ask = ApiResourceRequest::Metadata(MetricMetadataRequest {
+    let resource = ApiResourceRequest::Metadata(MetricMetadataRequest {
         metric: metric.unwrap_or_default().to_owned(),
         limit: i32::try_from(limit).unwrap_or(-1),
         ..MetricMetadataRequest::default()
@@ -36,7 +36,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         &state,
         &params,
         request(metric, limit, per_metric, params.tenants()),
-        ask,
+        resource,
     )
     .await?;
     Ok(success(&merge(&reports, limit, per_metric).to_string(), notes))
@@ -69,18 +69,18 @@ pub(super) fn number(params: &Params, name: &str, none: usize) -> Result<usize, 
 /// Merges the metadata of several reports. Equal entries appear once.
 pub(crate) fn merge(reports: &[Value], limit: usize, per_metric: usize) -> Value {
     let mut all: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
-    for (name, said) in reports.iter().filter_map(Value::as_object).flatten() {
+    for (name, entries) in reports.iter().filter_map(Value::as_object).flatten() {
         if !all.contains_key(name.as_str()) && all.len() >= limit {
             continue;
         }
         let have = all.entry(name).or_default();
-        for saying in said.as_array().into_iter().flatten() {
-            if have.len() < per_metric && !have.contains(&saying) {
-                have.push(saying);
+        for entry in entries.as_array().into_iter().flatten() {
+            if have.len() < per_metric && !have.contains(&entry) {
+                have.push(entry);
             }
         }
     }
-    all.into_iter().map(|(name, said)| (name.to_owned(), json!(said))).collect::<Map<_, _>>().into()
+    all.into_iter().map(|(name, entries)| (name.to_owned(), json!(entries))).collect::<Map<_, _>>().into()
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sayings_are_merged_within_limits() {
+    fn entries_are_merged_within_limits() {
         let a = json!({"m": [{"type": "gauge"}], "n": [{"type": "counter"}]});
         let b = json!({"m": [{"type": "gauge"}, {"type": "counter"}]});
         let reports = [a, b];

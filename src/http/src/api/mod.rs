@@ -67,17 +67,12 @@ pub(crate) async fn reports<C: PeerCall<Response = Raw>>(
     request: C::Request,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let resources = state.api_resources();
-    let told = state
-        .run_on_network(async move { Ok::<_, ApiError>(resources.reports::<C>(&request).await) })
-        .await?;
-    let (reports, warnings) = told;
-    Ok((
-        reports.into_iter().map(|(_, v)| v).collect(),
-        ResponseNotes { warnings, ..ResponseNotes::default() },
-    ))
+    let reported = state.on_network(async move { resources.reports::<C>(&request).await }).await?;
+    let (reports, warnings) = reported;
+    Ok((reports.into_iter().map(|(_, v)| v).collect(), ResponseNotes::of(warnings)))
 }
 
-/// Like `reports`, with the responses of external StoreAPI endpoints to `ask`.
+/// Like `reports`, with the responses of external StoreAPI endpoints to `resource`.
 ///
 /// # Errors
 /// `internal` if the task panicked.
@@ -85,11 +80,10 @@ pub(crate) async fn api_resource_reports<C: PeerCall<Response = Raw>>(
     state: &ApiState,
     params: &Params,
     request: C::Request,
-    ask: ApiResourceRequest,
+    resource: ApiResourceRequest,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let resources = state.api_resources().for_request(params);
-    let told = state
-        .run_on_network(async move { Ok::<_, ApiError>(resources.fetch_all::<C>(&request, &ask, &[]).await) })
-        .await?;
-    Ok((told.found, ResponseNotes { warnings: told.warnings, ..ResponseNotes::default() }))
+    let reported =
+        state.on_network(async move { resources.fetch_all::<C>(&request, &resource, &[]).await }).await?;
+    Ok((reported.found, ResponseNotes::of(reported.warnings)))
 }

@@ -4,8 +4,6 @@
 //! requests and responses. If data may be missing, a header says so, or the response is an error if
 //! `partial_response` is false. All queries of a request together may fetch as much as one PromQL query.
 
-use std::convert::identity;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::header::{self, ContentEncoding};
@@ -52,11 +50,8 @@ async fn answer(
     let (body, tenants) = (collect(body).await?, crate::tenants::scope(request));
     crate::tenants::share(request).iter().try_for_each(|share| share.take_memory(body.len()))?;
     let place = acquire_permit(state, tenants.as_ref()).await?;
-    let querier = state.querier.clone();
-    let opening = async move { querier.run_on_pool(move || ReadRequest::open(&body)).await };
-    let asked = state.run_on_network(opening).await?.map_err(bad)?;
+    let ReadRequest { queries, kind } = on_pool(state, move || ReadRequest::open(&body).map_err(bad)).await?;
     let (querier, external) = (state.querier.clone(), state.node_info.external.get());
-    let (queries, kind) = (asked.queries, asked.kind);
     let timeout = request_timeout(state);
     let fetching = async move {
         let selecting = select(&querier, queries, &external, partial, tenants.as_ref());
@@ -71,17 +66,11 @@ async fn answer(
     Ok(response)
 }
 
-async fn collect(mut body: web::Payload) -> Result<Vec<u8>, ApiError> {
-    let mut bytes = Vec::new();
-    while let Some(piece) = body.next().await {
-        let piece = piece.map_err(|e| ApiError::bad_data(format!("the request body ended early: {e}")))?;
-        if bytes.len() + piece.len() > BODY_BYTES_MAX {
-            let e = ReadError::TooMuch { what: "bytes", max: BODY_BYTES_MAX };
-            return Err(ApiError::bad_data(e.to_string()));
-        }
-        bytes.extend_from_slice(&piece);
-    }
-    Ok(bytes)
+async fn collect(body: web::Payload) -> Result<Bytes, ApiError> {
+    let too_much =
+        |_| ApiError::bad_data(ReadError::TooMuch { what: "bytes", max: BODY_BYTES_MAX }.to_string());
+    let body = body.to_bytes_limited(BODY_BYTES_MAX).await.map_err(too_much)?;
+    body.map_err(|e| ApiError::bad_data(format!("the request body ended early: {e}")))
 }
 
 /// Timeout for waiting until a request may start, and again for fetching its data. Each is the timeout of a
@@ -95,15 +84,12 @@ async fn acquire_permit(
     scope: Option<&TenantScope>,
 ) -> Result<Vec<OwnedSemaphorePermit>, ApiError> {
     let (timeout, place) = (request_timeout(state), state.shares.remote_read(scope));
-    match state
-        .run_on_network(async move { Ok::<_, ApiError>(tokio::time::timeout(timeout, place).await) })
-        .await?
-    {
-        Ok(place) => Ok(place),
-        _ => Err(ApiError::unavailable(format!(
+    let too_many = |_| {
+        ApiError::unavailable(format!(
             "too many remote reads are running ({REMOTE_READS_MAX}). Try again later"
-        ))),
-    }
+        ))
+    };
+    state.on_network(async move { tokio::time::timeout(timeout, place).await }).await?.map_err(too_many)
 }
 
 /// The result of one query of a request.
@@ -198,14 +184,10 @@ async fn sampled_response(state: &ApiState, found: Vec<ReadResult>) -> Result<Ht
         take(encoded)?;
         answer.finish().map_err(|e| ApiError::bad_data(e.to_string()))
     };
-    let querier = state.querier.clone();
-    let packed = state.run_on_network(async move {
-        querier.run_on_pool(encode).await.map_err(ApiError::from).and_then(identity)
-    });
     Ok(HttpResponse::Ok()
         .content_type("application/x-protobuf")
         .insert_header((header::CONTENT_ENCODING, "snappy"))
-        .body(packed.await?))
+        .body(on_pool(state, encode).await?))
 }
 
 /// Creates the frames of a streamed response in pieces, as the client reads them.
@@ -271,11 +253,14 @@ async fn chunked_response(
 }
 
 async fn next_frames(state: &ApiState, mut pump: FrameStream) -> Result<(FrameStream, Vec<u8>), ApiError> {
-    let querier: Arc<Querier> = state.querier.clone();
-    let work = move || pump.next_frames().map(|piece| (pump, piece)).map_err(|e| ApiError::internal(&e));
-    state
-        .run_on_network(
-            async move { querier.run_on_pool(work).await.map_err(ApiError::from).and_then(identity) },
-        )
+    on_pool(state, move || pump.next_frames().map(|piece| (pump, piece)).map_err(|e| ApiError::internal(&e)))
         .await
+}
+
+async fn on_pool<T: Send + 'static>(
+    state: &ApiState,
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let querier = state.querier.clone();
+    state.run_on_network(async move { querier.run_on_pool(work).await }).await?
 }

@@ -25,13 +25,14 @@ pub fn configure(config: &mut web::ServiceConfig) {
 async fn fetch(
     state: &ApiState,
     params: &Params,
-    ask: RulesRequest,
+    resource: RulesRequest,
     detail: GroupDetail,
 ) -> Result<(Vec<Value>, ResponseNotes), ApiError> {
     let resources = state.api_resources().for_request(params);
-    let found = async move { resources.rule_groups(&ask, &[], detail).await.map_err(ApiError::bad_data) };
+    let found =
+        async move { resources.rule_groups(&resource, &[], detail).await.map_err(ApiError::bad_data) };
     let found = state.run_on_network(found).await?;
-    Ok((found.found, ResponseNotes { warnings: found.warnings, ..ResponseNotes::default() }))
+    Ok((found.found, ResponseNotes::of(found.warnings)))
 }
 
 /// Answers `/rules`.
@@ -47,7 +48,7 @@ pub async fn rules(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     };
     params.selectors().map_err(ApiError::bad_data)?;
     let list = |name| params.all(name).map(str::to_owned).collect();
-    let ask = RulesRequest {
+    let resource = RulesRequest {
         r#type: kind.into(),
         matcher_string: list("match[]"),
         rule_name: list("rule_name[]"),
@@ -58,7 +59,8 @@ pub async fn rules(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
     let excludes =
         params.boolean("exclude_alerts").map_err(|why| invalid("exclude_alerts", &why))? == Some(true);
     let (mut groups, notes) =
-        fetch(&state, &params, ask, if excludes { GroupDetail::Rules } else { GroupDetail::Alerts }).await?;
+        fetch(&state, &params, resource, if excludes { GroupDetail::Rules } else { GroupDetail::Alerts })
+            .await?;
     groups.retain(|group| group["rules"][0].is_object());
     let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
     rules
@@ -99,8 +101,8 @@ fn page(mut groups: Vec<Value>, params: &Params) -> Result<Value, ApiError> {
 /// # Errors
 /// `internal` if the task panicked.
 pub async fn alerts(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    let ask = RulesRequest { r#type: Type::Alert.into(), ..RulesRequest::default() };
-    let (mut groups, notes) = fetch(&state, &params, ask, GroupDetail::Alerts).await?;
+    let resource = RulesRequest { r#type: Type::Alert.into(), ..RulesRequest::default() };
+    let (mut groups, notes) = fetch(&state, &params, resource, GroupDetail::Alerts).await?;
     let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
     let alerts: Value = rules.flat_map(|rule| each(&mut rule["alerts"])).map(Value::take).collect();
     Ok(success(&format!("{{\"alerts\":{alerts}}}"), notes))
@@ -112,14 +114,12 @@ pub async fn alerts(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 /// `internal` if the task panicked.
 pub async fn owners(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let rules = state.node.rules();
-    let mut found = state
-        .run_on_network(async move { Ok::<_, ApiError>(rules.groups(GroupDetail::Owner).await) })
-        .await?;
+    let mut found = state.on_network(async move { rules.groups(GroupDetail::Owner).await }).await?;
     if let Some(access) = params.access().filter(|access| !access.is_operator) {
         crate::tenants::visible::retain_groups(&access.scope, &mut found.groups);
         found.load_errors.clear();
     }
     found.groups.sort_by_cached_key(group_key);
     let data = json!({ "groups": found.groups, "loadErrors": found.load_errors });
-    Ok(success(&data.to_string(), ResponseNotes { warnings: found.warnings, ..ResponseNotes::default() }))
+    Ok(success(&data.to_string(), ResponseNotes::of(found.warnings)))
 }

@@ -58,11 +58,9 @@ pub async fn create(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
             "no Alertmanager gets this alert; see `alerting` in the configuration".into(),
         ));
     }
-    let all = async move {
-        Ok::<_, ApiError>(futures::future::join_all(sets.iter().map(|set| set.silence(&silence))).await)
-    };
+    let all = async move { futures::future::join_all(sets.iter().map(|set| set.silence(&silence))).await };
     let (mut created, mut notes) = (Vec::new(), ResponseNotes::default());
-    for outcome in state.run_on_network(all).await? {
+    for outcome in state.on_network(all).await? {
         match outcome {
             Ok((url, id)) => created.push(json!({ "url": url, "silenceID": id })),
             Err(why) => notes.warnings.push(why.to_string()),

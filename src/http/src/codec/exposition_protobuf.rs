@@ -66,8 +66,8 @@ fn histogram(h: &FloatHistogram, out: &mut Vec<u8>) {
     double::encode(8, &h.zero_count, out);
     // Readers take a histogram without observations for one of integers, whose buckets are in other fields.
     if h.count > 0.0 {
-        buckets((9, 11), &h.negative, out);
-        buckets((12, 14), &h.positive, out);
+        buckets(9, 11, &h.negative, out);
+        buckets(12, 14, &h.positive, out);
     }
     if h.count <= 0.0 || (h.positive.spans.is_empty() && h.negative.spans.is_empty()) {
         // An empty span marks the histogram as native.
@@ -75,7 +75,7 @@ fn histogram(h: &FloatHistogram, out: &mut Vec<u8>) {
     }
 }
 
-fn buckets((span_field, count_field): (u32, u32), side: &Buckets, out: &mut Vec<u8>) {
+fn buckets(span_field: u32, count_field: u32, side: &Buckets, out: &mut Vec<u8>) {
     for span in &side.spans {
         message(span_field, out, |out| {
             sint32::encode(1, &span.offset, out);

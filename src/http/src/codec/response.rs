@@ -13,7 +13,8 @@ use super::json::push_string;
 pub const NOTES_MAX: usize = 10;
 
 /// An error response.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct ApiError {
     /// Error code; determines `errorType` and the HTTP status.
     pub code: ErrorCode,
@@ -36,13 +37,10 @@ impl ApiError {
     pub fn internal(message: &str) -> Self {
         Self { code: ErrorCode::Internal, message: message.to_owned() }
     }
-}
 
-impl ApiError {
     /// The error as a plain text response.
     pub fn plain(&self) -> HttpResponse {
-        let response = &mut HttpResponse::build(self.status_code());
-        response.content_type("text/plain; charset=utf-8").body(format!("{}\n", self.message))
+        plain_text(self.status_code(), format!("{}\n", self.message))
     }
 }
 
@@ -53,12 +51,6 @@ impl From<QueryError> for ApiError {
             other => other.to_string(),
         };
         Self { code: e.code(), message }
-    }
-}
-
-impl std::fmt::Display for ApiError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
     }
 }
 
@@ -102,6 +94,11 @@ pub struct ResponseNotes {
 }
 
 impl ResponseNotes {
+    /// Only these warnings.
+    pub fn of(warnings: Vec<String>) -> Self {
+        Self { warnings, infos: Vec::new() }
+    }
+
     /// Adds a warning for each time range that may be incomplete.
     pub fn with_missing_ranges(mut self, gaps: &[MissingRange]) -> Self {
         self.warnings.extend(gaps.iter().map(MissingRange::to_warning));
@@ -132,6 +129,11 @@ pub fn success_body(data: &str, notes: ResponseNotes) -> String {
 /// A response with status 200 and this JSON text.
 pub fn json_response(body: String) -> HttpResponse {
     HttpResponse::Ok().content_type(ContentType::json()).body(body)
+}
+
+/// A response with a text for people.
+pub fn plain_text(status: StatusCode, text: impl Into<String>) -> HttpResponse {
+    HttpResponse::build(status).content_type(ContentType::plaintext()).body(text.into())
 }
 
 /// Begins a response of server-sent events.

@@ -52,9 +52,9 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
     let jobs = jobs::list_jobs(&state).iter().take(JOBS_SHOWN).map(jobs::line).collect();
     let configuration = configuration::lines(&configuration::of(&state));
     let security = serde_json::from_value(security(&state)["lines"].take()).unwrap_or_default();
-    let shown = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |facts| ClusterPage {
+    let shown = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |status| ClusterPage {
         security,
-        ..ClusterPage::of(facts, (configuration, jobs), events)
+        ..ClusterPage::of(status, configuration, jobs, events)
     });
     if !app::is_browser(&request) {
         return HttpResponse::Ok().content_type(ContentType::plaintext()).body(text(&shown));
@@ -99,28 +99,28 @@ struct NodeRow {
 }
 
 impl NodeRow {
-    fn of(facts: &StatusInput<'_>, m: &Member) -> Self {
+    fn of(status: &StatusInput<'_>, m: &Member) -> Self {
         let mut notes = Vec::new();
-        if facts.is_unreached(m) {
+        if status.is_unreached(m) {
             notes.push("cannot connect from this node");
         }
-        if facts.is_busy(m) {
+        if status.is_busy(m) {
             notes.push("busy");
         }
-        if m.is_ready() && m.name != facts.view.me && m.record.ring_hash != facts.view.ring_hash() {
+        if m.is_ready() && m.name != status.view.me && m.record.ring_hash != status.view.ring_hash() {
             notes.push("disagrees on membership");
         }
         if !m.record.head.holes.is_empty() {
             notes.push("lost data");
         }
-        if m.name == facts.view.me {
+        if m.name == status.view.me {
             notes.push("this node");
         }
         Self {
             name: m.name.clone(),
             state: m.shown_state(),
             notes,
-            age: format_duration((facts.now_ms - koios_status::since(m)).max(0) / 1000 * 1000),
+            age: format_duration((status.now_ms - koios_status::since(m)).max(0) / 1000 * 1000),
             zone: m.record.zone.clone(),
             http: m.record.http.to_string(),
             grpc: m.record.rpc.to_string(),
@@ -135,20 +135,21 @@ impl NodeRow {
 
 impl ClusterPage {
     fn of(
-        facts: &StatusInput<'_>,
-        (configuration, jobs): (Vec<String>, Vec<String>),
+        status: &StatusInput<'_>,
+        configuration: Vec<String>,
+        jobs: Vec<String>,
         events: Vec<ClusterEvent>,
     ) -> Self {
-        let mut rows: Vec<NodeRow> = facts.view.members.values().map(|m| NodeRow::of(facts, m)).collect();
+        let mut rows: Vec<NodeRow> = status.view.members.values().map(|m| NodeRow::of(status, m)).collect();
         rows.sort_by(|a, b| (&a.zone, &a.name).cmp(&(&b.zone, &b.name)));
         Self {
-            cluster: facts.view.cluster.clone(),
-            me: facts.view.me.clone(),
-            epoch: facts.view.seq,
-            now: facts.now_ms,
-            health: koios_status::health::health(facts),
-            agreement: koios_status::health::agreement(facts.view),
-            coverage: koios_status::coverage::compute(facts, HOURS * HOUR_MS, COLUMNS),
+            cluster: status.view.cluster.clone(),
+            me: status.view.me.clone(),
+            epoch: status.view.seq,
+            now: status.now_ms,
+            health: koios_status::health::health(status),
+            agreement: koios_status::health::agreement(status.view),
+            coverage: koios_status::coverage::compute(status, HOURS * HOUR_MS, COLUMNS),
             rows,
             configuration,
             security: Vec::new(),
@@ -253,7 +254,7 @@ mod tests {
     fn shown() -> ClusterPage {
         let view = ClusterView { cluster: "<script>\u{1b}[2J".into(), ..ClusterView::default() };
         let catalogue = Default::default();
-        let facts = StatusInput {
+        let status = StatusInput {
             view: &view,
             catalogue: &catalogue,
             ejected: &|_| false,
@@ -266,8 +267,9 @@ mod tests {
         let details =
             EventDetails { kind: EventKind::Member, node: evil("n"), what: evil("w"), why: evil("y") };
         ClusterPage::of(
-            &facts,
-            (vec![evil("c"), evil("d")], vec![evil("j")]),
+            &status,
+            vec![evil("c"), evil("d")],
+            vec![evil("j")],
             vec![ClusterEvent { seq: 1, at_ms: 0, details }],
         )
     }

@@ -21,7 +21,7 @@ pub(crate) fn entries<'a>(
 }
 
 /// The visible parts of a node's report of metadata or exemplars, each in the form of a report.
-pub(crate) fn report(scope: &TenantScope, ask: &ApiResourceRequest, mut report: Value) -> Vec<Value> {
+pub(crate) fn report(scope: &TenantScope, resource: &ApiResourceRequest, mut report: Value) -> Vec<Value> {
     let series = |series: &mut Value| {
         let stored =
             series["seriesLabels"].as_object()?.iter().filter_map(|(name, v)| Some((name, v.as_str()?)));
@@ -29,7 +29,7 @@ pub(crate) fn report(scope: &TenantScope, ask: &ApiResourceRequest, mut report: 
         series["seriesLabels"] = Value::from_iter(&visible);
         Some(series.take())
     };
-    match ask {
+    match resource {
         // Several tenants may have a family of one name.
         ApiResourceRequest::Metadata(_) => {
             entries(scope, &report).map(|(name, v)| json!({ name: v })).collect()

@@ -12,8 +12,8 @@ pub fn of(state: &ApiState) -> Value {
 }
 
 /// Lines for the page `/cluster`: the source of the configuration, then further messages.
-pub fn lines(told: &Value) -> Vec<String> {
-    let from = told["from"].as_str().map(str::to_owned);
-    let further = told["lines"].as_array().into_iter().flatten().filter_map(|l| l.as_str());
+pub fn lines(reported: &Value) -> Vec<String> {
+    let from = reported["from"].as_str().map(str::to_owned);
+    let further = reported["lines"].as_array().into_iter().flatten().filter_map(|l| l.as_str());
     from.into_iter().chain(further.map(str::to_owned)).collect()
 }

@@ -49,8 +49,8 @@ fn explain_query(state: &ApiState, params: &Params, query: String) -> Result<Htt
         QueryRequest { query, start_ms, end_ms, step_ms, lookback_ms, timeout_ms, partial, options };
     let (mut selects, mut lines) = (Vec::new(), Vec::new());
     for s in state.querier.plan_selects(&request)? {
-        let e = koios_status::with_status_input(&state.querier, now, |facts| {
-            explain::explain_range(facts, s.min_time_ms, s.max_time_ms)
+        let e = koios_status::with_status_input(&state.querier, now, |status| {
+            explain::explain_range(status, s.min_time_ms, s.max_time_ms)
         });
         let matchers: Vec<String> = s.matchers.iter().map(ToString::to_string).collect();
         let (from, until) = (rfc3339(s.min_time_ms), rfc3339(s.max_time_ms));
@@ -135,8 +135,8 @@ async fn explain_target(state: &ApiState, wanted: &str) -> Result<HttpResponse, 
                 scrapers.iter().filter(|(_, s, _)| *s == slot as u64).map(|(n, ..)| n.as_str()).collect();
             let by = if by.is_empty() { "no node yet".to_owned() } else { by.join(" and ") };
             lines.push(format!("  replica slot {slot}: assigned to {owner}, scraped by {by}"));
-            for (_, _, said) in scrapers.iter().filter(|(_, s, _)| *s == slot as u64) {
-                if let Some(d) = said.as_ref().filter(|d| d["by"] == *owner) {
+            for (_, _, report) in scrapers.iter().filter(|(_, s, _)| *s == slot as u64) {
+                if let Some(d) = report.as_ref().filter(|d| d["by"] == *owner) {
                     let (to, until) = (text(&d["to"]), text(&d["until"]));
                     lines.push(format!(
                         "  replica slot {slot}: moved from {owner}, which had too many samples to scrape, \

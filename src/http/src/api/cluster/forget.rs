@@ -23,7 +23,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         ));
     };
     let (node, name) = (state.node.clone(), name.to_owned());
-    let forgotten = state.run_on_network(async move { Ok::<_, ApiError>(node.forget(&name)) }).await?;
+    let forgotten = state.on_network(async move { node.forget(&name) }).await?;
     let lines = forgotten.map_err(ApiError::bad_data)?;
     Ok(success(&json!({ "lines": [lines] }).to_string(), ResponseNotes::default()))
 }

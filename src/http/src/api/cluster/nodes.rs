@@ -15,25 +15,25 @@ pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
     let data = koios_status::with_status_input(
         &state.querier,
         state.clock.now_ms(),
-        |facts| json!({ "observer": facts.view.me, "nodes": list(facts) }),
+        |status| json!({ "observer": status.view.me, "nodes": list(status) }),
     );
     field_names::answer(data, ResponseNotes::default())
 }
 
 /// All nodes, sorted by name.
-pub(super) fn list(facts: &StatusInput<'_>) -> Value {
-    facts.view.members.values().map(|m| node(facts, m)).collect()
+pub(super) fn list(status: &StatusInput<'_>) -> Value {
+    status.view.members.values().map(|m| node(status, m)).collect()
 }
 
-fn node(facts: &StatusInput<'_>, m: &Member) -> Value {
+fn node(status: &StatusInput<'_>, m: &Member) -> Value {
     let r = &m.record;
     json!({
         "name": m.name,
         "state": m.shown_state(),
         "since": rfc3339(koios_status::since(m)),
         "departure": m.record.departure.to_text(),
-        "reachable": !facts.is_unreached(m) && (m.can_answer() || m.name == facts.view.me),
-        "waitingRequests": (facts.queue)(m).waiting,
+        "reachable": !status.is_unreached(m) && (m.can_answer() || m.name == status.view.me),
+        "waitingRequests": (status.queue)(m).waiting,
         "zone": r.zone,
         "http": r.http.to_string(),
         "grpc": r.rpc.to_string(),
@@ -47,7 +47,7 @@ fn node(facts: &StatusInput<'_>, m: &Member) -> Value {
         "bucket": r.bucket,
         "blocksDigest": format!("{:016x}", r.catalogue),
         "ringHash": format!("{:016x}", r.ring_hash),
-        "agrees": r.ring_hash == facts.view.ring_hash() || m.name == facts.view.me,
+        "agrees": r.ring_hash == status.view.ring_hash() || m.name == status.view.me,
         "copying": r.copies.as_ref().and_then(|c| c.backlog).map(|b| json!({ "bytes": b.bytes, "seconds": b.seconds })),
         "head": {
             "minTime": r.head.min_time,

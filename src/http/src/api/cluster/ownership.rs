@@ -47,9 +47,7 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
 /// `internal` if the task panicked.
 pub(super) async fn slots(state: &ApiState) -> Result<(Vec<(String, Value)>, ResponseNotes), ApiError> {
     let resources = state.api_resources();
-    let peers = state
-        .run_on_network(async move { Ok::<_, ApiError>(resources.peer_reports::<Slots>(&()).await) })
-        .await?;
+    let peers = state.on_network(async move { resources.peer_reports::<Slots>(&()).await }).await?;
     let peers = peers.into_iter().map(|(name, report)| (name, report.map_err(|e| e.to_string())));
     let own = state.calls.call::<Slots>(&()).await.map_err(|e| e.to_string());
     let mut notes = ResponseNotes::default();

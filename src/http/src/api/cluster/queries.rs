@@ -13,7 +13,7 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 const LIMIT: usize = 50;
 
 fn respond((data, warnings): (Value, Vec<String>)) -> HttpResponse {
-    success(&data.to_string(), ResponseNotes { warnings, ..ResponseNotes::default() })
+    success(&data.to_string(), ResponseNotes::of(warnings))
 }
 
 /// Answers GET with the queries that wait or run.
@@ -22,10 +22,7 @@ fn respond((data, warnings): (Value, Vec<String>)) -> HttpResponse {
 /// `internal` if the task panicked.
 pub async fn list(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
     let frontend = state.frontend.clone();
-    state
-        .run_on_network(async move { Ok::<_, ApiError>(frontend.running_queries().await) })
-        .await
-        .map(respond)
+    state.on_network(async move { frontend.running_queries().await }).await.map(respond)
 }
 
 /// Answers GET with what expressions, panels and rules have cost.
@@ -35,10 +32,7 @@ pub async fn list(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> 
 pub async fn statistics(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let (frontend, limit) =
         (state.frontend.clone(), Some(params.limit()?).filter(|n| *n > 0).unwrap_or(LIMIT));
-    state
-        .run_on_network(async move { Ok::<_, ApiError>(frontend.query_statistics(limit).await) })
-        .await
-        .map(respond)
+    state.on_network(async move { frontend.query_statistics(limit).await }).await.map(respond)
 }
 
 /// Answers DELETE by stopping a query.
@@ -47,8 +41,8 @@ pub async fn statistics(state: web::Data<ApiState>, params: Params) -> Result<Ht
 /// `not_found` if it does not run, `forbidden` for that of a rule without the admin API.
 pub async fn stop(state: web::Data<ApiState>, id: web::Path<String>) -> Result<HttpResponse, ApiError> {
     let (frontend, wanted, admin) = (state.frontend.clone(), id.clone(), state.admin);
-    let stopping = async move { Ok::<_, ApiError>(frontend.stop_query(wanted, admin).await) };
-    let (code, message) = match state.run_on_network(stopping).await? {
+    let stopping = async move { frontend.stop_query(wanted, admin).await };
+    let (code, message) = match state.on_network(stopping).await? {
         (StopOutcome::Stopped, _) => return Ok(respond((json!({ "id": *id }), Vec::new()))),
         (StopOutcome::IsRule, _) => (
             ErrorCode::Denied,

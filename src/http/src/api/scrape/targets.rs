@@ -22,19 +22,17 @@ use crate::codec::response::{ApiError, ResponseNotes, success};
 /// `internal` if the task panicked. A node that does not respond results in a warning.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let (data, warnings) = fetch(&state, &params).await?;
-    Ok(success(&data.to_string(), ResponseNotes { warnings, ..ResponseNotes::default() }))
+    Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }
 
 /// `data` of the response, and the warnings.
 pub(crate) async fn fetch(state: &ApiState, params: &Params) -> Result<(Value, Vec<String>), ApiError> {
     let resources = state.api_resources();
-    let ask = ApiResourceRequest::Targets(TargetsRequest::default());
-    let told = state
-        .run_on_network(async move { Ok::<_, ApiError>(resources.all_targets(&ask, &[]).await) })
-        .await?;
+    let resource = ApiResourceRequest::Targets(TargetsRequest::default());
+    let reported = state.on_network(async move { resources.all_targets(&resource, &[]).await }).await?;
     let wanted = params.first("state").unwrap_or("any").to_ascii_lowercase();
     let pool = params.first("scrapePool");
-    Ok((merge(&told.found, &wanted, pool), told.warnings))
+    Ok((merge(&reported.found, &wanted, pool), reported.warnings))
 }
 
 /// Merges reports into `data` of the response. Each report has the name of its node, which is empty for an

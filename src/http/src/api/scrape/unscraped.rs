@@ -17,8 +17,11 @@ use crate::api_resources::ClusterApiResources;
 const SHOWN_MAX: usize = 10_000;
 
 /// A report with the known targets that `reports` do not contain, and warnings.
-pub(crate) async fn report(facts: &ClusterApiResources, reports: &[(String, Value)]) -> (Value, Vec<String>) {
-    let view = facts.querier.view();
+pub(crate) async fn report(
+    resources: &ClusterApiResources,
+    reports: &[(String, Value)],
+) -> (Value, Vec<String>) {
+    let view = resources.querier.view();
     let mut warnings: Vec<String> = view.known.unscraped().iter().map(unscraped_cause).collect();
     let missing = view.known.missing(&view, &keys(reports), SHOWN_MAX + 1);
     if missing.is_empty() {
@@ -30,11 +33,11 @@ pub(crate) async fn report(facts: &ClusterApiResources, reports: &[(String, Valu
         ));
     }
     let missing: TargetKeys = missing.iter().take(SHOWN_MAX).collect();
-    let (told, _) = facts.reports::<Known>(&KnownRequest { keys: missing.to_text() }).await;
+    let (reported, _) = resources.reports::<Known>(&KnownRequest { keys: missing.to_text() }).await;
     let mut left: std::collections::BTreeSet<u64> = missing.iter().collect();
     let mut active = Vec::new();
     for mut entry in
-        told.into_iter().flat_map(|(_, v)| if let Value::Array(list) = v { list } else { Vec::new() })
+        reported.into_iter().flat_map(|(_, v)| if let Value::Array(list) = v { list } else { Vec::new() })
     {
         if let Some(key) = key(&entry).filter(|key| left.remove(key)) {
             entry["lastError"] = Value::from(why(&view, key));

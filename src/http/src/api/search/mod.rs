@@ -108,12 +108,12 @@ async fn all_metadata(
     params: &Params,
     warnings: &mut Vec<String>,
 ) -> Result<Value, ApiError> {
-    let ask = ApiResourceRequest::Metadata(MetricMetadataRequest { limit: -1, ..Default::default() });
+    let resource = ApiResourceRequest::Metadata(MetricMetadataRequest { limit: -1, ..Default::default() });
     let (reports, notes) = super::api_resource_reports::<Metadata>(
         state,
         params,
         metadata::request(None, metadata::FAMILIES_MAX, 1, params.tenants()),
-        ask,
+        resource,
     )
     .await?;
     warnings.extend(notes.warnings);

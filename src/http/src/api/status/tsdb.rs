@@ -34,15 +34,13 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         return Ok(success(&own, ResponseNotes::default()));
     }
     let resources = state.api_resources().for_request(&params);
-    let ask = ApiResourceRequest::Status(TsdbStatisticsRequest { limit: limit as i32, ..Default::default() });
-    let fetch = async move { Ok::<_, ApiError>(resources.endpoint_resources(&ask, &[]).await) };
-    let told = state.run_on_network(fetch).await?;
+    let resource =
+        ApiResourceRequest::Status(TsdbStatisticsRequest { limit: limit as i32, ..Default::default() });
+    let reported =
+        state.on_network(async move { resources.endpoint_resources(&resource, &[]).await }).await?;
     let heads =
-        Vec::from_iter(told.found.iter().filter_map(Value::as_object).flat_map(|heads| heads.values()));
-    Ok(success(
-        &add_up(&heads, limit).to_string(),
-        ResponseNotes { warnings: told.warnings, ..Default::default() },
-    ))
+        Vec::from_iter(reported.found.iter().filter_map(Value::as_object).flat_map(|heads| heads.values()));
+    Ok(success(&add_up(&heads, limit).to_string(), ResponseNotes::of(reported.warnings)))
 }
 
 /// The statistics of several heads as those of one. The values of a label may be the same in all, so the most count.
