@@ -2,7 +2,7 @@
 
 use koios_model::{Labels, LabelsBuilder};
 use koios_promql::{QueryParams, QueryPlan};
-use koios_scrape::parse::{ExpositionFormat, ParseOptions, ParsedSample, labels_of_series, parse_with};
+use koios_scrape::parse::{ExpositionFormat, ParseOptions, ParsedSample, labels_of_series, parse};
 use koios_template::{AlertData, Environment, Sample, SampleValue, Template};
 
 fn bytes(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -26,7 +26,7 @@ pub fn scrape(format: ExpositionFormat, input: &[u8]) -> bool {
         let _ = labels_of_series(s.series, s.kind, &mut LabelsBuilder::new());
     };
     let options = |on| ParseOptions { native: on, convert_classic: on, classic: on, start_timestamps: on };
-    [false, true].map(|on| parse_with(format, input, options(on), &mut sink).is_ok()) == [true; 2]
+    [false, true].map(|on| parse(format, input, options(on), &mut sink).is_ok()) == [true; 2]
 }
 
 pub fn promql_seeds() -> Vec<Vec<u8>> {

@@ -64,7 +64,8 @@ fn main() {
         time("lexer alone", series, bytes, |round| {
             let mut sum = 0.0;
             let mut sink = |s: ParsedSample<'_>| sum += s.value;
-            parse(ExpositionFormat::Text, bodies[round % 8].as_bytes(), &mut sink).unwrap();
+            parse(ExpositionFormat::Text, bodies[round % 8].as_bytes(), Default::default(), &mut sink)
+                .unwrap();
             black_box(sum);
         });
         for (name, bodies) in [

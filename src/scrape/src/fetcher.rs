@@ -37,7 +37,7 @@ pub struct FetchResult {
 
 /// Gets the metrics of a target in the text format without HTTP. `None` if the target is scraped as usual.
 pub type DirectFetch =
-    Arc<dyn Fn(&Target) -> Option<BoxFuture<'static, Result<Vec<u8>, String>>> + Send + Sync>;
+    Arc<dyn Fn(&Target) -> Option<BoxFuture<'static, Result<Vec<u8>, ScrapeFailure>>> + Send + Sync>;
 
 /// Fetches the metrics of the targets of one job.
 pub struct Fetcher {
@@ -67,24 +67,19 @@ impl Fetcher {
         }
     }
 
-    /// Asks `direct` before each request.
+    /// Tries `direct` before each request.
     #[must_use]
     pub fn with_direct(self, direct: DirectFetch) -> Self {
         Self { direct: Some(direct), ..self }
     }
 
     /// Scrapes a target once. Reuses the memory of `buffer`, which the result returns.
-    pub async fn fetch(&self, target: &Target, buffer: Vec<u8>) -> FetchResult {
-        self.fetch_within(target.timeout_ms, target, buffer).await
-    }
-
-    /// Like `fetch`, with another timeout than the target's, milliseconds.
-    pub async fn fetch_within(&self, timeout_ms: i64, target: &Target, buffer: Vec<u8>) -> FetchResult {
+    pub async fn fetch(&self, target: &Target, timeout_ms: i64, buffer: Vec<u8>) -> FetchResult {
         let start = self.clock.mono_ns();
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
         let body = match tokio::time::timeout(deadline, self.get(target, buffer)).await {
             Ok(body) => body,
-            Err(_) => Err(failed(format!("Get {:?}: context deadline exceeded", target.url))),
+            Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url).into()),
         };
         let seconds = self.clock.mono_ns().saturating_sub(start) as f64 / 1e9;
         FetchResult { body, seconds }
@@ -105,9 +100,9 @@ impl Fetcher {
         buffer: Vec<u8>,
     ) -> Result<(Vec<u8>, ExpositionFormat), ScrapeFailure> {
         if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
-            return Ok((text.await.map_err(failed)?, ExpositionFormat::Text));
+            return Ok((text.await?, ExpositionFormat::Text));
         }
-        let transport = |why: String| failed(format!("Get {:?}: {why}", target.url));
+        let transport = |why: String| format!("Get {:?}: {why}", target.url);
         let request = self
             .client(target)
             .request(Method::GET, &target.url)
@@ -120,19 +115,15 @@ impl Fetcher {
             .header(TIMEOUT_HEADER, (target.timeout_ms as f64 / 1000.0).to_string());
         let response = request.send().await.map_err(|e| transport(reason(&e)))?;
         if response.status() != reqwest::StatusCode::OK {
-            return Err(failed(format!("server returned HTTP status {}", response.status())));
+            return Err(format!("server returned HTTP status {}", response.status()).into());
         }
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let format = ExpositionFormat::from_content_type(content_type, self.fallback);
         let body = read_into(response, self.body_limit, buffer).await?;
-        // A target that has nothing to say yet is up, whatever the content type.
-        let format = if body.is_empty() { ExpositionFormat::Text } else { format.map_err(failed)? };
+        // A target that has no metrics yet is up, whatever the content type.
+        let format = if body.is_empty() { ExpositionFormat::Text } else { format? };
         Ok((body, format))
     }
-}
-
-fn failed(cause: String) -> ScrapeFailure {
-    ScrapeFailure { cause, too_big: false }
 }
 
 impl From<BodyError> for ScrapeFailure {
@@ -142,7 +133,7 @@ impl From<BodyError> for ScrapeFailure {
 }
 
 /// Value of `Accept`: best format first, with weights decreasing from 0.6 (as in Prometheus).
-pub fn accept_header(protocols: &[ScrapeProtocol], escaping: EscapingScheme) -> String {
+fn accept_header(protocols: &[ScrapeProtocol], escaping: EscapingScheme) -> String {
     let mut parts = Vec::new();
     let mut weight = 6;
     for protocol in protocols {

@@ -64,7 +64,6 @@ pub struct FileDiscovery {
     origins: BTreeMap<PathBuf, PathBuf>,
     refresh_ms: i64,
     good: BTreeMap<PathBuf, Vec<TargetGroup>>,
-    last: Option<Vec<TargetGroup>>,
 }
 
 impl FileDiscovery {
@@ -95,17 +94,16 @@ impl FileDiscovery {
                 }
                 Err(cause) => {
                     // A deleted file loses its targets; an invalid one keeps them.
-                    if let Some(groups) = self.good.remove(&path).filter(|_| path.exists()) {
-                        good.insert(path.clone(), groups);
+                    if let Some(groups) = self.good.get(&path).filter(|_| path.exists()) {
+                        good.insert(path.clone(), groups.clone());
                     }
                     update.problems.push(FileProblem { path, cause });
                 }
             }
         }
+        update.groups = good.values().flatten().cloned().collect();
+        update.changed = !self.good.values().flatten().eq(&update.groups);
         self.good = good;
-        update.groups = self.good.values().flatten().cloned().collect();
-        update.changed = self.last.as_ref() != Some(&update.groups);
-        self.last = Some(update.groups.clone());
         update
     }
 
@@ -120,28 +118,38 @@ impl FileDiscovery {
     ///
     /// # Errors
     /// Those of the operating system.
-    pub fn watch(&self, changed: impl Fn() + Send + 'static) -> Result<FileWatch, String> {
+    pub fn watch(&self, changed: impl Fn() + Send + 'static) -> Result<FileWatch, WatchError> {
         let on_event = move |event: notify::Result<notify::Event>| {
             if event.is_ok_and(|e| !e.kind.is_access()) {
                 changed();
             }
         };
-        let mut watcher = notify::recommended_watcher(on_event).map_err(|e| e.to_string())?;
+        let mut watcher = notify::recommended_watcher(on_event)?;
         let mut dirs: Vec<&Path> = self.patterns.iter().filter_map(|p| p.parent()).collect();
         dirs.sort_unstable();
         dirs.dedup();
         for dir in dirs {
             let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-            watcher.watch(dir, RecursiveMode::NonRecursive).map_err(|e| format!("{}: {e}", dir.display()))?;
+            watcher
+                .watch(dir, RecursiveMode::NonRecursive)
+                .map_err(|e| WatchError::Directory(dir.to_owned(), e))?;
         }
-        Ok(FileWatch { _watcher: watcher })
+        Ok(watcher)
     }
 }
 
 /// Watches directories until it is dropped.
-#[derive(Debug)]
-pub struct FileWatch {
-    _watcher: RecommendedWatcher,
+pub type FileWatch = RecommendedWatcher;
+
+/// Why files cannot be watched.
+#[derive(Debug, thiserror::Error)]
+pub enum WatchError {
+    /// The operating system gives no notifications.
+    #[error(transparent)]
+    Start(#[from] notify::Error),
+    /// One directory cannot be watched.
+    #[error("{}: {}", .0.display(), .1)]
+    Directory(PathBuf, #[source] notify::Error),
 }
 
 fn read(path: &Path, shown: &Path) -> Result<Vec<TargetGroup>, String> {
@@ -197,7 +205,10 @@ impl<'de> serde::Deserialize<'de> for JsonGroup {
 }
 
 /// Parses groups in the JSON format that target files and HTTP service discovery share.
-pub(crate) fn parse_json(text: &str) -> Result<Vec<StaticGroup>, serde_json::Error> {
+///
+/// # Errors
+/// What is wrong, with line and column.
+pub fn parse_json(text: &str) -> Result<Vec<StaticGroup>, serde_json::Error> {
     // Programs in Go write an empty list as `null`.
     let groups = serde_json::from_str::<Option<Vec<JsonGroup>>>(text)?.unwrap_or_default();
     let convert = |g: JsonGroup| StaticGroup {
@@ -272,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_told_as_the_files_that_they_are_of() {
+    fn copies_are_shown_with_the_paths_of_their_originals() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a.json"), "[{\"targets\":[\"a:1\"]}]").unwrap();
         let origins = [(dir.path().to_owned(), PathBuf::from("targets"))].into();

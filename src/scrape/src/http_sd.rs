@@ -16,7 +16,7 @@ use koios_config::{HttpSd, StaticGroup};
 use koios_model::{Clock, decode_text};
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 use reqwest::{Method, StatusCode};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::file_sd::{group, parse_json};
@@ -78,7 +78,7 @@ impl HttpSdClient {
         }
         let body = read_body(response, ANSWER_MAX).await?;
         let text = decode_text(body).map_err(String::from)?;
-        Ok(parse(&text).map_err(|e| e.to_string())?)
+        Ok(parse_json(&text).map_err(|e| e.to_string())?)
     }
 
     /// Converts the groups to target groups of a job.
@@ -97,51 +97,28 @@ fn is_json(content_type: &str) -> bool {
         && matches!(charset.as_str(), "charset=utf-8" | "charset=\"utf-8\"")
 }
 
-/// Parses groups from their text.
-///
-/// # Errors
-/// What is wrong, with line and column.
-pub fn parse(text: &str) -> serde_json::Result<Vec<StaticGroup>> {
-    parse_json(text)
-}
-
 /// The groups as text. Equal lists have equal texts.
 fn text_of(groups: &[StaticGroup]) -> String {
-    let labels = |g: &StaticGroup| -> Map<String, Value> {
-        g.labels.iter().map(|(n, v)| (n.to_owned(), Value::from(v))).collect()
-    };
-    groups.iter().map(|g| json!({ "targets": g.targets, "labels": labels(g) })).collect::<Value>().to_string()
+    let group = |g: &StaticGroup| json!({ "targets": g.targets, "labels": Value::from_iter(&g.labels) });
+    groups.iter().map(group).collect::<Value>().to_string()
 }
 
-/// The current target list of one source.
+/// The current target list of one source, as text.
 #[derive(Clone, Debug, Default)]
 pub struct SourceTargetList {
-    groups: Arc<Vec<StaticGroup>>,
     text: Arc<str>,
     etag: u64,
 }
 
 impl SourceTargetList {
-    /// Starts with a saved list.
-    pub fn from_saved(groups: Vec<StaticGroup>) -> Self {
-        let mut list = Self::default();
-        list.update(groups);
-        list
-    }
-
     /// Takes a new list. Returns whether it differs from the current one.
-    pub fn update(&mut self, groups: Vec<StaticGroup>) -> bool {
-        let text = text_of(&groups);
+    pub fn update(&mut self, groups: &[StaticGroup]) -> bool {
+        let text = text_of(groups);
         let is_new = *text != *self.text;
         if is_new {
-            (self.etag, self.text, self.groups) = (xxh3_64(text.as_bytes()), text.into(), Arc::new(groups));
+            *self = Self { etag: xxh3_64(text.as_bytes()), text: text.into() };
         }
         is_new
-    }
-
-    /// The target groups.
-    pub fn groups(&self) -> &Arc<Vec<StaticGroup>> {
-        &self.groups
     }
 
     /// The list as text; empty before the first list.
@@ -160,17 +137,17 @@ mod tests {
     use super::*;
 
     fn list(targets: &[&str]) -> Vec<StaticGroup> {
-        parse(&json!([{ "targets": targets }]).to_string()).unwrap()
+        parse_json(&json!([{ "targets": targets }]).to_string()).unwrap()
     }
 
     #[test]
     fn an_empty_list_is_an_answer() {
         let mut current = SourceTargetList::default();
-        assert!(current.update(list(&["a:1"])) && !current.update(list(&["a:1"])));
+        assert!(current.update(&list(&["a:1"])) && !current.update(&list(&["a:1"])));
         let etag = current.etag();
-        assert!(current.update(vec![]) && !current.update(vec![]));
-        assert!(current.groups().is_empty() && current.etag() != etag);
-        assert_eq!(SourceTargetList::from_saved(list(&["a:1"])).etag(), etag);
+        assert!(current.update(&[]) && !current.update(&[]));
+        assert!(&**current.text() == "[]" && current.etag() != etag);
+        assert!(current.update(&list(&["a:1"])) && current.etag() == etag);
     }
 
     #[test]
@@ -186,10 +163,10 @@ mod tests {
             assert_eq!(is_json(kind), good, "{kind:?}");
         }
         let all = r#"[{"targets":["a:1","b:1"],"labels":{"z":"1","a":"ü\""}},{"targets":[]}]"#;
-        let groups = parse(all).unwrap();
-        assert_eq!(parse(&text_of(&groups)).unwrap(), groups);
+        let groups = parse_json(all).unwrap();
+        assert_eq!(parse_json(&text_of(&groups)).unwrap(), groups);
         for bad in ["", "{}", "[null]", r#"[{"target":[]}]"#, r#"[{"targets":[1]}]"#] {
-            assert!(parse(bad).is_err(), "{bad}");
+            assert!(parse_json(bad).is_err(), "{bad}");
         }
     }
 

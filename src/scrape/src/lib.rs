@@ -22,14 +22,14 @@ mod target_cache;
 pub mod target_status;
 
 pub use fetcher::{FetchResult, Fetcher};
-pub use file_sd::{FileDiscovery, FileProblem, FileUpdate, FileWatch, static_groups};
+pub use file_sd::{FileDiscovery, FileWatch, static_groups};
 pub use http_sd::{HttpSdClient, SourceTargetList, source_key};
 pub use ingest::{
-    CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLoopState, ScrapeReport, ScrapedExemplar,
-    ScrapedHistogram, ScrapedSample, SharedFamilies,
+    CacheIndex, IngestSettings, ScrapeBody, ScrapeFailure, ScrapeLoopState, ScrapeReport, ScrapedSample,
+    SharedFamilies,
 };
 pub use native_histogram::NativeHistogram;
-pub use schedule::{current_due, due_after, next_due, schedule_offset, timeout_when_late};
-pub use target::{Target, TargetError, TargetGroup, TargetSet, populate_labels};
+pub use schedule::{due_after, next_due, timeout_when_late};
+pub use target::{Target, TargetGroup, TargetSet, populate_labels};
 pub use target_cache::{GroupList, TargetCache, group_list};
-pub use target_status::{DroppedTarget, TargetHealth, TargetStatus};
+pub use target_status::{TargetHealth, TargetStatus};

@@ -63,9 +63,9 @@ impl NativeHistogram {
 
 /// Maximum resolution of a job's histograms.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct HistogramResolution {
+pub(crate) struct HistogramResolution {
     /// Maximum number of buckets per histogram; 0 for no limit.
-    pub buckets_max: u64,
+    buckets_max: u64,
     /// Highest schema whose bucket bounds are at least the minimum factor apart.
     schema_max: i32,
 }

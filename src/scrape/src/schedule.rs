@@ -2,7 +2,7 @@
 //! scheduled times and use these as timestamps. Nothing is random and nothing is stored.
 
 /// Time after each multiple of the interval (counted from the epoch) at which the target is due, milliseconds.
-pub fn schedule_offset(key: u64, interval_ms: i64) -> i64 {
+fn schedule_offset(key: u64, interval_ms: i64) -> i64 {
     let interval = interval_ms.max(1);
     (key % interval as u64) as i64
 }
@@ -16,7 +16,7 @@ pub fn next_due(key: u64, interval_ms: i64, now_ms: i64) -> i64 {
 }
 
 /// The last scheduled time up to `now_ms`, which is the timestamp of a scrape that starts now.
-pub fn current_due(key: u64, interval_ms: i64, now_ms: i64) -> i64 {
+fn current_due(key: u64, interval_ms: i64, now_ms: i64) -> i64 {
     next_due(key, interval_ms, now_ms) - interval_ms.max(1)
 }
 

@@ -89,12 +89,6 @@ pub enum TargetError {
     BadLabel(String),
 }
 
-impl koios_model::HasErrorCode for TargetError {
-    fn code(&self) -> koios_model::ErrorCode {
-        koios_model::ErrorCode::BadData
-    }
-}
-
 /// Labels before relabelling: those from service discovery, then those of the job.
 fn discovered(target: &Labels, group: &Labels, job: &ScrapeConfig) -> LabelsBuilder {
     let mut b = LabelsBuilder::from_labels(target);
@@ -200,18 +194,9 @@ fn time(b: &LabelsBuilder, name: &str, what: &'static str) -> Result<i64, Target
 }
 
 fn key(job: &str, labels: &Labels, url: &str) -> u64 {
-    let mut bytes = Vec::with_capacity(labels.heap_bytes() + url.len() + job.len());
-    bytes.extend_from_slice(job.as_bytes());
-    bytes.push(0xff);
-    for (name, value) in labels {
-        bytes.extend_from_slice(name.as_bytes());
-        bytes.push(0xff);
-        bytes.extend_from_slice(value.as_bytes());
-        bytes.push(0xff);
-    }
-    bytes.push(0xff);
-    bytes.extend_from_slice(url.as_bytes());
-    xxh3_64(&bytes)
+    let pairs = labels.iter().flat_map(|(name, value)| [name, value]);
+    let parts: Vec<&[u8]> = [job].into_iter().chain(pairs).chain(["", url]).map(str::as_bytes).collect();
+    xxh3_64(&parts.join(&0xff))
 }
 
 /// The URL `scheme://address/path?params`, with parameters sorted by name. `__param_` labels replace the first value of
@@ -315,10 +300,10 @@ pub(crate) fn dropped_max(job: &ScrapeConfig) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn job(lines: &str) -> ScrapeConfig {
+    pub fn job(lines: &str) -> ScrapeConfig {
         let body: String = lines.lines().map(|l| format!("  {l}\n")).collect();
         let text = format!("scrape_configs:\n- job_name: j\n{body}");
         koios_config::parse(&text, "t.yml").unwrap_or_else(|e| panic!("{e}")).scrape_configs.remove(0)
@@ -381,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn relabelling_decides_and_mistakes_are_told() {
+    fn relabelling_decides_and_mistakes_are_reported() {
         let rule = |label: &str, value: &str| {
             job(&format!("relabel_configs: [{{target_label: {label}, replacement: '{value}'}}]"))
         };

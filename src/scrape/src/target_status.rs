@@ -3,7 +3,6 @@
 use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
-use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::ingest::ScrapeReport;
@@ -50,17 +49,6 @@ pub struct TargetStatus {
     pub scrape_interval: String,
     /// Scrape timeout as a Prometheus duration.
     pub scrape_timeout: String,
-}
-
-/// One entry of `droppedTargets`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DroppedTarget {
-    /// Labels before relabelling.
-    #[serde(serialize_with = "labels_map")]
-    pub discovered_labels: Labels,
-    /// Name of the job.
-    pub scrape_pool: String,
 }
 
 /// Go's zero time, which means "never".
@@ -115,11 +103,7 @@ fn global_url(url: &str, external_host: &str) -> String {
 }
 
 fn labels_map<S: Serializer>(labels: &Labels, serializer: S) -> Result<S::Ok, S::Error> {
-    let mut map = serializer.serialize_map(None)?;
-    for (name, value) in labels {
-        map.serialize_entry(name, value)?;
-    }
-    map.end()
+    serializer.collect_map(labels)
 }
 
 #[cfg(test)]

@@ -35,14 +35,19 @@ pub fn fetcher(
         let node = node.filter(|m| m.record.protection != Protection::default())?.clone();
         if node.name == view.me {
             let calls = calls.clone();
-            let fetch =
-                async move { calls.call::<Metrics>(&()).await.map(|text| text.0).map_err(|e| e.to_string()) };
+            let fetch = async move {
+                calls.call::<Metrics>(&()).await.map(|text| text.0).map_err(|e| e.to_string().into())
+            };
             return Some(fetch.boxed());
         }
         let peers = peers.clone();
         let timeout = Duration::from_millis(target.timeout_ms.unsigned_abs());
         let fetch = async move {
-            peers.call::<Metrics>(&node, &(), timeout).await.map(|text| text.0).map_err(|e| e.to_string())
+            peers
+                .call::<Metrics>(&node, &(), timeout)
+                .await
+                .map(|text| text.0)
+                .map_err(|e| e.to_string().into())
         };
         Some(fetch.boxed())
     })

@@ -51,7 +51,7 @@ pub struct DiscoverySetup {
     pub operator: Option<OperatorOptions>,
     /// Gets the text of each PrometheusRule object, by name.
     pub rule_files: watch::Sender<BTreeMap<String, String>>,
-    /// Tells peers which targets this node knows.
+    /// Reports to peers which targets this node knows.
     pub knowledge: Arc<TargetKnowledge>,
     /// Gets the discovered Alertmanagers.
     pub notifier: Arc<Notifier>,
@@ -264,11 +264,11 @@ impl DiscoveredJob {
             );
         }
         let keys = set.active.iter().map(|t| t.key).collect();
-        let is_told = self.mailbox.send(SetJobTargets { config: config.clone(), set }).is_ok();
-        if is_told {
+        let is_sent = self.mailbox.send(SetJobTargets { config: config.clone(), set }).is_ok();
+        if is_sent {
             (self.last, self.keys, self.posted_restarts) = (Some(found), keys, restarts);
         }
-        is_told
+        is_sent
     }
 }
 

@@ -13,8 +13,7 @@ use koios_peer::api_calls::{
 use koios_peer::{CallRefusal, PeerCalls, Raw};
 use serde_json::{Value, json};
 
-use super::{ScrapeLoad, TargetRegistry, target_registry};
-use crate::ingest::head_reports::{labels_json, metadata_json};
+use super::{ScrapeLoad, TargetRegistry};
 
 /// Registers the handlers.
 pub fn register(
@@ -60,16 +59,7 @@ fn target_metadata(targets: &TargetRegistry, request: &TargetMetadataRequest) ->
         Some(text) => koios_promql::parse_selector(text).ok()?,
         None => Vec::new(),
     };
-    let entry = |found: target_registry::TargetMetadata| {
-        let mut entry = metadata_json(&found.metadata);
-        entry["target"] = labels_json(&found.target);
-        if request.metric.is_none() {
-            entry["metric"] = Value::from(found.metric);
-        }
-        entry
-    };
-    let found = targets.target_metadata(&matchers, request.metric.as_deref(), request.limit);
-    Some(found.into_iter().map(entry).collect())
+    Some(targets.target_metadata(&matchers, request.metric.as_deref(), request.limit).into())
 }
 
 /// The labels after each rule. From the rule on that drops the target, they are empty.

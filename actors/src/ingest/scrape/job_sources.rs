@@ -65,7 +65,7 @@ impl JobSources {
         if let Some(Err(err)) = &watch {
             tracing::warn!(
                 job = config.job_name,
-                err,
+                %err,
                 "cannot watch the target files for changes; reading them at every refresh_interval instead"
             );
         }

@@ -20,7 +20,7 @@ pub mod pool;
 pub mod scrape_load;
 mod scrape_metrics;
 mod scrape_writer;
-pub mod scraper;
+mod scraper;
 mod shared_sources;
 pub mod target_knowledge;
 pub mod target_registry;

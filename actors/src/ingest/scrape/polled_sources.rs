@@ -18,7 +18,7 @@ use koios_cluster::join::identity::replace_file;
 use koios_config::{ScrapeConfig, StaticGroup};
 use koios_peer::{CallError, CallRefusal};
 use koios_placement::sd_leadership::{PollAction, SdLeadership};
-use koios_scrape::http_sd::parse;
+use koios_scrape::file_sd::parse_json;
 use koios_scrape::{GroupList, SourceTargetList};
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use parking_lot::Mutex;
@@ -136,17 +136,21 @@ impl PolledSources {
 
     fn open(&self, key: u64, source: Arc<PolledClient>) -> SdSource {
         let path = path(&self.setup.dir, key);
-        let list = match std::fs::read_to_string(&path).map(|text| parse(&text)) {
-            Ok(Ok(groups)) => SourceTargetList::from_saved(groups),
+        let mut list = SourceTargetList::default();
+        let mut targets = GroupList::default();
+        match std::fs::read_to_string(&path).map(|text| parse_json(&text)) {
+            Ok(Ok(groups)) => {
+                list.update(&groups);
+                targets = source.targets(&groups);
+            }
             Ok(Err(err)) => {
                 tracing::warn!(path = %path.display(), %err, "saved target list is corrupted; starting without it");
-                SourceTargetList::default()
             }
-            Err(_) => SourceTargetList::default(),
-        };
+            Err(_) => {}
+        }
         SdSource {
             leadership: SdLeadership::new(key, source.refresh_ms(), self.setup.clock.mono_ns()),
-            targets: source.targets(list.groups()),
+            targets,
             source,
             list,
             is_requesting: false,
@@ -175,11 +179,8 @@ impl PolledSources {
                     // A task of its own, so that a panic is only a failed refresh.
                     let fetch = self.setup.tasks.net().spawn(async move { source.fetch().await });
                     self.setup.tasks.net().spawn(async move {
-                        me.handle_source_response(
-                            key,
-                            now_ns,
-                            fetch.await.unwrap_or_else(|e| Err(e.to_string())),
-                        );
+                        let response = fetch.await.unwrap_or_else(|e| Err(e.to_string()));
+                        me.handle_source_response(key, now_ns, response);
                     });
                 }
                 PollAction::PollLeader(member) => {
@@ -208,7 +209,7 @@ impl PolledSources {
         match response {
             Ok(groups) => {
                 entry.change.spawn(entry.source.clone().wait_for_change());
-                self.update(key, entry, groups);
+                self.update(key, entry, &groups);
             }
             Err(err) => {
                 entry.metrics.failures.inc();
@@ -227,7 +228,7 @@ impl PolledSources {
         let Some(entry) = all.get_mut(&key) else { return };
         entry.is_requesting = false;
         let parsed = response.map_err(|e| e.to_string()).and_then(|response| {
-            let groups = response.list.as_deref().map(parse).transpose().map_err(|e| e.to_string())?;
+            let groups = response.list.as_deref().map(parse_json).transpose().map_err(|e| e.to_string())?;
             Ok((response, groups))
         });
         match parsed {
@@ -238,7 +239,7 @@ impl PolledSources {
                 // The leader's last request has succeeded.
                 entry.error.take_if(|_| leads && heard_ms == tried_ms);
                 if let Some(groups) = groups.filter(|_| is_fresh) {
-                    self.update(key, entry, groups);
+                    self.update(key, entry, &groups);
                 }
             }
             Err(error) => tracing::debug!(
@@ -248,20 +249,17 @@ impl PolledSources {
         }
     }
 
-    fn update(&self, key: u64, entry: &mut SdSource, groups: Vec<StaticGroup>) {
+    fn update(&self, key: u64, entry: &mut SdSource, groups: &[StaticGroup]) {
         if !entry.list.update(groups) {
             return;
         }
-        entry.targets = entry.source.targets(entry.list.groups());
+        entry.targets = entry.source.targets(groups);
         let (path, text) = (path(&self.setup.dir, key), entry.list.text().clone());
         // Not on the threads that serve the network. The order is kept, because there is one request at a
         // time.
         self.setup.tasks.net().spawn_blocking(move || {
-            let kept = std::fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))
-                .map_err(|e| e.to_string())
-                .and_then(|()| replace_file(&path, &text).map_err(|e| e.to_string()));
-            if let Err(error) = kept {
-                tracing::warn!(path = %path.display(), err = error, "could not save the target list to disk");
+            if let Err(err) = replace_file(&path, &text) {
+                tracing::warn!(path = %path.display(), %err, "could not save the target list to disk");
             }
         });
     }

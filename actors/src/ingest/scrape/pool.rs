@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
@@ -21,8 +21,7 @@ use koios_model::{Clock, ReplicaSlot};
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
 use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
-use koios_scrape::{DroppedTarget, Fetcher, IngestSettings, SharedFamilies, Target, TargetSet, TargetStatus};
-use parking_lot::Mutex;
+use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -31,8 +30,8 @@ use super::first_scrapes::FirstScrapes;
 use super::handover_notices::{Covered, CoveredSlots, HandoverNotice, HandoverNotices, SLOTS_PER_MESSAGE};
 use super::peer_messages::PeerNotifier;
 use super::scrape_load::ScrapeLoad;
-use super::scraper::{self, JobContext, Reconfigure, Scraper, ScraperSetup, StopScraper};
-use super::target_registry::{ActiveTarget, JobTargets, SharedStatus, TargetRegistry};
+use super::scraper::{self, JobContext, Reconfigure, Scraper, StopScraper};
+use super::target_registry::{ActiveTarget, JobTargets, TargetRegistry};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, Supervisor};
 use crate::ingest::ShardRouter;
 use koios_scheduler::ComputePool;
@@ -80,20 +79,15 @@ struct ScrapeLoop {
     target: Arc<Target>,
     mailbox: Mailbox<Scraper>,
     supervisor: Supervisor,
-    status: SharedStatus,
-    families: SharedFamilies,
-    /// Scheduled time of the last scrape whose samples were stored, and the last such time that `handover`
-    /// knows.
-    stored: Arc<AtomicI64>,
-    known: i64,
-    /// Number of samples of the last successful scrape.
-    samples: Arc<AtomicI64>,
+    active: Arc<ActiveTarget>,
+    /// The last value of `active.stored` that `handover` knows.
+    known_stored: i64,
 }
 
 /// The actor that decides which targets of one job this node scrapes, and runs their scrapers.
 pub struct ScrapePool {
     name: String,
-    setup: PoolSetup,
+    setup: Arc<PoolSetup>,
     job: Option<(Arc<ScrapeConfig>, Arc<JobContext>, Arc<TargetSet>)>,
     loops: BTreeMap<(u64, ReplicaSlot), ScrapeLoop>,
     handover: ScrapeHandover,
@@ -109,7 +103,7 @@ impl ScrapePool {
     pub fn new(name: String, setup: PoolSetup, exit_guard: ExitGuard) -> Self {
         Self {
             name,
-            setup,
+            setup: Arc::new(setup),
             job: None,
             loops: BTreeMap::new(),
             handover: ScrapeHandover::default(),
@@ -137,8 +131,8 @@ impl ScrapePool {
                 self.loops.insert((key, slot), started);
             }
         }
-        self.stop_and_tell(steps);
-        self.post(&config, &set);
+        self.stop_and_notify(steps);
+        self.publish(config, set);
     }
 
     /// Whether the assignment of targets to nodes may have changed.
@@ -149,9 +143,9 @@ impl ScrapePool {
             || !Arc::ptr_eq(&self.moves, &self.setup.scrape_load.moves())
     }
 
-    /// Stops scrapers, notifies previous owners of slots that are now scraped here, and asks new owners for
-    /// such notices.
-    fn stop_and_tell(&mut self, steps: Vec<HandoverAction>) {
+    /// Stops scrapers, notifies previous owners of slots that are now scraped here, and requests such notices
+    /// from new owners.
+    fn stop_and_notify(&mut self, steps: Vec<HandoverAction>) {
         let mut notices: BTreeMap<String, Vec<HandoverNotice>> = BTreeMap::new();
         let mut requests: BTreeMap<String, Vec<(u64, ReplicaSlot)>> = BTreeMap::new();
         for step in steps {
@@ -186,9 +180,9 @@ impl ScrapePool {
     fn apply_handover(&mut self) -> bool {
         let mut steps = Vec::new();
         for (&(key, slot), l) in &mut self.loops {
-            let stored = l.stored.load(Ordering::Acquire);
-            if stored > l.known {
-                l.known = stored;
+            let stored = l.active.stored.load(Ordering::Acquire);
+            if stored > l.known_stored {
+                l.known_stored = stored;
                 steps.extend(self.handover.scrape_stored(key, slot, stored));
             }
         }
@@ -202,14 +196,14 @@ impl ScrapePool {
             steps.extend(self.handover.wait(self.setup.clock.mono_ns()));
         }
         let ended = steps.iter().any(|s| matches!(s, HandoverAction::Stop { .. }));
-        self.stop_and_tell(steps);
+        self.stop_and_notify(steps);
         ended
     }
 
     /// Reports the load of the slots that are assigned to this node.
     fn report_load(&self) {
         let rate = |l: &ScrapeLoop| {
-            let samples = u32::try_from(l.samples.load(Ordering::Relaxed)).ok()?;
+            let samples = u32::try_from(l.active.samples.load(Ordering::Relaxed)).ok()?;
             Some(f64::from(samples) * 1000.0 / l.target.interval_ms.max(1) as f64)
         };
         let own = self.loops.iter().filter(|((key, slot), _)| !self.handover.is_lingering(*key, *slot));
@@ -218,66 +212,28 @@ impl ScrapePool {
     }
 
     fn open_loop(&self, slot: ReplicaSlot, target: Arc<Target>, job: Arc<JobContext>) -> ScrapeLoop {
-        let status = Arc::new(Mutex::new(TargetStatus::new(&target, &self.setup.external_host)));
-        let families = SharedFamilies::default();
-        let stored = Arc::new(AtomicI64::new(i64::MIN));
-        let samples = Arc::new(AtomicI64::new(scraper::NOT_SCRAPED));
-        let (view, now_ms) = (self.setup.views.borrow().clone(), self.setup.clock.now_ms());
-        let at_once = self.setup.first_scrapes.admit(&view, target.key, target.interval_ms, now_ms);
-        let setup = ScraperSetup {
-            at_once: Arc::new(at_once.into()),
-            job,
-            target: target.clone(),
-            slot,
-            router: self.setup.router.clone(),
-            clock: self.setup.clock.clone(),
-            net: self.setup.net.clone(),
-            pool: self.setup.pool.clone(),
-            status: status.clone(),
-            families: families.clone(),
-            stored: stored.clone(),
-            samples: samples.clone(),
-            registry: self.setup.target_registry.clone(),
-        };
+        let active = ActiveTarget::new(&target, slot, &self.setup.external_host);
+        let view = self.setup.views.borrow().clone();
+        let now_ms = self.setup.clock.now_ms();
+        // Cleared by the first scraper, so that a restart does not repeat the extra scrape.
+        let at_once =
+            AtomicBool::new(self.setup.first_scrapes.admit(&view, target.key, target.interval_ms, now_ms));
         let arbiter = &self.setup.arbiters[(target.key % self.setup.arbiters.len() as u64) as usize];
         let mailbox = Mailbox::new("scraper", scraper::BOUND);
+        let (setup, scraped, shown) = (self.setup.clone(), target.clone(), active.clone());
         let supervisor =
             Supervisor::start(&self.setup.tasks, mailbox.clone(), arbiter.clone(), move |exit_guard| {
-                Scraper::new(setup.clone(), exit_guard)
+                let at_once = at_once.swap(false, Ordering::Relaxed);
+                Scraper::new(setup.clone(), job.clone(), scraped.clone(), shown.clone(), at_once, exit_guard)
             });
-        ScrapeLoop { target, mailbox, supervisor, status, families, stored, known: i64::MIN, samples }
+        ScrapeLoop { target, mailbox, supervisor, active, known_stored: i64::MIN }
     }
 
-    fn post(&self, config: &Arc<ScrapeConfig>, set: &Arc<TargetSet>) {
-        let keep = match config.limits.keep_dropped_targets {
-            0 => usize::MAX,
-            n => n as usize,
-        };
-        let dropped = set
-            .dropped
-            .iter()
-            .take(keep)
-            .map(|l| DroppedTarget { discovered_labels: l.clone(), scrape_pool: self.name.clone() })
-            .collect();
-        let shown = |((key, slot), l): (&(u64, ReplicaSlot), &ScrapeLoop)| ActiveTarget {
-            key: *key,
-            slot: *slot,
-            status: l.status.clone(),
-            families: l.families.clone(),
-        };
-        let (lingering, active): (Vec<_>, Vec<_>) =
-            self.loops.iter().partition(|((key, slot), _)| self.handover.is_lingering(*key, *slot));
-        let board = JobTargets {
-            config: Some(config.clone()),
-            active: active.into_iter().map(shown).collect(),
-            dropped,
-            dropped_count: set.dropped_count,
-            lingering: lingering.into_iter().map(shown).collect(),
-            known: set.clone(),
-            warning: config.discovery_warning(),
-            external_host: self.setup.external_host.clone(),
-        };
-        self.setup.target_registry.set_job(&self.name, board);
+    fn publish(&self, config: Arc<ScrapeConfig>, known: Arc<TargetSet>) {
+        let targets = self.loops.values().map(|l| l.active.clone());
+        let (lingering, active) = targets.partition(|t| self.handover.is_lingering(t.key, t.slot));
+        let external_host = self.setup.external_host.clone();
+        self.setup.target_registry.set_job(JobTargets { config, active, lingering, known, external_host });
     }
 }
 
@@ -357,7 +313,7 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
             // Service discovery can change interval, timeout and histogram options of a target too.
             if let Some(&target) = targets.get(key).filter(|t| !is_same_job || ***t != *l.target) {
                 l.target = Arc::new(target.clone());
-                l.status.lock().reconfigure(target);
+                l.active.status.lock().reconfigure(target);
                 let _ = l.mailbox.send(Reconfigure { job: runtime.clone(), target: l.target.clone() });
             }
         }

@@ -7,56 +7,24 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use koios_model::{Exemplar, ReplicaSlot, is_stale};
+use koios_model::{ReplicaSlot, is_stale};
+use koios_scheduler::compute_pool::ComputeError;
 use koios_scrape::{
     CacheIndex, FetchResult, IngestSettings, NativeHistogram, ScrapeBody, ScrapeLoopState, ScrapeReport,
-    ScrapedExemplar, ScrapedHistogram, ScrapedSample,
+    ScrapedSample, Target,
 };
 use koios_tsdb::{HeadValue, RejectReason};
 
+use super::pool::PoolSetup;
+use super::target_registry::ActiveTarget;
 use crate::ingest::{
-    ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteKey, WriteResult,
+    ExemplarWrite, IngestError, SampleWrite, SeriesId, ShardAffinity, WriteKey, WriteResult,
 };
-use koios_scheduler::ComputePool;
-use koios_scheduler::compute_pool::ComputeError;
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
 const INLINE_SERIES: usize = 5000;
 /// Approximate length of an exposed series, bytes.
 const SERIES_BYTES: usize = 64;
-
-/// Samples of one scrape: floats, then histograms.
-#[derive(Default)]
-struct ScrapeBatch {
-    floats: Vec<ScrapedSample>,
-    histograms: Vec<ScrapedHistogram>,
-}
-
-impl ScrapeBatch {
-    fn len(&self) -> usize {
-        self.floats.len() + self.histograms.len()
-    }
-
-    /// The series of a sample.
-    fn series(&self, at: usize) -> CacheIndex {
-        self.floats.get(at).map_or_else(|| self.histograms[at - self.floats.len()].series, |s| s.series)
-    }
-
-    /// Copies the sample at position `at` of another batch.
-    fn take(&mut self, from: &Self, at: usize) {
-        match from.floats.get(at) {
-            Some(s) => self.floats.push(*s),
-            None => self.histograms.push(from.histograms[at - from.floats.len()].clone()),
-        }
-    }
-}
-
-fn value(h: &NativeHistogram) -> HeadValue {
-    match h {
-        NativeHistogram::Int(h) => HeadValue::Histogram(h.clone()),
-        NativeHistogram::Float(h) => HeadValue::FloatHistogram(h.clone()),
-    }
-}
 
 /// What became of a scrape.
 pub(super) struct ScrapeOutcome {
@@ -72,14 +40,13 @@ pub(super) struct ScrapeOutcome {
 
 /// Parses the scrapes of one target and stores their samples.
 pub(super) struct ScrapeWriter {
-    pub state: ScrapeLoopState,
-    pub slot: ReplicaSlot,
-    /// The target's key: all its series go to one shard.
-    pub source: u64,
-    pub router: ShardRouter,
-    pub pool: ComputePool,
+    setup: Arc<PoolSetup>,
+    state: ScrapeLoopState,
+    slot: ReplicaSlot,
+    /// All series of the target go to one shard.
+    affinity: ShardAffinity,
     /// Samples that are being written.
-    batch: ScrapeBatch,
+    batch: Vec<ScrapedSample>,
     refused: HashMap<RejectReason, u64>,
 }
 
@@ -87,16 +54,18 @@ pub(super) struct ScrapeWriter {
 type Step<T> = Result<(Box<ScrapeWriter>, T), ComputeError>;
 
 impl ScrapeWriter {
-    /// A writer with this cache.
+    /// A writer with an empty cache.
     pub fn new(
-        state: ScrapeLoopState,
-        slot: ReplicaSlot,
-        source: u64,
-        router: ShardRouter,
-        pool: ComputePool,
+        setup: &Arc<PoolSetup>,
+        target: &Target,
+        active: &ActiveTarget,
+        settings: Arc<IngestSettings>,
     ) -> Box<Self> {
-        let (batch, refused) = (ScrapeBatch::default(), HashMap::new());
-        Box::new(Self { state, slot, source, router, pool, batch, refused })
+        let mut state = ScrapeLoopState::new(target.labels.clone(), settings);
+        state.share_families(active.families.clone());
+        let affinity = ShardAffinity::BySource(target.key);
+        let (batch, refused) = Default::default();
+        Box::new(Self { setup: setup.clone(), state, slot: active.slot, affinity, batch, refused })
     }
 
     /// Parses what a target answered to the scrape of `due`, and stores the samples.
@@ -110,22 +79,23 @@ impl ScrapeWriter {
         let series = fetched.body.as_ref().map_or(0, |(bytes, _)| bytes.len() / SERIES_BYTES);
         let read = move |me: &mut Self| {
             me.state.reconfigure(settings);
-            me.batch.floats.clear();
-            let (report, buffer) = match fetched.body {
-                Ok((bytes, format)) => {
-                    let body = ScrapeBody { bytes: &bytes, format };
-                    (me.state.ingest(due, Ok(body), seconds, &mut me.batch.floats), bytes)
-                }
-                Err(failed) => (me.state.ingest(due, Err(failed), seconds, &mut me.batch.floats), Vec::new()),
-            };
-            me.batch.histograms = me.state.take_histograms();
-            let reports = me.split_reports();
-            (report, buffer, reports, me.writes())
+            me.batch.clear();
+            let body = fetched.body.as_ref().map(|(bytes, format)| ScrapeBody { bytes, format: *format });
+            let report = me.state.ingest(due, body.map_err(Clone::clone), seconds, &mut me.batch);
+            // Only new series can be refused because of their number. `up` must show that, so it is written after them.
+            let has_new = me.batch.iter().any(|s| me.state.reference(s.series).is_none());
+            let reports = if has_new { me.state.split_report(&mut me.batch) } else { Vec::new() };
+            (report, fetched.body.map(|(bytes, _)| bytes).unwrap_or_default(), reports, me.writes())
         };
-        let (me, (report, buffer, reports, writes)) = self.compute(series, read).await?;
+        let (me, (report, buffer, mut reports, writes)) = self.compute(series, read).await?;
         let (mut me, mut stored) = me.write(writes).await?;
-        if !reports.is_empty() {
-            let (back, written) = me.write_reports(reports, stored.is_err()).await?;
+        if let Some(up) = reports.first_mut() {
+            if stored.is_err() || me.refused.contains_key(&RejectReason::SeriesLimit) {
+                up.v = 0.0;
+            }
+            me.batch = reports;
+            let writes = me.writes();
+            let (back, written) = me.write(writes).await?;
             (me, stored) = (back, stored.and(written));
         }
         if stored.is_ok() {
@@ -135,35 +105,10 @@ impl ScrapeWriter {
         Ok((me, ScrapeOutcome { report, seconds, stored, refused, buffer }))
     }
 
-    /// Takes the report series out of a batch with new series. Only new series can be refused because of their number.
-    /// `up` must say so, so it is written after them.
-    fn split_reports(&mut self) -> Vec<ScrapedSample> {
-        let is_new = |at| self.state.reference(self.batch.series(at)).is_none();
-        if (0..self.batch.len()).any(is_new) {
-            self.batch.floats.split_off(self.state.report_start(&self.batch.floats))
-        } else {
-            Vec::new()
-        }
-    }
-
-    async fn write_reports(
-        mut self: Box<Self>,
-        mut reports: Vec<ScrapedSample>,
-        failed: bool,
-    ) -> Step<Result<(), IngestError>> {
-        if failed || self.refused.contains_key(&RejectReason::SeriesLimit) {
-            self.state.set_down(&mut reports);
-        }
-        self.batch = ScrapeBatch { floats: reports, histograms: Vec::new() };
-        let writes = self.writes();
-        self.write(writes).await
-    }
-
     /// Writes staleness markers for all series, because the target is gone.
     pub async fn end(self: Box<Self>, at: i64) -> Step<Result<(), IngestError>> {
         let read = move |me: &mut Self| {
-            me.batch = ScrapeBatch::default();
-            me.state.on_target_removed(at, &mut me.batch.floats);
+            me.batch = me.state.on_target_removed(at);
             me.writes()
         };
         let (me, writes) = self.compute(0, read).await?;
@@ -180,7 +125,7 @@ impl ScrapeWriter {
             let done = step(&mut self);
             return Ok((self, done));
         }
-        let pool = self.pool.clone();
+        let pool = self.setup.pool.clone();
         pool.run(move || {
             let done = step(&mut self);
             (self, done)
@@ -188,93 +133,75 @@ impl ScrapeWriter {
         .await
     }
 
+    fn key(&self, series: CacheIndex) -> WriteKey {
+        match self.state.reference(series) {
+            Some(id) => WriteKey::Id(SeriesId(id)),
+            None => WriteKey::Labels(self.slot, self.state.labels_of(series).clone()),
+        }
+    }
+
     /// The current batch, as the storage takes it.
     fn writes(&self) -> Vec<SampleWrite> {
-        let slot = self.slot;
-        let series = |series| match self.state.reference(series) {
-            Some(id) => WriteKey::Id(SeriesId(id)),
-            None => WriteKey::Labels(slot, self.state.labels_of(series).clone()),
+        let write = |s: &ScrapedSample| {
+            let value = match &s.histogram {
+                None => HeadValue::Float(s.v),
+                Some(NativeHistogram::Int(h)) => HeadValue::Histogram(h.clone()),
+                Some(NativeHistogram::Float(h)) => HeadValue::FloatHistogram(h.clone()),
+            };
+            SampleWrite { series: self.key(s.series), t: s.t, v: value.with_start(s.start) }
         };
-        let float = |s: &ScrapedSample| SampleWrite {
-            series: series(s.series),
-            t: s.t,
-            v: HeadValue::Float(s.v).with_start(s.start),
-        };
-        let histogram = |s: &ScrapedHistogram| SampleWrite {
-            series: series(s.series),
-            t: s.t,
-            v: value(&s.h).with_start(s.start),
-        };
-        let floats = self.batch.floats.iter().map(float);
-        floats.chain(self.batch.histograms.iter().map(histogram)).collect()
+        self.batch.iter().map(write).collect()
     }
 
     /// Writes the current batch. If the storage no longer knows the reference of a series, its sample is written again
     /// with labels.
-    async fn write(self: Box<Self>, mut writes: Vec<SampleWrite>) -> Step<Result<(), IngestError>> {
-        let affinity = ShardAffinity::BySource(self.source);
-        let mut me = self;
-        for again in [true, false] {
-            let written = match me.router.write(writes, affinity).await {
+    async fn write(mut self: Box<Self>, mut writes: Vec<SampleWrite>) -> Step<Result<(), IngestError>> {
+        for _ in 0..2 {
+            let written = match self.setup.router.write(writes, self.affinity).await {
                 Ok(written) => written,
-                Err(e) => return Ok((me, Err(e))),
+                Err(e) => return Ok((self, Err(e))),
             };
-            let count = me.batch.len();
-            (me, writes) = me
-                .compute(count, move |me| match me.take_result(&written) {
-                    forgotten if forgotten.len() == 0 => Vec::new(),
-                    forgotten => {
-                        me.batch = forgotten;
-                        me.writes()
-                    }
-                })
-                .await?;
-            if writes.is_empty() || !again {
+            let count = self.batch.len();
+            (self, writes) = self.compute(count, move |me| me.take_result(&written)).await?;
+            if writes.is_empty() {
                 break;
             }
         }
-        Ok((me, Ok(())))
+        Ok((self, Ok(())))
     }
 
-    /// Stores references and counts rejected samples. Returns the samples whose references are no longer known.
-    fn take_result(&mut self, written: &WriteResult) -> ScrapeBatch {
-        for (at, id) in written.ids.iter().enumerate() {
-            if let Some(id) = id {
-                self.state.set_reference(self.batch.series(at), id.0);
-            }
+    /// Stores references and counts rejected samples. The samples whose references are no longer known become the
+    /// current batch, which is returned.
+    fn take_result(&mut self, written: &WriteResult) -> Vec<SampleWrite> {
+        let batch = std::mem::take(&mut self.batch);
+        for (sample, id) in batch.iter().zip(&written.ids).filter(|(_, id)| id.is_some()) {
+            self.state.set_reference(sample.series, id.map(|id| id.0));
         }
-        let mut forgotten = ScrapeBatch::default();
-        for (at, why) in &written.rejected {
-            if *why == RejectReason::UnknownRef {
-                self.state.forget_reference(self.batch.series(*at));
-                forgotten.take(&self.batch, *at);
-            } else if *why == RejectReason::SeriesLimit
-                && self.batch.floats.get(*at).is_some_and(|s| is_stale(s.v))
-            {
+        for &(at, why) in &written.rejected {
+            match why {
+                RejectReason::UnknownRef => {
+                    self.state.set_reference(batch[at].series, None);
+                    self.batch.push(batch[at].clone());
+                }
                 // The end of a series that was never stored.
-            } else {
-                *self.refused.entry(*why).or_default() += 1;
+                RejectReason::SeriesLimit if is_stale(batch[at].v) => {}
+                _ => *self.refused.entry(why).or_default() += 1,
             }
         }
-        forgotten
+        self.writes()
     }
 
     /// Writes the exemplars of a scrape after its samples, because exemplars need existing series.
     async fn write_exemplars(&self) {
-        let exemplars = self.state.exemplars();
-        if exemplars.is_empty() {
+        let exemplars = self.state.exemplars().iter().cloned();
+        let writes: Vec<_> = exemplars
+            .map(|(series, exemplar)| ExemplarWrite { series: self.key(series), exemplar })
+            .collect();
+        if writes.is_empty() {
             return;
         }
-        let write = |e: &ScrapedExemplar| ExemplarWrite {
-            series: match self.state.reference(e.series) {
-                Some(id) => WriteKey::Id(SeriesId(id)),
-                None => WriteKey::Labels(self.slot, self.state.labels_of(e.series).clone()),
-            },
-            exemplar: Exemplar { labels: e.labels.clone(), t: e.t, v: e.value },
-        };
-        let writes = exemplars.iter().map(write).collect();
         let target = self.state.target();
-        match self.router.write_exemplars(writes, ShardAffinity::BySource(self.source)).await {
+        match self.setup.router.write_exemplars(writes, self.affinity).await {
             Ok(written) if written.rejected.is_empty() => {}
             // Exemplars are off, or the target exposes the same ones again. That is normal and not worth a message
             // per scrape.

@@ -7,30 +7,21 @@
 //! markers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
-use koios_model::{Clock, ReplicaSlot};
-use koios_scrape::{
-    FetchResult, Fetcher, IngestSettings, ScrapeFailure, ScrapeLoopState, SharedFamilies, Target, due_after,
-    next_due, timeout_when_late,
-};
+use koios_scrape::{FetchResult, Fetcher, IngestSettings, Target, due_after, next_due, timeout_when_late};
 use koios_tsdb::RejectReason;
-use tokio::runtime::Handle;
 
 use super::failure_log::FailureLog;
+use super::pool::PoolSetup;
 use super::scrape_writer::{ScrapeOutcome, ScrapeWriter};
-use super::target_registry::{SharedStatus, TargetRegistry};
+use super::target_registry::ActiveTarget;
 use crate::actix_ext::{BoundedMessage, ExitGuard};
-use crate::ingest::ShardRouter;
-use koios_scheduler::ComputePool;
 
 /// Bound of the mailbox.
 pub const BOUND: usize = 2;
-
-/// Number of samples of a target that was never scraped.
-pub const NOT_SCRAPED: i64 = -1;
 
 /// Shared by all scrapers of a job.
 pub struct JobContext {
@@ -44,40 +35,14 @@ pub struct JobContext {
     pub failure_log: Option<FailureLog>,
 }
 
-/// Dependencies of a scraper.
-#[derive(Clone)]
-pub struct ScraperSetup {
-    /// Scrape once before the first scheduled time (`first_scrapes`). Cleared then, so a restart does not repeat it.
-    pub at_once: Arc<AtomicBool>,
-    /// Shared by the job.
-    pub job: Arc<JobContext>,
-    /// What is scraped, with its labels after relabelling.
-    pub target: Arc<Target>,
-    /// The replica slot that it writes.
-    pub slot: ReplicaSlot,
-    /// Writes the samples to the shards of this node.
-    pub router: ShardRouter,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
-    /// Runtime for fetching.
-    pub net: Handle,
-    /// For parsing large scrapes.
-    pub pool: ComputePool,
-    /// Result of the last scrape, shown in `/api/v1/targets`.
-    pub status: SharedStatus,
-    /// Metadata of the target's metric families.
-    pub families: SharedFamilies,
-    /// Scheduled time of the last scrape whose samples were stored, milliseconds.
-    pub stored: Arc<AtomicI64>,
-    /// Number of samples of the last successful scrape; `NOT_SCRAPED` before the first scrape.
-    pub samples: Arc<AtomicI64>,
-    /// Has the metrics of scraping.
-    pub registry: Arc<TargetRegistry>,
-}
-
 /// The actor that scrapes one target for one replica slot.
-pub struct Scraper {
-    setup: ScraperSetup,
+pub(super) struct Scraper {
+    setup: Arc<PoolSetup>,
+    job: Arc<JobContext>,
+    target: Arc<Target>,
+    active: Arc<ActiveTarget>,
+    /// Scrape once before the first scheduled time (`first_scrapes`).
+    at_once: bool,
     /// `None` while it stores a scrape.
     writer: Option<Box<ScrapeWriter>>,
     buffer: Vec<u8>,
@@ -96,11 +61,22 @@ pub struct Scraper {
 
 impl Scraper {
     /// A scraper with an empty cache.
-    pub fn new(setup: ScraperSetup, exit_guard: ExitGuard) -> Self {
+    pub fn new(
+        setup: Arc<PoolSetup>,
+        job: Arc<JobContext>,
+        target: Arc<Target>,
+        active: Arc<ActiveTarget>,
+        at_once: bool,
+        exit_guard: ExitGuard,
+    ) -> Self {
         Self {
-            writer: Some(new_writer(&setup)),
-            settings: setup.job.settings.for_target(&setup.target),
+            writer: Some(ScrapeWriter::new(&setup, &target, &active, job.settings.clone())),
+            settings: job.settings.for_target(&target),
             setup,
+            job,
+            target,
+            active,
+            at_once,
             last_start_ns: None,
             timer: None,
             buffer: Vec::new(),
@@ -115,7 +91,7 @@ impl Scraper {
         if self.stopping {
             return;
         }
-        let (target, now) = (&self.setup.target, self.setup.clock.now_ms());
+        let (target, now) = (&self.target, self.setup.clock.now_ms());
         let due = match self.last_start_ns {
             None => next_due(target.key, target.interval_ms, now.max(self.last_due)),
             Some(_) => due_after(target.key, target.interval_ms, self.last_due, now),
@@ -129,29 +105,31 @@ impl Scraper {
         if self.stopping {
             return;
         }
-        let (job, target) = (self.setup.job.clone(), self.setup.target.clone());
+        let (job, target) = (self.job.clone(), self.target.clone());
         let late = self.setup.clock.now_ms() - due;
         if late >= target.interval_ms {
-            // The process was stopped meanwhile. What the target says now belongs to a later time.
+            // The process was stopped meanwhile. What the target exposes now belongs to a later time.
             return self.schedule_next(ctx);
         }
         self.last_due = due;
         let now_ns = self.setup.clock.mono_ns();
         if let Some(last) = self.last_start_ns.replace(now_ns) {
-            self.setup.registry.metrics.record_interval(target.interval_ms, now_ns.saturating_sub(last));
+            self.setup
+                .target_registry
+                .metrics
+                .record_interval(target.interval_ms, now_ns.saturating_sub(last));
         }
         if let Some(cause) = job.refused.clone() {
-            let body = Err(ScrapeFailure { cause, too_big: false });
-            return self.store(due, FetchResult { body, seconds: 0.0 }, ctx);
+            return self.store(due, FetchResult { body: Err(cause.into()), seconds: 0.0 }, ctx);
         }
         let timeout = timeout_when_late(target.timeout_ms, target.interval_ms, late.max(0));
         let buffer = std::mem::take(&mut self.buffer);
-        let work = async move { job.fetcher.fetch_within(timeout, &target, buffer).await };
+        let work = async move { job.fetcher.fetch(&target, timeout, buffer).await };
         let work = self.setup.net.spawn(work);
         ctx.spawn(work.into_actor(self).map(move |fetched, me, ctx| match fetched {
             Ok(fetched) => me.store(due, fetched, ctx),
             Err(e) => {
-                tracing::error!(err = %e, url = me.setup.target.url, "internal error while scraping");
+                tracing::error!(err = %e, url = me.target.url, "internal error while scraping");
                 me.schedule_next(ctx);
             }
         }));
@@ -168,8 +146,9 @@ impl Scraper {
                     me.finish(due, outcome);
                 }
                 Err(e) => {
-                    tracing::error!(err = %e, url = me.setup.target.url, "internal error while scraping");
-                    me.writer = Some(new_writer(&me.setup));
+                    tracing::error!(err = %e, url = me.target.url, "internal error while scraping");
+                    me.writer =
+                        Some(ScrapeWriter::new(&me.setup, &me.target, &me.active, me.settings.clone()));
                 }
             }
             if me.ends {
@@ -183,16 +162,16 @@ impl Scraper {
         let ScrapeOutcome { mut report, seconds, stored, refused, buffer } = outcome;
         self.buffer = buffer;
         match stored {
-            Ok(()) => self.setup.stored.store(due, Ordering::Release),
+            Ok(()) => self.active.stored.store(due, Ordering::Release),
             Err(e) => {
                 report.up = false;
                 report.error = Some(format!("the samples were not stored: {e}"));
             }
         }
-        self.setup.registry.metrics.record_scrape(&report);
+        self.setup.target_registry.metrics.record_scrape(&report);
         for (why, samples) in refused {
-            self.setup.registry.metrics.record_rejected(why, samples);
-            tracing::warn!(url = self.setup.target.url, samples, reason = %why, "samples rejected");
+            self.setup.target_registry.metrics.record_rejected(why, samples);
+            tracing::warn!(url = self.target.url, samples, reason = %why, "samples rejected");
             if why == RejectReason::SeriesLimit {
                 report.up = false;
                 let notice = self.setup.router.series_notice();
@@ -200,21 +179,21 @@ impl Scraper {
                 report.error = Some(format!("{samples} samples were not stored: {why}"));
             }
         }
-        if let (Some(log), Some(error)) = (&self.setup.job.failure_log, &report.error) {
-            log.record(self.setup.clock.now_ms(), &self.setup.target, error);
+        if let (Some(log), Some(error)) = (&self.job.failure_log, &report.error) {
+            log.record(self.setup.clock.now_ms(), &self.target, error);
         }
         // A target that is down keeps its last count, because it will probably have as many samples later.
         let samples = if report.up { report.post_relabel as i64 } else { 0 };
-        if report.up || self.setup.samples.load(Ordering::Relaxed) == NOT_SCRAPED {
-            self.setup.samples.store(samples, Ordering::Relaxed);
+        if report.up || self.active.samples.load(Ordering::Relaxed) < 0 {
+            self.active.samples.store(samples, Ordering::Relaxed);
         }
-        self.setup.status.lock().update(due, seconds, &report);
+        self.active.status.lock().update(due, seconds, &report);
     }
 
     /// Writes the staleness markers of a removed target.
     fn write_end(&mut self, ctx: &mut Context<Self>) {
         let Some(writer) = self.writer.take_if(|_| self.last_due > i64::MIN) else { return };
-        let target = &self.setup.target;
+        let target = &self.target;
         let work = writer.end(next_due(target.key, target.interval_ms, self.last_due));
         ctx.spawn(work.into_actor(self).map(|ended, _, _| {
             let ended = ended.map_err(|e| e.to_string()).and_then(|(_, e)| e.map_err(|e| e.to_string()));
@@ -225,17 +204,11 @@ impl Scraper {
     }
 }
 
-fn new_writer(setup: &ScraperSetup) -> Box<ScrapeWriter> {
-    let mut state = ScrapeLoopState::new(setup.target.labels.clone(), setup.job.settings.clone());
-    state.share_families(setup.families.clone());
-    ScrapeWriter::new(state, setup.slot, setup.target.key, setup.router.clone(), setup.pool.clone())
-}
-
 impl Actor for Scraper {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        if self.setup.at_once.swap(false, Ordering::Relaxed) {
+        if self.at_once {
             self.fetch(self.setup.clock.now_ms(), ctx);
             // The time until the next scrape is no interval.
             self.last_start_ns = None;
@@ -261,10 +234,10 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<Reconfigure>, ctx: &mut Context<Self>) {
-        let has_new_interval = m.body.target.interval_ms != self.setup.target.interval_ms;
+        let has_new_interval = m.body.target.interval_ms != self.target.interval_ms;
         self.settings = m.body.job.settings.for_target(&m.body.target);
-        self.setup.job = m.body.job;
-        self.setup.target = m.body.target;
+        self.job = m.body.job;
+        self.target = m.body.target;
         if has_new_interval {
             self.last_start_ns = None;
             if let Some(timer) = self.timer.take() {
@@ -275,7 +248,7 @@ impl Handler<BoundedMessage<Reconfigure>> for Scraper {
     }
 }
 
-/// Tells a scraper to end.
+/// Ends a scraper.
 pub struct StopScraper {
     /// Write stale markers, because the target disappeared from service discovery. Not set when another node
     /// scrapes it now.

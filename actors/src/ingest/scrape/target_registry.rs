@@ -5,74 +5,64 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 
 use koios_cluster::view::known_targets::TargetKeys;
 use koios_config::ScrapeConfig;
 use koios_model::metadata::MetricMetadata;
 use koios_model::timestamp::rfc3339;
-use koios_model::{Labels, Matcher, ReplicaSlot};
-use koios_scrape::ingest::FamilyMetadata;
-use koios_scrape::{DroppedTarget, SharedFamilies, TargetSet, TargetStatus};
+use koios_model::{Matcher, ReplicaSlot};
+use koios_scrape::{SharedFamilies, Target, TargetSet, TargetStatus};
 use koios_telemetry::MetricWriter;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use super::scrape_metrics::ScrapeMetrics;
+use crate::ingest::head_reports::metadata_json;
 
-/// Result of a target's last scrape, shared with its scraper.
-pub type SharedStatus = Arc<Mutex<TargetStatus>>;
-
-/// A target that is scraped here.
-#[derive(Clone)]
-pub struct ActiveTarget {
+/// A target that is scraped here. Its scraper writes the results; its pool and requests read them.
+pub(super) struct ActiveTarget {
     /// Hash of the target. It selects the nodes that scrape it.
     pub key: u64,
     /// The replica slot for which it is scraped.
     pub slot: ReplicaSlot,
-    /// Result of the last scrape.
-    pub status: SharedStatus,
-    /// Metadata of its metric families.
+    pub status: Mutex<TargetStatus>,
     pub families: SharedFamilies,
+    /// Scheduled time of the last scrape whose samples were stored, milliseconds.
+    pub stored: AtomicI64,
+    /// Number of samples of the last successful scrape; negative before the first scrape.
+    pub samples: AtomicI64,
 }
 
-/// One line of `/api/v1/targets/metadata`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TargetMetadata {
-    /// Labels of the target.
-    pub target: Labels,
-    /// Metric family.
-    pub metric: String,
-    /// Type, help and unit.
-    pub metadata: MetricMetadata,
+impl ActiveTarget {
+    pub fn new(target: &Target, slot: ReplicaSlot, external_host: &str) -> Arc<Self> {
+        Arc::new(Self {
+            key: target.key,
+            slot,
+            status: Mutex::new(TargetStatus::new(target, external_host)),
+            families: SharedFamilies::default(),
+            stored: i64::MIN.into(),
+            samples: (-1).into(),
+        })
+    }
 }
 
 /// The targets of one job.
-#[derive(Clone, Default)]
-pub struct JobTargets {
-    /// The settings with which they are scraped.
-    pub config: Option<Arc<ScrapeConfig>>,
+#[derive(Clone)]
+pub(super) struct JobTargets {
+    pub config: Arc<ScrapeConfig>,
     /// Targets scraped here.
-    pub active: Vec<ActiveTarget>,
-    /// Targets dropped by relabelling, at most `keep_dropped_targets` of them.
-    pub dropped: Vec<DroppedTarget>,
-    /// Number of all dropped targets.
-    pub dropped_count: usize,
+    pub active: Vec<Arc<ActiveTarget>>,
     /// Slots that are now assigned to another node and scraped here until that node has started.
-    pub lingering: Vec<ActiveTarget>,
+    pub lingering: Vec<Arc<ActiveTarget>>,
     /// All targets that service discovery found.
     pub known: Arc<TargetSet>,
     /// Name of this machine in `globalUrl`.
     pub external_host: String,
-    /// Why the job lacks targets.
-    pub warning: Option<String>,
 }
 
 /// The different metadata entries of each family.
 pub type MetadataByFamily = BTreeMap<String, BTreeSet<MetricMetadata>>;
-
-fn to_metadata(f: &FamilyMetadata) -> MetricMetadata {
-    MetricMetadata { kind: f.kind, help: f.help.clone(), unit: f.unit.clone() }
-}
 
 /// The targets of all jobs.
 #[derive(Default)]
@@ -85,8 +75,8 @@ pub struct TargetRegistry {
 
 impl TargetRegistry {
     /// Sets the targets of a job.
-    pub fn set_job(&self, job: &str, board: JobTargets) {
-        self.jobs.lock().insert(job.to_owned(), board);
+    pub(super) fn set_job(&self, targets: JobTargets) {
+        self.jobs.lock().insert(targets.config.job_name.clone(), targets);
     }
 
     /// Replaces the warnings of discovery and logs the new ones.
@@ -103,7 +93,7 @@ impl TargetRegistry {
 
     /// The settings of a job; `None` if this node does not have it.
     pub fn job_config(&self, job: &str) -> Option<Arc<ScrapeConfig>> {
-        self.jobs.lock().get(job)?.config.clone()
+        Some(self.jobs.lock().get(job)?.config.clone())
     }
 
     /// Removes a job that no longer exists.
@@ -140,32 +130,22 @@ impl TargetRegistry {
     pub fn metadata(&self, metric: Option<&str>, limit: usize, per_metric: usize) -> MetadataByFamily {
         let mut out = MetadataByFamily::new();
         for target in self.targets() {
-            let families = target.families.lock();
-            let mut say = |name: &str, family: &FamilyMetadata| {
+            for (name, family) in target.families.lock().select(metric) {
                 if let Some(entries) = out.get_mut(name) {
                     if entries.len() < per_metric {
-                        entries.insert(to_metadata(family));
+                        entries.insert(family.clone());
                     }
                 } else if out.len() < limit && per_metric > 0 {
-                    out.insert(name.to_owned(), [to_metadata(family)].into());
+                    out.insert(name.to_owned(), [family.clone()].into());
                 }
-            };
-            match metric {
-                Some(name) => families.get(name).into_iter().for_each(|f| say(name, f)),
-                None => families.iter().for_each(|(name, f)| say(name, f)),
             }
         }
         out
     }
 
-    /// Metadata by target, of one family or of all, for the targets whose labels match all matchers; at most
-    /// `limit` entries.
-    pub fn target_metadata(
-        &self,
-        matchers: &[Matcher],
-        metric: Option<&str>,
-        limit: usize,
-    ) -> Vec<TargetMetadata> {
+    /// The entries of `/api/v1/targets/metadata`: of one family or of all, for the targets whose labels match all
+    /// matchers; at most `limit`.
+    pub fn target_metadata(&self, matchers: &[Matcher], metric: Option<&str>, limit: usize) -> Vec<Value> {
         let mut out = Vec::new();
         for target in self.targets() {
             let labels = target.status.lock().labels.clone();
@@ -173,21 +153,20 @@ impl TargetRegistry {
                 continue;
             }
             let families = target.families.lock();
-            let mut entries: Vec<(&str, &FamilyMetadata)> = match metric {
-                Some(name) => families.get(name).map(|f| (name, f)).into_iter().collect(),
-                None => families.iter().collect(),
-            };
-            entries.sort_unstable_by_key(|(name, _)| *name);
-            out.extend(entries.into_iter().take(limit - out.len()).map(|(name, f)| TargetMetadata {
-                target: labels.clone(),
-                metric: name.to_owned(),
-                metadata: to_metadata(f),
-            }));
+            let sorted = BTreeMap::from_iter(families.select(metric));
+            for (name, family) in sorted.into_iter().take(limit - out.len()) {
+                let mut entry = metadata_json(family);
+                entry["target"] = Value::from_iter(&labels);
+                if metric.is_none() {
+                    entry["metric"] = Value::from(name);
+                }
+                out.push(entry);
+            }
         }
         out
     }
 
-    fn targets(&self) -> Vec<ActiveTarget> {
+    fn targets(&self) -> Vec<Arc<ActiveTarget>> {
         self.jobs.lock().values().flat_map(|j| j.active.iter().cloned()).collect()
     }
 
@@ -195,16 +174,14 @@ impl TargetRegistry {
     /// Keys are in hexadecimal. `taken` returns the node from which a slot was taken, and until when
     /// (milliseconds); such a slot also has `takenFrom` and `takenUntil`.
     pub fn slots_json(&self, taken: impl Fn(u64, ReplicaSlot) -> Option<(String, i64)>) -> String {
-        let line = |t: ActiveTarget| {
+        let line = |t: Arc<ActiveTarget>| {
             let s = t.status.lock();
-            let labels: Map<String, Value> =
-                s.labels.iter().map(|(n, v)| (n.to_owned(), Value::from(v))).collect();
             let mut entry = json!({
                 "key": format!("{:016x}", t.key),
                 "slot": t.slot.0,
                 "job": s.scrape_pool,
                 "url": s.scrape_url,
-                "labels": labels,
+                "labels": Value::from_iter(&s.labels),
                 "health": s.health,
                 "lastError": s.last_error,
             });
@@ -233,7 +210,7 @@ impl TargetRegistry {
         let jobs = self.jobs.lock().clone();
         let (mut active, mut dropped, mut counts) = (Vec::new(), Vec::new(), Map::new());
         let mut warnings = self.warnings.lock().clone();
-        warnings.extend(jobs.values().filter_map(|job| job.warning.clone()));
+        warnings.extend(jobs.values().filter_map(|job| job.config.discovery_warning()));
         for (name, job) in jobs {
             for (targets, lingering) in [(job.active, false), (job.lingering, true)] {
                 for target in targets {
@@ -245,8 +222,9 @@ impl TargetRegistry {
                     active.push(entry);
                 }
             }
-            dropped.extend(job.dropped.iter().filter_map(|d| serde_json::to_value(d).ok()));
-            counts.insert(name, Value::from(job.dropped_count));
+            let entry = |labels| json!({ "discoveredLabels": Value::from_iter(labels), "scrapePool": name });
+            dropped.extend(job.known.dropped.iter().map(entry));
+            counts.insert(name, Value::from(job.known.dropped_count));
         }
         json!({ "active": active, "dropped": dropped, "droppedCounts": counts, "warnings": warnings })
             .to_string()
@@ -262,51 +240,48 @@ fn entry(status: &TargetStatus, key: u64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use koios_model::Labels;
     use koios_scrape::parse::ExpositionFormat;
     use koios_scrape::{IngestSettings, ScrapeBody, ScrapeLoopState};
 
-    fn target(job: &str, body: &str) -> ActiveTarget {
+    fn job(job: &str, body: &str) -> JobTargets {
         let config = koios_config::ScrapeConfig::named(job, &koios_config::Config::default().global);
         let group = [("__address__", "h:1"), ("job", job)];
         let labels = Labels::from_pairs(group);
         let made = koios_scrape::populate_labels(&labels, &Labels::empty(), &config).unwrap().unwrap();
         let mut state = ScrapeLoopState::new(made.labels.clone(), IngestSettings::from_job(&config));
+        let target = ActiveTarget::new(&made, ReplicaSlot(0), "h");
+        state.share_families(target.families.clone());
         let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
         assert!(state.ingest(1, Ok(view), 0.0, &mut Vec::new()).up);
-        let status = Arc::new(Mutex::new(TargetStatus::new(&made, "h")));
-        ActiveTarget { key: made.key, slot: ReplicaSlot(0), status, families: state.families().clone() }
+        let (lingering, known, external_host) = Default::default();
+        JobTargets { config: config.into(), active: vec![target], lingering, known, external_host }
     }
 
     #[test]
-    fn sayings_are_joined_and_bounded() {
-        let target_registry = TargetRegistry::default();
+    fn metadata_is_joined_and_bounded() {
+        let registry = TargetRegistry::default();
         let entries = ["# HELP a one\n# HELP b x\n", "# HELP a two\n", "# HELP a one\n# TYPE c gauge\n"];
         for (i, body) in entries.iter().enumerate() {
-            let job = format!("j{i}");
-            target_registry
-                .set_job(&job, JobTargets { active: vec![target(&job, body)], ..JobTargets::default() });
+            registry.set_job(job(&format!("j{i}"), body));
         }
-        let all = target_registry.metadata(None, 10, 10);
+        let all = registry.metadata(None, 10, 10);
         assert_eq!(
             all.iter().map(|(n, s)| (n.as_str(), s.len())).collect::<Vec<_>>(),
             [("a", 2), ("b", 1), ("c", 1)]
         );
-        assert_eq!(target_registry.metadata(Some("a"), 10, 1)["a"].len(), 1);
-        assert_eq!(
-            (target_registry.metadata(None, 2, 9).len(), target_registry.metadata(Some("no"), 9, 9).len()),
-            (2, 0)
-        );
-        let one = target_registry.target_metadata(&[Matcher::equal("job", "j0")], None, 9);
-        assert_eq!(one.iter().map(|t| t.metric.as_str()).collect::<Vec<_>>(), ["a", "b"]);
-        assert_eq!(target_registry.target_metadata(&[], Some("a"), 2).len(), 2);
-        assert_eq!(target_registry.target_metadata(&[], None, 0).len(), 0);
-        let slots: Value = serde_json::from_str(
-            &target_registry.slots_json(|key, _| (key == 1).then(|| ("a".to_owned(), 0))),
-        )
-        .unwrap();
+        assert_eq!(registry.metadata(Some("a"), 10, 1)["a"].len(), 1);
+        assert_eq!((registry.metadata(None, 2, 9).len(), registry.metadata(Some("no"), 9, 9).len()), (2, 0));
+        let one = registry.target_metadata(&[Matcher::equal("job", "j0")], None, 9);
+        assert_eq!(one.iter().map(|t| t["metric"].as_str().unwrap()).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(registry.target_metadata(&[], Some("a"), 2).len(), 2);
+        assert_eq!(registry.target_metadata(&[], None, 0).len(), 0);
+        let slots: Value =
+            serde_json::from_str(&registry.slots_json(|key, _| (key == 1).then(|| ("a".to_owned(), 0))))
+                .unwrap();
         assert_eq!((slots.as_array().unwrap().len(), &slots[0]["labels"]["job"]), (3, &Value::from("j0")));
-        assert_eq!((target_registry.slot_counts().0[&0], target_registry.slot_counts().1["j1"]), (3, 1));
-        target_registry.remove("j0");
-        assert!(!target_registry.metadata(None, 9, 9).contains_key("b"));
+        assert_eq!((registry.slot_counts().0[&0], registry.slot_counts().1["j1"]), (3, 1));
+        registry.remove("j0");
+        assert!(!registry.metadata(None, 9, 9).contains_key("b"));
     }
 }

@@ -3,7 +3,7 @@
 use koios_config::ScrapeLimits;
 use koios_model::{Labels, LabelsBuilder};
 
-use super::IngestSettings;
+use super::{IngestSettings, ScrapeFailure};
 use crate::parse::{Kind, ParsedSample, empty_labels, labels_of_series};
 
 /// Prefix for an exposed label whose name a target label uses.
@@ -14,7 +14,7 @@ pub(super) fn sample_labels(
     sample: &ParsedSample<'_>,
     target: &Labels,
     settings: &IngestSettings,
-) -> Result<Option<Labels>, String> {
+) -> Result<Option<Labels>, ScrapeFailure> {
     let mut builder = LabelsBuilder::new();
     labels_of_series(sample.series, sample.kind, &mut builder)?;
     add_target(&mut builder, sample.series, target, settings.honor_labels);
@@ -26,11 +26,11 @@ pub(super) fn sample_labels(
         return Ok(None);
     }
     if labels.metric_name().is_empty() {
-        return Err("missing metric name (__name__ label)".to_owned());
+        return Err("missing metric name (__name__ label)".to_owned().into());
     }
     let scheme = settings.name_scheme;
     if !scheme.metric_ok(labels.metric_name()) || !labels.iter().all(|(n, _)| scheme.label_ok(n)) {
-        return Err(format!("invalid metric name or label names: {labels}"));
+        return Err(format!("invalid metric name or label names: {labels}").into());
     }
     check_limits(&labels, &settings.limits)?;
     Ok(Some(labels))
@@ -98,10 +98,7 @@ fn check_limits(labels: &Labels, limits: &ScrapeLimits) -> Result<(), String> {
 
 /// Labels of an exemplar from its raw label list; `None` when they are invalid.
 pub(super) fn exemplar_labels(raw: &[u8]) -> Option<Labels> {
-    let mut series = Vec::with_capacity(raw.len() + 3);
-    series.extend_from_slice(b"e{");
-    series.extend_from_slice(raw);
-    series.push(b'}');
+    let series = [b"e{", raw, b"}"].concat();
     let mut builder = LabelsBuilder::new();
     labels_of_series(&series, Kind::Unknown, &mut builder).ok()?;
     builder.del(koios_model::METRIC_NAME);

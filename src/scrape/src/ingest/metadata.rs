@@ -7,10 +7,11 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
+use koios_model::metadata::MetricMetadata;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::parse::{Kind, MetadataLine};
+use crate::parse::MetadataLine;
 
 /// Maximum number of families per target.
 const FAMILIES_MAX: usize = 100_000;
@@ -19,25 +20,14 @@ const HELP_MAX: usize = 4096;
 /// Number of scrapes after which a family is removed that is no longer exposed.
 const KEEP_SCRAPES: u32 = 10;
 
-/// Metadata of one family.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FamilyMetadata {
-    /// Metric type, from `TYPE`.
-    pub kind: Kind,
-    /// Help text, from `HELP`.
-    pub help: String,
-    /// Unit, from `UNIT`.
-    pub unit: String,
-    seen: u32,
-}
-
 /// The families of a target, shared by its scrape loop and the API.
 pub type SharedFamilies = Arc<Mutex<FamilyTable>>;
 
 /// Metadata of families by name.
 #[derive(Clone, Debug, Default)]
 pub struct FamilyTable {
-    families: Vec<FamilyMetadata>,
+    /// Each with the number of the last scrape that exposed it.
+    families: Vec<(MetricMetadata, u32)>,
     by_name: HashMap<String, u32>,
     scrape: u32,
     /// Hash and family of each metadata line, for the previous scrape and the current one.
@@ -61,7 +51,7 @@ impl FamilyTable {
         let mut kept = Vec::with_capacity(old.len());
         self.by_name.retain(|_, index| {
             let family = &old[*index as usize];
-            let keep = scrape.wrapping_sub(family.seen) <= KEEP_SCRAPES;
+            let keep = scrape.wrapping_sub(family.1) <= KEEP_SCRAPES;
             if keep {
                 *index = kept.len() as u32;
                 kept.push(family.clone());
@@ -76,7 +66,7 @@ impl FamilyTable {
     pub(super) fn record(&mut self, metadata: MetadataLine<'_>) {
         let hash = hash(metadata);
         if let Some((_, index)) = self.lines.get(self.next.len()).filter(|(h, _)| *h == hash) {
-            self.families[*index as usize].seen = self.scrape;
+            self.families[*index as usize].1 = self.scrape;
             self.next.push((hash, *index));
             return;
         }
@@ -87,13 +77,13 @@ impl FamilyTable {
             None if self.families.len() >= FAMILIES_MAX => return,
             None => {
                 let index = self.families.len() as u32;
-                self.families.push(FamilyMetadata::default());
+                self.families.push(Default::default());
                 self.by_name.insert(name.to_owned(), index);
                 index
             }
         };
-        let family = &mut self.families[index as usize];
-        family.seen = self.scrape;
+        let (family, seen) = &mut self.families[index as usize];
+        *seen = self.scrape;
         match metadata {
             MetadataLine::Kind(_, kind) => family.kind = kind,
             MetadataLine::Help(_, text) => assign(&mut family.help, text),
@@ -104,14 +94,11 @@ impl FamilyTable {
         }
     }
 
-    /// Metadata of one family.
-    pub fn get(&self, name: &str) -> Option<&FamilyMetadata> {
-        self.by_name.get(name).map(|i| &self.families[*i as usize])
-    }
-
-    /// All families, in arbitrary order.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &FamilyMetadata)> {
-        self.by_name.iter().map(|(n, i)| (n.as_str(), &self.families[*i as usize]))
+    /// The family with this name, or else all families in arbitrary order.
+    pub fn select(&self, name: Option<&str>) -> impl Iterator<Item = (&str, &MetricMetadata)> {
+        let one = name.and_then(|name| self.by_name.get_key_value(name));
+        let all = name.is_none().then_some(&self.by_name).into_iter().flatten();
+        one.into_iter().chain(all).map(|(name, i)| (name.as_str(), &self.families[*i as usize].0))
     }
 
     /// Number of families.
@@ -138,7 +125,5 @@ fn assign(to: &mut String, text: &str) {
     while !text.is_char_boundary(end) {
         end -= 1;
     }
-    if *to != text[..end] {
-        text[..end].clone_into(to);
-    }
+    text[..end].clone_into(to);
 }

@@ -14,7 +14,6 @@
 
 mod labels;
 mod metadata;
-mod report_series;
 mod scrape_cache;
 
 #[cfg(test)]
@@ -23,48 +22,41 @@ mod tests;
 use std::sync::Arc;
 
 use koios_config::{NameScheme, RelabelRule, ScrapeConfig, ScrapeLimits};
-use koios_model::{Labels, cooperative, stale_nan};
+use koios_model::metadata::REPORT_SERIES;
+use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative, stale_nan};
 
-pub use metadata::{FamilyMetadata, FamilyTable, SharedFamilies};
-pub use report_series::ReportSeries;
+pub use metadata::{FamilyTable, SharedFamilies};
 pub use scrape_cache::CacheIndex;
 use scrape_cache::{CacheTarget, ScrapeCache};
 
 use crate::native_histogram::{HistogramResolution, NativeHistogram};
 use crate::parse::{
-    self, ExposedExemplar, ExpositionFormat, MetadataLine, OwnedExemplar, ParseOptions, ParsedSample,
-    SampleSink,
+    self, ExposedExemplar, ExpositionFormat, MetadataLine, ParseOptions, ParsedSample, SampleSink,
 };
 use crate::target::Target;
 
-/// Maximum number of exemplars kept per scrape. Others are counted and dropped.
+/// Maximum number of exemplars kept per scrape. Others are dropped.
 const EXEMPLARS_MAX: usize = 10_000;
 /// Samples that are read before other work may come first: about a tenth of a millisecond, or one when all are new.
 const SAMPLES_UNYIELDING: u64 = 1024;
 
+/// Number of report series that are written without `extra_scrape_metrics`.
+const BASIC_REPORT_SERIES: usize = 5;
+
 /// Settings of a job that apply after the fetch.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IngestSettings {
-    /// Whether exposed labels win over target labels.
-    pub honor_labels: bool,
-    /// Whether exposed timestamps are kept.
-    pub honor_timestamps: bool,
-    /// Whether series with exposed timestamps get staleness markers too.
-    pub track_timestamps_staleness: bool,
-    /// Metric relabelling rules.
-    pub metric_relabel: Vec<RelabelRule>,
-    /// Limits per scrape.
-    pub limits: ScrapeLimits,
-    /// Which metric and label names are valid.
-    pub name_scheme: NameScheme,
-    /// Whether to write three more report series.
-    pub extra_scrape_metrics: bool,
-    /// Value of `scrape_timeout_seconds`, in milliseconds.
-    pub timeout_ms: i64,
-    /// Which kinds of histograms are read.
-    pub histograms: ParseOptions,
-    /// Maximum resolution of native histograms.
-    pub resolution: HistogramResolution,
+    honor_labels: bool,
+    honor_timestamps: bool,
+    track_timestamps_staleness: bool,
+    metric_relabel: Vec<RelabelRule>,
+    limits: ScrapeLimits,
+    name_scheme: NameScheme,
+    extra_scrape_metrics: bool,
+    /// For `scrape_timeout_seconds`.
+    timeout_ms: i64,
+    histograms: ParseOptions,
+    resolution: HistogramResolution,
 }
 
 impl IngestSettings {
@@ -105,7 +97,7 @@ impl IngestSettings {
 }
 
 /// A sample to append.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ScrapedSample {
     /// Its series; see `ScrapeLoopState::labels_of` and `reference`.
     pub series: CacheIndex,
@@ -113,34 +105,16 @@ pub struct ScrapedSample {
     pub t: i64,
     /// Value; may be the staleness marker.
     pub v: f64,
+    /// A native histogram, in place of `v`.
+    pub histogram: Option<NativeHistogram>,
     /// Start timestamp, 0 if it is unknown or not wanted.
     pub start: i64,
 }
 
-/// A native histogram to append.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ScrapedHistogram {
-    /// Position of its series in the scrape cache.
-    pub series: CacheIndex,
-    /// Timestamp, milliseconds.
-    pub t: i64,
-    /// Buckets, count and sum.
-    pub h: NativeHistogram,
-    /// Start timestamp, 0 if it is unknown or not wanted.
-    pub start: i64,
-}
-
-/// An exemplar to append.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ScrapedExemplar {
-    /// Position of its series in the scrape cache.
-    pub series: CacheIndex,
-    /// Labels of the exemplar.
-    pub labels: Labels,
-    /// The observed value, in the unit of the metric.
-    pub value: f64,
-    /// Timestamp, milliseconds; the time of the scrape when none is exposed.
-    pub t: i64,
+impl ScrapedSample {
+    fn float(series: CacheIndex, t: i64, v: f64) -> Self {
+        Self { series, t, v, histogram: None, start: 0 }
+    }
 }
 
 /// The body of a scrape.
@@ -152,13 +126,20 @@ pub struct ScrapeBody<'a> {
     pub format: ExpositionFormat,
 }
 
-/// Result of a scrape without a body.
-#[derive(Clone, Debug, PartialEq)]
+/// Why a scrape fails.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{cause}")]
 pub struct ScrapeFailure {
     /// Error message as in Prometheus, shown on /targets.
     pub cause: String,
     /// Whether the body exceeded its size limit.
     pub too_big: bool,
+}
+
+impl From<String> for ScrapeFailure {
+    fn from(cause: String) -> Self {
+        Self { cause, too_big: false }
+    }
 }
 
 /// Result of one scrape.
@@ -178,8 +159,6 @@ pub struct ScrapeReport {
     pub stale: u64,
     /// Number of samples dropped because their series occurred twice.
     pub duplicates: u64,
-    /// Number of exemplars dropped: too many, or with invalid labels.
-    pub exemplars_dropped: u64,
     /// Size of the body in bytes; -1 when it exceeds the limit, 0 after other failures.
     pub body_size: i64,
 }
@@ -191,24 +170,16 @@ pub struct ScrapeLoopState {
     settings: Arc<IngestSettings>,
     cache: ScrapeCache,
     families: SharedFamilies,
-    report: ReportSeries,
-    exemplars: Vec<ScrapedExemplar>,
-    histograms: Vec<ScrapedHistogram>,
+    /// The report series that were written so far, in the order of `REPORT_SERIES`.
+    report_series: Vec<CacheIndex>,
+    exemplars: Vec<(CacheIndex, Exemplar)>,
 }
 
 impl ScrapeLoopState {
     /// The state for a target with these public labels, with an empty cache.
     pub fn new(target: Labels, settings: Arc<IngestSettings>) -> Self {
-        let report = ReportSeries::of(&target);
-        Self {
-            target,
-            settings,
-            cache: ScrapeCache::default(),
-            families: SharedFamilies::default(),
-            report,
-            exemplars: Vec::new(),
-            histograms: Vec::new(),
-        }
+        let (cache, families, report_series, exemplars) = Default::default();
+        Self { target, settings, cache, families, report_series, exemplars }
     }
 
     /// Applies new settings. The labels of exposed series are computed again; which series are live is kept.
@@ -230,14 +201,17 @@ impl ScrapeLoopState {
     ) -> ScrapeReport {
         self.cache.begin();
         self.exemplars.clear();
-        self.histograms.clear();
         let mut report = ScrapeReport::default();
         let start = out.len();
         match outcome {
             Ok(body) => {
                 report.body_size = i64::try_from(body.bytes.len()).unwrap_or(i64::MAX);
                 self.families.lock().begin();
-                report.error = self.read(scheduled_ms, body, out, &mut report);
+                let options = self.settings.histograms;
+                let mut reader = BodyReader { state: self, scheduled_ms, out, report: &mut report };
+                if let Err(e) = parse::parse(body.format, body.bytes, options, &mut reader) {
+                    report.error.get_or_insert(e.to_string());
+                }
             }
             Err(failed) => {
                 report.body_size = if failed.too_big { -1 } else { 0 };
@@ -248,71 +222,53 @@ impl ScrapeLoopState {
         if !report.up {
             out.truncate(start);
             self.exemplars.clear();
-            self.histograms.clear();
             self.cache.undo();
         }
         let before = out.len();
-        self.cache.end(report.up, |series| {
-            out.push(ScrapedSample { series, t: scheduled_ms, v: stale_nan(), start: 0 })
-        });
+        self.cache.end(report.up, |series| out.push(ScrapedSample::float(series, scheduled_ms, stale_nan())));
         report.stale = (out.len() - before) as u64;
-        let limits = self.settings.limits;
-        let extra = self.settings.extra_scrape_metrics.then_some((self.settings.timeout_ms, limits.samples));
-        self.report.write(&mut self.cache, scheduled_ms, seconds, &report, extra, out);
+        self.write_report(scheduled_ms, seconds, &report, out);
         report
     }
 
-    fn read(
-        &mut self,
-        scheduled_ms: i64,
-        body: ScrapeBody<'_>,
-        out: &mut Vec<ScrapedSample>,
-        report: &mut ScrapeReport,
-    ) -> Option<String> {
-        let mut reader = BodyReader {
-            target: &self.target,
-            settings: &self.settings,
-            cache: &mut self.cache,
-            families: &self.families,
-            exemplars: &mut self.exemplars,
-            histograms: &mut self.histograms,
-            scheduled_ms,
-            out,
-            report,
-            error: None,
-        };
-        let parsed = parse::parse_with(body.format, body.bytes, self.settings.histograms, &mut reader);
-        match (reader.error, parsed) {
-            (Some(error), _) => Some(error),
-            (None, Err(e)) => Some(e.to_string()),
-            (None, Ok(())) => None,
+    /// Appends the report series. They have the target's labels and are subject to neither relabelling nor limits.
+    fn write_report(&mut self, t: i64, seconds: f64, report: &ScrapeReport, out: &mut Vec<ScrapedSample>) {
+        let values = [
+            f64::from(u8::from(report.up)),
+            seconds,
+            report.scraped as f64,
+            report.post_relabel as f64,
+            report.series_added as f64,
+            self.settings.timeout_ms as f64 / 1000.0,
+            self.settings.limits.samples as f64,
+            report.body_size as f64,
+        ];
+        let count =
+            if self.settings.extra_scrape_metrics { REPORT_SERIES.len() } else { BASIC_REPORT_SERIES };
+        for name in REPORT_SERIES[..count].iter().skip(self.report_series.len()) {
+            let labels = LabelsBuilder::from_labels(&self.target).set(METRIC_NAME, name).build();
+            self.report_series.push(self.cache.pinned_slot(labels));
         }
+        let samples = self.report_series.iter().zip(values).take(count);
+        out.extend(samples.map(|(series, v)| ScrapedSample::float(*series, t, v)));
     }
 
-    /// Position of the report series in the output of `ingest`. They are at its end.
-    pub fn report_start(&self, samples: &[ScrapedSample]) -> usize {
-        self.report.start(samples)
+    /// Removes the report series from the end of the output of `ingest` and returns them. The first one is `up`.
+    pub fn split_report(&self, samples: &mut Vec<ScrapedSample>) -> Vec<ScrapedSample> {
+        let up = samples.iter().rposition(|s| Some(&s.series) == self.report_series.first());
+        samples.split_off(up.unwrap_or(samples.len()))
     }
 
-    /// Sets `up` to 0 in the samples of the report series, because the storage refused samples of this
-    /// scrape.
-    pub fn set_down(&self, report: &mut [ScrapedSample]) {
-        self.report.set_down(report);
-    }
-
-    /// Ends every series of a target that is gone, including the report series.
-    pub fn on_target_removed(&mut self, now_ms: i64, out: &mut Vec<ScrapedSample>) {
+    /// The staleness markers of every series of a target that is gone, including the report series.
+    pub fn on_target_removed(&mut self, now_ms: i64) -> Vec<ScrapedSample> {
+        let mut ended = Vec::new();
         self.cache.begin();
-        self.cache
-            .end(false, |series| out.push(ScrapedSample { series, t: now_ms, v: stale_nan(), start: 0 }));
-        self.report.end(now_ms, out);
-    }
-
-    /// Clears the state without writing anything, because another node now scrapes this target.
-    pub fn on_ownership_lost(&mut self) {
-        let families = self.families.clone();
-        *families.lock() = FamilyTable::default();
-        *self = Self { families, ..Self::new(self.target.clone(), self.settings.clone()) };
+        self.cache.end(false, |series| ended.push(series));
+        ended
+            .iter()
+            .chain(&self.report_series)
+            .map(|s| ScrapedSample::float(*s, now_ms, stale_nan()))
+            .collect()
     }
 
     /// Labels of a series in the latest output.
@@ -325,34 +281,14 @@ impl ScrapeLoopState {
         self.cache.reference(series)
     }
 
-    /// Stores a storage reference.
-    pub fn set_reference(&mut self, series: CacheIndex, reference: u64) {
-        self.cache.set_reference(series, Some(reference));
+    /// Stores a storage reference, or removes one that the storage no longer knows.
+    pub fn set_reference(&mut self, series: CacheIndex, reference: Option<u64>) {
+        self.cache.set_reference(series, reference);
     }
 
-    /// Removes a storage reference that the storage no longer knows.
-    pub fn forget_reference(&mut self, series: CacheIndex) {
-        self.cache.set_reference(series, None);
-    }
-
-    /// Removes all storage references, because the storage was restarted.
-    pub fn forget_references(&mut self) {
-        self.cache.forget_references();
-    }
-
-    /// Exemplars of the last successful scrape.
-    pub fn exemplars(&self) -> &[ScrapedExemplar] {
+    /// Exemplars of the last scrape. One without an exposed timestamp has that of its sample.
+    pub fn exemplars(&self) -> &[(CacheIndex, Exemplar)] {
         &self.exemplars
-    }
-
-    /// Takes the native histograms of the last scrape. They belong to the same batch as its samples.
-    pub fn take_histograms(&mut self) -> Vec<ScrapedHistogram> {
-        std::mem::take(&mut self.histograms)
-    }
-
-    /// Metadata of the target's metric families. The lock is never held for long.
-    pub fn families(&self) -> &SharedFamilies {
-        &self.families
     }
 
     /// Stores the metadata in a table that others can read.
@@ -373,60 +309,37 @@ impl ScrapeLoopState {
 
 /// Receives parsed samples and produces the output.
 struct BodyReader<'a> {
-    target: &'a Labels,
-    settings: &'a IngestSettings,
-    cache: &'a mut ScrapeCache,
-    families: &'a SharedFamilies,
-    exemplars: &'a mut Vec<ScrapedExemplar>,
-    histograms: &'a mut Vec<ScrapedHistogram>,
+    state: &'a mut ScrapeLoopState,
     scheduled_ms: i64,
     out: &'a mut Vec<ScrapedSample>,
     report: &'a mut ScrapeReport,
-    error: Option<String>,
 }
 
 impl SampleSink for BodyReader<'_> {
     fn expected(&self) -> &[u8] {
-        self.cache.expected()
+        self.state.cache.expected()
     }
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
-        self.families.lock().record(metadata);
+        self.state.families.lock().record(metadata);
     }
 
     #[inline]
     fn sample(&mut self, sample: ParsedSample<'_>) {
         let Some((series, t)) = self.admit(&sample) else { return };
-        self.out.push(ScrapedSample { series, t, v: sample.value, start: self.start_of(&sample) });
-        if let Some(exemplar) = sample.exemplar {
+        let settings = &self.state.settings;
+        let start = sample.start_ms.filter(|_| settings.histograms.start_timestamps).unwrap_or(0);
+        match sample.histogram.map(|h| settings.resolution.apply(h.clone())).transpose() {
+            Ok(histogram) => self.out.push(ScrapedSample { series, t, v: sample.value, histogram, start }),
+            Err(cause) => self.report.error = Some(cause),
+        }
+        for exemplar in sample.exemplars {
             self.exemplar(series, exemplar, t);
-        }
-    }
-
-    fn histogram(&mut self, sample: ParsedSample<'_>, h: NativeHistogram, exemplars: &[OwnedExemplar]) {
-        let Some((series, t)) = self.admit(&sample) else { return };
-        match self.settings.resolution.apply(h) {
-            Ok(h) => self.histograms.push(ScrapedHistogram { series, t, h, start: self.start_of(&sample) }),
-            Err(cause) => {
-                self.error.get_or_insert(cause);
-            }
-        }
-        for e in exemplars {
-            self.exemplar(
-                series,
-                ExposedExemplar { labels: &e.labels, value: e.value, timestamp_ms: e.timestamp_ms },
-                t,
-            );
         }
     }
 }
 
 impl BodyReader<'_> {
-    #[inline]
-    fn start_of(&self, sample: &ParsedSample<'_>) -> i64 {
-        sample.start_ms.filter(|_| self.settings.histograms.start_timestamps).unwrap_or(0)
-    }
-
     /// Series and timestamp of a sample, or `None` when it is not stored.
     #[inline]
     fn admit(&mut self, sample: &ParsedSample<'_>) -> Option<(CacheIndex, i64)> {
@@ -434,23 +347,27 @@ impl BodyReader<'_> {
         if self.report.scraped.is_multiple_of(SAMPLES_UNYIELDING) {
             cooperative::yield_now();
         }
-        let place = if sample.guessed { self.cache.take_expected() } else { self.cache.find(sample.series) };
+        let place = if sample.guessed {
+            self.state.cache.take_expected()
+        } else {
+            self.state.cache.find(sample.series)
+        };
         let place = match place {
             Some(place) => place,
             None => self.create(sample)?,
         };
         let CacheTarget::Slot(series) = place else { return None };
         self.report.post_relabel += 1;
-        let limit = self.settings.limits.samples;
-        if limit > 0 && self.report.post_relabel > limit && self.error.is_none() {
-            self.error = Some("sample limit exceeded".to_owned());
+        let limit = self.state.settings.limits.samples;
+        if limit > 0 && self.report.post_relabel > limit && self.report.error.is_none() {
+            self.report.error = Some("sample limit exceeded".to_owned());
         }
-        if self.error.is_some() {
+        if self.report.error.is_some() {
             return None;
         }
-        let explicit = sample.timestamp_ms.filter(|_| self.settings.honor_timestamps);
-        let tracked = explicit.is_none() || self.settings.track_timestamps_staleness;
-        let first = self.cache.visit(series, tracked);
+        let explicit = sample.timestamp_ms.filter(|_| self.state.settings.honor_timestamps);
+        let tracked = explicit.is_none() || self.state.settings.track_timestamps_staleness;
+        let first = self.state.cache.visit(series, tracked);
         if !first && explicit.is_none() {
             self.report.duplicates += 1;
             return None;
@@ -462,11 +379,11 @@ impl BodyReader<'_> {
     #[cold]
     fn create(&mut self, sample: &ParsedSample<'_>) -> Option<CacheTarget> {
         // After an error such as the sample limit, samples are still counted, but they must not fill the cache.
-        let keep = self.error.is_none();
-        let made = labels::sample_labels(sample, self.target, self.settings);
+        let keep = self.report.error.is_none();
+        let made = labels::sample_labels(sample, &self.state.target, &self.state.settings);
         match made {
-            Err(cause) => {
-                self.error.get_or_insert(cause);
+            Err(failure) => {
+                self.report.error.get_or_insert(failure.cause);
                 None
             }
             Ok(labels) if !keep => {
@@ -475,21 +392,17 @@ impl BodyReader<'_> {
             }
             Ok(labels) => {
                 self.report.series_added += u64::from(labels.is_some());
-                Some(self.cache.insert(sample.series, labels))
+                Some(self.state.cache.insert(sample.series, labels))
             }
         }
     }
 
-    fn exemplar(&mut self, series: CacheIndex, exemplar: ExposedExemplar<'_>, t: i64) {
-        if self.exemplars.len() >= EXEMPLARS_MAX {
-            self.report.exemplars_dropped += 1;
-            return;
+    fn exemplar(&mut self, series: CacheIndex, exposed: &ExposedExemplar, t: i64) {
+        if self.state.exemplars.len() < EXEMPLARS_MAX
+            && let Some(labels) = labels::exemplar_labels(&exposed.labels)
+        {
+            let t = exposed.timestamp_ms.unwrap_or(t);
+            self.state.exemplars.push((series, Exemplar { labels, t, v: exposed.value }));
         }
-        let Some(labels) = labels::exemplar_labels(exemplar.labels) else {
-            self.report.exemplars_dropped += 1;
-            return;
-        };
-        let t = exemplar.timestamp_ms.unwrap_or(t);
-        self.exemplars.push(ScrapedExemplar { series, labels, value: exemplar.value, t });
     }
 }

@@ -109,6 +109,9 @@ impl ScrapeCache {
 
     /// Finds a row by its raw bytes.
     pub(super) fn find(&mut self, raw: &[u8]) -> Option<CacheTarget> {
+        if self.expected() == raw {
+            return self.take_expected();
+        }
         let hash = xxh3_64(raw);
         let rows = &self.rows;
         let same = |i: &u32| rows[*i as usize].as_ref().is_some_and(|r| r.hash == hash && *r.raw == *raw);
@@ -143,7 +146,7 @@ impl ScrapeCache {
     }
 
     /// The slot of a label set; creates it if it is new.
-    pub(super) fn slot_of(&mut self, labels: Labels) -> CacheIndex {
+    fn slot_of(&mut self, labels: Labels) -> CacheIndex {
         let hash = labels.hash64();
         let slots = &self.slots;
         let same = |i: &u32| slots[*i as usize].as_ref().is_some_and(|s| s.labels == labels);
@@ -165,11 +168,13 @@ impl ScrapeCache {
         CacheIndex(index)
     }
 
-    /// Keeps a slot as long as the cache exists.
-    pub(super) fn keep_forever(&mut self, index: CacheIndex) {
+    /// The slot of a label set, which is then kept as long as the cache exists.
+    pub(super) fn pinned_slot(&mut self, labels: Labels) -> CacheIndex {
+        let index = self.slot_of(labels);
         if let Some(slot) = &mut self.slots[index.0 as usize] {
             slot.pinned = true;
         }
+        index
     }
 
     /// Marks a slot as present in this body. Returns true the first time.
@@ -283,12 +288,6 @@ impl ScrapeCache {
     pub(super) fn set_reference(&mut self, index: CacheIndex, reference: Option<u64>) {
         if let Some(Some(slot)) = self.slots.get_mut(index.0 as usize) {
             slot.reference = reference;
-        }
-    }
-
-    pub(super) fn forget_references(&mut self) {
-        for slot in self.slots.iter_mut().flatten() {
-            slot.reference = None;
         }
     }
 }

@@ -3,21 +3,24 @@
 use super::*;
 use koios_model::format::float_f;
 use koios_model::is_stale;
-
-const JOB: &str = "scrape_configs:\n- job_name: j\n";
+use koios_model::metadata::MetricMetadata;
 
 fn state(job_lines: &str) -> ScrapeLoopState {
-    let body: String = job_lines.lines().map(|l| format!("  {l}\n")).collect();
-    let config = koios_config::parse(&format!("{JOB}{body}"), "t.yml").unwrap_or_else(|e| panic!("{e}"));
     let target = Labels::from_pairs([("instance", "i"), ("job", "j")]);
-    ScrapeLoopState::new(target, IngestSettings::from_job(&config.scrape_configs[0]))
+    ScrapeLoopState::new(target, IngestSettings::from_job(&crate::target::tests::job(job_lines)))
+}
+
+fn ingest(s: &mut ScrapeLoopState, t: i64, text: &str) -> (Vec<ScrapedSample>, ScrapeReport) {
+    let mut out = Vec::new();
+    let format =
+        if text.ends_with("# EOF\n") { ExpositionFormat::OpenMetrics } else { ExpositionFormat::Text };
+    let report = s.ingest(t, Ok(ScrapeBody { bytes: text.as_bytes(), format }), 0.25, &mut out);
+    (out, report)
 }
 
 /// Scrapes `text` at `t`. Returns the samples without the report series, and the report.
 fn scrape(s: &mut ScrapeLoopState, t: i64, text: &str) -> (Vec<String>, ScrapeReport) {
-    let mut out = Vec::new();
-    let report =
-        s.ingest(t, Ok(ScrapeBody { bytes: text.as_bytes(), format: ExpositionFormat::Text }), 0.5, &mut out);
+    let (out, report) = ingest(s, t, text);
     (show(s, &out, false), report)
 }
 
@@ -37,20 +40,9 @@ fn show(s: &ScrapeLoopState, out: &[ScrapedSample], reports: bool) -> Vec<String
 }
 
 #[test]
-fn an_empty_label_is_honored() {
-    let mut s = state("honor_labels: true");
-    let mut out = Vec::new();
-    let text = b"a{instance=\"\"} 1\nb{job=\"x\"} 2\nc{d=\"\"} 3\n";
-    s.ingest(1, Ok(ScrapeBody { bytes: text, format: ExpositionFormat::Text }), 0.1, &mut out);
-    let labels: Vec<String> = out[..3].iter().map(|o| s.labels_of(o.series).to_string()).collect();
-    assert_eq!(labels, ["a{job=\"j\"}", "b{instance=\"i\", job=\"x\"}", "c{instance=\"i\", job=\"j\"}"]);
-}
-
-#[test]
 fn report_series_carry_target_labels() {
     let mut s = state("extra_scrape_metrics: true\nsample_limit: 7\nscrape_interval: 10s");
-    let mut out = Vec::new();
-    s.ingest(1000, Ok(ScrapeBody { bytes: b"a 1\nb 2\n", format: ExpositionFormat::Text }), 0.25, &mut out);
+    let (out, _) = ingest(&mut s, 1000, "a 1\nb 2\n");
     let all: Vec<String> =
         out[2..].iter().map(|o| format!("{} {}", s.labels_of(o.series), float_f(o.v))).collect();
     let l = "{instance=\"i\", job=\"j\"}";
@@ -148,18 +140,28 @@ fn two_rows_of_one_series() {
 
 #[test]
 fn label_conflicts() {
-    let body = "a{job=\"x\",exported_job=\"y\",instance=\"z\"} 1\n";
-    let mut s = state("");
-    let mut out = Vec::new();
-    s.ingest(1, Ok(ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text }), 0.0, &mut out);
-    assert_eq!(
-        s.labels_of(out[0].series).to_string(),
-        "a{exported_exported_job=\"x\", exported_instance=\"z\", exported_job=\"y\", instance=\"i\", job=\"j\"}"
-    );
-    let mut s = state("honor_labels: true");
-    out.clear();
-    s.ingest(1, Ok(ScrapeBody { bytes: b"a{job=\"x\"} 1\n", format: ExpositionFormat::Text }), 0.0, &mut out);
-    assert_eq!(s.labels_of(out[0].series).to_string(), "a{instance=\"i\", job=\"x\"}");
+    for (job, series, want) in [
+        (
+            "",
+            r#"a{job="x",exported_job="y",instance="z"}"#,
+            r#"a{exported_exported_job="x", exported_instance="z", exported_job="y", instance="i", job="j"}"#,
+        ),
+        ("honor_labels: true", r#"a{job="x"}"#, r#"a{instance="i", job="x"}"#),
+        ("honor_labels: true", r#"a{instance=""}"#, r#"a{job="j"}"#),
+        ("honor_labels: true", r#"a{d=""}"#, r#"a{instance="i", job="j"}"#),
+    ] {
+        let mut s = state(job);
+        let (out, _) = ingest(&mut s, 1, &format!("{series} 1\n"));
+        assert_eq!(s.labels_of(out[0].series).to_string(), want);
+    }
+}
+
+#[test]
+fn a_converted_histogram_does_not_shift_the_line_that_ends_it() {
+    let mut s = state("convert_classic_histograms_to_nhcb: true\nalways_scrape_classic_histograms: true");
+    let page = |t: i64| format!("# TYPE h histogram\nh_count 1 5\nh_sum 2 {t}\n# TYPE g gauge\ng 3\n");
+    scrape(&mut s, 10, &page(5));
+    assert_eq!(scrape(&mut s, 20, &page(6)).0, ["h_count 1 @5", "h 0 @5", "h_sum 2 @6", "g 3 @20"]);
 }
 
 #[test]
@@ -234,34 +236,27 @@ fn the_cache_does_not_grow_by_refused_samples() {
 #[test]
 fn references_survive_and_labels_stay_valid_for_stale_markers() {
     let mut s = state("");
-    let mut out = Vec::new();
-    s.ingest(1, Ok(ScrapeBody { bytes: b"a 1\nb 1\n", format: ExpositionFormat::Text }), 0.0, &mut out);
+    let (out, _) = ingest(&mut s, 1, "a 1\nb 1\n");
     for (i, o) in out.iter().enumerate() {
         assert_eq!(s.reference(o.series), None);
-        s.set_reference(o.series, 100 + i as u64);
+        s.set_reference(o.series, Some(100 + i as u64));
     }
-    out.clear();
-    s.ingest(2, Ok(ScrapeBody { bytes: b"b 1\n", format: ExpositionFormat::Text }), 0.0, &mut out);
+    let (out, _) = ingest(&mut s, 2, "b 1\n");
     assert_eq!(
         out.iter().map(|o| s.reference(o.series).unwrap()).collect::<Vec<_>>(),
         [101, 100, 102, 103, 104, 105, 106]
     );
-    s.forget_references();
-    assert!(out.iter().all(|o| s.reference(o.series).is_none()));
+    s.set_reference(out[1].series, None);
+    assert_eq!((s.reference(out[1].series), s.labels_of(out[1].series).metric_name()), (None, "a"));
 }
 
 #[test]
-fn leaving_and_removal() {
+fn removal() {
     let mut s = state("");
     scrape(&mut s, 1, "a 1\n");
-    let mut out = Vec::new();
-    s.on_target_removed(9, &mut out);
+    let out = s.on_target_removed(9);
     let shown = show(&s, &out, true);
     assert_eq!((shown[0].as_str(), shown[1].as_str(), shown.len()), ("a stale @9", "up stale @9", 6));
-    let mut s = state("");
-    scrape(&mut s, 1, "a 1\n");
-    s.on_ownership_lost();
-    assert_eq!(scrape(&mut s, 2, "b 1\n").0, ["b 1 @2"]);
 }
 
 #[test]
@@ -279,32 +274,23 @@ fn reconfigured_relabelling_ends_what_it_drops() {
 #[test]
 fn metadata_and_exemplars() {
     let mut s = state("");
-    let body = b"# HELP a_seconds words\n# TYPE a_seconds counter\n# UNIT a_seconds seconds\na_seconds_total 1 # {id=\"7\"} 0.5 3\n# EOF\n";
-    let mut out = Vec::new();
-    s.ingest(1, Ok(ScrapeBody { bytes: body, format: ExpositionFormat::OpenMetrics }), 0.0, &mut out);
-    let family = s.families().lock().get("a_seconds").unwrap().clone();
-    assert_eq!(
-        (family.kind.as_str(), family.help.as_str(), family.unit.as_str()),
-        ("counter", "words", "seconds")
-    );
-    let want = ScrapedExemplar {
-        series: out[0].series,
-        labels: Labels::from_pairs([("id", "7")]),
-        value: 0.5,
-        t: 3000,
+    let body = "# HELP a_seconds words\n# TYPE a_seconds counter\n# UNIT a_seconds seconds\na_seconds_total 1 # {id=\"7\"} 0.5 3\n# EOF\n";
+    let (out, _) = ingest(&mut s, 1, body);
+    let families = s.families.clone();
+    let family = |name| {
+        let show = |(_, f): (_, &MetricMetadata)| format!("{} {} {}", f.kind.as_str(), f.help, f.unit);
+        families.lock().select(Some(name)).map(show).collect::<String>()
     };
-    assert_eq!(s.exemplars(), [want]);
+    assert_eq!(family("a_seconds"), "counter words seconds");
+    let want = Exemplar { labels: Labels::from_pairs([("id", "7")]), t: 3000, v: 0.5 };
+    assert_eq!(s.exemplars(), [(out[0].series, want)]);
     // Changed metadata is updated, and unchanged metadata keeps its family from being removed.
     for t in 2..30 {
         scrape(&mut s, t, "# HELP b one\n# TYPE b gauge\n# HELP c same\n");
     }
     scrape(&mut s, 30, "# HELP b two\n# TYPE b counter\n# HELP c same\n");
-    let families = s.families().clone();
-    let b = families.lock().get("b").unwrap().clone();
-    assert_eq!((b.help.as_str(), b.kind.as_str()), ("two", "counter"));
-    assert!(families.lock().get("a_seconds").is_none());
+    assert_eq!(["b", "a_seconds", "c"].map(family), ["counter two ", "", "unknown same "]);
     assert_eq!(families.lock().len(), 2);
-    assert_eq!(families.lock().get("c").unwrap().help, "same");
     for t in 31..55 {
         scrape(&mut s, t, "");
     }

@@ -14,7 +14,7 @@ use koios_model::{LabelsBuilder, METRIC_NAME};
 use super::number::parse_value;
 use super::protobuf::push_quoted;
 use super::series_text::labels_of_series;
-use super::{Kind, MetadataLine, OwnedExemplar, ParsedSample, SampleSink};
+use super::{ExposedExemplar, Kind, MetadataLine, ParsedSample, SampleSink};
 use crate::native_histogram::NativeHistogram;
 
 /// Kind of a histogram's line.
@@ -35,7 +35,7 @@ struct ClassicHistogramLines {
     sum: f64,
     timestamp_ms: Option<i64>,
     start_ms: Option<i64>,
-    exemplars: Vec<OwnedExemplar>,
+    exemplars: Vec<ExposedExemplar>,
 }
 
 /// Converts histograms for the sink behind it.
@@ -66,19 +66,16 @@ impl<'s, S: SampleSink> ClassicHistogramConverter<'s, S> {
         if c.series.is_empty() || self.exponential == self.family {
             return;
         }
-        if let Some(h) = c.histogram() {
-            let (series, kind) = (&c.series[..], Kind::Histogram);
-            let guessed = self.sink.expected() == series;
-            let sample = ParsedSample {
-                series,
-                value: 0.0,
+        if let Some(histogram) = &c.histogram() {
+            self.sink.sample(ParsedSample {
+                series: &c.series,
+                histogram: Some(histogram),
                 timestamp_ms: c.timestamp_ms,
-                kind,
+                kind: Kind::Histogram,
                 start_ms: c.start_ms,
-                exemplar: None,
-                guessed,
-            };
-            self.sink.histogram(sample, h, &c.exemplars);
+                exemplars: &c.exemplars,
+                ..Default::default()
+            });
         }
     }
 
@@ -95,30 +92,20 @@ impl<'s, S: SampleSink> ClassicHistogramConverter<'s, S> {
             ClassicLine::Count => self.collected.count = Some(sample.value),
             ClassicLine::Sum => self.collected.sum = sample.value,
         }
-        self.collected.exemplars.extend(sample.exemplar.map(|e| OwnedExemplar {
-            labels: e.labels.to_vec(),
-            value: e.value,
-            timestamp_ms: e.timestamp_ms,
-        }));
+        self.collected.exemplars.extend_from_slice(sample.exemplars);
         true
     }
 }
 
+// It predicts no line: the histogram that a line ends is passed on first, and the sink then expects another series.
 impl<S: SampleSink> SampleSink for ClassicHistogramConverter<'_, S> {
-    fn expected(&self) -> &[u8] {
-        if self.keep_classic { self.sink.expected() } else { &[] }
-    }
-
     fn sample(&mut self, sample: ParsedSample<'_>) {
-        let collected = sample.kind == Kind::Histogram && !sample.is_created() && self.collect(&sample);
-        if !collected || self.keep_classic {
-            self.sink.sample(sample);
+        if sample.histogram.is_some() {
+            self.exponential.clone_from(&self.family);
+        } else if sample.kind == Kind::Histogram && self.collect(&sample) && !self.keep_classic {
+            return;
         }
-    }
-
-    fn histogram(&mut self, sample: ParsedSample<'_>, h: NativeHistogram, exemplars: &[OwnedExemplar]) {
-        self.exponential.clone_from(&self.family);
-        self.sink.histogram(sample, h, exemplars);
+        self.sink.sample(sample);
     }
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
@@ -204,34 +191,17 @@ mod tests {
     use koios_model::histogram::BucketSpan;
 
     use super::*;
-    use crate::parse::{ExpositionFormat, ParseOptions, parse_with};
-
-    #[derive(Default)]
-    struct Seen {
-        classic: Vec<String>,
-        native: Vec<(String, NativeHistogram, usize)>,
-    }
-
-    impl SampleSink for Seen {
-        fn sample(&mut self, s: ParsedSample<'_>) {
-            self.classic.push(String::from_utf8_lossy(s.series).into_owned());
-        }
-
-        fn histogram(&mut self, s: ParsedSample<'_>, h: NativeHistogram, exemplars: &[OwnedExemplar]) {
-            self.native.push((String::from_utf8_lossy(s.series).into_owned(), h, exemplars.len()));
-        }
-    }
+    use crate::parse::tests::Seen;
+    use crate::parse::{ExpositionFormat, ParseOptions};
 
     fn convert(text: &str, classic: bool) -> Seen {
-        let mut seen = Seen::default();
         let options = ParseOptions { convert_classic: true, classic, ..ParseOptions::default() };
-        parse_with(ExpositionFormat::OpenMetrics, text.as_bytes(), options, &mut seen).unwrap();
-        seen
+        Seen::of(ExpositionFormat::OpenMetrics, text.as_bytes(), options).unwrap()
     }
 
     const TEXT: &str = "# TYPE h histogram\n\
         h_bucket{a=\"x\",le=\"0.5\"} 0\nh_bucket{a=\"x\",le=\"1\"} 2 # {id=\"7\"} 0.7\nh_bucket{a=\"x\",le=\"+Inf\"} 5\n\
-        h_count{a=\"x\"} 5\nh_sum{a=\"x\"} 9.5\n\
+        h_count{a=\"x\"} 5\nh_sum{a=\"x\"} 9.5\nh_created{a=\"x\"} 1\n\
         h_bucket{a=\"y\",le=\"1\"} 1.5\nh_count{a=\"y\"} 2.5\n\
         h_bucket{a=\"bad\",le=\"1\"} 3\nh_bucket{a=\"bad\",le=\"+Inf\"} 2\n\
         # TYPE other gauge\nother 1\n# EOF\n";
@@ -239,9 +209,12 @@ mod tests {
     #[test]
     fn lines_of_one_histogram_become_one_sample() {
         let seen = convert(TEXT, false);
-        assert_eq!(seen.classic, ["other"]);
-        let [(x, h, exemplars), (y, f, _)] = &seen.native[..] else { panic!("{:?}", seen.native) };
-        assert_eq!((x.as_str(), y.as_str(), *exemplars), ("{\"h\",\"a\"=\"x\"}", "{\"h\",\"a\"=\"y\"}", 1));
+        assert_eq!(seen.classic, ["h_created{a=\"x\"}", "other"]);
+        let [(x, h, exemplars, _), (y, f, ..)] = &seen.native[..] else { panic!("{:?}", seen.native) };
+        assert_eq!(
+            (x.as_str(), y.as_str(), exemplars.len()),
+            ("{\"h\",\"a\"=\"x\"}", "{\"h\",\"a\"=\"y\"}", 1)
+        );
         let NativeHistogram::Int(h) = h else { panic!("{h:?}") };
         assert_eq!(
             (h.count, h.sum, &h.custom_values[..], &h.positive[..]),
@@ -255,6 +228,6 @@ mod tests {
     #[test]
     fn classic_lines_stay_when_asked_for() {
         let seen = convert(TEXT, true);
-        assert_eq!((seen.classic.len(), seen.native.len()), (10, 2));
+        assert_eq!((seen.classic.len(), seen.native.len()), (11, 2));
     }
 }

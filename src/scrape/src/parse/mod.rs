@@ -22,8 +22,8 @@ mod tests;
 use koios_config::ScrapeProtocol;
 
 use crate::native_histogram::NativeHistogram;
-pub use number::{open_metrics_float, parse_value};
-pub use series_text::{empty_labels, labels_of_series};
+pub(crate) use series_text::empty_labels;
+pub use series_text::labels_of_series;
 
 /// Format of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl ExpositionFormat {
     ///
     /// # Errors
     /// The error message of Prometheus when there is no format to use.
-    pub fn from_content_type(
+    pub(crate) fn from_content_type(
         content_type: Option<&str>,
         fallback: Option<ScrapeProtocol>,
     ) -> Result<Self, String> {
@@ -71,21 +71,10 @@ impl ExpositionFormat {
 /// Metric type from a `TYPE` line.
 pub use koios_model::metadata::MetricKind as Kind;
 
-/// An exemplar as exposed. Its labels are not parsed: `a="b",c="d"` without the braces.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ExposedExemplar<'a> {
-    /// Label list as exposed.
-    pub labels: &'a [u8],
-    /// The observed value, in the unit of the metric.
-    pub value: f64,
-    /// Exposed timestamp, milliseconds.
-    pub timestamp_ms: Option<i64>,
-}
-
-/// An exemplar of a native histogram that outlives the parser's buffers. Labels as in `ExposedExemplar`.
+/// An exemplar as exposed.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct OwnedExemplar {
-    /// Label list as exposed.
+pub struct ExposedExemplar {
+    /// Its labels, not parsed: `a="b",c="d"` without the braces.
     pub labels: Vec<u8>,
     /// The observed value, in the unit of the metric.
     pub value: f64,
@@ -107,31 +96,24 @@ pub struct ParseOptions {
 }
 
 /// One sample as exposed.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ParsedSample<'a> {
     /// Name and labels as written in the body; the key of the scrape cache.
     pub series: &'a [u8],
     /// Value. Every NaN becomes the normal NaN.
     pub value: f64,
+    /// A native histogram, in place of `value`.
+    pub histogram: Option<&'a NativeHistogram>,
     /// Exposed timestamp, milliseconds.
     pub timestamp_ms: Option<i64>,
     /// Type of its metric family, from the last `TYPE` line.
     pub kind: Kind,
     /// When counting started, milliseconds, from protobuf or from a `_created` line.
     pub start_ms: Option<i64>,
-    /// The first exemplar.
-    pub exemplar: Option<ExposedExemplar<'a>>,
+    /// Only a native histogram has more than one.
+    pub exemplars: &'a [ExposedExemplar],
     /// Whether `series` equals the series that the sink expected.
     pub guessed: bool,
-}
-
-impl ParsedSample<'_> {
-    /// Whether this is an OpenMetrics `_created` line, whose value is a start time in seconds.
-    pub fn is_created(&self) -> bool {
-        let name = self.series.split(|b| *b == b'{').next().unwrap_or(&[]);
-        matches!(self.kind, Kind::Counter | Kind::Histogram | Kind::GaugeHistogram | Kind::Summary)
-            && name.ends_with(b"_created")
-    }
 }
 
 /// Metadata of a metric family.
@@ -155,9 +137,6 @@ pub trait SampleSink {
 
     /// Takes a sample.
     fn sample(&mut self, sample: ParsedSample<'_>);
-
-    /// Takes a native histogram. The value of `sample` has no meaning.
-    fn histogram(&mut self, _sample: ParsedSample<'_>, _h: NativeHistogram, _exemplars: &[OwnedExemplar]) {}
 
     /// Takes metadata of a metric family.
     fn metadata(&mut self, _metadata: MetadataLine<'_>) {}
@@ -196,18 +175,6 @@ impl ExpositionError {
 /// # Errors
 /// The first format error.
 pub fn parse(
-    format: ExpositionFormat,
-    body: &[u8],
-    sink: &mut impl SampleSink,
-) -> Result<(), ExpositionError> {
-    parse_with(format, body, ParseOptions::default(), sink)
-}
-
-/// As `parse`, with options for histograms.
-///
-/// # Errors
-/// The first format error.
-pub fn parse_with(
     format: ExpositionFormat,
     body: &[u8],
     options: ParseOptions,

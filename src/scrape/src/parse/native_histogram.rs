@@ -6,26 +6,10 @@
 use std::sync::Arc;
 
 use koios_chunk::IntHistogram;
-use koios_model::histogram::{BucketSpan, Buckets, CounterReset, FloatHistogram};
+use koios_model::histogram::{BucketSpan, CounterReset, FloatHistogram};
 use koios_model::protobuf::{FieldIter, each_double, each_uint, unzigzag};
 
 use crate::native_histogram::NativeHistogram;
-
-/// Values of the fields, separate for integers and floats.
-#[derive(Default)]
-struct HistogramFields {
-    count: u64,
-    float_count: f64,
-    sum: f64,
-    schema: i32,
-    zero_threshold: f64,
-    zero_count: u64,
-    float_zero_count: f64,
-    spans: [Vec<BucketSpan>; 2],
-    deltas: [Vec<i64>; 2],
-    counts: [Vec<f64>; 2],
-    native: bool,
-}
 
 fn span(message: &[u8]) -> Result<BucketSpan, String> {
     let mut span = BucketSpan { offset: 0, length: 0 };
@@ -40,111 +24,56 @@ fn span(message: &[u8]) -> Result<BucketSpan, String> {
     Ok(span)
 }
 
-impl HistogramFields {
-    fn read(content: &[u8]) -> Result<Self, String> {
-        let mut parts = Self::default();
-        let mut fields = FieldIter::of(content);
-        while let Some((number, value)) = fields.next()? {
-            match number {
-                1 => parts.count = value.uint()?,
-                2 => parts.sum = value.double()?,
-                4 => parts.float_count = value.double()?,
-                5 => parts.schema = unzigzag(value.uint()?).clamp(-1000, 1000) as i32,
-                6 => parts.zero_threshold = value.double()?,
-                7 => parts.zero_count = value.uint()?,
-                8 => parts.float_zero_count = value.double()?,
-                9 => parts.spans[1].push(span(value.bytes()?)?),
-                10 => each_uint(value, |v| parts.deltas[1].push(unzigzag(v)))?,
-                11 => each_double(value, |v| parts.counts[1].push(v))?,
-                12 => parts.spans[0].push(span(value.bytes()?)?),
-                13 => each_uint(value, |v| parts.deltas[0].push(unzigzag(v)))?,
-                14 => each_double(value, |v| parts.counts[0].push(v))?,
-                _ => {}
-            }
-        }
-        parts.native = !(parts.spans[0].is_empty() && parts.spans[1].is_empty())
-            || parts.zero_threshold > 0.0
-            || parts.zero_count > 0
-            || parts.float_zero_count > 0.0;
-        Ok(parts)
-    }
-
-    fn histogram(self, gauge: bool) -> NativeHistogram {
-        let reset_hint = if gauge { CounterReset::Gauge } else { CounterReset::Unknown };
-        let [positive_spans, negative_spans] = self.spans;
-        let (schema, zero_threshold, sum) = (self.schema, self.zero_threshold, self.sum);
-        if self.float_count > 0.0 || self.float_zero_count > 0.0 {
-            let [positive, negative] = self.counts;
-            return NativeHistogram::Float(Arc::new(FloatHistogram {
-                reset_hint,
-                schema,
-                zero_threshold,
-                zero_count: self.float_zero_count,
-                count: self.float_count,
-                sum,
-                positive: Buckets { spans: positive_spans, counts: positive },
-                negative: Buckets { spans: negative_spans, counts: negative },
-                custom_values: Arc::default(),
-            }));
-        }
-        let [positive, negative] = self.deltas;
-        NativeHistogram::Int(Arc::new(IntHistogram {
-            reset_hint,
-            schema,
-            zero_threshold,
-            zero_count: self.zero_count,
-            count: self.count,
-            sum,
-            positive_spans,
-            positive,
-            negative_spans,
-            negative,
-            custom_values: Arc::default(),
-        }))
-    }
-}
-
 /// Parses the native histogram of a message; `None` when the message has only classic buckets.
 ///
 /// # Errors
 /// An invalid message, or a histogram that contradicts itself.
 pub(super) fn read(content: &[u8], gauge: bool) -> Result<Option<NativeHistogram>, String> {
-    let parts = HistogramFields::read(content)?;
-    if !parts.native {
+    let reset_hint = if gauge { CounterReset::Gauge } else { CounterReset::Unknown };
+    let mut int = IntHistogram { reset_hint, ..IntHistogram::default() };
+    let mut float = FloatHistogram { reset_hint, ..FloatHistogram::default() };
+    let mut fields = FieldIter::of(content);
+    while let Some((number, value)) = fields.next()? {
+        match number {
+            1 => int.count = value.uint()?,
+            2 => int.sum = value.double()?,
+            4 => float.count = value.double()?,
+            5 => int.schema = unzigzag(value.uint()?).clamp(-1000, 1000) as i32,
+            6 => int.zero_threshold = value.double()?,
+            7 => int.zero_count = value.uint()?,
+            8 => float.zero_count = value.double()?,
+            9 => int.negative_spans.push(span(value.bytes()?)?),
+            10 => each_uint(value, |v| int.negative.push(unzigzag(v)))?,
+            11 => each_double(value, |v| float.negative.counts.push(v))?,
+            12 => int.positive_spans.push(span(value.bytes()?)?),
+            13 => each_uint(value, |v| int.positive.push(unzigzag(v)))?,
+            14 => each_double(value, |v| float.positive.counts.push(v))?,
+            _ => {}
+        }
+    }
+    let has_spans = !int.positive_spans.is_empty() || !int.negative_spans.is_empty();
+    if !(has_spans || int.zero_threshold > 0.0 || int.zero_count > 0 || float.zero_count > 0.0) {
         return Ok(None);
     }
-    let h = parts.histogram(gauge);
-    h.validate()?;
-    Ok(Some(h))
+    let histogram = if float.count > 0.0 || float.zero_count > 0.0 {
+        float.positive.spans = int.positive_spans;
+        float.negative.spans = int.negative_spans;
+        let IntHistogram { schema, zero_threshold, sum, .. } = int;
+        NativeHistogram::Float(Arc::new(FloatHistogram { schema, zero_threshold, sum, ..float }))
+    } else {
+        NativeHistogram::Int(Arc::new(int))
+    };
+    histogram.validate()?;
+    Ok(Some(histogram))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{Pb, delimited, pb};
-    use super::super::{ExpositionFormat, OwnedExemplar, ParseOptions, ParsedSample, SampleSink, parse_with};
+    use koios_chunk::varint::zigzag as z;
+
+    use super::super::tests::{Pb, Seen, delimited, pb};
+    use super::super::{ExpositionError, ExpositionFormat, ParseOptions};
     use super::*;
-
-    #[derive(Default)]
-    struct Seen {
-        classic: Vec<String>,
-        native: Vec<(String, NativeHistogram, Vec<OwnedExemplar>, Option<i64>)>,
-    }
-
-    impl SampleSink for Seen {
-        fn sample(&mut self, s: ParsedSample<'_>) {
-            self.classic.push(String::from_utf8_lossy(s.series).into_owned());
-        }
-
-        fn histogram(&mut self, s: ParsedSample<'_>, h: NativeHistogram, exemplars: &[OwnedExemplar]) {
-            let series = String::from_utf8_lossy(s.series).into_owned();
-            self.native.push((series, h, exemplars.to_vec(), s.start_ms));
-        }
-    }
-
-    /// Encodes a signed number as zig-zag.
-    fn z(v: i64) -> u64 {
-        (v << 1 ^ v >> 63) as u64
-    }
 
     fn span(offset: i64, length: u64) -> Pb {
         pb().int(1, z(offset)).int(2, length)
@@ -154,11 +83,12 @@ mod tests {
         delimited(vec![pb().bytes(1, b"h").int(3, kind).msg(4, pb().msg(7, histogram))])
     }
 
-    fn read(body: &[u8], native: bool, classic: bool) -> Result<Seen, String> {
-        let mut seen = Seen::default();
-        let options = ParseOptions { native, classic, ..ParseOptions::default() };
-        parse_with(ExpositionFormat::Protobuf, body, options, &mut seen).map_err(|e| e.to_string())?;
-        Ok(seen)
+    fn read(body: &[u8], native: bool, classic: bool) -> Result<Seen, ExpositionError> {
+        Seen::of(
+            ExpositionFormat::Protobuf,
+            body,
+            ParseOptions { native, classic, ..ParseOptions::default() },
+        )
     }
 
     /// A histogram with 2 in the zero bucket, 1, 3 and 2 in the buckets 1..=3, and 4 in bucket -2.
@@ -168,7 +98,7 @@ mod tests {
         let time = pb().int(1, 5);
         let exemplar = |dated: bool| {
             let e = pb().msg(1, pb().bytes(1, b"id").bytes(2, b"7")).double(2, 1.5);
-            if dated { e.msg(3, time_of(5)) } else { e }
+            if dated { e.msg(3, pb().int(1, 5)) } else { e }
         };
         pb().int(1, 12)
             .double(2, 4.5)
@@ -184,10 +114,6 @@ mod tests {
             .msg(15, time)
             .msg(16, exemplar(true))
             .msg(16, exemplar(false))
-    }
-
-    fn time_of(seconds: u64) -> Pb {
-        pb().int(1, seconds)
     }
 
     #[test]
@@ -256,7 +182,7 @@ mod tests {
     #[test]
     fn contradictions_fail_the_scrape_and_say_why() {
         let missing = pb().int(1, 12).msg(12, span(1, 3)).int(13, z(1));
-        let why = read(&family(4, missing), true, false).err().unwrap();
+        let why = read(&family(4, missing), true, false).err().unwrap().cause;
         assert!(why.contains("histogram \"h\"") && why.contains("buckets"), "{why}");
         let negative = pb().int(1, 1).msg(12, span(1, 1)).int(13, z(-1));
         assert!(read(&family(4, negative), true, false).is_err());

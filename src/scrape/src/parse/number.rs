@@ -12,7 +12,7 @@ const POWERS: [f64; 23] = [
 
 /// Parses a sample value: everything that Go's `ParseFloat` accepts, except hexadecimal. NaN becomes the normal NaN.
 #[inline]
-pub fn parse_value(text: &[u8]) -> Option<f64> {
+pub(super) fn parse_value(text: &[u8]) -> Option<f64> {
     short(text).or_else(|| long(text))
 }
 
@@ -99,7 +99,7 @@ pub(super) fn parse_seconds(text: &[u8]) -> Option<i64> {
 }
 
 /// A bucket bound or quantile as Prometheus 3 stores it: `1` becomes `1.0`, `1000000` becomes `1e+06`.
-pub fn open_metrics_float(v: f64) -> String {
+pub(super) fn open_metrics_float(v: f64) -> String {
     let mut text = float_g(v);
     if v.is_finite() && !text.contains(['.', 'e']) {
         text.push_str(".0");

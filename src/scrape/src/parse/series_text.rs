@@ -9,15 +9,16 @@ use koios_model::{LabelsBuilder, METRIC_NAME};
 
 use super::number::{open_metrics_float, parse_value};
 use super::{Kind, excerpt};
+use crate::ScrapeFailure;
 
 /// A syntax error: byte position and message.
 pub(super) type SeriesTextError = (usize, String);
 
-pub(super) fn is_name_start(b: u8) -> bool {
+fn is_name_start(b: u8) -> bool {
     b.is_ascii_alphabetic() || b == b'_' || b == b':'
 }
 
-pub(super) fn is_name(b: u8) -> bool {
+fn is_name(b: u8) -> bool {
     is_name_start(b) || b.is_ascii_digit()
 }
 
@@ -32,7 +33,7 @@ pub(super) fn run(body: &[u8], at: usize, class: impl Fn(u8) -> bool) -> usize {
 
 /// End of a quoted string whose opening quote is at `at`. A raw line end is accepted, as in Prometheus' text lexer;
 /// OpenMetrics passes one line at a time.
-pub(super) fn quoted(body: &[u8], at: usize) -> Result<usize, SeriesTextError> {
+fn quoted(body: &[u8], at: usize) -> Result<usize, SeriesTextError> {
     let mut i = at + 1;
     while let Some(n) = body.get(i..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
         i += n;
@@ -42,6 +43,15 @@ pub(super) fn quoted(body: &[u8], at: usize) -> Result<usize, SeriesTextError> {
         i += 2;
     }
     Err((at, "the quote that opens here is never closed".to_owned()))
+}
+
+/// The metric name at `at` in a metadata line, without its quotes, and its end. `None` if no name starts there.
+pub(super) fn family_name(line: &[u8], at: usize) -> Result<Option<(&[u8], usize)>, SeriesTextError> {
+    Ok(match line.get(at) {
+        Some(b'"') => quoted(line, at).map(|end| Some((&line[at + 1..end - 1], end)))?,
+        Some(b) if is_name_start(*b) => Some(run(line, at, is_name)).map(|end| (&line[at..end], end)),
+        _ => None,
+    })
 }
 
 /// Start and end of a range of bytes.
@@ -166,7 +176,7 @@ pub(super) fn unescape(raw: &str) -> Cow<'_, str> {
 }
 
 /// Names of the labels that a raw series has with an empty value.
-pub fn empty_labels(raw: &[u8]) -> Vec<String> {
+pub(crate) fn empty_labels(raw: &[u8]) -> Vec<String> {
     let mut names = Vec::new();
     if memchr::memmem::find(raw, b"\"\"").is_some() {
         let _ = walk(raw, 0, true, &mut |name, value| {
@@ -184,7 +194,7 @@ pub fn empty_labels(raw: &[u8]) -> Vec<String> {
 ///
 /// # Errors
 /// Invalid UTF-8, a repeated label name, or a syntax error.
-pub fn labels_of_series(raw: &[u8], kind: Kind, out: &mut LabelsBuilder) -> Result<(), String> {
+pub fn labels_of_series(raw: &[u8], kind: Kind, out: &mut LabelsBuilder) -> Result<(), ScrapeFailure> {
     let text = std::str::from_utf8(raw).map_err(|_| format!("invalid UTF-8 in series {}", excerpt(raw)))?;
     let mut twice = None;
     let end = walk(raw, 0, true, &mut |name, value| {
@@ -210,9 +220,9 @@ pub fn labels_of_series(raw: &[u8], kind: Kind, out: &mut LabelsBuilder) -> Resu
     })
     .map_err(|(_, cause)| cause)?;
     match twice {
-        Some(name) => Err(format!("label name {name:?} is not unique: invalid sample")),
+        Some(name) => Err(format!("label name {name:?} is not unique: invalid sample").into()),
         None if run(raw, end, is_blank) != raw.len() => {
-            Err(format!("text after the series {}", excerpt(raw)))
+            Err(format!("text after the series {}", excerpt(raw)).into())
         }
         None => Ok(()),
     }

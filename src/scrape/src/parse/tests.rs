@@ -2,6 +2,7 @@
 //! not change the result.
 
 use super::*;
+use koios_chunk::varint::put_uvarint;
 use koios_model::LabelsBuilder;
 use koios_model::format::float_f;
 use proptest::prelude::*;
@@ -19,14 +20,35 @@ fn read(format: ExpositionFormat, body: &[u8]) -> Result<Vec<String>, Exposition
         if let Some(t) = s.start_ms {
             line.push_str(&format!(" ^{t}"));
         }
-        if let Some(e) = s.exemplar {
-            line.push_str(&format!(" # {} {}", String::from_utf8_lossy(e.labels), float_f(e.value)));
+        for e in s.exemplars {
+            line.push_str(&format!(" # {} {}", String::from_utf8_lossy(&e.labels), float_f(e.value)));
             line.push_str(&e.timestamp_ms.map(|t| format!(" @{t}")).unwrap_or_default());
         }
         out.push(line);
     };
-    parse(format, body, &mut sink)?;
+    parse(format, body, ParseOptions::default(), &mut sink)?;
     Ok(out)
+}
+
+/// The raw series of a body; for native histograms also the value, the exemplars and the start timestamp.
+#[derive(Default)]
+pub(super) struct Seen {
+    pub classic: Vec<String>,
+    pub native: Vec<(String, NativeHistogram, Vec<ExposedExemplar>, Option<i64>)>,
+}
+
+impl Seen {
+    pub fn of(format: ExpositionFormat, body: &[u8], options: ParseOptions) -> Result<Self, ExpositionError> {
+        let mut seen = Self::default();
+        parse(format, body, options, &mut |s: ParsedSample<'_>| {
+            let series = String::from_utf8_lossy(s.series).into_owned();
+            match s.histogram {
+                Some(h) => seen.native.push((series, h.clone(), s.exemplars.to_vec(), s.start_ms)),
+                None => seen.classic.push(series),
+            }
+        })?;
+        Ok(seen)
+    }
 }
 
 #[test]
@@ -129,10 +151,6 @@ fn openmetrics_samples() {
         "i_info{v=\"1\"} 1",
     ];
     assert_eq!(read(ExpositionFormat::OpenMetrics, body.as_bytes()).unwrap(), want);
-    let mut created = Vec::new();
-    let mut sink = |s: ParsedSample<'_>| created.push(s.is_created());
-    parse(ExpositionFormat::OpenMetrics, body.as_bytes(), &mut sink).unwrap();
-    assert_eq!(created, [false, false, false, true, false, false, false]);
     assert_eq!(read(ExpositionFormat::OpenMetrics, b"# EOF").unwrap(), Vec::<String>::new());
 }
 
@@ -165,26 +183,19 @@ fn openmetrics_mistakes() {
 pub(super) struct Pb(pub(super) Vec<u8>);
 
 impl Pb {
-    pub(super) fn varint(&mut self, mut v: u64) {
-        while v >= 0x80 {
-            self.0.push(v as u8 | 0x80);
-            v >>= 7;
-        }
-        self.0.push(v as u8);
-    }
     pub(super) fn int(mut self, field: u64, v: u64) -> Self {
-        self.varint(field << 3);
-        self.varint(v);
+        put_uvarint(&mut self.0, field << 3);
+        put_uvarint(&mut self.0, v);
         self
     }
     pub(super) fn double(mut self, field: u64, v: f64) -> Self {
-        self.varint(field << 3 | 1);
+        put_uvarint(&mut self.0, field << 3 | 1);
         self.0.extend_from_slice(&v.to_le_bytes());
         self
     }
     pub(super) fn bytes(mut self, field: u64, v: &[u8]) -> Self {
-        self.varint(field << 3 | 2);
-        self.varint(v.len() as u64);
+        put_uvarint(&mut self.0, field << 3 | 2);
+        put_uvarint(&mut self.0, v.len() as u64);
         self.0.extend_from_slice(v);
         self
     }
@@ -200,7 +211,7 @@ pub(super) fn pb() -> Pb {
 pub(super) fn delimited(families: Vec<Pb>) -> Vec<u8> {
     let mut out = pb();
     for f in families {
-        out.varint(f.0.len() as u64);
+        put_uvarint(&mut out.0, f.0.len() as u64);
         out.0.extend_from_slice(&f.0);
     }
     out.0
@@ -324,7 +335,8 @@ proptest! {
     fn a_guess_changes_nothing(body in "([ab](\\{x=\"[yz]\"\\})? ?[ {]?[0-9]( [0-9])?\n){0,8}", guess in "[ab](\\{x=\"[yz]\"\\})?") {
         for format in [ExpositionFormat::Text, ExpositionFormat::OpenMetrics] {
             let (mut with, mut without) = (Expecting(guess.as_bytes(), vec![]), Expecting(b"", vec![]));
-            prop_assert_eq!(parse(format, body.as_bytes(), &mut with), parse(format, body.as_bytes(), &mut without));
+            let read = |sink: &mut Expecting<'_>| parse(format, body.as_bytes(), ParseOptions::default(), sink);
+            prop_assert_eq!(read(&mut with), read(&mut without));
             prop_assert_eq!(with.1, without.1);
         }
     }

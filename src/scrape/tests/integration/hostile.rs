@@ -8,12 +8,13 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use koios_config::ScrapeConfig;
-use koios_model::{Clock, Labels, SystemClock};
+use koios_model::{Labels, SystemClock};
 use koios_scrape::parse::ExpositionFormat;
 use koios_scrape::{
-    FetchResult, Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState, ScrapeReport, TargetHealth,
-    TargetStatus, populate_labels,
+    Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState, ScrapeReport, Target, TargetHealth, TargetStatus,
+    populate_labels,
 };
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -57,40 +58,42 @@ where
     address
 }
 
-pub async fn serve_bytes(bytes: Vec<u8>) -> String {
-    let bytes = Arc::new(bytes);
-    serve(move |mut stream, _| {
+/// Answers every request with `bytes`. Returns the address, and the heads of the requests in lower case.
+async fn serve_recorded(bytes: Vec<u8>) -> (String, Arc<Mutex<Vec<String>>>) {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = requests.clone();
+    let address = serve(move |mut stream, request| {
+        recorded.lock().push(request.to_ascii_lowercase());
         let bytes = bytes.clone();
         async move {
             let _ = stream.write_all(&bytes).await;
             let _ = stream.shutdown().await;
         }
-    })
-    .await
+    });
+    (address.await, requests)
+}
+
+pub async fn serve_bytes(bytes: Vec<u8>) -> String {
+    serve_recorded(bytes).await.0
 }
 
 pub fn response(headers: &str, body: &[u8]) -> Vec<u8> {
-    let mut out =
-        format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\nConnection: close\r\n\r\n", body.len())
-            .into_bytes();
-    out.extend_from_slice(body);
-    out
+    let head =
+        format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+    [head.as_bytes(), body].concat()
 }
 
 pub const TEXT: &str = "Content-Type: text/plain; version=0.0.4\r\n";
 
-async fn fetch(job: &ScrapeConfig, address: &str) -> FetchResult {
-    let clock: Arc<dyn Clock> = SystemClock::shared();
-    let labels = Labels::from_pairs([("__address__", address)]);
-    let target = populate_labels(&labels, &Labels::empty(), job).unwrap().unwrap();
-    Fetcher::new(job, clock).fetch(&target, Vec::new()).await
+pub fn target(job: &ScrapeConfig, address: &str) -> Target {
+    populate_labels(&Labels::from_pairs([("__address__", address)]), &Labels::empty(), job).unwrap().unwrap()
 }
 
 /// Fetches and processes a scrape, as the scraper actor does.
 pub async fn scrape(job: &ScrapeConfig, address: &str) -> ScrapeReport {
-    let fetched = fetch(job, address).await;
-    let labels = Labels::from_pairs([("__address__", address)]);
-    let target = populate_labels(&labels, &Labels::empty(), job).unwrap().unwrap();
+    let target = target(job, address);
+    let fetched =
+        Fetcher::new(job, SystemClock::shared()).fetch(&target, target.timeout_ms, Vec::new()).await;
     let mut status = TargetStatus::new(&target, "");
     let mut state = ScrapeLoopState::new(target.labels, IngestSettings::from_job(job));
     let mut out = Vec::new();
@@ -121,22 +124,14 @@ fn gzip(body: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_good_target_and_its_request() {
-    let seen = Arc::new(std::sync::Mutex::new(String::new()));
-    let seen_by_server = seen.clone();
-    let address = serve(move |mut stream, request| {
-        *seen_by_server.lock().unwrap() = request;
-        async move {
-            let body = gzip(b"a 1\nb 2\n");
-            let _ = stream.write_all(&response(&format!("{TEXT}Content-Encoding: gzip\r\n"), &body)).await;
-        }
-    })
-    .await;
+    let page = response(&format!("{TEXT}Content-Encoding: gzip\r\n"), &gzip(b"a 1\nb 2\n"));
+    let (address, seen) = serve_recorded(page).await;
     let job = job(
         "scrape_interval: 5s\nscrape_timeout: 1500ms\nparams: {x: ['1 2']}\nauthorization: {credentials: tok}\nhttp_headers: {X-Extra: {values: [v]}}",
     );
     let report = scrape(&job, &address).await;
     assert_eq!((report.error, report.scraped, report.body_size), (None, 2, 8));
-    let request = seen.lock().unwrap().to_ascii_lowercase();
+    let request = seen.lock().remove(0);
     for line in [
         "get /metrics?x=1+2 http/1.1\r\n",
         "accept: application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,",
@@ -245,13 +240,8 @@ async fn nobody_listens() {
 #[tokio::test]
 async fn a_gzip_bomb_is_stopped_while_it_unfolds() {
     // 64 MiB of one comment line, compressed to about 64 KiB.
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-    let chunk = vec![b'#'; 1 << 20];
-    for _ in 0..64 {
-        encoder.write_all(&chunk).unwrap();
-    }
-    let address =
-        serve_bytes(response(&format!("{TEXT}Content-Encoding: gzip\r\n"), &encoder.finish().unwrap())).await;
+    let bomb = gzip(&vec![b'#'; 64 << 20]);
+    let address = serve_bytes(response(&format!("{TEXT}Content-Encoding: gzip\r\n"), &bomb)).await;
     let report = scrape(&job("extra_scrape_metrics: false"), &address).await;
     let error = report.error.unwrap();
     assert!(error.starts_with("body size limit exceeded: it decompresses to more than 250 times"), "{error}");
@@ -318,12 +308,11 @@ async fn connections_and_buffers_are_reused() {
     })
     .await;
     let job = job("");
-    let labels = Labels::from_pairs([("__address__", address.as_str())]);
-    let target = populate_labels(&labels, &Labels::empty(), &job).unwrap().unwrap();
+    let target = target(&job, &address);
     let fetcher = Fetcher::new(&job, SystemClock::shared());
     let mut buffer = Vec::with_capacity(1 << 16);
     for _ in 0..3 {
-        let (bytes, format) = fetcher.fetch(&target, buffer).await.body.unwrap();
+        let (bytes, format) = fetcher.fetch(&target, target.timeout_ms, buffer).await.body.unwrap();
         assert_eq!((bytes.as_slice(), format), (&b"a 1\na 1\n"[..], ExpositionFormat::Text));
         assert!(bytes.capacity() >= 1 << 16);
         buffer = bytes;
@@ -335,24 +324,14 @@ async fn secrets_come_from_files_and_missing_files_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("token");
     std::fs::write(&path, "from-file\n").unwrap();
-    let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
-    let seen_by_server = seen.clone();
-    let address = serve(move |mut stream, request| {
-        seen_by_server.lock().unwrap().push(request.to_ascii_lowercase());
-        async move {
-            let _ = stream.write_all(&response(TEXT, b"a 1\n")).await;
-        }
-    })
-    .await;
+    let (address, seen) = serve_recorded(response(TEXT, b"a 1\n")).await;
     let with_file = job(&format!("authorization: {{type: Token, credentials_file: {}}}", path.display()));
     assert_eq!(scrape(&with_file, &address).await.error, None);
     let basic = job("basic_auth: {username: u, password: p}");
     assert_eq!(scrape(&basic, &address).await.error, None);
-    {
-        let seen = seen.lock().unwrap();
-        assert!(seen[0].contains("authorization: token from-file\r\n"), "{}", seen[0]);
-        assert!(seen[1].contains("authorization: basic dtpw\r\n"), "{}", seen[1]);
-    }
+    let seen = seen.lock().clone();
+    assert!(seen[0].contains("authorization: token from-file\r\n"), "{}", seen[0]);
+    assert!(seen[1].contains("authorization: basic dtpw\r\n"), "{}", seen[1]);
     std::fs::remove_file(&path).unwrap();
     let error = scrape(&with_file, &address).await.error.unwrap();
     assert!(error.contains("unable to read credentials file") && !error.contains("from-file"), "{error}");
@@ -360,26 +339,18 @@ async fn secrets_come_from_files_and_missing_files_are_named() {
 
 #[tokio::test]
 async fn credentials_do_not_follow_a_redirect_to_another_host() {
-    let seen = Arc::new(std::sync::Mutex::new(String::new()));
-    let seen_by_server = seen.clone();
-    let elsewhere = serve(move |mut stream, request| {
-        *seen_by_server.lock().unwrap() = request.to_ascii_lowercase();
-        async move {
-            let _ = stream.write_all(&response(TEXT, b"a 1\n")).await;
-        }
-    })
-    .await;
+    let (elsewhere, seen) = serve_recorded(response(TEXT, b"a 1\n")).await;
     let location =
         format!("HTTP/1.1 302 Found\r\nLocation: http://{elsewhere}/x\r\nContent-Length: 0\r\n\r\n");
     let address = serve_bytes(location.into_bytes()).await;
     let report = scrape(&job("authorization: {credentials: hunter2}"), &address).await;
-    assert_eq!((report.error, seen.lock().unwrap().contains("hunter2")), (None, false));
-    assert!(seen.lock().unwrap().starts_with("get /x "));
-    seen.lock().unwrap().clear();
+    let request = seen.lock().remove(0);
+    assert_eq!((report.error, request.contains("hunter2")), (None, false));
+    assert!(request.starts_with("get /x "));
     let report = scrape(&job("http_headers: {X-Key: {secrets: [hunter2]}}"), &address).await;
     let error = report.error.unwrap();
     assert!(error.ends_with("a redirect to another host is not followed with http_headers set"), "{error}");
-    assert_eq!(seen.lock().unwrap().as_str(), "");
+    assert!(seen.lock().is_empty());
 }
 
 #[tokio::test]
@@ -423,11 +394,10 @@ async fn fetch_with_token(only_form: bool, requests: usize) {
     .await;
     let job =
         job(&format!("oauth2: {{client_id: id, client_secret: s, token_url: 'http://{address}/token'}}"));
-    let labels = Labels::from_pairs([("__address__", address.as_str())]);
-    let target = populate_labels(&labels, &Labels::empty(), &job).unwrap().unwrap();
+    let target = target(&job, &address);
     let fetcher = Fetcher::new(&job, SystemClock::shared());
     for _ in 0..3 {
-        fetcher.fetch(&target, Vec::new()).await.body.unwrap();
+        fetcher.fetch(&target, target.timeout_ms, Vec::new()).await.body.unwrap();
     }
     assert_eq!(tokens.load(std::sync::atomic::Ordering::SeqCst), requests);
 }

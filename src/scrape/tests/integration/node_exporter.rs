@@ -7,11 +7,12 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use koios_config::ScrapeConfig;
 use koios_model::format::parse_go_float;
-use koios_model::{Labels, LabelsBuilder, SystemClock, is_stale};
+use koios_model::{LabelsBuilder, SystemClock, is_stale};
 use koios_scrape::parse::{ExpositionFormat, ParsedSample, labels_of_series, parse};
-use koios_scrape::{Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState, Target, populate_labels};
+use koios_scrape::{Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState};
+
+use crate::hostile::{job, target};
 
 struct Exporter(Child);
 
@@ -39,22 +40,13 @@ fn start() -> (Exporter, String) {
     panic!("this test needs prometheus-node-exporter or node_exporter");
 }
 
-fn job(protocol: &str) -> ScrapeConfig {
-    let text = format!("scrape_configs: [{{job_name: node, scrape_protocols: [{protocol}]}}]");
-    koios_config::parse(&text, "t.yml").unwrap_or_else(|e| panic!("{e}")).scrape_configs.remove(0)
-}
-
-fn target(job: &ScrapeConfig, address: &str) -> Target {
-    populate_labels(&Labels::from_pairs([("__address__", address)]), &Labels::empty(), job).unwrap().unwrap()
-}
-
 async fn fetch(protocol: &str, address: &str) -> (Vec<u8>, ExpositionFormat) {
-    let job = job(protocol);
+    let job = job(&format!("scrape_protocols: [{protocol}]"));
     let fetcher = Fetcher::new(&job, SystemClock::shared());
     let target = target(&job, address);
     let mut last = None;
     for _ in 0..200 {
-        match fetcher.fetch(&target, Vec::new()).await.body {
+        match fetcher.fetch(&target, target.timeout_ms, Vec::new()).await.body {
             Ok(body) => return body,
             Err(e) => last = Some(e),
         }
@@ -71,7 +63,7 @@ fn read(body: &[u8], format: ExpositionFormat) -> BTreeMap<String, u64> {
         labels_of_series(s.series, s.kind, &mut b).unwrap();
         assert!(out.insert(b.build().to_string(), s.value.to_bits()).is_none());
     };
-    parse(format, body, &mut sink).unwrap();
+    parse(format, body, Default::default(), &mut sink).unwrap();
     out
 }
 
@@ -113,7 +105,7 @@ async fn formats_agree_on_a_real_target() {
     // Network interfaces, mounts and softnet CPUs may come and go between two scrapes.
     assert!(differing * 20 <= a.len(), "{differing} of {} series differ", a.len());
 
-    let job = job("PrometheusText0.0.4");
+    let job = job("");
     let mut state = ScrapeLoopState::new(target(&job, &address).labels, IngestSettings::from_job(&job));
     let mut out = Vec::new();
     for round in 0..3 {
