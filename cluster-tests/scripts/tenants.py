@@ -3,7 +3,7 @@
 
 greedy: on a node with 1 GB, one tenant sends the largest allowed input, and ten times that, by every route at once.
 Fails if a write, query or rule of another tenant does. many: memory, blocks and requests to S3 for each of many small
-tenants; needs moto_server.
+tenants; needs minio.
 """
 
 import argparse
@@ -135,7 +135,7 @@ def greedy(node: Node, seconds: float) -> int:
     node.request("/config/v1/rules/team", json.dumps(group).encode(), {"X-Scope-OrgID": "modest"})
     wait_until("the rule runs", lambda: bool(node.query("modest", "orders:count", time.time() - 4)))
     print("alone:")
-    failures = observe(node, 30)
+    failures = observe(node, max(seconds / 3, 10))
     ready = multiprocessing.Event()
     other = multiprocessing.Process(target=flood, args=(node, ready, seconds), daemon=True)
     other.start()
@@ -148,19 +148,30 @@ def greedy(node: Node, seconds: float) -> int:
 
 
 def start_s3(root: Path, stack: contextlib.ExitStack) -> str:
-    """Starts a server that logs each request. Returns the flag for its bucket."""
+    """Starts a server with one bucket. Returns its address."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
+    (root / "s3/bucket").mkdir(parents=True)
+    settings = {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "MINIO_PROMETHEUS_AUTH_TYPE": "public"}
     with open(root / "s3.log", "ab") as log:
-        server = subprocess.Popen(["moto_server", "-H", "127.0.0.1", "-p", address.split(":")[1]], stdout=log, stderr=log)
+        command = ["minio", "server", "--address", address, "--certs-dir", str(root / "certs"), str(root / "s3")]
+        server = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **settings})
     stack.callback(server.kill)
-    wait_until("S3 listens", lambda: "Running on" in (root / "s3.log").read_text())
-    request = urllib.request.Request(f"http://{address}/bucket", b"", {"Content-Type": "text/xml"}, method="PUT")
-    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30).close()
-    keys = "region: us-east-1, insecure: true, access_key: a, secret_key: s"
+    wait_until("S3 listens", lambda: "API:" in (root / "s3.log").read_text())
+    return address
+
+
+def s3_flag(address: str) -> str:
+    keys = "region: us-east-1, insecure: true, access_key: minioadmin, secret_key: minioadmin"
     return f"--objstore.config={{type: S3, config: {{bucket: bucket, endpoint: '{address}', {keys}}}}}"
 
 
-def many(nodes: list[Node], count: int) -> int:
+def s3_requests(address: str) -> dict[str, float]:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    text = opener.open(f"http://{address}/minio/metrics/v3/api/requests", timeout=30).read().decode()
+    return {name: float(count) for name, count in re.findall(r'minio_api_requests_total{name="(\w+)".*} (\S+)', text)}
+
+
+def many(nodes: list[Node], count: int, s3: str) -> int:
     def write_all() -> None:
         begun = time.monotonic()
         for n in range(count):
@@ -168,9 +179,9 @@ def many(nodes: list[Node], count: int) -> int:
         time.sleep(max(0, begun + 15 - time.monotonic()))
 
     def blocks() -> int:
-        return len(set(re.findall(r"PUT /bucket/(\w{26})/meta.json", log.read_text())))
+        return len(list(nodes[0].root.glob("s3/bucket/0*/meta.json")))
 
-    before, log = sum(map(memory_mib, nodes)), nodes[0].root / "s3.log"
+    before = sum(map(memory_mib, nodes))
     write_all()
     print(f"in the head: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant, on all nodes together")
 
@@ -183,8 +194,7 @@ def many(nodes: list[Node], count: int) -> int:
     time.sleep(60)
     print(f"a minute after the cut: {1024 * (sum(map(memory_mib, nodes)) - before) / count:.1f} KiB for each tenant")
     print(f"blocks for each tenant: {blocks() / count:.1f}")
-    methods = Counter(re.findall(r"(GET|HEAD|PUT|POST|DELETE) /bucket", log.read_text()))
-    print("requests to the bucket for each tenant:", {method: round(n / count, 1) for method, n in methods.items()})
+    print("requests to the bucket for each tenant:", {method: round(n / count, 1) for method, n in s3_requests(s3).items()})
     return int(len(nodes[0].query(f"team-{count - 1}", "last_over_time(orders[1h])", time.time())) != 10)
 
 
@@ -199,9 +209,10 @@ def main() -> int:
     short_blocks = "storage: {tsdb: {out_of_order_time_window: 10s}}\nkoios: {storage: {block_range: 1m}}"
     with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as stack:
         config = "scrape_configs: []\n" + ("" if is_greedy else short_blocks)
-        nodes = start(args.binary.resolve(), Path(root), 1 if is_greedy else 3, config, None if is_greedy else start_s3(Path(root), stack))
+        s3 = "" if is_greedy else start_s3(Path(root), stack)
+        nodes = start(args.binary.resolve(), Path(root), 1 if is_greedy else 3, config, None if is_greedy else s3_flag(s3))
         try:
-            return min(1, greedy(nodes[0], args.seconds) if is_greedy else many(nodes, args.tenants))
+            return min(1, greedy(nodes[0], args.seconds) if is_greedy else many(nodes, args.tenants, s3))
         finally:
             for node in nodes:
                 if node.process is not None and node.process.poll() is not None:

@@ -1,5 +1,7 @@
 //! Implements the CPU pool trait of the query crate with the compute pool.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use koios_query::{CpuPool, QueryError};
 
@@ -20,6 +22,10 @@ impl CpuPool for QueryCompute {
 
     fn is_idle(&self) -> bool {
         self.0.has_free_processor()
+    }
+
+    fn for_tenant(&self, name: &str) -> Option<Arc<dyn CpuPool>> {
+        Some(Arc::new(Self(self.0.for_tenant(name))))
     }
 
     fn begin_light_query(&self) -> Option<koios_scheduler::LightQuery> {

@@ -169,6 +169,11 @@ pub trait CpuPool: Send + Sync + 'static {
         true
     }
 
+    /// The same processors in the share of a tenant, if they have shares.
+    fn for_tenant(&self, _name: &str) -> Option<Arc<dyn CpuPool>> {
+        None
+    }
+
     /// Counts a light query, for which heavy ones pause, until the result is dropped.
     fn begin_light_query(&self) -> Option<LightQuery> {
         None

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use self::turn::EndOnDrop;
 use crate::light_load::{HeavyQuery, LightLoad, LightQuery};
 use crate::run_queue::{RunQueue, STALLED_NS, Ticket, Work, rank};
-use crate::tenant_use::TenantId;
+use crate::tenant_use::{TenantId, tenant_id};
 use crate::tenant_work::current_tenant;
 
 /// Runs a computation and ends its turn before it passes on the result.
@@ -56,6 +56,8 @@ impl HasErrorCode for ComputeError {
 pub struct ComputePool {
     pub(crate) scheduler: Arc<Scheduler>,
     work: Work,
+    /// Against whom computations count, if not against the tenant of the current task.
+    tenant: Option<TenantId>,
 }
 
 impl ComputePool {
@@ -74,12 +76,21 @@ impl ComputePool {
             begun: AtomicUsize::new(0),
             light_load: Arc::default(),
         };
-        Self { scheduler: Arc::new(scheduler), work: Work::Background }
+        Self { scheduler: Arc::new(scheduler), work: Work::Background, tenant: None }
     }
 
     /// The same processors for another kind of work.
     pub fn for_work(&self, work: Work) -> Self {
-        Self { scheduler: self.scheduler.clone(), work }
+        Self { work, ..self.clone() }
+    }
+
+    /// The same processors in the share of the tenant with this name.
+    pub fn for_tenant(&self, name: &str) -> Self {
+        Self { tenant: Some(tenant_id(name)), ..self.clone() }
+    }
+
+    fn tenant(&self) -> Option<TenantId> {
+        self.tenant.or_else(current_tenant)
     }
 
     /// Number of computations that run at a time.
@@ -89,7 +100,7 @@ impl ComputePool {
 
     /// Whether a computation of the current task would run at once.
     pub fn has_free_processor(&self) -> bool {
-        self.scheduler.queue.lock().has_free_processor(self.scheduler.clock.mono_ns(), current_tenant())
+        self.scheduler.queue.lock().has_free_processor(self.scheduler.clock.mono_ns(), self.tenant())
     }
 
     /// Counts a light query until the result is dropped. Heavy ones pause while light ones need half of the processors.
@@ -97,7 +108,7 @@ impl ComputePool {
         self.scheduler.light_load.begin(self.scheduler.processors / 2, self.scheduler.clock.mono_ns())
     }
 
-    /// Runs `job` on the pool, for the tenant of the current task.
+    /// Runs `job` on the pool, for its tenant or that of the current task.
     ///
     /// # Errors
     /// `Full` without waiting when the queue is full, `Panicked` when the job panicked.
@@ -117,7 +128,7 @@ impl ComputePool {
             let _begun = begun;
             job()
         };
-        self.run_unbounded(current_tenant(), job).await
+        self.run_unbounded(self.tenant(), job).await
     }
 
     /// Runs `job` without a place in the bounded queue. For callers that bound their jobs themselves.
@@ -270,6 +281,14 @@ mod tests {
         drop(hold);
         first.await.unwrap().unwrap();
         second.await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_computations_of_a_pool_for_a_tenant_count_against_it() {
+        let pool = ComputePool::new(1, 1);
+        pool.for_tenant("a").run(|| std::thread::sleep(Duration::from_millis(1))).await.unwrap();
+        let is_charged = |name| pool.scheduler.queue.lock().tenants.used_ns(tenant_id(name), 0) > 0.0;
+        assert_eq!(["a", "b"].map(is_charged), [true, false]);
     }
 
     /// Computes until `stop` is set.

@@ -3,9 +3,14 @@
 //! A tenant is *busy* while it uses more than an eighth of the processors, and *light* otherwise.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 /// The hash of a tenant's name.
 pub type TenantId = u64;
+
+pub fn tenant_id(name: &str) -> TenantId {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(name)
+}
 
 /// Used time counts 1/e after this long, nanoseconds. So a steady use of one processor adds up to this value.
 const DECAY_NS: f64 = 3e9;

@@ -4,7 +4,6 @@
 //! way, each poll of its futures is a computation that waits for its turn. So whatever it makes the node parse, plan or
 //! copy holds no network thread.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -16,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::compute_pool::{ComputeError, ComputePool};
-use crate::tenant_use::TenantId;
+use crate::tenant_use::{TenantId, tenant_id};
 
 tokio::task_local! {
     static CURRENT: TenantWork;
@@ -64,7 +63,7 @@ pub struct TenantWork {
 impl TenantWork {
     /// Work of the pool's kind for the tenant with this name.
     pub fn new(pool: ComputePool, tenant: &str) -> Self {
-        Self { pool, tenant: BuildHasherDefault::<DefaultHasher>::default().hash_one(tenant) }
+        Self { pool, tenant: tenant_id(tenant) }
     }
 
     fn current() -> Option<Self> {

@@ -1,6 +1,6 @@
 //! Names of tenants, and how series, blocks and other stored things are marked with them.
 
-use koios_model::{Labels, LabelsBuilder, Matcher};
+use koios_model::{Labels, LabelsBuilder, MatchType, Matcher};
 
 /// Holds the tenant of a stored series. Clients can neither set nor see it.
 pub const STORED_LABEL: &str = "__koios_tenant__";
@@ -28,6 +28,12 @@ pub fn check(name: &str) -> Result<(), String> {
          no `__` at the start",
         &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
     ))
+}
+
+/// The mark of the one tenant to which the matchers of a select of stored series are restricted, if there is one.
+pub fn selected_mark(matchers: &[Matcher]) -> Option<&str> {
+    let is_restriction = |m: &&Matcher| m.name == STORED_LABEL && m.kind == MatchType::Equal;
+    matchers.iter().rfind(is_restriction).map(|m| m.value.as_str()).filter(|mark| !mark.is_empty())
 }
 
 /// Sets a label. `value` must not be empty.

@@ -3,6 +3,7 @@
 //! Cuts responses into messages. Does not plan: it serves the requested fragment and says what it could not serve. When
 //! many requests come at once they wait for their turn (`request_admission`), as long as their senders do.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use koios_peer::{Addressee, CallRefusal, PeerCalls, QueryService, Replies, healt
 use koios_proto::peer as pb;
 use koios_scheduler::request_admission::RequestPermit;
 use koios_scheduler::request_queue::RequestKind;
+use koios_tenant::{TenantScope, names::selected_mark};
 use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 
@@ -86,6 +88,15 @@ impl QueryServer {
         })
     }
 
+    /// The data of this node, read in the share of the tenant with this mark. The default tenant has no mark, and its
+    /// requests are ranked only by the time that they have used.
+    fn querier_for(&self, mark: Option<&str>) -> Cow<'_, LocalQuerier> {
+        match mark.and_then(|mark| self.local_querier.pool.for_tenant(mark)) {
+            Some(pool) => Cow::Owned(LocalQuerier { pool, ..self.local_querier.clone() }),
+            None => Cow::Borrowed(&self.local_querier),
+        }
+    }
+
     fn decode_request(
         &self,
         scope: Option<pb::Scope>,
@@ -113,7 +124,8 @@ impl QueryService for QueryServer {
         let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
         scope.timeout = permit.time_left();
         let form = if request.labels_only { SeriesForm::Labels } else { SeriesForm::Chunks };
-        let answer = self.local_querier.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
+        let querier = self.querier_for(selected_mark(&matchers));
+        let answer = querier.select(&scope, matchers, form).await.map_err(|e| status(&e))?;
         let replies = response_messages(answer).map(move |r| {
             let _held = &permit;
             Ok(r)
@@ -130,7 +142,8 @@ impl QueryService for QueryServer {
         let (scope, _, timeout) = self.decode_request(request.scope.take(), &[])?;
         let part = pushdown_pb::request_from_pb(request, scope).map_err(Status::invalid_argument)?;
         let permit = self.admit(peer, RequestKind::Blocks, timeout).await?;
-        let evaluated = self.local_querier.evaluate(&part).await.map_err(|e| status(&e))?;
+        let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark));
+        let evaluated = querier.evaluate(&part).await.map_err(|e| status(&e))?;
         let replies = row_batches(evaluated).map(move |r| {
             let _held = &permit;
             Ok(r)
@@ -150,7 +163,8 @@ impl QueryService for QueryServer {
         let part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
         // Only selectors of many series are evaluated in this way.
         let permit = self.admit(peer, RequestKind::Head, timeout).await?;
-        Ok(Box::pin(head_server::serve(self.local_querier.clone(), part, requests, permit).await?))
+        let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark));
+        Ok(Box::pin(head_server::serve(querier.into_owned(), part, requests, permit).await?))
     }
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
@@ -159,8 +173,8 @@ impl QueryService for QueryServer {
         let (mut scope, matchers, timeout) = self.decode_request(request.scope, &request.matchers)?;
         let permit = self.admit(peer, self.local_querier.request_kind(&scope, &matchers), timeout).await?;
         scope.timeout = permit.time_left();
-        let response =
-            self.local_querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
+        let querier = self.querier_for(selected_mark(&matchers));
+        let response = querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
         let trailer =
             fragment_pb::trailer_to_pb(&response.served, &response.missing, &response.moved, Vec::new());
         Ok(pb::LabelsReply { values: response.values, trailer: Some(trailer) })
