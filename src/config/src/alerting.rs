@@ -1,7 +1,6 @@
 //! The `alerting:` section: which Alertmanagers get the alerts.
 
 use crate::global::GlobalConfig;
-use crate::http_client::{SecretSource, source};
 use crate::name_schemes::NameScheme;
 use crate::reader::section_reader::Section;
 use crate::relabel::{RelabelRule, rules};
@@ -44,7 +43,7 @@ impl AlertmanagerConfig {
     pub(crate) fn read_request(s: &mut Section<'_>) -> Self {
         let mut set = Self { path_prefix: s.string("path_prefix").unwrap_or_default(), ..Self::default() };
         set.targets.scheme = s.one_of("scheme", Scheme::CHOICES).unwrap_or_default();
-        set.timeout_ms = s.duration("timeout").filter(|v| *v > 0).unwrap_or(set.timeout_ms);
+        set.timeout_ms = s.nonzero_duration("timeout").unwrap_or(set.timeout_ms);
         set
     }
 }
@@ -59,36 +58,23 @@ pub struct AlertingConfig {
 }
 
 impl AlertingConfig {
-    pub(crate) fn read(mut s: Section<'_>, scheme: NameScheme) -> Self {
-        let out = Self {
-            alert_relabel_configs: rules(&mut s, "alert_relabel_configs", scheme),
-            alertmanagers: s
-                .sections("alertmanagers")
-                .into_iter()
-                .enumerate()
-                .map(|(i, a)| read_one(a, i, scheme))
-                .collect(),
-        };
-        s.finish();
-        out
+    pub(crate) fn read(s: &mut Section<'_>, scheme: NameScheme) -> Self {
+        let alert_relabel_configs = rules(s, "alert_relabel_configs", scheme);
+        let sets = s.sections("alertmanagers").into_iter().enumerate();
+        let alertmanagers = sets.map(|(i, set)| set.read(|s| read_one(s, i, scheme))).collect();
+        Self { alert_relabel_configs, alertmanagers }
     }
 }
 
-fn read_one(mut s: Section<'_>, number: usize, scheme: NameScheme) -> AlertmanagerConfig {
-    let mut out = AlertmanagerConfig::read_request(&mut s);
+fn read_one(s: &mut Section<'_>, number: usize, scheme: NameScheme) -> AlertmanagerConfig {
+    let mut out = AlertmanagerConfig::read_request(s);
     (out.targets.job_name, out.targets.name_scheme) = (format!("config-{number}"), scheme);
-    out.targets.read_targets(&mut s);
+    out.targets.read_targets(s);
     if let Some(version) = s.text("api_version").filter(|v| v.text != "v2") {
         let cause = format!("`api_version`: {:?} is not supported", version.text);
         s.ctx.error(1204, version.span, cause, "use `v2`; Alertmanager removed v1 in 0.27");
     }
-    out.sigv4 = s.section("sigv4").map(sigv4);
-    out.alert_relabel_configs = rules(&mut s, "alert_relabel_configs", scheme);
-    s.finish();
+    out.sigv4 = s.nested("sigv4", sigv4);
+    out.alert_relabel_configs = rules(s, "alert_relabel_configs", scheme);
     out
-}
-
-/// The secret key of a `sigv4` section, given inline or as a file.
-pub(crate) fn signing_key(s: &mut Section<'_>) -> Option<SecretSource> {
-    source(s, "secret_key", "secret_key_file")
 }

@@ -12,7 +12,7 @@ use crate::config_file::Config;
 use crate::http_client::{HttpClientConfig, SecretSource, TlsConfig};
 use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
 use crate::scrape::ScrapeConfig;
-use crate::secrets::redacted_yaml::{entry, mask_node, scalar, write_map};
+use crate::secrets::redacted_yaml::{entry, field_text, map_text, mask_node, scalar, write_map};
 use crate::secrets::secret::{Secret, mask_url};
 
 /// Fields of `global` and of jobs that concern one node.
@@ -37,7 +37,7 @@ pub struct SharedJob {
     text: Secret,
 }
 
-/// The cluster's part of a configuration; see the module documentation.
+/// The cluster's part of a configuration, as YAML that has the same meaning on every node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterPart {
     /// YAML of `global` and `koios.scrape`, with expanded external labels.
@@ -58,7 +58,7 @@ pub struct ClusterPart {
 impl ClusterPart {
     /// Extracts the cluster's part from a file that was read into `config`.
     pub(crate) fn of(root: &YamlNode, config: &Config, marks: &Marks) -> Self {
-        let mut written = entries(root, "global").to_vec();
+        let mut written = root.get("global").map_or(&[][..], YamlNode::entries).to_vec();
         written.retain(|e| !OF_ONE_NODE.contains(&e.key.as_str()));
         let mut expanded = written.clone();
         if let Some(labels) = expanded.iter_mut().find(|e| e.key == "external_labels") {
@@ -66,40 +66,23 @@ impl ClusterPart {
                 |(name, value): (&str, &str)| entry(name, scalar(value.replace('$', "$$"), false).kind);
             labels.value.kind = YamlKind::Map(config.external_labels().iter().map(label).collect());
         }
-        let scrape: Vec<YamlEntry> =
-            entries(root, "koios").iter().filter(|e| e.key == "scrape").cloned().collect();
+        let of_koios = |key| root.get("koios")?.get(key);
+        let scrape = Vec::from_iter(of_koios("scrape").map(|node| entry("scrape", node.kind.clone())));
         let head = |global: Vec<YamlEntry>| {
-            let mut out = String::new();
             let sections = [("global", global), ("koios", scrape.clone())];
             let kept = sections.into_iter().filter(|(_, fields)| !fields.is_empty());
-            write_map(&mut out, &kept.map(|(n, f)| entry(n, YamlKind::Map(f))).collect::<Vec<_>>(), 0);
-            out
+            map_text(&Vec::from_iter(kept.map(|(name, fields)| entry(name, YamlKind::Map(fields)))))
         };
-        let mut shown_rules = String::new();
-        if let YamlKind::Map(all) = &root.kind {
-            let rules: Vec<YamlEntry> = all.iter().filter(|e| e.key == "rule_files").cloned().collect();
-            write_map(&mut shown_rules, &rules, 0);
-        }
+        let security = |node| SharedJob::of("koios.security", node, marks, |n| field_text("security", n, 2));
+        let alerting = |node| SharedJob::of("alerting", node, marks, |n| field_text("alerting", n, 0));
         Self {
             head: head(expanded),
             shown_head: head(written),
             rule_files: config.rule_files.clone(),
-            shown_rules,
+            shown_rules: root.get("rule_files").map(|n| field_text("rule_files", n, 0)).unwrap_or_default(),
             jobs: jobs(root, &config.scrape_configs, marks),
-            security: field(root, "koios").and_then(|koios| field(koios, "security")).map(|node| {
-                SharedJob::of("koios.security", node, marks, |node| {
-                    let mut out = "  ".to_owned();
-                    write_map(&mut out, &[entry("security", node.kind.clone())], 2);
-                    out
-                })
-            }),
-            alerting: field(root, "alerting").filter(|node| !node.is_empty()).map(|node| {
-                SharedJob::of("alerting", node, marks, |node| {
-                    let mut out = String::new();
-                    write_map(&mut out, &[entry("alerting", node.kind.clone())], 0);
-                    out
-                })
-            }),
+            security: of_koios("security").map(security),
+            alerting: root.get("alerting").filter(|node| !node.is_empty()).map(alerting),
         }
     }
 
@@ -136,7 +119,7 @@ impl ClusterPart {
 
 /// The scrape jobs of one file.
 pub(crate) fn jobs(root: &YamlNode, read: &[ScrapeConfig], marks: &Marks) -> Vec<SharedJob> {
-    let Some(YamlKind::Seq(nodes)) = field(root, "scrape_configs").map(|n| &n.kind) else {
+    let Some(YamlKind::Seq(nodes)) = root.get("scrape_configs").map(|n| &n.kind) else {
         return Vec::new();
     };
     nodes.iter().zip(read).map(|(node, job)| SharedJob::of(&job.job_name, node, marks, item)).collect()
@@ -159,23 +142,9 @@ impl SharedJob {
 /// Renders a job as an entry of a YAML list.
 fn item(node: &YamlNode) -> String {
     let mut out = "- ".to_owned();
-    if let YamlKind::Map(fields) = &node.kind {
-        let shared = fields.iter().filter(|e| !OF_ONE_NODE.contains(&e.key.as_str()));
-        write_map(&mut out, &shared.cloned().collect::<Vec<_>>(), 2);
-    }
+    let shared = node.entries().iter().filter(|e| !OF_ONE_NODE.contains(&e.key.as_str()));
+    write_map(&mut out, &Vec::from_iter(shared.cloned()), 2);
     out
-}
-
-fn field<'a>(root: &'a YamlNode, name: &str) -> Option<&'a YamlNode> {
-    let YamlKind::Map(all) = &root.kind else { return None };
-    all.iter().find(|e| e.key == name).map(|e| &e.value)
-}
-
-fn entries<'a>(root: &'a YamlNode, name: &str) -> &'a [YamlEntry] {
-    match field(root, name).map(|n| &n.kind) {
-        Some(YamlKind::Map(entries)) => entries,
-        _ => &[],
-    }
 }
 
 pub(crate) fn has_secret(node: &YamlNode, secrets: &[YamlSpan]) -> bool {
@@ -232,22 +201,19 @@ impl ScrapeConfig {
         let clients = self.http_sd_configs.iter_mut().map(|sd| &mut sd.http).chain([&mut self.http]);
         let clients = clients.chain(self.kubernetes_sd_configs.iter_mut().map(|sd| &mut sd.connection.http));
         let of_providers = self.providers.iter_mut().flat_map(|provider| provider.secret_sources());
-        clients.flat_map(secret_sources).chain(of_providers).for_each(|source| {
-            if let SecretSource::File(path) = source {
-                *path = place(path);
-            }
-        });
+        for path in clients.flat_map(secret_sources).chain(of_providers).filter_map(SecretSource::path_mut) {
+            *path = place(path);
+        }
     }
 }
 
 impl HttpClientConfig {
     /// Every file with a certificate, a key or another secret.
     pub fn files(&self) -> Vec<PathBuf> {
-        let file = |source: &mut SecretSource| match source {
-            SecretSource::File(path) => Some(path.clone()),
-            SecretSource::Inline(_) => None,
-        };
-        secret_sources(&mut self.clone()).into_iter().filter_map(file).collect()
+        secret_sources(&mut self.clone())
+            .into_iter()
+            .filter_map(|source| source.path_mut().cloned())
+            .collect()
     }
 }
 

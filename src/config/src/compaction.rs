@@ -4,7 +4,7 @@
 //! are deleted after 48 hours. Blocks that Prometheus or Thanos uploaded are not compacted by default,
 //! because a Thanos compactor may be working on them.
 
-use crate::koios_section::{at_least_one, positive, strings};
+use crate::koios_section::{at_least_one, positive};
 use crate::reader::section_reader::Section;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -75,41 +75,34 @@ fn retention(s: &mut Section<'_>) -> [i64; 3] {
     ["retention_raw", "retention_5m", "retention_1h"].map(|name| s.duration(name).unwrap_or(0))
 }
 
-pub(crate) fn read(mut s: Section<'_>) -> CompactSection {
+pub(crate) fn read(s: &mut Section<'_>) -> CompactSection {
     let d = CompactSection::default();
-    let retention_ms = retention(&mut s);
-    let retention_overrides = s.sections("retention_overrides").into_iter().map(|mut one| {
-        let found = (one.string("selector").unwrap_or_default(), retention(&mut one));
-        one.finish();
-        found
-    });
-    let retention_overrides = retention_overrides.collect();
-    let out = CompactSection {
+    let retention_ms = retention(s);
+    let retention_overrides =
+        s.each("retention_overrides", |one| (one.string("selector").unwrap_or_default(), retention(one)));
+    CompactSection {
         enabled: s.boolean("enabled").unwrap_or(d.enabled),
         include_thanos_blocks: s.boolean("include_thanos_blocks").unwrap_or(d.include_thanos_blocks),
-        concurrency: at_least_one(&mut s, "concurrency", d.concurrency),
+        concurrency: at_least_one(s, "concurrency", d.concurrency),
         memory_limit: s.size("memory_limit").unwrap_or(d.memory_limit),
         disk_limit: s.size("disk_limit").unwrap_or(d.disk_limit),
         segment_bytes: s.size("segment_size").unwrap_or(d.segment_bytes),
-        lease_ms: positive(&mut s, "lease", d.lease_ms),
+        lease_ms: positive(s, "lease", d.lease_ms),
         consistency_delay_ms: s.duration("consistency_delay").unwrap_or(d.consistency_delay_ms),
         delete_delay_ms: s.duration("delete_delay").unwrap_or(d.delete_delay_ms),
         partial_upload_delete_delay_ms: positive(
-            &mut s,
+            s,
             "partial_upload_delete_delay",
             d.partial_upload_delete_delay_ms,
         ),
         downsampling: s.boolean("downsampling").unwrap_or(d.downsampling),
         downsample_min_block_ms: [
-            ("downsample_5m_min_block_duration", 0),
-            ("downsample_1h_min_block_duration", 1),
-        ]
-        .map(|(name, n)| positive(&mut s, name, d.downsample_min_block_ms[n])),
+            positive(s, "downsample_5m_min_block_duration", d.downsample_min_block_ms[0]),
+            positive(s, "downsample_1h_min_block_duration", d.downsample_min_block_ms[1]),
+        ],
         retention_ms,
         retention_overrides,
-        replica_labels: strings(&mut s, "replica_labels"),
-        only_node: s.string("only_node").filter(|n| !n.is_empty()),
-    };
-    s.finish();
-    out
+        replica_labels: s.strings("replica_labels"),
+        only_node: s.non_empty("only_node"),
+    }
 }

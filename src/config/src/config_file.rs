@@ -1,7 +1,6 @@
 //! The whole configuration: reading a file, the files it includes, and the checks that span sections.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,8 +15,6 @@ use crate::global::GlobalConfig;
 use crate::koios_section::KoiosSection;
 use crate::reader::old_keys;
 use crate::reader::section_reader::{Ctx, Section};
-use crate::reader::yaml;
-use crate::reader::yaml::{YamlNode, YamlSpan};
 use crate::remote::{self, RemoteReadConfig, RemoteWriteConfig};
 use crate::scrape::{self, ScrapeConfig};
 use crate::secrets::redacted_yaml;
@@ -57,21 +54,9 @@ pub struct Config {
     pub tracing: Option<TracingConfig>,
     /// `koios:`
     pub koios: KoiosSection,
-    /// The text as read. It contains secrets, so it must never be shown.
-    source_text: Hidden,
     redacted: String,
     cluster_part: Arc<ClusterPart>,
     renamed_keys: Vec<String>,
-}
-
-/// A text that `Debug` does not show.
-#[derive(Clone, Default, PartialEq)]
-struct Hidden(String);
-
-impl fmt::Debug for Hidden {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
 }
 
 impl Default for Config {
@@ -102,11 +87,6 @@ impl Config {
         &self.renamed_keys
     }
 
-    /// The text as read. It contains secrets. Use it only to compute a hash that detects changes.
-    pub fn source_text(&self) -> &str {
-        &self.source_text.0
-    }
-
     /// Out-of-order time window, milliseconds. `storage.tsdb` takes precedence over `koios.storage`.
     pub fn out_of_order_window_ms(&self) -> i64 {
         self.storage.tsdb.out_of_order_time_window_ms.unwrap_or(self.koios.storage.out_of_order_window_ms)
@@ -125,8 +105,7 @@ impl Config {
 /// All mistakes in the file and in included files, or the reason why a file cannot be read.
 pub fn load(path: impl AsRef<Path>) -> Result<Config, ConfigErrors> {
     let path = path.as_ref();
-    let text = read_text(path).map_err(|e| ConfigErrors(vec![unreadable(path, &e)]))?;
-    let mut config = parse(&text, &path.to_string_lossy())?;
+    let mut config = parse(&read_text(path)?, &path.to_string_lossy())?;
     include(&mut config)?;
     Ok(config)
 }
@@ -149,68 +128,47 @@ pub fn parse_with_env(
     file_name: &str,
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Config, ConfigErrors> {
-    let ctx = Ctx::new(file_name, text, env);
-    let mut root = match yaml::parse(text) {
-        Ok(root) => root,
-        Err(fault) => {
-            ctx.fault(*fault);
-            YamlNode::null(YamlSpan { line: 1, column: 1, len: 1 })
-        }
-    };
+    let ctx = Ctx::new(file_name, text);
+    let mut root = ctx.parse();
     let renamed_keys = old_keys::rename(&mut root);
-    let mut config = {
-        let section = Section::open(&ctx, &root, "");
-        read(section)
-    };
-    let paths = ctx.paths();
-    let (errors, secrets) = ctx.finish();
-    if !errors.is_empty() {
-        return Err(ConfigErrors(errors));
-    }
+    let mut config = Section::open(&ctx, &root, "").read(|s| read(s, env));
+    let marks = ctx.finish()?;
     config.file = (!file_name.is_empty()).then(|| PathBuf::from(file_name));
     config.renamed_keys = renamed_keys;
-    config.source_text = Hidden(text.to_owned());
-    config.redacted = redacted_yaml::render(&root, &config, &secrets);
-    config.cluster_part = Arc::new(ClusterPart::of(&root, &config, &cluster_part::Marks { secrets, paths }));
+    config.redacted = redacted_yaml::render(&root, &config, &marks.secrets);
+    config.cluster_part = Arc::new(ClusterPart::of(&root, &config, &marks));
     Ok(config)
 }
 
-fn read(mut s: Section<'_>) -> Config {
-    let global = s.section("global").map(GlobalConfig::read).unwrap_or_default();
+fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Config {
+    let global = s.nested("global", |s| GlobalConfig::read(s, env)).unwrap_or_default();
     let scheme = global.name_scheme;
-    let config = Config {
+    Config {
         file: None,
-        runtime: s.section("runtime").map(RuntimeConfig::read).unwrap_or_default(),
-        rule_files: patterns(&mut s, "rule_files"),
-        scrape_config_files: patterns(&mut s, "scrape_config_files"),
-        scrape_configs: scrape::jobs(&mut s, &global),
-        alerting: s.section("alerting").map(|a| AlertingConfig::read(a, scheme)).unwrap_or_default(),
-        remote_write: remote::writers(&mut s, scheme),
-        remote_read: remote::readers(&mut s),
-        otlp: s.section("otlp").map(OtlpConfig::read).unwrap_or_default(),
-        storage: s.section("storage").map(StorageConfig::read).unwrap_or_default(),
-        tracing: s.section("tracing").map(TracingConfig::read),
-        koios: s.section("koios").map(KoiosSection::read).unwrap_or_default(),
+        runtime: s.nested("runtime", RuntimeConfig::read).unwrap_or_default(),
+        rule_files: patterns(s, "rule_files"),
+        scrape_config_files: patterns(s, "scrape_config_files"),
+        scrape_configs: scrape::jobs(s, &global),
+        alerting: s.nested("alerting", |a| AlertingConfig::read(a, scheme)).unwrap_or_default(),
+        remote_write: remote::writers(s, scheme),
+        remote_read: remote::readers(s),
+        otlp: s.nested("otlp", OtlpConfig::read).unwrap_or_default(),
+        storage: s.nested("storage", StorageConfig::read).unwrap_or_default(),
+        tracing: s.nested("tracing", TracingConfig::read),
+        koios: s.nested("koios", KoiosSection::read).unwrap_or_default(),
         global,
-        source_text: Hidden::default(),
         redacted: String::new(),
         cluster_part: Arc::default(),
         renamed_keys: Vec::new(),
-    };
-    s.finish();
-    config
+    }
 }
 
 fn patterns(s: &mut Section<'_>, name: &'static str) -> Vec<PathBuf> {
     let mut out = Vec::new();
     for text in s.texts(name) {
         if text.text.is_empty() {
-            s.ctx.error(
-                1104,
-                text.span,
-                format!("an entry of `{name}` is empty"),
-                "write a path, or remove the `-`",
-            );
+            let cause = format!("an entry of `{name}` is empty");
+            s.ctx.error(1104, text.span, cause, "write a path, or remove the `-`");
         } else if glob_outside_name(&text.text) {
             let cause = format!("{:?}: `*` is only allowed in the last path element", text.text);
             s.ctx.error(1312, text.span, cause, "list the directories one by one");
@@ -221,23 +179,23 @@ fn patterns(s: &mut Section<'_>, name: &'static str) -> Vec<PathBuf> {
     out
 }
 
-fn read_text(path: &Path) -> Result<String, String> {
-    let size = fs::metadata(path).map_err(|e| e.to_string())?.len();
-    if size > FILE_MAX {
-        return Err(format!("the file has {size} bytes, the limit is {FILE_MAX}"));
-    }
-    Ok(koios_model::read_text(path)?)
-}
-
-fn unreadable(path: &Path, why: &str) -> ConfigError {
-    let file = path.to_string_lossy();
-    ConfigError {
+fn read_text(path: &Path) -> Result<String, ConfigErrors> {
+    let text = match fs::metadata(path).map(|file| file.len()) {
+        Ok(size) if size > FILE_MAX => Err(format!("the file has {size} bytes, the limit is {FILE_MAX}")),
+        _ => koios_model::read_text(path).map_err(|e| e.to_string()),
+    };
+    let unreadable = |why| ConfigError {
         number: 1008,
-        place: SourceLocation { file: (&*file).into(), line: 0, column: 0, len: 0, text: String::new() },
-        cause: format!("cannot read {file}: {why}"),
+        place: whole_file(path),
+        cause: format!("cannot read {}: {why}", path.display()),
         fix: "check the path, its permissions, and that it is a text file (UTF-8 or UTF-16)".into(),
         related: None,
-    }
+    };
+    text.map_err(|why| ConfigErrors(vec![unreadable(why)]))
+}
+
+fn whole_file(path: &Path) -> SourceLocation {
+    SourceLocation { file: path.to_string_lossy().into(), ..SourceLocation::default() }
 }
 
 /// Adds the jobs of the files that `scrape_config_files` names.
@@ -268,38 +226,21 @@ fn include_one(
     file: &Path,
     global: &GlobalConfig,
 ) -> Result<(Vec<ScrapeConfig>, Vec<SharedJob>), ConfigErrors> {
-    let text = read_text(file).map_err(|e| ConfigErrors(vec![unreadable(file, &e)]))?;
-    let name = file.to_string_lossy();
-    let ctx = Ctx::new(&name, &text, &|_| None);
-    let root = yaml::parse(&text).unwrap_or_else(|fault| {
-        ctx.fault(*fault);
-        YamlNode::null(YamlSpan { line: 1, column: 1, len: 1 })
-    });
-    let mut s = Section::open(&ctx, &root, "");
-    let jobs = scrape::jobs(&mut s, global);
-    s.finish();
-    let paths = ctx.paths();
-    let (errors, secrets) = ctx.finish();
-    let shared = cluster_part::jobs(&root, &jobs, &cluster_part::Marks { secrets, paths });
-    if errors.is_empty() { Ok((jobs, shared)) } else { Err(ConfigErrors(errors)) }
+    let text = read_text(file)?;
+    let ctx = Ctx::new(&file.to_string_lossy(), &text);
+    let root = ctx.parse();
+    let jobs = Section::open(&ctx, &root, "").read(|s| scrape::jobs(s, global));
+    let shared = cluster_part::jobs(&root, &jobs, &ctx.finish()?);
+    Ok((jobs, shared))
 }
 
 fn duplicate_across(job: &str, second: &Path, first: &Path) -> ConfigError {
-    let place = |path: &Path| SourceLocation {
-        file: (&*path.to_string_lossy()).into(),
-        line: 0,
-        column: 0,
-        len: 0,
-        text: String::new(),
-    };
+    let note = format!("job {job:?} is first defined here");
     ConfigError {
         number: 1301,
-        place: place(second),
+        place: whole_file(second),
         cause: format!("job {job:?} is defined in two files"),
         fix: "rename one of them".into(),
-        related: Some(RelatedLocation {
-            place: place(first),
-            note: format!("job {job:?} is first defined here"),
-        }),
+        related: Some(RelatedLocation { place: whole_file(first), note }),
     }
 }

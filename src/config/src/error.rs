@@ -7,15 +7,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use koios_model::{ErrorCode, HasErrorCode};
-
 /// Maximum length of a source line in an error message, characters.
 const LINE_MAX: usize = 160;
 /// Maximum number of errors reported for one file.
 pub(crate) const ERRORS_MAX: usize = 200;
 
 /// A range of text in a configuration file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceLocation {
     /// Path of the file as the user gave it.
     pub file: Arc<str>,
@@ -27,6 +25,13 @@ pub struct SourceLocation {
     pub len: u32,
     /// The text of the line.
     pub text: String,
+}
+
+impl fmt::Display for SourceLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { file, line, column, .. } = self;
+        if *line == 0 { f.write_str(file) } else { write!(f, "{file}:{line}:{column}") }
+    }
 }
 
 /// Another place in the configuration that explains an error.
@@ -74,11 +79,8 @@ impl fmt::Display for ConfigError {
 }
 
 fn frame(f: &mut fmt::Formatter<'_>, place: &SourceLocation) -> fmt::Result {
-    if place.line == 0 {
-        return writeln!(f, " --> {}", place.file);
-    }
-    if !f.alternate() {
-        return writeln!(f, " --> {}:{}:{}", place.file, place.line, place.column);
+    if place.line == 0 || !f.alternate() {
+        return writeln!(f, " --> {place}");
     }
     let number = place.line.to_string();
     let gutter = " ".repeat(number.len());
@@ -90,19 +92,13 @@ fn frame(f: &mut fmt::Formatter<'_>, place: &SourceLocation) -> fmt::Result {
     let at = column - 1 - skip;
     let room = shown.chars().count().saturating_sub(at).max(1);
     let carets = (place.len.max(1) as usize).min(room);
-    writeln!(f, "{gutter}--> {}:{}:{}", place.file, place.line, place.column)?;
+    writeln!(f, "{gutter}--> {place}")?;
     writeln!(f, "{gutter} |")?;
     writeln!(f, "{number} | {shown}")?;
     writeln!(f, "{gutter} | {}{}", " ".repeat(at), "^".repeat(carets))
 }
 
 impl std::error::Error for ConfigError {}
-
-impl HasErrorCode for ConfigError {
-    fn code(&self) -> ErrorCode {
-        ErrorCode::BadData
-    }
-}
 
 /// Why a generated job cannot be read. The message does not quote the job, which may have secrets.
 #[derive(Debug, thiserror::Error)]
@@ -128,16 +124,11 @@ impl ConfigErrors {
     /// One line for logs and for the reload endpoint: the first error and the number of further errors.
     pub fn summary(&self) -> String {
         let Some(first) = self.0.first() else { return String::new() };
-        let place = if first.place.line == 0 {
-            first.place.file.to_string()
-        } else {
-            format!("{}:{}:{}", first.place.file, first.place.line, first.place.column)
-        };
         let more = match self.0.len() {
             1 => String::new(),
             n => format!(" (and {} more)", n - 1),
         };
-        format!("{place}: {} [{}]; fix: {}{more}", first.cause, first.id(), first.fix)
+        format!("{}: {} [{}]; fix: {}{more}", first.place, first.cause, first.id(), first.fix)
     }
 }
 
@@ -154,12 +145,6 @@ impl fmt::Display for ConfigErrors {
 }
 
 impl std::error::Error for ConfigErrors {}
-
-impl HasErrorCode for ConfigErrors {
-    fn code(&self) -> ErrorCode {
-        ErrorCode::BadData
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -6,6 +6,7 @@ use koios_model::Labels;
 
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 use crate::reader::section_reader::{Section, SpannedText, one_of};
+use crate::reader::yaml::YamlError;
 
 /// Limits for one scrape; 0 means no limit. Samples and labels are counted after metric relabeling.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,51 +102,43 @@ impl Default for GlobalConfig {
 }
 
 impl GlobalConfig {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
+    pub(crate) fn read(s: &mut Section<'_>, env: &dyn Fn(&str) -> Option<String>) -> Self {
         let d = Self::default();
-        let nonzero = |v: Option<i64>| v.filter(|v| *v > 0);
-        let interval = nonzero(s.duration("scrape_interval")).unwrap_or(d.scrape_interval_ms);
-        let timeout = nonzero(s.duration("scrape_timeout"));
+        let interval = s.nonzero_duration("scrape_interval").unwrap_or(d.scrape_interval_ms);
+        let timeout = s.nonzero_duration("scrape_timeout");
         if let Some(timeout) = timeout.filter(|t| *t > interval) {
-            timeout_too_long(&s, timeout, interval, None);
+            timeout_too_long(s, timeout, interval, None);
         }
         let scheme = s.one_of("metric_name_validation_scheme", NameScheme::CHOICES).unwrap_or_default();
-        let native = s.boolean("scrape_native_histograms").unwrap_or(false);
+        let native = s.flag("scrape_native_histograms");
         let out = Self {
             scrape_interval_ms: interval,
             scrape_timeout_ms: timeout.unwrap_or(d.scrape_timeout_ms.min(interval)),
-            scrape_protocols: protocols(&mut s).unwrap_or_else(|| default_protocols(native)),
-            evaluation_interval_ms: nonzero(s.duration("evaluation_interval"))
+            scrape_protocols: protocols(s).unwrap_or_else(|| default_protocols(native)),
+            evaluation_interval_ms: s
+                .nonzero_duration("evaluation_interval")
                 .unwrap_or(d.evaluation_interval_ms),
             rule_query_offset_ms: s.duration("rule_query_offset").unwrap_or(0),
-            external_labels: external_labels(&mut s, scheme),
+            external_labels: external_labels(s, scheme, env),
             query_log_file: s.path("query_log_file"),
             scrape_failure_log_file: s.path("scrape_failure_log_file"),
-            limits: ScrapeLimits::read(&mut s, ScrapeLimits::default()),
+            limits: ScrapeLimits::read(s, ScrapeLimits::default()),
             name_scheme: scheme,
             escaping_scheme: s
                 .one_of("metric_name_escaping_scheme", EscapingScheme::CHOICES)
                 .unwrap_or(EscapingScheme::default_for(scheme)),
             scrape_native_histograms: native,
-            convert_classic_histograms_to_nhcb: s
-                .boolean("convert_classic_histograms_to_nhcb")
-                .unwrap_or(false),
-            always_scrape_classic_histograms: s.boolean("always_scrape_classic_histograms").unwrap_or(false),
-            extra_scrape_metrics: s.boolean("extra_scrape_metrics").unwrap_or(false),
+            convert_classic_histograms_to_nhcb: s.flag("convert_classic_histograms_to_nhcb"),
+            always_scrape_classic_histograms: s.flag("always_scrape_classic_histograms"),
+            extra_scrape_metrics: s.flag("extra_scrape_metrics"),
         };
         if scheme == NameScheme::Legacy
             && out.escaping_scheme == EscapingScheme::AllowUtf8
             && s.has("metric_name_escaping_scheme")
         {
             let cause = "`allow-utf-8` escaping needs `metric_name_validation_scheme: utf8`";
-            s.ctx.error(
-                1304,
-                s.value_span("metric_name_escaping_scheme"),
-                cause,
-                "use `underscores`, `dots` or `values`",
-            );
+            s.invalid(1304, "metric_name_escaping_scheme", cause, "use `underscores`, `dots` or `values`");
         }
-        s.finish();
         out
     }
 }
@@ -182,16 +175,12 @@ pub(crate) fn timeout_too_long(s: &Section<'_>, timeout: i64, interval: i64, job
         show(interval)
     );
     let fix = format!("set `scrape_timeout` to at most {}, or raise `scrape_interval`", show(interval));
-    let at = s.value_span("scrape_timeout");
-    if s.has("scrape_interval") {
-        let related = (s.value_span("scrape_interval"), "the interval is set here".to_owned());
-        s.ctx.error_related(1302, at, (cause, fix), related);
-    } else {
-        s.ctx.error(1302, at, cause, fix);
-    }
+    let error = *YamlError::new(1302, s.value_span("scrape_timeout"), cause, fix);
+    let related = s.raw("scrape_interval").map(|value| (value.span, "the interval is set here".to_owned()));
+    s.ctx.report(YamlError { related, ..error });
 }
 
-fn external_labels(s: &mut Section<'_>, scheme: NameScheme) -> Labels {
+fn external_labels(s: &mut Section<'_>, scheme: NameScheme, env: &dyn Fn(&str) -> Option<String>) -> Labels {
     let ctx = s.ctx;
     let mut pairs = Vec::new();
     for (name, value) in s.pairs("external_labels") {
@@ -199,7 +188,7 @@ fn external_labels(s: &mut Section<'_>, scheme: NameScheme) -> Labels {
         if name.text == "__name__" {
             ctx.error(1207, name.span, "`__name__` cannot be an external label", "choose another label name");
         }
-        pairs.push((name.text, expand(&value.text, ctx.env)));
+        pairs.push((name.text, expand(&value.text, env)));
     }
     Labels::from_pairs(pairs)
 }

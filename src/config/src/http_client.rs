@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use crate::error::ConfigErrors;
 use crate::oauth2::{OAuth2, oauth2};
-use crate::reader::section_reader::{Ctx, Section};
-use crate::reader::yaml;
-use crate::reader::yaml::{YamlNode, YamlSpan};
+use crate::reader::section_reader::{Ctx, Section, secret_list};
+use crate::reader::yaml::{YamlEntry, YamlSpan};
 use crate::secrets::secret::{MaskedUrl, Secret, mask_url};
 
 /// A secret that is given inline or as the path of a file. The file is read at each use.
@@ -17,6 +16,12 @@ pub enum SecretSource {
     Inline(Secret),
     /// Path of a file with the secret. White space around the secret is ignored.
     File(PathBuf),
+}
+
+impl SecretSource {
+    pub(crate) fn path_mut(&mut self) -> Option<&mut PathBuf> {
+        if let Self::File(path) = self { Some(path) } else { None }
+    }
 }
 
 /// User name and password.
@@ -139,18 +144,16 @@ impl HttpClientConfig {
         let bearer = source(s, "bearer_token", "bearer_token_file");
         let bearer =
             bearer.map(|credentials| Authorization { kind: "Bearer".into(), credentials: Some(credentials) });
-        let basic_auth = s.section("basic_auth").map(|mut b| {
-            let username = source(&mut b, "username", "username_file");
-            let password = source(&mut b, "password", "password_file");
-            b.finish();
-            BasicAuth { username, password }
+        let basic_auth = s.nested("basic_auth", |s| BasicAuth {
+            username: source(s, "username", "username_file"),
+            password: source(s, "password", "password_file"),
         });
-        let authorization = s.section("authorization").map(authorization).or(bearer);
+        let authorization = s.nested("authorization", authorization).or(bearer);
         Self {
             basic_auth,
             authorization,
-            oauth2: s.section("oauth2").map(oauth2),
-            tls: s.section("tls_config").map(tls).unwrap_or_default(),
+            oauth2: s.nested("oauth2", oauth2),
+            tls: s.nested("tls_config", tls).unwrap_or_default(),
             proxy: proxy(s),
             follow_redirects: s.boolean_or("follow_redirects", true),
             enable_http2: s.boolean_or("enable_http2", true),
@@ -164,22 +167,13 @@ impl HttpClientConfig {
 /// # Errors
 /// All mistakes, in file order.
 pub fn parse_http_client(text: &str, file_name: &str) -> Result<HttpClientConfig, ConfigErrors> {
-    let no_env = |_: &str| None;
-    let ctx = Ctx::new(file_name, text, &no_env);
-    let root = yaml::parse(text).unwrap_or_else(|fault| {
-        ctx.fault(*fault);
-        YamlNode::null(YamlSpan { line: 1, column: 1, len: 1 })
-    });
-    let client = {
-        let mut section = Section::open(&ctx, &root, "");
+    let ctx = Ctx::new(file_name, text);
+    let client = Section::open(&ctx, &ctx.parse(), "").read(|s| {
         // Thanos' settings for idle connections and timeouts. They are ignored: Koios has fixed limits.
-        section.allow("transport_config");
-        let client = HttpClientConfig::read(&mut section);
-        section.finish();
-        client
-    };
-    let (errors, _) = ctx.finish();
-    if errors.is_empty() { Ok(client) } else { Err(ConfigErrors(errors)) }
+        s.allow("transport_config");
+        HttpClientConfig::read(s)
+    });
+    ctx.finish().map(|_| client)
 }
 
 fn one_credential(s: &Section<'_>) {
@@ -196,22 +190,19 @@ pub(crate) fn source(s: &mut Section<'_>, inline: &'static str, file: &'static s
     s.exclusive(inline, file);
     let path = s.path(file).map(SecretSource::File);
     // A user name is not secret, so it is not masked in the shown configuration.
-    let text = if inline == "username" { s.string(inline).map(Secret::new) } else { s.secret(inline) };
-    text.filter(|t| !t.reveal().is_empty()).map(SecretSource::Inline).or(path)
+    let text = if inline == "username" { s.non_empty(inline).map(Secret::new) } else { s.secret(inline) };
+    text.map(SecretSource::Inline).or(path)
 }
 
-fn authorization(mut s: Section<'_>) -> Authorization {
+fn authorization(s: &mut Section<'_>) -> Authorization {
     let kind = s.text("type");
     if let Some(kind) = kind.as_ref().filter(|k| k.text.eq_ignore_ascii_case("basic")) {
         let cause = "authorization type cannot be \"basic\"";
         s.ctx.error(1308, kind.span, cause, "use `basic_auth:` with `username` and `password` instead");
     }
-    let credentials = source(&mut s, "credentials", "credentials_file");
-    s.finish();
-    Authorization {
-        kind: kind.map(|k| k.text).filter(|k| !k.is_empty()).unwrap_or("Bearer".into()),
-        credentials,
-    }
+    let credentials = source(s, "credentials", "credentials_file");
+    let kind = kind.map(|k| k.text).filter(|k| !k.is_empty()).unwrap_or("Bearer".into());
+    Authorization { kind, credentials }
 }
 
 pub(crate) const VERSIONS: &[(&str, MinTlsVersion)] = &[
@@ -222,13 +213,13 @@ pub(crate) const VERSIONS: &[(&str, MinTlsVersion)] = &[
 ];
 
 /// Reads a `tls_config`.
-pub(crate) fn tls(mut s: Section<'_>) -> TlsConfig {
+pub(crate) fn tls(s: &mut Section<'_>) -> TlsConfig {
     let out = TlsConfig {
-        ca: source(&mut s, "ca", "ca_file"),
-        cert: source(&mut s, "cert", "cert_file"),
-        key: source(&mut s, "key", "key_file"),
-        server_name: s.string("server_name").filter(|n| !n.is_empty()),
-        insecure_skip_verify: s.boolean("insecure_skip_verify").unwrap_or(false),
+        ca: source(s, "ca", "ca_file"),
+        cert: source(s, "cert", "cert_file"),
+        key: source(s, "key", "key_file"),
+        server_name: s.non_empty("server_name"),
+        insecure_skip_verify: s.flag("insecure_skip_verify"),
         min_version: s.one_of("min_version", VERSIONS),
         max_version: s.one_of("max_version", VERSIONS),
     };
@@ -237,29 +228,20 @@ pub(crate) fn tls(mut s: Section<'_>) -> TlsConfig {
         let fix = format!("add `{}_file:`", if lacks == "key" { "key" } else { "cert" });
         s.ctx.error(1309, s.span, format!("`tls_config` has a {has} but no {lacks}"), fix);
     }
-    s.finish();
     out
 }
 
 pub(crate) fn proxy(s: &mut Section<'_>) -> ProxyConfig {
-    let from_environment = s.boolean("proxy_from_environment").unwrap_or(false);
+    let from_environment = s.flag("proxy_from_environment");
     if from_environment {
         s.exclusive("proxy_url", "proxy_from_environment");
     }
-    let mut connect_headers = Vec::new();
-    if let Some(map) = s.section("proxy_connect_header") {
-        for (name, _) in map.keys() {
-            // Each key is the name of a header, each value a list of secrets.
-            let values = map
-                .raw(name)
-                .map(|n| crate::reader::section_reader::secret_list(map.ctx, n))
-                .unwrap_or_default();
-            connect_headers.push((name.to_owned(), values));
-        }
-    }
+    // Each key is the name of a header, each value a list of secrets.
+    let headers = s.entries_of("proxy_connect_header").iter();
+    let connect_headers = headers.map(|e| (e.key.clone(), secret_list(s.ctx, &e.value))).collect();
     let out = ProxyConfig {
         url: proxy_url(s),
-        no_proxy: s.string("no_proxy").filter(|n| !n.is_empty()),
+        no_proxy: s.non_empty("no_proxy"),
         from_environment,
         connect_headers,
     };
@@ -290,37 +272,28 @@ const RESERVED: &[&str] = &[
 ];
 
 fn headers(s: &mut Section<'_>) -> Vec<HttpHeader> {
-    let Some(map) = s.section("http_headers") else { return Vec::new() };
-    let mut out = Vec::new();
-    for (name, span) in map.keys() {
-        check_header(&map, name, span);
-        let Some(node) = map.raw(name) else { continue };
-        let mut h = Section::open(map.ctx, node, format!("http_headers.{name}"));
-        let plain = h.texts("values").into_iter().map(|t| SecretSource::Inline(Secret::new(t.text)));
-        let mut values: Vec<SecretSource> = plain.collect();
-        h.allow("secrets");
-        if let Some(node) = h.raw("secrets") {
-            values.extend(
-                crate::reader::section_reader::secret_list(h.ctx, node).into_iter().map(SecretSource::Inline),
-            );
-        }
-        values.extend(h.texts("files").into_iter().map(|t| SecretSource::File(map.ctx.resolve(&t))));
-        h.finish();
-        out.push(HttpHeader { name: name.to_owned(), values });
-    }
-    out
+    let entries = s.entries_of("http_headers");
+    let header = |YamlEntry { key, key_span, value }: &YamlEntry| {
+        check_header(s, key, *key_span);
+        let values = Section::open(s.ctx, value, format!("http_headers.{key}")).read(header_values);
+        HttpHeader { name: key.clone(), values }
+    };
+    entries.iter().map(header).collect()
+}
+
+fn header_values(s: &mut Section<'_>) -> Vec<SecretSource> {
+    let mut inline = Vec::from_iter(s.strings("values").into_iter().map(Secret::new));
+    inline.extend(s.field("secrets").into_iter().flat_map(|e| secret_list(s.ctx, &e.value)));
+    let files = s.texts("files").into_iter().map(|t| SecretSource::File(s.ctx.resolve(&t)));
+    inline.into_iter().map(SecretSource::Inline).chain(files).collect()
 }
 
 /// Reports a header that Koios sets itself, or whose name is not valid.
 pub(crate) fn check_header(s: &Section<'_>, name: &str, span: YamlSpan) {
     let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     if name.is_empty() || !name.bytes().all(token) {
-        s.ctx.error(
-            1311,
-            span,
-            format!("{name:?} is not a valid header name"),
-            "use letters, digits and `-`",
-        );
+        let cause = format!("{name:?} is not a valid header name");
+        s.ctx.error(1311, span, cause, "use letters, digits and `-`");
     } else if RESERVED.contains(&name.to_ascii_lowercase().as_str()) {
         let cause = format!("the header `{name}` is set by Koios itself");
         s.ctx.error(1311, span, cause, "remove it; for credentials use `authorization:` or `basic_auth:`");
@@ -329,7 +302,7 @@ pub(crate) fn check_header(s: &Section<'_>, name: &str, span: YamlSpan) {
 
 fn proxy_url(s: &mut Section<'_>) -> Option<MaskedUrl> {
     // Templates write an empty text for no proxy.
-    s.string("proxy_url").filter(|text| !text.is_empty())?;
+    s.non_empty("proxy_url")?;
     url_with_scheme(s, "proxy_url", &["http", "https", "socks5", "socks5h"])
 }
 

@@ -280,49 +280,37 @@ pub struct KoiosSection {
 }
 
 impl KoiosSection {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
-        let out = Self {
-            node: s.section("node").map(node).unwrap_or_default(),
-            cluster: s.section("cluster").map(cluster).unwrap_or_default(),
-            security: s.section("security").map(SecuritySection::read).unwrap_or_default(),
-            scrape: s.section("scrape").map(scrape).unwrap_or_default(),
-            storage: s.section("storage").map(storage).unwrap_or_default(),
-            store: s.section("store").map(store).unwrap_or_default(),
-            compact: s.section("compact").map(crate::compaction::read).unwrap_or_default(),
-            query: s.section("query").map(query).unwrap_or_default(),
-            receive: s.section("receive").map(receive).unwrap_or_default(),
-        };
-        s.finish();
-        out
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
+        Self {
+            node: s.nested("node", node).unwrap_or_default(),
+            cluster: s.nested("cluster", cluster).unwrap_or_default(),
+            security: s.nested("security", SecuritySection::read).unwrap_or_default(),
+            scrape: s.nested("scrape", scrape).unwrap_or_default(),
+            storage: s.nested("storage", storage).unwrap_or_default(),
+            store: s.nested("store", store).unwrap_or_default(),
+            compact: s.nested("compact", crate::compaction::read).unwrap_or_default(),
+            query: s.nested("query", query).unwrap_or_default(),
+            receive: s.nested("receive", receive).unwrap_or_default(),
+        }
     }
-}
-
-pub(crate) fn strings(s: &mut Section<'_>, name: &'static str) -> Vec<String> {
-    s.texts(name).into_iter().map(|t| t.text).collect()
 }
 
 /// Reads a duration in milliseconds. Reports one that is not greater than 0.
 pub(crate) fn positive(s: &mut Section<'_>, name: &'static str, default: i64) -> i64 {
     let value = s.duration(name).unwrap_or(default);
     if value <= 0 {
-        s.ctx.error(
-            1201,
-            s.value_span(name),
-            format!("`{name}` must be greater than 0"),
-            "write e.g. `1s`, or remove it",
-        );
+        let cause = format!("`{name}` must be greater than 0");
+        s.invalid(1201, name, cause, "write e.g. `1s`, or remove it");
     }
     value
 }
 
-fn node(mut s: Section<'_>) -> NodeSection {
-    let out = NodeSection {
-        name: s.string("name").filter(|n| !n.is_empty()),
-        roles: strings(&mut s, "roles"),
+fn node(s: &mut Section<'_>) -> NodeSection {
+    NodeSection {
+        name: s.non_empty("name"),
+        roles: s.strings("roles"),
         reserved_memory: s.size("reserved_memory").unwrap_or(0),
-    };
-    s.finish();
-    out
+    }
 }
 
 /// Whether a text has the form `host:port`, with a port from 1 to 65535.
@@ -332,96 +320,75 @@ pub fn is_host_and_port(text: &str) -> bool {
     !host.is_empty() && !is_bare_v6 && !text.contains(['/', ' ']) && port.parse::<u16>().is_ok_and(|p| p > 0)
 }
 
-fn cluster(mut s: Section<'_>) -> ClusterSection {
+/// Whether a text has the form `host` or `host:port`.
+fn is_seed(text: &str) -> bool {
+    let port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
+    let is_port = |(_, port): (_, &str)| port.parse::<u16>().is_ok_and(|p| p > 0);
+    !text.is_empty() && !text.contains(['/', ' ']) && port.is_none_or(is_port)
+}
+
+fn cluster(s: &mut Section<'_>) -> ClusterSection {
     let d = ClusterSection::default();
-    let mut join = Vec::new();
-    for seed in s.texts("join") {
-        let fix = "write a host name or address; add `:port` if the port is not 7946";
-        let port_ok = match seed.text.rsplit_once(':') {
-            Some((_, port)) if !seed.text.ends_with(']') => port.parse::<u16>().is_ok_and(|p| p > 0),
-            _ => true,
-        };
-        if seed.text.is_empty() || seed.text.contains(['/', ' ']) || !port_ok {
-            s.ctx.error(
-                1209,
-                seed.span,
-                format!("{:?} is not a valid address of a node to join", seed.text),
-                fix,
-            );
+    let mut addresses = |name, is_valid: fn(&str) -> bool, whose: &str, fix: &str| {
+        let all = s.texts(name);
+        for bad in all.iter().filter(|address| !is_valid(&address.text)) {
+            s.ctx.error(1209, bad.span, format!("{:?} is not a valid address of {whose}", bad.text), fix);
         }
-        join.push(seed.text);
-    }
-    let mut static_peers = Vec::new();
-    for peer in s.texts("static_peers") {
-        if !is_host_and_port(&peer.text) {
-            let fix = "write `host:port` with the gRPC port, e.g. `node-2:10901`";
-            s.ctx.error(
-                1209,
-                peer.span,
-                format!("{:?} is not a valid address of a static peer", peer.text),
-                fix,
-            );
-        }
-        static_peers.push(peer.text);
-    }
-    let out = ClusterSection {
-        name: s.string("name").filter(|n| !n.is_empty()).unwrap_or(d.name),
-        zone: s.string("zone").filter(|z| !z.is_empty()),
+        Vec::from_iter(all.into_iter().map(|address| address.text))
+    };
+    let fix = "write a host name or address; add `:port` if the port is not 7946";
+    let join = addresses("join", is_seed, "a node to join", fix);
+    let fix = "write `host:port` with the gRPC port, e.g. `node-2:10901`";
+    let static_peers = addresses("static_peers", is_host_and_port, "a static peer", fix);
+    ClusterSection {
+        name: s.non_empty("name").unwrap_or(d.name),
+        zone: s.non_empty("zone"),
         join,
         static_peers,
         secret_file: s.path("secret_file"),
-        gossip_interval_ms: positive(&mut s, "gossip_interval", d.gossip_interval_ms),
-        dead_node_retention_ms: positive(&mut s, "dead_node_retention", d.dead_node_retention_ms),
-    };
-    s.finish();
-    out
+        gossip_interval_ms: positive(s, "gossip_interval", d.gossip_interval_ms),
+        dead_node_retention_ms: positive(s, "dead_node_retention", d.dead_node_retention_ms),
+    }
 }
 
-fn scrape(mut s: Section<'_>) -> ScrapeSection {
+fn scrape(s: &mut Section<'_>) -> ScrapeSection {
     let replicas = s.integer_in("replicas", 1..=u64::from(ReplicaSlot::MAX)).unwrap_or(2);
-    s.finish();
     ScrapeSection { replicas: replicas as u8 }
 }
 
-fn storage(mut s: Section<'_>) -> StorageSection {
+fn storage(s: &mut Section<'_>) -> StorageSection {
     const SYNCS: &[(&str, WalSync)] =
         &[("batch", WalSync::Batch), ("interval", WalSync::Interval), ("os", WalSync::Os)];
-    const SHIPS: &[(&str, WalArchiveMode)] = &[
-        ("auto", WalArchiveMode::Auto),
-        ("always", WalArchiveMode::Always),
-        ("never", WalArchiveMode::Never),
-    ];
+    use WalArchiveMode::{Always, Auto, Never};
+    const ARCHIVE_MODES: &[(&str, WalArchiveMode)] = &[("auto", Auto), ("always", Always), ("never", Never)];
     let d = StorageSection::default();
     let out = StorageSection {
-        block_range_ms: positive(&mut s, "block_range", d.block_range_ms),
+        block_range_ms: positive(s, "block_range", d.block_range_ms),
         wal_sync: s.one_of("wal_sync", SYNCS).unwrap_or_default(),
-        wal_sync_interval_ms: positive(&mut s, "wal_sync_interval", d.wal_sync_interval_ms),
+        wal_sync_interval_ms: positive(s, "wal_sync_interval", d.wal_sync_interval_ms),
         out_of_order_window_ms: s.duration("out_of_order_window").unwrap_or(d.out_of_order_window_ms),
         retention_ms: s.duration("retention").unwrap_or(d.retention_ms),
         objstore_config_file: s.path("objstore_config_file"),
-        wal_archive: s.one_of("wal_archive", SHIPS).unwrap_or_default(),
-        wal_archive_interval_ms: positive(&mut s, "wal_archive_interval", d.wal_archive_interval_ms),
+        wal_archive: s.one_of("wal_archive", ARCHIVE_MODES).unwrap_or_default(),
+        wal_archive_interval_ms: positive(s, "wal_archive_interval", d.wal_archive_interval_ms),
         max_head_series: s.integer("max_head_series").unwrap_or(d.max_head_series),
     };
     // Thanos compacts blocks of 2 hours into aligned time ranges. Blocks of other durations would not fit
     // into them.
     if out.block_range_ms > 0 && 7_200_000 % out.block_range_ms != 0 {
         let cause = "`block_range` must divide 2h evenly".to_owned();
-        s.ctx.error(1315, s.value_span("block_range"), cause, "use `2h`, `1h`, `30m` or `15m`");
+        s.invalid(1315, "block_range", cause, "use `2h`, `1h`, `30m` or `15m`");
     }
-    s.finish();
     out
 }
 
-fn store(mut s: Section<'_>) -> StoreSection {
+fn store(s: &mut Section<'_>) -> StoreSection {
     let default = StoreSection::default();
-    let out = StoreSection {
+    StoreSection {
         disk_cache_size: s.size("disk_cache_size").unwrap_or(default.disk_cache_size),
         index_cache_size: s.size("index_cache_size").unwrap_or(default.index_cache_size),
         rebalance_delay_ms: s.duration("rebalance_delay").unwrap_or(default.rebalance_delay_ms),
-    };
-    s.finish();
-    out
+    }
 }
 
 pub(crate) fn at_least_one(s: &mut Section<'_>, name: &'static str, default: u64) -> u64 {
@@ -433,55 +400,48 @@ fn label_name(s: &mut Section<'_>, key: &'static str) -> Option<String> {
         if name != koios_model::METRIC_NAME && NameScheme::Legacy.label_ok(name) {
             return Ok(name.to_owned());
         }
-        Err((
-            format!("{name:?} cannot be the name of this label"),
-            "use letters, digits and `_`, such as `ha_replica`".into(),
-        ))
+        let fix = "use letters, digits and `_`, such as `ha_replica`";
+        Err((format!("{name:?} cannot be the name of this label"), fix.into()))
     })
 }
 
-fn query(mut s: Section<'_>) -> QuerySection {
+fn query(s: &mut Section<'_>) -> QuerySection {
     let d = QuerySection::default();
-    let replica_labels =
-        if s.has("replica_labels") { strings(&mut s, "replica_labels") } else { d.replica_labels };
+    let replica_labels = if s.has("replica_labels") { s.strings("replica_labels") } else { d.replica_labels };
     s.allow("replica_labels");
-    let out = QuerySection {
-        timeout_ms: positive(&mut s, "timeout", d.timeout_ms),
+    QuerySection {
+        timeout_ms: positive(s, "timeout", d.timeout_ms),
         max_concurrency: s.integer_in("max_concurrency", 1..=100_000).unwrap_or(d.max_concurrency),
         max_samples: s.integer("max_samples").unwrap_or(d.max_samples),
         max_bytes: s.size("max_bytes").unwrap_or(d.max_bytes),
-        max_series: at_least_one(&mut s, "max_series", d.max_series),
-        max_fetched_samples: at_least_one(&mut s, "max_fetched_samples", d.max_fetched_samples),
-        fragment_max_series: at_least_one(&mut s, "fragment_max_series", d.fragment_max_series),
+        max_series: at_least_one(s, "max_series", d.max_series),
+        max_fetched_samples: at_least_one(s, "max_fetched_samples", d.max_fetched_samples),
+        fragment_max_series: at_least_one(s, "fragment_max_series", d.fragment_max_series),
         fragment_max_bytes: s.size("fragment_max_bytes").unwrap_or(d.fragment_max_bytes).max(1),
-        fragment_max_samples: at_least_one(&mut s, "fragment_max_samples", d.fragment_max_samples),
-        fragment_split_series: at_least_one(&mut s, "fragment_split_series", d.fragment_split_series),
+        fragment_max_samples: at_least_one(s, "fragment_max_samples", d.fragment_max_samples),
+        fragment_split_series: at_least_one(s, "fragment_split_series", d.fragment_split_series),
         fragment_split_bytes: s.size("fragment_split_bytes").unwrap_or(d.fragment_split_bytes).max(1),
         hedging: s.boolean("hedging").unwrap_or(d.hedging),
         push_down: s.boolean("push_down").unwrap_or(d.push_down),
-        lookback_delta_ms: positive(&mut s, "lookback_delta", d.lookback_delta_ms),
+        lookback_delta_ms: positive(s, "lookback_delta", d.lookback_delta_ms),
         replica_labels,
-        slot_label: label_name(&mut s, "slot_label").unwrap_or(d.slot_label),
+        slot_label: label_name(s, "slot_label").unwrap_or(d.slot_label),
         auto_downsampling: s.boolean("auto_downsampling").unwrap_or(d.auto_downsampling),
         partial_response: s.boolean("partial_response").unwrap_or(d.partial_response),
         self_check_interval_ms: s.duration("self_check_interval").unwrap_or(d.self_check_interval_ms),
-    };
-    s.finish();
-    out
+    }
 }
 
-fn receive(mut s: Section<'_>) -> ReceiveSection {
+fn receive(s: &mut Section<'_>) -> ReceiveSection {
     let d = ReceiveSection::default();
-    let out = ReceiveSection {
+    ReceiveSection {
         label_limit: s.integer("label_limit").unwrap_or(d.label_limit),
         label_name_length_limit: s.integer("label_name_length_limit").unwrap_or(d.label_name_length_limit),
         label_value_length_limit: s.integer("label_value_length_limit").unwrap_or(d.label_value_length_limit),
         body_size_limit: s.size("body_size_limit").unwrap_or(d.body_size_limit),
         accept_ha_samples: s.boolean_or("accept_ha_samples", d.accept_ha_samples),
-        ha_cluster_label: label_name(&mut s, "ha_cluster_label").unwrap_or(d.ha_cluster_label),
-        ha_replica_label: label_name(&mut s, "ha_replica_label").unwrap_or(d.ha_replica_label),
-        ha_failover_timeout_ms: positive(&mut s, "ha_failover_timeout", d.ha_failover_timeout_ms),
-    };
-    s.finish();
-    out
+        ha_cluster_label: label_name(s, "ha_cluster_label").unwrap_or(d.ha_cluster_label),
+        ha_replica_label: label_name(s, "ha_replica_label").unwrap_or(d.ha_replica_label),
+        ha_failover_timeout_ms: positive(s, "ha_failover_timeout", d.ha_failover_timeout_ms),
+    }
 }

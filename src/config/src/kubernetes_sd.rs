@@ -79,7 +79,7 @@ pub struct AttachMetadata {
     pub cronjob: bool,
 }
 
-/// See the module documentation.
+/// One entry of `kubernetes_sd_configs`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KubernetesSd {
     /// What becomes a target.
@@ -96,27 +96,25 @@ pub struct KubernetesSd {
     pub attach: AttachMetadata,
 }
 
-pub(crate) fn read(mut s: Section<'_>) -> Option<KubernetesSd> {
-    let role = read_role(&mut s, ROLES);
-    let connection = connection(&mut s);
-    let (mut namespaces, mut own_namespace, mut attach) = Default::default();
-    if let Some(mut n) = s.section("namespaces") {
-        namespaces = n.texts("names").into_iter().map(|name| name.text).collect();
-        own_namespace = n.boolean_or("own_namespace", false);
-        if own_namespace && !connection.name.is_empty() {
+pub(crate) fn read(s: &mut Section<'_>) -> Option<KubernetesSd> {
+    let role = read_role(s, ROLES);
+    let connection = connection(s);
+    let read_namespaces = |n: &mut Section<'_>| {
+        let (names, own) = (n.strings("names"), n.flag("own_namespace"));
+        if own && !connection.name.is_empty() {
             let cause = "`own_namespace` cannot be used with `api_server` or `kubeconfig_file`";
             n.ctx.error(1303, n.key_span("own_namespace"), cause, "write the namespace in `names`");
         }
-        n.finish();
-    }
-    if let Some(mut a) = s.section("attach_metadata") {
+        (names, own)
+    };
+    let (namespaces, own_namespace) = s.nested("namespaces", read_namespaces).unwrap_or_default();
+    let attach = s.nested("attach_metadata", |a| {
         let [node, namespace, deployment, job, cronjob] =
-            ["node", "namespace", "deployment", "job", "cronjob"].map(|key| a.boolean_or(key, false));
-        attach = AttachMetadata { node, namespace, deployment, job, cronjob };
-        a.finish();
-    }
-    let selectors = selectors(&mut s, role);
-    s.finish();
+            ["node", "namespace", "deployment", "job", "cronjob"].map(|key| a.flag(key));
+        AttachMetadata { node, namespace, deployment, job, cronjob }
+    });
+    let attach = attach.unwrap_or_default();
+    let selectors = selectors(s, role);
     Some(KubernetesSd { role: role?, connection, namespaces, own_namespace, selectors, attach })
 }
 
@@ -162,16 +160,15 @@ fn selectors(s: &mut Section<'_>, of: Option<KubernetesRole>) -> Vec<KubernetesS
     };
     let choices: Vec<_> = ROLES.iter().copied().filter(|(_, role)| applies(*role)).collect();
     let mut all: Vec<KubernetesSelector> = Vec::new();
-    for mut entry in s.sections("selectors") {
+    s.each("selectors", |entry| {
         let [label, field] = ["label", "field"].map(|key| entry.string(key).unwrap_or_default());
-        if let Some(role) = read_role(&mut entry, &choices) {
+        if let Some(role) = read_role(entry, &choices) {
             if all.iter().any(|other| other.role == role) {
                 let fix = "join the conditions of both with a comma";
-                s.ctx.error(1301, entry.value_span("role"), "this role has two selectors", fix);
+                entry.invalid(1301, "role", "this role has two selectors", fix);
             }
             all.push(KubernetesSelector { role, label, field });
         }
-        entry.finish();
-    }
+    });
     all
 }

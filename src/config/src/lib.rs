@@ -27,7 +27,6 @@ mod oauth2;
 mod providers;
 mod reader;
 mod relabel;
-mod relabel_list;
 mod remote;
 mod scrape;
 mod secrets;
@@ -59,8 +58,7 @@ pub use kubernetes_sd::{
 pub use name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 pub use oauth2::{JwtGrant, OAuth2};
 pub use providers::ProviderConfig;
-pub use relabel::{RelabelAction, RelabelRule};
-pub use relabel_list::parse_relabel_list;
+pub use relabel::{RelabelAction, RelabelRule, parse_relabel_list};
 pub use remote::{
     MetadataConfig, QueueConfig, RemoteReadConfig, RemoteWriteConfig, RemoteWriteProtocol, SigV4,
 };

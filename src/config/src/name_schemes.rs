@@ -29,8 +29,7 @@ impl NameScheme {
         }
     }
 
-    pub(crate) const CHOICES: &'static [(&'static str, NameScheme)] =
-        &[("utf8", NameScheme::Utf8), ("legacy", NameScheme::Legacy)];
+    pub(crate) const CHOICES: &[(&str, Self)] = &[("utf8", Self::Utf8), ("legacy", Self::Legacy)];
 }
 
 /// How a scrape requests names that are not valid in the legacy scheme.
@@ -62,11 +61,11 @@ impl EscapingScheme {
         Self::CHOICES.iter().find(|(_, v)| *v == self).map_or("allow-utf-8", |(w, _)| w)
     }
 
-    pub(crate) const CHOICES: &'static [(&'static str, EscapingScheme)] = &[
-        ("allow-utf-8", EscapingScheme::AllowUtf8),
-        ("underscores", EscapingScheme::Underscores),
-        ("dots", EscapingScheme::Dots),
-        ("values", EscapingScheme::Values),
+    pub(crate) const CHOICES: &[(&str, Self)] = &[
+        ("allow-utf-8", Self::AllowUtf8),
+        ("underscores", Self::Underscores),
+        ("dots", Self::Dots),
+        ("values", Self::Values),
     ];
 }
 
@@ -92,12 +91,8 @@ impl ScrapeProtocol {
     }
 
     /// Formats to request if the configuration does not set any, preferred first.
-    pub const DEFAULT: [ScrapeProtocol; 4] = [
-        ScrapeProtocol::OpenMetrics100,
-        ScrapeProtocol::OpenMetrics001,
-        ScrapeProtocol::PrometheusText100,
-        ScrapeProtocol::PrometheusText004,
-    ];
+    pub const DEFAULT: [Self; 4] =
+        [Self::OpenMetrics100, Self::OpenMetrics001, Self::PrometheusText100, Self::PrometheusText004];
 
     pub(crate) const CHOICES: &'static [(&'static str, ScrapeProtocol)] = &[
         ("PrometheusProto", ScrapeProtocol::PrometheusProto),

@@ -50,45 +50,37 @@ impl JwtGrant {
     pub const TYPE: &'static str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 }
 
-pub(crate) fn oauth2(mut s: Section<'_>) -> OAuth2 {
+pub(crate) fn oauth2(s: &mut Section<'_>) -> OAuth2 {
     let client_id = s.string("client_id").unwrap_or_default();
-    let token_url = url(&mut s, "token_url").unwrap_or_default();
+    let token_url = url(s, "token_url").unwrap_or_default();
     if client_id.is_empty() {
         s.missing("client_id", "add the client id that the authorization server gave you");
     }
     if token_url.is_empty() && !s.has("token_url") {
         s.missing("token_url", "add the URL of the token endpoint");
     }
-    let text =
-        |(k, v): (crate::reader::section_reader::SpannedText, crate::reader::section_reader::SpannedText)| {
-            (k.text, v.text)
-        };
-    let out = OAuth2 {
+    OAuth2 {
         client_id,
-        client_secret: source(&mut s, "client_secret", "client_secret_file"),
+        client_secret: source(s, "client_secret", "client_secret_file"),
         token_url,
-        scopes: s.texts("scopes").into_iter().map(|t| t.text).collect(),
-        endpoint_params: s.pairs("endpoint_params").into_iter().map(text).collect(),
-        tls: s.section("tls_config").map(tls).unwrap_or_default(),
-        proxy: proxy(&mut s),
-        jwt: jwt(&mut s),
-    };
-    s.finish();
-    out
+        scopes: s.strings("scopes"),
+        endpoint_params: s.string_pairs("endpoint_params"),
+        tls: s.nested("tls_config", tls).unwrap_or_default(),
+        proxy: proxy(s),
+        jwt: jwt(s),
+    }
 }
 
 fn jwt(s: &mut Section<'_>) -> Option<JwtGrant> {
     let algorithms = ["RS256", "RS384", "RS512"].map(|name| (name, name));
-    let claims = s.section("claims").map(|claims| {
-        claims.keys().filter_map(|(name, _)| Some((name.to_owned(), json(claims.raw(name)?)))).collect()
-    });
+    let claims = s.entries_of("claims").iter().map(|e| (e.key.clone(), json(&e.value))).collect();
     let grant = JwtGrant {
         key: source(s, "client_certificate_key", "client_certificate_key_file"),
-        key_id: s.string("client_certificate_key_id").filter(|t| !t.is_empty()),
+        key_id: s.non_empty("client_certificate_key_id"),
         algorithm: s.one_of("signature_algorithm", &algorithms).unwrap_or("RS256"),
-        issuer: s.string("iss").filter(|t| !t.is_empty()),
-        audience: s.string("audience").filter(|t| !t.is_empty()),
-        claims: claims.unwrap_or_default(),
+        issuer: s.non_empty("iss"),
+        audience: s.non_empty("audience"),
+        claims,
     };
     // As in Prometheus, every other type means client credentials.
     (s.string("grant_type").as_deref() == Some(JwtGrant::TYPE)).then_some(grant)

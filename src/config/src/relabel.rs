@@ -3,8 +3,9 @@
 use koios_model::Regexp;
 use koios_model::labels::is_legacy_label_name;
 
+use crate::error::ConfigErrors;
 use crate::name_schemes::NameScheme;
-use crate::reader::section_reader::{Section, SpannedText};
+use crate::reader::section_reader::{Ctx, Section, SpannedText, items, one_of};
 use crate::reader::yaml::YamlKind;
 
 /// What a rule does.
@@ -82,7 +83,7 @@ impl Default for RelabelRule {
         Self {
             source_labels: Vec::new(),
             separator: ";".into(),
-            regex: default_regex(),
+            regex: Regexp::new("(.*)").expect("BUG: the default regex does not compile"),
             modulus: 0,
             target_label: String::new(),
             replacement: "$1".into(),
@@ -92,16 +93,25 @@ impl Default for RelabelRule {
     }
 }
 
-fn default_regex() -> Regexp {
-    Regexp::new("(.*)").unwrap_or_else(|e| unreachable!("BUG: the default regex does not compile: {e}"))
-}
-
 /// Reads a list of rules from the field `name`.
 pub(crate) fn rules(s: &mut Section<'_>, name: &'static str, scheme: NameScheme) -> Vec<RelabelRule> {
-    s.sections(name).into_iter().map(|rule| read(rule, scheme)).collect()
+    s.each(name, |rule| read(rule, scheme))
 }
 
-pub(crate) fn read(mut s: Section<'_>, scheme: NameScheme) -> RelabelRule {
+/// Reads a document that is only a list of rules, as that of `--selector.relabel-config`. An empty document has none.
+///
+/// # Errors
+/// All mistakes, in file order.
+pub fn parse_relabel_list(text: &str, file_name: &str) -> Result<Vec<RelabelRule>, ConfigErrors> {
+    let ctx = Ctx::new(file_name, text);
+    let root = ctx.parse();
+    let list = items(&ctx, &root, "relabel rules must be a list", "start each rule with `- `");
+    let rule = |(i, node)| Section::open(&ctx, node, format!("[{i}]")).read(|s| read(s, NameScheme::Utf8));
+    let rules = list.iter().enumerate().map(rule).collect();
+    ctx.finish().map(|_| rules)
+}
+
+fn read(s: &mut Section<'_>, scheme: NameScheme) -> RelabelRule {
     let mut sources = Vec::new();
     for label in s.texts("source_labels") {
         if scheme.label_ok(&label.text) {
@@ -112,19 +122,14 @@ pub(crate) fn read(mut s: Section<'_>, scheme: NameScheme) -> RelabelRule {
         }
     }
     // As in Prometheus, a field that is written without a value is an empty text, not the default.
-    let regex = s.text_or_empty("regex").and_then(|text| {
-        s.parse_value("regex", 1206, &text, |text| {
-            Regexp::new(text).map_err(|e| {
-                let fix = "correct the expression (RE2 syntax, no look-around or back-references)";
-                (e.to_string(), fix.into())
-            })
-        })
-    });
+    let fix = "correct the expression (RE2 syntax, no look-around or back-references)";
+    let compile = |text: &str| Regexp::new(text).map_err(|e| (e.to_string(), fix.to_owned()));
+    let regex = s.text_or_empty("regex").and_then(|text| s.parse_value("regex", 1206, &text, compile));
     let d = RelabelRule::default();
     let or = |v: Option<SpannedText>, default: &str| v.map_or_else(|| default.to_owned(), |v| v.text);
     let separator = s.text_or_empty("separator");
     let replacement = s.text_or_empty("replacement");
-    let action = action(&mut s);
+    let action = action(s);
     let rule = RelabelRule {
         source_labels: sources,
         separator: or(separator, &d.separator),
@@ -137,9 +142,8 @@ pub(crate) fn read(mut s: Section<'_>, scheme: NameScheme) -> RelabelRule {
     };
     // The required fields depend on the action, so a rule with an unknown action is not checked further.
     if action.is_some() {
-        check(&s, &rule);
+        check(s, &rule);
     }
-    s.finish();
     rule
 }
 
@@ -148,7 +152,7 @@ fn action(s: &mut Section<'_>) -> Option<RelabelAction> {
     let Some(mut text) = s.text("action") else { return Some(RelabelAction::Replace) };
     // As in Prometheus, upper and lower case do not matter.
     text.text.make_ascii_lowercase();
-    crate::reader::section_reader::one_of(s.ctx, "action", &text, RelabelAction::CHOICES)
+    one_of(s.ctx, "action", &text, RelabelAction::CHOICES)
 }
 
 fn check(s: &Section<'_>, rule: &RelabelRule) {
@@ -159,10 +163,8 @@ fn check(s: &Section<'_>, rule: &RelabelRule) {
         A::Replace | A::HashMod | A::Lowercase | A::Uppercase | A::KeepEqual | A::DropEqual
     );
     if needs_target && rule.target_label.is_empty() {
-        s.missing(
-            "target_label",
-            format!("action `{word}` writes or compares a label: add `target_label: NAME`"),
-        );
+        let fix = format!("action `{word}` writes or compares a label: add `target_label: NAME`");
+        s.missing("target_label", fix);
     }
     if rule.action == A::HashMod && rule.modulus == 0 {
         let cause = "action `hashmod` needs a `modulus` above 0";
@@ -175,12 +177,7 @@ fn check(s: &Section<'_>, rule: &RelabelRule) {
     };
     if needs_target && !rule.target_label.is_empty() && !template_ok {
         let cause = format!("{:?} is not a valid target label for `{word}`", rule.target_label);
-        s.ctx.error(
-            1207,
-            s.value_span("target_label"),
-            cause,
-            "use letters, digits and `_`, not starting with a digit",
-        );
+        s.invalid(1207, "target_label", cause, "use letters, digits and `_`, not starting with a digit");
     }
     let makes_names = match rule.scheme {
         NameScheme::Utf8 => !rule.replacement.is_empty(),
@@ -188,7 +185,7 @@ fn check(s: &Section<'_>, rule: &RelabelRule) {
     };
     if rule.action == A::LabelMap && !makes_names {
         let cause = format!("{:?} does not make valid label names for `labelmap`", rule.replacement);
-        s.ctx.error(1207, s.value_span("replacement"), cause, "use a template such as `prefix_$1`");
+        s.invalid(1207, "replacement", cause, "use a template such as `prefix_$1`");
     }
     let forbidden: &[&str] = match rule.action {
         A::KeepEqual | A::DropEqual => &["regex", "modulus", "separator", "replacement"],
@@ -228,18 +225,14 @@ fn name_template(template: &str) -> bool {
     while let Some(at) = rest.find('$') {
         plain.push_str(&rest[..at]);
         rest = &rest[at + 1..];
-        let (name, after) = match rest.strip_prefix('{') {
-            Some(braced) => match braced.split_once('}') {
-                Some(parts) => parts,
-                None => return false,
-            },
-            None => {
-                rest.split_at(rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count())
-            }
+        let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        let parts = match rest.strip_prefix('{') {
+            Some(braced) => braced.split_once('}'),
+            None => Some(rest.split_at(rest.find(|c| !is_name(c)).unwrap_or(rest.len()))),
         };
-        if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+        let Some((_, after)) = parts.filter(|(name, _)| !name.is_empty() && name.chars().all(is_name)) else {
             return false;
-        }
+        };
         plain.push('x');
         rest = after;
     }

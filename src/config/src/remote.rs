@@ -1,10 +1,9 @@
 //! `remote_write:` and `remote_read:`.
 
-use crate::alerting::signing_key;
-use crate::http_client::{HttpClientConfig, SecretSource, check_header, url};
+use crate::http_client::{HttpClientConfig, SecretSource, check_header, source, url};
 use crate::name_schemes::NameScheme;
 use crate::reader::section_reader::Section;
-use crate::reader::yaml::YamlSpan;
+use crate::reader::yaml::{YamlError, YamlNode, YamlSpan};
 use crate::relabel::{RelabelRule, rules};
 use crate::secrets::secret::MaskedUrl;
 
@@ -39,22 +38,21 @@ pub struct SigV4 {
     pub service_name: Option<String>,
 }
 
-pub(crate) fn sigv4(mut s: Section<'_>) -> SigV4 {
+pub(crate) fn sigv4(s: &mut Section<'_>) -> SigV4 {
     let out = SigV4 {
         region: s.string("region"),
-        access_key: s.string("access_key").filter(|key| !key.is_empty()),
-        secret_key: signing_key(&mut s),
+        access_key: s.non_empty("access_key"),
+        secret_key: source(s, "secret_key", "secret_key_file"),
         profile: s.string("profile"),
         role_arn: s.string("role_arn"),
         external_id: s.string("external_id"),
-        use_fips_sts_endpoint: s.boolean("use_fips_sts_endpoint").unwrap_or(false),
+        use_fips_sts_endpoint: s.flag("use_fips_sts_endpoint"),
         service_name: s.string("service_name"),
     };
     if out.access_key.is_some() != out.secret_key.is_some() {
         let cause = "`access_key` and `secret_key` must be set together";
         s.ctx.error(1309, s.span, cause, "set both, or neither to use the environment's credentials");
     }
-    s.finish();
     out
 }
 
@@ -148,30 +146,25 @@ pub struct RemoteReadConfig {
 
 pub(crate) fn writers(s: &mut Section<'_>, scheme: NameScheme) -> Vec<RemoteWriteConfig> {
     let mut seen = Vec::new();
-    s.sections("remote_write").into_iter().map(|r| write(r, scheme, &mut seen)).collect()
+    s.each("remote_write", |r| write(r, scheme, &mut seen))
 }
 
 pub(crate) fn readers(s: &mut Section<'_>) -> Vec<RemoteReadConfig> {
     let mut seen = Vec::new();
-    s.sections("remote_read").into_iter().map(|r| read(r, &mut seen)).collect()
+    s.each("remote_read", |r| read(r, &mut seen))
 }
 
 fn endpoint(s: &mut Section<'_>, seen: &mut Vec<(String, YamlSpan)>) -> (MaskedUrl, Option<String>) {
     let address = url(s, "url");
-    if address.is_none() && s.raw("url").is_none_or(|n| matches!(n.kind, crate::reader::yaml::YamlKind::Null))
-    {
+    if address.is_none() && s.raw("url").is_none_or(YamlNode::is_null) {
         s.missing("url", "add `url: https://host/api/v1/write` (or the read endpoint)");
     }
     let name = s.text("name").filter(|n| !n.text.is_empty());
     if let Some(name) = &name {
         if let Some((_, first)) = seen.iter().find(|(n, _)| *n == name.text) {
             let cause = format!("the name {:?} is used twice", name.text);
-            s.ctx.error_related(
-                1301,
-                name.span,
-                (cause, "rename one of them".into()),
-                (*first, "first used here".into()),
-            );
+            let error = YamlError::new(1301, name.span, cause, "rename one of them");
+            s.ctx.report(error.related(*first, "first used here"));
         }
         seen.push((name.text.clone(), name.span));
     }
@@ -186,34 +179,32 @@ fn plain_headers(s: &mut Section<'_>) -> Vec<(String, String)> {
     pairs.into_iter().map(|(n, v)| (n.text, v.text)).collect()
 }
 
-fn write(mut s: Section<'_>, scheme: NameScheme, seen: &mut Vec<(String, YamlSpan)>) -> RemoteWriteConfig {
+fn write(s: &mut Section<'_>, scheme: NameScheme, seen: &mut Vec<(String, YamlSpan)>) -> RemoteWriteConfig {
     const PROTOCOLS: &[(&str, RemoteWriteProtocol)] = &[
         ("prometheus.WriteRequest", RemoteWriteProtocol::V1),
         ("io.prometheus.write.v2.Request", RemoteWriteProtocol::V2),
     ];
-    let (address, name) = endpoint(&mut s, seen);
-    let mut http = HttpClientConfig::read(&mut s);
-    http.enable_http2 = s.boolean("enable_http2").unwrap_or(false);
+    let (url, name) = endpoint(s, seen);
+    let mut http = HttpClientConfig::read(s);
+    http.enable_http2 = s.flag("enable_http2");
     // Nothing is sent, so these logins are not needed.
     s.skip("azuread");
     s.skip("google_iam");
-    let out = RemoteWriteConfig {
-        url: address,
+    RemoteWriteConfig {
+        url,
         name,
         protocol: s.one_of("protobuf_message", PROTOCOLS).unwrap_or_default(),
-        remote_timeout_ms: s.duration("remote_timeout").filter(|v| *v > 0).unwrap_or(30_000),
-        headers: plain_headers(&mut s),
-        write_relabel_configs: rules(&mut s, "write_relabel_configs", scheme),
-        send_exemplars: s.boolean("send_exemplars").unwrap_or(false),
-        send_native_histograms: s.boolean("send_native_histograms").unwrap_or(false),
-        round_robin_dns: s.boolean("round_robin_dns").unwrap_or(false),
-        sigv4: s.section("sigv4").map(sigv4),
+        remote_timeout_ms: s.nonzero_duration("remote_timeout").unwrap_or(30_000),
+        headers: plain_headers(s),
+        write_relabel_configs: rules(s, "write_relabel_configs", scheme),
+        send_exemplars: s.flag("send_exemplars"),
+        send_native_histograms: s.flag("send_native_histograms"),
+        round_robin_dns: s.flag("round_robin_dns"),
+        sigv4: s.nested("sigv4", sigv4),
         http,
-        queue: s.section("queue_config").map(queue).unwrap_or_default(),
-        metadata: s.section("metadata_config").map(metadata).unwrap_or_default(),
-    };
-    s.finish();
-    out
+        queue: s.nested("queue_config", queue).unwrap_or_default(),
+        metadata: s.nested("metadata_config", metadata).unwrap_or_default(),
+    }
 }
 
 impl Default for QueueConfig {
@@ -232,7 +223,7 @@ impl Default for QueueConfig {
     }
 }
 
-fn queue(mut s: Section<'_>) -> QueueConfig {
+fn queue(s: &mut Section<'_>) -> QueueConfig {
     let d = QueueConfig::default();
     let out = QueueConfig {
         capacity: s.integer_in("capacity", 1..=100_000_000).unwrap_or(d.capacity),
@@ -244,7 +235,7 @@ fn queue(mut s: Section<'_>) -> QueueConfig {
         batch_send_deadline_ms: s.duration("batch_send_deadline").unwrap_or(d.batch_send_deadline_ms),
         min_backoff_ms: s.duration("min_backoff").unwrap_or(d.min_backoff_ms),
         max_backoff_ms: s.duration("max_backoff").unwrap_or(d.max_backoff_ms),
-        retry_on_http_429: s.boolean("retry_on_http_429").unwrap_or(false),
+        retry_on_http_429: s.flag("retry_on_http_429"),
         sample_age_limit_ms: s.duration("sample_age_limit").unwrap_or(0),
     };
     for (low, high, wrong) in [
@@ -253,10 +244,9 @@ fn queue(mut s: Section<'_>) -> QueueConfig {
     ] {
         if wrong {
             let cause = format!("`{low}` is greater than `{high}`");
-            s.ctx.error(1314, s.value_span(low), cause, format!("lower `{low}` or raise `{high}`"));
+            s.invalid(1314, low, cause, format!("lower `{low}` or raise `{high}`"));
         }
     }
-    s.finish();
     out
 }
 
@@ -266,33 +256,28 @@ impl Default for MetadataConfig {
     }
 }
 
-fn metadata(mut s: Section<'_>) -> MetadataConfig {
+fn metadata(s: &mut Section<'_>) -> MetadataConfig {
     let d = MetadataConfig::default();
-    let out = MetadataConfig {
+    MetadataConfig {
         send: s.boolean_or("send", d.send),
         send_interval_ms: s.duration("send_interval").unwrap_or(d.send_interval_ms),
         max_samples_per_send: s
             .integer_in("max_samples_per_send", 1..=10_000_000)
             .unwrap_or(d.max_samples_per_send),
-    };
-    s.finish();
-    out
+    }
 }
 
-fn read(mut s: Section<'_>, seen: &mut Vec<(String, YamlSpan)>) -> RemoteReadConfig {
-    let (address, name) = endpoint(&mut s, seen);
-    let matchers = s.pairs("required_matchers");
-    let out = RemoteReadConfig {
-        url: address,
+fn read(s: &mut Section<'_>, seen: &mut Vec<(String, YamlSpan)>) -> RemoteReadConfig {
+    let (url, name) = endpoint(s, seen);
+    RemoteReadConfig {
+        url,
         name,
-        required_matchers: matchers.into_iter().map(|(n, v)| (n.text, v.text)).collect(),
-        remote_timeout_ms: s.duration("remote_timeout").filter(|v| *v > 0).unwrap_or(60_000),
-        headers: plain_headers(&mut s),
-        read_recent: s.boolean("read_recent").unwrap_or(false),
+        required_matchers: s.string_pairs("required_matchers"),
+        remote_timeout_ms: s.nonzero_duration("remote_timeout").unwrap_or(60_000),
+        headers: plain_headers(s),
+        read_recent: s.flag("read_recent"),
         filter_external_labels: s.boolean_or("filter_external_labels", true),
         chunked_read_limit: s.integer("chunked_read_limit").unwrap_or(50 << 20),
-        http: HttpClientConfig::read(&mut s),
-    };
-    s.finish();
-    out
+        http: HttpClientConfig::read(s),
+    }
 }

@@ -9,10 +9,10 @@ use crate::kubernetes_sd::{self, KubernetesSd};
 use crate::name_schemes::{EscapingScheme, NameScheme, ScrapeProtocol};
 use crate::providers::{self, ProviderConfig};
 use crate::reader::document::read_document;
-use crate::reader::section_reader::{Section, SpannedText};
-use crate::reader::yaml::{YamlKind, YamlSpan};
+use crate::reader::section_reader::{Section, SpannedText, scalar};
+use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlSpan};
 use crate::relabel::{RelabelRule, rules};
-use crate::service_discovery::{self, FileSd, HttpSd, StaticGroup};
+use crate::service_discovery::{FileSd, HttpSd, StaticGroup, UNSUPPORTED, file_sd, http_sd, static_group};
 
 /// URL scheme of targets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -172,7 +172,7 @@ impl ScrapeConfig {
     }
 
     /// Reads one job.
-    pub(crate) fn read(mut s: Section<'_>, global: &GlobalConfig) -> (Self, Option<SpannedText>) {
+    pub(crate) fn read(s: &mut Section<'_>, global: &GlobalConfig) -> (Self, Option<SpannedText>) {
         let name = s.text("job_name").filter(|t| !t.text.is_empty());
         if name.is_none()
             && !matches!(s.raw("job_name").map(|n| &n.kind), Some(YamlKind::Seq(_) | YamlKind::Map(_)))
@@ -180,16 +180,15 @@ impl ScrapeConfig {
             s.missing("job_name", "add `job_name: NAME`; it becomes the label `job`");
         }
         let mut c = Self::named(name.as_ref().map_or("", |t| &t.text), global);
-        c.times(&mut s, global);
-        c.formats(&mut s, global);
-        c.request(&mut s);
-        c.limits = ScrapeLimits::read(&mut s, global.limits);
+        c.times(s, global);
+        c.formats(s, global);
+        c.request(s);
+        c.limits = ScrapeLimits::read(s, global.limits);
         c.native_histogram_bucket_limit = s.integer("native_histogram_bucket_limit").unwrap_or(0);
         c.native_histogram_min_bucket_factor = s.float("native_histogram_min_bucket_factor").unwrap_or(0.0);
-        c.read_targets(&mut s);
-        c.metric_relabel_configs = rules(&mut s, "metric_relabel_configs", c.name_scheme);
+        c.read_targets(s);
+        c.metric_relabel_configs = rules(s, "metric_relabel_configs", c.name_scheme);
         c.scrape_failure_log_file = s.path("scrape_failure_log_file").or(c.scrape_failure_log_file);
-        s.finish();
         (c, name)
     }
 
@@ -198,22 +197,19 @@ impl ScrapeConfig {
         self.http = HttpClientConfig::read(s);
         self.relabel_configs = rules(s, "relabel_configs", self.name_scheme);
         (self.providers, self.discovery_problems) = providers::read(s);
-        self.kubernetes_sd_configs = providers::valid_entries(
-            s,
-            "kubernetes_sd_configs",
-            &mut self.discovery_problems,
-            &kubernetes_sd::read,
-        );
-        let sources = service_discovery::read(s, self.name_scheme, self.relabel_configs.is_empty());
-        self.static_configs = sources.groups;
-        self.unsupported_sd_configs = sources.unsupported;
-        (self.file_sd_configs, self.http_sd_configs) = (sources.files, sources.https);
+        let (problems, read) = (&mut self.discovery_problems, &kubernetes_sd::read);
+        self.kubernetes_sd_configs = providers::valid_entries(s, "kubernetes_sd_configs", problems, read);
+        // Without relabel rules the addresses are final, and can be checked.
+        let is_final = self.relabel_configs.is_empty();
+        self.static_configs = s.each("static_configs", |s| static_group(s, self.name_scheme, is_final));
+        self.file_sd_configs = s.each("file_sd_configs", file_sd);
+        self.http_sd_configs = s.each("http_sd_configs", http_sd).into_iter().flatten().collect();
+        self.unsupported_sd_configs = UNSUPPORTED.iter().copied().filter(|name| s.skip(name)).collect();
     }
 
     fn times(&mut self, s: &mut Section<'_>, global: &GlobalConfig) {
-        let nonzero = |v: Option<i64>| v.filter(|v| *v > 0);
-        self.scrape_interval_ms = nonzero(s.duration("scrape_interval")).unwrap_or(global.scrape_interval_ms);
-        match nonzero(s.duration("scrape_timeout")) {
+        self.scrape_interval_ms = s.nonzero_duration("scrape_interval").unwrap_or(global.scrape_interval_ms);
+        match s.nonzero_duration("scrape_timeout") {
             Some(timeout) if timeout > self.scrape_interval_ms => {
                 timeout_too_long(s, timeout, self.scrape_interval_ms, Some(&self.job_name));
             }
@@ -261,13 +257,13 @@ impl ScrapeConfig {
     }
 
     fn request(&mut self, s: &mut Section<'_>) {
-        if let Some(path) = s.string("metrics_path").filter(|p| !p.is_empty()) {
+        if let Some(path) = s.non_empty("metrics_path") {
             self.metrics_path = path;
         }
         self.scheme = s.one_of("scheme", Scheme::CHOICES).unwrap_or_default();
-        self.honor_labels = s.boolean("honor_labels").unwrap_or(false);
+        self.honor_labels = s.flag("honor_labels");
         self.honor_timestamps = s.boolean_or("honor_timestamps", true);
-        self.track_timestamps_staleness = s.boolean("track_timestamps_staleness").unwrap_or(false);
+        self.track_timestamps_staleness = s.flag("track_timestamps_staleness");
         self.enable_compression = s.boolean_or("enable_compression", true);
         self.params = params(s);
     }
@@ -275,51 +271,36 @@ impl ScrapeConfig {
 
 /// `params: {name: [value, …]}`.
 fn params(s: &mut Section<'_>) -> Vec<(String, Vec<String>)> {
-    let Some(map) = s.section("params") else { return Vec::new() };
     let mut out = Vec::new();
-    for (name, span) in map.keys() {
-        let values = match map.raw(name).map(|n| &n.kind) {
-            Some(YamlKind::Seq(nodes)) => nodes,
-            Some(YamlKind::Null) | None => continue,
-            Some(_) => {
-                let fix = format!("write a list: `{name}: [value]`");
-                let at = map.value_span(name);
-                map.ctx.error(1102, at, format!("the parameter `{name}` must be a list of values"), fix);
-                continue;
-            }
+    for YamlEntry { key: name, key_span, value } in
+        s.entries_of("params").iter().filter(|e| !e.value.is_null())
+    {
+        let YamlKind::Seq(values) = &value.kind else {
+            let cause = format!("the parameter `{name}` must be a list of values");
+            s.ctx.error(1102, value.span, cause, format!("write a list: `{name}: [value]`"));
+            continue;
         };
-        let what = format!("a value of the parameter `{name}`");
-        let texts = values
-            .iter()
-            .filter_map(|n| crate::reader::section_reader::scalar(map.ctx, n, &what))
-            .map(|t| t.text);
         if name.is_empty() {
-            map.ctx.error(1313, span, "a parameter needs a name", "write `params: {name: [value]}`");
+            s.ctx.error(1313, *key_span, "a parameter needs a name", "write `params: {name: [value]}`");
         }
-        out.push((name.to_owned(), texts.collect()));
+        let what = format!("a value of the parameter `{name}`");
+        out.push((name.clone(), values.iter().filter_map(|n| Some(scalar(s.ctx, n, &what)?.text)).collect()));
     }
     out
 }
 
 /// Reads all jobs and checks that their names differ.
 pub(crate) fn jobs(s: &mut Section<'_>, global: &GlobalConfig) -> Vec<ScrapeConfig> {
-    let ctx = s.ctx;
     let mut seen: Vec<(String, YamlSpan)> = Vec::new();
-    let mut out = Vec::new();
-    for section in s.sections("scrape_configs") {
-        let (job, name) = ScrapeConfig::read(section, global);
-        if let Some(name) = name {
-            match seen.iter().find(|(n, _)| *n == name.text) {
-                Some((_, first)) => {
-                    let cause = format!("job {:?} is defined twice", name.text);
-                    let fix = "rename one of them, or merge their targets into one job".to_owned();
-                    let note = format!("job {:?} is first defined here", name.text);
-                    ctx.error_related(1301, name.span, (cause, fix), (*first, note));
-                }
-                None => seen.push((name.text, name.span)),
-            }
+    s.each("scrape_configs", |s| {
+        let (job, name) = ScrapeConfig::read(s, global);
+        let Some(SpannedText { text: name, span }) = name else { return job };
+        if let Some((_, first)) = seen.iter().find(|(known, _)| *known == name) {
+            let fix = "rename one of them, or merge their targets into one job";
+            let error = YamlError::new(1301, span, format!("job {name:?} is defined twice"), fix);
+            s.ctx.report(error.related(*first, format!("job {name:?} is first defined here")));
         }
-        out.push(job);
-    }
-    out
+        seen.push((name, span));
+        job
+    })
 }

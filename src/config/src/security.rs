@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use crate::cluster_part::secret_sources;
 use crate::http_client::{HttpClientConfig, SecretSource, proxy, source, tls, url};
-use crate::koios_section::strings;
 use crate::reader::section_reader::{Section, one_of};
 
 /// `koios.security`
@@ -150,13 +149,11 @@ impl ZonePolicy {
 }
 
 impl SecuritySection {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
-        let out = Self {
-            access: s.section("access").map(access).or_else(|| s.has("access").then(Default::default)),
-            zones: s.section("zones").map(zones).or_else(|| s.has("zones").then(Default::default)),
-        };
-        s.finish();
-        out
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
+        Self {
+            access: s.nested("access", access).or_else(|| s.has("access").then(Default::default)),
+            zones: s.nested("zones", zones).or_else(|| s.has("zones").then(Default::default)),
+        }
     }
 
     /// The paths of all files that it names.
@@ -172,102 +169,81 @@ impl SecuritySection {
             sources.extend(secret_sources(&mut oidc.http));
             paths.extend(&mut oidc.jwks_file);
         }
-        paths.extend(sources.into_iter().filter_map(|source| match source {
-            SecretSource::File(path) => Some(path),
-            SecretSource::Inline(_) => None,
-        }));
+        paths.extend(sources.into_iter().filter_map(SecretSource::path_mut));
         paths
     }
 }
 
-fn access(mut s: Section<'_>) -> AccessConfig {
-    let anonymous = s.section("anonymous").map(grant).unwrap_or_default();
-    let oidc = s.section("oidc").map(oidc);
-    let principals =
-        s.sections("principals").into_iter().filter_map(|p| principal(p, oidc.is_some())).collect();
-    s.finish();
+fn access(s: &mut Section<'_>) -> AccessConfig {
+    let anonymous = s.nested("anonymous", grant).unwrap_or_default();
+    let oidc = s.nested("oidc", oidc);
+    let principals = s.each("principals", |p| principal(p, oidc.is_some())).into_iter().flatten().collect();
     AccessConfig { anonymous, principals, oidc }
 }
 
-fn grant(mut s: Section<'_>) -> Grant {
-    let out = Grant {
+fn grant(s: &mut Section<'_>) -> Grant {
+    Grant {
         roles: s.texts("roles").iter().filter_map(|role| one_of(s.ctx, "roles", role, &Role::ALL)).collect(),
-        tenants: strings(&mut s, "tenants"),
-        trust_tenant_header: s.boolean("trust_tenant_header").unwrap_or(false),
-    };
-    s.finish();
-    out
-}
-
-fn not_empty(s: &mut Section<'_>, name: &'static str) -> Option<String> {
-    s.string(name).filter(|text| !text.is_empty())
+        tenants: s.strings("tenants"),
+        trust_tenant_header: s.flag("trust_tenant_header"),
+    }
 }
 
 fn required(s: &mut Section<'_>, name: &'static str, fix: &str) -> String {
-    not_empty(s, name).unwrap_or_else(|| {
+    s.non_empty(name).unwrap_or_else(|| {
         s.missing(name, fix);
         String::new()
     })
 }
 
-fn principal(mut s: Section<'_>, has_oidc: bool) -> Option<PrincipalConfig> {
-    let name = required(&mut s, "name", "give the client a name for messages and logs");
-    let claims =
-        Vec::from_iter(s.pairs("oidc_claims").into_iter().map(|(name, value)| (name.text, value.text)));
+fn principal(s: &mut Section<'_>, has_oidc: bool) -> Option<PrincipalConfig> {
+    let name = required(s, "name", "give the client a name for messages and logs");
+    let claims = s.string_pairs("oidc_claims");
     if !claims.is_empty() && !has_oidc {
         let fix = "add `oidc` with `issuer` and `audience` to `access`";
         s.ctx.error(1332, s.key_span("oidc_claims"), "`oidc_claims` needs an identity provider", fix);
     }
     let given = [
-        not_empty(&mut s, "user").map(Credential::User),
-        source(&mut s, "token", "token_file").map(Credential::Token),
-        not_empty(&mut s, "certificate_name").map(Credential::CertificateName),
+        s.non_empty("user").map(Credential::User),
+        source(s, "token", "token_file").map(Credential::Token),
+        s.non_empty("certificate_name").map(Credential::CertificateName),
         (!claims.is_empty()).then_some(Credential::OidcClaims(claims)),
     ];
     if given.iter().flatten().count() != 1 {
         let fix = "set one of `user`, `token`, `token_file`, `certificate_name` and `oidc_claims`";
-        s.ctx.error(
-            1332,
-            s.key_span("name"),
-            format!("principal {name:?} needs exactly one credential"),
-            fix,
-        );
+        let cause = format!("principal {name:?} needs exactly one credential");
+        s.ctx.error(1332, s.key_span("name"), cause, fix);
     }
     Some(PrincipalConfig { name, grant: grant(s), credential: given.into_iter().flatten().next()? })
 }
 
-fn oidc(mut s: Section<'_>) -> OidcConfig {
+fn oidc(s: &mut Section<'_>) -> OidcConfig {
     s.exclusive("jwks_url", "jwks_file");
-    let tls = s.section("tls_config").map(tls).unwrap_or_default();
-    let out = OidcConfig {
-        issuer: required(&mut s, "issuer", "write the URL that tokens have as `iss`"),
-        audience: required(&mut s, "audience", "write the client ID that tokens have as `aud`"),
-        jwks_url: url(&mut s, "jwks_url").map(|url| url.reveal().to_owned()),
+    let tls = s.nested("tls_config", tls).unwrap_or_default();
+    OidcConfig {
+        issuer: required(s, "issuer", "write the URL that tokens have as `iss`"),
+        audience: required(s, "audience", "write the client ID that tokens have as `aud`"),
+        jwks_url: url(s, "jwks_url").map(|url| url.reveal().to_owned()),
         jwks_file: s.path("jwks_file"),
-        name_claim: not_empty(&mut s, "name_claim").unwrap_or_else(|| "sub".to_owned()),
-        tenants_claim: not_empty(&mut s, "tenants_claim"),
-        http: HttpClientConfig { tls, proxy: proxy(&mut s), ..HttpClientConfig::default() },
-    };
-    s.finish();
-    out
+        name_claim: s.non_empty("name_claim").unwrap_or_else(|| "sub".to_owned()),
+        tenants_claim: s.non_empty("tenants_claim"),
+        http: HttpClientConfig { tls, proxy: proxy(s), ..HttpClientConfig::default() },
+    }
 }
 
-fn zones(mut s: Section<'_>) -> ZonePolicy {
+fn zones(s: &mut Section<'_>) -> ZonePolicy {
     const TRANSPORTS: &[(&str, Transport)] = &[("plain", Transport::Plain), ("mtls", Transport::Mtls)];
     let mut out = ZonePolicy::default();
     out.same = s.one_of("same", TRANSPORTS).unwrap_or(out.same);
     out.other = s.one_of("other", TRANSPORTS).unwrap_or(out.other);
-    out.permissive = s.boolean("permissive").unwrap_or(false);
-    for mut pair in s.sections("pairs") {
-        match strings(&mut pair, "zones").try_into().ok().zip(pair.one_of("transport", TRANSPORTS)) {
-            Some(exception) => out.pairs.push(exception),
-            None => {
-                let fix = "write e.g. `{zones: [a, b], transport: plain}`";
-                s.ctx.error(1333, pair.span, "a pair needs two zones and a transport", fix);
-            }
+    out.permissive = s.flag("permissive");
+    s.each("pairs", |pair| {
+        let exception = pair.strings("zones").try_into().ok().zip(pair.one_of("transport", TRANSPORTS));
+        if exception.is_none() {
+            let fix = "write e.g. `{zones: [a, b], transport: plain}`";
+            pair.ctx.error(1333, pair.span, "a pair needs two zones and a transport", fix);
         }
-        pair.finish();
-    }
-    s.finish();
+        out.pairs.extend(exception);
+    });
     out
 }

@@ -10,9 +10,7 @@ use crate::error::ConfigErrors;
 use crate::global::check_label_name;
 use crate::http_client::{HttpClientConfig, url};
 use crate::name_schemes::NameScheme;
-use crate::reader::section_reader::{Ctx, Section};
-use crate::reader::yaml;
-use crate::reader::yaml::{YamlKind, YamlNode};
+use crate::reader::section_reader::{Ctx, Section, items};
 use crate::secrets::secret::MaskedUrl;
 
 /// A group of targets that share labels.
@@ -48,42 +46,24 @@ pub struct HttpSd {
 }
 
 /// Mechanisms of Prometheus 3.14 that are not supported yet.
-const UNSUPPORTED: &[&str] = &["oci_sd_configs"];
+pub(crate) const UNSUPPORTED: &[&str] = &["oci_sd_configs"];
 
-/// All sources of targets of one job.
-pub(crate) struct DiscoverySources {
-    pub(crate) groups: Vec<StaticGroup>,
-    pub(crate) files: Vec<FileSd>,
-    pub(crate) https: Vec<HttpSd>,
-    pub(crate) unsupported: Vec<&'static str>,
-}
-
-/// Reads the service discovery fields of the section `s`. `plain` means that there are no relabel rules, so
-/// the addresses are final and can be checked.
-pub(crate) fn read(s: &mut Section<'_>, scheme: NameScheme, plain: bool) -> DiscoverySources {
-    let groups = s.sections("static_configs").into_iter().map(|g| group(g, scheme, plain)).collect();
-    let files = s.sections("file_sd_configs").into_iter().map(file_sd).collect();
-    let https = s.sections("http_sd_configs").into_iter().filter_map(http_sd).collect();
-    let unsupported = UNSUPPORTED.iter().copied().filter(|name| s.skip(name)).collect();
-    DiscoverySources { groups, files, https, unsupported }
-}
-
-fn http_sd(mut s: Section<'_>) -> Option<HttpSd> {
+pub(crate) fn http_sd(s: &mut Section<'_>) -> Option<HttpSd> {
     if s.raw("url").is_none() {
         s.missing("url", "add `url: http://HOST/PATH`; the server must return a JSON list of target groups");
     }
-    let url = url(&mut s, "url");
-    let refresh_ms = s.duration("refresh_interval").filter(|v| *v > 0).unwrap_or(60_000);
-    let http = HttpClientConfig::read(&mut s);
-    s.finish();
+    let url = url(s, "url");
+    let refresh_ms = s.nonzero_duration("refresh_interval").unwrap_or(60_000);
+    let http = HttpClientConfig::read(s);
     Some(HttpSd { url: url?, refresh_ms, http })
 }
 
-fn group(mut s: Section<'_>, scheme: NameScheme, plain: bool) -> StaticGroup {
+/// `is_final` says that no relabel rule changes the addresses, so that they can be checked.
+pub(crate) fn static_group(s: &mut Section<'_>, scheme: NameScheme, is_final: bool) -> StaticGroup {
     let mut targets = Vec::new();
     // As in Prometheus, an empty entry does not cost the other targets.
     for target in s.texts("targets").into_iter().filter(|t| !t.text.is_empty()) {
-        if plain && target.text.contains('/') {
+        if is_final && target.text.contains('/') {
             let (scheme, rest) = target.text.split_once("://").unwrap_or(("", &target.text));
             let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
             let mut fix = format!("write `{host}`");
@@ -102,13 +82,12 @@ fn group(mut s: Section<'_>, scheme: NameScheme, plain: bool) -> StaticGroup {
     }
     let labels = s.pairs("labels");
     for (name, _) in &labels {
-        check_label_name(&s, scheme, name);
+        check_label_name(s, scheme, name);
     }
-    s.finish();
     StaticGroup { targets, labels: Labels::from_pairs(labels.into_iter().map(|(n, v)| (n.text, v.text))) }
 }
 
-pub(crate) fn file_sd(mut s: Section<'_>) -> FileSd {
+pub(crate) fn file_sd(s: &mut Section<'_>) -> FileSd {
     let mut files = Vec::new();
     for file in s.texts("files") {
         let lower = file.text.to_ascii_lowercase();
@@ -125,8 +104,7 @@ pub(crate) fn file_sd(mut s: Section<'_>) -> FileSd {
     if files.is_empty() {
         s.missing("files", "list at least one target file, e.g. `files: ['targets/*.json']`");
     }
-    let refresh_ms = s.duration("refresh_interval").filter(|v| *v > 0).unwrap_or(300_000);
-    s.finish();
+    let refresh_ms = s.nonzero_duration("refresh_interval").unwrap_or(300_000);
     FileSd { files, refresh_ms, origins: BTreeMap::new() }
 }
 
@@ -140,23 +118,11 @@ pub(crate) fn glob_outside_name(path: &str) -> bool {
 /// # Errors
 /// All mistakes, in file order.
 pub fn parse_target_groups(text: &str, file_name: &str) -> Result<Vec<StaticGroup>, ConfigErrors> {
-    let no_env = |_: &str| None;
-    let ctx = Ctx::new(file_name, text, &no_env);
-    let mut out = Vec::new();
-    match yaml::parse(text) {
-        Err(fault) => ctx.fault(*fault),
-        Ok(YamlNode { kind: YamlKind::Null, .. }) => {}
-        Ok(YamlNode { kind: YamlKind::Seq(nodes), .. }) => {
-            for (i, node) in nodes.iter().enumerate() {
-                let section = Section::open(&ctx, node, format!("group {}", i + 1));
-                out.push(group(section, NameScheme::Utf8, false));
-            }
-        }
-        Ok(other) => {
-            let cause = format!("a target file must be a list of groups, this is {}", other.describe());
-            ctx.error(1102, other.span, cause, "start each group with `- targets: [host:port]`");
-        }
-    }
-    let (errors, _) = ctx.finish();
-    if errors.is_empty() { Ok(out) } else { Err(ConfigErrors(errors)) }
+    let ctx = Ctx::new(file_name, text);
+    let root = ctx.parse();
+    let fix = "start each group with `- targets: [host:port]`";
+    let list = items(&ctx, &root, "a target file must be a list of groups", fix);
+    let sections = list.iter().zip(1..).map(|(node, i)| Section::open(&ctx, node, format!("group {i}")));
+    let groups = sections.map(|group| group.read(|s| static_group(s, NameScheme::Utf8, false))).collect();
+    ctx.finish().map(|_| groups)
 }

@@ -35,49 +35,28 @@ impl Default for StorageConfig {
 }
 
 impl StorageConfig {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
-        let mut out = Self { tsdb: s.section("tsdb").map(tsdb).unwrap_or_default(), ..Self::default() };
-        if let Some(mut e) = s.section("exemplars") {
-            out.max_exemplars = e.integer_or_off("max_exemplars").unwrap_or(out.max_exemplars);
-            e.finish();
-        }
-        s.finish();
-        out
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
+        let tsdb = s.nested("tsdb", tsdb).unwrap_or_default();
+        let max_exemplars = s.nested("exemplars", |e| e.integer_or_off("max_exemplars")).flatten();
+        Self { tsdb, max_exemplars: max_exemplars.unwrap_or(Self::default().max_exemplars) }
     }
 }
 
-fn tsdb(mut s: Section<'_>) -> TsdbConfig {
+fn tsdb(s: &mut Section<'_>) -> TsdbConfig {
     let mut out = TsdbConfig {
         out_of_order_time_window_ms: s.duration("out_of_order_time_window"),
-        stale_series_compaction_threshold: fraction(&mut s, "stale_series_compaction_threshold", 1.0)
+        stale_series_compaction_threshold: s
+            .float_in("stale_series_compaction_threshold", 0.0..=1.0)
             .unwrap_or(0.0),
+        xor2_floats: s
+            .nested("chunk_encoding", |c| c.one_of("floats", &[("xor", false), ("xor2", true)]))
+            .flatten(),
         ..TsdbConfig::default()
     };
-    if let Some(mut c) = s.section("chunk_encoding") {
-        out.xor2_floats = c.one_of("floats", &[("xor", false), ("xor2", true)]);
-        c.finish();
-    }
-    if let Some(mut r) = s.section("retention") {
+    s.nested("retention", |r| {
         out.retention_time_ms = r.duration("time");
         out.retention_size = r.size("size");
-        out.retention_percentage = fraction(&mut r, "percentage", 100.0);
-        r.finish();
-    }
-    s.finish();
+        out.retention_percentage = r.float_in("percentage", 0.0..=100.0);
+    });
     out
-}
-
-/// Reads a number from 0 to `max`.
-pub(crate) fn fraction(s: &mut Section<'_>, name: &'static str, max: f64) -> Option<f64> {
-    let value = s.float(name)?;
-    if (0.0..=max).contains(&value) {
-        return Some(value);
-    }
-    s.ctx.error(
-        1202,
-        s.value_span(name),
-        format!("`{name}`: {value} is out of range"),
-        format!("write a number from 0 to {max}"),
-    );
-    None
 }

@@ -2,7 +2,6 @@
 
 use crate::http_client::{TlsConfig, tls};
 use crate::reader::section_reader::Section;
-use crate::storage::fraction;
 
 /// The `otlp:` section, as in Prometheus.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -32,16 +31,14 @@ pub struct OtlpConfig {
 }
 
 impl OtlpConfig {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
         const STRATEGIES: &[(&str, &str)] = &[
             ("UnderscoreEscapingWithSuffixes", "UnderscoreEscapingWithSuffixes"),
             ("UnderscoreEscapingWithoutSuffixes", "UnderscoreEscapingWithoutSuffixes"),
             ("NoUTF8EscapingWithSuffixes", "NoUTF8EscapingWithSuffixes"),
             ("NoTranslation", "NoTranslation"),
         ];
-        let texts =
-            |v: Vec<crate::reader::section_reader::SpannedText>| v.into_iter().map(|t| t.text).collect();
-        let all = s.boolean("promote_all_resource_attributes").unwrap_or(false);
+        let all = s.flag("promote_all_resource_attributes");
         if all {
             s.exclusive("promote_all_resource_attributes", "promote_resource_attributes");
         } else if s.raw("ignore_resource_attributes").is_some_and(|list| !list.is_empty()) {
@@ -50,7 +47,7 @@ impl OtlpConfig {
             s.ctx.error(1310, s.key_span("ignore_resource_attributes"), cause, "set both, or remove it");
         }
         let mut flag = |name: &'static str, default: bool| s.boolean(name).unwrap_or(default);
-        let out = Self {
+        Self {
             promote_all_resource_attributes: all,
             keep_identifying_resource_attributes: flag("keep_identifying_resource_attributes", false),
             convert_histograms_to_nhcb: flag("convert_histograms_to_nhcb", false),
@@ -59,12 +56,10 @@ impl OtlpConfig {
             label_name_underscore_sanitization: flag("label_name_underscore_sanitization", true),
             label_name_preserve_multiple_underscores: flag("label_name_preserve_multiple_underscores", true),
             disable_target_info: flag("disable_target_info", false),
-            ignore_resource_attributes: texts(s.texts("ignore_resource_attributes")),
-            promote_resource_attributes: texts(s.texts("promote_resource_attributes")),
+            ignore_resource_attributes: s.strings("ignore_resource_attributes"),
+            promote_resource_attributes: s.strings("promote_resource_attributes"),
             translation_strategy: s.one_of("translation_strategy", STRATEGIES).unwrap_or("").to_owned(),
-        };
-        s.finish();
-        out
+        }
     }
 }
 
@@ -90,21 +85,20 @@ pub struct TracingConfig {
 }
 
 impl TracingConfig {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
         let out = Self {
             grpc: s.one_of("client_type", &[("grpc", true), ("http", false)]).unwrap_or(true),
             endpoint: s.string("endpoint").unwrap_or_default(),
-            sampling_fraction: fraction(&mut s, "sampling_fraction", 1.0).unwrap_or(0.0),
-            insecure: s.boolean("insecure").unwrap_or(false),
-            tls: s.section("tls_config").map(tls).unwrap_or_default(),
-            headers: s.pairs("headers").into_iter().map(|(n, v)| (n.text, v.text)).collect(),
+            sampling_fraction: s.float_in("sampling_fraction", 0.0..=1.0).unwrap_or(0.0),
+            insecure: s.flag("insecure"),
+            tls: s.nested("tls_config", tls).unwrap_or_default(),
+            headers: s.string_pairs("headers"),
             gzip: s.one_of("compression", &[("gzip", true)]).unwrap_or(false),
-            timeout_ms: s.duration("timeout").filter(|v| *v > 0).unwrap_or(10_000),
+            timeout_ms: s.nonzero_duration("timeout").unwrap_or(10_000),
         };
         if out.endpoint.is_empty() {
             s.missing("endpoint", "add `endpoint: host:4317`");
         }
-        s.finish();
         out
     }
 }
@@ -117,9 +111,7 @@ pub struct RuntimeConfig {
 }
 
 impl RuntimeConfig {
-    pub(crate) fn read(mut s: Section<'_>) -> Self {
-        let out = Self { gogc: s.integer_or_off("gogc") };
-        s.finish();
-        out
+    pub(crate) fn read(s: &mut Section<'_>) -> Self {
+        Self { gogc: s.integer_or_off("gogc") }
     }
 }

@@ -18,26 +18,14 @@ use crate::service_discovery::{StaticGroup, file_sd};
 /// # Errors
 /// All mistakes, in file order.
 pub fn parse_thanos_alertmanagers(text: &str, name: &str) -> Result<Vec<AlertmanagerConfig>, ConfigErrors> {
-    read_document(text, name, |s| s.sections("alertmanagers").into_iter().map(read_set).collect())
+    read_document(text, name, |s| s.each("alertmanagers", read_set))
 }
 
-fn read_set(mut s: Section<'_>) -> AlertmanagerConfig {
-    let mut set = AlertmanagerConfig::read_request(&mut s);
+fn read_set(s: &mut Section<'_>) -> AlertmanagerConfig {
+    let mut set = AlertmanagerConfig::read_request(s);
     // Older files say v1. Every Alertmanager since 0.16 takes v2.
     s.one_of("api_version", &[("v1", ()), ("v2", ())]);
-    if let Some(mut client) = s.section("http_config") {
-        client.allow("transport_config");
-        // Thanos' example has every field, with empty values.
-        let has_login = client.section("basic_auth").is_some_and(|login| {
-            login.keys().any(|(key, _)| login.raw(key).is_some_and(|value| !value.is_empty()))
-        });
-        set.targets.http = if has_login {
-            HttpClientConfig::read(&mut client)
-        } else {
-            HttpClientConfig { basic_auth: None, ..HttpClientConfig::read_fields(&mut client) }
-        };
-        client.finish();
-    }
+    set.targets.http = s.nested("http_config", read_client).unwrap_or_default();
     let addresses = s.texts("static_configs");
     for address in addresses.iter().filter(|address| address.text.contains('/')) {
         let fix = "write `host:port`, and the rest as `scheme` and `path_prefix`";
@@ -46,10 +34,21 @@ fn read_set(mut s: Section<'_>) -> AlertmanagerConfig {
     let targets = addresses.into_iter().map(|address| address.text).collect();
     set.targets.static_configs = vec![StaticGroup { targets, labels: Labels::empty() }];
     let files = s.sections("file_sd_configs").into_iter();
-    set.targets.file_sd_configs =
-        files.filter(|f| f.raw("files").is_none_or(|list| !list.is_empty())).map(file_sd).collect();
-    s.finish();
+    set.targets.file_sd_configs = files
+        .filter(|f| f.raw("files").is_none_or(|list| !list.is_empty()))
+        .map(|f| f.read(file_sd))
+        .collect();
     set
+}
+
+fn read_client(s: &mut Section<'_>) -> HttpClientConfig {
+    s.allow("transport_config");
+    // Thanos' example has every field, with empty values.
+    if s.entries_of("basic_auth").iter().any(|e| !e.value.is_empty()) {
+        HttpClientConfig::read(s)
+    } else {
+        HttpClientConfig { basic_auth: None, ..HttpClientConfig::read_fields(s) }
+    }
 }
 
 impl AlertmanagerConfig {

@@ -4,7 +4,6 @@
 
 use crate::error::ConfigErrors;
 use crate::http_client::{MinTlsVersion, SecretSource, VERSIONS};
-use crate::koios_section::strings;
 use crate::reader::document::read_document;
 use crate::reader::section_reader::{Section, one_of};
 use crate::secrets::secret::Secret;
@@ -93,12 +92,11 @@ impl WebConfig {
     pub fn parse(text: &str, name: &str) -> Result<Self, ConfigErrors> {
         read_document(text, name, |s| {
             let mut config = Self { http2: true, users: users(s), ..Self::default() };
-            config.tls = s.section("tls_server_config").and_then(|s| tls(s, &mut config.warnings));
-            config.rate_limit = s.section("rate_limit").and_then(rate_limit);
-            if let Some(mut http) = s.section("http_server_config") {
-                (config.http2, config.headers) = (http.boolean_or("http2", true), headers(&mut http));
-                http.finish();
-            }
+            config.tls = s.nested("tls_server_config", |s| tls(s, &mut config.warnings)).flatten();
+            config.rate_limit = s.nested("rate_limit", rate_limit).flatten();
+            s.nested("http_server_config", |http| {
+                (config.http2, config.headers) = (http.boolean_or("http2", true), headers(http));
+            });
             config
         })
     }
@@ -119,23 +117,23 @@ impl ServerTlsConfig {
 
 /// If both fields are set, the file counts.
 fn pem(s: &mut Section<'_>, inline: &'static str, file: &'static str) -> Option<SecretSource> {
-    let text = s.secret(inline).filter(|text| !text.reveal().is_empty()).map(SecretSource::Inline);
+    let text = s.secret(inline).map(SecretSource::Inline);
     let path = s.path(file).map(|path| std::path::Path::new(&*s.ctx.file).with_file_name("").join(path));
     path.map(SecretSource::File).or(text)
 }
 
-fn tls(mut s: Section<'_>, warnings: &mut Vec<String>) -> Option<ServerTlsConfig> {
+fn tls(s: &mut Section<'_>, warnings: &mut Vec<String>) -> Option<ServerTlsConfig> {
     let client_auth = s.one_of("client_auth_type", CLIENT_AUTH);
     let config = ServerTlsConfig {
-        cert: pem(&mut s, "cert", "cert_file"),
-        key: pem(&mut s, "key", "key_file"),
-        client_ca: pem(&mut s, "client_ca", "client_ca_file"),
+        cert: pem(s, "cert", "cert_file"),
+        key: pem(s, "key", "key_file"),
+        client_ca: pem(s, "client_ca", "client_ca_file"),
         client_auth: client_auth.flatten(),
-        client_allowed_sans: s.field("client_allowed_sans").map(|_| strings(&mut s, "client_allowed_sans")),
+        client_allowed_sans: s.field("client_allowed_sans").map(|_| s.strings("client_allowed_sans")),
         min_version: s.one_of("min_version", VERSIONS),
         max_version: s.one_of("max_version", VERSIONS),
-        cipher_suites: strings(&mut s, "cipher_suites"),
-        curves: strings(&mut s, "curve_preferences"),
+        cipher_suites: s.strings("cipher_suites"),
+        curves: s.strings("curve_preferences"),
     };
     // Go has ignored it since version 1.17.
     s.boolean("prefer_server_cipher_suites");
@@ -154,7 +152,6 @@ fn tls(mut s: Section<'_>, warnings: &mut Vec<String>) -> Option<ServerTlsConfig
     } else if !is_on && config != ServerTlsConfig::default() {
         warnings.push("TLS is off, because `tls_server_config` has no `cert_file` and `key_file`".to_owned());
     }
-    s.finish();
     is_on.then_some(config)
 }
 
@@ -185,13 +182,12 @@ fn headers(s: &mut Section<'_>) -> Vec<(String, String)> {
     headers
 }
 
-fn rate_limit(mut s: Section<'_>) -> Option<RateLimit> {
+fn rate_limit(s: &mut Section<'_>) -> Option<RateLimit> {
     let interval_ns = s.parsed("interval", 1201, |text| {
         nanoseconds(text)
             .ok_or_else(|| (format!("{text:?} is not a duration"), "write e.g. `10ms`".to_owned()))
     });
     let burst = s.integer("burst").unwrap_or(0);
-    s.finish();
     Some(RateLimit { interval_ns: interval_ns.filter(|ns| *ns > 0)?, burst })
 }
 

@@ -9,7 +9,7 @@ use crate::cluster_part::{has_secret, resolve};
 use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
 use crate::reader::section_reader::{Section, one_of};
 use crate::reader::yaml::{YamlKind, YamlNode};
-use crate::secrets::redacted_yaml::{entry, mask_node, write_map};
+use crate::secrets::redacted_yaml::{field_text, mask_node};
 use crate::secrets::secret::MaskedUrl;
 
 /// The valid entries, and a message for each mistake in the others.
@@ -27,7 +27,7 @@ pub(crate) fn valid_entries<T>(
     job: &mut Section<'_>,
     key: &'static str,
     problems: &mut Vec<String>,
-    read: &dyn Fn(Section<'_>) -> Option<T>,
+    read: &dyn Fn(&mut Section<'_>) -> Option<T>,
 ) -> Vec<T> {
     let (ctx, mut valid) = (job.ctx, Vec::new());
     if !job.mark_secrets(key) {
@@ -39,48 +39,44 @@ pub(crate) fn valid_entries<T>(
     }
     for section in entries {
         let written = section.entries;
-        let (entry, mistakes) = ctx.apart(|| read(section));
+        let (entry, mistakes) = ctx.apart(|| section.read(read));
         if !mistakes.is_empty() {
             crate::secrets::secret_marks::mark_unchecked_entries(ctx, written);
         }
         valid.extend(entry.filter(|_| mistakes.is_empty()));
         errors.extend(mistakes);
     }
-    problems.extend(
-        errors.iter().map(|e| {
-            format!("an entry of `{key}` ({}:{}): {}; {}", e.place.file, e.place.line, e.cause, e.fix)
-        }),
-    );
+    for e in errors {
+        problems
+            .push(format!("an entry of `{key}` ({}:{}): {}; {}", e.place.file, e.place.line, e.cause, e.fix));
+    }
     valid
 }
 
-fn read_entry(mut s: Section<'_>, mechanism: &Mechanism) -> ProviderConfig {
+fn read_entry(s: &mut Section<'_>, mechanism: &Mechanism) -> ProviderConfig {
     let secrets = s.ctx.secrets();
     let name = mechanism.key.trim_end_matches("_sd_configs");
     let mut http = HttpClientConfig::default();
     match mechanism.client {
-        Client::All => http = HttpClientConfig::read(&mut s),
-        Client::Tls => http.tls = s.section("tls_config").map(tls).unwrap_or_default(),
+        Client::All => http = HttpClientConfig::read(s),
+        Client::Tls => http.tls = s.nested("tls_config", tls).unwrap_or_default(),
         Client::None => http.proxy.from_environment = true,
     }
     let all = mechanism.required.iter().chain(mechanism.optional);
-    let options = all.map(|&(key, kind)| (key, setting(&mut s, key, kind))).collect();
-    let refresh_ms =
-        s.duration("refresh_interval").filter(|ms| *ms > 0).unwrap_or(mechanism.refresh_s * 1000);
+    let options = all.map(|&(key, kind)| (key, setting(s, key, kind))).collect();
+    let refresh_ms = s.nonzero_duration("refresh_interval").unwrap_or(mechanism.refresh_s * 1000);
 
-    let mut written = entry(name, YamlKind::Map(s.entries.to_vec()));
-    let has_secret = has_secret(&written.value, &secrets);
-    resolve(&mut written.value, &s.ctx.paths());
-    mask_node(&mut written.value, &secrets);
-    let mut identity = String::new();
-    write_map(&mut identity, &[written], 0);
+    let mut written = YamlNode::from(YamlKind::Map(s.entries.to_vec()));
+    let has_secret = has_secret(&written, &secrets);
+    resolve(&mut written, &s.ctx.paths());
+    mask_node(&mut written, &secrets);
+    let identity = field_text(name, &written, 0);
 
     let config = ProviderConfig { mechanism: name, refresh_ms, http, options, identity, has_secret };
     for (key, _) in mechanism.required.iter().filter(|(key, _)| config.secret(key).is_none()) {
-        require(&s, key, "this service discovery");
+        require(s, key, "this service discovery");
     }
-    check_combinations(&s, &config);
-    s.finish();
+    check_combinations(s, &config);
     config
 }
 
@@ -101,29 +97,24 @@ fn setting(s: &mut Section<'_>, key: &'static str, kind: Kind) -> Setting {
         }
         Kind::Number(default) => Setting::Number(s.integer_in(key, 0..=65_535).unwrap_or(default)),
         Kind::Duration(seconds) => {
-            Setting::Number(s.duration(key).filter(|ms| *ms > 0).map_or(seconds * 1000, i64::unsigned_abs))
+            Setting::Number(s.nonzero_duration(key).map_or(seconds * 1000, i64::unsigned_abs))
         }
         Kind::Flag(default) => Setting::Flag(s.boolean_or(key, default)),
-        Kind::List => Setting::Texts(s.texts(key).into_iter().map(|t| MaskedUrl::new(t.text)).collect()),
+        Kind::List => Setting::Texts(s.strings(key).into_iter().map(MaskedUrl::new).collect()),
         Kind::Pairs => {
             Setting::Filters(s.pairs(key).into_iter().map(|(n, v)| (n.text, vec![v.text])).collect())
         }
-        Kind::Filters => Setting::Filters(s.sections(key).into_iter().map(filter).collect()),
-        Kind::Secret => {
-            Setting::Secret(s.secret(key).filter(|t| !t.reveal().is_empty()).map(SecretSource::Inline))
-        }
+        Kind::Filters => Setting::Filters(s.each(key, filter)),
+        Kind::Secret => Setting::Secret(s.secret(key).map(SecretSource::Inline)),
         Kind::SecretOrFile(file) => Setting::Secret(source(s, key, file)),
         Kind::File => Setting::Secret(s.path(key).map(SecretSource::File)),
     }
 }
 
-fn filter(mut s: Section<'_>) -> (String, Vec<String>) {
-    require(&s, "name", "a filter");
-    require(&s, "values", "a filter");
-    let filter =
-        (s.string("name").unwrap_or_default(), s.texts("values").into_iter().map(|t| t.text).collect());
-    s.finish();
-    filter
+fn filter(s: &mut Section<'_>) -> (String, Vec<String>) {
+    require(s, "name", "a filter");
+    require(s, "values", "a filter");
+    (s.string("name").unwrap_or_default(), s.strings("values"))
 }
 
 fn require(s: &Section<'_>, key: &str, needed_by: &str) {
@@ -145,12 +136,7 @@ fn check_combinations(s: &Section<'_>, config: &ProviderConfig) {
         }
         "aws" if !matches!(config.text("role"), "ec2" | "lightsail") => {
             let cause = "only the roles `ec2` and `lightsail` are supported";
-            s.ctx.error(
-                1204,
-                s.value_span("role"),
-                cause,
-                "list the targets in `file_sd_configs` or `http_sd_configs`",
-            );
+            s.invalid(1204, "role", cause, "list the targets in `file_sd_configs` or `http_sd_configs`");
         }
         "consul" => {
             exclude(&["token"], &["authorization", "oauth2"]);
@@ -161,7 +147,7 @@ fn check_combinations(s: &Section<'_>, config: &ProviderConfig) {
             &["basic_auth", "authorization", "bearer_token", "bearer_token_file"],
         ),
         "nerve" | "serverset" if config.texts("paths").iter().any(|path| !path.starts_with('/')) => {
-            s.ctx.error(1208, s.value_span("paths"), "a path is not absolute", "start each path with `/`");
+            s.invalid(1208, "paths", "a path is not absolute", "start each path with `/`");
         }
         _ => {}
     }

@@ -1,9 +1,7 @@
-//! Reads a YAML mapping that is not part of the configuration file.
+//! Reads a YAML document that is not the configuration file.
 
 use crate::error::ConfigErrors;
 use crate::reader::section_reader::{Ctx, Section};
-use crate::reader::yaml;
-use crate::reader::yaml::{YamlNode, YamlSpan};
 
 /// Reads the mapping with `read`. `name` is for messages; relative paths start at the working directory.
 pub(crate) fn read_document<T>(
@@ -11,15 +9,8 @@ pub(crate) fn read_document<T>(
     name: &str,
     read: impl FnOnce(&mut Section<'_>) -> T,
 ) -> Result<T, ConfigErrors> {
-    let mut ctx = Ctx::new(name, text, &|_| None);
+    let mut ctx = Ctx::new(name, text);
     ctx.dir.clear();
-    let root = yaml::parse(text).unwrap_or_else(|fault| {
-        ctx.fault(*fault);
-        YamlNode::null(YamlSpan { line: 1, column: 1, len: 1 })
-    });
-    let mut section = Section::open(&ctx, &root, "");
-    let value = read(&mut section);
-    section.finish();
-    let (errors, _) = ctx.finish();
-    if errors.is_empty() { Ok(value) } else { Err(ConfigErrors(errors)) }
+    let value = Section::open(&ctx, &ctx.parse(), "").read(read);
+    ctx.finish().map(|_| value)
 }

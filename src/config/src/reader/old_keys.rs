@@ -40,13 +40,9 @@ pub(crate) fn rename(root: &mut YamlNode) -> Vec<String> {
     };
     let Some(sections) = entries(&mut sections.value) else { return Vec::new() };
     let notes = RENAMED.iter().filter_map(|(old, new)| rename_one(sections, *old, *new)).collect();
-    sections.retain(|s| {
-        let is_empty = match &s.value.kind {
-            YamlKind::Map(left) => left.is_empty(),
-            other => matches!(other, YamlKind::Null),
-        };
-        s.key != EMPTIED || !is_empty
-    });
+    let is_empty =
+        |node: &YamlNode| node.is_null() || matches!(&node.kind, YamlKind::Map(left) if left.is_empty());
+    sections.retain(|s| s.key != EMPTIED || !is_empty(&s.value));
     notes
 }
 
@@ -56,13 +52,13 @@ fn rename_one(sections: &mut Vec<YamlEntry>, old: [&str; 2], new: [&str; 2]) -> 
     let at = fields.iter().position(|e| e.key == old[1])?;
     let mut moved = fields.remove(at);
     moved.key = new[1].to_owned();
-    let names = (format!("koios.{}", old.join(".")), format!("koios.{}", new.join(".")));
-    let note = format!("`{}` is now called `{}`; the old name still works", names.0, names.1);
+    let [old_name, new_name] = [old, new].map(|path| format!("`koios.{}`", path.join(".")));
+    let note = format!("{old_name} is now called {new_name}; the old name still works");
     if !sections.iter().any(|s| s.key == new[0]) {
         sections.push(YamlEntry { key: new[0].to_owned(), key_span: span, value: YamlNode::null(span) });
     }
     let to = &mut sections.iter_mut().find(|s| s.key == new[0])?.value;
-    if matches!(to.kind, YamlKind::Null) {
+    if to.is_null() {
         to.kind = YamlKind::Map(Vec::new());
     }
     // If the section is not a mapping, the code that reads it reports that.
@@ -71,22 +67,18 @@ fn rename_one(sections: &mut Vec<YamlEntry>, old: [&str; 2], new: [&str; 2]) -> 
         fields.push(moved);
         return Some(note);
     };
-    if matches!(given.value.kind, YamlKind::Null) {
+    if given.value.is_null() {
         *given = moved;
     } else if !is_same(&given.value, &moved.value) {
         return Some(format!(
-            "`{1}` and its old name `{0}` have different values; `{1}` is used. Remove `{0}`",
-            names.0, names.1
+            "{new_name} and its old name {old_name} have different values; {new_name} is used. Remove {old_name}"
         ));
     }
     Some(note)
 }
 
 fn entries(node: &mut YamlNode) -> Option<&mut Vec<YamlEntry>> {
-    match &mut node.kind {
-        YamlKind::Map(entries) => Some(entries),
-        _ => None,
-    }
+    if let YamlKind::Map(entries) = &mut node.kind { Some(entries) } else { None }
 }
 
 /// Whether two values are equal. Their positions in the file do not matter.

@@ -1,9 +1,11 @@
 //! Reads typed values from the YAML tree. Errors are collected, so one run reports all of them.
 //! `Ctx` is the file with its errors and secrets. `Section` is the mapping that is being read. A getter
 //! returns `None` if the field is missing, null or invalid; it has then already reported an invalid value.
-//! Invariant: `finish` reports every field that no getter has read.
+//! Invariant: `Section::read` reports every field that no getter has read.
 
 use std::cell::{OnceCell, RefCell};
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,17 +13,18 @@ use koios_model::duration::{BadDuration, parse_duration};
 use koios_model::size::{BadSize, parse_size};
 
 use super::suggest;
-use crate::error::{ConfigError, ERRORS_MAX, RelatedLocation, SourceLocation};
-use crate::reader::yaml::{YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
+use crate::cluster_part::Marks;
+use crate::error::{ConfigError, ConfigErrors, ERRORS_MAX, RelatedLocation, SourceLocation};
+use crate::reader::yaml::{self, YamlEntry, YamlError, YamlKind, YamlNode, YamlSpan};
 use crate::secrets::secret::Secret;
 use crate::secrets::secret_marks::{mark_secrets, mark_unchecked};
 use crate::secrets::secret_text;
 
 /// One file while it is being read.
+#[derive(Default)]
 pub(crate) struct Ctx<'a> {
     pub(crate) file: Arc<str>,
     pub(crate) dir: PathBuf,
-    pub(crate) env: &'a dyn Fn(&str) -> Option<String>,
     text: &'a str,
     lines: Vec<&'a str>,
     /// Found at the first error.
@@ -36,23 +39,17 @@ pub(crate) struct Ctx<'a> {
 
 impl<'a> Ctx<'a> {
     /// Starts reading the text of the file `file`. Relative paths are resolved against its directory.
-    pub(crate) fn new(file: &str, text: &'a str, env: &'a dyn Fn(&str) -> Option<String>) -> Self {
+    pub(crate) fn new(file: &str, text: &'a str) -> Self {
         let dir = Path::new(file).parent().unwrap_or(Path::new("")).to_owned();
-        let lines = text.lines().collect();
-        let (errors, secrets) = (RefCell::default(), RefCell::default());
-        let (urls, paths) = (RefCell::default(), RefCell::default());
-        Self {
-            file: file.into(),
-            dir,
-            env,
-            text,
-            lines,
-            secret_words: OnceCell::new(),
-            errors,
-            secrets,
-            urls,
-            paths,
-        }
+        Self { file: file.into(), dir, text, lines: text.lines().collect(), ..Self::default() }
+    }
+
+    /// The tree of the file. Invalid YAML is reported, and counts as an empty file.
+    pub(crate) fn parse(&self) -> YamlNode {
+        yaml::parse(self.text).unwrap_or_else(|error| {
+            self.report(*error);
+            YamlNode::null(YamlSpan::START)
+        })
     }
 
     /// Reports an error.
@@ -63,43 +60,21 @@ impl<'a> Ctx<'a> {
         cause: impl Into<String>,
         fix: impl Into<String>,
     ) {
-        self.push(number, span, cause.into(), fix.into(), None);
+        self.report(*YamlError::new(number, span, cause, fix));
     }
 
-    /// Reports an error together with another place that explains it.
-    pub(crate) fn error_related(
-        &self,
-        number: u16,
-        span: YamlSpan,
-        (cause, fix): (String, String),
-        (other, note): (YamlSpan, String),
-    ) {
-        self.push(number, span, cause, fix, Some(RelatedLocation { place: self.place(other), note }));
-    }
-
-    /// Reports an error of the YAML parser.
-    pub(crate) fn fault(&self, fault: YamlError) {
-        let related = fault.related.map(|(span, note)| RelatedLocation { place: self.place(span), note });
-        self.push(fault.number, fault.span, fault.cause, fault.fix, related);
-    }
-
-    fn push(
-        &self,
-        number: u16,
-        span: YamlSpan,
-        cause: String,
-        fix: String,
-        related: Option<RelatedLocation>,
-    ) {
-        let mut errors = self.errors.borrow_mut();
-        let related = related.map(|other| RelatedLocation { note: self.hide(&other.note), ..other });
+    /// Reports an error, which may name another place that explains it.
+    pub(crate) fn report(&self, error: YamlError) {
+        let related =
+            |(span, note): (_, String)| RelatedLocation { place: self.place(span), note: self.hide(&note) };
         let error = ConfigError {
-            number,
-            place: self.place(span),
-            cause: self.hide(&cause),
-            fix: self.hide(&fix),
-            related,
+            number: error.number,
+            place: self.place(error.span),
+            cause: self.hide(&error.cause),
+            fix: self.hide(&error.fix),
+            related: error.related.map(related),
         };
+        let mut errors = self.errors.borrow_mut();
         // An error in an anchored value is found at each alias, but reported only once.
         if errors.len() < ERRORS_MAX && !errors.contains(&error) {
             errors.push(error);
@@ -116,9 +91,9 @@ impl<'a> Ctx<'a> {
         SourceLocation { file: self.file.clone(), line, column, len, text: self.hide(text) }
     }
 
-    /// Returns all errors in file order, and the positions of secrets. In the source lines of the errors,
+    /// Returns the positions of secrets and paths, or all errors in file order. In the source lines of the errors,
     /// stars replace the characters of secrets one by one, so the carets stay in the right place.
-    pub(crate) fn finish(self) -> (Vec<ConfigError>, Vec<YamlSpan>) {
+    pub(crate) fn finish(self) -> Result<Marks, ConfigErrors> {
         let mut errors = self.errors.into_inner();
         let secrets = self.secrets.into_inner();
         errors.sort_by_key(|e| (e.place.line, e.place.column));
@@ -129,7 +104,8 @@ impl<'a> Ctx<'a> {
                 star_out(&mut related.place, &hidden);
             }
         }
-        (errors, secrets)
+        let marks = Marks { secrets, paths: self.paths.into_inner() };
+        if errors.is_empty() { Ok(marks) } else { Err(ConfigErrors(errors)) }
     }
 
     /// Runs `read` and returns its errors instead of reporting them. It marks no secrets, so call `mark_secrets` first.
@@ -194,7 +170,7 @@ pub(crate) struct Section<'a> {
     /// Name for messages, e.g. `scrape_configs[0]`.
     pub(crate) name: String,
     pub(crate) entries: &'a [YamlEntry],
-    asked: Vec<&'static str>,
+    known: Vec<&'static str>,
 }
 
 impl<'a> Section<'a> {
@@ -212,28 +188,39 @@ impl<'a> Section<'a> {
                 &[]
             }
         };
-        Self { ctx, span: node.span, name, entries, asked: Vec::new() }
+        Self { ctx, span: node.span, name, entries, known: Vec::new() }
+    }
+
+    /// Reads the mapping with `read`, and reports every other field as unknown.
+    pub(crate) fn read<T>(mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        let value = read(&mut self);
+        for entry in self.entries.iter().filter(|e| !self.known.contains(&e.key.as_str())) {
+            let at =
+                if self.name.is_empty() { "at the top level".into() } else { format!("in `{}`", self.name) };
+            let fix = suggest::for_field(&entry.key, &self.known);
+            self.ctx.error(1101, entry.key_span, format!("unknown field `{}` {at}", entry.key), fix);
+        }
+        value
+    }
+
+    fn entry(&self, name: &str) -> Option<&'a YamlEntry> {
+        self.entries.iter().find(|e| e.key == name)
     }
 
     /// The entry of a field that is present and not null.
     pub(crate) fn field(&mut self, name: &'static str) -> Option<&'a YamlEntry> {
-        self.asked.push(name);
-        self.entries.iter().find(|e| e.key == name && !matches!(e.value.kind, YamlKind::Null))
+        self.known.push(name);
+        self.entry(name).filter(|e| !e.value.is_null())
     }
 
     /// Whether a field is present, null included.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.entries.iter().any(|e| e.key == name)
-    }
-
-    /// Every key with its position, for mappings that allow any key.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a str, YamlSpan)> + use<'a> {
-        self.entries.iter().map(|e| (e.key.as_str(), e.key_span))
+        self.entry(name).is_some()
     }
 
     /// Marks a field as known without reading it.
     pub(crate) fn allow(&mut self, name: &'static str) {
-        self.asked.push(name);
+        self.known.push(name);
     }
 
     /// Accepts a field without checking it, and masks all in it that is not known to be harmless. Returns whether it has
@@ -253,12 +240,12 @@ impl<'a> Section<'a> {
 
     /// Position of the key, or of the section if the field is missing.
     pub(crate) fn key_span(&self, name: &str) -> YamlSpan {
-        self.entries.iter().find(|e| e.key == name).map_or(self.span, |e| e.key_span)
+        self.entry(name).map_or(self.span, |e| e.key_span)
     }
 
     /// Position of the value, or of the section if the field is missing.
     pub(crate) fn value_span(&self, name: &str) -> YamlSpan {
-        self.entries.iter().find(|e| e.key == name).map_or(self.span, |e| e.value.span)
+        self.entry(name).map_or(self.span, |e| e.value.span)
     }
 
     /// Reads a single value as text, with its position.
@@ -269,7 +256,7 @@ impl<'a> Section<'a> {
 
     /// Reads a single value as text. A field that is written without a value is an empty text, as in Prometheus.
     pub(crate) fn text_or_empty(&mut self, name: &'static str) -> Option<SpannedText> {
-        self.asked.push(name);
+        self.known.push(name);
         scalar(self.ctx, self.raw(name)?, &format!("`{name}`"))
     }
 
@@ -278,12 +265,16 @@ impl<'a> Section<'a> {
         self.text(name).map(|t| t.text)
     }
 
-    /// Reads a secret. Its position is recorded, so the shown configuration masks it.
+    /// Reads a single value as text. An empty text counts as missing.
+    pub(crate) fn non_empty(&mut self, name: &'static str) -> Option<String> {
+        self.string(name).filter(|text| !text.is_empty())
+    }
+
+    /// Reads a secret. Its position is recorded, so the shown configuration masks it. An empty text counts as missing.
     pub(crate) fn secret(&mut self, name: &'static str) -> Option<Secret> {
-        let entry = self.field(name)?;
-        let text = scalar(self.ctx, &entry.value, &format!("`{name}`"))?;
+        let text = self.text(name)?;
         self.ctx.mark_secret(text.span);
-        Some(Secret::new(text.text))
+        (!text.text.is_empty()).then(|| Secret::new(text.text))
     }
 
     /// Reads a path. Relative paths start at the directory of the file.
@@ -310,13 +301,8 @@ impl<'a> Section<'a> {
         text: &SpannedText,
         parse: impl FnOnce(&str) -> Result<T, (String, String)>,
     ) -> Option<T> {
-        match parse(&text.text) {
-            Ok(value) => Some(value),
-            Err((cause, fix)) => {
-                self.ctx.error(number, text.span, format!("`{name}`: {cause}"), fix);
-                None
-            }
-        }
+        let report = |(cause, fix)| self.ctx.error(number, text.span, format!("`{name}`: {cause}"), fix);
+        parse(&text.text).map_err(report).ok()
     }
 
     /// Reads a boolean: `true`, `false` and the other spellings of YAML 1.1 that Prometheus accepts.
@@ -328,9 +314,14 @@ impl<'a> Section<'a> {
         })
     }
 
+    /// Reads a boolean that is false by default.
+    pub(crate) fn flag(&mut self, name: &'static str) -> bool {
+        self.boolean(name).unwrap_or(false)
+    }
+
     /// Reads a boolean of Prometheus. If the field is written without a value, it is false, whatever the default.
     pub(crate) fn boolean_or(&mut self, name: &'static str, default: bool) -> bool {
-        let is_null = self.raw(name).is_some_and(|n| matches!(n.kind, YamlKind::Null));
+        let is_null = self.raw(name).is_some_and(YamlNode::is_null);
         self.boolean(name).unwrap_or(default && !is_null)
     }
 
@@ -349,18 +340,21 @@ impl<'a> Section<'a> {
     }
 
     /// Reads a whole number and checks its range.
-    pub(crate) fn integer_in(
-        &mut self,
-        name: &'static str,
-        range: std::ops::RangeInclusive<u64>,
-    ) -> Option<u64> {
-        let value = self.integer(name)?;
+    pub(crate) fn integer_in(&mut self, name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
+        self.integer(name).and_then(|value| self.within(name, value, range))
+    }
+
+    /// Reads a number and checks its range.
+    pub(crate) fn float_in(&mut self, name: &'static str, range: RangeInclusive<f64>) -> Option<f64> {
+        self.float(name).and_then(|value| self.within(name, value, range))
+    }
+
+    fn within<T: PartialOrd + Display>(&self, name: &str, value: T, range: RangeInclusive<T>) -> Option<T> {
         if range.contains(&value) {
             return Some(value);
         }
-        let (low, high) = (range.start(), range.end());
-        let cause = format!("`{name}`: {value} is out of range");
-        self.ctx.error(1202, self.value_span(name), cause, format!("write a number from {low} to {high}"));
+        let fix = format!("write a number from {} to {}", range.start(), range.end());
+        self.invalid(1202, name, format!("`{name}`: {value} is out of range"), fix);
         None
     }
 
@@ -375,6 +369,11 @@ impl<'a> Section<'a> {
     /// Reads a duration. Returns milliseconds.
     pub(crate) fn duration(&mut self, name: &'static str) -> Option<i64> {
         self.parsed(name, 1201, read_duration)
+    }
+
+    /// Reads a duration for which 0 stands for the default, as in Prometheus. Returns milliseconds.
+    pub(crate) fn nonzero_duration(&mut self, name: &'static str) -> Option<i64> {
+        self.duration(name).filter(|ms| *ms > 0)
     }
 
     /// Reads a size. Returns bytes.
@@ -405,23 +404,45 @@ impl<'a> Section<'a> {
         items.iter().filter_map(|n| scalar(ctx, n, &format!("an entry of `{name}`"))).collect()
     }
 
+    /// As `texts`, without the positions.
+    pub(crate) fn strings(&mut self, name: &'static str) -> Vec<String> {
+        self.texts(name).into_iter().map(|t| t.text).collect()
+    }
+
+    /// As `pairs`, without the positions.
+    pub(crate) fn string_pairs(&mut self, name: &'static str) -> Vec<(String, String)> {
+        self.pairs(name).into_iter().map(|(key, value)| (key.text, value.text)).collect()
+    }
+
     /// Reads a mapping with any keys and single values.
     pub(crate) fn pairs(&mut self, name: &'static str) -> Vec<(SpannedText, SpannedText)> {
-        let Some(entry) = self.field(name) else { return Vec::new() };
-        let map = Section::open(self.ctx, &entry.value, name);
+        let entries = self.entries_of(name);
         let read = |e: &YamlEntry| {
             let value = scalar(self.ctx, &e.value, &format!("`{}` in `{name}`", e.key))?;
             Some((SpannedText { text: e.key.clone(), span: e.key_span }, value))
         };
-        map.entries.iter().filter_map(read).collect()
+        entries.iter().filter_map(read).collect()
+    }
+
+    /// The entries of a nested mapping that allows any key.
+    pub(crate) fn entries_of(&mut self, name: &'static str) -> &'a [YamlEntry] {
+        self.section(name).map_or(&[], |section| section.entries)
     }
 
     /// Opens a nested mapping, if it is present and not null.
     pub(crate) fn section(&mut self, name: &'static str) -> Option<Section<'a>> {
         let entry = self.field(name)?;
-        let mut section = Section::open(self.ctx, &entry.value, name);
-        section.span = entry.key_span;
-        Some(section)
+        Some(Section { span: entry.key_span, ..Section::open(self.ctx, &entry.value, name) })
+    }
+
+    /// Reads a nested mapping, if it is present and not null.
+    pub(crate) fn nested<T>(&mut self, name: &'static str, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.section(name).map(|section| section.read(read))
+    }
+
+    /// Reads each mapping of a list.
+    pub(crate) fn each<T>(&mut self, name: &'static str, mut read: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        self.sections(name).into_iter().map(|section| section.read(&mut read)).collect()
     }
 
     /// Opens a list of mappings. Empty entries are reported.
@@ -431,13 +452,9 @@ impl<'a> Section<'a> {
         let items = self.list(name, "start each entry with `- `");
         let mut out = Vec::new();
         for (i, node) in items.iter().enumerate() {
-            if matches!(node.kind, YamlKind::Null) {
-                ctx.error(
-                    1104,
-                    node.span,
-                    format!("entry {} of `{name}` is empty", i + 1),
-                    "remove the empty `-`, or indent its fields below it",
-                );
+            if node.is_null() {
+                let fix = "remove the empty `-`, or indent its fields below it";
+                ctx.error(1104, node.span, format!("entry {} of `{name}` is empty", i + 1), fix);
                 continue;
             }
             out.push(Section::open(ctx, node, format!("{prefix}{name}[{i}]")));
@@ -446,64 +463,34 @@ impl<'a> Section<'a> {
     }
 
     fn list(&mut self, name: &'static str, fix: &str) -> &'a [YamlNode] {
-        match self.field(name).map(|e| &e.value) {
-            None => &[],
-            Some(YamlNode { kind: YamlKind::Seq(nodes), .. }) => nodes,
-            Some(other) => {
-                self.ctx.error(
-                    1102,
-                    other.span,
-                    format!("`{name}` must be a list, this is {}", other.describe()),
-                    fix,
-                );
-                &[]
-            }
-        }
+        let Some(entry) = self.field(name) else { return &[] };
+        items(self.ctx, &entry.value, &format!("`{name}` must be a list"), fix)
     }
 
     /// The YAML node of a key.
     pub(crate) fn raw(&self, key: &str) -> Option<&'a YamlNode> {
-        self.entries.iter().find(|e| e.key == key).map(|e| &e.value)
+        self.entry(key).map(|e| &e.value)
     }
 
     /// Reports an error if both fields are set.
     pub(crate) fn exclusive(&self, a: &str, b: &str) {
-        let place = |n: &str| self.entries.iter().find(|e| e.key == n && !e.value.is_empty());
+        let place = |name| self.entry(name).filter(|e| !e.value.is_empty());
         if let (Some(first), Some(second)) = (place(a), place(b)) {
             let cause = format!("`{a}` and `{b}` cannot be used together");
-            let note = format!("`{a}` is set here");
-            self.ctx.error_related(
-                1303,
-                second.key_span,
-                (cause, "keep one of the two".into()),
-                (first.key_span, note),
-            );
+            let error = YamlError::new(1303, second.key_span, cause, "keep one of the two");
+            self.ctx.report(error.related(first.key_span, format!("`{a}` is set here")));
         }
+    }
+
+    /// Reports an error at the value of a field.
+    pub(crate) fn invalid(&self, number: u16, name: &str, cause: impl Into<String>, fix: impl Into<String>) {
+        self.ctx.error(number, self.value_span(name), cause, fix);
     }
 
     /// Reports a missing field.
     pub(crate) fn missing(&self, name: &str, fix: impl Into<String>) {
-        let place = if self.has(name) { self.key_span(name) } else { self.span };
         let state = if self.has(name) { "is empty" } else { "is missing" };
-        self.ctx.error(1103, place, format!("`{name}` {state} in `{}`", self.name), fix);
-    }
-
-    /// Finishes reading the section. Reports every field that was not read as unknown.
-    pub(crate) fn finish(self) {
-        for entry in self.entries.iter().filter(|e| !self.asked.contains(&e.key.as_str())) {
-            let at =
-                if self.name.is_empty() { "at the top level".into() } else { format!("in `{}`", self.name) };
-            let fix = match (
-                suggest::renamed(&entry.key, &self.asked)
-                    .or_else(|| suggest::nearest(&entry.key, self.asked.iter().copied())),
-                suggest::section_of(&entry.key),
-            ) {
-                (_, Some(home)) => format!("move it to {home}"),
-                (Some(near), None) => format!("did you mean `{near}`?"),
-                (None, None) => format!("remove it; known here: {}", listed(&self.asked)),
-            };
-            self.ctx.error(1101, entry.key_span, format!("unknown field `{}` {at}", entry.key), fix);
-        }
+        self.ctx.error(1103, self.key_span(name), format!("`{name}` {state} in `{}`", self.name), fix);
     }
 }
 
@@ -522,15 +509,22 @@ pub(crate) fn scalar(ctx: &Ctx<'_>, node: &YamlNode, what: &str) -> Option<Spann
         YamlKind::Null => Some(SpannedText { text: String::new(), span: node.span }),
         YamlKind::Seq(_) | YamlKind::Map(_) => {
             let cause = format!("{what} must be a single value, this is {}", node.describe());
-            ctx.error(
-                1102,
-                node.span,
-                cause,
-                "write one value; put it in quotes if it contains `{`, `[` or `: `",
-            );
+            let fix = "write one value; put it in quotes if it contains `{`, `[` or `: `";
+            ctx.error(1102, node.span, cause, fix);
             None
         }
     }
+}
+
+/// The items of a list. Null counts as an empty list. For any other value, the message begins with `demand`.
+pub(crate) fn items<'a>(ctx: &Ctx<'_>, node: &'a YamlNode, demand: &str, fix: &str) -> &'a [YamlNode] {
+    if let YamlKind::Seq(nodes) = &node.kind {
+        return nodes;
+    }
+    if !node.is_null() {
+        ctx.error(1102, node.span, format!("{demand}, this is {}", node.describe()), fix);
+    }
+    &[]
 }
 
 /// Finds a name in `choices`. Reports an unknown name.
@@ -544,17 +538,13 @@ pub(crate) fn one_of<T: Copy>(
         return Some(*value);
     }
     let words: Vec<&str> = choices.iter().map(|(w, _)| *w).collect();
-    let near = words.iter().copied().find(|w| w.eq_ignore_ascii_case(&text.text));
-    let fix = match near.or_else(|| suggest::nearest(&text.text, words.iter().copied())) {
-        Some(near) => format!("did you mean `{near}`? Known: {}", listed(&words)),
-        None => format!("use one of {}", listed(&words)),
-    };
+    let fix = suggest::for_choice(&text.text, &words);
     ctx.error(1204, text.span, format!("`{name}`: {:?} is not known", text.text), fix);
     None
 }
 
 /// Reads a duration in milliseconds. The error is (cause, fix).
-pub(crate) fn read_duration(text: &str) -> Result<i64, (String, String)> {
+fn read_duration(text: &str) -> Result<i64, (String, String)> {
     parse_duration(text).map_err(|e| {
         let number = text.trim().parse::<f64>().is_ok();
         let fix = match e {
@@ -571,30 +561,9 @@ pub(crate) fn read_duration(text: &str) -> Result<i64, (String, String)> {
     })
 }
 
-fn listed(words: &[&str]) -> String {
-    let quoted: Vec<String> = words.iter().map(|w| format!("`{w}`")).collect();
-    quoted.join(", ")
-}
-
 /// Reads a list of secrets.
 pub(crate) fn secret_list(ctx: &Ctx<'_>, node: &YamlNode) -> Vec<Secret> {
-    let nodes = match &node.kind {
-        YamlKind::Seq(nodes) => nodes.as_slice(),
-        YamlKind::Null => &[],
-        _ => {
-            ctx.error(
-                1102,
-                node.span,
-                format!("a list is needed here, this is {}", node.describe()),
-                "write `[a, b]`",
-            );
-            &[]
-        }
-    };
-    let mut out = Vec::new();
-    for text in nodes.iter().filter_map(|n| scalar(ctx, n, "an entry")) {
-        ctx.mark_secret(text.span);
-        out.push(Secret::new(text.text));
-    }
-    out
+    let nodes = items(ctx, node, "a list is needed here", "write `[a, b]`");
+    let texts = nodes.iter().filter_map(|n| scalar(ctx, n, "an entry"));
+    texts.inspect(|text| ctx.mark_secret(text.span)).map(|text| Secret::new(text.text)).collect()
 }

@@ -6,6 +6,28 @@
 /// Maximum length of a name, bytes. A longer one gets no suggestion.
 const NAME_MAX: usize = 64;
 
+/// The fix for the unknown field `name` in a section that has the fields `known`.
+pub(crate) fn for_field(name: &str, known: &[&'static str]) -> String {
+    match (section_of(name), renamed(name, known).or_else(|| nearest(name, known.iter().copied()))) {
+        (Some(home), _) => format!("move it to {home}"),
+        (None, Some(near)) => format!("did you mean `{near}`?"),
+        (None, None) => format!("remove it; known here: {}", listed(known)),
+    }
+}
+
+/// The fix for a `word` that is none of `choices`.
+pub(crate) fn for_choice(word: &str, choices: &[&str]) -> String {
+    let in_other_case = choices.iter().copied().find(|choice| choice.eq_ignore_ascii_case(word));
+    match in_other_case.or_else(|| nearest(word, choices.iter().copied())) {
+        Some(near) => format!("did you mean `{near}`? Known: {}", listed(choices)),
+        None => format!("use one of {}", listed(choices)),
+    }
+}
+
+fn listed(words: &[&str]) -> String {
+    Vec::from_iter(words.iter().map(|word| format!("`{word}`"))).join(", ")
+}
+
 /// The candidate that is most similar to `name`, if it is similar enough for a typing error.
 pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     if name.len() > NAME_MAX {
@@ -30,54 +52,31 @@ const RENAMED: &[(&str, &str)] = &[
 ];
 
 /// Today's name of a field that Prometheus has renamed, if it is one of `known`.
-pub(crate) fn renamed(name: &str, known: &[&'static str]) -> Option<&'static str> {
+fn renamed(name: &str, known: &[&'static str]) -> Option<&'static str> {
     RENAMED.iter().find(|(old, new)| *old == name && known.contains(new)).map(|(_, new)| *new)
 }
 
-/// Fields that are often misplaced, and the sections where they belong.
-const HOMES: &[(&str, &str)] = &[
-    ("scrape_interval", "`global:` or an entry of `scrape_configs:`"),
-    ("scrape_timeout", "`global:` or an entry of `scrape_configs:`"),
-    ("evaluation_interval", "`global:`"),
-    ("external_labels", "`global:`"),
-    ("job_name", "an entry of `scrape_configs:`"),
-    ("metrics_path", "an entry of `scrape_configs:`"),
-    ("honor_labels", "an entry of `scrape_configs:`"),
-    ("static_configs", "an entry of `scrape_configs:`"),
-    ("file_sd_configs", "an entry of `scrape_configs:`"),
-    ("http_sd_configs", "an entry of `scrape_configs:`"),
-    ("relabel_configs", "an entry of `scrape_configs:`"),
-    ("metric_relabel_configs", "an entry of `scrape_configs:`"),
-    ("targets", "an entry of `static_configs:`"),
-    ("labels", "an entry of `static_configs:`"),
-    ("ca_file", "`tls_config:`"),
-    ("cert_file", "`tls_config:`"),
-    ("key_file", "`tls_config:`"),
-    ("insecure_skip_verify", "`tls_config:`"),
-    ("server_name", "`tls_config:`"),
-    ("username", "`basic_auth:`"),
-    ("password", "`basic_auth:`"),
-    ("password_file", "`basic_auth:`"),
-    ("credentials", "`authorization:`"),
-    ("credentials_file", "`authorization:`"),
-    ("alertmanagers", "`alerting:`"),
-    ("source_labels", "an entry of `relabel_configs:` or `metric_relabel_configs:`"),
-    ("target_label", "an entry of `relabel_configs:` or `metric_relabel_configs:`"),
-    ("tsdb", "`storage:`"),
-    ("exemplars", "`storage:`"),
-    ("retention", "`storage.tsdb:`"),
-    ("out_of_order_time_window", "`storage.tsdb:`"),
-    ("cluster", "`koios:`"),
-    ("rule_files", "the top level of the file"),
-    ("scrape_configs", "the top level of the file"),
-    ("remote_write", "the top level of the file"),
-    ("remote_read", "the top level of the file"),
-    ("groups", "a rule file that `rule_files:` names"),
-];
-
-/// The section where a field with this name belongs, if it is known.
-pub(crate) fn section_of(name: &str) -> Option<&'static str> {
-    HOMES.iter().find(|(n, _)| *n == name).map(|(_, home)| *home)
+/// The section where a field that is often misplaced belongs.
+fn section_of(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "scrape_interval" | "scrape_timeout" => "`global:` or an entry of `scrape_configs:`",
+        "evaluation_interval" | "external_labels" => "`global:`",
+        "job_name" | "metrics_path" | "honor_labels" => "an entry of `scrape_configs:`",
+        "static_configs" | "file_sd_configs" | "http_sd_configs" => "an entry of `scrape_configs:`",
+        "relabel_configs" | "metric_relabel_configs" => "an entry of `scrape_configs:`",
+        "targets" | "labels" => "an entry of `static_configs:`",
+        "ca_file" | "cert_file" | "key_file" | "insecure_skip_verify" | "server_name" => "`tls_config:`",
+        "username" | "password" | "password_file" => "`basic_auth:`",
+        "credentials" | "credentials_file" => "`authorization:`",
+        "alertmanagers" => "`alerting:`",
+        "source_labels" | "target_label" => "an entry of `relabel_configs:` or `metric_relabel_configs:`",
+        "tsdb" | "exemplars" => "`storage:`",
+        "retention" | "out_of_order_time_window" => "`storage.tsdb:`",
+        "cluster" => "`koios:`",
+        "rule_files" | "scrape_configs" | "remote_write" | "remote_read" => "the top level of the file",
+        "groups" => "a rule file that `rule_files:` names",
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

@@ -24,6 +24,11 @@ pub(crate) struct YamlSpan {
     pub(crate) len: u32,
 }
 
+impl YamlSpan {
+    /// The first character of a file.
+    pub(crate) const START: Self = Self { line: 1, column: 1, len: 1 };
+}
+
 /// One YAML value.
 #[derive(Clone, Debug)]
 pub(crate) struct YamlNode {
@@ -50,7 +55,7 @@ pub(crate) struct YamlEntry {
     pub(crate) value: YamlNode,
 }
 
-/// An error in the YAML text.
+/// An error in the YAML text or in one of its values.
 #[derive(Clone, Debug)]
 pub(crate) struct YamlError {
     pub(crate) number: u16,
@@ -60,10 +65,47 @@ pub(crate) struct YamlError {
     pub(crate) related: Option<(YamlSpan, String)>,
 }
 
+impl YamlError {
+    pub(crate) fn new(
+        number: u16,
+        span: YamlSpan,
+        cause: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Box<Self> {
+        Box::new(Self { number, span, cause: cause.into(), fix: fix.into(), related: None })
+    }
+
+    /// Adds another place that explains the error.
+    pub(crate) fn related(self, span: YamlSpan, note: impl Into<String>) -> Self {
+        Self { related: Some((span, note.into())), ..self }
+    }
+}
+
+impl From<YamlKind> for YamlNode {
+    /// A node that is in no file.
+    fn from(kind: YamlKind) -> Self {
+        Self { span: YamlSpan::default(), kind, weight: 1 }
+    }
+}
+
 impl YamlNode {
     /// A null node, also used for a missing value.
     pub(crate) fn null(span: YamlSpan) -> Self {
         Self { span, kind: YamlKind::Null, weight: 1 }
+    }
+
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(self.kind, YamlKind::Null)
+    }
+
+    /// The entries of a mapping; none for other values.
+    pub(crate) fn entries(&self) -> &[YamlEntry] {
+        if let YamlKind::Map(entries) = &self.kind { entries } else { &[] }
+    }
+
+    /// The value of a key of a mapping.
+    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        self.entries().iter().find(|e| e.key == key).map(|e| &e.value)
     }
 
     /// Whether it is null, an empty text or an empty list. For Prometheus such a field is not set.
@@ -97,7 +139,7 @@ pub(crate) fn parse(text: &str) -> Result<YamlNode, Box<YamlError>> {
         let (event, span) = step.map_err(|e| syntax(&e.info(), *e.marker(), text))?;
         builder.event(event, place(&span))?;
     }
-    Ok(builder.root.unwrap_or_else(|| YamlNode::null(YamlSpan { line: 1, column: 1, len: 1 })))
+    Ok(builder.root.unwrap_or_else(|| YamlNode::null(YamlSpan::START)))
 }
 
 fn syntax(info: &str, mark: Marker, text: &str) -> Box<YamlError> {
@@ -129,21 +171,12 @@ fn syntax(info: &str, mark: Marker, text: &str) -> Box<YamlError> {
     } else {
         "check the indentation of this line and the one before, and that brackets and quotes are closed"
     };
-    Box::new(YamlError {
-        number: 1001,
-        span,
-        cause: format!("not valid YAML: {info}"),
-        fix: fix.into(),
-        related: None,
-    })
+    YamlError::new(1001, span, format!("not valid YAML: {info}"), fix)
 }
 
 fn place(span: &RawSpan) -> YamlSpan {
-    let len = if span.end.line() == span.start.line() {
-        span.end.col().saturating_sub(span.start.col())
-    } else {
-        1
-    };
+    let is_one_line = span.end.line() == span.start.line();
+    let len = if is_one_line { span.end.col().saturating_sub(span.start.col()) } else { 1 };
     YamlSpan { line: span.start.line() as u32, column: span.start.col() as u32 + 1, len: len.max(1) as u32 }
 }
 
@@ -171,49 +204,43 @@ struct Builder {
 
 impl Builder {
     fn event(&mut self, event: Event<'_>, span: YamlSpan) -> Result<(), Box<YamlError>> {
+        if let Event::Scalar(.., Some(tag))
+        | Event::SequenceStart(.., Some(tag))
+        | Event::MappingStart(.., Some(tag)) = &event
+        {
+            check_tag(tag, span)?;
+        }
         match event {
-            Event::DocumentStart(..) => {
-                self.document = span;
-                Ok(())
-            }
+            Event::DocumentStart(..) => self.document = span,
             Event::Alias(id) => {
-                let Some(mut node) = self.anchors.get(&id).cloned() else {
-                    let cause = "this alias refers to a value that contains it".to_owned();
-                    let fix = "write the value out".to_owned();
-                    return Err(Box::new(YamlError { number: 1003, span, cause, fix, related: None }));
-                };
-                node.span = span;
-                self.put(node, 0)
+                let cause = "this alias refers to a value that contains it";
+                let cycle = || YamlError::new(1003, span, cause, "write the value out");
+                let node = self.anchors.get(&id).cloned().ok_or_else(cycle)?;
+                self.put(YamlNode { span, ..node }, 0)?;
             }
             Event::Scalar(text, style, anchor, tag) => {
-                check_tag(tag.as_deref(), span)?;
                 let forced = tag.is_some_and(|t| t.suffix() == "str");
                 let plain = style == ScalarStyle::Plain && !forced;
                 let null = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let kind =
                     if null { YamlKind::Null } else { YamlKind::Scalar { text: text.into_owned(), plain } };
-                self.put(YamlNode { span, kind, weight: 1 }, anchor)
+                self.put(YamlNode { span, kind, weight: 1 }, anchor)?;
             }
-            Event::SequenceStart(_, anchor, tag) => {
-                check_tag(tag.as_deref(), span)?;
-                self.stack.push(Open { span, anchor, items: Items::Seq(Vec::new()) });
-                Ok(())
+            Event::SequenceStart(_, anchor, _) => {
+                self.stack.push(Open { span, anchor, items: Items::Seq(Vec::new()) })
             }
-            Event::MappingStart(_, anchor, tag) => {
-                check_tag(tag.as_deref(), span)?;
+            Event::MappingStart(_, anchor, _) => {
                 let items = Items::Map { entries: Vec::new(), key: None, merges: Vec::new() };
                 self.stack.push(Open { span, anchor, items });
-                Ok(())
             }
-            Event::SequenceEnd | Event::MappingEnd => self.close(),
-            _ => Ok(()),
+            Event::SequenceEnd | Event::MappingEnd => self.close()?,
+            _ => {}
         }
+        Ok(())
     }
 
     fn close(&mut self) -> Result<(), Box<YamlError>> {
-        let Some(open) = self.stack.pop() else {
-            unreachable!("BUG: the YAML parser closed a collection it did not open")
-        };
+        let open = self.stack.pop().expect("BUG: the YAML parser closed a collection it did not open");
         let mut span = open.span;
         let (kind, weight) = match open.items {
             Items::Seq(nodes) => {
@@ -238,32 +265,30 @@ impl Builder {
         self.total = self.total.saturating_add(node.weight);
         if self.total > NODES_MAX * 4 || node.weight > NODES_MAX {
             let cause = format!("more than {NODES_MAX} values after aliases are expanded");
-            let fix = "split the file, or use fewer nested aliases".to_owned();
-            return Err(Box::new(YamlError { number: 1005, span: node.span, cause, fix, related: None }));
+            return Err(YamlError::new(
+                1005,
+                node.span,
+                cause,
+                "split the file, or use fewer nested aliases",
+            ));
         }
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
         }
         match self.stack.last_mut().map(|o| &mut o.items) {
             // Templates leave empty documents behind.
-            None if matches!(node.kind, YamlKind::Null) => {}
+            None if node.is_null() => {}
             None if self.root.is_some() => {
-                let cause = "a second YAML document starts here and would be ignored".to_owned();
-                let fix = "remove the `---` and merge the two documents".to_owned();
-                return Err(Box::new(YamlError {
-                    number: 1004,
-                    span: self.document,
-                    cause,
-                    fix,
-                    related: None,
-                }));
+                let cause = "a second YAML document starts here and would be ignored";
+                let fix = "remove the `---` and merge the two documents";
+                return Err(YamlError::new(1004, self.document, cause, fix));
             }
             None => self.root = Some(node),
             Some(Items::Seq(nodes)) => nodes.push(node),
             Some(Items::Map { entries, key, merges }) => match key.take() {
                 None => *key = Some(key_of(node)?),
                 Some((name, _)) if name == "<<" => merges.push(node),
-                Some((name, key_span)) => add_entry(entries, name, key_span, node)?,
+                Some((key, key_span)) => add_entry(entries, YamlEntry { key, key_span, value: node })?,
             },
         }
         Ok(())
@@ -276,30 +301,23 @@ fn key_of(node: YamlNode) -> Result<(String, YamlSpan), Box<YamlError>> {
         YamlKind::Null => Ok((String::new(), node.span)),
         YamlKind::Seq(_) | YamlKind::Map(_) => {
             let cause = format!("a key must be a single value, this is {}", node.describe());
-            let fix = "if this is a template placeholder, put it in quotes".to_owned();
-            Err(Box::new(YamlError { number: 1006, span: node.span, cause, fix, related: None }))
+            Err(YamlError::new(1006, node.span, cause, "if this is a template placeholder, put it in quotes"))
         }
     }
 }
 
-fn add_entry(
-    entries: &mut Vec<YamlEntry>,
-    key: String,
-    key_span: YamlSpan,
-    value: YamlNode,
-) -> Result<(), Box<YamlError>> {
-    if let Some(first) = entries.iter().find(|e| e.key == key) {
-        let related = Some((first.key_span, format!("`{key}` is first set here")));
+fn add_entry(entries: &mut Vec<YamlEntry>, entry: YamlEntry) -> Result<(), Box<YamlError>> {
+    let YamlEntry { key, key_span, .. } = &entry;
+    if let Some(first) = entries.iter().find(|e| e.key == *key) {
         let cause = format!("`{key}` is set twice in the same mapping");
-        let fix = "keep one of the two, or merge their contents".to_owned();
-        return Err(Box::new(YamlError { number: 1002, span: key_span, cause, fix, related }));
+        let error = YamlError::new(1002, *key_span, cause, "keep one of the two, or merge their contents");
+        return Err(error.related(first.key_span, format!("`{key}` is first set here")).into());
     }
     if entries.len() >= KEYS_MAX {
         let cause = format!("more than {KEYS_MAX} keys in one mapping");
-        let fix = "split the mapping".to_owned();
-        return Err(Box::new(YamlError { number: 1005, span: key_span, cause, fix, related: None }));
+        return Err(YamlError::new(1005, *key_span, cause, "split the mapping"));
     }
-    entries.push(YamlEntry { key, key_span, value });
+    entries.push(entry);
     Ok(())
 }
 
@@ -318,20 +336,17 @@ fn merge_into(entries: &mut Vec<YamlEntry>, merge: YamlNode) -> Result<(), Box<Y
         YamlKind::Seq(maps) => maps.into_iter().try_for_each(|m| merge_into(entries, m)),
         YamlKind::Null => Ok(()),
         YamlKind::Scalar { .. } => {
-            let cause = "`<<` needs a mapping, this is a single value".to_owned();
-            let fix = "refer to an anchored mapping: `<<: *name`".to_owned();
-            Err(Box::new(YamlError { number: 1006, span: merge.span, cause, fix, related: None }))
+            let cause = "`<<` needs a mapping, this is a single value";
+            Err(YamlError::new(1006, merge.span, cause, "refer to an anchored mapping: `<<: *name`"))
         }
     }
 }
 
-fn check_tag(tag: Option<&Tag>, span: YamlSpan) -> Result<(), Box<YamlError>> {
-    let Some(tag) = tag else { return Ok(()) };
+fn check_tag(tag: &Tag, span: YamlSpan) -> Result<(), Box<YamlError>> {
     let core = tag.handle() == "tag:yaml.org,2002:" || tag.handle() == "!!";
     if core && matches!(tag.suffix(), "str" | "int" | "float" | "bool" | "null" | "seq" | "map") {
         return Ok(());
     }
     let cause = format!("the YAML tag `{}{}` is not supported here", tag.handle(), tag.suffix());
-    let fix = "remove the tag and write the plain value".to_owned();
-    Err(Box::new(YamlError { number: 1007, span, cause, fix, related: None }))
+    Err(YamlError::new(1007, span, cause, "remove the tag and write the plain value"))
 }

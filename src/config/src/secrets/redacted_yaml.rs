@@ -12,10 +12,7 @@ use crate::secrets::secret::{Secret, mask_url};
 
 /// Renders the YAML tree of the file from which `config` was read.
 pub(crate) fn render(root: &YamlNode, config: &Config, secrets: &[YamlSpan]) -> String {
-    let mut tree = match &root.kind {
-        YamlKind::Map(entries) => entries.clone(),
-        _ => Vec::new(),
-    };
+    let mut tree = root.entries().to_vec();
     mask(&mut tree, secrets);
     if !tree.iter().any(|e| e.key == "global") {
         tree.insert(0, entry("global", YamlKind::Map(Vec::new())));
@@ -40,9 +37,7 @@ pub(crate) fn render(root: &YamlNode, config: &Config, secrets: &[YamlSpan]) -> 
             _ => {}
         }
     }
-    let mut out = String::new();
-    write_map(&mut out, &tree, 0);
-    out
+    map_text(&tree)
 }
 
 fn global(kind: &mut YamlKind, config: &Config) {
@@ -70,26 +65,22 @@ fn global(kind: &mut YamlKind, config: &Config) {
 fn default(fields: &mut Vec<YamlEntry>, key: &str, text: String) {
     match fields.iter_mut().find(|e| e.key == key) {
         None => fields.push(entry(key, YamlKind::Scalar { text, plain: true })),
-        Some(e) if matches!(e.value.kind, YamlKind::Null) => e.value = scalar(text, true),
+        Some(e) if e.value.is_null() => e.value = scalar(text, true),
         Some(_) => {}
     }
 }
 
 pub(crate) fn scalar(text: String, plain: bool) -> YamlNode {
-    let mut node = YamlNode::null(YamlSpan::default());
-    node.kind = YamlKind::Scalar { text, plain };
-    node
+    YamlKind::Scalar { text, plain }.into()
 }
 
 pub(crate) fn entry(key: &str, kind: YamlKind) -> YamlEntry {
-    let mut value = YamlNode::null(YamlSpan::default());
-    value.kind = kind;
-    YamlEntry { key: key.to_owned(), key_span: YamlSpan::default(), value }
+    YamlEntry { key: key.to_owned(), key_span: YamlSpan::default(), value: kind.into() }
 }
 
-pub(crate) fn mask(entries: &mut [YamlEntry], secrets: &[YamlSpan]) {
+fn mask(entries: &mut [YamlEntry], secrets: &[YamlSpan]) {
     for e in entries {
-        if e.key_span.line > 0 && matches!(e.value.kind, YamlKind::Null) && secrets.contains(&e.key_span) {
+        if e.key_span.line > 0 && e.value.is_null() && secrets.contains(&e.key_span) {
             Secret::MASK.clone_into(&mut e.key);
         }
         mask_node(&mut e.value, secrets);
@@ -110,6 +101,20 @@ pub(crate) fn mask_node(node: &mut YamlNode, secrets: &[YamlSpan]) {
         YamlKind::Map(entries) => mask(entries, secrets),
         YamlKind::Null => {}
     }
+}
+
+/// The YAML of a mapping at the top level.
+pub(crate) fn map_text(entries: &[YamlEntry]) -> String {
+    let mut out = String::new();
+    write_map(&mut out, entries, 0);
+    out
+}
+
+/// The YAML of one field of a mapping.
+pub(crate) fn field_text(key: &str, value: &YamlNode, indent: usize) -> String {
+    let mut out = " ".repeat(indent);
+    write_map(&mut out, &[entry(key, value.kind.clone())], indent);
+    out
 }
 
 pub(crate) fn write_map(out: &mut String, entries: &[YamlEntry], indent: usize) {

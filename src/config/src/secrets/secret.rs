@@ -36,12 +36,6 @@ impl fmt::Display for Secret {
     }
 }
 
-impl serde::Serialize for Secret {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(Self::MASK)
-    }
-}
-
 /// A URL that is printed without its password.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct MaskedUrl(String);

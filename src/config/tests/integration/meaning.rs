@@ -16,7 +16,7 @@ fn no_file_has_every_default() {
     assert_eq!((c.global.scrape_interval_ms, c.global.scrape_timeout_ms), (60_000, 10_000));
     assert_eq!((c.retention_ms(), c.out_of_order_window_ms()), (15 * 86_400_000, 1_800_000));
     assert_eq!((c.koios.scrape.replicas, c.koios.cluster.name.as_str()), (2, "default"));
-    assert!(c.scrape_configs.is_empty() && c.file.is_none() && c.source_text().is_empty());
+    assert!(c.scrape_configs.is_empty() && c.file.is_none());
     assert!(c.redacted_yaml().starts_with("global:\n  scrape_interval: 1m\n"), "{}", c.redacted_yaml());
 }
 
@@ -64,16 +64,12 @@ fn full_file_is_read_field_by_field() {
 #[test]
 fn secrets_are_never_shown() {
     let c = good("full.yml");
-    assert_eq!(c.source_text().matches("hunter2").count(), 11);
+    assert_eq!(fs::read_to_string(c.file.as_ref().unwrap()).unwrap().matches("hunter2").count(), 11);
     let shown = c.redacted_yaml();
     assert!(!shown.contains("hunter2"), "{shown}");
     assert_eq!(shown.matches("<secret>").count(), 11, "{shown}");
     let debug = format!("{c:?}");
-    assert!(
-        !debug.contains("hunter2"),
-        "{:?}",
-        debug.find("hunter2").map(|i| &debug[i.saturating_sub(60)..i])
-    );
+    assert!(!debug.contains("hunter2"), "{debug}");
     let proxy = c.scrape_configs[0].http.proxy.url.as_ref().unwrap();
     assert_eq!(proxy.reveal(), "http://user:hunter2@proxy:3128");
 }
