@@ -22,6 +22,6 @@ pub use logging::{LogError, LogFormat, init_logging};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
 pub use panics::{install_panic_hook, panic_count};
 pub use process::process_collector;
-pub use registry::{CounterVec, GaugeVec, HistogramVec, OVERFLOW_LABEL, Registry, SERIES_MAX};
-pub use render::{MetricType, MetricWriter};
+pub use registry::{CounterVec, HistogramVec, Registry};
+pub use render::MetricWriter;
 pub use summary::Summary;

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use koios_model::timestamp::rfc3339;
-use koios_model::{Clock, ErrorCode, HasErrorCode, SystemClock};
+use koios_model::{Clock, SystemClock};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Subscriber};
@@ -47,32 +47,17 @@ impl FromStr for LogFormat {
 }
 
 /// Why logging cannot be started.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// Unknown format.
+    #[error("unknown log format {0:?}; use logfmt or json")]
     Format(String),
     /// Unknown level.
+    #[error("unknown log level {0:?}; use debug, info, warn or error")]
     Level(String),
     /// Logging was already started in this process.
+    #[error("logging is set up already")]
     Twice,
-}
-
-impl fmt::Display for LogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LogError::Format(s) => write!(f, "unknown log format {s:?}; use logfmt or json"),
-            LogError::Level(s) => write!(f, "unknown log level {s:?}; use debug, info, warn or error"),
-            LogError::Twice => f.write_str("logging is set up already"),
-        }
-    }
-}
-
-impl std::error::Error for LogError {}
-
-impl HasErrorCode for LogError {
-    fn code(&self) -> ErrorCode {
-        ErrorCode::BadData
-    }
 }
 
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
@@ -120,10 +105,6 @@ impl Visit for Fields {
         self.put(field.name(), value.to_owned());
     }
 
-    fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.put(field.name(), value.to_string());
-    }
-
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.put(field.name(), format!("{value:?}"));
     }
@@ -132,11 +113,7 @@ impl Visit for Fields {
 impl Fields {
     fn put(&mut self, name: &'static str, mut value: String) {
         if value.len() > VALUE_MAX {
-            let mut end = VALUE_MAX;
-            while !value.is_char_boundary(end) {
-                end -= 1;
-            }
-            value.truncate(end);
+            value.truncate(value.floor_char_boundary(VALUE_MAX));
             value.push('…');
         }
         match name {
@@ -178,10 +155,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLineLayer {
             line.pair(name, value);
         }
         for span in context.event_scope(event).into_iter().flatten() {
-            if let Some(fields) = span.extensions().get::<Fields>() {
-                for (name, value) in &fields.pairs {
-                    line.pair(name, value);
-                }
+            let extensions = span.extensions();
+            for (name, value) in extensions.get::<Fields>().iter().flat_map(|fields| &fields.pairs) {
+                line.pair(name, value);
             }
         }
         (self.write)(&line.finish());
@@ -208,21 +184,13 @@ struct Line {
 
 impl Line {
     fn pair(&mut self, key: &str, value: &str) {
-        let lead = match (self.text.is_empty(), self.format) {
-            (true, LogFormat::Logfmt) => "",
-            (true, LogFormat::Json) => "{",
-            (false, LogFormat::Logfmt) => " ",
-            (false, LogFormat::Json) => ",",
-        };
-        self.text.push_str(lead);
         if self.format == LogFormat::Json {
+            self.text.push(if self.text.is_empty() { '{' } else { ',' });
             quote(&mut self.text, key);
             self.text.push(':');
-            quote(&mut self.text, value);
-            return;
+            return quote(&mut self.text, value);
         }
-        self.text.push_str(key);
-        self.text.push('=');
+        self.text.extend([if self.text.is_empty() { "" } else { " " }, key, "="]);
         let plain = !value.is_empty()
             && value.bytes().all(|b| b > b' ' && b < 0x7f && !matches!(b, b'"' | b'=' | b'\\'));
         if plain { self.text.push_str(value) } else { quote(&mut self.text, value) }
@@ -270,7 +238,7 @@ mod tests {
         let layer = LogLineLayer { format, node: "n1".to_owned(), clock, write };
         let subscriber = tracing_subscriber::registry().with(filter(level).unwrap()).with(layer);
         tracing::subscriber::with_default(subscriber, run);
-        Arc::try_unwrap(lines).map(Mutex::into_inner).unwrap_or_else(|l| l.lock().clone())
+        lines.lock().clone()
     }
 
     fn events() {

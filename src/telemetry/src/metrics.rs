@@ -4,14 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 fn add_float(cell: &AtomicU64, by: f64) {
-    let mut now = cell.load(Ordering::Relaxed);
-    loop {
-        let next = (f64::from_bits(now) + by).to_bits();
-        match cell.compare_exchange_weak(now, next, Ordering::Relaxed, Ordering::Relaxed) {
-            Ok(_) => return,
-            Err(other) => now = other,
-        }
-    }
+    let add = |bits| Some((f64::from_bits(bits) + by).to_bits());
+    let _ = cell.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
 }
 
 /// A value that only goes up.
@@ -125,13 +119,11 @@ impl Histogram {
     pub fn buckets(&self) -> Vec<(f64, u64)> {
         let mut total = 0;
         let bounds = self.0.bounds.iter().copied().chain([f64::INFINITY]);
-        bounds
-            .zip(&self.0.counts)
-            .map(|(bound, count)| {
-                total += count.load(Ordering::Relaxed);
-                (bound, total)
-            })
-            .collect()
+        let totals = self.0.counts.iter().map(|count| {
+            total += count.load(Ordering::Relaxed);
+            total
+        });
+        bounds.zip(totals).collect()
     }
 }
 

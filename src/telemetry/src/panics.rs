@@ -17,8 +17,7 @@ pub fn install_panic_hook() {
             if !tracing::enabled!(tracing::Level::ERROR) {
                 return default(info);
             }
-            let text = info.payload().downcast_ref::<&str>().copied();
-            let text = text.or_else(|| info.payload().downcast_ref::<String>().map(String::as_str));
+            let text = info.payload_as_str();
             let place = info.location().map(ToString::to_string).unwrap_or_default();
             let thread = std::thread::current();
             let thread = thread.name().unwrap_or("unnamed").to_owned();

@@ -79,12 +79,7 @@ mod tests {
         let text = r.render_text();
         let value = |name: &str| -> f64 {
             let line = text.lines().find(|l| l.starts_with(&format!("{name} ")));
-            line.unwrap_or_else(|| panic!("{name} is missing in {text}"))
-                .rsplit_once(' ')
-                .unwrap()
-                .1
-                .parse()
-                .unwrap()
+            line.unwrap_or_else(|| panic!("{name} is missing in {text}"))[name.len() + 1..].parse().unwrap()
         };
         let now = koios_model::SystemClock::shared();
         let age = now.now_ms() as f64 / 1000.0 - value("process_start_time_seconds");

@@ -1,70 +1,40 @@
 //! The metrics registry: families by name, their series by label values, and collectors for values that are stored
 //! elsewhere.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
-use crate::render::{MetricType, MetricWriter};
+use crate::metrics::{Counter, Gauge, Histogram};
+use crate::render::MetricWriter;
 
-/// Default for the maximum number of series in a family.
-pub const SERIES_MAX: usize = 1000;
+/// Maximum number of series in a family.
+const SERIES_MAX: usize = 1000;
 /// Label value of the series that counts everything above the limit.
-pub const OVERFLOW_LABEL: &str = "other";
+const OVERFLOW_LABEL: &str = "other";
 
-/// Storage for the value of one series.
-pub(crate) trait MetricCell: Clone + Send + Sync {
-    const KIND: MetricType;
-    fn emit(&self, emitter: &mut MetricWriter, name: &str, help: &str, labels: &[(&str, &str)]);
-}
-
-impl MetricCell for Counter {
-    const KIND: MetricType = MetricType::Counter;
-    fn emit(&self, emitter: &mut MetricWriter, name: &str, help: &str, labels: &[(&str, &str)]) {
-        emitter.counter(name, help, labels, self.get());
-    }
-}
-
-impl MetricCell for Gauge {
-    const KIND: MetricType = MetricType::Gauge;
-    fn emit(&self, emitter: &mut MetricWriter, name: &str, help: &str, labels: &[(&str, &str)]) {
-        emitter.gauge(name, help, labels, self.get());
-    }
-}
-
-impl MetricCell for Histogram {
-    const KIND: MetricType = MetricType::Histogram;
-    fn emit(&self, emitter: &mut MetricWriter, name: &str, help: &str, labels: &[(&str, &str)]) {
-        emitter.histogram(name, help, labels, self);
-    }
-}
+/// Writes one series, given the name and help of its family and its labels.
+type WriteSeries<C> = fn(&mut MetricWriter, &str, &str, &[(&str, &str)], &C);
 
 struct VecState<C> {
     name: String,
     help: String,
     labels: Vec<&'static str>,
-    max: usize,
     make: Box<dyn Fn() -> C + Send + Sync>,
+    write: WriteSeries<C>,
     series: RwLock<BTreeMap<Vec<String>, C>>,
 }
 
-/// A metric family with labels.
+/// A metric family with labels. Clones share the series.
+#[derive(Clone)]
 pub struct MetricVec<C>(Arc<VecState<C>>);
 
 /// Counters by label values.
 pub type CounterVec = MetricVec<Counter>;
-/// Gauges by label values.
-pub type GaugeVec = MetricVec<Gauge>;
 /// Histograms by label values.
 pub type HistogramVec = MetricVec<Histogram>;
-
-impl<C> Clone for MetricVec<C> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
 
 impl<C: Clone> MetricVec<C> {
     /// The series with these label values, in the order in which the labels were declared. Keep the handle, because
@@ -80,41 +50,23 @@ impl<C: Clone> MetricVec<C> {
             return found.clone();
         }
         let mut series = f.series.write();
-        // A family without labels has one series, which the limit does not affect.
-        let full = series.len() >= f.max && !key.is_empty() && !series.contains_key(&key);
+        let full = series.len() >= SERIES_MAX && !series.contains_key(&key);
         let key = if full { vec![OVERFLOW_LABEL.to_owned(); key.len()] } else { key };
         series.entry(key).or_insert_with(|| (f.make)()).clone()
     }
-
-    /// Removes a series, e.g. of a target that is gone. Existing handles still work, but their values are not
-    /// exported.
-    pub fn remove(&self, values: &[&str]) {
-        self.0.series.write().retain(|k, _| !k.iter().map(String::as_str).eq(values.iter().copied()));
-    }
-
-    /// Number of series.
-    pub fn len(&self) -> usize {
-        self.0.series.read().len()
-    }
-
-    /// Whether there are no series.
-    pub fn is_empty(&self) -> bool {
-        self.0.series.read().is_empty()
-    }
 }
 
-enum AnyVec {
-    Counter(CounterVec),
-    Gauge(GaugeVec),
-    Histogram(HistogramVec),
+/// A `MetricVec` of any kind.
+trait Family: Any + Send {
+    fn export(&self, writer: &mut MetricWriter);
 }
 
-impl AnyVec {
-    fn shape(&self) -> (MetricType, &[&'static str]) {
-        match self {
-            AnyVec::Counter(f) => (MetricType::Counter, &f.0.labels),
-            AnyVec::Gauge(f) => (MetricType::Gauge, &f.0.labels),
-            AnyVec::Histogram(f) => (MetricType::Histogram, &f.0.labels),
+impl<C: Send + Sync + 'static> Family for MetricVec<C> {
+    fn export(&self, writer: &mut MetricWriter) {
+        let f = &self.0;
+        for (values, cell) in f.series.read().iter() {
+            let labels = Vec::from_iter(f.labels.iter().copied().zip(values.iter().map(String::as_str)));
+            (f.write)(writer, &f.name, &f.help, &labels, cell);
         }
     }
 }
@@ -124,7 +76,7 @@ type Collector = Box<dyn Fn(&mut MetricWriter) + Send + Sync>;
 /// All metrics of one node. Share it with an `Arc`.
 #[derive(Default)]
 pub struct Registry {
-    families: Mutex<BTreeMap<String, AnyVec>>,
+    families: Mutex<BTreeMap<String, Box<dyn Family>>>,
     collectors: Mutex<Vec<Collector>>,
 }
 
@@ -141,30 +93,16 @@ impl Registry {
 
     /// Like `counter`, for a gauge.
     pub fn gauge(&self, name: &str, help: &str) -> Gauge {
-        self.gauge_vec(name, help, &[]).with(&[])
-    }
-
-    /// Like `counter`, for a histogram of durations in seconds.
-    pub fn histogram(&self, name: &str, help: &str) -> Histogram {
-        self.histogram_vec(name, help, &[], DURATION_BUCKETS).with(&[])
+        let write: WriteSeries<Gauge> =
+            |w, name, help, labels, gauge| w.gauge(name, help, labels, gauge.get());
+        self.register(name, help, &[], Gauge::default, write).with(&[])
     }
 
     /// Creates counters with labels, at most `SERIES_MAX` series.
     pub fn counter_vec(&self, name: &str, help: &str, labels: &[&'static str]) -> CounterVec {
-        let made = family(name, help, labels, Box::new(Counter::default));
-        match self.register(name, AnyVec::Counter(made.clone())) {
-            Some(found) => found.counter(),
-            None => made,
-        }
-    }
-
-    /// Creates gauges with labels, at most `SERIES_MAX` series.
-    pub fn gauge_vec(&self, name: &str, help: &str, labels: &[&'static str]) -> GaugeVec {
-        let made = family(name, help, labels, Box::new(Gauge::default));
-        match self.register(name, AnyVec::Gauge(made.clone())) {
-            Some(found) => found.gauge(),
-            None => made,
-        }
+        let write: WriteSeries<Counter> =
+            |w, name, help, labels, counter| w.counter(name, help, labels, counter.get());
+        self.register(name, help, labels, Counter::default, write)
     }
 
     /// Creates histograms with labels, at most `SERIES_MAX` series. The upper bounds must ascend, without infinity.
@@ -176,11 +114,7 @@ impl Registry {
         bounds: &[f64],
     ) -> HistogramVec {
         let bounds: Arc<[f64]> = bounds.into();
-        let made = family(name, help, labels, Box::new(move || Histogram::new(bounds.clone())));
-        match self.register(name, AnyVec::Histogram(made.clone())) {
-            Some(found) => found.histogram(),
-            None => made,
-        }
+        self.register(name, help, labels, move || Histogram::new(bounds.clone()), MetricWriter::histogram)
     }
 
     /// Adds a function that reports values stored elsewhere. It is called for every export, must be fast, and must
@@ -191,78 +125,30 @@ impl Registry {
 
     /// Exports all metrics in text format 0.0.4, sorted by name and labels.
     pub fn render_text(&self) -> String {
-        let mut emitter = MetricWriter::default();
-        for family in self.families.lock().values() {
-            match family {
-                AnyVec::Counter(f) => emit(f, &mut emitter),
-                AnyVec::Gauge(f) => emit(f, &mut emitter),
-                AnyVec::Histogram(f) => emit(f, &mut emitter),
-            }
-        }
-        for collect in self.collectors.lock().iter() {
-            collect(&mut emitter);
-        }
-        emitter.finish()
+        let mut writer = MetricWriter::default();
+        self.families.lock().values().for_each(|family| family.export(&mut writer));
+        self.collectors.lock().iter().for_each(|collect| collect(&mut writer));
+        writer.finish()
     }
 
-    /// Registers a family. Returns the existing one if the name is in use.
-    fn register(&self, name: &str, made: AnyVec) -> Option<ExistingVec> {
+    /// Creates a family, or returns the existing one of that name.
+    fn register<C: Clone + Send + Sync + 'static>(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[&'static str],
+        make: impl Fn() -> C + Send + Sync + 'static,
+        write: WriteSeries<C>,
+    ) -> MetricVec<C> {
         let mut families = self.families.lock();
-        if let Some(there) = families.get(name) {
-            assert!(there.shape() == made.shape(), "BUG: metric {name} is registered with two shapes");
-            return Some(ExistingVec::of(there));
-        }
-        families.insert(name.to_owned(), made);
-        None
-    }
-}
-
-/// An existing family, whose type `register` has checked.
-enum ExistingVec {
-    Counter(CounterVec),
-    Gauge(GaugeVec),
-    Histogram(HistogramVec),
-}
-
-impl ExistingVec {
-    fn of(any: &AnyVec) -> Self {
-        match any {
-            AnyVec::Counter(f) => ExistingVec::Counter(f.clone()),
-            AnyVec::Gauge(f) => ExistingVec::Gauge(f.clone()),
-            AnyVec::Histogram(f) => ExistingVec::Histogram(f.clone()),
-        }
-    }
-
-    fn counter(self) -> CounterVec {
-        if let ExistingVec::Counter(f) = self { f } else { unreachable!("BUG: kind was checked") }
-    }
-
-    fn gauge(self) -> GaugeVec {
-        if let ExistingVec::Gauge(f) = self { f } else { unreachable!("BUG: kind was checked") }
-    }
-
-    fn histogram(self) -> HistogramVec {
-        if let ExistingVec::Histogram(f) = self { f } else { unreachable!("BUG: kind was checked") }
-    }
-}
-
-fn family<C>(
-    name: &str,
-    help: &str,
-    labels: &[&'static str],
-    make: Box<dyn Fn() -> C + Send + Sync>,
-) -> MetricVec<C> {
-    let (name, help, labels) = (name.to_owned(), help.to_owned(), labels.to_vec());
-    MetricVec(Arc::new(VecState { name, help, labels, max: SERIES_MAX, make, series: RwLock::default() }))
-}
-
-fn emit<C: MetricCell>(family: &MetricVec<C>, emitter: &mut MetricWriter) {
-    let f = &family.0;
-    emitter.family(&f.name, &f.help, C::KIND);
-    for (values, cell) in f.series.read().iter() {
-        let labels: Vec<(&str, &str)> =
-            f.labels.iter().copied().zip(values.iter().map(String::as_str)).collect();
-        cell.emit(emitter, &f.name, &f.help, &labels);
+        let family: &dyn Any = &**families.entry(name.to_owned()).or_insert_with(|| {
+            let (name, help, labels) = (name.to_owned(), help.to_owned(), labels.to_vec());
+            let state =
+                VecState { name, help, labels, make: Box::new(make), write, series: RwLock::default() };
+            Box::new(MetricVec(Arc::new(state)))
+        });
+        let family = family.downcast_ref::<MetricVec<C>>().filter(|family| family.0.labels == labels);
+        family.unwrap_or_else(|| panic!("BUG: metric {name} is registered with two shapes")).clone()
     }
 }
 
@@ -280,7 +166,7 @@ mod tests {
         v.with(&["q\"\\\n"]).inc();
         r.gauge("g", "Gauge.").set(-1e-7);
         r.histogram_vec("h_seconds", "Histogram.", &["x"], &[0.5, 1.0]).with(&["1"]).observe(0.7);
-        r.gauge_vec("silent", "No series yet.", &["x"]);
+        r.counter_vec("silent", "No series yet.", &["x"]);
         let owned_elsewhere = Arc::new(Mutex::new(vec![("x", 1.0), ("y", 2.0)]));
         r.collector(move |e| {
             for (name, value) in owned_elsewhere.lock().iter() {
@@ -303,10 +189,8 @@ mod tests {
         for i in 0..5000 {
             v.with(&[&i.to_string()]).inc();
         }
-        assert_eq!(v.len(), SERIES_MAX + 1);
+        assert_eq!(v.0.series.read().len(), SERIES_MAX + 1);
         assert_eq!(v.with(&[OVERFLOW_LABEL]).get(), 4000.0);
-        v.remove(&["7"]);
-        assert_eq!(v.len(), SERIES_MAX);
     }
 
     #[test]

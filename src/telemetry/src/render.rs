@@ -9,33 +9,10 @@ use crate::metrics::Histogram;
 use crate::old_names::RENAMED;
 use crate::summary::Summary;
 
-/// Type of a metric family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MetricType {
-    /// Only goes up.
-    Counter,
-    /// Goes up and down.
-    Gauge,
-    /// Buckets, sum and count.
-    Histogram,
-    /// Quantiles, sum and count.
-    Summary,
-}
-
-impl MetricType {
-    fn as_str(self) -> &'static str {
-        match self {
-            MetricType::Counter => "counter",
-            MetricType::Gauge => "gauge",
-            MetricType::Histogram => "histogram",
-            MetricType::Summary => "summary",
-        }
-    }
-}
-
 struct FamilyText {
     help: String,
-    kind: MetricType,
+    /// As the line `# TYPE` has it.
+    kind: &'static str,
     lines: String,
 }
 
@@ -46,7 +23,7 @@ pub struct MetricWriter {
 }
 
 impl MetricWriter {
-    pub(crate) fn family(&mut self, name: &str, help: &str, kind: MetricType) {
+    fn family(&mut self, name: &str, help: &str, kind: &'static str) {
         if !self.blocks.contains_key(name) {
             let block = FamilyText { help: help.to_owned(), kind, lines: String::new() };
             self.blocks.insert(name.to_owned(), block);
@@ -55,19 +32,19 @@ impl MetricWriter {
 
     /// Reports a counter.
     pub fn counter(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
-        self.family(name, help, MetricType::Counter);
+        self.family(name, help, "counter");
         self.line(name, "", labels, None, value);
     }
 
     /// Reports a gauge.
     pub fn gauge(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
-        self.family(name, help, MetricType::Gauge);
+        self.family(name, help, "gauge");
         self.line(name, "", labels, None, value);
     }
 
     /// Reports a histogram.
     pub fn histogram(&mut self, name: &str, help: &str, labels: &[(&str, &str)], histogram: &Histogram) {
-        self.family(name, help, MetricType::Histogram);
+        self.family(name, help, "histogram");
         let buckets = histogram.buckets();
         for (bound, count) in &buckets {
             self.line(name, "_bucket", labels, Some(("le", *bound)), *count as f64);
@@ -86,7 +63,7 @@ impl MetricWriter {
         quantiles: &[f64],
         summary: &Summary,
     ) {
-        self.family(name, help, MetricType::Summary);
+        self.family(name, help, "summary");
         let (values, sum, count) = summary.snapshot(quantiles);
         for (quantile, value) in quantiles.iter().zip(values) {
             self.line(name, "", labels, Some(("quantile", *quantile)), value);
@@ -136,14 +113,14 @@ impl MetricWriter {
         }
     }
 
-    /// Returns the text. Families without samples are left out.
+    /// Returns the text. Families are sorted by name.
     pub(crate) fn finish(mut self) -> String {
         self.add_old_names();
         let mut out = String::new();
-        for (name, block) in self.blocks.iter().filter(|(_, b)| !b.lines.is_empty()) {
+        for (name, block) in &self.blocks {
             let _ = write!(out, "# HELP {name} ");
             escape(&mut out, &block.help, false);
-            let _ = writeln!(out, "\n# TYPE {name} {}", block.kind.as_str());
+            let _ = writeln!(out, "\n# TYPE {name} {}", block.kind);
             out.push_str(&block.lines);
         }
         out
