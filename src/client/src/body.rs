@@ -67,25 +67,22 @@ pub async fn read_into(
     buffer.shrink_to(BUFFER_KEEP);
     let gzip =
         response.headers().get(CONTENT_ENCODING).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"gzip"));
-    let mut sink = BoundedBody { bytes: buffer, limit, received: 0, exceeded: None };
-    if gzip {
-        let mut decoder = MultiGzDecoder::new(sink);
-        while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
-            decoder.get_mut().received += chunk.len() as u64;
-            let written = decoder.write_all(&chunk);
-            decoder.get_mut().check(written)?;
-        }
-        let written = decoder.try_finish();
-        decoder.get_mut().check(written)?;
-        sink = decoder.finish().map_err(BodyError::Gzip)?;
-    } else {
+    let mut sink = BoundedBody { bytes: buffer, limit, received: 0 };
+    if !gzip {
         while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
             sink.received += chunk.len() as u64;
-            let written = sink.write_all(&chunk);
-            sink.check(written)?;
+            sink.push(&chunk)?;
         }
+        return Ok(sink.bytes);
     }
-    Ok(sink.bytes)
+    // The decoder passes the errors of the sink on.
+    let failed = |error: io::Error| error.downcast().unwrap_or_else(BodyError::Gzip);
+    let mut decoder = MultiGzDecoder::new(sink);
+    while let Some(chunk) = response.chunk().await.map_err(cut_off)? {
+        decoder.get_mut().received += chunk.len() as u64;
+        decoder.write_all(&chunk).map_err(failed)?;
+    }
+    Ok(decoder.finish().map_err(failed)?.bytes)
 }
 
 fn cut_off(error: reqwest::Error) -> BodyError {
@@ -98,30 +95,27 @@ struct BoundedBody {
     limit: u64,
     /// Bytes received over the network.
     received: u64,
-    exceeded: Option<BodyError>,
 }
 
 impl BoundedBody {
-    /// An exceeded limit takes precedence over the error of the decoder.
-    fn check(&mut self, written: io::Result<()>) -> Result<(), BodyError> {
-        self.exceeded.take().map_or(written.map_err(BodyError::Gzip), Err)
+    fn push(&mut self, part: &[u8]) -> Result<(), BodyError> {
+        let total = (self.bytes.len() + part.len()) as u64;
+        if self.limit > 0 && total >= self.limit {
+            Err(BodyError::Limit)
+        } else if total > BODY_MAX {
+            Err(BodyError::HardLimit)
+        } else if total > RATIO_FLOOR && total / self.received.max(1) > RATIO_MAX {
+            Err(BodyError::Ratio)
+        } else {
+            self.bytes.extend_from_slice(part);
+            Ok(())
+        }
     }
 }
 
 impl Write for BoundedBody {
     fn write(&mut self, part: &[u8]) -> io::Result<usize> {
-        let total = (self.bytes.len() + part.len()) as u64;
-        self.exceeded = Some(if self.limit > 0 && total >= self.limit {
-            BodyError::Limit
-        } else if total > BODY_MAX {
-            BodyError::HardLimit
-        } else if total > RATIO_FLOOR && total / self.received.max(1) > RATIO_MAX {
-            BodyError::Ratio
-        } else {
-            self.bytes.extend_from_slice(part);
-            return Ok(part.len());
-        });
-        Err(io::Error::other("bound met"))
+        self.push(part).map(|()| part.len()).map_err(io::Error::other)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! What the logins of all clouds need: environment, files, token endpoints, and a cache.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use koios_config::{HttpClientConfig, SecretSource};
 use koios_model::Clock;
@@ -14,27 +15,34 @@ use crate::{HttpClient, Result, oauth2};
 /// The value of `Authorization`, and its lifetime in seconds.
 pub type Token = (String, u64);
 
-/// Keeps credentials for half of their lifetime, so that they outlast a refresh.
+/// Keeps credentials until they are to be renewed.
 pub struct CredentialCache<T> {
     clock: Arc<dyn Clock>,
+    /// How long credentials with this lifetime are kept.
+    kept_for: fn(Duration) -> Duration,
     /// With the time to renew them, monotonic nanoseconds.
-    current: Mutex<Option<(T, u64)>>,
+    current: Mutex<Option<(T, u128)>>,
 }
 
 impl<T: Clone> CredentialCache<T> {
-    /// An empty cache.
+    /// An empty cache that keeps credentials for half of their lifetime, so that they outlast a refresh.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, current: Mutex::new(None) }
+        Self::keeping(clock, |lifetime| lifetime / 2)
+    }
+
+    pub(crate) fn keeping(clock: Arc<dyn Clock>, kept_for: fn(Duration) -> Duration) -> Self {
+        Self { clock, kept_for, current: Mutex::new(None) }
     }
 
     /// `fetch` returns new credentials and their lifetime in seconds. It runs only when needed.
-    pub async fn get_or(&self, fetch: impl Future<Output = Result<(T, u64)>>) -> Result<T> {
-        let now = self.clock.mono_ns();
+    pub async fn get_or<E>(&self, fetch: impl Future<Output = Result<(T, u64), E>>) -> Result<T, E> {
+        let now = u128::from(self.clock.mono_ns());
         if let Some((value, _)) = self.current.lock().as_ref().filter(|(_, renew_at)| now < *renew_at) {
             return Ok(value.clone());
         }
         let (value, seconds) = fetch.await?;
-        *self.current.lock() = Some((value.clone(), now.saturating_add(seconds.saturating_mul(500_000_000))));
+        let renew_at = now + (self.kept_for)(Duration::from_secs(seconds)).as_nanos();
+        *self.current.lock() = Some((value.clone(), renew_at));
         Ok(value)
     }
 
@@ -83,10 +91,8 @@ pub fn hex(bytes: impl AsRef<[u8]>) -> String {
 
 /// A client for the metadata service of the node's host. It uses neither a proxy nor the credentials of a job.
 pub fn metadata_client(clock: &Arc<dyn Clock>) -> HttpClient {
-    HttpClient::new(
-        HttpClientConfig { follow_redirects: false, ..HttpClientConfig::default() },
-        clock.clone(),
-    )
+    let config = HttpClientConfig { follow_redirects: false, ..HttpClientConfig::default() };
+    HttpClient::new(config, clock.clone())
 }
 
 impl Reply {

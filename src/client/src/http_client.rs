@@ -7,15 +7,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use koios_config::{HttpClientConfig, MinTlsVersion, OAuth2, ProxyConfig, SecretSource, TlsConfig};
-use koios_model::{Clock, ErrorCode, HasErrorCode};
+use koios_config::{
+    HttpClientConfig, MaskedUrl, MinTlsVersion, OAuth2, ProxyConfig, SecretSource, TlsConfig,
+};
+use koios_model::Clock;
 use koios_tls::ClientTls;
 use parking_lot::Mutex;
-use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Client, ClientBuilder, Identity, NoProxy, Proxy, RequestBuilder, redirect, retry, tls};
+use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
+use reqwest::{Client, ClientBuilder, Identity, NoProxy, Proxy, RequestBuilder, Url, redirect, retry, tls};
 
+use crate::credentials::CredentialCache;
 use crate::oauth2;
 
 /// Maximum size of a secret or certificate file, in bytes.
@@ -26,8 +29,8 @@ const REDIRECTS_MAX: usize = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of idle connections per host.
 const IDLE_PER_HOST: usize = 2;
-/// A token is renewed this many seconds before it expires.
-const TOKEN_MARGIN_S: u64 = 10;
+/// A token is renewed this long before it expires.
+const TOKEN_MARGIN: Duration = Duration::from_secs(10);
 
 /// Why a client or a request cannot be created.
 #[derive(Debug, thiserror::Error)]
@@ -63,34 +66,17 @@ pub enum HttpError {
     },
 }
 
-impl HasErrorCode for HttpError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            HttpError::Token { .. } => ErrorCode::Unavailable,
-            _ => ErrorCode::BadData,
-        }
-    }
-}
-
-struct CachedClient {
-    client: Client,
-    /// Modification time and size of each file that the client was created from.
-    stamp: Vec<(u128, u64)>,
-}
-
-struct Token {
-    /// Value of `Authorization`.
-    value: String,
-    /// When the token expires, monotonic nanoseconds.
-    expires_ns: u64,
-}
+/// Modification time and size of each file with a certificate or key.
+type Stamp = Vec<Option<(SystemTime, u64)>>;
 
 /// An HTTP client with its configuration. Share it, because it pools connections.
 pub struct HttpClient {
     config: HttpClientConfig,
     clock: Arc<dyn Clock>,
-    built: Mutex<Option<CachedClient>>,
-    token: Mutex<Option<Token>>,
+    /// With the state of the files that it was created from.
+    built: Mutex<Option<(Client, Stamp)>>,
+    /// Value of `Authorization` from a token endpoint.
+    token: CredentialCache<String>,
     /// All connections go to this socket, whatever the host of the URL.
     unix_socket: Option<PathBuf>,
 }
@@ -98,7 +84,8 @@ pub struct HttpClient {
 impl HttpClient {
     /// A client that reads files and connects at its first request.
     pub fn new(config: HttpClientConfig, clock: Arc<dyn Clock>) -> Self {
-        Self { config, clock, built: Mutex::new(None), token: Mutex::new(None), unix_socket: None }
+        let token = CredentialCache::keeping(clock.clone(), |lifetime| lifetime.saturating_sub(TOKEN_MARGIN));
+        Self { config, clock, built: Mutex::new(None), token, unix_socket: None }
     }
 
     /// A client with the same configuration that connects to a Unix socket.
@@ -118,64 +105,45 @@ impl HttpClient {
         builder(&config.tls, &config.proxy, config).map(drop)
     }
 
-    /// Configuration of the client.
-    pub fn config(&self) -> &HttpClientConfig {
-        &self.config
-    }
-
     /// A request with credentials and headers.
     ///
     /// # Errors
     /// Invalid files, certificates or tokens; see `HttpError`.
     pub async fn request(&self, method: reqwest::Method, url: &str) -> Result<RequestBuilder, HttpError> {
-        let client = self.client(url).await?;
-        let request = client.request(method, self.addressed(url)?);
-        self.authorize(request, url).await
+        let invalid = |e| HttpError::Config(format!("{:?}: {e}", MaskedUrl::new(url).to_string()));
+        let mut parsed = Url::parse(url).map_err(invalid)?;
+        let Some(name) = self.config.tls.server_name.as_deref().filter(|_| parsed.scheme() == "https") else {
+            return self.authorize(self.client()?.request(method, parsed)).await;
+        };
+        // TLS verifies the host of the URL, so that becomes `server_name`, and the header `Host` keeps the real one.
+        let client = if self.unix_socket.is_some() {
+            self.client()?
+        } else {
+            self.pinned_client(&parsed, name).await?
+        };
+        parsed.set_host(Some(name)).map_err(|e| HttpError::Config(format!("server_name {name:?}: {e}")))?;
+        let host = url.split("://").nth(1).and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();
+        self.authorize(client.request(method, parsed).header(HOST, host)).await
     }
 
-    /// The URL to connect to. With `server_name` its host is replaced by that name, because TLS verifies the host of
-    /// the URL.
-    fn addressed(&self, url: &str) -> Result<reqwest::Url, HttpError> {
-        let mut parsed = reqwest::Url::parse(url).map_err(|e| HttpError::Config(format!("{url:?}: {e}")))?;
-        if let Some(name) = self.pinned_name(url) {
-            parsed
-                .set_host(Some(name))
-                .map_err(|e| HttpError::Config(format!("server_name {name:?}: {e}")))?;
-        }
-        Ok(parsed)
-    }
-
-    fn pinned_name(&self, url: &str) -> Option<&str> {
-        self.config
-            .tls
-            .server_name
-            .as_deref()
-            .filter(|_| url.get(..8).is_some_and(|s| s.eq_ignore_ascii_case("https://")))
-    }
-
-    async fn client(&self, url: &str) -> Result<Client, HttpError> {
-        if let Some(name) = self.pinned_name(url).filter(|_| self.unix_socket.is_none()) {
-            return self.pinned_client(url, name).await;
-        }
+    fn client(&self) -> Result<Client, HttpError> {
         let stamp = stamp(&self.config.tls);
-        if let Some(built) = self.built.lock().as_ref().filter(|b| b.stamp == stamp) {
-            return Ok(built.client.clone());
+        if let Some((client, _)) = self.built.lock().as_ref().filter(|(_, known)| *known == stamp) {
+            return Ok(client.clone());
         }
         let mut b = builder(&self.config.tls, &self.config.proxy, &self.config)?;
         if let Some(path) = &self.unix_socket {
             b = b.unix_socket(path.as_path());
         }
         let client = finish(b)?;
-        *self.built.lock() = Some(CachedClient { client: client.clone(), stamp });
+        *self.built.lock() = Some((client.clone(), stamp));
         Ok(client)
     }
 
     /// A client that resolves `name` to the addresses of the real host.
-    async fn pinned_client(&self, url: &str, name: &str) -> Result<Client, HttpError> {
-        let parsed = reqwest::Url::parse(url).map_err(|e| HttpError::Config(format!("{url:?}: {e}")))?;
-        let host = parsed.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let port = parsed.port_or_known_default().unwrap_or(443);
-        let found = tokio::net::lookup_host((host.as_str(), port)).await;
+    async fn pinned_client(&self, url: &Url, name: &str) -> Result<Client, HttpError> {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let found = tokio::net::lookup_host((host, url.port_or_known_default().unwrap_or(443))).await;
         let addresses: Vec<_> =
             found.map_err(|e| HttpError::Config(format!("lookup {host}: {e}")))?.collect();
         let config = HttpClientConfig { enable_http2: false, ..self.config.clone() };
@@ -183,11 +151,8 @@ impl HttpClient {
         finish(plain.resolve_to_addrs(name, &addresses))
     }
 
-    async fn authorize(&self, mut request: RequestBuilder, url: &str) -> Result<RequestBuilder, HttpError> {
+    async fn authorize(&self, mut request: RequestBuilder) -> Result<RequestBuilder, HttpError> {
         let c = &self.config;
-        if let Some(host) = self.pinned_name(url).and_then(|_| url.split("://").nth(1)) {
-            request = request.header(reqwest::header::HOST, host.split(['/', '?']).next().unwrap_or(host));
-        }
         if let Some(basic) = &c.basic_auth {
             let user =
                 basic.username.as_ref().map(|s| read_secret(s, "username")).transpose()?.unwrap_or_default();
@@ -196,13 +161,11 @@ impl HttpClient {
         }
         if let Some(auth) = &c.authorization {
             let credentials = auth.credentials.as_ref().map(|s| read_secret(s, "credentials")).transpose()?;
-            request = request.header(
-                AUTHORIZATION,
-                sensitive(&format!("{} {}", auth.kind, credentials.unwrap_or_default()))?,
-            );
+            let value = format!("{} {}", auth.kind, credentials.unwrap_or_default());
+            request = request.header(AUTHORIZATION, sensitive(&value)?);
         }
         if let Some(oauth) = &c.oauth2 {
-            let token = self.token(oauth).await?;
+            let token = self.token.get_or(self.fetch_token(oauth)).await?;
             request = request.header(AUTHORIZATION, sensitive(&token)?);
         }
         for header in &c.headers {
@@ -214,17 +177,9 @@ impl HttpClient {
         Ok(request)
     }
 
-    async fn token(&self, oauth: &OAuth2) -> Result<String, HttpError> {
-        let now = self.clock.mono_ns();
-        if let Some(token) = self.token.lock().as_ref().filter(|t| t.expires_ns > now) {
-            return Ok(token.value.clone());
-        }
+    async fn fetch_token(&self, oauth: &OAuth2) -> Result<(String, u64), HttpError> {
         let client = finish(builder(&oauth.tls, &oauth.proxy, &self.config)?)?;
-        let (header, seconds) = oauth2::fetch_token(&client, oauth, self.clock.now_ms()).await?;
-        let expires_ns =
-            now.saturating_add(seconds.saturating_sub(TOKEN_MARGIN_S).saturating_mul(1_000_000_000));
-        *self.token.lock() = Some(Token { value: header.clone(), expires_ns });
-        Ok(header)
+        oauth2::fetch_token(&client, oauth, self.clock.now_ms()).await
     }
 }
 
@@ -302,7 +257,6 @@ pub fn reason(error: &reqwest::Error) -> String {
     let text = text.split(" (os error").next().unwrap_or(&text).trim();
     let mut chars = text.chars();
     match chars.next() {
-        Some(first) if !text.starts_with(char::is_uppercase) => format!("{first}{}", chars.as_str()),
         Some(first) => format!("{}{}", first.to_lowercase(), chars.as_str()),
         None => "unknown transport error".to_owned(),
     }
@@ -323,13 +277,8 @@ pub fn read_secret(source: &SecretSource, what: &'static str) -> Result<String, 
     match source {
         SecretSource::Inline(secret) => Ok(secret.reveal().to_owned()),
         SecretSource::File(path) => {
-            let bytes = read_file(path, what)?;
-            let text = String::from_utf8(bytes).map_err(|_| HttpError::File {
-                what,
-                path: path.clone(),
-                why: "not UTF-8".into(),
-            })?;
-            Ok(text.trim().to_owned())
+            let not_text = |_| HttpError::File { what, path: path.clone(), why: "not UTF-8".into() };
+            Ok(String::from_utf8(read_file(path, what)?).map_err(not_text)?.trim().to_owned())
         }
     }
 }
@@ -350,17 +299,12 @@ fn read_pem(source: &SecretSource, what: &'static str) -> Result<Vec<u8>, HttpEr
     }
 }
 
-fn stamp(tls: &TlsConfig) -> Vec<(u128, u64)> {
-    let files = [&tls.ca, &tls.cert, &tls.key].into_iter().flatten();
-    files
-        .filter_map(|s| if let SecretSource::File(path) = s { Some(path) } else { None })
-        .map(|path| {
-            let meta = fs::metadata(path).ok();
-            let modified =
-                meta.as_ref().and_then(|m| m.modified().ok()).and_then(|t| t.duration_since(UNIX_EPOCH).ok());
-            (modified.unwrap_or_default().as_nanos(), meta.map_or(0, |m| m.len()))
-        })
-        .collect()
+fn stamp(tls: &TlsConfig) -> Stamp {
+    let of_file = |source: &SecretSource| {
+        let SecretSource::File(path) = source else { return None };
+        fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok()
+    };
+    [&tls.ca, &tls.cert, &tls.key].into_iter().flatten().map(of_file).collect()
 }
 
 fn finish(builder: ClientBuilder) -> Result<Client, HttpError> {
@@ -400,9 +344,7 @@ fn builder(tls: &TlsConfig, proxy: &ProxyConfig, c: &HttpClientConfig) -> Result
         let bad = |e| HttpError::Tls { what: "client certificate", why: reason(&e) };
         b = b.identity(Identity::from_pem(&pem).map_err(bad)?);
     }
-    if tls.insecure_skip_verify {
-        b = b.tls_danger_accept_invalid_certs(true);
-    }
+    b = b.tls_danger_accept_invalid_certs(tls.insecure_skip_verify);
     if let Some(version) = tls.min_version {
         b = b.tls_version_min(tls_version(version));
     }
@@ -457,4 +399,17 @@ fn add_proxy(b: ClientBuilder, proxy: &ProxyConfig) -> Result<ClientBuilder, Htt
         p = p.headers(headers);
     }
     Ok(b.proxy(p))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_url_is_shown_without_its_password() {
+        let client = HttpClient::new(HttpClientConfig::default(), koios_model::ManualClock::at(0));
+        let request = client.request(reqwest::Method::GET, "http://u:hunter2@127.0.0.1:99999/");
+        let why = futures::FutureExt::now_or_never(request).unwrap().unwrap_err().to_string();
+        assert!(why.ends_with("\"http://u:<secret>@127.0.0.1:99999/\": invalid port number"), "{why}");
+    }
 }

@@ -17,4 +17,4 @@ pub mod oauth2;
 pub use api::ApiError;
 pub use http_client::{HttpClient, HttpError};
 
-type Result<T> = std::result::Result<T, ApiError>;
+type Result<T, E = ApiError> = std::result::Result<T, E>;

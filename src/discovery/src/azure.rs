@@ -13,6 +13,8 @@ const API_VERSION: &str = "2023-09-01";
 /// Interfaces of scale sets have no later version.
 const SCALE_SET_INTERFACE_VERSION: &str = "2018-10-01";
 
+const CLOUDS: &str = "AzurePublicCloud, AzureChinaCloud or AzureUSGovernment";
+
 const LABELS: &Fields = &[
     ("machine_id", "id"),
     ("machine_name", "name"),
@@ -33,10 +35,7 @@ fn cloud(name: &str) -> Result<(&'static str, &'static str)> {
         "azureusgovernment" | "azureusgovernmentcloud" => {
             Ok(("https://login.microsoftonline.us", "https://management.usgovcloudapi.net"))
         }
-        _ => Err(format!(
-            "unknown `environment` {name:?}: use AzurePublicCloud, AzureChinaCloud or AzureUSGovernment"
-        )
-        .into()),
+        _ => Err(format!("unknown `environment` {name:?}: use {CLOUDS}").into()),
     }
 }
 
@@ -138,12 +137,9 @@ async fn managed_identity(provider: &Provider, resource: &str, client_id: &str) 
     } else {
         let host =
             env("AZURE_POD_IDENTITY_AUTHORITY_HOST").unwrap_or_else(|| "http://169.254.169.254".into());
-        (
-            Api::new(&client, format!("{host}/metadata/identity/oauth2/token")).header("metadata", "true"),
-            "2018-02-01",
-        )
+        let url = format!("{host}/metadata/identity/oauth2/token");
+        (Api::new(&client, url).header("metadata", "true"), "2018-02-01")
     };
-    api.get("", &[("api-version", version), ("resource", &format!("{resource}/")), ("client_id", client_id)])
-        .await?
-        .token()
+    let query = [("api-version", version), ("resource", &format!("{resource}/")), ("client_id", client_id)];
+    api.get("", &query).await?.token()
 }

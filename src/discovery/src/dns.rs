@@ -84,12 +84,8 @@ impl Resolver {
             full.set_fqdn(true);
             match self.client.lookup(full, kind).await {
                 Ok(found) => {
-                    return Ok(found
-                        .answers()
-                        .iter()
-                        .filter(|r| r.record_type() == kind)
-                        .map(|r| r.data.clone())
-                        .collect());
+                    let records = found.answers().iter().filter(|r| r.record_type() == kind);
+                    return Ok(records.map(|r| r.data.clone()).collect());
                 }
                 Err(error) if error.is_nx_domain() => {}
                 Err(error) if error.is_no_records_found() => return Ok(Vec::new()),

@@ -36,14 +36,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let token = provider.token.get_or(login(provider)).await?;
     let api = provider.api("https://compute.googleapis.com/compute/v1").header("authorization", token);
     let path = format!("/projects/{}/zones/{}/instances", config.text("project"), config.text("zone"));
-    let instances = api
-        .pages(
-            &path,
-            &[("filter", config.text("filter"))],
-            "items",
-            Paging::Token("nextPageToken", "pageToken"),
-        )
-        .await?;
+    let paging = Paging::Token("nextPageToken", "pageToken");
+    let instances = api.pages(&path, &[("filter", config.text("filter"))], "items", paging).await?;
     let target = |instance: &Value| {
         let interfaces = instance.items("networkInterfaces");
         let labels = MetaLabels::new("gce")
@@ -102,12 +96,8 @@ async fn token_of_file(provider: &Provider, file: &Value, scope: &str) -> Result
             provider.token_by_jwt(url, file.text("client_email"), jwt).await
         }
         "authorized_user" => {
-            let fields = [
-                ("grant_type", "refresh_token"),
-                field("refresh_token"),
-                field("client_id"),
-                field("client_secret"),
-            ];
+            let mut fields = vec![("grant_type", "refresh_token")];
+            fields.extend(["refresh_token", "client_id", "client_secret"].map(field));
             provider.token_by_form(url, &fields).await
         }
         "external_account" => {

@@ -98,8 +98,7 @@ impl ApiClient {
             HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
         if let Some(server) = &self.connection.api_server {
             let request = self.direct.request(http::Method::GET, &format!("{}{path}", server.reveal())).await;
-            let request =
-                request.map_err(|e| e.to_string().replace(server.reveal(), &self.connection.name))?;
+            let request = request.map_err(|e| e.to_string())?;
             let response = request.headers(headers).send().await.map_err(|e| reason(&e))?;
             return Ok((response.status().as_u16(), response.bytes_stream().map_err(|e| reason(&e)).boxed()));
         }

@@ -23,12 +23,8 @@ impl WatchMetrics {
 
     /// Writes the metrics.
     pub fn export(&self, e: &mut MetricWriter) {
-        e.counter(
-            "prometheus_sd_kubernetes_failures_total",
-            "Failed lists and watches.",
-            &[],
-            self.failures.get(),
-        );
+        let help = "Failed lists and watches.";
+        e.counter("prometheus_sd_kubernetes_failures_total", help, &[], self.failures.get());
         for ((resource, event), count) in self.events.lock().iter() {
             let (help, labels) =
                 ("Objects that the API server sent.", [("event", *event), ("role", resource.name())]);

@@ -95,12 +95,11 @@ impl Scope {
 
     /// The path with those of the parameters that are not empty.
     pub(crate) fn with(&self, parameters: &[(&str, &str)]) -> String {
-        parameters.iter().filter(|(_, value)| !value.is_empty()).fold(
-            self.path.clone(),
-            |path, (name, value)| {
-                format!("{path}{}{name}={}", if path.contains('?') { '&' } else { '?' }, escape(value))
-            },
-        )
+        let mut path = self.path.clone();
+        for (name, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
+            path += &format!("{}{name}={}", if path.contains('?') { '&' } else { '?' }, escape(value));
+        }
+        path
     }
 }
 

@@ -94,11 +94,8 @@ impl TargetView {
                     let mut builder = GroupBuilder { view: self, dependencies: Vec::new() };
                     let group = builder.group(&key, &object);
                     let equal = outdated.map(|cached| cached.group).filter(|before| **before == group);
-                    CachedGroup {
-                        object,
-                        dependencies: builder.dependencies,
-                        group: equal.unwrap_or_else(|| group.into()),
-                    }
+                    let group = equal.unwrap_or_else(|| group.into());
+                    CachedGroup { object, dependencies: builder.dependencies, group }
                 }
             };
             list.extend((!cached.group.targets.is_empty()).then(|| cached.group.clone()));
@@ -171,10 +168,8 @@ impl GroupBuilder<'_> {
             "ReplicaSet" => self.labels(Resource::ReplicaSet, &key),
             "Job" => {
                 let name = if self.view.attach.job { name } else { "" };
-                merge([
-                    &MetaLabels::default().set("pod_job_name", name).build(),
-                    &self.labels(Resource::Job, &key),
-                ])
+                let of_job = MetaLabels::default().set("pod_job_name", name).build();
+                merge([&of_job, &self.labels(Resource::Job, &key)])
             }
             _ => Labels::empty(),
         }

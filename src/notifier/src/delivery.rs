@@ -1,15 +1,16 @@
 //! Whether an alert would arrive now. Pure.
 
-use std::fmt;
-
 /// Why an alert would not arrive.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undeliverable {
     /// The configuration names no Alertmanager.
+    #[error("no Alertmanager takes alerts (none is configured)")]
     NotConfigured,
     /// Service discovery finds none.
+    #[error("no Alertmanager takes alerts (none is discovered)")]
     NotDiscovered,
     /// Requests to all of them fail; this is one.
+    #[error("no Alertmanager takes alerts ({url}: {error})")]
     Failing {
         /// Its URL.
         url: String,
@@ -25,17 +26,6 @@ impl Undeliverable {
             Self::NotConfigured => "name one in `alerting` or with --alertmanagers.url",
             Self::NotDiscovered => "start one, or check the service discovery in `alerting`",
             Self::Failing { .. } => "start it, or check its address, its credentials and the network",
-        }
-    }
-}
-
-impl fmt::Display for Undeliverable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no Alertmanager takes alerts")?;
-        match self {
-            Self::NotConfigured => f.write_str(" (none is configured)"),
-            Self::NotDiscovered => f.write_str(" (none is discovered)"),
-            Self::Failing { url, error } => write!(f, " ({url}: {error})"),
         }
     }
 }

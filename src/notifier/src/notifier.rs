@@ -172,14 +172,11 @@ impl Notifier {
         let batch_size = self.options.batch_size;
         let finished = CancellationToken::new();
         let state = (sender, client, self.clock.clone(), finished.clone());
-        let handle = self.tasks.supervise(
-            "alert-sender",
-            state,
-            move |(sender, client, clock, finished)| async move {
-                sender.run(client, batch_size, clock).await;
-                finished.cancel();
-            },
-        );
+        let handle = self.tasks.supervise("alert-sender", state, move |state| async move {
+            let (sender, client, clock, finished) = state;
+            sender.run(client, batch_size, clock).await;
+            finished.cancel();
+        });
         SenderTask { handle, finished }
     }
 
@@ -191,11 +188,8 @@ impl Notifier {
         for set in &mut self.state.lock().sets {
             let encode = |alert: &Alert| {
                 let labels = koios_relabel::process(&alert.labels, &set.config.alert_relabel_configs)?;
-                Some(QueuedAlert {
-                    json: alert.encode(&labels).into(),
-                    queued_ms,
-                    ends_at_ms: alert.ends_at_ms,
-                })
+                let json = alert.encode(&labels).into();
+                Some(QueuedAlert { json, queued_ms, ends_at_ms: alert.ends_at_ms })
             };
             let encoded: Vec<_> = alerts.iter().filter_map(encode).collect();
             set.push(&encoded);
@@ -208,11 +202,8 @@ impl Notifier {
         let Some(labels) = state.config.apply_to(labels) else { return Vec::new() };
         let of_set = |set: &AlertmanagerSet| {
             let labels = koios_relabel::process(&labels, &set.config.alert_relabel_configs)?;
-            Some(Recipients {
-                urls: set.urls.active.iter().cloned().collect(),
-                labels,
-                client: set.client.clone(),
-            })
+            let urls = set.urls.active.iter().cloned().collect();
+            Some(Recipients { urls, labels, client: set.client.clone() })
         };
         state.sets.iter().filter(|set| !set.urls.active.is_empty()).filter_map(of_set).collect()
     }

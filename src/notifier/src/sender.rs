@@ -38,8 +38,11 @@ pub(crate) struct AlertClient {
     timeout: Duration,
 }
 
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
+    #[error("{0}")]
     Temporary(String),
+    #[error("{0}")]
     Rejected(String),
 }
 
@@ -50,11 +53,6 @@ impl AlertClient {
             signer: config.sigv4.as_ref().map(|sigv4| Signer::new(sigv4, clock.clone())),
             timeout: Duration::from_millis(config.timeout_ms as u64),
         }
-    }
-
-    async fn send(&self, url: &str, batch: &[QueuedAlert]) -> Result<(), SendError> {
-        let body = format!("[{}]", batch.iter().map(|alert| &*alert.json).collect::<Vec<_>>().join(","));
-        self.post_in_time(url, body).await.map(drop)
     }
 
     /// Returns the body of the response.
@@ -130,9 +128,9 @@ impl AlertSender {
         batch: &[QueuedAlert],
         clock: &dyn Clock,
     ) -> Result<(), SendError> {
-        let result = client.send(&self.url, batch).await;
-        let error =
-            result.as_ref().err().map(|(SendError::Temporary(why) | SendError::Rejected(why))| why.clone());
+        let body = format!("[{}]", Vec::from_iter(batch.iter().map(|alert| &*alert.json)).join(","));
+        let result = client.post_in_time(&self.url, body).await.map(drop);
+        let error = result.as_ref().err().map(SendError::to_string);
         *self.last_request.lock() = Some(LastRequest { at_ns: clock.mono_ns(), error });
         self.wants_probe.store(false, Ordering::Release);
         result

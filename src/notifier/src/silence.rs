@@ -6,7 +6,7 @@ use koios_model::Labels;
 use koios_model::timestamp::rfc3339;
 use serde_json::{Value, json};
 
-use crate::sender::{AlertClient, SendError};
+use crate::sender::AlertClient;
 
 /// Maximum number of Alertmanagers of a set that are tried, each with the timeout of the set.
 const TRIES_MAX: usize = 5;
@@ -47,12 +47,9 @@ impl Recipients {
     /// What each Alertmanager answered.
     pub async fn silence(&self, silence: &Silence) -> Result<(String, String), SilenceError> {
         let labels = self.labels.without(&silence.ignored_labels);
-        let matchers: Value = labels
-            .iter()
-            .map(|(name, value)| json!({ "name": name, "value": value, "isRegex": false }))
-            .collect();
+        let matcher = |(name, value)| json!({ "name": name, "value": value, "isRegex": false });
         let body = json!({
-            "matchers": matchers,
+            "matchers": Value::from_iter(labels.iter().map(matcher)),
             "startsAt": rfc3339(silence.starts_at_ms),
             "endsAt": rfc3339(silence.ends_at_ms),
             "createdBy": silence.created_by,
@@ -67,9 +64,7 @@ impl Recipients {
                     Some(id) => return Ok((url.clone(), id.to_owned())),
                     None => errors.push(format!("{to}: the answer has no silenceID")),
                 },
-                Err(SendError::Temporary(why) | SendError::Rejected(why)) => {
-                    errors.push(format!("{to}: {why}"))
-                }
+                Err(why) => errors.push(format!("{to}: {why}")),
             }
         }
         Err(SilenceError(errors))

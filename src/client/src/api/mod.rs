@@ -62,16 +62,12 @@ pub enum Paging<'a> {
 impl<'a> Api<'a> {
     /// The API below the URL `base`.
     pub fn new(client: &'a HttpClient, base: impl Into<String>) -> Self {
-        Self {
-            client,
-            base: base.into(),
-            headers: Vec::new(),
-            timeout: DEFAULT_TIMEOUT,
-            received: AtomicU64::new(0),
-        }
-        .header("user-agent", concat!("Koios/", env!("CARGO_PKG_VERSION")))
-        .header("accept", "application/json")
-        .header("accept-encoding", "gzip")
+        let headers = vec![
+            ("user-agent", concat!("Koios/", env!("CARGO_PKG_VERSION")).into()),
+            ("accept", "application/json".into()),
+            ("accept-encoding", "gzip".into()),
+        ];
+        Self { client, base: base.into(), headers, timeout: DEFAULT_TIMEOUT, received: AtomicU64::new(0) }
     }
 
     /// Sets a header of all requests, unless the value is empty.
@@ -143,21 +139,14 @@ impl<'a> Api<'a> {
     async fn send_once(&self, request: RequestBuilder) -> Result<Reply> {
         let (client, request) = request.build_split();
         let request = request?;
-        let place = format!(
-            "{} {}{}",
-            request.method(),
-            request.url().origin().ascii_serialization(),
-            request.url().path()
-        );
+        let url = request.url();
+        let place = format!("{} {}{}", request.method(), url.origin().ascii_serialization(), url.path());
         let response = client.execute(request).await.map_err(|e| ApiError::from(e).context(&place))?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = read_body(response, ANSWER_MAX).await.map_err(|e| ApiError::from(e).context(&place))?;
         if self.received.fetch_add(body.len() as u64, Ordering::Relaxed) + body.len() as u64 > RECEIVED_MAX {
-            return Err(format!(
-                "{place}: the answers exceed {} MiB; narrow the list with filters",
-                RECEIVED_MAX >> 20
-            )
-            .into());
+            let why = format!("the answers exceed {} MiB; narrow the list with filters", RECEIVED_MAX >> 20);
+            return Err(ApiError::from(why).context(&place));
         }
         Ok(Reply { place, status, headers, body })
     }

@@ -54,24 +54,16 @@ impl Signer {
         if let Some(region) = profiles::read(&self.profile_name())?.remove("region") {
             return Ok(region);
         }
-        let identity = self
-            .instance_metadata("dynamic/instance-identity/document")
-            .await
-            .and_then(|reply| reply.object());
-        let region = identity.and_then(|identity| {
-            identity.first_text(&["region"]).ok_or_else(|| "the instance has none".into())
-        });
+        let reply = self.instance_metadata("dynamic/instance-identity/document").await;
+        let region =
+            reply.and_then(|r| Ok(r.object()?.first_text(&["region"]).ok_or("the instance has none")?));
         region.map_err(|why| format!("no AWS region: set `region` ({why})").into())
     }
 
     pub(super) async fn find_credentials(&self) -> Result<Expiring> {
         let own = self.own_credentials().await?;
-        match option(&self.config.role_arn) {
-            Some(role) => {
-                self.assume_role(&role, Proof::Credentials(own.0, self.config.external_id.clone())).await
-            }
-            None => Ok(own),
-        }
+        let Some(role) = option(&self.config.role_arn) else { return Ok(own) };
+        self.assume_role(&role, Proof::Credentials(own.0, self.config.external_id.clone())).await
     }
 
     async fn own_credentials(&self) -> Result<Expiring> {
@@ -104,10 +96,8 @@ impl Signer {
             let is_unsupported =
                 profile.keys().any(|key| key == "credential_process" || key.starts_with("sso_"));
             if is_unsupported || roles.len() == PROFILES_MAX || (profile.is_empty() && name != "default") {
-                return Err(format!(
-                    "the AWS profile {name:?} does not exist, or leads neither to keys nor to a web identity"
-                )
-                .into());
+                let why = "does not exist, or leads neither to keys nor to a web identity";
+                return Err(format!("the AWS profile {name:?} {why}").into());
             }
             roles.extend(get("role_arn").map(|role| (role, get("external_id"))));
             match get("role_arn").and(get("source_profile")) {
@@ -152,11 +142,9 @@ impl Signer {
         let url = env("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or_else(|| "http://169.254.169.254".into());
         let api = Api::new(&client, url).header("accept", "*/*");
         let request = api.request(Method::PUT, api.url("/latest/api/token", &[])?).await?;
-        let token = api
-            .send(request.header("x-aws-ec2-metadata-token-ttl-seconds", 60).header("content-length", 0))
-            .await;
+        let request = request.header("x-aws-ec2-metadata-token-ttl-seconds", 60).header("content-length", 0);
         // Version 1 of the service needs no token.
-        let token = token.and_then(|reply| reply.text()).unwrap_or_default();
+        let token = api.send(request).await.and_then(|reply| reply.text()).unwrap_or_default();
         api.header("x-aws-ec2-metadata-token", token).get(&format!("/latest/{path}"), &[]).await
     }
 
@@ -182,11 +170,8 @@ impl Signer {
                 .signed(request)?;
         }
         let answer = api.send(request).await?.xml(&format!("{action}Response"));
-        self.temporary(
-            answer
-                .map_err(|why| format!("cannot assume {role}: {why}"))?
-                .at(&format!("{action}Result.Credentials")),
-        )
+        let answer = answer.map_err(|why| why.context(&format!("cannot assume {role}")))?;
+        self.temporary(answer.at(&format!("{action}Result.Credentials")))
     }
 
     fn temporary(&self, answer: &Value) -> Result<Expiring> {

@@ -54,11 +54,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
             .xml("DescribeInstancesResponse")?;
         for reservation in page.items("reservationSet.item") {
             for instance in reservation.items("instancesSet.item") {
-                let zone = zones.item_with(
-                    "availabilityZoneInfo.item",
-                    "zoneName",
-                    &instance.text("placement.availabilityZone"),
-                );
+                let zone = instance.text("placement.availabilityZone");
+                let zone = zones.item_with("availabilityZoneInfo.item", "zoneName", &zone);
                 let labels = MetaLabels::new("ec2")
                     .set("region", service.region)
                     .set("owner_id", reservation.text("ownerId"))

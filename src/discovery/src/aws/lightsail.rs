@@ -24,21 +24,16 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let service = Service::of(provider, "lightsail").await?;
     let (mut targets, mut cursor, mut body) = (Vec::new(), Cursor::default(), json!({}));
     loop {
-        let request = service
-            .api
-            .post("")
-            .await?
-            .header("content-type", "application/x-amz-json-1.1")
-            .header("x-amz-target", "Lightsail_20161128.GetInstances");
+        let request = service.api.post("").await?.header("x-amz-target", "Lightsail_20161128.GetInstances");
+        let request = request.header("content-type", "application/x-amz-json-1.1");
         let page = service.send(request.body(body.to_string())).await?.object()?;
         for instance in page.items("instances") {
             let labels = MetaLabels::new("lightsail")
                 .set("region", service.region)
                 .fields(instance, LABELS)
                 .pairs("tag_", instance.items("tags"), "key", "value");
-            targets.extend(
-                instance.first_text(&["privateIpAddress"]).map(|host| labels.target(&host, provider.port())),
-            );
+            let host = instance.first_text(&["privateIpAddress"]);
+            targets.extend(host.map(|host| labels.target(&host, provider.port())));
         }
         if !cursor.advance(page.text("nextPageToken"))? {
             return Ok(targets);

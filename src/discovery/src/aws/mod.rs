@@ -31,8 +31,7 @@ impl<'a> Service<'a> {
                 profile: option("profile"),
                 role_arn: option("role_arn"),
                 external_id: option("external_id"),
-                use_fips_sts_endpoint: false,
-                service_name: None,
+                ..SigV4::default()
             };
             let http = HttpClient::new(provider.config.http.clone(), provider.clock.clone());
             Signer::new(&config, provider.clock.clone()).with_client(http)

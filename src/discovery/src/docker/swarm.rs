@@ -55,10 +55,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     if role == "services" {
         for service in &objects {
             for ip in service.items("Endpoint.VirtualIPs") {
-                let labels = with_network(
-                    service_labels(service).fields(service, SERVICE_DETAILS),
-                    networks.get(&ip.text("NetworkID")),
-                );
+                let labels = service_labels(service).fields(service, SERVICE_DETAILS);
+                let labels = with_network(labels, networks.get(&ip.text("NetworkID")));
                 targets.extend(per_port(labels, &ip.text("Addr"), service, SERVICE_PORT_LABELS, port));
             }
         }
@@ -73,12 +71,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
             .fields(task, TASK_LABELS)
             .set("task_slot", task.number("Slot"));
         for on_host in tcp_ports(task, "Status.PortStatus.Ports") {
-            targets.push(
-                labels
-                    .clone()
-                    .fields(on_host, TASK_PORT_LABELS)
-                    .target(&node.text("Status.Addr"), on_host.number("PublishedPort")),
-            );
+            let labels = labels.clone().fields(on_host, TASK_PORT_LABELS);
+            targets.push(labels.target(&node.text("Status.Addr"), on_host.number("PublishedPort")));
         }
         for attachment in task.items("NetworksAttachments") {
             for address in attachment.texts("Addresses", "") {

@@ -43,11 +43,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         return Ok(databases.iter().filter_map(|d| database(d, provider.port())).collect());
     }
     let droplets = api.pages("/droplets", &query, "droplets", Paging::Link("links.pages.next")).await?;
-    Ok(droplets
-        .iter()
-        .filter(|d| !d.items("networks.v4").is_empty())
-        .map(|d| droplet(d, provider.port()))
-        .collect())
+    let with_address = droplets.iter().filter(|d| !d.items("networks.v4").is_empty());
+    Ok(with_address.map(|d| droplet(d, provider.port())).collect())
 }
 
 fn droplet(droplet: &Value, port: u64) -> StaticGroup {

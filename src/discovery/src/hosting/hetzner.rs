@@ -73,15 +73,13 @@ async fn robot(provider: &Provider) -> Targets {
     let target = |entry: &Value| {
         let server = &entry["server"];
         let ipv6 = server.items("subnet").iter().find(|subnet| subnet.text("ip").contains(':'));
+        let ipv6 = ipv6.map(|s| format!("{}/{}", s.text("ip"), s.text("mask")));
         MetaLabels::new("hetzner")
             .set("role", "robot")
             .fields(server, ROBOT_LABELS)
             .set("datacenter", server.text("dc").to_lowercase())
             .set("robot_datacenter", server.text("dc").to_lowercase())
-            .set(
-                "public_ipv6_network",
-                ipv6.map(|s| format!("{}/{}", s.text("ip"), s.text("mask"))).unwrap_or_default(),
-            )
+            .set("public_ipv6_network", ipv6.unwrap_or_default())
             .target(&server.text("server_ip"), provider.port())
     };
     Ok(reply.list()?.iter().map(target).collect())

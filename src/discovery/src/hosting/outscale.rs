@@ -20,10 +20,8 @@ const LABELS: &Fields = &[
 pub(crate) async fn targets(provider: &Provider) -> Targets {
     let config = &provider.config;
     let region = config.text("region");
-    let api = provider.api(
-        non_empty(config.text("endpoint"))
-            .unwrap_or_else(|| format!("https://api.{region}.outscale.com/api/v1")),
-    );
+    let default = || format!("https://api.{region}.outscale.com/api/v1");
+    let api = provider.api(non_empty(config.text("endpoint")).unwrap_or_else(default));
     let credentials = Credentials {
         key_id: config.text("access_key").into(),
         secret: provider.secret("secret_key")?,
@@ -34,15 +32,10 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     loop {
         let page = api.send(signature.signed(api.post("/ReadVms").await?.json(&body))?).await?.object()?;
         for vm in page.items("Vms") {
-            let labels = MetaLabels::new("outscale_vm").set("region", region).fields(vm, LABELS).pairs(
-                "tag_",
-                vm.items("Tags"),
-                "Key",
-                "Value",
-            );
-            targets.extend(
-                vm.first_text(&["PrivateIp", "PublicIp"]).map(|host| labels.target(&host, provider.port())),
-            );
+            let Some(host) = vm.first_text(&["PrivateIp", "PublicIp"]) else { continue };
+            let labels = MetaLabels::new("outscale_vm").set("region", region).fields(vm, LABELS);
+            let labels = labels.pairs("tag_", vm.items("Tags"), "Key", "Value");
+            targets.push(labels.target(&host, provider.port()));
         }
         if !cursor.advance(page.text("NextPageToken"))? {
             return Ok(targets);

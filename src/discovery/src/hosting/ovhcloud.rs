@@ -65,12 +65,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         .api(url)
         .header("x-ovh-application", provider.config.text("application_key"))
         .header("x-ovh-consumer", provider.secret("consumer_key")?);
-    let time: u32 = api
-        .get("/auth/time", &[])
-        .await?
-        .text()?
-        .parse()
-        .map_err(|_| "/auth/time gave no time; check `endpoint`")?;
+    let time = api.get("/auth/time", &[]).await?.text()?;
+    let time: u32 = time.parse().map_err(|_| "/auth/time gave no time; check `endpoint`")?;
     let client = Client { provider, api, ahead_s: i64::from(time) - provider.clock.now_ms() / 1000 };
     let path = if provider.config.text("service") == "vps" { "/vps" } else { "/dedicated/server" };
     let names = client.get(path).await?.list()?;
@@ -85,16 +81,10 @@ impl Client<'_> {
         let (url, time) = (self.api.url(path, &[])?, self.provider.clock.now_ms() / 1000 + self.ahead_s);
         let (secret, consumer) =
             (self.provider.secret("application_secret")?, self.provider.secret("consumer_key")?);
-        let signature = hex(digest(
-            &SHA1_FOR_LEGACY_USE_ONLY,
-            format!("{secret}+{consumer}+GET+{url}++{time}").as_bytes(),
-        ));
+        let signed = format!("{secret}+{consumer}+GET+{url}++{time}");
+        let signature = format!("$1${}", hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, signed.as_bytes())));
         let request = self.api.request(Method::GET, url).await?;
-        self.api
-            .send(
-                request.header("x-ovh-timestamp", time).header("x-ovh-signature", format!("$1${signature}")),
-            )
-            .await
+        self.api.send(request.header("x-ovh-timestamp", time).header("x-ovh-signature", signature)).await
     }
 
     async fn target(&self, path: String) -> Result<Option<StaticGroup>> {

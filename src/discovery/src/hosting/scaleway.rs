@@ -65,12 +65,10 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let target = |server: &Value| {
         let [ipv4, ipv6] =
             ["IPv4", "IPv6"].map(|version| server.item_with("ips", "version", version).text("address"));
+        let system = systems.get(&server.text("install.os_id"));
         let labels = MetaLabels::new("scaleway_baremetal")
             .fields(server, BARE_METAL_LABELS)
-            .fields(
-                systems.get(&server.text("install.os_id")),
-                &[("os_name", "name"), ("os_version", "version")],
-            )
+            .fields(system, &[("os_name", "name"), ("os_version", "version")])
             .set("type", offers.get(&server.text("offer_id")).text("name"))
             .set("public_ipv4", &ipv4)
             .set("public_ipv6", &ipv6);

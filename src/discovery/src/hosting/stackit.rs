@@ -26,10 +26,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     if config.secret("service_account_key").is_some() {
         api = api.header("authorization", provider.token.get_or(login(provider)).await?);
     }
-    let answer = api
-        .get(&format!("/v1/projects/{}/servers", config.text("project")), &[("details", "true")])
-        .await?
-        .object()?;
+    let path = format!("/v1/projects/{}/servers", config.text("project"));
+    let answer = api.get(&path, &[("details", "true")]).await?.object()?;
     let target = |server: &Value| {
         let first = |field| server.texts("nics", field).into_iter().find_map(non_empty);
         let labels = MetaLabels::new("stackit")
@@ -47,10 +45,9 @@ async fn login(provider: &Provider) -> Result<Token> {
     let account = parse_json(&provider.secret("service_account_key")?, "the service account key")?;
     let account = &account["credentials"];
     let key = private_key(provider)?.or_else(|| account.first_text(&["privateKey"]));
+    let key = key.ok_or("the service account has no private key: set `private_key_path`")?;
     let jwt = JwtGrant {
-        key: Some(SecretSource::Inline(Secret::new(
-            key.ok_or("the service account has no private key: set `private_key_path`")?,
-        ))),
+        key: Some(SecretSource::Inline(Secret::new(key))),
         key_id: account.first_text(&["kid"]),
         algorithm: "RS512",
         issuer: account.first_text(&["iss"]),

@@ -85,11 +85,8 @@ fn login(provider: &Provider) -> Result<Value> {
         }
         return Ok(auth);
     }
-    let credential = reference(
-        "application_credential_id",
-        "application_credential_name",
-        user.map(|user| ("user", user)),
-    );
+    let owner = user.map(|user| ("user", user));
+    let credential = reference("application_credential_id", "application_credential_name", owner);
     let mut credential =
         credential.ok_or("no OpenStack credentials: set `password` or an application credential")?;
     credential["secret"] =

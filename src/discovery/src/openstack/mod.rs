@@ -58,10 +58,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
 }
 
 async fn instances(provider: &Provider, session: &Session<'_>) -> Targets {
-    let ports = Index::by(
-        "id",
-        session.list("network", "/v2.0/ports", &[("fields", "id"), ("fields", "device_id")], "ports").await?,
-    );
+    let fields = [("fields", "id"), ("fields", "device_id")];
+    let ports = Index::by("id", session.list("network", "/v2.0/ports", &fields, "ports").await?);
     let mut public_by_fixed = HashMap::new();
     for ip in session.list("network", "/v2.0/floatingips", &[], "floatingips").await? {
         if let Some(instance) = ports.get(&ip.text("port_id")).first_text(&["device_id"]) {
@@ -95,19 +93,15 @@ async fn load_balancers(session: &Session<'_>) -> Targets {
     let floating =
         Index::by("port_id", session.list("network", "/v2.0/floatingips", &[], "floatingips").await?);
     // In reverse, so that the first listener of a load balancer stays.
-    let listeners = Index::by(
-        "loadbalancers.0.id",
-        listeners.into_iter().rev().filter(|l| l["protocol"] == "PROMETHEUS").collect(),
-    );
+    let listeners = listeners.into_iter().rev().filter(|l| l["protocol"] == "PROMETHEUS");
+    let listeners = Index::by("loadbalancers.0.id", listeners.collect());
     let target = |balancer: &Value| {
         let port = listeners.get(&balancer.text("id")).first_text(&["protocol_port"])?;
+        let public = floating.get(&balancer.text("vip_port_id"));
         let labels = MetaLabels::new("openstack")
             .fields(balancer, LOAD_BALANCER_LABELS)
             .set("loadbalancer_tags", balancer.texts("tags", "").join(","))
-            .set(
-                "loadbalancer_floating_ip",
-                floating.get(&balancer.text("vip_port_id")).text("floating_ip_address"),
-            );
+            .set("loadbalancer_floating_ip", public.text("floating_ip_address"));
         Some(labels.target(&balancer.text("vip_address"), port))
     };
     Ok(balancers.iter().filter_map(target).collect())

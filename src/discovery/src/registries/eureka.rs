@@ -46,8 +46,6 @@ fn target(application: &Value, instance: &Value) -> StaticGroup {
             labels = labels.set(&format!("instance_{prefix}_{name}"), value.text(""));
         }
     }
-    labels.target(
-        &instance.text("hostName"),
-        if instance["port"].is_null() { 80 } else { instance.number("port") },
-    )
+    let port = if instance["port"].is_null() { 80 } else { instance.number("port") };
+    labels.target(&instance.text("hostName"), port)
 }

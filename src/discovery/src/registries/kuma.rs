@@ -19,22 +19,18 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let id = non_empty(config.text("client_id")).unwrap_or_else(|| "prometheus".into());
     // A request without a version is answered at once, with all assignments.
     let request = api.post("/v3/discovery:monitoringassignments").await?;
-    let answer = api
-        .send(request.json(&json!({ "node": { "id": id }, "type_url": RESOURCE_TYPE })))
-        .await?
-        .object()?;
+    let body = json!({ "node": { "id": id }, "type_url": RESOURCE_TYPE });
+    let answer = api.send(request.json(&body)).await?.object()?;
     let mut targets = Vec::new();
     for assignment in answer.items("resources") {
         for proxy in assignment.items("targets") {
+            let path = proxy.first_text(&["metricsPath", "metrics_path"]).unwrap_or_default();
             let labels = MetaLabels::new("kuma")
                 .fields(proxy, &[("dataplane", "name"), ("label_*", "labels")])
                 .fields(assignment, &[("mesh", "mesh"), ("service", "service"), ("label_*", "labels")])
                 .plain("instance", proxy.text("name"))
                 .plain("__scheme__", proxy.text("scheme"))
-                .plain(
-                    "__metrics_path__",
-                    proxy.first_text(&["metricsPath", "metrics_path"]).unwrap_or_default(),
-                );
+                .plain("__metrics_path__", path);
             targets.push(labels.target_at(proxy.text("address")));
         }
     }

@@ -34,12 +34,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let mut requests = Vec::new();
     for namespace in list(&api, config, "/v1/services".into(), config.text("namespace").into()).await? {
         for name in namespace.texts("Services", "ServiceName") {
-            requests.push(list(
-                &api,
-                config,
-                format!("/v1/service/{}", encode(&name)),
-                namespace.text("Namespace"),
-            ));
+            let path = format!("/v1/service/{}", encode(&name));
+            requests.push(list(&api, config, path, namespace.text("Namespace")));
         }
     }
     let services = concurrently(requests.into_iter()).await?;

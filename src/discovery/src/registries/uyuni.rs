@@ -1,6 +1,6 @@
 //! Uyuni: one target per monitoring endpoint of a managed system. The API is XML-RPC.
 
-use koios_client::api::Api;
+use koios_client::api::{Api, ApiError};
 use koios_client::document::{Document, Index};
 use serde_json::{Value, json};
 
@@ -23,15 +23,11 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         provider.api(config.text("server")).header("accept", "text/xml").header("content-type", "text/xml");
     let login = async {
         let account = json!([config.text("username"), provider.secret("password")?, SESSION_S]);
-        Ok((call(&api, "auth.login", account).await?.text(""), SESSION_S))
+        Result::Ok((call(&api, "auth.login", account).await?.text(""), SESSION_S))
     };
     let session = provider.token.get_or(login).await?;
-    let systems = call(
-        &api,
-        "system.listSystemGroupsForSystemsWithEntitlement",
-        json!([session, config.text("entitlement")]),
-    )
-    .await?;
+    let arguments = json!([session, config.text("entitlement")]);
+    let systems = call(&api, "system.listSystemGroupsForSystemsWithEntitlement", arguments).await?;
     let ids: Vec<_> = systems.items("").iter().map(|system| system.number("id")).collect();
     let endpoints = call(&api, "system.monitoring.listEndpoints", json!([session, ids])).await?;
     let networks = call(&api, "system.getNetworkForSystems", json!([session, ids])).await?;
@@ -59,11 +55,8 @@ async fn call(api: &Api<'_>, method: &str, parameters: Value) -> Result<Value> {
     let answer = reply.xml("methodResponse")?;
     if answer["params"].is_null() {
         let code = decode(answer.at("fault.value")).text("faultCode");
-        return Err(format!(
-            "{}: {method} failed with code {code:.10}; check the account and `entitlement`",
-            reply.place
-        )
-        .into());
+        let why = format!("{method} failed with code {code:.10}; check the account and `entitlement`");
+        return Err(ApiError::from(why).context(&reply.place));
     }
     Ok(decode(answer.at("params.param.value")))
 }

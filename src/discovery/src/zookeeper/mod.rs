@@ -64,10 +64,8 @@ async fn read_trees(provider: &Provider, server: &str, format: Format) -> io::Re
         nodes += children.len();
         bytes += data.len() + children.iter().map(|child| path.len() + child.len()).sum::<usize>();
         if nodes > NODES_MAX || bytes > BYTES_MAX {
-            return Err(io::Error::other(format!(
-                "more than {NODES_MAX} nodes or {} MiB; narrow `paths`",
-                BYTES_MAX >> 20
-            )));
+            let why = format!("more than {NODES_MAX} nodes or {} MiB; narrow `paths`", BYTES_MAX >> 20);
+            return Err(io::Error::other(why));
         }
         targets.extend(serde_json::from_slice(&data).ok().and_then(|member| format(&path, &member)));
         paths.extend(children.iter().map(|child| format!("{}/{child}", path.trim_end_matches('/'))));

@@ -102,13 +102,8 @@ fn consul_services() {
         assert_eq!(count(&filtered).await, Some(1));
         notices(&all, &register("n3", "Service: new", "")).await;
         drop(consul);
-        assert!(
-            all.refresh()
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("http://localhost:8500/v1/catalog/services")
-        );
+        let why = all.refresh().await.unwrap_err().to_string();
+        assert!(why.contains("http://localhost:8500/v1/catalog/services"), "{why}");
         assert!(
             koios_discovery::counters().iter().any(|(name, _, value)| name.contains("consul") && *value > 0)
         );

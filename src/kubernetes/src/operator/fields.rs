@@ -8,6 +8,16 @@ use serde_json::{Map, Value};
 use super::secrets::KeyReference;
 use crate::labels::{entries, text};
 
+/// Fields whose values a configuration file has in lower case.
+const LOWER_CASE: [&str; 6] = [
+    "action",
+    "role",
+    "scheme",
+    "availability",
+    "metric_name_escaping_scheme",
+    "metric_name_validation_scheme",
+];
+
 const RENAMED: [(&str, &str); 14] = [
     ("bearerTokenSecret", "bearer_token"),
     ("digitalOceanSDConfigs", "digitalocean_sd_configs"),
@@ -81,25 +91,13 @@ impl FieldConverter<'_> {
             }
             ("metric_name_escaping_scheme", _) if value == "AllowUTF8" => "allow-utf-8".into(),
             ("service", Value::String(name)) => snake_case(name).into(),
-            (
-                "action"
-                | "role"
-                | "scheme"
-                | "availability"
-                | "metric_name_escaping_scheme"
-                | "metric_name_validation_scheme",
-                Value::String(word),
-            ) => word.to_lowercase().into(),
+            (_, Value::String(word)) if LOWER_CASE.contains(&key) => word.to_lowercase().into(),
             (_, Value::Array(list)) => {
                 list.iter().map(|item| self.value("", item)).collect::<Result<_, _>>()?
             }
-            (_, Value::Object(_)) if value["configMap"].is_object() => {
-                self.content("configmap", &value["configMap"])?
-            }
-            (_, Value::Object(_)) if value["secret"].is_object() => {
-                self.content("secret", &value["secret"])?
-            }
-            (_, Value::Object(_)) if value["key"].is_string() => self.content("secret", value)?,
+            _ if value["configMap"].is_object() => self.content("configmap", &value["configMap"])?,
+            _ if value["secret"].is_object() => self.content("secret", &value["secret"])?,
+            _ if value["key"].is_string() => self.content("secret", value)?,
             (_, Value::Object(fields)) => self.mapping(&mut fields.iter())?,
             _ => value.clone(),
         })

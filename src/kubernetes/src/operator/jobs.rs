@@ -102,11 +102,10 @@ impl JobBuilder<'_> {
     }
 
     fn copy_target_labels(&mut self) {
-        self.rules.copy(&[
-            ("namespace", "namespace"),
-            ("pod_name", "pod"),
-            ("pod_container_name", "container"),
-        ]);
+        self.rules
+            .copy("namespace", "namespace")
+            .copy("pod_name", "pod")
+            .copy("pod_container_name", "container");
         for (role, field) in [("service", "targetLabels"), ("pod", "podTargetLabels")] {
             items(&self.spec[field]).for_each(|key| self.rules.copy_label(role, key, None));
         }
@@ -122,9 +121,9 @@ impl JobBuilder<'_> {
         let port = self.select_port(endpoint, &format!("{prefix}_port_name"));
         let [kind, name] = ["kind", "name"].map(|field| format!("{prefix}_address_target_{field}"));
         self.rules.replace(&[&kind, &name], "Node;(.*)", "node", "${1}");
-        self.rules.copy(&[("service_name", "service")]);
+        self.rules.copy("service_name", "service");
         self.copy_target_labels();
-        self.rules.copy(&[("service_name", "job")]);
+        self.rules.copy("service_name", "job");
         self.rules.copy_label("service", &self.spec["jobLabel"], Some("job"));
         self.rules.set("endpoint", &port);
         Ok(self)
@@ -155,21 +154,17 @@ impl JobBuilder<'_> {
             let mut labels = json!({ "namespace": self.namespace });
             entries(&fixed["labels"]).for_each(|(name, value)| labels[name] = value.clone());
             self.job["static_configs"] = json!([{ "targets": fixed["static"], "labels": labels }]);
-            self.rules.copy(&[("__address__", "__param_target")]);
+            self.rules.copy("__address__", "__param_target");
         } else {
-            self.discover(
-                spec["targets"].get("ingress").ok_or("`targets` needs `staticConfig` or `ingress`")?,
-                &["ingress"],
-            )?;
+            let ingress =
+                spec["targets"].get("ingress").ok_or("`targets` needs `staticConfig` or `ingress`")?;
+            self.discover(ingress, &["ingress"])?;
             let url = ["ingress_scheme", "__address__", "ingress_path"];
             self.rules.replace(&url, "(.+);(.+);(.+)", "__param_target", "${1}://${2}${3}");
-            self.rules.copy(&[
-                ("namespace", "namespace"),
-                ("ingress_name", "ingress"),
-                ("__address__", "__tmp_ingress_address"),
-            ]);
+            self.rules.copy("namespace", "namespace").copy("ingress_name", "ingress");
+            self.rules.copy("__address__", "__tmp_ingress_address");
         }
-        self.rules.copy(&[("__param_target", "instance")]);
+        self.rules.copy("__param_target", "instance");
         self.rules.set("__address__", &prober);
         Ok(self)
     }

@@ -67,9 +67,10 @@ impl RelabelRules {
         self.push(sources, json!({ "regex": regex, "target_label": target, "replacement": replacement }));
     }
 
-    /// For each (source, target). An empty source removes the target.
-    pub fn copy(&mut self, pairs: &[(&str, &str)]) {
-        pairs.iter().for_each(|(source, target)| self.push(&[source], json!({ "target_label": target })));
+    /// An empty source removes the target.
+    pub fn copy(&mut self, source: &str, target: &str) -> &mut Self {
+        self.push(&[source], json!({ "target_label": target }));
+        self
     }
 
     /// Does nothing for an empty value.

@@ -21,10 +21,8 @@ pub(super) fn reduce(labels: MetaLabels, node: &Value) -> Object {
         target.set("node_provider_id", &text(&node["spec"]["providerID"]));
         // Backwards, so that the first address of each type stays.
         for address in items(&status["addresses"]).rev() {
-            target.set(
-                &format!("node_address_{}", sanitize(&text(&address["type"]))),
-                &text(&address["address"]),
-            );
+            let kind = sanitize(&text(&address["type"]));
+            target.set(&format!("node_address_{kind}"), &text(&address["address"]));
         }
         for condition in items(&status["conditions"]) {
             let [kind, state] = ["type", "status"].map(|field| text(&condition[field]).to_lowercase());
