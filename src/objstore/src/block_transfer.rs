@@ -38,10 +38,8 @@ pub async fn upload_block(bucket: &Bucket, dir: &FsPath, id: BlockId) -> Result<
 /// The first file that could not be read or written.
 pub async fn upload_data(bucket: &Bucket, dir: &FsPath, id: BlockId) -> Result<u64, ObjstoreError> {
     let mut bytes = 0;
-    for file in block_files(dir)? {
-        if file != FsPath::new(META) {
-            bytes += upload_file(bucket, &dir.join(&file), &format!("{id}/{}", slashes(&file))).await?;
-        }
+    for file in block_files(dir)?.iter().filter(|file| *file != FsPath::new(META)) {
+        bytes += upload_file(bucket, &dir.join(file), &format!("{id}/{}", file.display())).await?;
     }
     Ok(bytes)
 }
@@ -110,10 +108,6 @@ fn block_files(dir: &FsPath) -> Result<Vec<PathBuf>, ObjstoreError> {
     Ok(files)
 }
 
-fn slashes(path: &FsPath) -> String {
-    path.components().map(|c| c.as_os_str().to_string_lossy()).collect::<Vec<_>>().join("/")
-}
-
 async fn upload_file(bucket: &Bucket, file: &FsPath, object: &str) -> Result<u64, ObjstoreError> {
     let local = |e| ObjstoreError::local("read", file, e);
     let source = std::fs::File::open(file).map_err(local)?;
@@ -154,9 +148,6 @@ pub async fn upload_range(
 }
 
 /// Copies an object within the store, without transferring its data to this node, and checks that the copy is complete.
-///
-/// # Errors
-/// Those of the store.
 pub async fn copy(bucket: &Bucket, from: &str, to: &str) -> Result<(), ObjstoreError> {
     let (from, to) = (Path::from(from), Path::from(to));
     let store = bucket.store()?;
@@ -171,9 +162,6 @@ pub async fn copy(bucket: &Bucket, from: &str, to: &str) -> Result<(), ObjstoreE
 }
 
 /// Downloads one object into a file and creates the file's directory.
-///
-/// # Errors
-/// Those of the store or the disk.
 pub async fn fetch_file(bucket: &Bucket, object: &str, file: &FsPath) -> Result<(), ObjstoreError> {
     let path = Path::from(object);
     let failed = |e| ObjstoreError::store("get", &path, e);
@@ -199,7 +187,7 @@ pub async fn fetch_file(bucket: &Bucket, object: &str, file: &FsPath) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::BucketConfig;
+    use crate::bucket::tests::open;
 
     #[tokio::test]
     async fn a_block_goes_up_comes_back_and_goes_away() {
@@ -212,7 +200,7 @@ mod tests {
         std::fs::write(block.join("index"), b"index").unwrap();
         std::fs::write(block.join("meta.json"), b"{}").unwrap();
 
-        let bucket = Bucket::open(&BucketConfig::directory(dir.path().join("bucket")), id).await.unwrap();
+        let bucket = open(&dir.path().join("bucket"), 7).await;
         upload_block(&bucket, &block, id).await.unwrap();
         let back = fetch_block(&bucket, dir.path(), id).await.unwrap();
         assert_eq!(std::fs::read(back.join("chunks/000001")).unwrap(), big);
@@ -241,7 +229,7 @@ mod tests {
         let block = dir.path().join("block");
         std::fs::create_dir_all(&block).unwrap();
         std::fs::write(block.join("index"), b"index").unwrap();
-        let bucket = Bucket::open(&BucketConfig::directory(dir.path().join("bucket")), id).await.unwrap();
+        let bucket = open(&dir.path().join("bucket"), 7).await;
         assert!(upload_block(&bucket, &block, id).await.is_err());
         assert!(matches!(bucket.get(&format!("{id}/meta.json")).await, Err(ObjstoreError::NotFound(_))));
     }

@@ -86,14 +86,12 @@ impl Bucket {
     /// `OtherCluster`, or errors of the store.
     pub async fn claim_for_cluster(&self, cluster: &str) -> Result<(), ObjstoreError> {
         let path = format!("{KOIOS_FOLDER}/{CLUSTER}");
-        let there = match self.get(&path).await {
-            Err(ObjstoreError::NotFound(_)) => {
-                match self.create_if_absent(&path, cluster.as_bytes().to_vec()).await {
-                    Ok(()) | Err(ObjstoreError::Exists(_)) => self.get(&path).await?,
-                    Err(e) => return Err(e),
-                }
-            }
-            other => other?,
+        let there = match self.find(&path).await? {
+            Some(there) => there,
+            None => match self.create_if_absent(&path, cluster.as_bytes().to_vec()).await {
+                Ok(()) | Err(ObjstoreError::Exists(_)) => self.get(&path).await?,
+                Err(e) => return Err(e),
+            },
         };
         let found = String::from_utf8_lossy(&there);
         match found.trim() {
@@ -133,9 +131,6 @@ impl Bucket {
     }
 
     /// Ids of everything that looks like a block, complete or not, ascending.
-    ///
-    /// # Errors
-    /// When the store does not answer.
     pub async fn list_blocks(&self) -> Result<Vec<BlockId>, ObjstoreError> {
         let root = Path::default();
         let list = self.store()?.list_with_delimiter(None).await;
@@ -148,9 +143,6 @@ impl Bucket {
 
     /// Finds the given top-level files of all blocks. Returns them by block, each with its size in bytes and the time
     /// of its last change in milliseconds. Lists the whole bucket once, not each block.
-    ///
-    /// # Errors
-    /// When the store does not answer.
     pub async fn blocks_with_files(
         &self,
         files: &[&'static str],
@@ -171,18 +163,12 @@ impl Bucket {
     }
 
     /// Paths of all objects under `prefix` and their sizes in bytes.
-    ///
-    /// # Errors
-    /// When the store does not answer.
     pub async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, ObjstoreError> {
         Ok(self.objects(prefix).await?.into_iter().map(|(path, bytes, _)| (path, bytes)).collect())
     }
 
     /// Paths of all objects under `prefix`, with their sizes in bytes and the times of their last change, in
     /// milliseconds by the store's clock.
-    ///
-    /// # Errors
-    /// When the store does not answer.
     pub async fn objects(&self, prefix: &str) -> Result<Vec<(String, u64, i64)>, ObjstoreError> {
         let path = Path::from(prefix);
         let all: Result<Vec<_>, _> = self.store()?.list(Some(&path)).try_collect().await;
@@ -199,19 +185,27 @@ impl Bucket {
         let path = Path::from(path);
         let store = &self.state.opened()?.store;
         let found = store.get(&path).await.map_err(|e| ObjstoreError::store("get", &path, e))?;
-        if found.meta.size > WHOLE_BYTES_MAX {
-            let (bytes, bytes_max) = (found.meta.size, WHOLE_BYTES_MAX);
-            return Err(ObjstoreError::TooLarge { path: path.to_string(), bytes, bytes_max });
-        }
         let size = found.meta.size;
+        if size > WHOLE_BYTES_MAX {
+            return Err(ObjstoreError::TooLarge {
+                path: path.into(),
+                bytes: size,
+                bytes_max: WHOLE_BYTES_MAX,
+            });
+        }
         let bytes = found.bytes().await.map_err(|e| ObjstoreError::store("get", &path, e))?;
         whole(&path, bytes, size)
     }
 
+    /// As `get`, but an object that does not exist is `None`.
+    pub async fn find(&self, path: &str) -> Result<Option<Bytes>, ObjstoreError> {
+        match self.get(path).await {
+            Err(ObjstoreError::NotFound(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// Writes an object and replaces an existing one.
-    ///
-    /// # Errors
-    /// Those of the store.
     pub async fn put(&self, path: &str, bytes: impl Into<PutPayload>) -> Result<(), ObjstoreError> {
         let (store, path) = (self.store()?, Path::from(path));
         failpoint::crash_point("bucket put");
@@ -273,9 +267,6 @@ impl Bucket {
     }
 
     /// Deletes an object; a missing one is no error.
-    ///
-    /// # Errors
-    /// Those of the store.
     pub async fn delete(&self, path: &str) -> Result<(), ObjstoreError> {
         let path = Path::from(path);
         failpoint::crash_point("bucket removal");
@@ -306,35 +297,34 @@ fn whole(path: &Path, bytes: Bytes, wanted: u64) -> Result<Bytes, ObjstoreError>
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn id(n: u64) -> BlockId {
+    pub(crate) fn id(n: u64) -> BlockId {
         BlockId::from_parts(n, 1)
+    }
+
+    /// Opens the bucket in `dir`. A new one gets the identity `id(n)`.
+    pub(crate) async fn open(dir: &FsPath, n: u64) -> Bucket {
+        Bucket::open(&BucketConfig::directory(dir), id(n)).await.unwrap()
     }
 
     #[tokio::test]
     async fn identity_is_made_once_and_shared() {
         let dir = tempfile::tempdir().unwrap();
-        let config = BucketConfig::directory(dir.path().join("b"));
-        let first = Bucket::open(&config, id(1)).await.unwrap();
-        let second = Bucket::open(&config, id(2)).await.unwrap();
-        assert_eq!(first.id(), second.id());
-        let other = Bucket::open(&BucketConfig::directory(dir.path().join("c")), id(3)).await.unwrap();
-        assert_ne!(first.id(), other.id());
+        let first = open(&dir.path().join("b"), 1).await;
+        assert_eq!(first.id(), open(&dir.path().join("b"), 2).await.id());
+        assert_ne!(first.id(), open(&dir.path().join("c"), 3).await.id());
     }
 
     #[tokio::test]
     async fn a_bucket_is_one_clusters() {
         let dir = tempfile::tempdir().unwrap();
-        let bucket = Bucket::open(&BucketConfig::directory(dir.path()), id(1)).await.unwrap();
+        let bucket = open(dir.path(), 1).await;
         bucket.claim_for_cluster("eu").await.unwrap();
         bucket.claim_for_cluster("eu").await.unwrap();
         let why = bucket.claim_for_cluster("us").await.unwrap_err().to_string();
-        assert!(
-            why.contains("\"eu\"") && why.contains("\"us\"") && why.contains("--cluster.name=eu"),
-            "{why}"
-        );
+        assert!(["\"eu\"", "\"us\"", "--cluster.name=eu"].iter().all(|part| why.contains(part)), "{why}");
         bucket.put("_koios/cluster", b"us\n".to_vec()).await.unwrap();
         bucket.claim_for_cluster("us").await.unwrap();
     }
@@ -343,16 +333,14 @@ mod tests {
     async fn a_directory_that_is_away_is_no_empty_bucket() {
         let dir = tempfile::tempdir().unwrap();
         let (here, away) = (dir.path().join("here"), dir.path().join("away"));
-        let bucket = Bucket::open(&BucketConfig::directory(&here), id(1)).await.unwrap();
+        let bucket = open(&here, 1).await;
         bucket.put(&format!("{}/meta.json", id(9)), b"{}".to_vec()).await.unwrap();
         std::fs::rename(&here, &away).unwrap();
         assert!(bucket.list_blocks().await.unwrap_err().to_string().contains("identity of the bucket"));
-        assert!(
-            bucket.put("x", b"".to_vec()).await.is_err()
-                && bucket.create_if_absent("x", Vec::new()).await.is_err()
-        );
+        assert!(bucket.put("x", "").await.is_err());
+        assert!(bucket.create_if_absent("x", Vec::new()).await.is_err());
         assert!(bucket.list("").await.is_err() && !here.exists(), "nothing was begun in its place");
-        drop(Bucket::open(&BucketConfig::directory(&here), id(2)).await.unwrap());
+        drop(open(&here, 2).await);
         assert!(matches!(bucket.list_blocks().await, Err(ObjstoreError::Replaced { .. })));
         std::fs::remove_dir_all(&here).unwrap();
         std::fs::rename(&away, &here).unwrap();
@@ -362,7 +350,7 @@ mod tests {
     #[tokio::test]
     async fn create_has_one_winner() {
         let dir = tempfile::tempdir().unwrap();
-        let bucket = Bucket::open(&BucketConfig::directory(dir.path()), id(1)).await.unwrap();
+        let bucket = open(dir.path(), 1).await;
         let tries = (0..8u8).map(|i| {
             let bucket = bucket.clone();
             tokio::spawn(async move { bucket.create_if_absent("_koios/x", vec![i]).await.is_ok() })
@@ -379,10 +367,9 @@ mod tests {
     #[tokio::test]
     async fn only_ulids_are_blocks() {
         let dir = tempfile::tempdir().unwrap();
-        let bucket = Bucket::open(&BucketConfig::directory(dir.path()), id(1)).await.unwrap();
-        for path in [format!("{}/meta.json", id(9)), format!("{}/meta.json", id(5)), "notes/meta.json".into()]
-        {
-            bucket.put(&path, b"{}".to_vec()).await.unwrap();
+        let bucket = open(dir.path(), 1).await;
+        for folder in [id(9).to_string(), id(5).to_string(), "notes".into()] {
+            bucket.put(&format!("{folder}/meta.json"), "{}").await.unwrap();
         }
         assert_eq!(bucket.list_blocks().await.unwrap(), [id(5), id(9)]);
     }

@@ -19,7 +19,7 @@ use crate::open_store::{CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 /// A client with `options`, which were made from `http`.
 pub(crate) fn connect(http: &HttpConfig, options: &ClientOptions) -> object_store::Result<HttpClient> {
     let usual = ReqwestConnector::default().connect(options)?;
-    let Some(file) = http.tls.ca_file.as_ref().filter(|_| !http.tls.skip_verify) else { return Ok(usual) };
+    let Some(file) = http.ca_file.as_ref().filter(|_| !http.skip_verify) else { return Ok(usual) };
     let ca = std::fs::read(file).unwrap_or_default();
     // The usual client has checked the file. One without certificates adds nothing.
     let Ok(tls) = (ClientTls { ca: &ca, identity: None, tls12: true, tls13: true, http2: false }).config()
@@ -38,10 +38,7 @@ pub(crate) fn connect(http: &HttpConfig, options: &ClientOptions) -> object_stor
         .pool_max_idle_per_host(idle.unwrap_or(http.idle_per_host))
         .build()
         .map_err(|e| object_store::Error::Generic { store: "HTTP client", source: e.into() })?;
-    Ok(HttpClient::new(CaFileClient {
-        clients: [usual, HttpClient::new(by_file)],
-        first: AtomicUsize::new(0),
-    }))
+    Ok(HttpClient::new(CaFileClient { clients: [usual, HttpClient::new(by_file)], first: 0.into() }))
 }
 
 #[derive(Debug)]
@@ -108,16 +105,8 @@ mod tests {
         let url = serve_once(dir.path());
         let mut accepted = Vec::new();
         for name in ["other.pem", "own.pem"] {
-            let [answer_timeout, silence_max, idle_timeout] = [Duration::from_secs(10); 3];
-            let mut config = HttpConfig {
-                insecure: false,
-                answer_timeout,
-                silence_max,
-                idle_timeout,
-                idle_per_host: 0,
-                tls: Default::default(),
-            };
-            config.tls.ca_file = Some(dir.path().join(name));
+            let (answer_timeout, ca_file) = (Duration::from_secs(10), Some(dir.path().join(name)));
+            let config = HttpConfig { answer_timeout, ca_file, ..HttpConfig::default() };
             let request = http::Request::get(&url).body(String::new().into()).unwrap();
             accepted.push(plain_client(&config).unwrap().execute(request).await.is_ok());
         }

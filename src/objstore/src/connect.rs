@@ -81,9 +81,9 @@ impl OpenBucket {
         Self {
             store,
             id,
-            identified: AtomicBool::new(identified),
+            identified: identified.into(),
             conditional: OnceLock::new(),
-            refuses_conditions: AtomicBool::new(false),
+            refuses_conditions: false.into(),
         }
     }
 
@@ -145,14 +145,7 @@ impl Bucket {
     /// # Errors
     /// Why the bucket is still closed or cannot be written; `access` says which.
     pub async fn connect(&self, how: &ConnectOptions) -> Result<(), ObjstoreError> {
-        let done = match self.access() {
-            BucketAccess::Closed => self.open_store(how).await,
-            _ => Ok(()),
-        };
-        let done = match done {
-            Ok(()) => self.test_writes().await,
-            failed => failed,
-        };
+        let done = self.open_and_test(how).await;
         let is_elsewhere =
             matches!(done, Err(ObjstoreError::Missing { .. } | ObjstoreError::Replaced { .. }));
         self.state.is_elsewhere.store(is_elsewhere, Ordering::Release);
@@ -160,6 +153,13 @@ impl Bucket {
             *self.state.problem.lock() = e.to_string();
         }
         done
+    }
+
+    async fn open_and_test(&self, how: &ConnectOptions) -> Result<(), ObjstoreError> {
+        if self.access() == BucketAccess::Closed {
+            self.open_store(how).await?;
+        }
+        self.test_writes().await
     }
 
     async fn open_store(&self, how: &ConnectOptions) -> Result<(), ObjstoreError> {
@@ -188,18 +188,17 @@ impl Bucket {
         let draft = Self { local_root: None, state: BucketState::new(None, "") };
         let _ = draft.state.open.set(OpenBucket::new(store.clone(), String::new(), false));
         let known = &self.state.known_id;
-        let (id, identified) = match draft.get(&identity_path()).await {
-            Ok(found) => (String::from_utf8_lossy(&found).trim().to_owned(), true),
-            Err(ObjstoreError::NotFound(_)) if !known.is_empty() => {
+        let (id, identified) = match draft.find(&identity_path()).await? {
+            Some(found) => (String::from_utf8_lossy(&found).trim().to_owned(), true),
+            None if !known.is_empty() => {
                 if !self.shares_blocks_with(&draft).await? && draft.list(KOIOS_FOLDER).await?.is_empty() {
                     return Err(self.missing());
                 }
                 // Only the identity was deleted. The test for writing creates it again.
                 (known.clone(), false)
             }
-            Err(ObjstoreError::NotFound(_)) if !how.may_create => return Err(self.missing()),
-            Err(ObjstoreError::NotFound(_)) => self.create_identity(&draft, how.fresh_id).await?,
-            Err(e) => return Err(e),
+            None if !how.may_create => return Err(self.missing()),
+            None => self.create_identity(&draft, how.fresh_id).await?,
         };
         if !known.is_empty() && id != *known && !self.shares_blocks_with(&draft).await? {
             return Err(ObjstoreError::Replaced { path: self.place(), found: id });
@@ -228,10 +227,8 @@ impl Bucket {
                 let there = draft.get(&identity_path()).await?;
                 Ok((String::from_utf8_lossy(&there).trim().to_owned(), true))
             }
-            Err(e) => {
-                if draft.list_blocks().await?.is_empty() {
-                    return Err(e);
-                }
+            Err(e) if draft.list_blocks().await?.is_empty() => Err(e),
+            Err(_) => {
                 let hash = Labels::from_pairs([("place", &*self.place())]).hash64();
                 Ok((BlockId::from_parts(0, u128::from(hash)).to_string(), false))
             }

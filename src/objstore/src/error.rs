@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use koios_model::{ErrorCode, HasErrorCode};
 
-use crate::read_race::NoAnswer;
-
 /// Errors of the objstore crate.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ObjstoreError {
@@ -109,13 +107,9 @@ pub enum ObjstoreError {
 impl ObjstoreError {
     pub(crate) fn store(op: &'static str, path: &object_store::path::Path, e: object_store::Error) -> Self {
         if let object_store::Error::Generic { source, .. } = &e
-            && let Some(NoAnswer { store, seconds }) = source.downcast_ref::<NoAnswer>()
+            && let Some(Self::NoAnswer { store, seconds, .. }) = source.downcast_ref()
         {
-            return ObjstoreError::NoAnswer {
-                path: path.to_string(),
-                store: store.clone(),
-                seconds: *seconds,
-            };
+            return Self::NoAnswer { path: path.to_string(), store: store.clone(), seconds: *seconds };
         }
         match e {
             object_store::Error::NotFound { .. } => ObjstoreError::NotFound(path.to_string()),

@@ -138,16 +138,11 @@ impl FaultyStore {
     /// Applies the faults that can hit any request.
     async fn apply_faults(&self, path: &Path) -> Result<()> {
         self.request_count.fetch_add(1, Ordering::Relaxed);
-        let slow: Vec<(f64, Duration)> = {
-            let memory = self.memory.lock();
-            let slow = |f: &StoreFault| match f {
-                StoreFault::Slow { share, time } => Some((*share, *time)),
-                _ => None,
-            };
-            memory.faults.iter().filter_map(slow).collect()
-        };
-        for (share, time) in slow {
-            if self.chance(share) {
+        let faults = self.memory.lock().faults.clone();
+        for fault in faults {
+            if let StoreFault::Slow { share, time } = fault
+                && self.chance(share)
+            {
                 tokio::time::sleep(time).await;
             }
         }
@@ -159,10 +154,9 @@ impl FaultyStore {
             return Err(failure("no route to the store"));
         }
         if self.hit(|f| if let StoreFault::Errors { share } = f { Some(*share) } else { None }) {
-            Err(failure("503 slow down"))
-        } else {
-            Ok(())
+            return Err(failure("503 slow down"));
         }
+        Ok(())
     }
 
     fn check_write(&self, path: &Path) -> Result<()> {
@@ -328,12 +322,8 @@ impl ObjectStore for FaultyStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bucket::tests::id;
     use crate::{Bucket, ObjstoreError};
-    use koios_model::BlockId;
-
-    fn id(n: u64) -> BlockId {
-        BlockId::from_parts(n, 1)
-    }
 
     async fn bucket(faults: Vec<StoreFault>) -> (Arc<FaultyStore>, Bucket) {
         let faulty = Arc::new(FaultyStore::in_memory(7));

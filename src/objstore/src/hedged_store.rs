@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 
 use crate::config::{BucketConfig, HedgingConfig};
 use crate::error::ObjstoreError;
-use crate::open_store;
-use crate::read_race::{LastHeard, NoAnswer, ReadLatencies, ReadPace, race};
+use crate::open_store::{self, StorePair};
+use crate::read_race::{LastHeard, ReadLatencies, ReadPace, race};
 
 /// Result of a request.
 type Result<T, E = Error> = std::result::Result<T, E>;
@@ -54,59 +54,51 @@ pub(crate) async fn open(
     let provider = &config.provider;
     let stores = open_store::open(provider, may_create).await?;
     if config.hedging.is_none() && provider.http().is_none() {
-        return Ok(stores.0);
+        return Ok(stores.usual);
     }
     let silence_max = provider.http().map_or(SILENCE_MAX, |http| http.silence_max);
-    let clock = SystemClock::shared();
-    Ok(Arc::new(HedgedStore::new(stores, &provider.name(), config.hedging, silence_max, clock)))
+    Ok(Arc::new(HedgedStore::new(stores, &provider.name(), config.hedging, silence_max)))
 }
 
 /// The same store with reads that are repeated when it stays silent.
 pub(crate) fn repeat_reads(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
-    let (name, clock) = (store.to_string(), SystemClock::shared());
-    Arc::new(HedgedStore::new((store.clone(), store), &name, None, SILENCE_MAX, clock))
+    let name = store.to_string();
+    Arc::new(HedgedStore::new(StorePair::same(store), &name, None, SILENCE_MAX))
 }
 
 /// A store that repeats slow reads. Clones share everything.
 #[derive(Clone)]
-pub(crate) struct HedgedStore {
-    shared: Arc<HedgedReads>,
-}
-
-struct HedgedReads {
-    inner: Arc<dyn ObjectStore>,
-    /// The same store through new connections.
-    fresh: Arc<dyn ObjectStore>,
+struct HedgedStore {
+    stores: StorePair,
     name: Arc<str>,
     hedging: Option<HedgingConfig>,
     silence_max: Duration,
-    seen: Mutex<ReadLatencies>,
+    seen: Arc<Mutex<ReadLatencies>>,
     clock: Arc<dyn Clock>,
 }
 
 impl HedgedStore {
-    /// Reads from `inner`, and from `fresh` when that is late. Without `hedging` only silence counts as late. `name`
-    /// is for error messages.
-    pub(crate) fn new(
-        (inner, fresh): (Arc<dyn ObjectStore>, Arc<dyn ObjectStore>),
-        name: &str,
-        hedging: Option<HedgingConfig>,
-        silence_max: Duration,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        let (name, seen) = (Arc::from(name), Mutex::default());
-        Self { shared: Arc::new(HedgedReads { inner, fresh, name, hedging, silence_max, seen, clock }) }
+    /// Without `hedging` only silence counts as late. `name` is for error messages.
+    fn new(stores: StorePair, name: &str, hedging: Option<HedgingConfig>, silence_max: Duration) -> Self {
+        Self {
+            stores,
+            name: name.into(),
+            hedging,
+            silence_max,
+            seen: Arc::default(),
+            clock: SystemClock::shared(),
+        }
     }
-}
 
-impl HedgedReads {
     /// The store for the request with this number.
     fn store(&self, number: usize) -> &Arc<dyn ObjectStore> {
-        if number == 0 { &self.inner } else { &self.fresh }
+        if number == 0 { &self.stores.usual } else { &self.stores.fresh }
     }
 
+    /// `ObjstoreError::store` adds the path.
     fn no_answer(&self, silence: Duration) -> Error {
-        let why = NoAnswer { store: self.name.clone(), seconds: silence.as_secs() };
+        let (store, seconds) = (self.name.clone(), silence.as_secs());
+        let why = ObjstoreError::NoAnswer { path: String::new(), store, seconds };
         Error::Generic { store: "bucket", source: Box::new(why) }
     }
 
@@ -114,9 +106,9 @@ impl HedgedReads {
     async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         pace: ReadPace,
-        ask: impl Fn(usize, LastHeard) -> F,
+        send: impl Fn(usize, LastHeard) -> F,
     ) -> Result<T> {
-        let read = race(&self.clock, pace, || self.seen.lock().try_spend(), ask).await;
+        let read = race(&self.clock, pace, || self.seen.lock().try_spend(), send).await;
         read.map_err(|e| e.unwrap_or_else(|| self.no_answer(pace.silence_max)))
     }
 
@@ -127,7 +119,7 @@ impl HedgedReads {
         loop {
             tokio::time::sleep(self.silence_max).await;
             let pace = ReadPace { early: None, ..self.pace() };
-            if let Err(None) = race(&self.clock, pace, || false, |_, _| self.fresh.head(&path)).await {
+            if let Err(None) = race(&self.clock, pace, || false, |_, _| self.stores.fresh.head(&path)).await {
                 return self.no_answer(pace.silence_max);
             }
         }
@@ -143,7 +135,7 @@ impl HedgedReads {
     }
 
     /// Sends one request, and reads its body unless that is large.
-    async fn get(
+    async fn get_once(
         &self,
         number: usize,
         location: &Path,
@@ -187,26 +179,24 @@ async fn begin_list(mut listed: BoxStream<'static, Result<ObjectMeta>>) -> Resul
 
 impl Debug for HedgedStore {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        Debug::fmt(&self.shared.inner, f)
+        Debug::fmt(&self.stores.usual, f)
     }
 }
 
 impl Display for HedgedStore {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        Display::fmt(&self.shared.inner, f)
+        Display::fmt(&self.stores.usual, f)
     }
 }
 
 #[async_trait]
 impl ObjectStore for HedgedStore {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let reads = &*self.shared;
-        let ask = |number, heard| reads.get(number, location, options.clone(), heard);
-        reads.read(reads.pace(), ask).await
+        self.read(self.pace(), |number, heard| self.get_once(number, location, options.clone(), heard)).await
     }
 
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
-        self.shared.inner.put_opts(location, payload, opts).await
+        self.stores.usual.put_opts(location, payload, opts).await
     }
 
     async fn put_multipart_opts(
@@ -214,20 +204,20 @@ impl ObjectStore for HedgedStore {
         location: &Path,
         opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.shared.inner.put_multipart_opts(location, opts).await
+        self.stores.usual.put_multipart_opts(location, opts).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.shared.inner.delete_stream(locations)
+        self.stores.usual.delete_stream(locations)
     }
 
     /// Repeats the first request of the listing. Later ones only have a limit for silence.
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (reads, prefix) = (self.shared.clone(), prefix.cloned());
+        let (reads, prefix) = (self.clone(), prefix.cloned());
         let all = async move {
             let pace = ReadPace { early: None, ..reads.pace() };
-            let ask = |number, _| begin_list(reads.store(number).list(prefix.as_ref()));
-            let (first, rest) = match reads.read(pace, ask).await {
+            let send = |number, _| begin_list(reads.store(number).list(prefix.as_ref()));
+            let (first, rest) = match reads.read(pace, send).await {
                 Ok(begun) => begun,
                 Err(e) => (Some(Err(e)), stream::empty().boxed()),
             };
@@ -247,19 +237,18 @@ impl ObjectStore for HedgedStore {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let reads = &*self.shared;
-        let usual = reads.pace();
-        let (again, silence_max) = (reads.silence_max, usual.silence_max.saturating_mul(LISTING));
+        let usual = self.pace();
+        let (again, silence_max) = (self.silence_max, usual.silence_max.saturating_mul(LISTING));
         let pace = ReadPace { early: None, again, silence_max, ..usual };
-        let listed = reads.read(pace, |number, _| reads.store(number).list_with_delimiter(prefix));
-        match select(pin!(listed), pin!(reads.until_silent())).await {
+        let listed = self.read(pace, |number, _| self.store(number).list_with_delimiter(prefix));
+        match select(pin!(listed), pin!(self.until_silent())).await {
             Either::Left((listed, _)) => listed,
             Either::Right((silent, _)) => Err(silent),
         }
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.shared.inner.copy_opts(from, to, options).await
+        self.stores.usual.copy_opts(from, to, options).await
     }
 }
 
@@ -275,8 +264,8 @@ mod tests {
         let memory: Arc<dyn ObjectStore> = Arc::new(object_store::memory::InMemory::new());
         let faulty = Arc::new(FaultyStore::new(memory.clone(), 1));
         let silence_max = Duration::from_millis(silence_ms);
-        let stores = (faulty.clone() as _, memory);
-        let hedged = HedgedStore::new(stores, "the store", hedging, silence_max, SystemClock::shared());
+        let stores = StorePair { usual: faulty.clone(), fresh: memory };
+        let hedged = HedgedStore::new(stores, "the store", hedging, silence_max);
         hedged.put(&Path::from("x"), "123456".into()).await.unwrap();
         (faulty, hedged)
     }
@@ -284,8 +273,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_read_is_asked_again_and_not_without_end() {
         let faulty = Arc::new(FaultyStore::in_memory(1));
-        let stores = (faulty.clone() as Arc<dyn ObjectStore>, faulty.clone() as _);
-        let hedged = HedgedStore::new(stores, "s", Some(HEDGING), SILENCE_MAX, SystemClock::shared());
+        let hedged = HedgedStore::new(StorePair::same(faulty.clone()), "s", Some(HEDGING), SILENCE_MAX);
         let path = Path::from("x");
         hedged.put(&path, "1".into()).await.unwrap();
         faulty.set(vec![StoreFault::Slow { share: 1.0, time: Duration::from_millis(2) }]);
@@ -335,9 +323,8 @@ mod tests {
     #[tokio::test]
     async fn a_store_that_stays_silent_is_named() {
         let faulty = Arc::new(FaultyStore::in_memory(1));
-        let stores = (faulty.clone() as Arc<dyn ObjectStore>, faulty.clone() as _);
         let silence_max = Duration::from_millis(200);
-        let hedged = HedgedStore::new(stores, "bucket b at h", None, silence_max, SystemClock::shared());
+        let hedged = HedgedStore::new(StorePair::same(faulty.clone()), "bucket b at h", None, silence_max);
         faulty.set(vec![HANGS]);
         let why = hedged.get(&Path::from("x")).await.unwrap_err().to_string();
         assert!(why.contains("bucket b at h does not answer"), "{why}");

@@ -43,10 +43,8 @@ impl Bucket {
     pub(crate) async fn shares_blocks_with(&self, candidate: &Self) -> Result<bool, ObjstoreError> {
         let known = self.state.known_blocks.lock().clone();
         for id in known {
-            match candidate.get(&format!("{id}/{META}")).await {
-                Ok(_) => return Ok(true),
-                Err(ObjstoreError::NotFound(_)) => {}
-                Err(e) => return Err(e),
+            if candidate.find(&format!("{id}/{META}")).await?.is_some() {
+                return Ok(true);
             }
         }
         Ok(false)
@@ -86,17 +84,16 @@ impl Bucket {
         self.check_writable()?;
         for (name, content) in [(IDENTITY, Some(self.id())), (CLUSTER, cluster)] {
             let (path, Some(content)) = (format!("{KOIOS_FOLDER}/{name}"), content) else { continue };
-            match self.get(&path).await {
-                Ok(there) if renew && there.trim_ascii() == content.as_bytes() => {
+            match self.find(&path).await? {
+                Some(there) if renew && there.trim_ascii() == content.as_bytes() => {
                     self.put(&path, there).await?
                 }
-                Ok(_) => {}
-                Err(ObjstoreError::NotFound(_)) => match self.put_if_absent(&path, content.into()).await {
+                Some(_) => {}
+                None => match self.put_if_absent(&path, content.into()).await {
                     Ok(()) => tracing::info!(object = path, "wrote a deleted object of the bucket again"),
                     Err(ObjstoreError::Exists(_)) => {}
                     Err(e) => return Err(e),
                 },
-                Err(e) => return Err(e),
             }
         }
         Ok(())
@@ -106,12 +103,9 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bucket::tests::{id, open};
     use crate::config::BucketConfig;
     use crate::connect::ConnectOptions;
-
-    fn id(n: u64) -> BlockId {
-        BlockId::from_parts(n, 1)
-    }
 
     /// Opens the bucket in `dir` as a node that knows it under `known_id` with the block `block`.
     async fn reopen(dir: &Path, known_id: &str, block: BlockId) -> Result<Bucket, ObjstoreError> {
@@ -124,7 +118,7 @@ mod tests {
     #[tokio::test]
     async fn an_open_bucket_goes_on_without_its_identity_and_writes_it_again() {
         let dir = tempfile::tempdir().unwrap();
-        let bucket = Bucket::open(&BucketConfig::directory(dir.path()), id(1)).await.unwrap();
+        let bucket = open(dir.path(), 1).await;
         bucket.claim_for_cluster("eu").await.unwrap();
         std::fs::remove_dir_all(dir.path().join(KOIOS_FOLDER)).unwrap();
         bucket.put("x", b"".to_vec()).await.unwrap();
@@ -141,7 +135,7 @@ mod tests {
     #[tokio::test]
     async fn a_bucket_is_known_by_its_blocks() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Bucket::open(&BucketConfig::directory(dir.path()), id(1)).await.unwrap();
+        let first = open(dir.path(), 1).await;
         first.put(&format!("{}/{META}", id(9)), b"{}".to_vec()).await.unwrap();
         let forget = || std::fs::remove_dir_all(dir.path().join(KOIOS_FOLDER)).unwrap();
         forget();
@@ -151,7 +145,7 @@ mod tests {
         assert_eq!(again.get("_koios/bucket-id").await.unwrap(), first.id());
         // A new node comes first and gives the bucket another identity.
         forget();
-        let new = Bucket::open(&BucketConfig::directory(dir.path()), id(2)).await.unwrap();
+        let new = open(dir.path(), 2).await;
         assert_eq!(again.list_blocks().await.unwrap(), [id(9)]);
         assert_eq!(reopen(dir.path(), first.id(), id(9)).await.unwrap().id(), new.id());
         assert!(matches!(reopen(dir.path(), first.id(), id(8)).await, Err(ObjstoreError::Replaced { .. })));

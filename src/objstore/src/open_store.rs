@@ -17,8 +17,20 @@ use crate::config::{AzureConfig, HttpConfig, Provider};
 use crate::error::ObjstoreError;
 use crate::listing_filter::FilteringConnector;
 
-/// A store, and the same store with a client that opens a new connection for each request.
-pub(crate) type StorePair = (Arc<dyn ObjectStore>, Arc<dyn ObjectStore>);
+/// One store with two clients.
+#[derive(Clone)]
+pub(crate) struct StorePair {
+    pub usual: Arc<dyn ObjectStore>,
+    /// Opens a new connection for each request.
+    pub fresh: Arc<dyn ObjectStore>,
+}
+
+impl StorePair {
+    /// For a store without connections.
+    pub fn same(store: Arc<dyn ObjectStore>) -> Self {
+        Self { usual: store.clone(), fresh: store }
+    }
+}
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -31,10 +43,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// What is wrong with the settings or the directory.
 pub(crate) async fn open(provider: &Provider, may_create: bool) -> Result<StorePair, ObjstoreError> {
     match provider {
-        Provider::Filesystem(directory) => {
-            let store = Arc::new(local(directory, may_create)?);
-            Ok((store.clone(), store))
-        }
+        Provider::Filesystem(directory) => Ok(StorePair::same(Arc::new(local(directory, may_create)?))),
         Provider::S3(c) => crate::s3::open(c).await,
         Provider::Gcs(c) => crate::gcs::open(c),
         Provider::Azure(c) => azure(c),
@@ -48,7 +57,7 @@ pub(crate) fn store_pair(
 ) -> Result<StorePair, ObjstoreError> {
     let options = client(http)?;
     let fresh = options.clone().with_pool_max_idle_per_host(0);
-    Ok((build(options).map_err(refused)?, build(fresh).map_err(refused)?))
+    Ok(StorePair { usual: build(options).map_err(refused)?, fresh: build(fresh).map_err(refused)? })
 }
 
 fn local(directory: &FsPath, may_create: bool) -> Result<LocalFileSystem, ObjstoreError> {
@@ -73,7 +82,7 @@ fn azure(c: &AzureConfig) -> Result<StorePair, ObjstoreError> {
         .with_container_name(&c.container)
         .with_endpoint(c.endpoint.clone())
         .with_http_connector(FilteringConnector(c.http.clone()))
-        .with_retry(retry(c.retries_max));
+        .with_retry(retry(&c.http));
     if !c.key.is_empty() {
         b = b.with_access_key(&c.key);
     } else if let Some([tenant, id, secret]) = &c.application {
@@ -96,11 +105,9 @@ pub(crate) fn client(c: &HttpConfig) -> Result<ClientOptions, ObjstoreError> {
         .with_timeout(REQUEST_TIMEOUT.max(c.answer_timeout))
         .with_read_timeout(c.answer_timeout)
         .with_pool_idle_timeout(c.idle_timeout)
-        .with_pool_max_idle_per_host(c.idle_per_host);
-    if c.tls.skip_verify {
-        options = options.with_allow_invalid_certificates(true);
-    }
-    if let Some(file) = &c.tls.ca_file {
+        .with_pool_max_idle_per_host(c.idle_per_host)
+        .with_allow_invalid_certificates(c.skip_verify);
+    if let Some(file) = &c.ca_file {
         let pem = std::fs::read(file).map_err(|e| ObjstoreError::local("read", file, e))?;
         for authority in Certificate::from_pem_bundle(&pem).map_err(refused)? {
             options = options.with_root_certificate(authority);
@@ -109,8 +116,12 @@ pub(crate) fn client(c: &HttpConfig) -> Result<ClientOptions, ObjstoreError> {
     Ok(options)
 }
 
-pub(crate) fn retry(most: usize) -> RetryConfig {
-    RetryConfig { backoff: BackoffConfig::default(), max_retries: most, retry_timeout: RETRY_TIMEOUT }
+pub(crate) fn retry(c: &HttpConfig) -> RetryConfig {
+    RetryConfig {
+        backoff: BackoffConfig::default(),
+        max_retries: c.retries_max,
+        retry_timeout: RETRY_TIMEOUT,
+    }
 }
 
 pub(crate) fn refused(e: object_store::Error) -> ObjstoreError {

@@ -32,16 +32,6 @@ const REPETITIONS: u32 = 4;
 /// Silence is only unusual if it lasts this many times as long as most reads.
 const UNUSUAL: u32 = 4;
 
-/// No request of a read brought any data for too long.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{store} does not answer: no data for {seconds} s")]
-pub(crate) struct NoAnswer {
-    /// Name of the store for users.
-    pub store: Arc<str>,
-    /// Length of the silence.
-    pub seconds: u64,
-}
-
 /// How long recent reads waited for their first byte, and the credit for early requests.
 #[derive(Default)]
 pub(crate) struct ReadLatencies {
@@ -133,7 +123,7 @@ fn is_final(e: &Error) -> bool {
     !matches!(e, Error::Generic { .. } | Error::JoinError { .. })
 }
 
-/// Returns the first response. `ask` sends the request with this number, from 0; `may_hedge` says whether there is
+/// Returns the first response. `send` sends the request with this number, from 0; `may_hedge` says whether there is
 /// credit for an early one.
 ///
 /// # Errors
@@ -142,22 +132,22 @@ pub(crate) async fn race<T, F: Future<Output = Result<T>>>(
     clock: &Arc<dyn Clock>,
     pace: ReadPace,
     may_hedge: impl Fn() -> bool,
-    ask: impl Fn(usize, LastHeard) -> F,
+    send: impl Fn(usize, LastHeard) -> F,
 ) -> Result<T, Option<Error>> {
     let nanos = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
     let heard = LastHeard::new(clock);
     let begun = heard.ns();
-    let mut asked = FuturesUnordered::from_iter([ask(0, heard.clone())]);
+    let mut running = FuturesUnordered::from_iter([send(0, heard.clone())]);
     let (mut sent, mut again, mut is_early) = (1, nanos(pace.again), pace.early.is_some());
     let mut next = begun.saturating_add(pace.early.map_or(again, nanos));
     loop {
         let fails = heard.ns().saturating_add(nanos(pace.silence_max));
-        let may_ask = asked.len() < pace.requests_max;
-        let wake = if may_ask { next.min(fails) } else { fails };
+        let may_send = running.len() < pace.requests_max;
+        let wake = if may_send { next.min(fails) } else { fails };
         let wait = Duration::from_nanos(wake.saturating_sub(clock.mono_ns()));
-        match tokio::time::timeout(wait, asked.next()).await {
+        match tokio::time::timeout(wait, running.next()).await {
             Ok(Some(Ok(response))) => return Ok(response),
-            Ok(Some(Err(e))) if asked.is_empty() || is_final(&e) => return Err(Some(e)),
+            Ok(Some(Err(e))) if running.is_empty() || is_final(&e) => return Err(Some(e)),
             Ok(_) => continue,
             Err(_) => {}
         }
@@ -165,7 +155,7 @@ pub(crate) async fn race<T, F: Future<Output = Result<T>>>(
         if now >= last.saturating_add(nanos(pace.silence_max)) {
             return Err(None);
         }
-        if !may_ask || now < next {
+        if !may_send || now < next {
             continue;
         }
         if last > begun && now < last.saturating_add(again) {
@@ -177,7 +167,7 @@ pub(crate) async fn race<T, F: Future<Output = Result<T>>>(
             next = begun.saturating_add(again);
             continue;
         }
-        asked.push(ask(sent, heard.clone()));
+        running.push(send(sent, heard.clone()));
         sent += 1;
         next = now.max(begun.saturating_add(again)).saturating_add(again);
         again = again.saturating_mul(2);

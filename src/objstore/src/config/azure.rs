@@ -21,8 +21,6 @@ pub struct AzureConfig {
     pub application: Option<[String; 3]>,
     /// Client id of a managed identity.
     pub user_assigned_id: String,
-    /// Number of retries after the first attempt.
-    pub retries_max: usize,
     /// Settings for HTTP requests.
     pub http: HttpConfig,
 }
@@ -89,16 +87,15 @@ pub(super) fn read(
         connection(&connected)?
     };
     let parts = [raw.az_tenant_id, raw.client_id, raw.client_secret];
-    let tries = p.max_tries.or(raw.max_retries).filter(|n| *n > 0).unwrap_or(10);
+    let tries = p.max_tries.or(raw.max_retries);
     Ok(AzureConfig {
-        http: http::read(raw.http_config, endpoint.starts_with("http://"), ignored)?,
+        http: http::read(raw.http_config, endpoint.starts_with("http://"), tries, ignored)?,
         account,
         key,
         container: required("AZURE", "container", raw.container)?,
         endpoint,
         application: parts.iter().all(|p| !p.is_empty()).then_some(parts),
         user_assigned_id: raw.user_assigned_id,
-        retries_max: tries.min(100),
     })
 }
 

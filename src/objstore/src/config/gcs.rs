@@ -16,8 +16,6 @@ pub struct GcsConfig {
     pub service_account: String,
     /// Whether the bucket is public and needs no credentials.
     pub no_auth: bool,
-    /// Number of retries after the first attempt.
-    pub retries_max: usize,
     /// Settings for HTTP requests.
     pub http: HttpConfig,
     pub(crate) environment: StoreEnvironment,
@@ -60,8 +58,7 @@ pub(super) fn read(
         bucket: required("GCS", "bucket", raw.bucket)?,
         service_account: raw.service_account,
         no_auth: raw.no_auth,
-        retries_max: raw.max_retries.filter(|n| *n > 0).unwrap_or(10).min(100),
         environment: StoreEnvironment::read(env),
-        http: http::read(raw.http_config, false, ignored)?,
+        http: http::read(raw.http_config, false, raw.max_retries, ignored)?,
     })
 }

@@ -14,8 +14,8 @@ use crate::hedged_store::SILENCE_MAX;
 /// Stands for a timeout of 0, which means none in Go. Ten years; timers overflow with `Duration::MAX`.
 const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// The supported part of `http_config`.
-#[derive(Clone, Debug, PartialEq)]
+/// Settings for requests: the supported part of `http_config`, and the number of retries.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct HttpConfig {
     /// Whether to use HTTP without TLS.
     pub insecure: bool,
@@ -27,13 +27,8 @@ pub struct HttpConfig {
     pub idle_timeout: Duration,
     /// Maximum number of idle connections per host.
     pub idle_per_host: usize,
-    /// TLS settings.
-    pub tls: StoreTlsConfig,
-}
-
-/// How to verify the server's certificate.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct StoreTlsConfig {
+    /// Number of retries after the first attempt.
+    pub retries_max: usize,
     /// Additional certificate authorities, PEM.
     pub ca_file: Option<PathBuf>,
     /// Whether to accept any certificate.
@@ -69,6 +64,7 @@ struct RawTls {
 pub(super) fn read(
     raw: RawHttp,
     insecure: bool,
+    retries: Option<usize>,
     ignored: &mut Vec<String>,
 ) -> Result<HttpConfig, ObjstoreError> {
     let duration = |name: &str, value: &Option<Value>, default: u64| {
@@ -85,11 +81,8 @@ pub(super) fn read(
     let tls = raw.tls_config;
     if !tls.cert_file.is_empty() || !tls.key_file.is_empty() || !tls.server_name.is_empty() {
         let cause = "client certificates and server_name are not supported for object stores";
-        return Err(config_error(
-            " in http_config.tls_config",
-            cause,
-            "use access keys; for a private CA set `ca_file`",
-        ));
+        let fix = "use access keys; for a private CA set `ca_file`";
+        return Err(config_error(" in http_config.tls_config", cause, fix));
     }
     record_ignored(
         ignored,
@@ -101,19 +94,15 @@ pub(super) fn read(
             ("http_config.disable_compression", raw.disable_compression.is_some()),
         ],
     );
+    let header_timeout = |default| duration("response_header_timeout", &raw.response_header_timeout, default);
     Ok(HttpConfig {
         insecure,
-        answer_timeout: duration("response_header_timeout", &raw.response_header_timeout, 120)?,
-        silence_max: duration(
-            "response_header_timeout",
-            &raw.response_header_timeout,
-            SILENCE_MAX.as_secs(),
-        )?,
+        answer_timeout: header_timeout(120)?,
+        silence_max: header_timeout(SILENCE_MAX.as_secs())?,
         idle_timeout: duration("idle_conn_timeout", &raw.idle_conn_timeout, 90)?,
         idle_per_host: raw.max_idle_conns_per_host.filter(|n| *n > 0).unwrap_or(100) as usize,
-        tls: StoreTlsConfig {
-            ca_file: (!tls.ca_file.is_empty()).then(|| tls.ca_file.into()),
-            skip_verify: raw.insecure_skip_verify || tls.insecure_skip_verify,
-        },
+        retries_max: retries.filter(|n| *n > 0).unwrap_or(10).min(100),
+        ca_file: (!tls.ca_file.is_empty()).then(|| tls.ca_file.into()),
+        skip_verify: raw.insecure_skip_verify || tls.insecure_skip_verify,
     })
 }

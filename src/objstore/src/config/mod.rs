@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 pub use azure::AzureConfig;
 pub use gcs::GcsConfig;
-pub use http::{HttpConfig, StoreTlsConfig};
+pub use http::HttpConfig;
 pub use s3::{Encryption, S3Config};
 
 use crate::error::ObjstoreError;
@@ -90,23 +90,17 @@ struct Raw {
     hedging_config: Option<RawHedging>,
 }
 
+impl HedgingConfig {
+    const DEFAULT: Self = Self { up_to: 3, quantile: 0.9 };
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawHedging {
     #[serde(default)]
     enabled: bool,
-    #[serde(default = "three")]
-    up_to: u32,
-    #[serde(default = "ninety")]
-    quantile: f64,
-}
-
-fn three() -> u32 {
-    3
-}
-
-fn ninety() -> f64 {
-    0.9
+    up_to: Option<u32>,
+    quantile: Option<f64>,
 }
 
 #[derive(Deserialize)]
@@ -123,12 +117,8 @@ const KINDS: &str = "use FILESYSTEM, S3, GCS or AZURE";
 impl BucketConfig {
     /// Configuration of a local directory.
     pub fn directory(path: impl Into<PathBuf>) -> Self {
-        Self {
-            provider: Provider::Filesystem(path.into()),
-            prefix: String::new(),
-            hedging: None,
-            ignored: Vec::new(),
-        }
+        let provider = Provider::Filesystem(path.into());
+        Self { provider, prefix: String::new(), hedging: None, ignored: Vec::new() }
     }
 
     /// Where the store is, without `prefix` and without secrets: an absolute path or a URL. Equal for configurations of
@@ -172,11 +162,8 @@ impl BucketConfig {
         let raw: Raw = serde_saphyr::from_str(yaml).map_err(|e| {
             let place =
                 e.location().map(|l| format!(" line {} column {}", l.line(), l.column())).unwrap_or_default();
-            config_error(
-                &place,
-                &e.without_snippet().to_string(),
-                "write `type: FILESYSTEM` and `config: {directory: /path}`",
-            )
+            let fix = "write `type: FILESYSTEM` and `config: {directory: /path}`";
+            config_error(&place, &e.without_snippet().to_string(), fix)
         })?;
         let mut ignored = Vec::new();
         let provider = match raw.kind.to_ascii_uppercase().as_str() {
@@ -190,37 +177,29 @@ impl BucketConfig {
             "AZURE" => Provider::Azure(Box::new(azure::read(raw.config, &mut ignored)?)),
             kind if OTHERS.contains(&kind) => {
                 let cause = format!("type {kind} is known but not supported by this version");
-                return Err(config_error(
-                    "",
-                    &cause,
-                    "most object stores also support the S3 API: use type S3 with their endpoint",
-                ));
+                let fix = "most object stores also support the S3 API: use type S3 with their endpoint";
+                return Err(config_error("", &cause, fix));
             }
             kind => return Err(config_error("", &format!("unknown type {kind:?}"), KINDS)),
         };
-        let is_asked_for = raw.hedging_config.is_some() || matches!(provider, Provider::Filesystem(_));
-        let hedging = if is_asked_for {
-            hedging(raw.hedging_config)?
-        } else {
-            Some(HedgingConfig { up_to: three(), quantile: ninety() })
+        let hedging = match raw.hedging_config {
+            Some(written) => hedging(written)?,
+            None => provider.http().map(|_| HedgingConfig::DEFAULT),
         };
-        Ok(Self {
-            provider,
-            prefix: raw.prefix.unwrap_or_default().trim_matches('/').to_owned(),
-            hedging,
-            ignored,
-        })
+        let prefix = raw.prefix.unwrap_or_default().trim_matches('/').to_owned();
+        Ok(Self { provider, prefix, hedging, ignored })
     }
 }
 
-fn hedging(raw: Option<RawHedging>) -> Result<Option<HedgingConfig>, ObjstoreError> {
-    let Some(raw) = raw.filter(|h| h.enabled) else { return Ok(None) };
-    let inside = raw.quantile > 0.0 && raw.quantile < 1.0;
-    if !inside || !(2..=10).contains(&raw.up_to) {
+fn hedging(raw: RawHedging) -> Result<Option<HedgingConfig>, ObjstoreError> {
+    let up_to = raw.up_to.unwrap_or(HedgingConfig::DEFAULT.up_to);
+    let quantile = raw.quantile.unwrap_or(HedgingConfig::DEFAULT.quantile);
+    let is_in_range = quantile > 0.0 && quantile < 1.0 && (2..=10).contains(&up_to);
+    if raw.enabled && !is_in_range {
         let fix = "use a quantile between 0 and 1 and up_to from 2 to 10";
         return Err(config_error("", "hedging_config is out of range", fix));
     }
-    Ok(Some(HedgingConfig { up_to: raw.up_to, quantile: raw.quantile }))
+    Ok(raw.enabled.then_some(HedgingConfig { up_to, quantile }))
 }
 
 /// Replaces `$(NAME)` by the variable's value, as Thanos does in this file. One in a comment need not be set.
@@ -256,13 +235,8 @@ pub fn expand(yaml: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<String
 fn section<T: DeserializeOwned>(kind: &str, config: Option<serde_json::Value>) -> Result<T, ObjstoreError> {
     let mut config = config.filter(|c| !c.is_null()).unwrap_or_else(|| serde_json::json!({}));
     without_nulls(&mut config);
-    serde_json::from_value(config).map_err(|e| {
-        config_error(
-            &format!(" in the {kind} section"),
-            &e.to_string(),
-            "see Thanos' documentation of this type",
-        )
-    })
+    let (place, fix) = (format!(" in the {kind} section"), "see Thanos' documentation of this type");
+    serde_json::from_value(config).map_err(|e| config_error(&place, &e.to_string(), fix))
 }
 
 /// Removes keys without a value, because Go's YAML reader ignores them.

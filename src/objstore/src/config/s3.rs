@@ -30,8 +30,6 @@ pub struct S3Config {
     pub content_md5: bool,
     /// URL at which a web identity is exchanged for credentials; empty for that of Amazon.
     pub sts_endpoint: String,
-    /// Number of retries after the first attempt.
-    pub retries_max: usize,
     /// Settings for HTTP requests.
     pub http: HttpConfig,
     pub(crate) environment: StoreEnvironment,
@@ -98,28 +96,21 @@ pub(super) fn read(
     ignored: &mut Vec<String>,
 ) -> Result<S3Config, ObjstoreError> {
     let raw: Raw = section("S3", config)?;
-    let unsupported = [
-        ("signature_version2", raw.signature_version2, "use a store with signature version 4"),
-        ("put_user_metadata", !raw.put_user_metadata.is_empty(), "leave it out"),
-        (
-            "list_objects_version: v1",
-            raw.list_objects_version == "v1",
-            "use an object store that supports ListObjectsV2",
-        ),
-        ("kms_encryption_context", !raw.sse_config.kms_encryption_context.is_empty(), "leave it out"),
-    ];
-    for (name, given, fix) in unsupported {
-        if given {
-            return Err(config_error(" in the S3 section", &format!("{name} is not supported"), fix));
-        }
-    }
-    if raw.endpoint.contains("://") {
+    let unsupported = |name: &str, fix| Err(invalid(&format!("{name} is not supported"), fix));
+    if raw.signature_version2 {
+        return unsupported("signature_version2", "use a store with signature version 4");
+    } else if !raw.put_user_metadata.is_empty() {
+        return unsupported("put_user_metadata", "leave it out");
+    } else if raw.list_objects_version == "v1" {
+        return unsupported("list_objects_version: v1", "use an object store that supports ListObjectsV2");
+    } else if !raw.sse_config.kms_encryption_context.is_empty() {
+        return unsupported("kms_encryption_context", "leave it out");
+    } else if raw.endpoint.contains("://") {
         let fix = "write host or host:port, and `insecure: true` for plain HTTP";
-        return Err(config_error(" in the S3 section", "the endpoint has a scheme", fix));
-    }
-    if raw.access_key.is_empty() != raw.secret_key.is_empty() {
+        return Err(invalid("the endpoint has a scheme", fix));
+    } else if raw.access_key.is_empty() != raw.secret_key.is_empty() {
         let fix = "give both, or neither to take them from the environment";
-        return Err(config_error(" in the S3 section", "one of access_key and secret_key is missing", fix));
+        return Err(invalid("one of access_key and secret_key is missing", fix));
     }
     record_ignored(
         ignored,
@@ -143,10 +134,13 @@ pub(super) fn read(
         encryption: encryption(raw.sse_config)?,
         content_md5: raw.send_content_md5.unwrap_or(true),
         sts_endpoint: raw.sts_endpoint,
-        retries_max: raw.max_retries.filter(|n| *n > 0).unwrap_or(10).min(100),
         environment: StoreEnvironment::read(env),
-        http: http::read(raw.http_config, raw.insecure, ignored)?,
+        http: http::read(raw.http_config, raw.insecure, raw.max_retries, ignored)?,
     })
+}
+
+fn invalid(cause: &str, fix: &str) -> ObjstoreError {
+    config_error(" in the S3 section", cause, fix)
 }
 
 fn lookup(kind: &str) -> Result<Option<bool>, ObjstoreError> {
@@ -154,9 +148,8 @@ fn lookup(kind: &str) -> Result<Option<bool>, ObjstoreError> {
         "" | "auto" => Ok(None),
         "virtual-hosted" => Ok(Some(true)),
         "path" => Ok(Some(false)),
-        other => {
-            let cause = format!("unknown bucket_lookup_type {other:?}");
-            Err(config_error(" in the S3 section", &cause, "use auto, virtual-hosted or path"))
+        _ => {
+            Err(invalid(&format!("unknown bucket_lookup_type {kind:?}"), "use auto, virtual-hosted or path"))
         }
     }
 }
@@ -169,9 +162,6 @@ fn encryption(raw: RawEncryption) -> Result<Encryption, ObjstoreError> {
         "SSE-C" => {
             Ok(Encryption::Customer(required("SSE-C", "sse_config.encryption_key", raw.encryption_key)?))
         }
-        other => {
-            let cause = format!("unknown sse_config type {other:?}");
-            Err(config_error(" in the S3 section", &cause, "use SSE-S3, SSE-KMS or SSE-C"))
-        }
+        other => Err(invalid(&format!("unknown sse_config type {other:?}"), "use SSE-S3, SSE-KMS or SSE-C")),
     }
 }

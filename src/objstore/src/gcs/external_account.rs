@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http::Request;
+use koios_client::credentials::CredentialCache;
 use koios_client::google::{ExternalAccount, TokenTransport, TransportError};
-use koios_model::{Clock, SystemClock};
+use koios_model::SystemClock;
 use object_store::CredentialProvider;
 use object_store::client::HttpClient;
 use object_store::gcp::GcpCredential;
@@ -23,9 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct AccountTokens {
     account: ExternalAccount,
     client: HttpClient,
-    clock: Arc<dyn Clock>,
-    /// The token, and when to renew it, in monotonic nanoseconds.
-    token: tokio::sync::Mutex<Option<(Arc<GcpCredential>, u64)>>,
+    /// Locked during a renewal, so that concurrent requests share it.
+    token: tokio::sync::Mutex<CredentialCache<String>>,
 }
 
 impl std::fmt::Debug for AccountTokens {
@@ -49,7 +49,7 @@ impl AccountTokens {
             .map_err(|e| config_error(" in the external_account of GCS", &e.to_string(), fix))?;
         // The URLs of the file state their schemes; identity providers on the same machine have no TLS.
         let client = plain_client(&HttpConfig { insecure: true, ..http.clone() })?;
-        Ok(Some(Self { account, client, clock: SystemClock::shared(), token: Default::default() }))
+        Ok(Some(Self { account, client, token: CredentialCache::new(SystemClock::shared()).into() }))
     }
 }
 
@@ -72,14 +72,8 @@ impl CredentialProvider for AccountTokens {
     type Credential = GcpCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
-        let mut kept = self.token.lock().await;
-        let now_ns = self.clock.mono_ns();
-        if let Some((token, _)) = kept.as_ref().filter(|(_, renew_ns)| now_ns < *renew_ns) {
-            return Ok(token.clone());
-        }
+        let bearer = self.token.lock().await.get_or(self.account.token(self)).await;
         let failed = |source| object_store::Error::Generic { store: "GCS external_account", source };
-        let (bearer, lifetime_s) = self.account.token(self).await.map_err(|e| failed(e.into()))?;
-        let renew_ns = now_ns.saturating_add(lifetime_s.saturating_mul(1_000_000_000) / 2);
-        Ok(kept.insert((Arc::new(GcpCredential { bearer }), renew_ns)).0.clone())
+        Ok(Arc::new(GcpCredential { bearer: bearer.map_err(|e| failed(e.into()))? }))
     }
 }

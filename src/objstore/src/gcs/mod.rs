@@ -27,7 +27,7 @@ pub(crate) fn open(c: &GcsConfig) -> Result<StorePair, ObjstoreError> {
         .with_bucket_name(&c.bucket)
         .with_skip_signature(c.no_auth)
         .with_http_connector(FilteringConnector(c.http.clone()))
-        .with_retry(retry(c.retries_max));
+        .with_retry(retry(&c.http));
     // The configuration has no key for another address.
     let base_url = c.environment.get("GOOGLE_BASE_URL");
     if let Some(url) = base_url {

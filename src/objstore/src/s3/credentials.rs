@@ -44,7 +44,7 @@ pub(super) fn provider(c: &S3Config) -> Result<AwsCredentialProvider, ObjstoreEr
         .with_bucket_name(&c.bucket)
         .with_region(assumed_region(c))
         .with_client_options(client(&c.http)?)
-        .with_retry(retry(c.retries_max));
+        .with_retry(retry(&c.http));
     let sts = Some(("aws_endpoint_url_sts".to_owned(), &*c.sts_endpoint)).filter(|(_, url)| !url.is_empty());
     for (key, value) in env.options(&AWS_ROLE).chain(sts) {
         builder = builder.with_config(key.parse().map_err(refused)?, value);

@@ -66,7 +66,7 @@ pub(super) async fn region(c: &S3Config, keys: &AwsCredentialProvider) -> Result
     if let Some(region) = stated_region(c) {
         return Ok(region.to_owned());
     }
-    let named = ask_region(c, keys).await.map_err(|e| ObjstoreError::Store {
+    let named = request_region(c, keys).await.map_err(|e| ObjstoreError::Store {
         op: "get the region of",
         path: format!("bucket {} at {}", c.bucket, c.endpoint),
         detail: e.to_string(),
@@ -75,7 +75,7 @@ pub(super) async fn region(c: &S3Config, keys: &AwsCredentialProvider) -> Result
 }
 
 /// Sends GetBucketLocation. Most refusals name the region too.
-async fn ask_region(c: &S3Config, keys: &AwsCredentialProvider) -> Result<Option<String>, RequestError> {
+async fn request_region(c: &S3Config, keys: &AwsCredentialProvider) -> Result<Option<String>, RequestError> {
     let url = match endpoint(c, assumed_region(c)) {
         (url, true) => format!("{url}/?location="),
         (url, false) => format!("{url}/{}?location=", c.bucket),

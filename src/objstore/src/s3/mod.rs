@@ -24,7 +24,7 @@ const CUSTOMER_KEY_BYTES: usize = 32;
 /// # Errors
 /// What is wrong with the settings, or why the store did not name the region.
 pub(crate) async fn open(c: &S3Config) -> Result<StorePair, ObjstoreError> {
-    let builder = AmazonS3Builder::new().with_bucket_name(&c.bucket).with_retry(retry(c.retries_max));
+    let builder = AmazonS3Builder::new().with_bucket_name(&c.bucket).with_retry(retry(&c.http));
     let builder = match &c.encryption {
         Encryption::Bucket => builder,
         Encryption::S3 => builder.with_config("server_side_encryption".parse().map_err(refused)?, "AES256"),
@@ -34,17 +34,13 @@ pub(crate) async fn open(c: &S3Config) -> Result<StorePair, ObjstoreError> {
     let credentials = credentials::provider(c)?;
     let region = location::region(c, &credentials).await?;
     let (endpoint, virtual_hosted) = location::endpoint(c, &region);
+    let connector = S3Connector { http: c.http.clone(), credentials, region, content_md5: c.content_md5 };
     let builder = builder
         .with_endpoint(endpoint)
         .with_virtual_hosted_style_request(virtual_hosted)
-        .with_region(&region)
-        .with_credentials(credentials.clone())
-        .with_http_connector(S3Connector {
-            http: c.http.clone(),
-            credentials,
-            region,
-            content_md5: c.content_md5,
-        });
+        .with_region(&connector.region)
+        .with_credentials(connector.credentials.clone())
+        .with_http_connector(connector);
     store_pair(&c.http, |options| Ok(Arc::new(builder.clone().with_client_options(options).build()?)))
 }
 

@@ -42,10 +42,8 @@ pub(super) struct S3Connector {
 
 impl HttpConnector for S3Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(S3Requests {
-            settings: self.clone(),
-            inner: FilteringConnector(self.http.clone()).connect(options)?,
-        }))
+        let inner = FilteringConnector(self.http.clone()).connect(options)?;
+        Ok(HttpClient::new(S3Requests { settings: self.clone(), inner }))
     }
 }
 
