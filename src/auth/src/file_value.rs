@@ -53,11 +53,11 @@ pub struct FileReader {
 }
 
 impl FileReader {
-    /// The text of a file, or `None` if it does not exist.
+    /// The text of a file.
     ///
     /// # Errors
     /// The path and the cause.
-    pub fn optional(&mut self, path: &Path) -> Result<Option<String>, FileError> {
+    pub fn text(&mut self, path: &Path) -> Result<String, FileError> {
         self.seen.push((path.to_owned(), stamp(path)));
         let mut bytes = Vec::new();
         let mut read = || std::fs::File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut bytes);
@@ -69,22 +69,22 @@ impl FileReader {
         let text = match size {
             Ok(size) if size as u64 > FILE_MAX => return Err(FileError::TooLarge(path.to_owned())),
             Ok(_) => koios_model::decode_text(bytes),
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+                return Err(FileError::Missing(path.into()));
+            }
             Err(e) => {
                 // The cause may pass without a change of the file, as a lack of file descriptors does.
                 self.seen.push((path.to_owned(), None));
                 Err(e.into())
             }
         };
-        text.map(Some).map_err(|e| FileError::Unreadable(path.to_owned(), e))
+        text.map_err(|e| FileError::Unreadable(path.to_owned(), e))
     }
 
-    /// The text of a file.
-    ///
-    /// # Errors
-    /// The path and the cause.
-    pub fn text(&mut self, path: &Path) -> Result<String, FileError> {
-        self.optional(path)?.ok_or_else(|| FileError::Missing(path.to_owned()))
+    /// As `text`, but a file that does not exist counts as empty.
+    pub fn text_or_empty(&mut self, path: &Path) -> Result<String, FileError> {
+        self.text(path)
+            .or_else(|e| if matches!(e, FileError::Missing(_)) { Ok(String::new()) } else { Err(e) })
     }
 
     pub(crate) fn secret(&mut self, source: &SecretSource) -> Result<String, FileError> {
@@ -95,41 +95,39 @@ impl FileReader {
     }
 }
 
-type Loader<T> = Box<dyn Fn(&mut FileReader) -> Result<T, String> + Send + Sync>;
+type Loader<T, E> = Box<dyn Fn(&mut FileReader) -> Result<T, E> + Send + Sync>;
 
-/// A value that is loaded again when one of its files has changed.
-pub struct FileValue<T> {
-    load: Loader<T>,
-    state: Mutex<State<T>>,
+/// A value that is loaded again when one of its files has changed. Loading fails with `E`.
+pub struct FileValue<T, E> {
+    load: Loader<T, E>,
+    state: Mutex<State<T, E>>,
 }
 
-struct State<T> {
+struct State<T, E> {
     files: FileReader,
-    latest: Result<Arc<T>, String>,
+    latest: Result<Arc<T>, Arc<E>>,
     last_good: Option<Arc<T>>,
 }
 
-impl<T> FileValue<T> {
+impl<T, E> FileValue<T, E> {
     /// Loads the value for the first time.
-    pub fn new(load: impl Fn(&mut FileReader) -> Result<T, String> + Send + Sync + 'static) -> Self {
+    pub fn new(load: impl Fn(&mut FileReader) -> Result<T, E> + Send + Sync + 'static) -> Self {
         let mut files = FileReader::default();
-        let latest = load(&mut files).map(Arc::new);
-        Self {
-            load: Box::new(load),
-            state: Mutex::new(State { files, last_good: latest.clone().ok(), latest }),
-        }
+        let latest = load(&mut files).map(Arc::new).map_err(Arc::new);
+        let state = State { files, last_good: latest.clone().ok(), latest };
+        Self { load: Box::new(load), state: Mutex::new(state) }
     }
 
     /// The value of the files as they are now.
     ///
     /// # Errors
     /// Why they are invalid.
-    pub fn current(&self) -> Result<Arc<T>, String> {
+    pub fn current(&self) -> Result<Arc<T>, Arc<E>> {
         let state = &mut *self.state.lock();
         if state.files.seen.iter().any(|(path, seen)| stamp(path) != *seen) {
             let before = state.files.seen.drain(..).filter(|(_, seen)| seen.is_none_or(|s| s.1 > 0));
             state.files.had_content = before.map(|(path, _)| path).collect();
-            state.latest = (self.load)(&mut state.files).map(Arc::new);
+            state.latest = (self.load)(&mut state.files).map(Arc::new).map_err(Arc::new);
             state.last_good = state.latest.clone().ok().or(state.last_good.take());
         }
         state.latest.clone()

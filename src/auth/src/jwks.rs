@@ -43,7 +43,7 @@ struct Fetched {
 
 pub(crate) struct ProviderKeys {
     config: OidcConfig,
-    file: Option<FileValue<Vec<SigningKey>>>,
+    file: Option<FileValue<Vec<SigningKey>, String>>,
     client: HttpClient,
     clock: Arc<dyn Clock>,
     fetched: Mutex<Fetched>,
@@ -64,8 +64,8 @@ impl ProviderKeys {
 
     /// Why the last attempt to read the keys failed.
     pub(crate) fn problem(&self) -> Option<String> {
-        let why =
-            self.file.as_ref().map_or_else(|| self.fetched.lock().error.clone(), |file| file.current().err());
+        let of_file = self.file.as_ref().and_then(|file| file.current().err());
+        let why = of_file.map(Arc::unwrap_or_clone).or_else(|| self.fetched.lock().error.clone());
         why.map(|why| format!("keys of the identity provider: {why}"))
     }
 
@@ -129,11 +129,8 @@ impl ProviderKeys {
         let url = document["jwks_uri"]
             .as_str()
             .filter(|url| url.starts_with("https:") || issuer.starts_with("http:"));
-        parse(
-            &self
-                .get(url.ok_or("its discovery document has no `jwks_uri` with HTTPS. Set `jwks_url`")?)
-                .await?,
-        )
+        let url = url.ok_or("its discovery document has no `jwks_uri` with HTTPS. Set `jwks_url`")?;
+        parse(&self.get(url).await?)
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {

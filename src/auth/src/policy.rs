@@ -16,12 +16,20 @@ use crate::principal::Principal;
 /// Tokens are checked fast, so short ones could be guessed.
 const TOKEN_CHARS_MIN: usize = 16;
 
+fn token_digest(token: &str) -> Result<Digest, String> {
+    if token.len() < TOKEN_CHARS_MIN || token.contains('\n') {
+        let fix = "Make one with `openssl rand -hex 32`";
+        return Err(format!("it must be one line of at least {TOKEN_CHARS_MIN} characters. {fix}"));
+    }
+    Ok(digest(&SHA256, token.as_bytes()))
+}
+
 /// The tokens, identity provider and roles of one configuration.
 pub struct AccessPolicy {
     /// As it was read.
     pub config: AccessConfig,
     /// Positions in `config.principals`, with the digests of their tokens.
-    tokens: Vec<(usize, FileValue<Digest>)>,
+    tokens: Vec<(usize, FileValue<Digest, String>)>,
     oidc: Option<Arc<Oidc>>,
 }
 
@@ -30,17 +38,10 @@ impl AccessPolicy {
     pub fn new(config: AccessConfig, clock: &Arc<dyn Clock>) -> Self {
         let tokens = config.principals.iter().enumerate().filter_map(|(at, principal)| {
             let Credential::Token(source) = principal.credential.clone() else { return None };
-            let token = FileValue::new(move |files| match files.secret(&source)?.trim() {
-                token if token.len() >= TOKEN_CHARS_MIN && !token.contains('\n') => Ok(digest(&SHA256, token.as_bytes())),
-                _ => Err(format!("it must be one line of at least {TOKEN_CHARS_MIN} characters. Make one with `openssl rand -hex 32`")),
-            });
-            Some((at, token))
+            Some((at, FileValue::new(move |files| token_digest(files.secret(&source)?.trim()))))
         });
-        Self {
-            tokens: tokens.collect(),
-            oidc: config.oidc.clone().map(|c| Arc::new(Oidc::new(c, clock.clone()))),
-            config,
-        }
+        let oidc = config.oidc.clone().map(|c| Arc::new(Oidc::new(c, clock.clone())));
+        Self { tokens: tokens.collect(), oidc, config }
     }
 
     /// Keeps the keys that `earlier` has fetched, if the identity provider is the same.
@@ -60,11 +61,8 @@ impl AccessPolicy {
     /// Reads changed files again. Returns why some cannot be used.
     pub fn check_files(&self) -> Vec<String> {
         let tokens = self.tokens.iter().filter_map(|(at, token)| {
-            Some(format!(
-                "token of principal {:?}: {}",
-                self.config.principals[*at].name,
-                token.current().err()?
-            ))
+            let why = token.current().err()?;
+            Some(format!("token of principal {:?}: {why}", self.config.principals[*at].name))
         });
         tokens.chain(self.oidc.iter().filter_map(|oidc| oidc.keys.problem())).collect()
     }
@@ -93,10 +91,7 @@ impl AccessPolicy {
     pub(crate) fn of_certificate(&self, certificate: &Certificate) -> Principal {
         let names = certificate.identities();
         // Without a name, a browser whose certificate no entry names is asked for a password.
-        self.find(
-            "",
-            |credential| matches!(credential, Credential::CertificateName(name) if names.contains(name)),
-        )
+        self.find("", |c| matches!(c, Credential::CertificateName(name) if names.contains(name)))
     }
 
     pub(crate) async fn of_token(&self, token: &str) -> Result<Principal, Refusal> {

@@ -7,17 +7,40 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_config::{ConfigErrors, SecretSource, ServerTlsConfig, WebConfig};
-use koios_tls::{KeyedChain, ServerTls};
+use koios_config::{ConfigError, ConfigErrors, SecretSource, ServerTlsConfig, WebConfig};
+use koios_tls::{KeyedChain, ServerTls, TlsError};
 
-use crate::file_value::{FileReader, FileValue};
+use crate::file_value::{FileError, FileReader, FileValue};
+
+/// Why the settings of a server cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum WebFileError {
+    /// A file cannot be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The mistakes of the file, without its lines: if it does not parse, nobody knows which have keys and hashes.
+    #[error("{}", Vec::from_iter(.0.iter().map(ConfigError::summary)).join("\n"))]
+    Invalid(#[from] ConfigErrors),
+    /// The certificate and the key at these places cannot be used.
+    #[error("certificate {0} with key {1}: {2}")]
+    KeyPair(String, String, #[source] TlsError),
+    /// The CA at this place has no certificate.
+    #[error("client CA {0}: no CERTIFICATE in PEM format")]
+    ClientCa(String),
+    /// The TLS settings are incomplete or contradict each other.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The file no longer turns TLS on.
+    #[error("`tls_server_config` was removed, but TLS stays on until a restart")]
+    TlsRemoved,
+}
 
 /// The web configuration and its TLS settings, which follow their files.
 pub struct WebFile {
     /// For each request.
-    pub config: FileValue<WebConfig>,
+    pub config: FileValue<WebConfig, WebFileError>,
     /// For each connection. `None` for plain HTTP.
-    pub tls: FileValue<Option<Arc<ServerTls>>>,
+    pub tls: FileValue<Option<Arc<ServerTls>>, WebFileError>,
 }
 
 impl WebFile {
@@ -25,18 +48,13 @@ impl WebFile {
     ///
     /// # Errors
     /// All mistakes of the file, or the first certificate or key that cannot be used.
-    pub fn open(path: &Path) -> Result<Self, String> {
+    pub fn open(path: &Path) -> Result<Self, Arc<WebFileError>> {
         let path = path.to_owned();
-        let read = move |files: &mut FileReader| {
+        let read = move |files: &mut FileReader| -> Result<_, WebFileError> {
             if path.as_os_str().is_empty() {
-                Ok(WebConfig::default())
-            } else {
-                // Without the lines of the file: if it does not parse, nobody knows which have keys and hashes.
-                WebConfig::parse(&files.text(&path)?, &path.to_string_lossy()).map_err(|errors| {
-                    Vec::from_iter(errors.0.into_iter().map(|error| ConfigErrors(vec![error]).summary()))
-                        .join("\n")
-                })
+                return Ok(WebConfig::default());
             }
+            Ok(WebConfig::parse(&files.text(&path)?, &path.to_string_lossy())?)
         };
         let (config, was_on) = (FileValue::new(read.clone()), AtomicBool::new(false));
         let tls = FileValue::new(move |files| {
@@ -44,7 +62,7 @@ impl WebFile {
             let protocols: &[&str] = if config.http2 { &["h2", "http/1.1"] } else { &["http/1.1"] };
             let tls = config.tls.map(|tls| server_tls(&tls, protocols, files).map(Arc::new)).transpose()?;
             if was_on.fetch_or(tls.is_some(), Ordering::Relaxed) && tls.is_none() {
-                return Err("`tls_server_config` was removed, but TLS stays on until a restart".to_owned());
+                return Err(WebFileError::TlsRemoved);
             }
             Ok(tls)
         });
@@ -72,16 +90,16 @@ pub fn server_tls(
     settings: &ServerTlsConfig,
     protocols: &[&str],
     files: &mut FileReader,
-) -> Result<ServerTls, String> {
-    let (cert, key) =
-        settings.cert.as_ref().zip(settings.key.as_ref()).ok_or("TLS needs a certificate and its key")?;
+) -> Result<ServerTls, WebFileError> {
+    let pair = settings.cert.as_ref().zip(settings.key.as_ref());
+    let (cert, key) = pair.ok_or(TlsError::Unusable("TLS needs a certificate and its key"))?;
     let own = KeyedChain::parse(&files.secret(cert)?, &files.secret(key)?)
-        .map_err(|why| format!("certificate {} with key {}: {why}", shown(cert), shown(key)))?;
+        .map_err(|why| WebFileError::KeyPair(shown(cert), shown(key), why))?;
     let client_cas = match &settings.client_ca {
         Some(ca) => koios_tls::certificates(files.secret(ca)?.as_bytes())
             .ok()
             .filter(|all| !all.is_empty())
-            .ok_or_else(|| format!("client CA {}: no CERTIFICATE in PEM format", shown(ca)))?,
+            .ok_or_else(|| WebFileError::ClientCa(shown(ca)))?,
         None if settings.client_auth.is_some_and(|a| a.is_verified) => {
             rustls_native_certs::load_native_certs().certs
         }

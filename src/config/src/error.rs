@@ -63,6 +63,11 @@ impl ConfigError {
     pub fn id(&self) -> String {
         format!("E{}", self.number)
     }
+
+    /// Place, cause and fix in one line.
+    pub fn summary(&self) -> String {
+        format!("{}: {} [{}]; fix: {}", self.place, self.cause, self.id(), self.fix)
+    }
 }
 
 impl fmt::Display for ConfigError {
@@ -123,12 +128,11 @@ impl ConfigErrors {
 
     /// One line for logs and for the reload endpoint: the first error and the number of further errors.
     pub fn summary(&self) -> String {
-        let Some(first) = self.0.first() else { return String::new() };
-        let more = match self.0.len() {
-            1 => String::new(),
-            n => format!(" (and {} more)", n - 1),
-        };
-        format!("{}: {} [{}]; fix: {}{more}", first.place, first.cause, first.id(), first.fix)
+        match &self.0[..] {
+            [] => String::new(),
+            [only] => only.summary(),
+            [first, more @ ..] => format!("{} (and {} more)", first.summary(), more.len()),
+        }
     }
 }
 

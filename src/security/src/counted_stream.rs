@@ -1,15 +1,15 @@
 //! Counts the bytes on connections that peers open to this node.
 
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::open_connections::ConnectionGuard;
+use crate::tagged_stream::{StreamTag, TaggedStream};
+
+/// Reads and writes up to this size may be HTTP/2 pings, which do not count as use. Bytes.
+const PING_MAX: usize = 64;
 
 /// Bytes between this node and the peers that sent requests to it. Each connection is counted only on the
 /// side that accepted it, so the sum over all nodes is the total traffic between them.
@@ -22,71 +22,27 @@ pub struct PeerBytes {
 }
 
 /// A connection that counts its bytes.
-pub struct CountedStream {
-    /// The socket.
-    pub stream: TcpStream,
-    /// The counters of all connections.
-    pub bytes: Arc<PeerBytes>,
-    /// Says when the connection was last used.
-    pub guard: ConnectionGuard,
-}
+pub type CountedStream = TaggedStream<ByteCounter, TcpStream>;
 
-/// Reads and writes up to this size may be HTTP/2 pings, which do not count as use. Bytes.
-const PING_MAX: usize = 64;
-
-impl AsyncRead for CountedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        let more = buf.filled().len() - before;
-        self.bytes.received.fetch_add(more as u64, Ordering::Relaxed);
-        if more > PING_MAX {
-            self.guard.touch();
-        }
-        read
-    }
+/// Counts the bytes of one connection, and records when it was last used.
+pub struct ByteCounter {
+    bytes: Arc<PeerBytes>,
+    guard: ConnectionGuard,
 }
 
 impl CountedStream {
-    fn wrote(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(n)) = &written {
-            self.bytes.sent.fetch_add(*n as u64, Ordering::Relaxed);
-            if *n > PING_MAX {
-                self.guard.touch();
-            }
-        }
-        written
+    /// Adds the bytes of `stream` to those of all connections.
+    pub fn new(stream: TcpStream, guard: ConnectionGuard, bytes: Arc<PeerBytes>) -> Self {
+        Self { stream, tag: ByteCounter { bytes, guard } }
     }
 }
 
-impl AsyncWrite for CountedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.wrote(written)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.wrote(written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+impl StreamTag for ByteCounter {
+    fn count(&self, received: usize, sent: usize) {
+        self.bytes.received.fetch_add(received as u64, Ordering::Relaxed);
+        self.bytes.sent.fetch_add(sent as u64, Ordering::Relaxed);
+        if received + sent > PING_MAX {
+            self.guard.touch();
+        }
     }
 }

@@ -5,7 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use koios_tls::NodeName;
+use koios_auth::file_value::FileError;
+use koios_tls::{NodeName, TlsError};
 
 use crate::certificates::explain;
 use crate::peers::NO_CERTIFICATE;
@@ -16,7 +17,13 @@ type Cause = Box<dyn Error + Send + Sync>;
 /// The errors of this crate. The texts are for operators.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
-    /// A file, key or certificate cannot be read or made.
+    /// A file cannot be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A key or certificate cannot be read or made.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// Another setting or message cannot be used.
     #[error(transparent)]
     Unusable(Cause),
     /// The flag, section of the configuration or path, and what is wrong there.

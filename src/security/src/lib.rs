@@ -72,7 +72,7 @@ pub struct NodeSecurity {
     pub peers: Arc<PeerSecurity>,
     web: WebFile,
     refusals: RefusalLog,
-    grpc_tls: Option<FileValue<ServerTls>>,
+    grpc_tls: Option<FileValue<ServerTls, SecurityError>>,
     access: ArcSwapOption<AccessPolicy>,
     authenticator: Authenticator,
     rate_limiter: RateLimiter,
@@ -94,21 +94,13 @@ impl NodeSecurity {
     pub fn open(setup: SecuritySetup<'_>) -> Result<Arc<Self>, SecurityError> {
         let SecuritySetup { args, config, name, ring, clock, .. } = setup;
         let grpc_tls = args.grpc_tls().map(|tls| {
-            FileValue::new(move |files| {
-                server_tls(&tls, &["h2"], files).map_err(|why| format!("--grpc-server-tls-*: {why}"))
-            })
+            let in_flags = |why| SecurityError::in_setting("--grpc-server-tls-*", why);
+            FileValue::new(move |files| server_tls(&tls, &["h2"], files).map_err(in_flags))
         });
         grpc_tls.as_ref().map(FileValue::current).transpose().map_err(SecurityError::unusable)?;
-        let open = |(dir, source)| {
-            NodeCertificates::open(
-                name,
-                dir,
-                source,
-                setup.static_peers.to_vec(),
-                ring.clone(),
-                clock.clone(),
-            )
-        };
+        let peers = setup.static_peers.to_vec();
+        let open =
+            |(dir, source)| NodeCertificates::open(name, dir, source, peers, ring.clone(), clock.clone());
         let certificates = args.certificate_directory(setup.storage).map(open).transpose()?;
         let security = Self {
             web: WebFile::open(args.web_config_file())
@@ -154,13 +146,12 @@ impl NodeSecurity {
     /// Puts the policies in force. What they demand and the node cannot do fails from now on.
     pub fn apply(&self, config: &Config) {
         let section = &config.koios.security;
-        match self.access.load_full().filter(|policy| Some(&policy.config) == section.access.as_ref()) {
-            Some(unchanged) => drop(unchanged.check_files()),
-            None => {
-                let earlier = self.access.load_full();
-                let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
-                self.access.store(policy.map(|policy| Arc::new(policy.with_keys_of(earlier.as_deref()))));
-            }
+        let earlier = self.access.load_full();
+        if let Some(unchanged) = earlier.as_ref().filter(|p| Some(&p.config) == section.access.as_ref()) {
+            unchanged.check_files();
+        } else {
+            let policy = section.access.clone().map(|access| AccessPolicy::new(access, &self.clock));
+            self.access.store(policy.map(|policy| Arc::new(policy.with_keys_of(earlier.as_deref()))));
         }
         self.peers.set_policy(section.zones.clone());
     }

@@ -33,21 +33,15 @@ pub fn fetcher(
         let node =
             view.members.values().filter(|m| Some(m.record.http) == address).max_by_key(|m| m.is_alive());
         let node = node.filter(|m| m.record.protection != Protection::default())?.clone();
-        if node.name == view.me {
-            let calls = calls.clone();
-            let fetch = async move {
-                calls.call::<Metrics>(&()).await.map(|text| text.0).map_err(|e| e.to_string().into())
-            };
-            return Some(fetch.boxed());
-        }
-        let peers = peers.clone();
+        let (calls, peers) = (calls.clone(), peers.clone());
         let timeout = Duration::from_millis(target.timeout_ms.unsigned_abs());
         let fetch = async move {
-            peers
-                .call::<Metrics>(&node, &(), timeout)
-                .await
-                .map(|text| text.0)
-                .map_err(|e| e.to_string().into())
+            let text = if node.name == view.me {
+                calls.call::<Metrics>(&()).await.map_err(|e| e.to_string())?
+            } else {
+                peers.call::<Metrics>(&node, &(), timeout).await.map_err(|e| e.to_string())?
+            };
+            Ok(text.0)
         };
         Some(fetch.boxed())
     })

@@ -56,12 +56,8 @@ impl NodeSecurity {
     fn export(&self, e: &mut MetricWriter) {
         for ((port, reason), count) in self.refusals.counts.lock().iter() {
             let help = "Refused connections and requests.";
-            e.counter(
-                "koios_security_refusals_total",
-                help,
-                &[("port", *port), ("reason", *reason)],
-                *count as f64,
-            );
+            let labels = [("port", *port), ("reason", *reason)];
+            e.counter("koios_security_refusals_total", help, &labels, *count as f64);
         }
         for (usage, certificate) in self.certificates() {
             let help = "When a certificate in use expires.";
@@ -83,14 +79,12 @@ impl NodeSecurity {
             let protection = self.protection();
             gossip.update_record(|record| record.protection = protection);
             let faults = self.faults();
-            problems.set(
-                "security",
-                faults.first().map(|fault| Problem {
-                    is_failing: false,
-                    cause: fault.clone(),
-                    advice: format!("see security on /cluster of {}", gossip.view().me),
-                }),
-            );
+            let problem = |fault: &String| Problem {
+                is_failing: false,
+                cause: fault.clone(),
+                advice: format!("see security on /cluster of {}", gossip.view().me),
+            };
+            problems.set("security", faults.first().map(problem));
             let all = [faults, self.warnings()].concat();
             let new =
                 all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));
@@ -151,7 +145,7 @@ impl NodeSecurity {
     fn faults(&self) -> Vec<String> {
         let mut all =
             Vec::from_iter(self.web.tls.current().err().map(|why| format!("--web.config.file: {why}")));
-        all.extend(self.grpc_tls.as_ref().and_then(|tls| tls.current().err()));
+        all.extend(self.grpc_tls.as_ref().and_then(|tls| Some(tls.current().err()?.to_string())));
         all.extend(self.access.load().iter().flat_map(|policy| policy.check_files()));
         match &self.peers.certificates {
             Some(certificates) => all.extend(certificates.problem()),
@@ -196,13 +190,10 @@ impl NodeSecurity {
             self.grpc_tls.iter().filter_map(|tls| tls.last_good()).flat_map(|tls| tls.warnings.clone()),
         );
         let web = self.web.config.last_good().unwrap_or_default();
-        for principal in self.access.load().iter().flat_map(|policy| &policy.config.principals) {
-            if matches!(&principal.credential, Credential::User(user) if web.users.iter().all(|u| u.0 != *user))
-            {
-                all.push(format!(
-                    "principal {:?} cannot log in: add its user to --web.config.file",
-                    principal.name
-                ));
+        let is_unknown = |user: &String| web.users.iter().all(|(known, _)| known != user);
+        for p in self.access.load().iter().flat_map(|policy| &policy.config.principals) {
+            if matches!(&p.credential, Credential::User(user) if is_unknown(user)) {
+                all.push(format!("principal {:?} cannot log in: add its user to --web.config.file", p.name));
             }
         }
         if self.peers.policy.load().as_ref().is_some_and(|policy| policy.permissive) {
@@ -215,12 +206,8 @@ impl NodeSecurity {
     fn report(&self) -> Value {
         let own = self.protection();
         let on = |is_on: bool| if is_on { "on" } else { "off" };
-        let mut lines = vec![format!(
-            "HTTPS {}, logins {}, roles {}",
-            on(own.has_https),
-            on(own.has_logins),
-            on(own.has_roles)
-        )];
+        let [https, logins, roles] = [own.has_https, own.has_logins, own.has_roles].map(on);
+        let mut lines = vec![format!("HTTPS {https}, logins {logins}, roles {roles}")];
         let certificates = Value::from_iter(self.certificates().into_iter().map(|(usage, c)| {
             let end = rfc3339(c.not_after * 1000);
             lines.push(format!("{usage} certificate: from {:?}, valid until {end}", c.issuer));

@@ -12,23 +12,26 @@ use tonic::transport::server::Connected;
 pub const TLS_HANDSHAKE: u8 = 22;
 
 /// What is known of a connection.
-pub trait StreamTag: Clone + Unpin {
+pub trait StreamTag: Unpin {
     /// Whether the connection must not be used any more.
     fn is_closed(&self) -> bool {
         false
     }
+
+    /// Called after each read and write, with its number of bytes.
+    fn count(&self, _received: usize, _sent: usize) {}
 }
 
 /// A stream that fails once its tag says that the connection is closed.
-pub struct TaggedStream<T> {
-    /// The connection after its handshake.
-    pub stream: Box<dyn ByteStream>,
+pub struct TaggedStream<T, S = Box<dyn ByteStream>> {
+    /// The connection.
+    pub stream: S,
     /// What requests know of the connection.
     pub tag: T,
 }
 
-impl<T: StreamTag> TaggedStream<T> {
-    fn open(&mut self) -> io::Result<Pin<&mut Box<dyn ByteStream>>> {
+impl<T: StreamTag, S: Unpin> TaggedStream<T, S> {
+    fn open(&mut self) -> io::Result<Pin<&mut S>> {
         if self.tag.is_closed() {
             Err(io::Error::other("the certificates or the zone policy no longer allow this connection"))
         } else {
@@ -37,7 +40,7 @@ impl<T: StreamTag> TaggedStream<T> {
     }
 }
 
-impl<T: StreamTag + Send + Sync + 'static> Connected for TaggedStream<T> {
+impl<T: StreamTag + Clone + Send + Sync + 'static> Connected for TaggedStream<T> {
     type ConnectInfo = T;
 
     fn connect_info(&self) -> T {
@@ -45,23 +48,28 @@ impl<T: StreamTag + Send + Sync + 'static> Connected for TaggedStream<T> {
     }
 }
 
-impl<T: StreamTag> AsyncRead for TaggedStream<T> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().open()?.poll_read(cx, buf)
+impl<T: StreamTag, S: AsyncRead + Unpin> AsyncRead for TaggedStream<T, S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        self.open()?.poll_read(cx, buf).map_ok(|()| self.tag.count(buf.filled().len() - before, 0))
     }
 }
 
-impl<T: StreamTag> AsyncWrite for TaggedStream<T> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().open()?.poll_write(cx, buf)
+impl<T: StreamTag, S: AsyncWrite + Unpin> AsyncWrite for TaggedStream<T, S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.open()?.poll_write(cx, buf).map(|sent| sent.inspect(|n| self.tag.count(0, *n)))
     }
 
     fn poll_write_vectored(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().open()?.poll_write_vectored(cx, bufs)
+        self.open()?.poll_write_vectored(cx, bufs).map(|sent| sent.inspect(|n| self.tag.count(0, *n)))
     }
 
     fn is_write_vectored(&self) -> bool {

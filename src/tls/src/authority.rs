@@ -151,13 +151,8 @@ mod tests {
         let name = NodeName { cluster: ca.cluster.clone(), zone: "a".into(), node: node.into() };
         let (key, public) = generate_key().unwrap();
         let pem = ca.issue(&name, &["h.example".into(), "::1".into()], &public, DAY..100 * DAY).unwrap();
-        NodeTls::new(
-            KeyedChain::parse(&pem, &key).unwrap(),
-            &ca.pem,
-            "",
-            Revocations::parse(revoked).unwrap(),
-        )
-        .unwrap()
+        let own = KeyedChain::parse(&pem, &key).unwrap();
+        NodeTls::new(own, &ca.pem, "", Revocations::parse(revoked).unwrap()).unwrap()
     }
 
     #[test]

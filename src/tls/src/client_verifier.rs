@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use koios_config::ClientAuth;
+use rustls::CertificateError::{Expired, NotValidYet, UnknownIssuer};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
@@ -34,12 +35,10 @@ impl ClientVerifier {
     pub(crate) fn new(trusted: Vec<CertificateDer<'static>>, auth: ClientAuth) -> Self {
         let anchors = trusted.iter().filter_map(|der| webpki::anchor_from_trusted_cert(der).ok());
         let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
+        let parsed = trusted.into_iter().filter_map(|der| Certificate::parse(&der).map(|c| (der, c)));
         Self {
             hints,
-            trusted: trusted
-                .into_iter()
-                .filter_map(|der| Certificate::parse(&der).map(|c| (der, c)))
-                .collect(),
+            trusted: parsed.collect(),
             allowed_names: None,
             revocation_lists: Vec::new(),
             auth,
@@ -49,16 +48,14 @@ impl ClientVerifier {
 
     fn verify_chain(
         &self,
-        (der, leaf): (&CertificateDer<'_>, &Certificate),
+        der: &CertificateDer<'_>,
+        leaf: &Certificate,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         let now_s = now.as_secs() as i64;
         if !leaf.is_valid_at(now_s) {
-            let is_early = now_s < leaf.not_before;
-            return Err(
-                if is_early { CertificateError::NotValidYet } else { CertificateError::Expired }.into()
-            );
+            return Err(if now_s < leaf.not_before { NotValidYet } else { Expired }.into());
         }
         let is_trusted = self.trusted.iter().any(|(trusted, _)| trusted[..] == der[..]);
         let mut issuers =
@@ -69,11 +66,7 @@ impl ClientVerifier {
             let named =
                 Vec::from_iter(named.filter(|a| a.signature_alg_id()[..] == leaf.signature_algorithm[..]));
             let is_signed = issuers.any(|(_, ca)| has_signed(ca, &named, &leaf.signed_part, &leaf.signature));
-            return if is_trusted || is_signed {
-                Ok(())
-            } else {
-                Err(CertificateError::UnknownIssuer.into())
-            };
+            return if is_trusted || is_signed { Ok(()) } else { Err(UnknownIssuer.into()) };
         }
         let anchors =
             Vec::from_iter(issuers.filter_map(|(der, _)| webpki::anchor_from_trusted_cert(der).ok()));
@@ -91,7 +84,7 @@ impl ClientVerifier {
                 Ok(()) => return Ok(()),
                 Err(webpki::Error::UnknownIssuer) if is_trusted => return Ok(()),
                 Err(webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) => {
-                    CertificateError::UnknownIssuer
+                    UnknownIssuer
                 }
                 Err(webpki::Error::CertRevoked) => CertificateError::Revoked,
                 Err(other) => CertificateError::Other(OtherError(Arc::new(other))),
@@ -132,7 +125,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let leaf = parse(der)?;
         if self.auth.is_verified {
-            self.verify_chain((der, &leaf), intermediates, now)?;
+            self.verify_chain(der, &leaf, intermediates, now)?;
         }
         match &self.allowed_names {
             Some(allowed) if !leaf.names.iter().any(|name| allowed.contains(name)) => {

@@ -44,9 +44,7 @@ impl Revocations {
                 ["serial", hex] if hex.chars().all(|c| c.is_ascii_hexdigit() || c == ':') => {
                     all.insert(serial(hex))
                 }
-                _ => {
-                    return Err(TlsError::RevocationLine(number));
-                }
+                _ => return Err(TlsError::RevocationLine(number)),
             };
         }
         Ok(Self(all))
@@ -112,14 +110,8 @@ impl NodeTls {
         forbid_resumption(&mut server);
         server.alpn_protocols.push(NODE_PROTOCOL.to_vec());
         client.alpn_protocols.push(NODE_PROTOCOL.to_vec());
-        Ok(Self {
-            server: server.into(),
-            client: client.into(),
-            certificate: own.leaf,
-            chain,
-            verifier,
-            revoked,
-        })
+        let (server, client) = (Arc::new(server), Arc::new(client));
+        Ok(Self { server, client, certificate: own.leaf, chain, verifier, revoked })
     }
 
     /// The certificate of a chain that is acceptable at this time, in seconds.

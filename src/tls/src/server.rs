@@ -139,9 +139,7 @@ fn provider(settings: &ServerTlsConfig, missing: &mut Vec<String>) -> Result<Cry
             Some(suite) => chosen.cipher_suites.push(*suite),
             None if TLS13_SUITES.contains(&name.as_str()) => {}
             None if MISSING_SUITES.contains(&name.as_str()) => missing.push(name.clone()),
-            None => {
-                return Err(TlsError::UnknownCipher(name.clone()));
-            }
+            None => return Err(TlsError::UnknownCipher(name.clone())),
         }
     }
     if !settings.curves.is_empty() {

@@ -186,7 +186,7 @@ async fn accept<F: Future<Output = ()> + Send>(
             let mut first = [0];
             let peeked = tokio::time::timeout(timeout, stream.peek(&mut first)).await;
             if matches!(peeked, Ok(Ok(n)) if n > 0) && stream.set_nodelay(true).is_ok() {
-                pass_on(CountedStream { stream, guard, bytes }, first[0]).await;
+                pass_on(CountedStream::new(stream, guard, bytes), first[0]).await;
             }
         });
     }

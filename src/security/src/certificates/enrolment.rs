@@ -43,7 +43,7 @@ type Signed = (String, String);
 impl NodeCertificates {
     /// A request and its private key.
     fn request(&self) -> Result<(CertificateRequest, String), SecurityError> {
-        let (key, public_key) = koios_tls::generate_key().map_err(SecurityError::unusable)?;
+        let (key, public_key) = koios_tls::generate_key()?;
         let fresh = self.valid().ok().filter(|c| self.now_s() < c.not_before.midpoint(c.not_after));
         let NodeName { node, zone, .. } = self.name.clone();
         Ok((CertificateRequest { node, zone, public_key, has_one_from: fresh.map(|c| c.issuer) }, key))
@@ -55,15 +55,14 @@ impl NodeCertificates {
         check_name("node name", &name.node)
             .and(check_name("zone", &name.zone))
             .map_err(SecurityError::unusable)?;
-        if Revocations::parse(&trust.revoked).map_err(SecurityError::unusable)?.has_node(&name.node) {
+        if Revocations::parse(&trust.revoked)?.has_node(&name.node) {
             return Err(SecurityError::Revoked(name.node));
         }
         if request.has_one_from.as_ref() == Some(&authority.certificate.common_name) {
             return Ok((trust, None));
         }
-        let certificate = authority
-            .issue(&name, &[], &request.public_key, self.now_s()..self.now_s() + VALIDITY_S)
-            .map_err(SecurityError::unusable)?;
+        let certificate =
+            authority.issue(&name, &[], &request.public_key, self.now_s()..self.now_s() + VALIDITY_S)?;
         tracing::info!(to = name.node, zone = name.zone, "certificate issued");
         Ok((trust, Some(certificate)))
     }

@@ -37,25 +37,16 @@ const LAYOUTS: [[&str; 3]; 3] = [
 /// Reads the directory of a node.
 pub(super) fn read_node(dir: &Path, files: &mut FileReader) -> Result<NodeTls, SecurityError> {
     let layout = LAYOUTS.iter().find(|names| dir.join(names[0]).exists()).unwrap_or(&LAYOUTS[0]);
-    let [chain, key, cas] = layout.map(|name| read(files, &dir.join(name)));
-    let [crls, revoked] = [CRLS, REVOKED].map(|name| read_or_empty(files, &dir.join(name)));
-    let own = KeyedChain::parse(&chain?, &key?).map_err(|e| SecurityError::in_path(dir, e))?;
-    let (cas, crls) = (cas?, crls?);
-    let revoked = Revocations::parse(&revoked?).map_err(|e| SecurityError::in_path(dir, e))?;
-    NodeTls::new(own, &cas, &crls, revoked).map_err(|e| SecurityError::in_path(dir, e))
-}
-
-fn read(files: &mut FileReader, path: &Path) -> Result<String, SecurityError> {
-    files.text(path).map_err(SecurityError::unusable)
-}
-
-fn read_or_empty(files: &mut FileReader, path: &Path) -> Result<String, SecurityError> {
-    files.optional(path).map(Option::unwrap_or_default).map_err(SecurityError::unusable)
+    let [chain, key, cas] = layout.map(|name| files.text(&dir.join(name)));
+    let [crls, revoked] = [CRLS, REVOKED].map(|name| files.text_or_empty(&dir.join(name)));
+    let in_dir = |e| SecurityError::in_path(dir, e);
+    let own = KeyedChain::parse(&chain?, &key?).map_err(in_dir)?;
+    NodeTls::new(own, &cas?, &crls?, Revocations::parse(&revoked?).map_err(in_dir)?).map_err(in_dir)
 }
 
 /// Reads join tokens, one on each line. The first one is sent, and all are accepted.
 pub(super) fn read_tokens(path: &Path) -> Result<Vec<KeyRing>, SecurityError> {
-    let text = read(&mut FileReader::default(), path)?;
+    let text = FileReader::default().text(path)?;
     let tokens =
         Vec::from_iter(text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')));
     if tokens.is_empty() || tokens.iter().any(|token| token.len() < SECRET_CHARS_MIN) {
@@ -77,9 +68,9 @@ pub struct Trust {
 /// Reads the directory of a CA.
 pub fn read_authority(dir: &Path) -> Result<(Authority, Trust), SecurityError> {
     let mut files = FileReader::default();
-    let (key, cas) = (read(&mut files, &dir.join(CA_KEY))?, read(&mut files, &dir.join(CAS))?);
+    let (key, cas) = (files.text(&dir.join(CA_KEY))?, files.text(&dir.join(CAS))?);
     let authority = Authority::open(&cas, &key).map_err(|e| SecurityError::in_path(dir, e))?;
-    Ok((authority, Trust { cas, revoked: read_or_empty(&mut files, &dir.join(REVOKED))? }))
+    Ok((authority, Trust { cas, revoked: files.text_or_empty(&dir.join(REVOKED))? }))
 }
 
 /// Updates the directory of a node. `own` is a new certificate and its key.
@@ -93,8 +84,8 @@ pub fn write_node(dir: &Path, trust: &Trust, own: Option<(String, String)>) -> R
 
 /// The list only grows, so an outdated copy of the CA's directory takes no revocation back.
 pub fn add_revoked(dir: &Path, lines: &str) -> Result<(), SecurityError> {
-    let known = read_or_empty(&mut FileReader::default(), &dir.join(REVOKED))?;
-    let all = Revocations::parse(&format!("{known}\n{lines}")).map_err(SecurityError::unusable)?;
+    let known = FileReader::default().text_or_empty(&dir.join(REVOKED))?;
+    let all = Revocations::parse(&format!("{known}\n{lines}"))?;
     write(dir, REVOKED, &all.text())
 }
 

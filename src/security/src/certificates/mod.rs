@@ -40,7 +40,7 @@ pub(crate) struct NodeCertificates {
     /// What the certificate must name.
     pub name: NodeName,
     /// The content of the directory.
-    pub files: FileValue<NodeTls>,
+    pub files: FileValue<NodeTls, SecurityError>,
     dir: PathBuf,
     source: Source,
     static_peers: Vec<String>,
@@ -69,8 +69,7 @@ impl NodeCertificates {
         let this = Self {
             files: FileValue::new(move |reader| {
                 let tls = files::read_node(&watched, reader)?;
-                check_name(&tls.certificate, &expected)?;
-                Ok(tls)
+                check_name(&tls.certificate, &expected).map(|()| tls)
             }),
             name,
             dir,

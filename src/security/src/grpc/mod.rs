@@ -107,16 +107,13 @@ impl NodeSecurity {
         GrpcConnection { addresses, client }: &GrpcConnection,
     ) -> Result<Principal, Status> {
         let rule = Rule::of_grpc(path);
-        let as_node = match matches!(client, GrpcClient::Node(_)) || !self.peers.requires_certificates() {
-            true if !self.admits_node_at(addresses.remote_addr.map(|address| address.ip())) => {
-                Err(Status::unauthenticated(
-                    "this node has logins and no cluster secret, so it admits no new nodes",
-                ))
-            }
-            true => peer_auth::verify(&self.peers.ring, self.clock.now_ms(), metadata),
-            false => {
-                Err(Status::unauthenticated("this node accepts only peers with a certificate of the cluster"))
-            }
+        let as_node = if !matches!(client, GrpcClient::Node(_)) && self.peers.requires_certificates() {
+            Err(Status::unauthenticated("this node accepts only peers with a certificate of the cluster"))
+        } else if !self.admits_node_at(addresses.remote_addr.map(|address| address.ip())) {
+            let why = "this node has logins and no cluster secret, so it admits no new nodes";
+            Err(Status::unauthenticated(why))
+        } else {
+            peer_auth::verify(&self.peers.ring, self.clock.now_ms(), metadata)
         };
         let refusal = match as_node {
             Ok(()) => return Ok(Principal { is_node: true, ..Principal::unrestricted("") }),

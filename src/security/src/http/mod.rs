@@ -65,21 +65,16 @@ async fn refusal(
             tls.client_allowed_sans.as_ref().is_none_or(|all| names.iter().any(|n| all.contains(n)))
         };
         if tls.verifies_all_clients() && !certificate.is_some_and(|c| is_allowed(&c.names)) {
-            return Some(
-                HttpResponse::Forbidden()
-                    .force_close()
-                    .body("Forbidden: an allowed client certificate is needed\n"),
-            );
+            let why = "Forbidden: an allowed client certificate is needed\n";
+            return Some(HttpResponse::Forbidden().force_close().body(why));
         }
     }
     if config.rate_limit.is_some_and(|limit| !security.rate_limiter.allows(limit)) {
         security.refusals.count("http", "rate_limit");
         return Some(text(StatusCode::TOO_MANY_REQUESTS, ""));
     }
-    let sent = Credentials {
-        authorization: request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes),
-        certificate,
-    };
+    let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
+    let sent = Credentials { authorization, certificate };
     let policy = security.policy();
     let principal = match &policy {
         Ok(policy) => security.authenticator.identify(sent, config, policy.as_deref()).await,
@@ -103,10 +98,8 @@ pub async fn authorize(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let under_policy = request.extensions().get::<UnderPolicy>().copied();
-    match under_policy
-        .and_then(|policy| denial(&security, policy, &request))
-        .or_else(|| other_origin(&request, under_policy.is_some()))
-    {
+    let denied = under_policy.and_then(|policy| denial(&security, policy, &request));
+    match denied.or_else(|| other_origin(&request, under_policy.is_some())) {
         Some(response) => Ok(request.into_response(response)),
         None => Ok(next.call(request).await?.map_into_boxed_body()),
     }

@@ -27,6 +27,7 @@ pub struct CertifiedPeer {
 }
 
 /// One connection.
+#[derive(Default)]
 pub struct Link {
     /// The address that this node has called. `None` if the peer has called.
     pub called: Option<SocketAddr>,
@@ -56,12 +57,7 @@ pub struct Links(Mutex<Vec<Weak<Link>>>);
 impl Links {
     /// A link that is listed until it is dropped.
     pub fn add(&self, called: Option<SocketAddr>, peer: Option<CertifiedPeer>) -> Arc<Link> {
-        let link = Arc::new(Link {
-            called,
-            peer,
-            outdated_at_ns: OnceLock::new(),
-            is_closed: AtomicBool::new(false),
-        });
+        let link = Arc::new(Link { called, peer, ..Link::default() });
         self.0.lock().push(Arc::downgrade(&link));
         link
     }

@@ -71,21 +71,18 @@ impl PeerSecurity {
 
     /// Whether connections without certificates are refused.
     pub fn requires_certificates(&self) -> bool {
-        self.policy
-            .load()
-            .as_ref()
-            .is_some_and(|p| p.needs_certificate() || (self.certificates.is_some() && !p.permissive))
+        let requires =
+            |p: &ZonePolicy| p.needs_certificate() || (self.certificates.is_some() && !p.permissive);
+        self.policy.load().as_deref().is_some_and(requires)
     }
 
     fn handshake(&self) -> io::Result<PeerHandshake<'_>> {
         let certificates = self.certificates.as_ref().ok_or_else(|| io::Error::other(NO_CERTIFICATE))?;
+        let tls = certificates.files.last_good();
         Ok(PeerHandshake {
             name: &certificates.name,
             ring: &self.ring,
-            tls: certificates
-                .files
-                .last_good()
-                .ok_or_else(|| io::Error::other("this node waits for its certificate"))?,
+            tls: tls.ok_or_else(|| io::Error::other("this node waits for its certificate"))?,
             policy: self.policy.load_full().unwrap_or_default(),
             now_s: self.clock.now_ms() / 1000,
         })
@@ -101,11 +98,8 @@ impl PeerSecurity {
 
     async fn call(&self, dialer: &Dialer) -> io::Result<Box<dyn ByteStream>> {
         let handshake = self.handshake()?;
-        let called = tokio::time::timeout(
-            HANDSHAKE_TIMEOUT,
-            handshake.call(dialer.dial().await?, dialer.address.ip()),
-        )
-        .await?;
+        let call = handshake.call(dialer.dial().await?, dialer.address.ip());
+        let called = tokio::time::timeout(HANDSHAKE_TIMEOUT, call).await?;
         let mut failures = self.failures.lock();
         if failures.len() >= FAILURES_MAX {
             failures.clear();
