@@ -150,12 +150,8 @@ mod tests {
         }
         let file = PathBuf::from("/nowhere/client.yml");
         let args = SidecarArgs { prometheus_http_client_file: Some(file), ..SidecarArgs::default() };
-        assert!(
-            args.http_client(&"http://h".parse().unwrap())
-                .unwrap_err()
-                .to_string()
-                .contains("/nowhere/client.yml")
-        );
+        let why = args.http_client(&"http://h".parse().unwrap()).unwrap_err().to_string();
+        assert!(why.contains("/nowhere/client.yml"));
     }
 
     #[test]

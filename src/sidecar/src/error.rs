@@ -10,7 +10,7 @@ pub enum SidecarError {
     /// `--prometheus.url` is not the URL of a host.
     #[error("--prometheus.url: {url:?}: {source}. Write http://HOST:PORT")]
     Url {
-        /// The value of the flag.
+        /// The value of the flag, without a password.
         url: String,
         /// What is wrong with the URL.
         source: Box<dyn std::error::Error + Send + Sync>,

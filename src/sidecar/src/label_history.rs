@@ -92,45 +92,35 @@ mod tests {
     }
 
     fn history(current: &str, blocks: &[(i64, i64, &str)]) -> LabelHistory {
-        LabelHistory::new(
-            site(current),
-            blocks.iter().map(|(from, to, name)| (*from, *to, site(name))).collect(),
-        )
+        let blocks = blocks.iter().map(|(from, to, name)| (*from, *to, site(name)));
+        LabelHistory::new(site(current), blocks.collect())
     }
 
-    fn spans(history: &LabelHistory, mint: i64, maxt: i64) -> Vec<(String, i64, i64)> {
-        history
-            .spans(mint, maxt)
-            .iter()
-            .map(|s| (s.labels.value("site").to_owned(), s.mint, s.maxt))
-            .collect()
-    }
-
-    fn span(name: &str, mint: i64, maxt: i64) -> (String, i64, i64) {
-        (name.to_owned(), mint, maxt)
+    fn span(name: &str, mint: i64, maxt: i64) -> LabelSpan {
+        LabelSpan { labels: site(name), mint, maxt }
     }
 
     #[test]
     fn uploaded_blocks_keep_their_labels_and_all_else_gets_the_current_ones() {
         let one = history("new", &[(20, 40, "old"), (0, 20, "old"), (60, 80, "old")]);
-        assert_eq!(spans(&one, 0, 200), [span("old", 0, 79), span("new", 80, 200)]);
-        assert_eq!(spans(&one, 45, 50), [span("old", 45, 50)], "a block that is not uploaded yet");
-        assert_eq!(spans(&one, 0, 79), [span("old", 0, 79)]);
-        assert_eq!(spans(&one, 80, 80), [span("new", 80, 80)]);
+        assert_eq!(one.spans(0, 200), [span("old", 0, 79), span("new", 80, 200)]);
+        assert_eq!(one.spans(45, 50), [span("old", 45, 50)], "a block that is not uploaded yet");
+        assert_eq!(one.spans(0, 79), [span("old", 0, 79)]);
+        assert_eq!(one.spans(80, 80), [span("new", 80, 80)]);
         assert_eq!((one.for_block(40), one.for_block(80)), (&site("old"), &site("new")));
         assert_eq!(one.label_sets(), [site("new"), site("old")]);
-        assert_eq!(spans(&history("a", &[(0, 20, "a")]), -5, 99), [span("a", -5, 99)]);
-        assert_eq!(spans(&history("a", &[]), i64::MIN, i64::MAX), [span("a", i64::MIN, i64::MAX)]);
+        assert_eq!(history("a", &[(0, 20, "a")]).spans(-5, 99), [span("a", -5, 99)]);
+        assert_eq!(history("a", &[]).spans(i64::MIN, i64::MAX), [span("a", i64::MIN, i64::MAX)]);
     }
 
     #[test]
     fn labels_change_several_times_and_back() {
         let two = history("a", &[(0, 20, "a"), (20, 40, "b"), (40, 60, "c"), (60, 80, "a")]);
         let all = [span("a", 0, 19), span("b", 20, 39), span("c", 40, 59), span("a", 60, 200)];
-        assert_eq!(spans(&two, 0, 200), all);
+        assert_eq!(two.spans(0, 200), all);
         assert_eq!(two.label_sets(), [site("a"), site("c"), site("b")]);
         let late = history("b", &[(0, 20, "a"), (0, 20, "b"), (20, 40, "b")]);
-        assert_eq!(spans(&late, 0, 30), [span("a", 0, 19), span("b", 20, 30)], "one label set for each time");
+        assert_eq!(late.spans(0, 30), [span("a", 0, 19), span("b", 20, 30)], "one label set for each time");
     }
 
     #[test]

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use koios_client::HttpClient;
+use koios_config::MaskedUrl;
 use koios_model::{Clock, Labels, Reloadable};
 use koios_objstore::Bucket;
 use koios_remote::read::client::ReadResponseLimits;
@@ -36,7 +37,6 @@ use prometheus_client::PrometheusClient;
 pub use prometheus_watcher::PrometheusWatcher;
 pub use shipper::{Shipper, ShipperSetup};
 pub use source::PrometheusSource;
-use source::VisibleLabels;
 use uploaded_blocks::UploadedBlocks;
 
 /// What the sidecar needs from the node.
@@ -79,17 +79,15 @@ impl Sidecar {
         let Some(url) = &args.prometheus_url else { return Ok(None) };
         let since = FirstSampleTime::parse(args.prometheus_min_time.as_deref())?;
         let base = url.trim_end_matches('/').to_owned();
-        let parsed = parse_url(&base).map_err(|source| SidecarError::Url { url: url.clone(), source })?;
+        let invalid = |source| SidecarError::Url { url: MaskedUrl::new(url).to_string(), source };
+        let parsed = parse_url(&base).map_err(invalid)?;
         let client = HttpClient::new(args.http_client(&parsed)?, clock.clone());
         let prometheus = Arc::new(PrometheusClient::new(base, client));
         let former = FormerLabels::open(setup.storage, &args.shown_url());
         let uploaded = Arc::new(UploadedBlocks::new(setup.catalogue.clone(), former));
-        let watcher = Arc::new(PrometheusWatcher::new(
-            prometheus.clone(),
-            args.clone(),
-            uploaded.clone(),
-            clock.clone(),
-        ));
+        let watcher =
+            PrometheusWatcher::new(prometheus.clone(), args.clone(), uploaded.clone(), clock.clone());
+        let watcher = Arc::new(watcher);
         let mut shipper = None;
         if let Some(dir) = &args.prometheus_data_dir {
             shipper = Some(ShipperSetup {
@@ -108,10 +106,8 @@ impl Sidecar {
             prometheus,
             watcher: watcher.clone(),
             uploaded,
-            visible: VisibleLabels {
-                cluster: setup.cluster_labels.clone(),
-                replica: setup.replica_labels.into(),
-            },
+            cluster_labels: setup.cluster_labels.clone(),
+            replica_labels: setup.replica_labels.to_vec(),
             since,
             limits: setup.limits,
             clock: clock.clone(),

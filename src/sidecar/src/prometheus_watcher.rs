@@ -136,7 +136,7 @@ impl PrometheusWatcher {
             uploaded,
             clock,
             state,
-            checks: AtomicU32::new(0),
+            checks: 0.into(),
             checked: watch::Sender::new(false),
         }
     }
@@ -241,11 +241,8 @@ mod tests {
             assert_eq!(no_upload(&flags("2h", "36h", same), &args), None);
         }
         for other in ["/d/other.json", "/e/thanos.shipper.json", "thanos.shipper.json"] {
-            assert!(
-                no_upload(&flags("2h", "36h", other), &args)
-                    .unwrap()
-                    .ends_with("path=/p/data/thanos.shipper.json")
-            );
+            let why = no_upload(&flags("2h", "36h", other), &args).unwrap();
+            assert!(why.ends_with("path=/p/data/thanos.shipper.json"));
         }
         let forced = SidecarArgs { shipper_ignore_unequal_block_size: true, ..args };
         assert_eq!(no_upload(&flags("2h", "36h", ""), &forced), None);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use koios_chunk::{SeriesChunks, encode_xor};
+use koios_client::api::encode;
 use koios_model::{Clock, Labels, MatchType, Matcher, Reloadable, ReplicaSlot, SampleColumns, stale_nan};
 use koios_query::coordinator::endpoint_resources::{
     put_external_labels, selector_text, without_external_matchers,
@@ -41,26 +42,13 @@ pub struct PrometheusSource {
     pub(crate) prometheus: Arc<PrometheusClient>,
     pub(crate) watcher: Arc<PrometheusWatcher>,
     pub(crate) uploaded: Arc<UploadedBlocks>,
-    pub(crate) visible: VisibleLabels,
+    /// External labels of the cluster. Results of queries do not show equal ones.
+    pub(crate) cluster_labels: Reloadable<Labels>,
+    /// Labels of replicas. Results do not show them.
+    pub(crate) replica_labels: Vec<String>,
     pub(crate) since: FirstSampleTime,
     pub(crate) limits: ReadResponseLimits,
     pub(crate) clock: Arc<dyn Clock>,
-}
-
-/// Which external labels results of queries show.
-pub(crate) struct VisibleLabels {
-    /// External labels of the cluster. Results do not show equal ones.
-    pub cluster: Reloadable<Labels>,
-    /// Labels of replicas. Results do not show them.
-    pub replica: Arc<[String]>,
-}
-
-impl VisibleLabels {
-    fn of(&self, labels: &Labels) -> Labels {
-        let cluster = self.cluster.get();
-        let hidden = |n: &str, v: &str| cluster.get(n) == Some(v) || self.replica.iter().any(|r| r == n);
-        Labels::from_pairs(labels.iter().filter(|(n, v)| !hidden(n, v)))
-    }
 }
 
 /// A request as sent to the Prometheus.
@@ -71,8 +59,24 @@ struct PrometheusRequest {
     maxt: i64,
 }
 
-fn unavailable(why: String) -> Status {
-    Status::unavailable(why)
+impl PrometheusRequest {
+    /// The parameters of the APIs for series and labels.
+    fn params(&self) -> [(&'static str, String); 3] {
+        [
+            ("match[]", selector_text(&self.matchers)),
+            ("start", seconds(self.mint)),
+            ("end", seconds(self.maxt)),
+        ]
+    }
+}
+
+/// The path of the values of a label, whose name may have any character. Without a name, that of all names.
+fn label_path(name: &str) -> String {
+    if name.is_empty() {
+        "/api/v1/labels".to_owned()
+    } else {
+        format!("/api/v1/label/{}/values", encode(name))
+    }
 }
 
 /// Formats milliseconds as seconds for a request parameter.
@@ -93,6 +97,14 @@ fn strings(v: &Value) -> Vec<String> {
 }
 
 impl PrometheusSource {
+    /// The external labels that results of queries show.
+    fn visible(&self, labels: &Labels) -> Labels {
+        let cluster = self.cluster_labels.get();
+        Labels::from_pairs(
+            labels.without(&self.replica_labels).iter().filter(|(n, v)| cluster.get(n) != Some(v)),
+        )
+    }
+
     /// Time of the oldest sample that is served, milliseconds.
     fn oldest(&self, state: &PrometheusState) -> i64 {
         self.since.at(self.clock.now_ms()).max(state.oldest.unwrap_or(0))
@@ -100,7 +112,7 @@ impl PrometheusSource {
 
     fn external(&self) -> Result<Labels, Status> {
         let state = self.watcher.state();
-        state.external.ok_or_else(|| unavailable(state.unavailable.unwrap_or_default()))
+        state.external.ok_or_else(|| Status::unavailable(state.unavailable.unwrap_or_default()))
     }
 
     /// One request for each label set. None if the request does not match this Prometheus.
@@ -126,12 +138,8 @@ impl PrometheusSource {
         if labels_only {
             return self.label_sets(inner).await;
         }
-        let query = ReadQuery {
-            mint: inner.mint,
-            maxt: inner.maxt,
-            matchers: inner.matchers.clone(),
-            ..ReadQuery::default()
-        };
+        let PrometheusRequest { mint, maxt, .. } = *inner;
+        let query = ReadQuery { mint, maxt, matchers: inner.matchers.clone(), ..ReadQuery::default() };
         let mut found = self.prometheus.read(&query, self.limits).await?;
         // Remote read adds the labels that the Prometheus has now. Earlier labels may lack some of them.
         let added = self.watcher.state().external.unwrap_or_default();
@@ -144,12 +152,7 @@ impl PrometheusSource {
     }
 
     async fn label_sets(&self, inner: &PrometheusRequest) -> Result<WithWarnings<SeriesChunks>, String> {
-        let params = [
-            ("match[]", selector_text(&inner.matchers)),
-            ("start", seconds(inner.mint)),
-            ("end", seconds(inner.maxt)),
-        ];
-        let (data, warnings) = self.prometheus.get("/api/v1/series", &params).await?;
+        let (data, warnings) = self.prometheus.get("/api/v1/series", &inner.params()).await?;
         let sets = data.as_array().into_iter().flatten().filter_map(Value::as_object);
         let labels = |set: &Map<String, Value>| {
             Labels::from_pairs(set.iter().filter_map(|(n, v)| Some((n.as_str(), v.as_str()?))))
@@ -168,18 +171,10 @@ impl PrometheusSource {
         inner: &PrometheusRequest,
         name: &str,
     ) -> Result<WithWarnings<String>, String> {
-        let params = [
-            ("match[]", selector_text(&inner.matchers)),
-            ("start", seconds(inner.mint)),
-            ("end", seconds(inner.maxt)),
-        ];
         let external = inner.external.get(name);
-        let path = match name {
-            _ if external.is_some() => "/api/v1/labels".to_owned(),
-            "" => "/api/v1/labels".to_owned(),
-            name => format!("/api/v1/label/{name}/values"),
-        };
-        let (data, warnings) = self.prometheus.get(&path, &params).await?;
+        // An external label has its one value wherever there are series.
+        let path = label_path(if external.is_some() { "" } else { name });
+        let (data, warnings) = self.prometheus.get(&path, &inner.params()).await?;
         let mut found = strings(&data);
         match external {
             Some(value) if !found.is_empty() => found = vec![value.to_owned()],
@@ -215,8 +210,8 @@ impl PrometheusSource {
             }
             ApiResourceRequest::Metadata(r) => {
                 let limit = if r.limit < 0 { String::new() } else { r.limit.to_string() };
-                let params: Vec<_> = [("metric", r.metric), ("limit", limit)].into();
-                let params: Vec<_> = params.into_iter().filter(|(_, v)| !v.is_empty()).collect();
+                let mut params = vec![("metric", r.metric), ("limit", limit)];
+                params.retain(|(_, value)| !value.is_empty());
                 prometheus.get("/api/v1/metadata", &params).await?
             }
             ApiResourceRequest::Exemplars(r) => {
@@ -270,9 +265,9 @@ impl ClusterSource for PrometheusSource {
     async fn series(&self, request: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status> {
         let requests = self.to_prometheus(&request)?;
         let all = requests.iter().map(|inner| self.read_series(inner, request.labels_only));
-        let mut responses = try_join_all(all).await.map_err(unavailable)?;
+        let mut responses = try_join_all(all).await.map_err(Status::unavailable)?;
         for (i, pair) in requests.windows(2).enumerate() {
-            if self.visible.of(&pair[0].external) != self.visible.of(&pair[1].external) {
+            if self.visible(&pair[0].external) != self.visible(&pair[1].external) {
                 let (before, after) = responses.split_at_mut(i + 1);
                 end_series(&mut before[i].found, &after[0].found, &pair[1].external);
             }
@@ -288,7 +283,7 @@ impl ClusterSource for PrometheusSource {
     async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
         let requests = self.to_prometheus(&request)?;
         let all = requests.iter().map(|inner| PrometheusSource::label_values(self, inner, name));
-        let mut values = try_join_all(all).await.map(join).map_err(unavailable)?;
+        let mut values = try_join_all(all).await.map(join).map_err(Status::unavailable)?;
         values.found.sort_unstable();
         values.found.dedup();
         Ok(values)
@@ -310,7 +305,8 @@ impl ApiResourceSource for PrometheusSource {
         _: Vec<String>,
     ) -> Result<WithWarnings<Value>, Status> {
         let external = self.external()?;
-        let (resource, warnings) = self.api_resource(request, &external).await.map_err(unavailable)?;
+        let (resource, warnings) =
+            self.api_resource(request, &external).await.map_err(Status::unavailable)?;
         Ok(WithWarnings { found: vec![resource], warnings })
     }
 
@@ -325,7 +321,7 @@ impl SidecarSource for PrometheusSource {
         self.watcher.wait_first_check().await;
         let state = self.watcher.state();
         let (Some(external), None) = (state.external.clone(), &state.unavailable) else {
-            return Err(unavailable(state.unavailable.unwrap_or_default()));
+            return Err(Status::unavailable(state.unavailable.unwrap_or_default()));
         };
         Ok(EndpointInfo {
             kind: "sidecar".to_owned(),
@@ -371,5 +367,11 @@ mod tests {
         assert_eq!(sent("a{cluster!=\"eu\"}"), None);
         assert!(without_external_matchers("(", &external).is_err());
         assert_eq!(seconds(1_234), "1.234");
+    }
+
+    #[test]
+    fn a_label_name_cannot_change_the_path() {
+        assert_eq!(label_path("http.route"), "/api/v1/label/http.route/values");
+        assert_eq!(label_path("../a?b#c"), "/api/v1/label/..%2Fa%3Fb%23c/values");
     }
 }

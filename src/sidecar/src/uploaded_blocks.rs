@@ -176,10 +176,7 @@ mod tests {
         catalogue.store(view(vec![in_bucket(9, 2, &[1, 7], "old"), in_bucket(8, 4, &[8], "other")]));
         assert_eq!((site("new", 2), site("new", 4)), ("old".into(), "new".into()), "merged by a compactor");
         assert_eq!(blocks.begin_upload(&meta(2, 4, &[2], ""), &labels("new")), labels("new"));
-        assert_eq!(
-            (site("newer", 2), site("newer", 4), site("newer", 6)),
-            ("old".into(), "new".into(), "newer".into())
-        );
+        assert_eq!([2, 4, 6].map(|hours| site("newer", hours)), ["old", "new", "newer"]);
     }
 
     #[test]
