@@ -29,7 +29,16 @@ pub fn process_builder(labels: &mut LabelsBuilder, rules: &[RelabelRule]) -> boo
 
 fn apply(labels: &mut LabelsBuilder, rule: &RelabelRule) -> bool {
     use RelabelAction as A;
+    let (value, target) = (joined(labels, rule), &rule.target_label);
     match rule.action {
+        A::Keep => return rule.regex.is_match(&value),
+        A::Drop => return !rule.regex.is_match(&value),
+        A::KeepEqual => return labels.get(target) == value,
+        A::DropEqual => return labels.get(target) != value,
+        A::HashMod => _ = labels.set(target, &hash_mod(&value, rule.modulus).to_string()),
+        A::Lowercase => _ = labels.set(target, &value.to_lowercase()),
+        A::Uppercase => _ = labels.set(target, &value.to_uppercase()),
+        A::Replace => replace(labels, rule, &value),
         A::LabelMap => {
             for (name, value) in owned(labels) {
                 if let Some(to) = rule.regex.expand(&name, &rule.replacement) {
@@ -45,31 +54,6 @@ fn apply(labels: &mut LabelsBuilder, rule: &RelabelRule) -> bool {
                 }
             }
         }
-        _ => return on_value(labels, rule),
-    }
-    true
-}
-
-/// Applies the actions that use the joined source value.
-fn on_value(labels: &mut LabelsBuilder, rule: &RelabelRule) -> bool {
-    use RelabelAction as A;
-    let value = joined(labels, rule);
-    match rule.action {
-        A::Keep => return rule.regex.is_match(&value),
-        A::Drop => return !rule.regex.is_match(&value),
-        A::KeepEqual => return labels.get(&rule.target_label) == value,
-        A::DropEqual => return labels.get(&rule.target_label) != value,
-        A::HashMod => {
-            labels.set(&rule.target_label, &hash_mod(&value, rule.modulus).to_string());
-        }
-        A::Lowercase => {
-            labels.set(&rule.target_label, &value.to_lowercase());
-        }
-        A::Uppercase => {
-            labels.set(&rule.target_label, &value.to_uppercase());
-        }
-        A::Replace => replace(labels, rule, &value),
-        A::LabelMap | A::LabelDrop | A::LabelKeep => unreachable!("BUG: not an action on values"),
     }
     true
 }

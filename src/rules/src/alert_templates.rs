@@ -111,7 +111,7 @@ impl Expansion {
         let waits = Cell::new(false);
         let query = |expr: &str| match self.answers.get(expr) {
             Some(Ok(samples)) => Ok(samples.iter().map(to_template_sample).collect()),
-            Some(Err(why)) => Err(why.to_string()),
+            Some(Err(why)) => Err(why.to_string().into()),
             None if self.may_query => {
                 waits.set(true);
                 let mut wanted = self.wanted.borrow_mut();
@@ -120,7 +120,7 @@ impl Expansion {
                 }
                 Ok(Vec::new())
             }
-            None => Err("the templates of this rule make too many or too large queries".to_owned()),
+            None => Err("the templates of this rule make too many or too large queries".into()),
         };
         let (external_labels, external_url) = (&self.external.0, self.external.1.as_str());
         let Sample { labels, value } = to_template_sample(sample);

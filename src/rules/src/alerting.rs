@@ -165,17 +165,15 @@ impl AlertingState {
             let Ok(earlier) = earlier_alerts(later.previous(), rule).await else { break };
             for (labels, content) in earlier {
                 if let Some(alert) = absent.remove(&labels) {
-                    self.alerts
-                        .0
-                        .insert(labels, Alert { content, keep_firing_since: Some(later.t_ms), ..alert });
+                    let alert = Alert { content, keep_firing_since: Some(later.t_ms), ..alert };
+                    self.alerts.0.insert(labels, alert);
                 }
             }
             later = later.previous();
         }
         // The rule was changed, unless these are the alerts of another rule with the same name.
         let others = || e.loaded.group.rules.iter().filter(|other| !Arc::ptr_eq(other, rule));
-        self.alerts
-            .0
-            .extend(absent.into_iter().filter(|(labels, _)| !others().any(|r| r.may_produce(labels))));
+        absent.retain(|labels, _| !others().any(|r| r.may_produce(labels)));
+        self.alerts.0.extend(absent);
     }
 }

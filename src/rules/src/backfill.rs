@@ -40,14 +40,12 @@ impl BackfillRange {
         existing: &[MatrixSeries],
         series_max: usize,
     ) -> Result<Vec<(Labels, SampleColumns)>, RuleFailure> {
-        if let Some(word) =
-            ["start()", "end()", "step()", "range()"].iter().find(|w| rule.query.contains(**w))
-        {
-            return Err(RuleFailure::Invalid(format!(
-                "a rule with {word} cannot be evaluated for a range. Write it without"
-            )));
+        let range_functions = ["start()", "end()", "step()", "range()"];
+        if let Some(word) = range_functions.iter().find(|word| rule.query.contains(**word)) {
+            let why = format!("a rule with {word} cannot be evaluated for a range. Write it without");
+            return Err(RuleFailure::Invalid(why));
         }
-        check_series(result.len(), series_max).map_err(RuleFailure::Invalid)?;
+        check_series(result.len(), series_max)?;
         let existing: BTreeMap<_, _> = existing.iter().map(|s| (&s.labels, s)).collect();
         let mut sources: BTreeMap<Labels, Vec<&MatrixSeries>> = BTreeMap::new();
         result.iter().for_each(|s| sources.entry(recorded_labels(rule, &s.labels)).or_default().push(s));
@@ -61,10 +59,8 @@ impl BackfillRange {
             let have: BTreeMap<_, _> = existing.get(&labels).copied().into_iter().flat_map(points).collect();
             values.retain(|t, _| *t < self.first_ms || !have.contains_key(t));
             let mut columns = SampleColumns::default();
-            for t in (self.first_ms..=self.last_ms)
-                .step_by(self.step_ms as usize)
-                .filter(|t| !have.contains_key(t))
-            {
+            let times = (self.first_ms..=self.last_ms).step_by(self.step_ms as usize);
+            for t in times.filter(|t| !have.contains_key(t)) {
                 match values.get(&t) {
                     Some(SampleValue::Float(v)) => columns.push(t, *v),
                     Some(SampleValue::Histogram(h)) => columns.push_histogram(t, h.clone()),

@@ -145,14 +145,8 @@ impl GroupRunner {
     /// all data could be read and written.
     pub async fn evaluate(&mut self, backend: &dyn RuleBackend, t_ms: i64) -> bool {
         let schedule = Schedule::through(t_ms, self.loaded.interval_ms);
-        let e = Evaluation {
-            loaded: &self.loaded,
-            schedule,
-            t_ms,
-            options: &self.options,
-            backend,
-            clock: &*self.clock,
-        };
+        let (loaded, options, clock) = (&self.loaded, &self.options, &*self.clock);
+        let e = Evaluation { loaded, schedule, t_ms, options, backend, clock };
         let mut shared = SharedSeries::new(&self.loaded.group);
         for stage in &self.stages {
             let mut next = stage.start;
@@ -197,12 +191,7 @@ impl GroupRunner {
     pub fn status(&self) -> Vec<RuleStatus> {
         let status = |r: &RuleRunner| RuleStatus {
             outcome: r.outcome.clone(),
-            alerts: r
-                .alerting
-                .alerts
-                .active()
-                .map(|(labels, alert)| (labels.clone(), alert.clone()))
-                .collect(),
+            alerts: Vec::from_iter(r.alerting.alerts.active().map(|(l, alert)| (l.clone(), alert.clone()))),
             restore_seconds: r.alerting.restore_ns as f64 / 1e9,
         };
         self.rules.iter().map(status).collect()

@@ -34,4 +34,4 @@ pub use partial_response::PartialStrategy;
 pub use rule::{Rule, RuleGroup};
 pub use rule_file::{RuleError, read_rule_file, read_rules};
 pub use rule_set::{LoadedGroup, RuleSet, RuleText};
-pub use unit_test::{UnitReport, run_unit_file};
+pub use unit_test::UnitReport;

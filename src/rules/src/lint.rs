@@ -27,11 +27,9 @@ pub fn without_unknown_fields(text: String) -> String {
     fn remove(value: &mut Value, levels: &[&[&str]]) {
         let (Some(map), [known, below @ ..]) = (value.as_object_mut(), levels) else { return };
         map.retain(|field, _| known.contains(&field.as_str()));
-        map.get_mut(known[0])
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-            .for_each(|v| remove(v, below));
+        for item in map.get_mut(known[0]).and_then(Value::as_array_mut).into_iter().flatten() {
+            remove(item, below);
+        }
     }
     let Ok(original) = from_yaml::<Value>(&text) else { return text };
     let mut file = original.clone();

@@ -28,18 +28,18 @@ pub(crate) async fn evaluate(
     if limit > 0 && series as u64 > limit {
         return Err(RuleFailure::Invalid(format!("exceeded limit of {limit} with {series} series")));
     }
-    check_series(series, e.options.series_max).map_err(RuleFailure::Invalid)?;
+    check_series(series, e.options.series_max)?;
     let (rule, t_ms) = (rule.clone(), e.sample_ms());
     let job = move || relabel(&rule, result, t_ms);
     if series <= INLINE_SERIES_MAX { job() } else { compute(e.backend, job).await? }
 }
 
-pub(crate) fn check_series(series: usize, max: usize) -> Result<(), String> {
+pub(crate) fn check_series(series: usize, max: usize) -> Result<(), RuleFailure> {
     if series > max {
-        return Err(format!(
+        return Err(RuleFailure::Invalid(format!(
             "the rule would record {series} series, and the limit is {max}. Aggregate over more labels, or raise \
              --rules.max-series"
-        ));
+        )));
     }
     Ok(())
 }

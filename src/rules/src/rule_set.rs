@@ -37,10 +37,8 @@ impl RuleText {
         let fault = |what: String| RuleError { file: file.clone(), what };
         let metadata = std::fs::metadata(path).map_err(|e| fault(e.to_string()))?;
         if metadata.len() > FILE_BYTES_MAX {
-            return Err(fault(format!(
-                "it has more than {} MB. Split it into several files",
-                FILE_BYTES_MAX >> 20
-            )));
+            let limit_mb = FILE_BYTES_MAX >> 20;
+            return Err(fault(format!("it has more than {limit_mb} MB. Split it into several files")));
         }
         let text = read_text(path).map_err(|e| fault(e.to_string()))?;
         let age = metadata.modified().ok().and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());

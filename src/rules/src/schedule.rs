@@ -66,14 +66,8 @@ impl EvaluationQueue {
     pub fn new(schedule: Schedule, last_ms: Option<i64>, now_ms: i64) -> Self {
         let last_ms = last_ms.filter(|last| now_ms - last < MISSED_KEPT_MS + schedule.interval_ms);
         let next_ms = last_ms.map_or(schedule.after(now_ms), |last| schedule.at_or_before(last.min(now_ms)));
-        Self {
-            schedule,
-            next_ms,
-            missed: VecDeque::new(),
-            late_since: None,
-            is_overloaded: false,
-            is_whole: true,
-        }
+        let missed = VecDeque::new();
+        Self { schedule, next_ms, missed, late_since: None, is_overloaded: false, is_whole: true }
     }
 
     /// The time to evaluate now, if one is due, and the number of times that are skipped for it.
@@ -130,15 +124,13 @@ impl EvaluationQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
-    /// Evaluates until `end`, each time taking `takes`. Returns the times, and those whose alerts were sent.
-    fn run(
-        queue: &mut EvaluationQueue,
-        (mut now, end): (i64, i64),
-        takes: i64,
-        whole: bool,
-    ) -> (Vec<i64>, Vec<i64>) {
+    /// Evaluates `during` a time, each time taking `takes`. Returns the times, and those whose alerts were sent.
+    fn run(queue: &mut EvaluationQueue, during: Range<i64>, takes: i64, whole: bool) -> (Vec<i64>, Vec<i64>) {
+        let Range { start: mut now, end } = during;
         let (mut times, mut sent) = (Vec::new(), Vec::new());
         while now < end {
             let due = queue.take_due(now);
@@ -155,23 +147,23 @@ mod tests {
 
     #[test]
     fn a_takeover_goes_on_in_order_and_sends_only_the_present() {
-        let (times, sent) = run(&mut queue(Some(2000), 5100), (5100, 6500), 10, true);
+        let (times, sent) = run(&mut queue(Some(2000), 5100), 5100..6500, 10, true);
         assert_eq!((times, sent), (vec![2000, 3000, 4000, 5000, 6000], vec![5000, 6000]));
         assert_eq!(queue(Some(90_000), 5100).next_ms, 5000, "the other node has a fast clock");
     }
 
     #[test]
     fn a_slow_group_skips_times_and_still_sends() {
-        let (times, sent) = run(&mut queue(None, 0), (0, 60_000), 3000, true);
+        let (times, sent) = run(&mut queue(None, 0), 0..60_000, 3000, true);
         assert!(times.last() > Some(&56_000) && sent.len() > 10, "{times:?} {sent:?}");
     }
 
     #[test]
     fn times_without_whole_data_are_repeated_afterwards() {
         let mut queue = queue(None, 0);
-        run(&mut queue, (0, 2500), 10, false);
+        run(&mut queue, 0..2500, 10, false);
         assert_eq!(queue.take_missed(2500), None);
-        run(&mut queue, (2500, 5500), 10, true);
+        run(&mut queue, 2500..5500, 10, true);
         assert_eq!(Vec::from_iter(std::iter::from_fn(|| queue.take_missed(5500))), [1000, 2000, 3000]);
     }
 
@@ -179,7 +171,7 @@ mod tests {
     fn a_clock_that_jumps_neither_stops_nor_floods_the_group() {
         let year = 31_536_000_000;
         let mut queue = queue(None, 0);
-        assert_eq!(run(&mut queue, (year, year + 500), 10, true).0, [year]);
-        assert_eq!(run(&mut queue, (500, 1500), 10, true).0, [1000]);
+        assert_eq!(run(&mut queue, year..year + 500, 10, true).0, [year]);
+        assert_eq!(run(&mut queue, 500..1500, 10, true).0, [1000]);
     }
 }

@@ -67,17 +67,16 @@ impl GroupStatus {
     /// A group that was not evaluated yet.
     pub fn new(loaded: Arc<LoadedGroup>) -> Self {
         let rules = vec![RuleStatus::default(); loaded.group.rules.len()];
-        let (iterations, iterations_missed, evaluations, failures) = Default::default();
         Self {
             loaded,
             rules,
             started_ms: None,
             seconds: 0.0,
             progress: None,
-            iterations,
-            iterations_missed,
-            evaluations,
-            failures,
+            iterations: 0,
+            iterations_missed: 0,
+            evaluations: 0,
+            failures: 0,
         }
     }
 

@@ -5,7 +5,8 @@ use std::fmt;
 pub(crate) type Result<T> = std::result::Result<T, TemplateError>;
 
 /// Why a template cannot be parsed or expanded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct TemplateError {
     text: String,
     /// Where the cause begins in `text`.
@@ -49,11 +50,3 @@ impl From<&str> for TemplateError {
         text.to_owned().into()
     }
 }
-
-impl fmt::Display for TemplateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for TemplateError {}

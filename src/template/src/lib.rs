@@ -81,7 +81,7 @@ pub struct Environment<'a> {
     /// For `externalURL` and `pathPrefix`.
     pub external_url: &'a str,
     /// Evaluates an instant query at `time_ms`.
-    pub query: &'a dyn Fn(&str) -> Result<Vec<Sample>, String>,
+    pub query: &'a dyn Fn(&str) -> Result<Vec<Sample>, TemplateError>,
 }
 
 /// A parsed template. Cheap to clone.

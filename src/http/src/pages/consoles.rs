@@ -57,7 +57,7 @@ fn expand(
     let pages = &state.pages;
     let text = read_text(&pages.consoles, path, "--web.console.templates")?;
     let time_ms = state.clock.now_ms();
-    let query = |expr: &str| samples(state, caller.clone(), expr, time_ms).map_err(|e| e.message);
+    let query = |expr: &str| samples(state, caller.clone(), expr, time_ms).map_err(|e| e.message.into());
     let environment = Environment { time_ms, external_url: &pages.external_url, query: &query };
     let data = ConsoleData { path, params, external_labels: &state.node_info.external.get() };
     Template::parse_console(&format!("__console_/{path}"), &text, &libraries(&pages.console_libraries)?)

@@ -1,6 +1,8 @@
 //! Compares samples and alerts with what a test expects. An error shows both.
 
-use koios_model::{FloatHistogram, Labels, LabelsBuilder};
+use std::sync::Arc;
+
+use koios_model::{CounterReset, Labels, LabelsBuilder};
 use koios_promql::promqltest::{read_histogram, read_metric};
 use koios_promql::{SampleValue, VectorSample};
 
@@ -27,66 +29,48 @@ pub(super) fn alerts(test: &RawAlertTest, runners: &[GroupRunner]) -> Result<(),
 
 /// Compares the result of an expression.
 pub(super) fn samples(expected: &[RawSample], got: Vec<VectorSample>, fuzzy: bool) -> Result<(), String> {
-    let mut got: Vec<(Labels, ExpectedValue)> = got.into_iter().map(shown).collect();
+    let mut got = Vec::from_iter(got.into_iter().map(|s| (s.labels, bare(s.value))));
     let mut want = Vec::new();
     for s in expected {
         let labels = read_metric(&s.labels).map_err(|e| format!("  labels {:?}: {e}", s.labels))?;
         let value = match s.histogram.as_str() {
-            "" => ExpectedValue::Float(s.value),
-            text => ExpectedValue::Histogram(bare(&*read_histogram(text).map_err(|e| format!("  {e}"))?)),
+            "" => SampleValue::Float(s.value),
+            text => SampleValue::Histogram(read_histogram(text).map_err(|e| format!("  {e}"))?),
         };
-        want.push((labels, value));
+        want.push((labels, bare(value)));
     }
     got.sort_by(|a, b| a.0.cmp(&b.0));
     want.sort_by(|a, b| a.0.cmp(&b.0));
-    let same =
-        got.len() == want.len() && got.iter().zip(&want).all(|(a, b)| a.0 == b.0 && a.1.same(&b.1, fuzzy));
+    let same = got.len() == want.len()
+        && got.iter().zip(&want).all(|(a, b)| a.0 == b.0 && is_same(&a.1, &b.1, fuzzy));
     if same { Ok(()) } else { Err(format!("  expected: {}\n  got:      {}", listed(&want), listed(&got))) }
 }
 
-#[derive(Debug)]
-enum ExpectedValue {
-    Float(f64),
-    Histogram(FloatHistogram),
-}
-
-impl ExpectedValue {
-    /// Whether the values are equal. With `fuzzy`, adjacent floats are equal too.
-    fn same(&self, other: &Self, fuzzy: bool) -> bool {
-        match (self, other) {
-            (ExpectedValue::Float(a), ExpectedValue::Float(b)) => {
-                a == b || (a.is_nan() && b.is_nan()) || (fuzzy && (a.next_up() == *b || a.next_down() == *b))
-            }
-            (ExpectedValue::Histogram(a), ExpectedValue::Histogram(b)) => a == b,
-            _ => false,
+/// Whether the values are equal. With `fuzzy`, adjacent floats are equal too.
+fn is_same(a: &SampleValue, b: &SampleValue, fuzzy: bool) -> bool {
+    match (a, b) {
+        (SampleValue::Float(a), SampleValue::Float(b)) => {
+            a == b || (a.is_nan() && b.is_nan()) || (fuzzy && (a.next_up() == *b || a.next_down() == *b))
         }
+        (SampleValue::Histogram(a), SampleValue::Histogram(b)) => a == b,
+        _ => false,
     }
 }
 
 /// Removes what the text notation cannot express: empty buckets and the counter reset hint.
-fn bare(h: &FloatHistogram) -> FloatHistogram {
-    let mut h = h.clone();
-    h.compact();
-    h.reset_hint = koios_model::CounterReset::Unknown;
-    h
-}
-
-fn shown(sample: VectorSample) -> (Labels, ExpectedValue) {
-    let value = match sample.value {
-        SampleValue::Float(v) => ExpectedValue::Float(v),
-        SampleValue::Histogram(h) => ExpectedValue::Histogram(bare(&h)),
-    };
-    (sample.labels, value)
-}
-
-fn listed(samples: &[(Labels, ExpectedValue)]) -> String {
-    let one = |(l, v): &(Labels, ExpectedValue)| match v {
-        ExpectedValue::Float(v) => format!("{l} {v}"),
-        ExpectedValue::Histogram(h) => format!("{l} {h}"),
-    };
-    if samples.is_empty() {
-        "nothing".to_owned()
-    } else {
-        samples.iter().map(one).collect::<Vec<_>>().join(", ")
+fn bare(mut value: SampleValue) -> SampleValue {
+    if let SampleValue::Histogram(shared) = &mut value {
+        let histogram = Arc::make_mut(shared);
+        histogram.compact();
+        histogram.reset_hint = CounterReset::Unknown;
     }
+    value
+}
+
+fn listed(samples: &[(Labels, SampleValue)]) -> String {
+    let one = |(l, v): &(Labels, SampleValue)| match v {
+        SampleValue::Float(v) => format!("{l} {v}"),
+        SampleValue::Histogram(h) => format!("{l} {h}"),
+    };
+    if samples.is_empty() { "nothing".to_owned() } else { Vec::from_iter(samples.iter().map(one)).join(", ") }
 }

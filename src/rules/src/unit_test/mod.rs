@@ -38,12 +38,7 @@ pub struct UnitReport {
     pub failed: Vec<String>,
 }
 
-/// Runs a test file. Paths of rule files are relative to it.
-pub fn run_unit_file(path: &Path) -> UnitReport {
-    run_selected(path, &|_| true)
-}
-
-/// Runs the tests of a file whose names are selected.
+/// Runs the tests of a file whose names are selected. Paths of rule files are relative to the file.
 pub fn run_selected(path: &Path, is_selected: &dyn Fn(&str) -> bool) -> UnitReport {
     let mut report = UnitReport::default();
     if let Err(why) = run(path, is_selected, &mut report) {
@@ -137,13 +132,10 @@ fn run_test(
     store.until_ms = start + last;
     for e in &test.promql_expr_test {
         let got = block_on(store.query(RuleQuery::whole(&e.expr, start + e.eval_time.0)));
-        let compared = got
-            .map_err(|e| format!("  {e}"))
-            .and_then(|got| compare::samples(&e.exp_samples, got.samples, fuzzy));
-        outcomes.push(
-            compared
-                .map_err(|why| format!("expr {:?} at {}:\n{why}", e.expr, format_duration(e.eval_time.0))),
-        );
+        let got = got.map_err(|why| format!("  {why}"));
+        let place = |why| format!("expr {:?} at {}:\n{why}", e.expr, format_duration(e.eval_time.0));
+        outcomes
+            .push(got.and_then(|got| compare::samples(&e.exp_samples, got.samples, fuzzy)).map_err(place));
     }
     Ok(outcomes)
 }

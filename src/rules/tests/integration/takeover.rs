@@ -143,19 +143,13 @@ fn firing_alerts_are_sent_for_an_hour_without_data_also_by_the_next_owner() {
             assert!(!block_on(group.evaluate(&WithoutPresent(&store), t)));
             group.notify(t, |_, alerts| {
                 let [alert] = &alerts[..] else { panic!("{alerts:?}") };
-                assert!(
-                    alert.annotations.value("v") == "7"
-                        && alert.starts_at_ms == START
-                        && alert.ends_at_ms > t
-                );
+                assert_eq!((alert.annotations.value("v"), alert.starts_at_ms), ("7", START));
+                assert!(alert.ends_at_ms > t);
                 sent.push(minute);
             });
         }
-        assert_eq!(
-            (sent.last().copied(), sent.len()),
-            (last_minute, last_minute.map_or(0, |_| 30)),
-            "{strategy} {moves}"
-        );
+        let want = (last_minute, last_minute.map_or(0, |_| 30));
+        assert_eq!((sent.last().copied(), sent.len()), want, "{strategy} {moves}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use koios_rules::run_unit_file;
+use koios_rules::unit_test::run_selected;
 
 const RULES: &str = "groups:
 - name: second
@@ -38,7 +38,7 @@ fn run(body: &str, runners: Runners) -> (usize, Vec<String>) {
     let head =
         "rule_files: [rules.yml]\nevaluation_interval: 1m\ngroup_eval_order: [first, second]\ntests:\n";
     std::fs::write(&file, format!("{head}{body}")).unwrap();
-    let report = run_unit_file(&file);
+    let report = run_selected(&file, &|_| true);
     if runners == Runners::KoiosAndPromtool {
         let verdict = promtool(&file);
         assert_eq!(report.failed.is_empty(), verdict, "promtool says {verdict}: {report:?}\n{body}");
@@ -59,65 +59,41 @@ fn expression(expr: &str, at: &str, samples: &str) -> String {
     format!("{SERIES}  - {{expr: '{expr}', eval_time: {at}, exp_samples: {samples}}}\n")
 }
 
+const RATE: &str = r#"{labels: 'job:requests:rate5m{job="a",source="rule"}', value: 3}"#;
+const UP: &str = r#"{labels: 'job:up{job="a"}', value: 1}"#;
+
 #[test]
-fn what_rules_record_can_be_asked_for() {
-    check_right_expectations(Runners::Koios);
+fn right_expectations_pass_and_wrong_ones_fail() {
+    check_expectations(Runners::Koios);
 }
 
-fn check_right_expectations(runners: Runners) {
-    for (expr, at, samples) in [
-        (
-            "job:requests:rate5m",
-            "10m",
-            "[{labels: 'job:requests:rate5m{job=\"a\",source=\"rule\"}', value: 3}]",
-        ),
-        ("job:rate:double", "10m", "[{labels: 'job:rate:double{job=\"a\",source=\"rule\"}', value: 6}]"),
-        (
-            "sum_over_time(job:up[3m])",
-            "2m",
-            "[{labels: '{job=\"a\"}', value: 3}, {labels: '{job=\"b\"}', value: 2}]",
-        ),
+fn check_expectations(runners: Runners) {
+    let sums = r#"[{labels: '{job="a"}', value: 3}, {labels: '{job="b"}', value: 2}]"#;
+    let right = [
+        ("job:requests:rate5m", "10m", &*format!("[{RATE}]")),
+        ("job:rate:double", "10m", r#"[{labels: 'job:rate:double{job="a",source="rule"}', value: 6}]"#),
+        ("sum_over_time(job:up[3m])", "2m", sums),
         // Gets a staleness marker when the rule no longer returns it.
-        ("job:up", "2m", "[{labels: 'job:up{job=\"a\"}', value: 1}]"),
+        ("job:up", "2m", &format!("[{UP}]")),
         ("job:up", "4m", "[]"),
         ("constant", "0s", "[{labels: constant, value: 42}]"),
         ("1 + 1", "1m", "[{labels: '{}', value: 2}]"),
         ("count(up)", "30m", ""),
-    ] {
-        let (passed, failed) = run(&expression(expr, at, samples), runners);
-        assert_eq!((passed, failed.len()), (1, 0), "{expr} at {at}: {failed:?}");
-    }
-}
-
-#[test]
-fn wrong_expectations_fail() {
-    check_wrong_expectations(Runners::Koios);
-}
-
-fn check_wrong_expectations(runners: Runners) {
-    for (expr, at, samples) in [
-        (
-            "job:requests:rate5m",
-            "10m",
-            "[{labels: 'job:requests:rate5m{job=\"a\",source=\"rule\"}', value: 3.1}]",
-        ),
-        ("job:requests:rate5m", "10m", "[{labels: 'job:requests:rate5m{job=\"a\"}', value: 3}]"),
+    ];
+    let wrong = [
+        ("job:requests:rate5m", "10m", &*format!("[{}]", RATE.replace('3', "3.1"))),
+        ("job:requests:rate5m", "10m", r#"[{labels: 'job:requests:rate5m{job="a"}', value: 3}]"#),
         ("job:requests:rate5m", "10m", "[]"),
-        ("job:up", "4m", "[{labels: 'job:up{job=\"a\"}', value: 1}]"),
+        ("job:up", "4m", &format!("[{UP}]")),
         ("up + on () up", "1m", "[]"),
         ("up ===", "1m", "[]"),
-    ] {
-        let (passed, failed) = run(&expression(expr, at, samples), runners);
-        assert_eq!((passed, failed.len()), (0, 1), "{expr} at {at}: {failed:?}");
+    ];
+    for (cases, want) in [(&right[..], (1, 0)), (&wrong[..], (0, 1))] {
+        for (expr, at, samples) in cases {
+            let (passed, failed) = run(&expression(expr, at, samples), runners);
+            assert_eq!((passed, failed.len()), want, "{expr} at {at}: {failed:?}");
+        }
     }
-}
-
-#[test]
-fn alerts_are_never_passed_over() {
-    check_missing_alert(Runners::Koios);
-}
-
-fn check_missing_alert(runners: Runners) {
     let body = "- input_series: []\n  alert_rule_test:\n  - {eval_time: 1m, alertname: Down, exp_alerts: [{exp_labels: {a: b}}]}\n";
     let (_, failed) = run(body, runners);
     assert!(failed[0].contains("Down") && failed[0].contains("got:      nothing"), "{failed:?}");
@@ -126,15 +102,13 @@ fn check_missing_alert(runners: Runners) {
 #[test]
 fn the_features_of_public_mixins_pass() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml");
-    assert_eq!(run_unit_file(&file), koios_rules::UnitReport { passed: 9, failed: Vec::new() });
+    assert_eq!(run_selected(&file, &|_| true), koios_rules::UnitReport { passed: 9, failed: Vec::new() });
 }
 
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_passes_and_fails_the_same_files() {
-    check_right_expectations(Runners::KoiosAndPromtool);
-    check_wrong_expectations(Runners::KoiosAndPromtool);
-    check_missing_alert(Runners::KoiosAndPromtool);
+    check_expectations(Runners::KoiosAndPromtool);
     assert!(promtool(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml")));
 }
 
@@ -158,11 +132,11 @@ fn faults_of_files_are_failures() {
         ("evaluation_interval: 1ms\ntests: [{promql_expr_test: [{expr: x, eval_time: 1y}]}]", "evaluations"),
     ] {
         std::fs::write(&file, text).unwrap();
-        let failed = run_unit_file(&file).failed;
+        let failed = run_selected(&file, &|_| true).failed;
         assert!(failed.len() == 1 && failed[0].contains(part), "{text}: {failed:?}");
     }
     std::fs::write(&file, "rule_files: ['r*.yml']\ntests: [{promql_expr_test: [{expr: r, eval_time: 0s, exp_samples: [{labels: r, value: 7}]}]}]").unwrap();
     std::fs::write(dir.path().join("r1.yml"), "groups: [{name: g, rules: [{record: r, expr: '7'}]}]")
         .unwrap();
-    assert_eq!(run_unit_file(&file).passed, 1);
+    assert_eq!(run_selected(&file, &|_| true).passed, 1);
 }

@@ -70,12 +70,12 @@ impl Function {
     /// `count` includes a piped argument, `written` does not.
     pub(crate) fn check_count(&self, count: usize, written: usize) -> Result<()> {
         let want = self.parameters.len();
-        let problem = match self.is_variadic {
-            true if count < want => format!("want at least {want} got {written}"),
-            false if count != want => format!("want {want} got {count}"),
-            _ => return Ok(()),
-        };
-        Err(format!("wrong number of args for {}: {problem}", self.name).into())
+        if count == want || (count > want && self.is_variadic) {
+            return Ok(());
+        }
+        let (want, got) =
+            if self.is_variadic { (format!("at least {want}"), written) } else { (want.to_string(), count) };
+        Err(format!("wrong number of args for {}: want {want} got {got}", self.name).into())
     }
 }
 

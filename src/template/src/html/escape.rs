@@ -49,11 +49,8 @@ pub(super) fn unquoted(text: &str) -> String {
 
 pub(super) fn strip_tags(html: &str) -> String {
     let mut parts = html.split('<');
-    parts
-        .next()
-        .into_iter()
-        .chain(parts.map(|part| part.split_once('>').map_or(part, |(_, text)| text)))
-        .collect()
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |out, part| out + part.split_once('>').map_or(part, |(_, text)| text))
 }
 
 fn percent(c: char) -> Option<String> {
@@ -139,11 +136,8 @@ fn json(out: &mut String, value: &Value) -> Result<(), f64> {
 pub(super) fn css_string(text: &str) -> String {
     replace(text, |c, after| {
         // A space ends the digits of an escape.
-        let end = if after.chars().next().is_none_or(|c| c.is_ascii_hexdigit() || c.is_ascii_whitespace()) {
-            " "
-        } else {
-            ""
-        };
+        let needs_end = after.chars().next().is_none_or(|c| c.is_ascii_hexdigit() || c.is_ascii_whitespace());
+        let end = if needs_end { " " } else { "" };
         match c {
             '\\' => Some("\\\\".to_owned()),
             _ => "\0\t\n\x0c\r\"&'()+/:;<>{}".contains(c).then(|| format!("\\{:x}{end}", c as u32)),

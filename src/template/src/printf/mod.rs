@@ -20,7 +20,7 @@ pub(crate) fn action_text(value: &Value) -> String {
     let mut out = String::new();
     match value {
         Value::Nil => out.push_str("<no value>"),
-        _ => Verb::default().write(&mut out, value),
+        _ => Verb::plain().write(&mut out, value),
     }
     out
 }
@@ -40,7 +40,7 @@ fn join(values: &[Value], needs_space: impl Fn(&Value, &Value) -> bool) -> Strin
         if i > 0 && needs_space(&values[i - 1], value) {
             out.push(' ');
         }
-        Verb::default().write_argument(&mut out, value);
+        Verb::plain().write_argument(&mut out, value);
     }
     out
 }
@@ -56,7 +56,7 @@ pub(crate) fn sprintf(format: &str, values: &[Value]) -> String {
     if !printer.has_index && printer.next < values.len() {
         for (i, value) in values[printer.next..].iter().enumerate() {
             out.push_str(if i == 0 { "%!(EXTRA " } else { ", " });
-            Verb::default().write_with_type(&mut out, value);
+            Verb::plain().write_with_type(&mut out, value);
         }
         out.push(')');
     }

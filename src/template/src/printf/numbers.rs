@@ -9,12 +9,8 @@ const PRECISION_MAX: usize = 1100;
 
 impl Verb {
     fn sign(self, is_negative: bool) -> &'static str {
-        match is_negative {
-            true => "-",
-            false if self.plus => "+",
-            false if self.space => " ",
-            false => "",
-        }
+        let signs = [(is_negative, "-"), (self.plus, "+"), (self.space, " ")];
+        signs.iter().find(|(applies, _)| *applies).map_or("", |(_, sign)| sign)
     }
 
     /// Zeros go between prefix and digits, spaces around both.

@@ -6,8 +6,8 @@ use crate::budget::TEXT_MAX;
 use crate::functions::named_integer;
 use crate::value::{SAMPLE_TYPE, Value};
 
-/// A verb with its flags, such as `%-8.2f`. The default is `%v`.
-#[derive(Clone, Copy)]
+/// A verb with its flags, such as `%-8.2f`.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Verb {
     pub letter: char,
     pub width: usize,
@@ -22,22 +22,6 @@ pub(super) struct Verb {
     pub alternate: bool,
 }
 
-impl Default for Verb {
-    fn default() -> Self {
-        Self {
-            letter: 'v',
-            width: 0,
-            precision: None,
-            left: false,
-            zero: false,
-            plus: false,
-            field_names: false,
-            space: false,
-            alternate: false,
-        }
-    }
-}
-
 /// Whether Go shows a character as it is.
 pub(crate) fn is_printable(c: char) -> bool {
     c == ' '
@@ -47,6 +31,11 @@ pub(crate) fn is_printable(c: char) -> bool {
 }
 
 impl Verb {
+    /// `%v` without flags.
+    pub(super) fn plain() -> Self {
+        Self { letter: 'v', ..Self::default() }
+    }
+
     pub(super) fn write_argument(self, out: &mut String, value: &Value) {
         if self.letter != 'T' && value.type_name() == SAMPLE_TYPE {
             out.push('&');

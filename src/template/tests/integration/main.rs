@@ -12,7 +12,7 @@ const ENVIRONMENT: Environment =
     Environment { time_ms: 1_700_000_000_500, external_url: EXTERNAL_URL, query: &query };
 
 /// Answers as Prometheus does with the series of `comparison`.
-fn query(expression: &str) -> Result<Vec<Sample>, String> {
+fn query(expression: &str) -> Result<Vec<Sample>, TemplateError> {
     let disk = |device, value| Sample {
         labels: Labels::from_pairs([("__name__", "disk"), ("device", device)]),
         value: SampleValue::Float(value),
@@ -20,7 +20,7 @@ fn query(expression: &str) -> Result<Vec<Sample>, String> {
     match expression {
         "sort(disk)" => Ok(vec![disk("c", 1.0), disk("a", 2.5), disk("b", 3e6)]),
         "vector(2)" => Ok(vec![Sample { labels: Labels::empty(), value: SampleValue::Float(2.0) }]),
-        "failing" => Err("no quorum".to_owned()),
+        "failing" => Err("no quorum".into()),
         _ => Ok(Vec::new()),
     }
 }
