@@ -10,8 +10,6 @@ use std::fmt::Write as _;
 
 pub use fast_float::{FLOAT_ROOM, put_json_float};
 
-/// Below this, a number with three decimals has at most 15 digits.
-const THOUSANDTHS_MAX: f64 = 999_999_999_999.0;
 /// Buffer size: the longest shortest-decimal representation, with some reserve.
 const DIGITS_MAX: usize = 32;
 
@@ -23,14 +21,6 @@ struct Digits {
     point: i32,
 }
 
-/// Position of the exponent in a formatted float. The exponent has at most three digits and a sign.
-#[inline]
-fn exponent_at(text: &str) -> Option<usize> {
-    let bytes = text.as_bytes();
-    let tail = bytes.len().saturating_sub(5);
-    bytes[tail..].iter().position(|b| *b == b'e').map(|i| tail + i)
-}
-
 impl Digits {
     fn of(v: f64) -> Self {
         let mut d = Self { bytes: [b'0'; DIGITS_MAX], len: 1, point: 1 };
@@ -39,9 +29,6 @@ impl Digits {
         }
         let mut buffer = zmij::Buffer::new();
         let text = buffer.format_finite(v);
-        if let Some(scientific) = Self::scientific(text) {
-            return scientific;
-        }
         let (mantissa, exponent) = match text.split_once(['e', 'E']) {
             Some((m, e)) => (m, e.parse::<i32>().unwrap_or(0)),
             None => (text, 0),
@@ -61,21 +48,6 @@ impl Digits {
             d.len -= 1;
         }
         d
-    }
-
-    /// Parses `d.dddde-7`, where the digits need not be moved.
-    fn scientific(text: &str) -> Option<Self> {
-        let (mantissa, exponent) = text.split_at(exponent_at(text)?);
-        let bytes = mantissa.as_bytes();
-        let fraction = if bytes.len() > 1 { bytes.get(2..)? } else { &[] };
-        if bytes[0] == b'0' || fraction.last() == Some(&b'0') || fraction.len() + 1 > DIGITS_MAX {
-            return None;
-        }
-        let mut d = Self { bytes: [b'0'; DIGITS_MAX], len: 1 + fraction.len(), point: 1 };
-        d.bytes[0] = bytes[0];
-        d.bytes[1..=fraction.len()].copy_from_slice(fraction);
-        d.point += exponent[1..].parse::<i32>().ok()?;
-        (bytes.len() == 1 || bytes[1] == b'.').then_some(d)
     }
 
     fn text(&self) -> &str {
@@ -104,21 +76,9 @@ pub fn push_f(out: &mut String, v: f64) {
         out.push('-');
     }
     let abs = v.abs();
-    if abs < THOUSANDTHS_MAX {
-        let whole = abs as u64;
-        if whole as f64 == abs {
-            return out.push_str(itoa::Buffer::new().format(whole));
-        }
-        // Two decimals of at most 15 digits are never the same float. So if this decimal equals the float, it is
-        // the shortest.
-        let thousandths = (abs * 1000.0 + 0.5) as u64;
-        if thousandths as f64 / 1000.0 == abs {
-            return push_thousandths(out, thousandths);
-        }
-    }
     let mut buffer = zmij::Buffer::new();
     let text = buffer.format_finite(abs);
-    if exponent_at(text).is_none() {
+    if !text.contains('e') {
         return out.push_str(text.strip_suffix(".0").unwrap_or(text));
     }
     let d = Digits::of(abs);
@@ -136,19 +96,6 @@ pub fn push_f(out: &mut String, v: f64) {
         out.push('.');
         out.push_str(b);
     }
-}
-
-/// Formats `n` thousandths, where `n` is no multiple of 1,000, without trailing zeros.
-fn push_thousandths(out: &mut String, n: u64) {
-    out.push_str(itoa::Buffer::new().format(n / 1000));
-    let rest = (n % 1000) as u32;
-    let digits = [b'.', b'0' + (rest / 100) as u8, b'0' + (rest / 10 % 10) as u8, b'0' + (rest % 10) as u8];
-    let len = match (rest % 100, rest % 10) {
-        (0, _) => 2,
-        (_, 0) => 3,
-        _ => 4,
-    };
-    out.push_str(std::str::from_utf8(&digits[..len]).unwrap_or(""));
 }
 
 /// Go's 'e' with precision -1: `1e+21`, `1.5e-07`; the exponent has at least two digits.

@@ -17,19 +17,13 @@ use xxhash_rust::xxh64::xxh64;
 pub const METRIC_NAME: &str = "__name__";
 
 /// An immutable, sorted set of labels.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Labels(Arc<str>);
-
-impl Default for Labels {
-    fn default() -> Self {
-        Self::empty()
-    }
-}
 
 impl Labels {
     /// The empty label set.
     pub fn empty() -> Self {
-        Self(Arc::from(""))
+        Self::default()
     }
 
     /// Creates a set from pairs in any order. The last value of a repeated name wins; empty values are left out.
@@ -123,22 +117,39 @@ impl Labels {
         xxh64(&bytes, 0)
     }
 
+    /// Keeps only the labels whose names `is_kept` accepts.
+    pub fn filtered(&self, is_kept: impl Fn(&str) -> bool) -> Self {
+        let (mut text, mut pairs, mut from) = (String::with_capacity(self.0.len()), self.iter(), 0);
+        while let Some((name, _)) = pairs.next() {
+            let to = self.0.len() - pairs.rest.len();
+            if is_kept(name) {
+                text.push_str(&self.0[from..to]);
+            }
+            from = to;
+        }
+        if text.len() == self.0.len() { self.clone() } else { Self(text.into()) }
+    }
+
     /// Keeps only the labels in `names`.
     pub fn keep(&self, names: &[impl AsRef<str>]) -> Self {
-        Self::from_sorted(self.iter().filter(|(n, _)| names.iter().any(|k| k.as_ref() == *n)))
+        self.filtered(|name| names.iter().any(|kept| kept.as_ref() == name))
     }
 
     /// Removes the labels in `names`.
     pub fn without(&self, names: &[impl AsRef<str>]) -> Self {
-        Self::from_sorted(self.iter().filter(|(n, _)| !names.iter().any(|k| k.as_ref() == *n)))
+        self.filtered(|name| !names.iter().any(|removed| removed.as_ref() == name))
     }
 
     /// Removes the metric name.
     pub fn drop_metric_name(&self) -> Self {
-        if self.get(METRIC_NAME).is_none() {
-            return self.clone();
-        }
         self.without(&[METRIC_NAME])
+    }
+
+    /// Sets one label; an empty value removes it.
+    pub fn with(&self, name: &str, value: &str) -> Self {
+        let (before, after) =
+            (self.iter().take_while(|l| l.0 < name), self.iter().skip_while(|l| l.0 <= name));
+        Self::from_sorted(before.chain((!value.is_empty()).then_some((name, value))).chain(after))
     }
 
     /// Bytes on the heap, shared by all clones.
@@ -148,7 +159,8 @@ impl Labels {
 }
 
 /// Length of the common prefix of two byte strings.
-fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+#[inline]
+pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let n = a.len().min(b.len());
     let mut i = 0;
     while i + 8 <= n && a[i..i + 8] == b[i..i + 8] {
@@ -186,6 +198,7 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
+    #[inline]
     fn part(&mut self) -> Option<&'a str> {
         let bytes = self.rest.as_bytes();
         let (mut len, mut shift, mut at) = (0usize, 0, 0);
@@ -207,6 +220,7 @@ impl<'a> Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = (&'a str, &'a str);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let name = self.part()?;
         let value = self.part()?;
@@ -245,12 +259,6 @@ impl Ord for Labels {
                 return p.cmp(&q);
             }
         }
-    }
-}
-
-impl std::hash::Hash for Labels {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.0.hash(state);
     }
 }
 
@@ -371,6 +379,16 @@ mod tests {
         assert_eq!(Labels::empty().to_string(), "{}");
         assert_eq!(Labels::from_pairs([("__name__", "a.b")]).to_string(), "{__name__=\"a.b\"}");
         assert_eq!(Labels::from_pairs([("__name__", "up")]).to_string(), "up");
+    }
+
+    #[test]
+    fn labels_are_set_and_removed_as_by_a_builder() {
+        let labels = Labels::from_pairs([("b", "1"), ("d", "x".repeat(70).as_str())]);
+        for (name, value) in ["a", "b", "c", "d", "e"].into_iter().flat_map(|name| [(name, ""), (name, "2")])
+        {
+            let built = |value| LabelsBuilder::from_labels(&labels).set(name, value).build();
+            assert_eq!((labels.with(name, value), labels.without(&[name])), (built(value), built("")));
+        }
     }
 
     #[test]

@@ -77,6 +77,14 @@ impl Matcher {
         }
     }
 
+    /// Compiles the patterns of matchers. Call it before a lock is taken under which they are used.
+    pub fn compile_all(matchers: &[Self]) {
+        for regexp in matchers.iter().filter_map(Self::regexp) {
+            crate::cooperative::yield_now();
+            regexp.compile();
+        }
+    }
+
     /// Whether series without the label satisfy the matcher.
     pub fn matches_empty(&self) -> bool {
         self.matches("")

@@ -5,8 +5,8 @@
 //! path's range are left to that function. Eight digits are computed at once in one register: halves, then pairs,
 //! then digits, with multiplications instead of divisions (P. Khuong, "How to print integers really fast", 2017).
 
-use super::THOUSANDTHS_MAX;
-
+/// Below this, a number with three decimals has at most 15 digits.
+const THOUSANDTHS_MAX: f64 = 999_999_999_999.0;
 /// Size of the buffer for a number. The bytes after the number's end are undefined afterwards.
 pub const FLOAT_ROOM: usize = 32;
 /// From this value up to `THOUSANDTHS_MAX`, the shortest decimals are written without an exponent.
@@ -30,7 +30,8 @@ pub fn put_json_float(room: &mut [u8; FLOAT_ROOM], v: f64) -> Option<usize> {
     if is_whole {
         return Some(sign + put_whole(unsigned, whole));
     }
-    // See `push_f`.
+    // Two decimals of at most 15 digits are never the same float. So if this decimal equals the float, it is the
+    // shortest.
     let thousandths = (abs * 1000.0 + 0.5) as u64;
     if thousandths as f64 / 1000.0 == abs {
         let len = put_whole(unsigned, thousandths / 1000);

@@ -3,9 +3,10 @@
 //! Every component has its own Kahan compensation. So a sum over thousands of samples of very different magnitudes
 //! keeps the small ones, as for floats.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::arith::{coarser_index, common_bounds, rebound_pairs};
+use super::arith::{coarser_index, common_bounds, join_equal, rebound_pairs};
 use super::buckets::merge_sorted;
 use super::{Buckets, CombineResult, FloatHistogram, IncompatibleBuckets};
 use crate::kahan::kahan_inc;
@@ -49,17 +50,10 @@ impl HistogramSum {
         if self.head.uses_custom_buckets() != other.uses_custom_buckets() {
             return Err(IncompatibleBuckets);
         }
-        let scaled;
-        let other = if divisor == 1.0 {
-            other
-        } else {
-            scaled = {
-                let mut h = other.clone();
-                h.div(divisor);
-                h
-            };
-            &scaled
-        };
+        let mut other = Cow::Borrowed(other);
+        if divisor != 1.0 {
+            other.to_mut().div(divisor);
+        }
         let mut merged = CombineResult {
             reset_collision: self.head.adjust_hint(other.reset_hint),
             ..CombineResult::default()
@@ -76,7 +70,7 @@ impl HistogramSum {
         } else {
             let schema = self.head.schema.min(other.schema);
             self.reduce_to(schema);
-            let zero = self.reconcile_zero(other);
+            let zero = self.reconcile_zero(&other);
             self.zero = kahan_inc(zero, self.zero.0, self.zero.1);
             positive = other.reduced_outside_zero(true, schema, self.head.zero_threshold);
             negative = other.reduced_outside_zero(false, schema, self.head.zero_threshold);
@@ -131,7 +125,7 @@ impl HistogramSum {
             return;
         }
         for side in [&mut self.positive, &mut self.negative] {
-            *side = join_equal(side.iter().map(|&(i, p)| (coarser_index(i, shift), p)));
+            *side = join_equal(side.iter().map(|&(i, p)| (coarser_index(i, shift), p)), add_both);
         }
         self.head.schema = schema;
     }
@@ -141,7 +135,7 @@ impl HistogramSum {
         let upper =
             |i: i32| usize::try_from(i).ok().and_then(|i| from.get(i)).copied().unwrap_or(f64::INFINITY);
         let target = |i: i32| bounds.iter().take_while(|b| **b < upper(i)).count() as i32;
-        self.positive = join_equal(self.positive.iter().map(|&(i, p)| (target(i), p)));
+        self.positive = join_equal(self.positive.iter().map(|&(i, p)| (target(i), p)), add_both);
         self.head.custom_values = bounds.clone();
     }
 
@@ -186,13 +180,6 @@ impl HistogramSum {
     }
 }
 
-fn join_equal(pairs: impl Iterator<Item = (i32, CompensatedValue)>) -> Vec<(i32, CompensatedValue)> {
-    let mut out: Vec<(i32, CompensatedValue)> = Vec::new();
-    for (index, p) in pairs {
-        match out.last_mut() {
-            Some(last) if last.0 == index => last.1 = (last.1.0 + p.0, last.1.1 + p.1),
-            _ => out.push((index, p)),
-        }
-    }
-    out
+fn add_both(a: CompensatedValue, b: CompensatedValue) -> CompensatedValue {
+    (a.0 + b.0, a.1 + b.1)
 }

@@ -228,11 +228,18 @@ impl FloatHistogram {
 
 /// Maps bucket indexes to a schema that is `shift` steps coarser, and adds the counts of buckets that become one.
 pub(super) fn reduce_pairs(pairs: &[(i32, f64)], shift: i32) -> Vec<(i32, f64)> {
-    let mut out: Vec<(i32, f64)> = Vec::with_capacity(pairs.len());
-    for &(index, count) in pairs {
-        let index = coarser_index(index, shift);
+    join_equal(pairs.iter().map(|&(index, count)| (coarser_index(index, shift), count)), |a, b| a + b)
+}
+
+/// Adds up the counts of neighbours with the same index.
+pub(super) fn join_equal<T: Copy>(
+    pairs: impl Iterator<Item = (i32, T)>,
+    add: impl Fn(T, T) -> T,
+) -> Vec<(i32, T)> {
+    let mut out: Vec<(i32, T)> = Vec::with_capacity(pairs.size_hint().0);
+    for (index, count) in pairs {
         match out.last_mut() {
-            Some(last) if last.0 == index => last.1 += count,
+            Some(last) if last.0 == index => last.1 = add(last.1, count),
             _ => out.push((index, count)),
         }
     }
@@ -262,17 +269,11 @@ pub(super) fn common_bounds(a: &Arc<[f64]>, b: &Arc<[f64]>) -> (Arc<[f64]>, bool
 
 /// Moves counts to those buckets of the coarser bounds that contain them.
 pub(super) fn rebound_pairs(side: &Buckets, from: &[f64], to: &[f64]) -> Vec<(i32, f64)> {
-    let mut out: Vec<(i32, f64)> = Vec::new();
     let mut target = 0usize;
-    for (index, count) in side.indexed() {
+    let moved = side.indexed().into_iter().map(|(index, count)| {
         let upper = usize::try_from(index).ok().and_then(|i| from.get(i)).copied().unwrap_or(f64::INFINITY);
-        while target < to.len() && to[target] < upper {
-            target += 1;
-        }
-        match out.last_mut() {
-            Some(last) if last.0 == target as i32 => last.1 += count,
-            _ => out.push((target as i32, count)),
-        }
-    }
-    out
+        target += to[target..].iter().take_while(|bound| **bound < upper).count();
+        (target as i32, count)
+    });
+    join_equal(moved, |a, b| a + b)
 }

@@ -219,12 +219,6 @@ impl FloatHistogram {
         all.extend(self.positive_buckets());
         all
     }
-
-    /// Whether any component is infinite because a running sum overflowed.
-    pub fn has_overflow(&self) -> bool {
-        [self.zero_count, self.count, self.sum].iter().any(|v| v.is_infinite())
-            || self.positive.counts.iter().chain(&self.negative.counts).any(|v| v.is_infinite())
-    }
 }
 
 /// Compares the contents. Empty buckets and the counter reset hint are ignored, and NaN equals NaN.

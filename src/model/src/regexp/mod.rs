@@ -111,6 +111,13 @@ impl Regexp {
         &self.0.source
     }
 
+    /// Compiles the automaton now if matching needs one, instead of at the first match. That can take a second.
+    pub fn compile(&self) {
+        if self.0.shape.is_none() {
+            self.program();
+        }
+    }
+
     /// Whether the whole of `value` matches.
     pub fn is_match(&self, value: &str) -> bool {
         match &self.0.shape {
@@ -142,12 +149,12 @@ impl Regexp {
     }
 
     fn program(&self) -> Option<&meta::Regex> {
-        self.0.program.get_or_init(|| compile(&self.0.parsed)).as_ref()
+        self.0.program.get_or_init(|| automaton(&self.0.parsed)).as_ref()
     }
 }
 
 /// Compiles `^(?s:pattern)$`. Its size was checked when it was read.
-fn compile(pattern: &ParsedPattern) -> Option<meta::Regex> {
+fn automaton(pattern: &ParsedPattern) -> Option<meta::Regex> {
     let anchored = Hir::concat(vec![Hir::look(Look::Start), pattern.hir.clone(), Hir::look(Look::End)]);
     let config =
         meta::Config::new().nfa_size_limit(None).hybrid_cache_capacity(CACHE_BYTES + 2 * pattern.bytes);

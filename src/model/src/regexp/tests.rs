@@ -99,7 +99,7 @@ proptest::proptest! {
         value in "[abé.]{0,6}",
     ) {
         let r = re(&pattern);
-        let program = compile(&r.0.parsed).expect("a small program");
+        let program = automaton(&r.0.parsed).expect("a small program");
         let truth = program.is_match(Input::new(&value).anchored(Anchored::Yes));
         proptest::prop_assert_eq!(r.is_match(&value), truth);
         if truth {
@@ -113,7 +113,7 @@ proptest::proptest! {
             let set = r.literal_set().map(|set| set.contains(&value));
             proptest::prop_assert!(set.is_none_or(|has| has == r.is_match(&value)));
             r.expand(&value, "$1${a}");
-            let program = compile(&r.0.parsed).expect("a small program");
+            let program = automaton(&r.0.parsed).expect("a small program");
             proptest::prop_assert_eq!(r.matches_empty(), program.is_match(""));
         }
     }
