@@ -33,7 +33,7 @@ pub use cut_block::{CutSeries, cut_block, next_cut_range, sample_count_and_diges
 pub use disk::{Disk, DiskFile, OsDisk};
 pub use encodings::HeadEncodings;
 pub use error::TsdbError;
-pub use head::{Cardinality, FoundSeries, HeadStats, HeadTotals, HeadView, compile_patterns};
+pub use head::{Cardinality, FoundSeries, HeadStats, HeadTotals, HeadView};
 pub use options::{ShardOptions, SyncMode, WalOptions};
 pub use series_limit::SeriesLimit;
 pub use shard::{

@@ -132,7 +132,7 @@ impl Deletions {
         let deletion = &entry.deletion;
         let sets = matcher_sets(deletion)?;
         let shared = sets.clone();
-        let compile = move || shared.iter().for_each(|set| koios_tsdb::compile_patterns(set));
+        let compile = move || shared.iter().for_each(|set| koios_model::Matcher::compile_all(set));
         koios_scheduler::compute(compile).await.map_err(AdminError::storage)?;
         let (mint, maxt, mut series) = (deletion.mint, entry.maxt(), 0);
         let scope = if let Some(blocks) = &entry.blocks {

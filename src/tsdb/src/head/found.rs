@@ -33,19 +33,10 @@ struct Found {
     ordinal: u32,
 }
 
-/// Compiles the patterns of matchers, which their first match does. That can take a second, so it must be done before
-/// a lock of the head is taken, and before a shard gets them.
-pub fn compile_patterns(matchers: &[Matcher]) {
-    for regexp in matchers.iter().filter_map(Matcher::regexp) {
-        cooperative::yield_now();
-        regexp.is_match("-");
-    }
-}
-
 impl HeadView {
     /// Number of series that satisfy all matchers, with or without samples.
     pub fn matching(&self, matchers: &[Matcher]) -> usize {
-        compile_patterns(matchers);
+        Matcher::compile_all(matchers);
         let Ok(found) = select_postings(&*self.index.read(), matchers);
         found.len()
     }

@@ -26,7 +26,7 @@ mod stats;
 mod totals;
 pub(crate) mod view;
 
-pub use found::{FoundSeries, compile_patterns};
+pub use found::FoundSeries;
 pub use stats::{Cardinality, HeadStats};
 pub use totals::HeadTotals;
 pub use view::HeadView;

@@ -96,25 +96,11 @@ impl HeadView {
     /// # Errors
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
     pub fn select(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<SeriesChunks>, TsdbError> {
-        self.select_if(matchers, mint, maxt, &|_| true)
+        self.select_while(matchers, mint, maxt, &|_| true, &|_| true)
     }
 
-    /// Like `select`, but only series for which `keep` is true. Chunks of other series are not read.
-    ///
-    /// # Errors
-    /// Like `select`.
-    pub fn select_if(
-        &self,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, TsdbError> {
-        self.select_while(matchers, mint, maxt, keep, &|_| true)
-    }
-
-    /// Like `select_if`. `add` is called with each series that was read. After it has returned false, no
-    /// further series are read, and the result is incomplete.
+    /// Like `select`, but only series for which `keep` is true; chunks of others are not read. `add` is called with each
+    /// series that was read. After it has returned false, no further series are read, and the result is incomplete.
     ///
     /// # Errors
     /// Like `select`.
@@ -154,20 +140,6 @@ impl HeadView {
                 return Ok(out);
             }
         }
-    }
-
-    /// Labels and slots of the series that satisfy all matchers and have samples in `mint..=maxt`.
-    ///
-    /// # Errors
-    /// `TsdbError::Chunk` when a chunk of the head does not decode.
-    pub fn series(
-        &self,
-        matchers: &[Matcher],
-        mint: i64,
-        maxt: i64,
-    ) -> Result<Vec<(ReplicaSlot, Labels)>, TsdbError> {
-        let found = self.select(matchers, mint, maxt)?;
-        Ok(found.into_iter().map(|s| (s.slot, s.labels)).collect())
     }
 
     /// Label names of the series that satisfy all matchers, sorted.
@@ -211,7 +183,7 @@ impl HeadView {
     /// Exemplars with `start <= t <= end` of the series that satisfy all matchers of any set, sorted by labels
     /// and slot. Exemplars of series that were removed from the head stay until newer ones replace them.
     pub fn exemplars(&self, sets: &[Vec<Matcher>], start: i64, end: i64) -> Vec<SeriesExemplars> {
-        sets.iter().for_each(|set| super::compile_patterns(set));
+        sets.iter().for_each(|set| Matcher::compile_all(set));
         self.exemplars.read().select(sets, start, end)
     }
 
@@ -281,7 +253,7 @@ impl HeadView {
         matchers: &[Matcher],
         visit: &mut dyn FnMut(&HeadIndex, u32) -> Result<(), TsdbError>,
     ) -> Result<Result<(), Renumbered>, TsdbError> {
-        super::compile_patterns(matchers);
+        Matcher::compile_all(matchers);
         let (epoch, found) = {
             let index = self.index.read();
             let Ok(found) = select_postings(&*index, matchers);

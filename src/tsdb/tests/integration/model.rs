@@ -332,8 +332,6 @@ fn names_values_and_cardinality() {
     assert_eq!(top.values_by_label, [("instance".to_owned(), 10), ("job".to_owned(), 3)]);
     assert_eq!(top.bytes_by_label[0], ("instance".to_owned(), 40));
     assert_eq!((view.stats().label_pairs, view.stats().samples_appended, view.stats().chunks), (14, 10, 10));
-    assert_eq!(
-        view.series(&[Matcher::equal("instance", "i004")], 0, 9).unwrap(),
-        [(ReplicaSlot(0), labels(4))]
-    );
+    let found = view.select(&[Matcher::equal("instance", "i004")], 0, 9).unwrap();
+    assert_eq!(Vec::from_iter(found.into_iter().map(|s| (s.slot, s.labels))), [(ReplicaSlot(0), labels(4))]);
 }
