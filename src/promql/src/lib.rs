@@ -19,16 +19,9 @@ mod plan;
 pub mod promqltest;
 pub mod syntax;
 
-pub use api::{
-    EngineOptions, EvalError, EvalLimits, FloatPoints, HelperTask, HelperThreads, MatrixSeries, MemoryCharge,
-    MemorySeries, PushdownPart, PushdownRow, PushdownRows, QueryControl, QueryMemory, QueryOutput,
-    QueryParams, QueryStats, QueryValue, SampleValue, Select, SelectHints, SeriesReader, SeriesSet,
-    SeriesSource, SumBounds, VectorSample,
-};
+pub use api::*;
 pub use engine::{bare_notes, summarizes_steps};
 pub use parse_cost::is_quick_to_parse;
 pub use plan::{QueryPlan, StepWindows};
 pub use syntax::ast::Expr;
-pub use syntax::{
-    ParseError, ParserOptions, expr_to_json, parse, parse_selector, parse_selectors, parse_with, prettify,
-};
+pub use syntax::{ParseError, expr_to_json, parse, parse_selector, parse_selectors, prettify};

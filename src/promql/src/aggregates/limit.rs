@@ -18,8 +18,7 @@ impl Ctx<'_> {
     /// The parameter k of `topk` or `bottomk` at each step.
     pub fn ranks(&self, a: &AggregateNode, tl: &Timeline) -> Res<Vec<usize>> {
         let Some(param) = &a.param else { return Ok(vec![0; tl.n]) };
-        let counts = counts(&self.scalar(param, tl)?)?;
-        Ok(counts.iter().map(|k| usize::try_from(*k).unwrap_or(0)).collect())
+        counts(&self.scalar(param, tl)?)
     }
 
     pub(super) fn pick_rows(&self, a: &AggregateNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
@@ -35,7 +34,6 @@ impl Ctx<'_> {
             return Ok(());
         }
         if a.op != AggOp::Limitk {
-            let counts: Vec<usize> = counts.iter().map(|k| usize::try_from(*k).unwrap_or(0)).collect();
             return self.ranked_rows(a, &counts, tl, sink);
         }
         let collected = self.collect(&a.expr, tl)?;
@@ -52,7 +50,7 @@ impl Ctx<'_> {
             for (step, k) in counts.iter().enumerate() {
                 self.count_work(PICK_WORK * (1 + members.len()))?;
                 let present = members.iter().filter_map(|&i| Some((i, rows[i].col.get(step).to_point()?)));
-                for (i, p) in present.take(usize::try_from(*k).unwrap_or(0)) {
+                for (i, p) in present.take(*k) {
                     picked[i].get_or_insert_with(|| Column::absent(tl.n)).set(step, p);
                     if tl.n == 1 {
                         order.push(i);
@@ -100,8 +98,8 @@ impl Ctx<'_> {
     }
 }
 
-/// The parameter as integers.
-fn counts(params: &[f64]) -> Res<Vec<i64>> {
+/// The parameter as integers. Negative ones count as 0.
+fn counts(params: &[f64]) -> Res<Vec<usize>> {
     if params.iter().any(|v| v.is_nan()) {
         return Err(EvalError::exec("Parameter value is NaN"));
     }
@@ -114,7 +112,7 @@ fn counts(params: &[f64]) -> Res<Vec<i64>> {
             return Err(EvalError::exec(format!("Scalar value {} underflows int64", float_g(*v))));
         }
     }
-    Ok(params.iter().map(|v| *v as i64).collect())
+    Ok(params.iter().map(|v| *v as usize).collect())
 }
 
 /// The hash that `limit_ratio` selects by: xxHash64 over length-prefixed names and values. That is the memory

@@ -13,27 +13,22 @@ mod topk;
 use hashbrown::HashMap;
 use koios_model::{Labels, METRIC_NAME};
 
-use crate::engine::{Ctx, Res, Row, RowSink, Timeline, sorted};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline, sorted};
 use crate::plan::{AggregateNode, MatrixArg, PlanNode};
 use crate::syntax::ast::AggOp;
 
 pub(crate) use accumulator::{add_to_sum, finish_sum};
+pub(crate) use count_values::check_label_name;
 pub(crate) use partial::{PartialGroups, has_halves};
 pub(crate) use quantile::{quantile, quantile_sorted};
-pub(crate) use topk::PartialRanks;
+pub(crate) use topk::{PartialRanks, value_order};
 
-/// The group labels of a series.
-pub(crate) fn group_labels(labels: &Labels, grouping: &[String], without: bool) -> Labels {
-    Labels::from_sorted(grouped(labels, grouping, without))
-}
-
-fn grouped<'l>(
-    labels: &'l Labels,
-    grouping: &'l [String],
-    without: bool,
-) -> impl Iterator<Item = (&'l str, &'l str)> {
-    let named = move |n: &str| grouping.iter().any(|g| g == n);
-    labels.iter().filter(move |(n, _)| if without { *n != METRIC_NAME && !named(n) } else { named(n) })
+impl AggregateNode {
+    /// Whether a label tells the groups apart.
+    fn groups_by(&self, name: &str) -> bool {
+        let is_named = self.grouping.iter().any(|label| label == name);
+        if self.without { name != METRIC_NAME && !is_named } else { is_named }
+    }
 }
 
 /// Groups in order of first appearance.
@@ -57,18 +52,18 @@ impl<T> Groups<T> {
 
     /// Finds or creates the group of a row.
     pub fn find_group(&mut self, row: &Row, a: &AggregateNode, new: impl FnOnce() -> T) -> usize {
-        self.find_in(grouped(&row.labels, &a.grouping, a.without), row.drop_name, new)
+        self.find_in(row.labels.iter().filter(|(name, _)| a.groups_by(name)), row.drop_name, new)
     }
 
     /// Finds or creates a group. It drops its metric name if any of its rows does.
     fn find_in<'l>(
         &mut self,
-        pairs: impl Iterator<Item = (&'l str, &'l str)>,
+        pairs: impl Iterator<Item = (&'l str, &'l str)> + Clone,
         drop_name: bool,
         new: impl FnOnce() -> T,
     ) -> usize {
         self.key.clear();
-        for (n, v) in pairs {
+        for (n, v) in pairs.clone() {
             for part in [n, v] {
                 self.key.extend_from_slice(part.as_bytes());
                 self.key.push(0xff);
@@ -77,7 +72,7 @@ impl<T> Groups<T> {
         let i = match self.index.get(&self.key) {
             Some(i) => *i,
             None => {
-                self.list.push((labels_of_key(&self.key), false, new()));
+                self.list.push((Labels::from_sorted(pairs), false, new()));
                 self.index.insert(self.key.clone(), self.list.len() - 1);
                 self.list.len() - 1
             }
@@ -87,15 +82,11 @@ impl<T> Groups<T> {
     }
 }
 
-/// Decodes the labels from a key.
-fn labels_of_key(key: &[u8]) -> Labels {
-    let text = |b: &[u8]| String::from_utf8_lossy(b).into_owned();
-    let mut parts = key.split(|b| *b == 0xff).map(text);
-    let mut pairs = Vec::new();
-    while let (Some(n), Some(v)) = (parts.next(), parts.next()) {
-        pairs.push((n, v));
+impl Groups<Column> {
+    /// One row for each group.
+    pub fn into_rows(self) -> impl Iterator<Item = Row> {
+        self.list.into_iter().map(|(labels, drop_name, col)| Row { labels, drop_name, col })
     }
-    Labels::from_pairs(pairs)
 }
 
 impl Ctx<'_> {
@@ -124,14 +115,14 @@ impl Ctx<'_> {
                 charge.add(3 * tl.n as u64)?;
                 charge.add_bytes(2 * row.labels.heap_bytes() as u64)?;
             }
-            match partial {
-                true => groups.list[g].2.merge_partial(&row),
-                false if sorts => {
-                    // The operator that collected such rows has counted them. A subquery makes longer ones.
-                    charge.add(if has_subquery { row.col.sample_count() } else { 0 })?;
-                    held.push((g, row));
-                }
-                false => groups.list[g].2.add(&row, &self.notes, a.expr.span),
+            if partial {
+                groups.list[g].2.merge_partial(&row);
+            } else if sorts {
+                // The operator that collected such rows has counted them. A subquery makes longer ones.
+                charge.add(if has_subquery { row.col.sample_count() } else { 0 })?;
+                held.push((g, row));
+            } else {
+                groups.list[g].2.add(&row, &self.notes, a.expr.span);
             }
             Ok(())
         })?;

@@ -1,18 +1,14 @@
 //! `quantile`, and the quantile of a list of floats.
 
-use crate::engine::{CellRef, Column, Ctx, Res, Row, RowSink, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
 use crate::plan::AggregateNode;
 
 use super::Groups;
 
 /// The φ-quantile, interpolated linearly between the two neighbouring values. NaN sorts first. Sorts `values`.
 pub(crate) fn quantile(q: f64, values: &mut [f64]) -> f64 {
-    values.sort_by(|a, b| match (a.is_nan(), b.is_nan()) {
-        (true, true) => std::cmp::Ordering::Equal,
-        (true, false) => std::cmp::Ordering::Less,
-        (false, true) => std::cmp::Ordering::Greater,
-        (false, false) => a.total_cmp(b),
-    });
+    values
+        .sort_by(|a, b| if a.is_nan() || b.is_nan() { b.is_nan().cmp(&a.is_nan()) } else { a.total_cmp(b) });
     quantile_sorted(q, values)
 }
 
@@ -65,10 +61,7 @@ impl Ctx<'_> {
             for (i, q) in q.iter().enumerate() {
                 self.count_work(SORT_WORK * (1 + rows.len()))?;
                 values.clear();
-                values.extend(rows.iter().filter_map(|r| match r.col.get(i) {
-                    CellRef::Float(v) => Some(v),
-                    _ => None,
-                }));
+                values.extend(rows.iter().filter_map(|r| r.col.get(i).float()));
                 if !values.is_empty() {
                     col.set_float(i, quantile(*q, &mut values));
                 }

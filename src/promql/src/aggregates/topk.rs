@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use koios_model::Labels;
 
 use crate::api::{MemoryCharge, QueryMemory};
-use crate::engine::{CellRef, Column, Ctx, Res, Row, RowSink, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
 use crate::plan::AggregateNode;
 use crate::syntax::ast::AggOp;
 
@@ -26,6 +26,13 @@ const FEW_TIMES: usize = 8;
 /// A value and its row number.
 type RankedValue = (f64, u32);
 
+/// The order of `sort` and `bottomk`, or of `sort_desc` and `topk`. NaN comes last in both.
+#[inline]
+pub(crate) fn value_order(a: f64, b: f64, is_descending: bool) -> Ordering {
+    let order = if is_descending { b.partial_cmp(&a) } else { a.partial_cmp(&b) };
+    order.unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
+}
+
 /// How values are ranked.
 #[derive(Clone, Copy)]
 struct Ranking<'a> {
@@ -37,15 +44,8 @@ struct Ranking<'a> {
 impl Ranking<'_> {
     #[inline]
     fn order(self, a: &RankedValue, b: &RankedValue) -> Ordering {
-        let by_value = match (a.0.is_nan(), b.0.is_nan()) {
-            (true, true) => Ordering::Equal,
-            (true, false) => Ordering::Greater,
-            (false, true) => Ordering::Less,
-            (false, false) if self.top => b.0.partial_cmp(&a.0).unwrap_or(Ordering::Equal),
-            (false, false) => a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal),
-        };
         let series = |v: &RankedValue| (self.series.get(v.1 as usize), v.1);
-        by_value.then_with(|| series(a).cmp(&series(b)))
+        value_order(a.0, b.0, self.top).then_with(|| series(a).cmp(&series(b)))
     }
 }
 
@@ -108,8 +108,8 @@ impl TopkGroup {
     }
 
     fn rank(&mut self, n: u32, col: &Column, by: Ranking<'_>, counts: &[usize]) {
-        for ((best, k), (_, v)) in self.best.iter_mut().zip(counts).zip(floats(col)) {
-            if let Some(v) = v {
+        for (step, (best, k)) in self.best.iter_mut().zip(counts).enumerate() {
+            if let Some(v) = col.get(step).float() {
                 best.add(by, *k, (v, n));
             }
         }
@@ -119,13 +119,7 @@ impl TopkGroup {
     fn chosen(&mut self, step: usize, by: Ranking<'_>, k: usize) -> Vec<RankedValue> {
         let mut all = match self.best.get_mut(step) {
             Some(best) => std::mem::take(&mut best.kept),
-            None => {
-                let value = |(n, col): &(u32, Column)| match col.get(step) {
-                    CellRef::Float(v) => Some((v, *n)),
-                    _ => None,
-                };
-                self.few.iter().filter_map(value).collect()
-            }
+            None => self.few.iter().filter_map(|(n, col)| Some((col.get(step).float()?, *n))).collect(),
         };
         if k > 0 && k < all.len() {
             all.select_nth_unstable_by(k - 1, |a, b| by.order(a, b));
@@ -134,14 +128,6 @@ impl TopkGroup {
         all.sort_by(|a, b| by.order(a, b));
         all
     }
-}
-
-/// The float at each step, if there is one.
-fn floats(col: &Column) -> impl Iterator<Item = (usize, Option<f64>)> + '_ {
-    (0..col.len()).map(|i| match col.get(i) {
-        CellRef::Float(v) => (i, Some(v)),
-        _ => (i, None),
-    })
 }
 
 impl Ctx<'_> {

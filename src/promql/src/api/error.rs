@@ -37,6 +37,11 @@ pub enum EvalError {
 }
 
 impl EvalError {
+    /// The error for series that cannot be read.
+    pub fn unreadable(cause: impl std::fmt::Display) -> Self {
+        Self::Source(cause.to_string())
+    }
+
     pub(crate) fn exec(text: impl Into<String>) -> Self {
         Self::Execution(text.into())
     }

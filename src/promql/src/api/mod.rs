@@ -21,5 +21,5 @@ pub use output::{MatrixSeries, QueryOutput, QueryStats, QueryValue, SampleValue,
 pub use params::{EngineOptions, EvalLimits, QueryParams, Select, SelectHints};
 pub use pushdown::{PushdownPart, PushdownRow, PushdownRows};
 pub use query_control::{MemoryCharge, QueryControl, QueryMemory};
-pub use series_source::{MemorySeries, SeriesReader, SeriesSet, SeriesSource};
+pub use series_source::{MemorySeries, MemorySet, SeriesReader, SeriesSet};
 pub use sums::SumBounds;

@@ -1,6 +1,6 @@
 //! Query parameters, limits, and the selects of a plan.
 
-use koios_model::Matcher;
+use koios_model::{Labels, Matcher};
 
 /// Behaviour that Prometheus enables with feature flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,4 +111,11 @@ pub struct Select {
     pub max_time_ms: i64,
     /// What the select is used for.
     pub hints: SelectHints,
+}
+
+impl Select {
+    /// Whether a series satisfies all matchers.
+    pub fn matches(&self, labels: &Labels) -> bool {
+        self.matchers.iter().all(|m| m.matches(labels.value(&m.name)))
+    }
 }

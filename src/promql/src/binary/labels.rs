@@ -20,8 +20,5 @@ pub(super) fn signature(labels: &Labels, m: &VectorMatching) -> Labels {
     if m.on {
         return labels.keep(&m.labels);
     }
-    if m.labels.is_empty() {
-        return labels.drop_metric_name();
-    }
-    Labels::from_sorted(labels.iter().filter(|(n, _)| *n != METRIC_NAME && !m.labels.iter().any(|l| l == n)))
+    labels.filtered(|name| name != METRIC_NAME && !m.labels.iter().any(|ignored| ignored == name))
 }

@@ -15,7 +15,7 @@ use crate::plan::BinaryNode;
 use crate::syntax::ast::{MatchCardinality, Span, VectorMatching};
 
 use super::labels::{go_labels, signature};
-use super::{arithmetic, changes_schema, is_arithmetic};
+use super::{arithmetic, changes_schema};
 
 /// The rows of one match group.
 #[derive(Default)]
@@ -299,7 +299,7 @@ impl VectorMatcher<'_, '_> {
     fn plain_pair(&self, many: usize, one: usize) -> bool {
         let filled = self.fill_many.is_some() || self.fill_one.is_some();
         let hists = self.many[many].col.has_hists() || self.one[one].col.has_hists();
-        is_arithmetic(self.b.op) && !self.b.return_bool && !filled && !hists
+        changes_schema(self.b.op) && !self.b.return_bool && !filled && !hists
     }
 
     /// Computes all steps of such a pair at once.
@@ -391,14 +391,7 @@ impl VectorMatcher<'_, '_> {
         if self.m.card == MatchCardinality::OneToOne {
             return if self.m.on { labels.keep(&self.m.labels) } else { labels.without(&self.m.labels) };
         }
-        if self.m.include.is_empty() {
-            return labels;
-        }
-        let mut builder = koios_model::LabelsBuilder::from_labels(&labels);
-        for name in &self.m.include {
-            builder.set(name, one.value(name));
-        }
-        builder.build()
+        self.m.include.iter().fold(labels, |labels, name| labels.with(name, one.value(name)))
     }
 }
 

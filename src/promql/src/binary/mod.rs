@@ -17,15 +17,10 @@ pub(crate) use operators::scalar_op;
 /// Work units for an operator on two elements.
 const ELEMENT_WORK: usize = 8;
 
-/// Whether the result is a new quantity and so loses the metric name.
+/// Whether the result is a new quantity and so loses the metric name. These are the arithmetic operators.
 pub(crate) fn changes_schema(op: BinaryOp) -> bool {
     use BinaryOp::{Add, Atan2, Div, Mod, Mul, Pow, Sub};
     matches!(op, Add | Sub | Mul | Div | Mod | Pow | Atan2)
-}
-
-/// Whether the operator returns a float for any two floats.
-pub(super) fn is_arithmetic(op: BinaryOp) -> bool {
-    changes_schema(op)
 }
 
 /// Applies an arithmetic operator to a column of floats and one float per step.
@@ -87,7 +82,7 @@ impl Ctx<'_> {
         if !drop || self.stays_unique(vector) {
             return self.rows(vector, tl, &mut |mut row| {
                 self.count_work(ELEMENT_WORK * row.col.len())?;
-                if is_arithmetic(b.op) && !row.col.has_hists() {
+                if changes_schema(b.op) && !row.col.has_hists() {
                     arithmetic(&mut row.col, b.op, scalar, swapped);
                 } else {
                     row.col = apply(&row);

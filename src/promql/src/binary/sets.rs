@@ -1,7 +1,6 @@
 //! `and`, `or`, `unless`: many-to-many matching that does not change values.
 
 use hashbrown::HashMap;
-use hashbrown::hash_map::Entry;
 use koios_model::Labels;
 
 use crate::engine::{Ctx, Res, Row, RowSink, Timeline};
@@ -20,10 +19,7 @@ impl GroupPresence {
         let mut groups: HashMap<Labels, Vec<bool>> = HashMap::new();
         for row in rows {
             ctx.count_row_work(row)?;
-            let group = match groups.entry(signature(&row.labels, m)) {
-                Entry::Occupied(o) => o.into_mut(),
-                Entry::Vacant(v) => v.insert(vec![false; steps]),
-            };
+            let group = groups.entry(signature(&row.labels, m)).or_insert_with(|| vec![false; steps]);
             for (i, _) in row.col.present() {
                 group[i] = true;
             }

@@ -213,7 +213,7 @@ impl Annotations {
 
 /// Removes positions and numbers from annotations, like Thanos, and drops the one about `sort` in range queries,
 /// which Thanos does not have.
-pub fn without_positions(notes: &[String]) -> Vec<String> {
+pub fn bare_notes(notes: &[String]) -> Vec<String> {
     let bare = |text: &String| {
         let text =
             text.rsplit_once(" (").filter(|(_, place)| is_place(place)).map_or(text.as_str(), |(t, _)| t);
@@ -285,10 +285,10 @@ mod tests {
         let (warnings, infos) = notes.finish();
         assert_eq!((warnings.len(), infos.len()), (3, 1));
         assert_eq!(
-            without_positions(&warnings),
+            bare_notes(&warnings),
             ["PromQL warning: quantile value should be between 0 and 1, got 2"]
         );
         let page = "https://prometheus.io/docs/prometheus/latest/querying/functions/#histogram_quantile";
-        assert_eq!(without_positions(&infos), [format!("{FORCED} (see {page})")]);
+        assert_eq!(bare_notes(&infos), [format!("{FORCED} (see {page})")]);
     }
 }

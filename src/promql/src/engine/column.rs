@@ -43,6 +43,12 @@ impl CellRef<'_> {
         !matches!(self, CellRef::None)
     }
 
+    /// The value if it is a float.
+    #[inline]
+    pub fn float(self) -> Option<f64> {
+        if let CellRef::Float(v) = self { Some(v) } else { None }
+    }
+
     pub fn to_point(self) -> Option<CellValue> {
         match self {
             CellRef::None => None,

@@ -33,12 +33,12 @@ use parallel::{SeriesRange, SharedEvaluation};
 use sorted_input::SortedSeriesSet;
 
 pub(crate) use annotations::{Annotations, ForcedMonotonicity, HistogramOperation};
-pub use annotations::{summarizes_steps, without_positions as bare_notes};
+pub use annotations::{bare_notes, summarizes_steps};
 pub(crate) use cancellation::sorted;
 pub(crate) use column::{CellRef, CellValue, Column, Row};
 pub(crate) use interpolate::{interpolate, interpolate_hist};
 pub(crate) use pushdown::{PrecomputedRows, evaluate_part, pushdown_parts, to_precomputed};
-pub(crate) use rows::{METADATA_LABELS, drop_metadata};
+pub(crate) use rows::{METADATA_LABELS, drop_metadata, same_labelset};
 pub(crate) use scalar::{go_max, go_min};
 pub(crate) use timeline::Timeline;
 pub(crate) use window::{RangeSeries, SeriesSamples, Window, WindowBounds, WindowCursor};
@@ -78,53 +78,30 @@ pub(crate) type SelectInputs = Vec<SortedSeriesSet>;
 /// Series of all selects, as the caller provides them.
 pub(crate) type SeriesSets = Vec<Box<dyn SeriesSet>>;
 
-/// Evaluates a plan on the current thread.
-pub(crate) fn run(plan: &QueryPlan, inputs: SeriesSets, control: &QueryControl) -> Res<QueryOutput> {
-    crate::deep_recursion::with_stack_for(plan.height as usize, || {
-        let inputs = sorted_inputs(plan, inputs, control)?;
-        Ctx::new(plan, inputs, control, QueryMemory::new(&plan.params.limits, control)).output()
-    })
-    .map_err(EvalError::exec)?
-}
-
-/// Evaluates a plan on the current thread and with helper threads.
-pub(crate) fn run_helped(
-    plan: &Arc<QueryPlan>,
-    inputs: SeriesSets,
-    given: Vec<PrecomputedRows>,
-    control: &QueryControl,
-    helpers: Arc<dyn HelperThreads>,
-) -> Res<QueryOutput> {
-    crate::deep_recursion::with_stack_for(plan.height as usize, || {
-        let inputs = sorted_inputs(plan, inputs, control)?;
-        let budget = QueryMemory::new(&plan.params.limits, control);
-        let mut ctx = Ctx::new(plan, inputs.clone(), control, budget.clone());
-        ctx.given = given;
-        let control = control.clone();
-        ctx.shared =
-            Some(Arc::new(SharedEvaluation { plan: plan.clone(), inputs, control, budget, helpers }));
-        ctx.output()
-    })
-    .map_err(EvalError::exec)?
-}
-
-fn sorted_inputs(plan: &QueryPlan, inputs: SeriesSets, control: &QueryControl) -> Res<Arc<SelectInputs>> {
-    if inputs.len() != plan.selects.len() {
-        let (want, got) = (plan.selects.len(), inputs.len());
-        return Err(EvalError::exec(format!("plan has {want} selects, got series for {got}")));
-    }
-    let series: u64 = inputs.iter().map(|i| i.len() as u64).sum();
-    if series > plan.params.limits.series_max {
-        return Err(EvalError::TooManySeries(plan.params.limits.series_max));
-    }
-    let sorted = inputs.into_iter().map(|set| {
-        control.check()?;
-        SortedSeriesSet::new(set, control)
-    });
-    Ok(Arc::new(sorted.collect::<Res<SelectInputs>>()?))
-}
-
 impl<'a> Ctx<'a> {
+    /// Sorts the series of all selects, and creates the context that evaluates them.
+    pub fn for_sets(plan: &'a QueryPlan, inputs: SeriesSets, control: &'a QueryControl) -> Res<Self> {
+        if inputs.len() != plan.selects.len() {
+            let (want, got) = (plan.selects.len(), inputs.len());
+            return Err(EvalError::exec(format!("plan has {want} selects, got series for {got}")));
+        }
+        let limits = &plan.params.limits;
+        if inputs.iter().map(|set| set.len() as u64).sum::<u64>() > limits.series_max {
+            return Err(EvalError::TooManySeries(limits.series_max));
+        }
+        let sorted = inputs.into_iter().map(|set| {
+            control.check()?;
+            SortedSeriesSet::new(set, control)
+        });
+        Ok(Self::new(plan, Arc::new(sorted.collect::<Res<_>>()?), control, QueryMemory::new(limits, control)))
+    }
+
+    /// Lets other threads compute rows. `plan` must be the plan of this context.
+    pub fn with_helpers(self, plan: Arc<QueryPlan>, helpers: Arc<dyn HelperThreads>) -> Self {
+        let (inputs, control, budget) = (self.inputs.clone(), self.control.clone(), self.budget.clone());
+        Self { shared: Some(Arc::new(SharedEvaluation { plan, inputs, control, budget, helpers })), ..self }
+    }
+
     /// Creates the context of an evaluation without helper threads.
     pub fn new(
         plan: &'a QueryPlan,
@@ -147,7 +124,8 @@ impl<'a> Ctx<'a> {
         }
     }
 
-    fn output(self) -> Res<QueryOutput> {
+    /// Evaluates the whole plan.
+    pub fn output(self) -> Res<QueryOutput> {
         let value = self.top_level()?;
         let stats = QueryStats {
             samples_read: self.samples_read.get(),
@@ -158,9 +136,7 @@ impl<'a> Ctx<'a> {
         let (warnings, infos) = self.notes.finish();
         Ok(QueryOutput { value, warnings, infos, stats })
     }
-}
 
-impl Ctx<'_> {
     fn top_level(&self) -> Res<QueryValue> {
         let tl = self.timeline();
         let root = &self.plan.root;

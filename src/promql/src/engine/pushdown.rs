@@ -18,9 +18,10 @@ use koios_model::Labels;
 
 use crate::aggregates::{PartialGroups, PartialRanks, has_halves};
 use crate::api::{
-    EvalError, PushdownPart, PushdownRow, PushdownRows, QueryControl, QueryMemory, SeriesSet, SumBounds,
+    EvalError, MemorySet, PushdownPart, PushdownRow, PushdownRows, QueryControl, QueryMemory, SeriesSet,
+    SumBounds,
 };
-use crate::plan::{AggregateNode, MatrixArg, PlanNode, PlanNodeKind, QueryPlan};
+use crate::plan::{AggregateNode, PlanNode, PlanNodeKind, QueryPlan};
 use crate::syntax::ast::{AggOp, Span, ValueType};
 
 use super::parallel::{LEVELS, SeriesRange, selects};
@@ -63,17 +64,9 @@ fn pushdown_candidates(plan: &QueryPlan) -> Vec<PushdownCandidate<'_>> {
 
 /// Number of selectors that use a select.
 fn uses(node: &PlanNode, input: usize) -> usize {
-    let of = |nodes: &mut dyn Iterator<Item = &PlanNode>| nodes.map(|n| uses(n, input)).sum();
-    match &node.kind {
-        PlanNodeKind::Number(_) | PlanNodeKind::Text(_) => 0,
-        PlanNodeKind::Select(s) | PlanNodeKind::Matrix(MatrixArg::Select { select: s, .. }) => {
-            usize::from(s.input == input)
-        }
-        PlanNodeKind::Matrix(MatrixArg::Subquery(s)) => uses(&s.expr, input),
-        PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => uses(e, input),
-        PlanNodeKind::Binary(b) => of(&mut [&b.lhs, &b.rhs].into_iter()),
-        PlanNodeKind::Call(c) => of(&mut c.args.iter()),
-        PlanNodeKind::Aggregate(a) => of(&mut std::iter::once(&a.expr).chain(a.param.as_ref())),
+    match node.as_select() {
+        Some(select) => usize::from(select.input == input),
+        None => node.children().map(|child| uses(child, input)).sum(),
     }
 }
 
@@ -161,17 +154,13 @@ pub(crate) fn evaluate_part(
     set: Box<dyn SeriesSet>,
     control: &QueryControl,
 ) -> Res<Option<PushdownRows>> {
-    crate::deep_recursion::with_stack_for(plan.height as usize, || {
-        let Some(spot) = find(plan, what) else { return Ok(None) };
-        let mut sets: SeriesSets =
-            (0..plan.selects.len()).map(|_| Box::new(Vec::new()) as Box<dyn SeriesSet>).collect();
-        sets[what.input] = set;
-        // Rows, groups and ranks have their own sort key.
-        let inputs = Arc::new(sets.into_iter().map(SortedSeriesSet::unsorted).collect::<SelectInputs>());
-        let ctx = Ctx::new(plan, inputs.clone(), control, QueryMemory::new(&plan.params.limits, control));
-        ctx.part_rows(&spot, &inputs)
-    })
-    .map_err(EvalError::exec)?
+    let Some(spot) = find(plan, what) else { return Ok(None) };
+    let mut sets: SeriesSets = (0..plan.selects.len()).map(|_| Box::<MemorySet>::default() as _).collect();
+    sets[what.input] = set;
+    // Rows, groups and ranks have their own sort key.
+    let inputs = Arc::new(sets.into_iter().map(SortedSeriesSet::unsorted).collect::<SelectInputs>());
+    let ctx = Ctx::new(plan, inputs.clone(), control, QueryMemory::new(&plan.params.limits, control));
+    ctx.part_rows(&spot, &inputs)
 }
 
 impl Ctx<'_> {
@@ -211,7 +200,7 @@ impl Ctx<'_> {
             self.control.check()?;
             for (i, row) in self.rows_by_series(spot, first..input.len().min(first + BATCH_SERIES), &tl)? {
                 exact &= counts_any || !row.col.has_hists();
-                let key = reader.labels(input.position(i)).map_err(EvalError::Source)?;
+                let key = reader.labels(input.position(i))?;
                 if let Some((samples, bytes)) = held.add(key, row, &self, spot.node.span)? {
                     charge.add(samples)?;
                     charge.add_bytes(bytes as u64)?;

@@ -2,10 +2,10 @@
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
-use koios_model::{Labels, METRIC_NAME, MatchType};
+use koios_model::{Labels, METRIC_NAME};
 
 use crate::api::EvalError;
-use crate::plan::{MatrixArg, PlanNode, PlanNodeKind};
+use crate::plan::{PlanNode, PlanNodeKind, has_one_name};
 
 use super::{CellRef, CellValue, Ctx, Res, Row, RowSink, Timeline};
 
@@ -17,11 +17,7 @@ pub(crate) const METADATA_LABELS: [&str; 3] = [METRIC_NAME, "__type__", "__unit_
 
 /// Removes the metric name and the other metadata labels.
 pub(crate) fn drop_metadata(labels: &Labels) -> Labels {
-    if METADATA_LABELS.iter().any(|n| labels.get(n).is_some()) {
-        labels.without(&METADATA_LABELS)
-    } else {
-        labels.clone()
-    }
+    labels.without(&METADATA_LABELS)
 }
 
 pub(crate) fn same_labelset() -> EvalError {
@@ -79,8 +75,7 @@ impl Ctx<'_> {
         }
         match &node.kind {
             PlanNodeKind::Select(s) => self.instant_rows(s, tl, sink),
-            PlanNodeKind::Paren(inner) => self.rows(inner, tl, sink),
-            PlanNodeKind::Unary(false, inner) => self.rows(inner, tl, sink),
+            PlanNodeKind::Paren(inner) | PlanNodeKind::Unary(false, inner) => self.rows(inner, tl, sink),
             PlanNodeKind::Unary(true, inner) => self.mapped(inner, tl, true, sink, |_, c| negate(c)),
             PlanNodeKind::Binary(b) => self.binary_rows(b, node.span, tl, sink),
             PlanNodeKind::Call(c) => self.call_rows(c, node, tl, sink),
@@ -129,15 +124,8 @@ impl Ctx<'_> {
 
     /// Whether the rows of `node` still have different labels without their metric names.
     pub fn stays_unique(&self, node: &PlanNode) -> bool {
-        if self.delayed() {
-            return true;
-        }
-        let select = match &node.unwrap_parens().kind {
-            PlanNodeKind::Select(s) | PlanNodeKind::Matrix(MatrixArg::Select { select: s, .. }) => s,
-            _ => return false,
-        };
-        !self.plan.params.options.type_and_unit_labels
-            && select.matchers.iter().any(|m| m.name == METRIC_NAME && m.kind == MatchType::Equal)
+        let has_one_name = node.as_select().is_some_and(|select| has_one_name(&select.matchers));
+        self.delayed() || (has_one_name && !self.plan.params.options.type_and_unit_labels)
     }
 }
 

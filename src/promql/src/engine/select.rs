@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use koios_model::{CounterReset, FloatHistogram, Labels, SampleColumns, is_stale};
 
-use crate::api::EvalError;
 use crate::plan::SelectNode;
 use crate::syntax::ast::RangeEdges;
 
@@ -35,8 +34,7 @@ impl Ctx<'_> {
         let mut reader = input.set.reader(select.labels.as_deref());
         for i in series {
             columns.clear();
-            let labels =
-                reader.read(input.position(i), mint, maxt, &mut columns).map_err(EvalError::Source)?;
+            let labels = reader.read(input.position(i), mint, maxt, &mut columns)?;
             self.count_work(SERIES_WORK + SAMPLE_WORK * columns.len())?;
             if columns.is_empty() {
                 continue;

@@ -2,7 +2,7 @@
 
 use koios_model::Labels;
 
-use crate::api::{EvalError, QueryControl, SeriesSet};
+use crate::api::{QueryControl, SeriesSet};
 
 use super::Res;
 use super::cancellation::sorted;
@@ -24,7 +24,7 @@ impl SortedSeriesSet {
             return Ok(Self { set, order: None });
         }
         let mut reader = set.reader(None);
-        let pair = |at| Ok((reader.labels(at).map_err(EvalError::Source)?, at));
+        let pair = |at| Ok((reader.labels(at)?, at));
         let pairs = (0..set.len()).map(pair).collect::<Res<Vec<(Labels, usize)>>>()?;
         drop(reader);
         let pairs = sorted(pairs, COMPARISON, control, |a, b| a.0.cmp(&b.0))?;

@@ -70,36 +70,25 @@ impl SeriesSamples {
     /// Creates samples from the result of a subquery. A sample may occur several times there, so counter reset
     /// hints are not valid any more.
     fn from_row(ctx: &Ctx<'_>, row: &Row, tl: &Timeline) -> Res<Self> {
-        let mut out = Self::default();
+        let mut columns = SampleColumns::default();
         for (n, (i, c)) in row.col.present().enumerate() {
             if n % WORK_UNSEEN == 0 {
                 ctx.count_work(SAMPLE_WORK * WORK_UNSEEN.min(row.col.len()))?;
             }
-            out.times.push(tl.at(i));
             match c {
-                CellRef::Float(v) => out.push(v, None),
+                CellRef::Float(v) => columns.push(tl.at(i), v),
                 CellRef::Hist(h) if matches!(h.reset_hint, CounterReset::Reset | CounterReset::NotReset) => {
-                    let mut h = (**h).clone();
-                    h.reset_hint = CounterReset::Unknown;
-                    out.push(h.sum, Some(Arc::new(h)));
+                    let unknown = FloatHistogram { reset_hint: CounterReset::Unknown, ..(**h).clone() };
+                    columns.push_histogram(tl.at(i), Arc::new(unknown));
                 }
-                CellRef::Hist(h) => out.push(h.sum, Some(h.clone())),
+                CellRef::Hist(h) => columns.push_histogram(tl.at(i), h.clone()),
                 CellRef::None => {}
             }
         }
+        let SampleColumns { times, values, histograms: hists, .. } = columns;
+        let mut out = Self { times, values, hists, ..Self::default() };
         out.index();
         Ok(out)
-    }
-
-    fn push(&mut self, value: f64, hist: Option<Arc<FloatHistogram>>) {
-        let before = self.values.len();
-        self.values.push(value);
-        if hist.is_some() && self.hists.is_none() {
-            self.hists = Some(vec![None; before]);
-        }
-        if let Some(h) = &mut self.hists {
-            h.push(hist);
-        }
     }
 
     fn index(&mut self) {

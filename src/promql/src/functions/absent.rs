@@ -3,17 +3,14 @@
 use koios_model::{Labels, LabelsBuilder, METRIC_NAME, MatchType};
 
 use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
-use crate::plan::{MatrixArg, PlanNode, PlanNodeKind};
+use crate::plan::PlanNode;
 
 /// The labels of a result without series: those with exactly one matcher, which must be an equality matcher.
 fn labels_of(node: &PlanNode) -> Labels {
-    let matchers = match &node.unwrap_parens().kind {
-        PlanNodeKind::Select(s) | PlanNodeKind::Matrix(MatrixArg::Select { select: s, .. }) => &s.matchers,
-        _ => return Labels::empty(),
-    };
+    let Some(select) = node.as_select() else { return Labels::empty() };
     let mut builder = LabelsBuilder::new();
     let mut seen: Vec<&str> = Vec::new();
-    for m in matchers.iter().filter(|m| m.name != METRIC_NAME) {
+    for m in select.matchers.iter().filter(|m| m.name != METRIC_NAME) {
         if m.kind == MatchType::Equal && !seen.contains(&m.name.as_str()) {
             builder.set(&m.name, &m.value);
             seen.push(&m.name);

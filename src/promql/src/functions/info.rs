@@ -4,12 +4,15 @@
 //! metric, the one with the newest sample is used. It is an error if two of them have equally new samples, or if
 //! two info metrics have different values for a label.
 
+use std::ops::Range;
+
 use hashbrown::HashMap;
 use koios_model::{Labels, LabelsBuilder, METRIC_NAME, Matcher};
 
+use crate::aggregates::Groups;
 use crate::api::EvalError;
 use crate::binary::go_labels;
-use crate::engine::{CellRef, CellValue, Column, Ctx, Res, Row, RowSink, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
 use crate::plan::{CallNode, PlanNodeKind, SelectNode};
 
 /// Work units for one info series at one step.
@@ -38,13 +41,13 @@ impl Ctx<'_> {
         let needs_match = wanted.iter().any(|m| !m.matches_empty());
         let names: Vec<&Matcher> = select.matchers.iter().filter(|m| m.name == METRIC_NAME).collect();
         let base = self.collect(&c.args[0], tl)?;
-        let mut out = crate::aggregates::Groups::new();
+        let mut out = Groups::new();
         for row in &base.rows {
             self.count_row_work(row)?;
             // Info series do not get data labels themselves.
             let is_info = names.iter().all(|m| m.matches(row.labels.metric_name()));
             if is_info {
-                add(&mut out, row.labels.clone(), row, tl, None);
+                add(&mut out, row.labels.clone(), row, 0..tl.n);
                 continue;
             }
             let id = row.labels.keep(&IDENTIFYING);
@@ -64,13 +67,10 @@ impl Ctx<'_> {
                         l
                     }
                 };
-                add(&mut out, labels, row, tl, Some(step));
+                add(&mut out, labels, row, step..step + 1);
             }
         }
-        for (labels, drop_name, col) in out.list {
-            sink(Row { labels, drop_name, col })?;
-        }
-        Ok(())
+        out.into_rows().try_for_each(sink)
     }
 
     fn info_series(&self, select: &SelectNode, tl: &Timeline) -> Res<Vec<InfoRow>> {
@@ -97,22 +97,11 @@ impl Ctx<'_> {
     }
 }
 
-/// Adds one step of a row, or all of them, to the result with other labels.
-fn add(
-    out: &mut crate::aggregates::Groups<Column>,
-    labels: Labels,
-    row: &Row,
-    tl: &Timeline,
-    step: Option<usize>,
-) {
-    let g = out.find(labels, row.drop_name, || Column::absent(tl.n));
-    let steps = step.map_or(0..tl.n, |s| s..s + 1);
-    for i in steps {
-        match row.col.get(i) {
-            CellRef::None => {}
-            CellRef::Float(v) => out.list[g].2.set_float(i, v),
-            CellRef::Hist(h) => out.list[g].2.set(i, CellValue::Hist(h.clone())),
-        }
+/// Adds some steps of a row to the result with other labels.
+fn add(out: &mut Groups<Column>, labels: Labels, row: &Row, steps: Range<usize>) {
+    let g = out.find(labels, row.drop_name, || Column::absent(row.col.len()));
+    for (i, point) in steps.filter_map(|i| Some((i, row.col.get(i).to_point()?))) {
+        out.list[g].2.set(i, point);
     }
 }
 

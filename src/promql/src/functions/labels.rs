@@ -1,6 +1,6 @@
 //! `label_replace` and `label_join`.
 
-use koios_model::{LabelsBuilder, METRIC_NAME, Regexp};
+use koios_model::{METRIC_NAME, Regexp};
 
 use crate::api::EvalError;
 use crate::engine::{Ctx, Res, Row, RowSink, Timeline};
@@ -99,9 +99,7 @@ impl Ctx<'_> {
             }
             self.count_work(BUILD_WORK * value.len())?;
             charge.add_bytes(value.len() as u64)?;
-            let mut builder = LabelsBuilder::from_labels(&row.labels);
-            builder.set(name, &value);
-            row.labels = builder.build();
+            row.labels = row.labels.with(name, &value);
             if name == METRIC_NAME {
                 row.drop_name = false;
             }

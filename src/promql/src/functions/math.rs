@@ -55,10 +55,7 @@ impl Ctx<'_> {
         f: fn(f64) -> f64,
         sink: RowSink<'_>,
     ) -> Res<()> {
-        self.mapped(arg, tl, true, sink, |_, c| match c {
-            CellRef::Float(v) => Some(f(v).into()),
-            _ => None,
-        })
+        self.mapped(arg, tl, true, sink, |_, c| c.float().map(|v| f(v).into()))
     }
 
     pub(super) fn clamp_rows(&self, c: &CallNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {

@@ -3,11 +3,10 @@
 //! Classic buckets are grouped once by all labels except `le`. Then each step is computed from the rows of the
 //! buckets.
 
+use koios_model::FloatHistogram;
 use koios_model::format::{float_om, parse_go_float};
-use koios_model::{FloatHistogram, LabelsBuilder};
 
-use crate::aggregates::Groups;
-use crate::api::EvalError;
+use crate::aggregates::{Groups, check_label_name};
 use crate::engine::{CellRef, CollectedRows, Column, Ctx, ForcedMonotonicity, Res, Row, RowSink, Timeline};
 use crate::histograms::{ClassicBuckets, NanEffect, classic_fraction, classic_quantile, fraction, quantile};
 use crate::plan::{CallNode, PlanNode};
@@ -47,9 +46,7 @@ impl Ctx<'_> {
 
     pub(super) fn quantiles_function(&self, c: &CallNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let label = self.text(&c.args[1]);
-        if !crate::syntax::valid_label_name(label) {
-            return Err(EvalError::exec(format!("invalid label name {}", crate::syntax::quote(label))));
-        }
+        check_label_name(label)?;
         let input = self.collect(&c.args[0], tl)?;
         let mut all = Vec::new();
         for arg in &c.args[2..] {
@@ -63,18 +60,13 @@ impl Ctx<'_> {
                 let mut by_value: Groups<Column> = Groups::new();
                 for (i, cell) in row.col.present() {
                     self.count_work(row.labels.heap_bytes())?;
-                    let mut builder = LabelsBuilder::from_labels(&row.labels);
-                    builder.set(label, &float_om(q[i]));
-                    let g = by_value.find(builder.build(), row.drop_name, || Column::absent(tl.n));
+                    let labels = row.labels.with(label, &float_om(q[i]));
+                    let g = by_value.find(labels, row.drop_name, || Column::absent(tl.n));
                     if let CellRef::Float(v) = cell {
                         by_value.list[g].2.set_float(i, v);
                     }
                 }
-                all.extend(by_value.list.into_iter().map(|(labels, drop_name, col)| Row {
-                    labels,
-                    drop_name,
-                    col,
-                }));
+                all.extend(by_value.into_rows());
             }
         }
         self.emit_unnamed(all, sink)
@@ -175,10 +167,9 @@ impl Ctx<'_> {
                 let (buckets_here, natives) = (family.buckets.len(), family.native.len());
                 self.count_work(BUCKET_WORK * (1 + buckets_here) + NATIVE_WORK * natives)?;
                 buckets.clear();
-                buckets.extend(family.buckets.iter().filter_map(|(bound, r)| match r.col.get(i) {
-                    CellRef::Float(v) => Some((*bound, v)),
-                    _ => None,
-                }));
+                buckets.extend(
+                    family.buckets.iter().filter_map(|(bound, r)| Some((*bound, r.col.get(i).float()?))),
+                );
                 let mut mixed = false;
                 for (row, col) in family.native.iter().zip(&mut native) {
                     let CellRef::Hist(h) = row.col.get(i) else {

@@ -3,7 +3,8 @@
 
 use std::cmp::Ordering;
 
-use crate::engine::{CellRef, Ctx, Res, Row, RowSink, Timeline, sorted};
+use crate::aggregates::value_order;
+use crate::engine::{Ctx, Res, Row, RowSink, Timeline, sorted};
 use crate::plan::CallNode;
 use crate::syntax::ast::Span;
 
@@ -13,13 +14,6 @@ use super::natural_sort::natural_cmp;
 const COMPARISON: usize = 16;
 const NATURAL_WORK: usize = 4;
 
-fn value(row: &Row) -> f64 {
-    match row.col.get(0) {
-        CellRef::Float(v) => v,
-        _ => f64::NAN,
-    }
-}
-
 impl Ctx<'_> {
     /// Sorts by value, NaN last. Histograms are left out.
     pub(super) fn sort_rows(&self, c: &CallNode, span: Span, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
@@ -27,26 +21,15 @@ impl Ctx<'_> {
         let rows = &mut collected.rows;
         for row in rows.iter_mut().filter(|r| r.col.has_hists()) {
             self.count_row_work(row)?;
-            row.col = row.col.map(|_, c| match c {
-                CellRef::Float(v) => Some(v.into()),
-                _ => None,
-            });
+            row.col = row.col.map(|_, c| c.float().map(Into::into));
         }
         rows.retain(|r| !r.col.is_empty());
         if self.is_range() {
             self.notes.sort_in_range(span);
         } else {
             let descending = c.func.name == "sort_desc";
-            *rows = sorted(std::mem::take(rows), COMPARISON, self.control, |a, b| {
-                let (x, y) = (value(a), value(b));
-                match (x.is_nan(), y.is_nan()) {
-                    (true, true) => Ordering::Equal,
-                    (true, false) => Ordering::Greater,
-                    (false, true) => Ordering::Less,
-                    (false, false) if descending => y.partial_cmp(&x).unwrap_or(Ordering::Equal),
-                    (false, false) => x.partial_cmp(&y).unwrap_or(Ordering::Equal),
-                }
-            })?;
+            let order = |a: &Row, b: &Row| value_order(a.col.raw()[0], b.col.raw()[0], descending);
+            *rows = sorted(std::mem::take(rows), COMPARISON, self.control, order)?;
         }
         std::mem::take(rows).into_iter().try_for_each(sink)
     }

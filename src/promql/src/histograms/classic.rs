@@ -28,7 +28,7 @@ fn prepare(buckets: &mut ClassicBuckets) -> Option<Option<ForcedMonotonicity>> {
         if b.1 == prev {
             continue;
         }
-        if nearly_equal(prev, b.1) {
+        if nearly_equal(prev, b.1, TOLERANCE) {
             b.1 = prev;
             continue;
         }
@@ -53,13 +53,14 @@ fn prepare(buckets: &mut ClassicBuckets) -> Option<Option<ForcedMonotonicity>> {
     Some(forced)
 }
 
-fn nearly_equal(a: f64, b: f64) -> bool {
+/// Whether the relative difference of two floats is below `tolerance`.
+pub(crate) fn nearly_equal(a: f64, b: f64, tolerance: f64) -> bool {
     let diff = (a - b).abs();
     let sum = a.abs() + b.abs();
     if a == 0.0 || b == 0.0 || sum < f64::MIN_POSITIVE {
-        return diff < TOLERANCE * f64::MIN_POSITIVE;
+        return diff < tolerance * f64::MIN_POSITIVE;
     }
-    diff / sum.min(f64::MAX) < TOLERANCE
+    diff / sum.min(f64::MAX) < tolerance
 }
 
 /// The φ-quantile, and the changes that made the counts monotonic.

@@ -8,7 +8,7 @@ mod moments;
 mod native;
 mod trim;
 
-pub(crate) use classic::{ClassicBuckets, classic_fraction, classic_quantile};
+pub(crate) use classic::{ClassicBuckets, classic_fraction, classic_quantile, nearly_equal};
 pub(crate) use moments::variance;
 pub(crate) use native::{NanEffect, fraction, quantile};
 pub(crate) use trim::trim;

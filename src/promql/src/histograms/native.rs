@@ -20,12 +20,13 @@ fn has_nans(h: &FloatHistogram, buckets: &[HistogramBucket]) -> bool {
 }
 
 /// If all buckets are on one side, the observations in the zero bucket are assumed to be on that side.
-fn one_sided_zero(h: &FloatHistogram, b: &mut HistogramBucket) {
+pub(super) fn one_sided_zero(h: &FloatHistogram, mut b: HistogramBucket) -> HistogramBucket {
     match (h.negative.is_empty(), h.positive.is_empty()) {
         (true, false) => b.lower = 0.0,
         (false, true) => b.upper = 0.0,
         _ => {}
     }
+    b
 }
 
 /// The φ-quantile.
@@ -74,7 +75,7 @@ pub(crate) fn quantile(q: f64, h: &FloatHistogram) -> (f64, NanEffect) {
             return (b.lower, effect);
         }
     } else if b.lower < 0.0 && b.upper > 0.0 {
-        one_sided_zero(h, &mut b);
+        b = one_sided_zero(h, b);
     }
     let count = count.min(h.count);
     if count < rank {
@@ -125,7 +126,7 @@ pub(crate) fn fraction(lower: f64, upper: f64, h: &FloatHistogram) -> (f64, bool
                 b.lower = 0.0;
             }
         } else if b.lower <= 0.0 && b.upper >= 0.0 {
-            one_sided_zero(h, b);
+            *b = one_sided_zero(h, *b);
         }
     }
     ((rank(upper, h, &buckets) - rank(lower, h, &buckets)) / h.count, nans)

@@ -6,7 +6,7 @@
 use koios_model::FloatHistogram;
 use koios_model::histogram::{Buckets, HistogramBucket};
 
-use super::native::share_below;
+use super::native::{one_sided_zero, share_below};
 
 /// The rest of a bucket: count and estimated sum.
 #[derive(Clone, Copy)]
@@ -28,7 +28,7 @@ pub(crate) fn trim(h: &FloatHistogram, at: f64, upper: bool) -> FloatHistogram {
         left.count
     };
     let negative: Vec<(i32, f64)> = h.negative_buckets().map(|b| (b.index, apply(b))).collect();
-    out.zero_count = if h.zero_count == 0.0 { 0.0 } else { apply(zero(h)) };
+    out.zero_count = if h.zero_count == 0.0 { 0.0 } else { apply(one_sided_zero(h, h.zero_bucket())) };
     let positive: Vec<(i32, f64)> = h.positive_buckets().map(|b| (b.index, apply(b))).collect();
     if !changed {
         return h.clone();
@@ -38,17 +38,6 @@ pub(crate) fn trim(h: &FloatHistogram, at: f64, upper: bool) -> FloatHistogram {
     out.count = count;
     out.sum = sum;
     out
-}
-
-/// The zero bucket. One-sided if all other buckets are on one side.
-fn zero(h: &FloatHistogram) -> HistogramBucket {
-    let mut b = h.zero_bucket();
-    match (h.negative.is_empty(), h.positive.is_empty()) {
-        (true, false) => b.lower = 0.0,
-        (false, true) => b.upper = 0.0,
-        _ => {}
-    }
-    b
 }
 
 fn bucket(h: &FloatHistogram, mut b: HistogramBucket, at: f64, upper: bool) -> TrimmedBucket {

@@ -19,6 +19,7 @@ use super::TIME_MAX_MS;
 use super::duration::{resolve, resolve_positive};
 use super::node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
+    has_one_name,
 };
 
 /// Functions that support `anchored`, and those of them that also support `smoothed`.
@@ -29,14 +30,13 @@ const SMOOTHED: [&str; 3] = ["delta", "increase", "rate"];
 const NAMELESS: [&str; 5] = ["sum", "avg", "count", "min", "max"];
 
 /// Functions whose value may differ between steps even if their arguments do not.
-const STEP_DEPENDENT: [&str; 19] = [
+const STEP_DEPENDENT: [&str; 16] = [
     "days_in_month",
     "day_of_month",
     "day_of_week",
     "day_of_year",
     "end",
     "hour",
-    "info",
     "minute",
     "month",
     "predict_linear",
@@ -47,8 +47,6 @@ const STEP_DEPENDENT: [&str; 19] = [
     "time",
     "timestamp",
     "year",
-    "vector",
-    "scalar",
 ];
 
 pub(super) fn build(expr: &Expr, params: &QueryParams) -> Result<(PlanNode, Vec<Select>), EvalError> {
@@ -170,18 +168,13 @@ impl Builder<'_> {
         }
         self.path.pop();
         if c.func.name == "info" {
-            let base = Self::info_time(&args[0]);
-            let info = self.info_select(c, base, tl)?;
+            let info = self.info_select(c, &args[0], tl)?;
             let node =
                 PlanNode { kind: PlanNodeKind::Select(info), span, ty: ValueType::Vector, invariant: false };
             args.truncate(1);
             args.push(node);
         }
-        let invariant = match c.func.name {
-            "vector" | "scalar" => args.iter().all(|a| a.invariant),
-            "info" => args.iter().all(|a| a.invariant),
-            name => !STEP_DEPENDENT.contains(&name) && args.iter().all(|a| a.invariant),
-        };
+        let invariant = !STEP_DEPENDENT.contains(&c.func.name) && args.iter().all(|a| a.invariant);
         Ok((PlanNodeKind::Call(Box::new(CallNode { func: c.func, args, name_unseen })), invariant))
     }
 
@@ -233,6 +226,31 @@ impl Builder<'_> {
             labels: self.labels_seen(&v.matchers),
         };
         self.register(&mut node, tl, range);
+        Ok(node)
+    }
+
+    /// Creates the select of `info`: the info metrics, at the times at which its argument `base` is read.
+    fn info_select(&mut self, c: &CallExpr, base: &PlanNode, tl: &Timeline) -> Built<SelectNode> {
+        let mut matchers: Vec<Matcher> = match c.args.get(1).map(|a| &a.kind) {
+            Some(ExprKind::Vector(v)) => v.matchers.clone(),
+            _ => Vec::new(),
+        };
+        let names: Vec<&Matcher> = matchers.iter().filter(|m| m.name == METRIC_NAME).collect();
+        if names.is_empty() {
+            matchers.insert(0, Matcher::equal(METRIC_NAME, "target_info"));
+        } else if names.iter().all(|m| matches!(m.kind, MatchType::NotEqual | MatchType::NotRegex)) {
+            let suffix = Matcher::new(MatchType::Regex, METRIC_NAME, ".+_info");
+            matchers.insert(0, suffix.map_err(|e| EvalError::exec(e.to_string()))?);
+        }
+        let (at, offset) = first_selector_time(base, None, 0).unwrap_or_default();
+        let mut node = SelectNode {
+            matchers: matchers.into(),
+            offset,
+            at,
+            span: c.args[0].span,
+            ..SelectNode::default()
+        };
+        self.register(&mut node, tl, 0);
         Ok(node)
     }
 
@@ -295,9 +313,7 @@ impl Builder<'_> {
     /// are the grouping labels and the metadata labels. Without a fixed metric name all labels are needed, because
     /// the function must detect series that become equal without their names.
     fn labels_seen(&self, matchers: &[Matcher]) -> Option<Arc<[String]>> {
-        if self.params.options.type_and_unit_labels
-            || !matchers.iter().any(|m| m.name == METRIC_NAME && m.kind == MatchType::Equal)
-        {
+        if self.params.options.type_and_unit_labels || !has_one_name(matchers) {
             return None;
         }
         let around = match self.path.as_slice() {
@@ -358,81 +374,19 @@ impl SubqueryNode {
     }
 }
 
-mod info {
-    //! Creates the select of `info`: the info metrics, at the times at which its argument is read.
-
-    use std::sync::Arc;
-
-    use koios_model::{METRIC_NAME, MatchType, Matcher};
-
-    use super::{Builder, Built, Timeline};
-    use crate::plan::node::{MatrixArg, PlanNode, PlanNodeKind, SelectNode};
-    use crate::syntax::ast::{CallExpr, ExprKind, RangeEdges};
-
-    impl Builder<'_> {
-        /// `@` and offset of the first selector in the argument.
-        pub(super) fn info_time(node: &PlanNode) -> (Option<i64>, i64) {
-            fn find(node: &PlanNode, at: Option<i64>, offset: i64) -> Option<(Option<i64>, i64)> {
-                match &node.kind {
-                    PlanNodeKind::Number(_) | PlanNodeKind::Text(_) => None,
-                    PlanNodeKind::Select(s) => Some(joined(at, offset, s)),
-                    PlanNodeKind::Matrix(MatrixArg::Select { select, .. }) => {
-                        Some(joined(at, offset, select))
-                    }
-                    PlanNodeKind::Matrix(MatrixArg::Subquery(s)) => {
-                        let (at, offset) = match s.at {
-                            Some(t) => (Some(t), s.offset),
-                            None => (at, offset.saturating_add(s.offset)),
-                        };
-                        find(&s.expr, at, offset)
-                    }
-                    PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => find(e, at, offset),
-                    PlanNodeKind::Binary(b) => find(&b.lhs, at, offset).or_else(|| find(&b.rhs, at, offset)),
-                    PlanNodeKind::Call(c) => c.args.iter().find_map(|a| find(a, at, offset)),
-                    PlanNodeKind::Aggregate(a) => find(&a.expr, at, offset),
-                }
-            }
-            fn joined(at: Option<i64>, offset: i64, s: &SelectNode) -> (Option<i64>, i64) {
-                match s.at {
-                    Some(t) => (Some(t), s.offset),
-                    None => (at, offset.saturating_add(s.offset)),
-                }
-            }
-            find(node, None, 0).unwrap_or((None, 0))
-        }
-
-        pub(super) fn info_select(
-            &mut self,
-            c: &CallExpr,
-            (at, offset): (Option<i64>, i64),
-            tl: &Timeline,
-        ) -> Built<SelectNode> {
-            let mut matchers: Vec<Matcher> = match c.args.get(1).map(|a| &a.kind) {
-                Some(ExprKind::Vector(v)) => v.matchers.clone(),
-                _ => Vec::new(),
-            };
-            let names: Vec<&Matcher> = matchers.iter().filter(|m| m.name == METRIC_NAME).collect();
-            if names.is_empty() {
-                matchers.insert(0, Matcher::equal(METRIC_NAME, "target_info"));
-            } else if names.iter().all(|m| matches!(m.kind, MatchType::NotEqual | MatchType::NotRegex)) {
-                let suffix = Matcher::new(MatchType::Regex, METRIC_NAME, ".+_info");
-                matchers.insert(0, suffix.map_err(|e| crate::api::EvalError::exec(e.to_string()))?);
-            }
-            let mut node = SelectNode {
-                input: 0,
-                matchers: Arc::from(matchers),
-                offset,
-                at,
-                edges: RangeEdges::Plain,
-                stats_only: false,
-                span: c.args[0].span,
-                bounds: (0, 0),
-                labels: None,
-            };
-            // The matchers for data labels are not part of the select, because info series that do not match them
-            // are needed too.
-            self.register(&mut node, tl, 0);
-            Ok(node)
-        }
+/// `@` and offset of the first selector at or below a node, to which subqueries around it have added these.
+fn first_selector_time(node: &PlanNode, at: Option<i64>, offset: i64) -> Option<(Option<i64>, i64)> {
+    let inside = |own_at: Option<i64>, own_offset: i64| match own_at {
+        Some(_) => (own_at, own_offset),
+        None => (at, offset.saturating_add(own_offset)),
+    };
+    if let Some(select) = node.as_select() {
+        return Some(inside(select.at, select.offset));
     }
+    let (at, offset) = match &node.kind {
+        PlanNodeKind::Matrix(MatrixArg::Subquery(s)) => inside(s.at, s.offset),
+        PlanNodeKind::Aggregate(a) => return first_selector_time(&a.expr, at, offset),
+        _ => (at, offset),
+    };
+    node.children().find_map(|child| first_selector_time(child, at, offset))
 }

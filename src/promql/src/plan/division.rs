@@ -5,7 +5,7 @@
 //! make over all steps. The answers here are cautious. `start()`, `end()` and `range()` are left to the caller, because
 //! the plan has only their values.
 
-use koios_model::{METRIC_NAME, MatchType};
+use koios_model::METRIC_NAME;
 
 use super::{AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, QueryPlan, SelectNode};
 use crate::deep_recursion::with_stack_for;
@@ -39,8 +39,7 @@ fn properties(node: &PlanNode) -> RowProperties {
         _ if node.ty == ValueType::Scalar => REGULAR,
         PlanNodeKind::Number(_) | PlanNodeKind::Text(_) => REGULAR,
         PlanNodeKind::Select(s) | PlanNodeKind::Matrix(MatrixArg::Select { select: s, .. }) => {
-            let has_one_name = s.matchers.iter().any(|m| m.name == METRIC_NAME && m.kind == MatchType::Equal);
-            RowProperties { is_ordered: true, has_one_name }
+            RowProperties { is_ordered: true, has_one_name: super::has_one_name(&s.matchers) }
         }
         PlanNodeKind::Matrix(MatrixArg::Subquery(s)) => properties(&s.expr),
         PlanNodeKind::Paren(inner) => properties(inner),
@@ -109,7 +108,6 @@ impl StepWindows {
     /// Adds the windows of a node that is evaluated at these times. `None` if it depends on the range.
     fn add(&mut self, node: &PlanNode, times: (i64, i64), lookback: i64) -> Option<()> {
         match &node.kind {
-            PlanNodeKind::Number(_) | PlanNodeKind::Text(_) => Some(()),
             PlanNodeKind::Select(s) => self.add_select(s, lookback, times, lookback),
             PlanNodeKind::Matrix(_) if !properties(node).has_one_name => None,
             PlanNodeKind::Matrix(MatrixArg::Select { select, range }) => {
@@ -124,16 +122,9 @@ impl StepWindows {
                     lookback,
                 )
             }
-            PlanNodeKind::Paren(inner) | PlanNodeKind::Unary(_, inner) => self.add(inner, times, lookback),
-            PlanNodeKind::Binary(b) => {
-                [&b.lhs, &b.rhs].into_iter().try_for_each(|n| self.add(n, times, lookback))
-            }
             PlanNodeKind::Call(c) if c.func.name == "info" => None,
-            PlanNodeKind::Call(c) => c.args.iter().try_for_each(|n| self.add(n, times, lookback)),
             PlanNodeKind::Aggregate(a) if a.depends_on_range() => None,
-            PlanNodeKind::Aggregate(a) => {
-                a.param.iter().chain([&a.expr]).try_for_each(|n| self.add(n, times, lookback))
-            }
+            _ => node.children().try_for_each(|child| self.add(child, times, lookback)),
         }
     }
 
@@ -171,8 +162,7 @@ impl QueryPlan {
             let mut variable = c.args.iter().filter(|a| !matches!(a.kind, PlanNodeKind::Number(_)));
             input = variable.next().filter(|_| variable.next().is_none())?;
         }
-        let is_selector =
-            matches!(input.kind, PlanNodeKind::Select(_) | PlanNodeKind::Matrix(MatrixArg::Select { .. }));
+        let is_selector = input.as_select().is_some();
         let is_constant = a.param.as_ref().is_none_or(|p| matches!(p.kind, PlanNodeKind::Number(_)));
         let mut labels = a.grouping.clone();
         labels.retain(|l| !METADATA_LABELS.contains(&l.as_str()));

@@ -11,15 +11,16 @@ mod node;
 use std::sync::Arc;
 
 use crate::api::{
-    EvalError, HelperThreads, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, Select,
-    SeriesSet, SeriesSource,
+    EvalError, HelperThreads, MemorySeries, MemorySet, PushdownPart, PushdownRows, QueryControl, QueryOutput,
+    QueryParams, Select, SeriesSet,
 };
-use crate::engine;
+use crate::engine::{self, Ctx};
 use crate::syntax::ast::{Expr, ValueType};
 
 pub use division::StepWindows;
 pub(crate) use node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
+    has_one_name,
 };
 
 /// Maximum distance of a time from the epoch, and maximum duration, milliseconds. Differences of times then never
@@ -74,55 +75,66 @@ impl QueryPlan {
         &self.selects
     }
 
-    /// Type of the result of an instant query. A range query returns a matrix.
-    pub fn value_type(&self) -> ValueType {
-        self.root.ty
+    /// The inputs of all selects from series in memory, without the samples after `until_ms`.
+    pub fn inputs_from<'s>(
+        &self,
+        store: impl IntoIterator<Item = &'s Arc<MemorySeries>> + Clone,
+        until_ms: Option<i64>,
+    ) -> Vec<Box<dyn SeriesSet>> {
+        let input = |select: &Select| {
+            let series = store.clone().into_iter().filter(|s| select.matches(&s.labels)).cloned().collect();
+            Box::new(MemorySet { series, until_ms }) as Box<dyn SeriesSet>
+        };
+        self.selects.iter().map(input).collect()
     }
 
-    /// Evaluates the plan. `inputs[i]` are the series of `selects()[i]`, in any order.
+    /// Evaluates the plan on this thread. `inputs[i]` are the series of `selects()[i]`.
     ///
     /// # Errors
     /// See `EvalError`.
     pub fn evaluate(
         &self,
-        inputs: Vec<Vec<Box<dyn SeriesSource>>>,
+        inputs: Vec<Box<dyn SeriesSet>>,
         control: &QueryControl,
     ) -> Result<QueryOutput, EvalError> {
-        engine::run(self, boxed(inputs), control)
+        self.with_stack(|| Ctx::for_sets(self, inputs, control)?.output())
     }
 
-    /// Like `evaluate`, with additional threads. The result is the same, bit for bit.
+    /// Like `evaluate`, with additional threads, and with the results of parts that were pushed down. The result is the
+    /// same, bit for bit. Pass empty sets for the selects of these parts. Every series of such a select must be in exactly
+    /// one of the results.
     ///
     /// # Errors
     /// See `EvalError`.
     pub fn evaluate_parallel(
         self: &Arc<Self>,
-        inputs: Vec<Vec<Box<dyn SeriesSource>>>,
+        inputs: Vec<Box<dyn SeriesSet>>,
+        pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
         control: &QueryControl,
         helpers: Arc<dyn HelperThreads>,
     ) -> Result<QueryOutput, EvalError> {
-        engine::run_helped(self, boxed(inputs), Vec::new(), control, helpers)
+        self.with_stack(|| {
+            let given = pushed.into_iter().map(|(what, rows)| engine::to_precomputed(self, &what, rows));
+            let given = given.collect::<Result<_, _>>()?;
+            Ctx { given, ..Ctx::for_sets(self, inputs, control)? }
+                .with_helpers(self.clone(), helpers)
+                .output()
+        })
     }
 
-    /// Like `evaluate_parallel`, for series that are read only when they are needed, and maybe more than once.
-    ///
-    /// # Errors
-    /// See `EvalError`.
-    pub fn evaluate_sets(
-        self: &Arc<Self>,
-        inputs: Vec<Box<dyn SeriesSet>>,
-        control: &QueryControl,
-        helpers: Arc<dyn HelperThreads>,
-    ) -> Result<QueryOutput, EvalError> {
-        engine::run_helped(self, inputs, Vec::new(), control, helpers)
+    /// Runs work that recurses over the plan.
+    fn with_stack<T: Send>(
+        &self,
+        work: impl FnOnce() -> Result<T, EvalError> + Send,
+    ) -> Result<T, EvalError> {
+        crate::deep_recursion::with_stack_for(self.height as usize, work).map_err(EvalError::exec)?
     }
 
     /// The parts that can be evaluated on the nodes with the series (pushdown). Each can be evaluated several times
     /// over different series. The final result is the same, bit for bit. Each part reads a select that nothing else
     /// reads.
     pub fn pushdown_parts(&self) -> Vec<PushdownPart> {
-        crate::deep_recursion::with_stack_for(self.height as usize, || engine::pushdown_parts(self))
-            .unwrap_or_default()
+        self.with_stack(|| Ok(engine::pushdown_parts(self))).unwrap_or_default()
     }
 
     /// Evaluates a part over some of its series. `None` when it cannot be pushed down for these series.
@@ -135,26 +147,6 @@ impl QueryPlan {
         set: Box<dyn SeriesSet>,
         control: &QueryControl,
     ) -> Result<Option<PushdownRows>, EvalError> {
-        engine::evaluate_part(self, what, set, control)
+        self.with_stack(|| engine::evaluate_part(self, what, set, control))
     }
-
-    /// Like `evaluate_sets`, with the results of parts that were pushed down. Pass empty sets for their selects.
-    /// Every series of such a select must be in exactly one of the results.
-    ///
-    /// # Errors
-    /// See `EvalError`.
-    pub fn evaluate_with_pushdown(
-        self: &Arc<Self>,
-        inputs: Vec<Box<dyn SeriesSet>>,
-        pushed: Vec<(PushdownPart, Vec<PushdownRows>)>,
-        control: &QueryControl,
-        helpers: Arc<dyn HelperThreads>,
-    ) -> Result<QueryOutput, EvalError> {
-        let given = pushed.into_iter().map(|(what, rows)| engine::to_precomputed(self, &what, rows));
-        engine::run_helped(self, inputs, given.collect::<Result<_, _>>()?, control, helpers)
-    }
-}
-
-fn boxed(lists: Vec<Vec<Box<dyn SeriesSource>>>) -> Vec<Box<dyn SeriesSet>> {
-    lists.into_iter().map(|list| Box::new(list) as Box<dyn SeriesSet>).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use koios_model::Matcher;
+use koios_model::{METRIC_NAME, MatchType, Matcher};
 
 use crate::syntax::ast::{AggOp, BinaryOp, RangeEdges, Span, ValueType, VectorMatching};
 use crate::syntax::functions::Function;
@@ -31,7 +31,7 @@ pub(crate) enum PlanNodeKind {
 }
 
 /// An instant selector, or the selector of a range.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SelectNode {
     /// Position of its select in `QueryPlan::selects`.
     pub input: usize,
@@ -103,17 +103,29 @@ impl PlanNode {
 
     /// The first node for which `f` is true, outer nodes first.
     pub fn find<'n>(&'n self, f: &dyn Fn(&PlanNode) -> bool) -> Option<&'n PlanNode> {
-        if f(self) {
-            return Some(self);
-        }
-        match &self.kind {
-            PlanNodeKind::Number(_) | PlanNodeKind::Text(_) | PlanNodeKind::Select(_) => None,
-            PlanNodeKind::Matrix(MatrixArg::Select { .. }) => None,
-            PlanNodeKind::Matrix(MatrixArg::Subquery(s)) => s.expr.find(f),
-            PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => e.find(f),
-            PlanNodeKind::Binary(b) => b.lhs.find(f).or_else(|| b.rhs.find(f)),
-            PlanNodeKind::Call(c) => c.args.iter().find_map(|a| a.find(f)),
-            PlanNodeKind::Aggregate(a) => a.expr.find(f).or_else(|| a.param.as_ref()?.find(f)),
+        if f(self) { Some(self) } else { self.children().find_map(|child| child.find(f)) }
+    }
+
+    /// The nodes directly below. The argument of an aggregation comes before its parameter.
+    pub fn children(&self) -> impl Iterator<Item = &PlanNode> {
+        let (first, rest): (Option<&PlanNode>, &[PlanNode]) = match &self.kind {
+            PlanNodeKind::Matrix(MatrixArg::Subquery(s)) => (Some(&s.expr), &[]),
+            PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => (Some(e), &[]),
+            PlanNodeKind::Binary(b) => (Some(&b.lhs), std::slice::from_ref(&b.rhs)),
+            PlanNodeKind::Call(c) => (None, &c.args),
+            PlanNodeKind::Aggregate(a) => (Some(&a.expr), a.param.as_slice()),
+            _ => (None, &[]),
+        };
+        first.into_iter().chain(rest)
+    }
+
+    /// The selector, if the node is an instant or a range selector.
+    pub fn as_select(&self) -> Option<&SelectNode> {
+        match &self.unwrap_parens().kind {
+            PlanNodeKind::Select(select) | PlanNodeKind::Matrix(MatrixArg::Select { select, .. }) => {
+                Some(select)
+            }
+            _ => None,
         }
     }
 
@@ -138,4 +150,9 @@ impl SelectNode {
     pub fn reference(&self, t: i64) -> i64 {
         self.at.unwrap_or(t).saturating_sub(self.offset)
     }
+}
+
+/// Whether all series that satisfy the matchers have the same metric name.
+pub(crate) fn has_one_name(matchers: &[Matcher]) -> bool {
+    matchers.iter().any(|m| m.name == METRIC_NAME && m.kind == MatchType::Equal)
 }

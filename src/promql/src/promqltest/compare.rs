@@ -28,14 +28,7 @@ pub(super) fn nearly(a: f64, b: f64) -> bool {
     if is_stale(a) || is_stale(b) {
         return is_stale(a) && is_stale(b);
     }
-    if a == b || (a.is_nan() && b.is_nan()) {
-        return true;
-    }
-    let (diff, sum) = ((a - b).abs(), a.abs() + b.abs());
-    if a == 0.0 || b == 0.0 || sum < f64::MIN_POSITIVE {
-        return diff < TOLERANCE * f64::MIN_POSITIVE;
-    }
-    diff / sum.min(f64::MAX) < TOLERANCE
+    a == b || (a.is_nan() && b.is_nan()) || crate::histograms::nearly_equal(a, b, TOLERANCE)
 }
 
 fn same_histogram(want: &FloatHistogram, hinted: bool, got: &FloatHistogram) -> bool {

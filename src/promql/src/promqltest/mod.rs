@@ -12,4 +12,4 @@ mod store;
 mod values;
 
 pub use run::{ScriptFailure, ScriptReport, run_script};
-pub use series::{read_histogram, read_metric, read_series};
+pub use series::{NotationError, read_histogram, read_metric, read_series};

@@ -1,8 +1,7 @@
 //! Runs the commands of a script.
 
 use crate::api::{
-    EngineOptions, EvalError, QueryControl, QueryOutput, QueryParams, QueryValue, SampleValue, SeriesSource,
-    VectorSample,
+    EngineOptions, EvalError, QueryControl, QueryOutput, QueryParams, QueryValue, SampleValue, VectorSample,
 };
 use crate::plan::QueryPlan;
 use crate::syntax::ast::{AtModifier, Expr, ExprKind};
@@ -126,7 +125,7 @@ fn params(times: EvalTimes) -> QueryParams {
 fn query(store: &ScriptStore, text: &str, times: EvalTimes) -> Result<QueryOutput, String> {
     let expr = parse(text).map_err(|e| e.to_string())?;
     let plan = QueryPlan::new(&expr, &params(times)).map_err(|e| e.to_string())?;
-    let inputs: Vec<Vec<Box<dyn SeriesSource>>> = plan.selects().iter().map(|s| store.select(s)).collect();
+    let inputs = plan.inputs_from(store.series(), None);
     plan.evaluate(inputs, &QueryControl::new()).map_err(|e: EvalError| e.to_string())
 }
 

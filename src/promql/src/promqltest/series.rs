@@ -9,19 +9,30 @@ use crate::api::MemorySeries;
 use super::store::ScriptStore;
 use super::values::{SequenceValue, parse_metric, parse_series, parse_values};
 
+/// A text does not follow the notation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NotationError(String);
+
+impl From<NotationError> for String {
+    fn from(error: NotationError) -> Self {
+        error.0
+    }
+}
+
 /// Parses series from pairs of metric and values (`x{a="b"}`, `0+1x10 _ stale`). The first value is at `start_ms`.
 ///
 /// # Errors
-/// A text that says what is invalid, and in which series.
+/// What is invalid, and in which series.
 pub fn read_series(
     pairs: &[(String, String)],
     start_ms: i64,
     interval_ms: i64,
-) -> Result<Vec<Arc<MemorySeries>>, String> {
+) -> Result<Vec<Arc<MemorySeries>>, NotationError> {
     let mut store = ScriptStore::default();
     for (metric, values) in pairs {
-        let (labels, values) =
-            parse_series(&format!("{metric} {values}")).map_err(|e| format!("series {metric}: {e}"))?;
+        let (labels, values) = parse_series(&format!("{metric} {values}"))
+            .map_err(|e| NotationError(format!("series {metric}: {e}")))?;
         store.add(&labels, interval_ms, &values, &[]);
     }
     store.commit();
@@ -36,23 +47,25 @@ pub fn read_series(
 /// Parses labels from `x{a="b"}`.
 ///
 /// # Errors
-/// A text that says what is invalid.
-pub fn read_metric(text: &str) -> Result<Labels, String> {
-    let (labels, rest) = parse_metric(text)?;
+/// What is invalid.
+pub fn read_metric(text: &str) -> Result<Labels, NotationError> {
+    let (labels, rest) = parse_metric(text).map_err(NotationError)?;
     if rest.trim().is_empty() {
         Ok(labels)
     } else {
-        Err(format!("unexpected {:?} after the metric", rest.trim()))
+        Err(NotationError(format!("unexpected {:?} after the metric", rest.trim())))
     }
 }
 
 /// Parses a histogram from `{{schema:1 count:3 buckets:[1 2]}}`.
 ///
 /// # Errors
-/// A text that says what is invalid.
-pub fn read_histogram(text: &str) -> Result<Arc<FloatHistogram>, String> {
-    match &parse_values(text)?[..] {
+/// What is invalid.
+pub fn read_histogram(text: &str) -> Result<Arc<FloatHistogram>, NotationError> {
+    match &parse_values(text).map_err(NotationError)?[..] {
         [SequenceValue::Hist(h, _)] => Ok(h.clone()),
-        _ => Err(format!("want one histogram like {{{{schema:0 count:1 sum:1 buckets:[1]}}}}, got {text:?}")),
+        _ => Err(NotationError(format!(
+            "want one histogram like {{{{schema:0 count:1 sum:1 buckets:[1]}}}}, got {text:?}"
+        ))),
     }
 }

@@ -11,7 +11,7 @@ use koios_model::{
     CounterReset, FloatHistogram, Labels, LabelsBuilder, METRIC_NAME, SampleColumns, is_stale,
 };
 
-use crate::api::{MemorySeries, Select, SeriesSource};
+use crate::api::MemorySeries;
 
 use super::values::SequenceValue;
 
@@ -57,13 +57,6 @@ impl ScriptStore {
     /// The visible series.
     pub fn series(&self) -> &[Arc<MemorySeries>] {
         &self.ready
-    }
-
-    /// Returns the series for a select.
-    pub fn select(&self, select: &Select) -> Vec<Box<dyn SeriesSource>> {
-        let matching =
-            |s: &&Arc<MemorySeries>| select.matchers.iter().all(|m| m.matches(s.labels.value(&m.name)));
-        self.ready.iter().filter(matching).map(|s| Box::new(s.clone()) as Box<dyn SeriesSource>).collect()
     }
 }
 

@@ -13,8 +13,6 @@ pub struct Function {
     pub variadic: i8,
     /// Result.
     pub returns: ValueType,
-    /// Whether the function needs a feature flag.
-    pub experimental: bool,
 }
 
 /// Functions are equal if they are the same entry of the table.
@@ -25,11 +23,7 @@ impl PartialEq for Function {
 }
 
 const fn f(name: &'static str, args: &'static [ValueType], variadic: i8, returns: ValueType) -> Function {
-    Function { name, args, variadic, returns, experimental: false }
-}
-
-const fn x(name: &'static str, args: &'static [ValueType], variadic: i8, returns: ValueType) -> Function {
-    Function { name, args, variadic, returns, experimental: true }
+    Function { name, args, variadic, returns }
 }
 
 /// All functions, sorted by name.
@@ -59,8 +53,8 @@ pub static FUNCTIONS: &[Function] = &[
     f("deg", &[Vector], 0, Vector),
     f("delta", &[Matrix], 0, Vector),
     f("deriv", &[Matrix], 0, Vector),
-    x("double_exponential_smoothing", &[Matrix, Scalar, Scalar], 0, Vector),
-    x("end", &[], 0, Scalar),
+    f("double_exponential_smoothing", &[Matrix, Scalar, Scalar], 0, Vector),
+    f("end", &[], 0, Scalar),
     f("exp", &[Vector], 0, Vector),
     f("first_over_time", &[Matrix], 0, Vector),
     f("floor", &[Vector], 0, Vector),
@@ -68,14 +62,14 @@ pub static FUNCTIONS: &[Function] = &[
     f("histogram_count", &[Vector], 0, Vector),
     f("histogram_fraction", &[Scalar, Scalar, Vector], 0, Vector),
     f("histogram_quantile", &[Scalar, Vector], 0, Vector),
-    x("histogram_quantiles", &[Vector, String, Scalar, Scalar], 9, Vector),
+    f("histogram_quantiles", &[Vector, String, Scalar, Scalar], 9, Vector),
     f("histogram_stddev", &[Vector], 0, Vector),
     f("histogram_stdvar", &[Vector], 0, Vector),
     f("histogram_sum", &[Vector], 0, Vector),
     f("hour", &[Vector], 1, Vector),
     f("idelta", &[Matrix], 0, Vector),
     f("increase", &[Matrix], 0, Vector),
-    x("info", &[Vector, Vector], 1, Vector),
+    f("info", &[Vector, Vector], 1, Vector),
     f("irate", &[Matrix], 0, Vector),
     f("label_join", &[Vector, String, String, String], -1, Vector),
     f("label_replace", &[Vector, String, String, String, String], 0, Vector),
@@ -83,10 +77,10 @@ pub static FUNCTIONS: &[Function] = &[
     f("ln", &[Vector], 0, Vector),
     f("log10", &[Vector], 0, Vector),
     f("log2", &[Vector], 0, Vector),
-    x("mad_over_time", &[Matrix], 0, Vector),
-    x("max_of", &[Scalar, Scalar], 0, Scalar),
+    f("mad_over_time", &[Matrix], 0, Vector),
+    f("max_of", &[Scalar, Scalar], 0, Scalar),
     f("max_over_time", &[Matrix], 0, Vector),
-    x("min_of", &[Scalar, Scalar], 0, Scalar),
+    f("min_of", &[Scalar, Scalar], 0, Scalar),
     f("min_over_time", &[Matrix], 0, Vector),
     f("minute", &[Vector], 1, Vector),
     f("month", &[Vector], 1, Vector),
@@ -95,7 +89,7 @@ pub static FUNCTIONS: &[Function] = &[
     f("present_over_time", &[Matrix], 0, Vector),
     f("quantile_over_time", &[Scalar, Matrix], 0, Vector),
     f("rad", &[Vector], 0, Vector),
-    x("range", &[], 0, Scalar),
+    f("range", &[], 0, Scalar),
     f("rate", &[Matrix], 0, Vector),
     f("resets", &[Matrix], 0, Vector),
     f("round", &[Vector, Scalar], 1, Vector),
@@ -104,24 +98,24 @@ pub static FUNCTIONS: &[Function] = &[
     f("sin", &[Vector], 0, Vector),
     f("sinh", &[Vector], 0, Vector),
     f("sort", &[Vector], 0, Vector),
-    x("sort_by_label", &[Vector, String], -1, Vector),
-    x("sort_by_label_desc", &[Vector, String], -1, Vector),
+    f("sort_by_label", &[Vector, String], -1, Vector),
+    f("sort_by_label_desc", &[Vector, String], -1, Vector),
     f("sort_desc", &[Vector], 0, Vector),
     f("sqrt", &[Vector], 0, Vector),
-    x("start", &[], 0, Scalar),
-    x("start_timestamp", &[Vector], 0, Vector),
+    f("start", &[], 0, Scalar),
+    f("start_timestamp", &[Vector], 0, Vector),
     f("stddev_over_time", &[Matrix], 0, Vector),
     f("stdvar_over_time", &[Matrix], 0, Vector),
-    x("step", &[], 0, Scalar),
+    f("step", &[], 0, Scalar),
     f("sum_over_time", &[Matrix], 0, Vector),
     f("tan", &[Vector], 0, Vector),
     f("tanh", &[Vector], 0, Vector),
     f("time", &[], 0, Scalar),
     f("timestamp", &[Vector], 0, Vector),
-    x("ts_of_first_over_time", &[Matrix], 0, Vector),
-    x("ts_of_last_over_time", &[Matrix], 0, Vector),
-    x("ts_of_max_over_time", &[Matrix], 0, Vector),
-    x("ts_of_min_over_time", &[Matrix], 0, Vector),
+    f("ts_of_first_over_time", &[Matrix], 0, Vector),
+    f("ts_of_last_over_time", &[Matrix], 0, Vector),
+    f("ts_of_max_over_time", &[Matrix], 0, Vector),
+    f("ts_of_min_over_time", &[Matrix], 0, Vector),
     f("vector", &[Scalar], 0, Vector),
     f("year", &[Vector], 1, Vector),
 ];

@@ -1,6 +1,5 @@
 //! Parses and formats numbers, durations and strings.
 
-use koios_model::duration::parse_duration;
 use koios_model::format::parse_go_float;
 
 /// Whether a word consists of digits and units, like `1h30m`.
@@ -21,14 +20,6 @@ fn units_only(word: &str) -> bool {
         rest = &rest[digits + unit..];
     }
     true
-}
-
-/// Parses a duration into milliseconds.
-///
-/// # Errors
-/// Prometheus' message.
-pub(crate) fn duration_ms(word: &str) -> Result<i64, String> {
-    parse_duration(word).map_err(|e| e.to_string())
 }
 
 /// Parses a number: an integer of base 2, 8, 10 or 16 with optional `_` between digits, or a float.

@@ -16,7 +16,7 @@ mod type_check;
 
 pub use json::expr_to_json;
 pub(crate) use literal::{parse_number, quote, unquote, valid_label_name};
-pub use parser::{ParseError, ParserOptions, parse, parse_selector, parse_selectors, parse_with};
+pub use parser::{ParseError, parse, parse_selector, parse_selectors};
 pub use pretty::prettify;
 
 #[cfg(test)]

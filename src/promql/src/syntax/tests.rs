@@ -1,6 +1,6 @@
 //! Lexer, parser and printer: valid and invalid texts, positions, round trips.
 
-use super::{ParserOptions, expr_to_json, parse, parse_selector, parse_with, prettify};
+use super::{expr_to_json, parse, parse_selector, prettify};
 
 fn prints(query: &str, expected: &str) {
     let tree = parse(query).unwrap_or_else(|e| panic!("{query}: {e}"));
@@ -163,13 +163,11 @@ fn hostile_input_is_refused_quickly() {
 }
 
 #[test]
-fn guarded_parts_can_be_off() {
-    let stable = ParserOptions::stable();
+fn what_prometheus_has_behind_flags_is_always_on() {
     for query in ["info(x)", "limitk(1, x)", "x[5m+1m]", "rate(x[5m] anchored)", "a + fill(1) b"] {
         assert!(parse(query).is_ok(), "{query}");
-        assert!(parse_with(query, &stable).is_err(), "{query}");
     }
-    assert!(parse_with("rate(x[5m] offset 60)", &stable).is_ok());
+    assert!(parse("rate(x[5m] offset 60)").is_ok());
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tokens, and their names in error messages.
 
+use koios_model::format::go_quote;
+
 use super::ast::{AggOp, BinaryOp};
 
 /// Kind of a token.
@@ -101,8 +103,8 @@ impl Token {
         match self.tok {
             Tok::Eof => "end of input".to_owned(),
             Tok::Error => "error".to_owned(),
-            Tok::Word(false) => format!("identifier {}", quoted(text)),
-            Tok::Word(true) => format!("metric identifier {}", quoted(text)),
+            Tok::Word(false) => format!("identifier {}", go_quote(text)),
+            Tok::Word(true) => format!("metric identifier {}", go_quote(text)),
             Tok::Keyword(_) => format!("<{text}>"),
             Tok::Agg(_) => format!("<aggr:{text}>"),
             Tok::Op(_) | Tok::EqRegex | Tok::NeRegex => format!("<op:{text}>"),
@@ -111,20 +113,16 @@ impl Token {
             Tok::Number => format!("number {}", shortened(text)),
             Tok::Duration => format!("duration {}", shortened(text)),
             Tok::At => "<op:@>".to_owned(),
-            _ => quoted(text),
+            _ => go_quote(text),
         }
     }
-}
-
-fn quoted(text: &str) -> String {
-    koios_model::format::go_quote(text)
 }
 
 /// Cuts long texts after ten characters.
 fn shortened(text: &str) -> String {
     if text.len() <= 10 {
-        return quoted(text);
+        return go_quote(text);
     }
     let cut: String = text.chars().take(10).collect();
-    format!("{}...", quoted(&cut))
+    format!("{}...", go_quote(&cut))
 }

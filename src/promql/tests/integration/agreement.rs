@@ -13,8 +13,8 @@ use std::sync::mpsc::{Sender, channel};
 use koios_model::histogram::Buckets;
 use koios_model::{FloatHistogram, Labels, SampleColumns};
 use koios_promql::{
-    EngineOptions, EvalError, Expr, HelperTask, HelperThreads, MemorySeries, PushdownPart, QueryControl,
-    QueryOutput, QueryParams, QueryPlan, QueryValue, SampleValue, SeriesReader, SeriesSet, SeriesSource,
+    EngineOptions, EvalError, Expr, HelperTask, HelperThreads, MemorySeries, MemorySet, PushdownPart,
+    QueryControl, QueryOutput, QueryParams, QueryPlan, QueryValue, SampleValue, SeriesReader, SeriesSet,
     parse,
 };
 
@@ -129,12 +129,16 @@ fn run_on(
     helpers: Option<Arc<dyn HelperThreads>>,
 ) -> (Answer, Vec<String>) {
     run_as(store, expr, params, |plan, inputs| match helpers {
-        None => plan.evaluate(inputs, &QueryControl::new()),
-        Some(helpers) => plan.evaluate_parallel(inputs, &QueryControl::new(), helpers),
+        None => plan.evaluate(boxed(inputs), &QueryControl::new()),
+        Some(helpers) => plan.evaluate_parallel(boxed(inputs), Vec::new(), &QueryControl::new(), helpers),
     })
 }
 
-type Lists = Vec<Vec<Box<dyn SeriesSource>>>;
+type Lists = Vec<MemorySet>;
+
+fn boxed(sets: Vec<impl SeriesSet + 'static>) -> Vec<Box<dyn SeriesSet>> {
+    sets.into_iter().map(|set| Box::new(set) as _).collect()
+}
 
 fn run_as(
     store: &[Arc<MemorySeries>],
@@ -155,9 +159,9 @@ fn answer(
     notes: &mut Vec<String>,
 ) -> Answer {
     let plan = Arc::new(QueryPlan::new(expr, params).map_err(|e| e.to_string())?);
-    let inputs = plan.selects().iter().map(|s| {
-        let wanted = |m: &&Arc<MemorySeries>| s.matchers.iter().all(|k| k.matches(m.labels.value(&k.name)));
-        store.iter().filter(wanted).map(|m| Box::new(m.clone()) as Box<dyn SeriesSource>).collect()
+    let inputs = plan.selects().iter().map(|s| MemorySet {
+        series: store.iter().filter(|m| s.matches(&m.labels)).cloned().collect(),
+        until_ms: None,
     });
     let output = evaluate(&plan, inputs.collect()).map_err(|e| e.to_string())?;
     notes.extend(output.warnings.into_iter().chain(output.infos));
@@ -274,8 +278,7 @@ fn the_number_of_threads_never_matters() {
 
 /// Series that are read on demand and return only the requested labels.
 struct Lazy {
-    list: Vec<Box<dyn SeriesSource>>,
-    sorted: bool,
+    list: MemorySet,
     pruned: Arc<AtomicUsize>,
 }
 
@@ -287,7 +290,7 @@ impl SeriesSet for Lazy {
     }
 
     fn is_sorted(&self) -> bool {
-        self.sorted
+        self.list.is_sorted()
     }
 
     fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
@@ -296,13 +299,18 @@ impl SeriesSet for Lazy {
 }
 
 impl SeriesReader for LazyReader<'_> {
-    fn labels(&mut self, at: usize) -> Result<Labels, String> {
-        Ok(self.0.list[at].labels().clone())
+    fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
+        (&self.0.list).labels(at)
     }
 
-    fn read(&mut self, at: usize, mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<Labels, String> {
-        self.0.list[at].read(mint, maxt, out)?;
-        let labels = self.labels(at)?;
+    fn read(
+        &mut self,
+        at: usize,
+        mint: i64,
+        maxt: i64,
+        out: &mut SampleColumns,
+    ) -> Result<Labels, EvalError> {
+        let labels = (&self.0.list).read(at, mint, maxt, out)?;
         let Some(names) = self.1 else { return Ok(labels) };
         let kept = labels.keep(names);
         self.0.pruned.fetch_add(usize::from(kept != labels), Ordering::Relaxed);
@@ -326,13 +334,17 @@ fn series_that_are_read_late_and_without_unused_labels_give_the_same() {
                 let listed = run_on(&store, &expr, &params, None);
                 let lazy = run_as(&store, &expr, &params, |plan, lists| {
                     let sets = lists.into_iter().map(|mut list| {
-                        let sorted = compared % 2 == 0;
-                        if sorted {
-                            list.sort_by(|a, b| a.labels().cmp(b.labels()));
+                        if compared % 2 == 0 {
+                            list.series.sort_by(|a, b| a.labels.cmp(&b.labels));
                         }
-                        Box::new(Lazy { list, sorted, pruned: pruned.clone() }) as Box<dyn SeriesSet>
+                        Lazy { list, pruned: pruned.clone() }
                     });
-                    plan.evaluate_sets(sets.collect(), &QueryControl::new(), helpers.clone())
+                    plan.evaluate_parallel(
+                        boxed(sets.collect()),
+                        Vec::new(),
+                        &QueryControl::new(),
+                        helpers.clone(),
+                    )
                 });
                 assert_eq!(lazy, listed, "{query}");
                 compared += 1;
@@ -354,24 +366,12 @@ fn in_parts(
 ) -> Result<QueryOutput, EvalError> {
     let mut pushed = Vec::new();
     for what in plan.pushdown_parts() {
-        let series = std::mem::take(&mut inputs[what.input]);
-        let mut shards: Vec<Vec<Arc<MemorySeries>>> = (0..count).map(|_| Vec::new()).collect();
-        let whole: Vec<Box<dyn SeriesSource>> = series;
-        let mut copies: Vec<Arc<MemorySeries>> = Vec::new();
-        for s in whole {
-            let mut columns = SampleColumns::default();
-            s.read(i64::MIN, i64::MAX, &mut columns).expect("in memory");
-            copies.push(Arc::new(MemorySeries { labels: s.labels().clone(), columns }));
-        }
-        for s in &copies {
-            shards[(s.labels.hash64() % count) as usize].push(s.clone());
-        }
         let evaluate = |what: &PushdownPart| {
-            let copy = |shard: &Vec<Arc<MemorySeries>>| -> Vec<Box<dyn SeriesSource>> {
-                shard.iter().map(|s| Box::new(s.clone()) as Box<dyn SeriesSource>).collect()
-            };
-            let parts = shards.iter().map(copy);
-            let parts = parts.map(|set| plan.evaluate_part(what, Box::new(set), &QueryControl::new()));
+            let parts = (0..count).map(|shard| {
+                let mut set = inputs[what.input].clone();
+                set.series.retain(|s| s.labels.hash64() % count == shard);
+                plan.evaluate_part(what, Box::new(set), &QueryControl::new())
+            });
             parts.collect::<Result<Option<Vec<_>>, EvalError>>()
         };
         let (mut what, mut parts) = (what.clone(), evaluate(&what)?);
@@ -379,19 +379,13 @@ fn in_parts(
             what = what.whole();
             parts = evaluate(&what)?;
         }
-        match parts {
-            Some(rows) => {
-                pushes.fetch_add(1, Ordering::Relaxed);
-                pushed.push((what, rows));
-            }
-            None => {
-                inputs[what.input] =
-                    copies.into_iter().map(|s| Box::new(s) as Box<dyn SeriesSource>).collect()
-            }
+        if let Some(rows) = parts {
+            pushes.fetch_add(1, Ordering::Relaxed);
+            inputs[what.input] = MemorySet::default();
+            pushed.push((what, rows));
         }
     }
-    let inputs = inputs.into_iter().map(|list| Box::new(list) as Box<dyn SeriesSet>).collect();
-    plan.evaluate_with_pushdown(inputs, pushed, &QueryControl::new(), Arc::new(Alone))
+    plan.evaluate_parallel(boxed(inputs), pushed, &QueryControl::new(), Arc::new(Alone))
 }
 
 /// No helper threads.

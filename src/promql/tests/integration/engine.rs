@@ -6,7 +6,7 @@ use std::sync::Arc;
 use koios_model::{ErrorCode, HasErrorCode, Labels, SampleColumns};
 use koios_promql::{
     EngineOptions, EvalError, MemorySeries, QueryControl, QueryOutput, QueryParams, QueryPlan, QueryValue,
-    SampleValue, SeriesSource, parse,
+    SampleValue, parse,
 };
 use proptest::prelude::*;
 
@@ -25,16 +25,7 @@ fn run_with(
     control: &QueryControl,
 ) -> Result<QueryOutput, EvalError> {
     let plan = QueryPlan::new(&parse(query).unwrap(), params)?;
-    let inputs = plan
-        .selects()
-        .iter()
-        .map(|s| {
-            let matching =
-                |m: &&Arc<MemorySeries>| s.matchers.iter().all(|k| k.matches(m.labels.value(&k.name)));
-            store.iter().filter(matching).map(|m| Box::new(m.clone()) as Box<dyn SeriesSource>).collect()
-        })
-        .collect();
-    plan.evaluate(inputs, control)
+    plan.evaluate(plan.inputs_from(store, None), control)
 }
 
 fn run(store: &[Arc<MemorySeries>], query: &str, params: &QueryParams) -> Result<QueryOutput, EvalError> {

@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use koios_model::histogram::Buckets;
 use koios_model::{FloatHistogram, Labels, SampleColumns, SystemClock};
-use koios_promql::{
-    EvalError, EvalLimits, MemorySeries, QueryControl, QueryParams, QueryPlan, SeriesSource, parse,
-};
+use koios_promql::{EvalError, EvalLimits, MemorySeries, QueryControl, QueryParams, QueryPlan, parse};
 
 /// Deadlines, milliseconds after the start of an evaluation.
 const DEADLINES_MS: [u64; 3] = [10, 40, 120];
@@ -145,22 +143,17 @@ fn run_all(store: &[Arc<MemorySeries>], queries: &[(&str, &str, bool)]) -> usize
         let mut params = if range { QueryParams::range(0, end, STEP_MS) } else { QueryParams::instant(end) };
         params.limits = EvalLimits { steps_max: 50_000_000, ..EvalLimits::default() };
         let plan = QueryPlan::new(&parse(query).unwrap(), &params).unwrap();
-        let inputs = plan.selects().iter().map(|s| {
-            let wanted =
-                |m: &&Arc<MemorySeries>| s.matchers.iter().all(|k| k.matches(m.labels.value(&k.name)));
-            store.iter().filter(wanted).map(|m| Box::new(m.clone()) as Box<dyn SeriesSource>).collect()
-        });
-        let inputs = inputs.collect();
+        let inputs = plan.inputs_from(store, None);
         let (begun, now) = (clock.mono_ns(), clock.clone());
         let control = QueryControl::with_deadline(move || now.mono_ns() > begun + deadline_ms * 1_000_000);
         let result = plan.evaluate(inputs, &control);
         let took = (clock.mono_ns() - begun) / 1_000_000;
         stopped += usize::from(matches!(result, Err(EvalError::Timeout)));
-        let said =
+        let outcome =
             result.map_or_else(|e| e.to_string().chars().take(60).collect(), |_| "an answer".to_owned());
-        println!("{name}: {deadline_ms} ms given, {took} ms taken, {said}");
+        println!("{name}: {deadline_ms} ms given, {took} ms taken, {outcome}");
         if took > deadline_ms + LATE_MS {
-            late.push(format!("{name}: {took} ms, {said}"));
+            late.push(format!("{name}: {took} ms, {outcome}"));
         }
     }
     assert!(late.is_empty(), "{late:#?}");

@@ -8,10 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use koios_model::{Labels, SampleColumns};
-use koios_promql::{
-    MemorySeries, QueryControl, QueryParams, QueryPlan, SampleValue, Select, SeriesSource, VectorSample,
-    parse,
-};
+use koios_promql::{MemorySeries, QueryControl, QueryParams, QueryPlan, SampleValue, VectorSample, parse};
 use parking_lot::Mutex;
 
 use crate::backend::{RuleAnswer, RuleBackend, RuleFailure, RuleQuery, to_vector};
@@ -31,13 +28,6 @@ impl SeriesStore {
         let series = Mutex::new(series.into_iter().map(|s| (s.labels.clone(), s)).collect());
         Self { series, subquery_step_ms, until_ms: i64::MAX }
     }
-
-    fn select(&self, select: &Select) -> Vec<Box<dyn SeriesSource>> {
-        let matches = |l: &Labels| select.matchers.iter().all(|m| m.matches(l.value(&m.name)));
-        let source =
-            |s: &Arc<MemorySeries>| Box::new(SeriesUntil { series: s.clone(), until_ms: self.until_ms }) as _;
-        self.series.lock().values().filter(|s| matches(&s.labels)).map(source).collect()
-    }
 }
 
 #[async_trait]
@@ -49,7 +39,7 @@ impl RuleBackend for SeriesStore {
         params.lookback_ms = query.lookback_ms.unwrap_or(params.lookback_ms);
         let expr = parse(query.expr).map_err(|e| invalid(&e))?;
         let plan = QueryPlan::new(&expr, &params).map_err(|e| invalid(&e))?;
-        let inputs = plan.selects().iter().map(|s| self.select(s)).collect();
+        let inputs = plan.inputs_from(self.series.lock().values(), Some(self.until_ms));
         let samples = to_vector(plan.evaluate(inputs, &QueryControl::new()).map_err(|e| invalid(&e))?.value)?;
         Ok(RuleAnswer { samples, warning: None })
     }
@@ -73,20 +63,5 @@ impl RuleBackend for SeriesStore {
     async fn compute(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), RuleFailure> {
         job();
         Ok(())
-    }
-}
-
-struct SeriesUntil {
-    series: Arc<MemorySeries>,
-    until_ms: i64,
-}
-
-impl SeriesSource for SeriesUntil {
-    fn labels(&self) -> &Labels {
-        &self.series.labels
-    }
-
-    fn read(&self, mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<(), String> {
-        self.series.read(mint, maxt.min(self.until_ms), out)
     }
 }

@@ -86,22 +86,14 @@ impl Extrapolation {
     /// the counter could reach zero.
     #[inline]
     pub fn factor(&self, level: Option<(f64, f64)>, per_second: bool) -> f64 {
+        // The extrapolation to the left stops where the counter would be zero. In most cases that is far away, which a
+        // multiplication can show without the slower division.
+        let is_far = |first: f64, change: f64| self.sampled * first > self.to_start * change * 1.000_001;
         match level {
-            Some((first, change)) => self.limited(first, change, per_second),
-            None if per_second => self.per_second,
-            None => self.plain,
+            Some((first, change)) if !is_far(first, change) => self.near_zero(first, change, per_second),
+            _ if per_second => self.per_second,
+            _ => self.plain,
         }
-    }
-
-    /// The factor when the extrapolation to the left must stop where the counter would be zero, if that is nearer.
-    #[inline]
-    fn limited(&self, first: f64, change: f64, per_second: bool) -> f64 {
-        // In most cases the counter is far from zero, which a multiplication can show without the slower division.
-        let clearly_far = self.sampled * first > self.to_start * change * 1.000_001;
-        if !clearly_far {
-            return self.near_zero(first, change, per_second);
-        }
-        if per_second { self.per_second } else { self.plain }
     }
 
     #[cold]

@@ -15,9 +15,9 @@ mod sums;
 use hashbrown::HashSet;
 use koios_model::Labels;
 
-use crate::api::EvalError;
 use crate::engine::{
     Annotations, CellRef, CellValue, Ctx, RangeSeries, Res, Row, RowSink, Timeline, Window, WindowBounds,
+    same_labelset,
 };
 use crate::plan::{CallNode, MatrixArg};
 use crate::syntax::ast::{RangeEdges, Span};
@@ -212,7 +212,7 @@ impl Ctx<'_> {
                 {
                     let mut rate = rate::FloatRate { counter, per_second, reach: Extrapolation::default() };
                     self.stepwise_row(series, tl, |steps, slide, col| {
-                        rate.fill(&series.samples, (tl, frame), steps, slide, col)
+                        rate.fill(&series.samples, tl, frame, steps, slide, col)
                     })
                 }
                 (RangeFunction::Sum { mean: true }, Some(SlidingWindow::Fixed(fixed))) if plain => {
@@ -238,7 +238,7 @@ impl Ctx<'_> {
             if let Some(seen) = &mut seen
                 && !seen.insert(row.labels.clone())
             {
-                return Err(EvalError::exec("vector cannot contain metrics with the same labelset"));
+                return Err(same_labelset());
             }
             sink(row)
         })

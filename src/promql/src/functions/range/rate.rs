@@ -74,7 +74,8 @@ impl FloatRate {
     pub fn fill(
         &mut self,
         samples: &SeriesSamples,
-        (tl, frame): (&Timeline, &WindowBounds),
+        tl: &Timeline,
+        frame: &WindowBounds,
         steps: std::ops::Range<usize>,
         slide: &mut WindowCursor,
         col: &mut Column,

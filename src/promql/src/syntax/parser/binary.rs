@@ -32,12 +32,7 @@ impl Parser<'_> {
 
     fn unary(&mut self) -> ParseResult<Expr> {
         let token = self.peek();
-        let negative = match token.tok {
-            Tok::Op(BinaryOp::Sub) => true,
-            Tok::Op(BinaryOp::Add) => false,
-            _ => return self.operand(),
-        };
-        self.next();
+        let Some(negative) = self.sign() else { return self.operand() };
         // A sign has the precedence of `*`, so only `^` binds tighter.
         let inner = self.nested(|p| p.expr(BinaryOp::Pow.precedence()))?;
         let end = inner.span.end;
@@ -50,17 +45,8 @@ impl Parser<'_> {
 
     /// Parses `on (…) group_left (…) fill (…)` and similar modifiers.
     fn matching(&mut self) -> ParseResult<VectorMatching> {
-        let mut m = VectorMatching::default();
-        let has_labels = match self.peek().tok {
-            Tok::Keyword(Kw::On) => {
-                m.on = true;
-                true
-            }
-            Tok::Keyword(Kw::Ignoring) => true,
-            _ => false,
-        };
-        if has_labels {
-            self.next();
+        let mut m = VectorMatching { on: self.accept(Tok::Keyword(Kw::On)), ..VectorMatching::default() };
+        if m.on || self.accept(Tok::Keyword(Kw::Ignoring)) {
             m.labels = self.grouping_labels()?;
             let card = match self.peek().tok {
                 Tok::Keyword(Kw::GroupLeft) => Some(MatchCardinality::ManyToOne),
@@ -71,7 +57,7 @@ impl Parser<'_> {
                 self.next();
                 m.card = card;
                 if self.peek().tok == Tok::LeftParen {
-                    m.include = self.include_labels()?;
+                    m.include = self.grouping_labels()?;
                 }
             }
         }
@@ -79,40 +65,12 @@ impl Parser<'_> {
         Ok(m)
     }
 
-    /// Parses the labels after `group_left`. There may also be an operand in parentheses instead.
-    fn include_labels(&mut self) -> ParseResult<Vec<String>> {
-        self.grouping_labels()
-    }
-
     fn fills(&mut self, m: &mut VectorMatching) -> ParseResult<()> {
-        loop {
-            let token = self.peek();
-            let Tok::Keyword(kw @ (Kw::Fill | Kw::FillLeft | Kw::FillRight)) = token.tok else {
-                return Ok(());
-            };
-            if !self.options.fill_modifiers {
-                return Err(self.fault(token, "binop fill modifiers are experimental and not enabled"));
-            }
-            self.next();
-            self.next();
-            let negative = match self.peek().tok {
-                Tok::Op(BinaryOp::Sub) => Some(true),
-                Tok::Op(BinaryOp::Add) => Some(false),
-                _ => None,
-            };
-            if negative.is_some() {
-                self.next();
-            }
-            if !matches!(self.peek().tok, Tok::Number | Tok::Duration) {
-                return Err(self.unexpected("fill modifier", "number"));
-            }
-            let mut n = self.number_token()?;
-            if negative == Some(true) {
-                n.value = -n.value;
-            }
-            if !self.accept(Tok::RightParen) {
-                return Err(self.unexpected("fill modifier", "\")\""));
-            }
+        while let Tok::Keyword(kw @ (Kw::Fill | Kw::FillLeft | Kw::FillRight)) = self.peek().tok {
+            // The lexer makes these keywords only before a parenthesis.
+            self.at += 2;
+            let n = self.signed_number("fill modifier", "number")?;
+            self.require(Tok::RightParen, "fill modifier", "\")\"")?;
             if kw != Kw::FillRight {
                 m.fill_left = Some(n);
             }
@@ -120,5 +78,6 @@ impl Parser<'_> {
                 m.fill_right = Some(n);
             }
         }
+        Ok(())
     }
 }

@@ -6,7 +6,7 @@
 use crate::syntax::ast::{BinaryOp, Duration, DurationExpr, DurationKind, NumberLiteral, Span};
 use crate::syntax::token::{Kw, Tok};
 
-use super::{ParseResult, Parser, SyntaxError};
+use super::{ParseResult, Parser};
 
 impl Parser<'_> {
     /// Parses the duration of a range or of a subquery step. It must be positive.
@@ -26,14 +26,7 @@ impl Parser<'_> {
     /// Parses the duration after `offset`.
     pub(super) fn duration_operand(&mut self, context: &str, expected: &str) -> ParseResult<Duration> {
         let token = self.peek();
-        let negative = match token.tok {
-            Tok::Op(BinaryOp::Sub) => Some(true),
-            Tok::Op(BinaryOp::Add) => Some(false),
-            _ => None,
-        };
-        if negative.is_some() {
-            self.next();
-        }
+        let negative = self.sign();
         if !self.starts_duration() || matches!(self.peek().tok, Tok::Op(_)) {
             return Err(self.unexpected(context, expected));
         }
@@ -80,12 +73,7 @@ impl Parser<'_> {
 
     fn duration_unary(&mut self, context: &str, expected: &str) -> ParseResult<DurationExpr> {
         let token = self.peek();
-        let negative = match token.tok {
-            Tok::Op(BinaryOp::Sub) => true,
-            Tok::Op(BinaryOp::Add) => false,
-            _ => return self.duration_primary(context, expected),
-        };
-        self.next();
+        let Some(negative) = self.sign() else { return self.duration_primary(context, expected) };
         let pow = BinaryOp::Pow.precedence();
         let inner = self.nested(|p| p.duration_expr(pow, context, expected))?;
         let span = Span::bytes(token.start, inner.span.end);
@@ -99,9 +87,7 @@ impl Parser<'_> {
             Tok::LeftParen => {
                 self.next();
                 let mut inner = self.nested(|p| p.duration_expr(0, context, expected))?;
-                if !self.accept(Tok::RightParen) {
-                    return Err(self.unexpected(context, "\")\""));
-                }
+                self.require(Tok::RightParen, context, "\")\"")?;
                 inner.wrapped = true;
                 inner.span = Span::bytes(token.start, self.last_end());
                 return Ok(inner);
@@ -123,30 +109,17 @@ impl Parser<'_> {
             self.at -= 1;
             return Err(self.unexpected(context, expected));
         }
-        if !self.options.duration_expressions {
-            return Err(self.duration_disabled(Span::bytes(token.start, token.end)));
-        }
         self.next();
         if name == "step" || name == "range" {
-            if !self.accept(Tok::RightParen) {
-                return Err(self.unexpected(context, "\")\""));
-            }
+            self.require(Tok::RightParen, context, "\")\"")?;
             return Ok(if name == "step" { DurationKind::Step } else { DurationKind::Range });
         }
         let a = self.nested(|p| p.duration_expr(0, context, expected))?;
-        if !self.accept(Tok::Comma) {
-            return Err(self.unexpected(context, "\",\""));
-        }
+        self.require(Tok::Comma, context, "\",\"")?;
         let b = self.nested(|p| p.duration_expr(0, context, expected))?;
-        if !self.accept(Tok::RightParen) {
-            return Err(self.unexpected(context, "\")\""));
-        }
+        self.require(Tok::RightParen, context, "\")\"")?;
         let (a, b) = (Box::new(a), Box::new(b));
         Ok(if name == "min_of" { DurationKind::Min(a, b) } else { DurationKind::Max(a, b) })
-    }
-
-    fn duration_disabled(&self, span: Span) -> SyntaxError {
-        self.fault_at(span, "experimental duration expression is not enabled")
     }
 
     /// Converts a plain number into a constant duration.
@@ -155,9 +128,6 @@ impl Parser<'_> {
             return duration_from_seconds(n.value)
                 .map(Duration::Fixed)
                 .ok_or_else(|| self.fault_at(expr.span, "duration out of range"));
-        }
-        if !self.options.duration_expressions {
-            return Err(self.duration_disabled(expr.span));
         }
         Ok(Duration::Expr(Box::new(expr)))
     }

@@ -10,7 +10,7 @@ mod selector;
 
 use koios_model::{ErrorCode, HasErrorCode, Matcher, MatcherBudget};
 
-use super::ast::{Expr, ExprKind, Height, Span};
+use super::ast::{BinaryOp, Expr, ExprKind, Height, Span};
 use super::lexer::lex;
 use super::token::{Tok, Token};
 
@@ -32,6 +32,12 @@ pub struct ParseError {
     query: String,
 }
 
+impl From<ParseError> for String {
+    fn from(error: ParseError) -> Self {
+        error.to_string()
+    }
+}
+
 impl HasErrorCode for ParseError {
     fn code(&self) -> ErrorCode {
         ErrorCode::BadData
@@ -46,57 +52,12 @@ pub(crate) fn position_text(query: &str, at: usize) -> String {
     format!("{line}:{col}")
 }
 
-/// Parts of the language that need a feature flag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ParserOptions {
-    /// Experimental functions and aggregators (`promql-experimental-functions`).
-    pub experimental_functions: bool,
-    /// Duration expressions (`promql-duration-expr`).
-    pub duration_expressions: bool,
-    /// `anchored`, `smoothed` (`promql-extended-range-selectors`).
-    pub extended_range_selectors: bool,
-    /// `fill` modifiers (`promql-binop-fill-modifiers`).
-    pub fill_modifiers: bool,
-}
-
-impl Default for ParserOptions {
-    /// Everything is allowed.
-    fn default() -> Self {
-        Self {
-            experimental_functions: true,
-            duration_expressions: true,
-            extended_range_selectors: true,
-            fill_modifiers: true,
-        }
-    }
-}
-
-impl ParserOptions {
-    /// What Prometheus allows without feature flags.
-    pub fn stable() -> Self {
-        Self {
-            experimental_functions: false,
-            duration_expressions: false,
-            extended_range_selectors: false,
-            fill_modifiers: false,
-        }
-    }
-}
-
-/// Parses a query with all parts of the language allowed.
-///
-/// # Errors
-/// The first error in the query.
-pub fn parse(query: &str) -> Result<Expr, ParseError> {
-    parse_with(query, &ParserOptions::default())
-}
-
 /// Parses and checks a query.
 ///
 /// # Errors
 /// The first error in the query.
-pub fn parse_with(query: &str, options: &ParserOptions) -> Result<Expr, ParseError> {
-    let mut p = Parser::new(query, *options);
+pub fn parse(query: &str) -> Result<Expr, ParseError> {
+    let mut p = Parser::new(query);
     let levels = p.levels();
     let parsed = crate::deep_recursion::with_stack_for(levels, move || p.whole());
     let nowhere = |message| SyntaxError { span: Span::default(), message };
@@ -176,12 +137,11 @@ pub(crate) struct Parser<'a> {
     line_starts: Vec<usize>,
     at: usize,
     depth: u32,
-    options: ParserOptions,
     budget: MatcherBudget,
 }
 
 impl<'a> Parser<'a> {
-    fn new(input: &'a str, options: ParserOptions) -> Self {
+    fn new(input: &'a str) -> Self {
         let lexed = lex(input);
         let breaks = input.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(i, _)| i + 1);
         let line_starts = std::iter::once(0).chain(breaks).collect();
@@ -192,7 +152,6 @@ impl<'a> Parser<'a> {
             line_starts,
             at: 0,
             depth: 0,
-            options,
             budget: MatcherBudget::default(),
         }
     }
@@ -234,6 +193,17 @@ impl<'a> Parser<'a> {
         let yes = self.peek().tok == tok;
         self.at += usize::from(yes);
         yes
+    }
+
+    /// Takes a token that must come next. `context` and `expected` are for the error.
+    fn require(&mut self, tok: Tok, context: &str, expected: &str) -> ParseResult<()> {
+        if self.accept(tok) { Ok(()) } else { Err(self.unexpected(context, expected)) }
+    }
+
+    /// Takes a sign if one comes next, and returns whether it is a minus.
+    fn sign(&mut self) -> Option<bool> {
+        let is_minus = self.accept(Tok::Op(BinaryOp::Sub));
+        (is_minus || self.accept(Tok::Op(BinaryOp::Add))).then_some(is_minus)
     }
 
     fn text(&self, token: Token) -> &'a str {

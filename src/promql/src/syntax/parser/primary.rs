@@ -1,11 +1,13 @@
 //! Parses operands: literals, selectors, calls, aggregations, parentheses, and what may follow an operand.
 
+use koios_model::duration::parse_duration;
+
 use crate::syntax::ast::{
     AggOp, AggregateExpr, AtModifier, CallExpr, Duration, Expr, ExprKind, MatrixSelector, NumberLiteral,
     RangeEdges, Span, SubqueryExpr,
 };
 use crate::syntax::functions::function;
-use crate::syntax::literal::{duration_ms, parse_number, unquote};
+use crate::syntax::literal::parse_number;
 use crate::syntax::token::{Kw, Tok, Token};
 
 use super::{ParseResult, Parser};
@@ -35,16 +37,13 @@ impl Parser<'_> {
             }
             Tok::String => {
                 self.next();
-                let text = unquote(self.text(token))
-                    .map_err(|e| self.fault(token, format!("error unquoting string: {e}")))?;
+                let text = self.unquoted(token)?;
                 self.node(ExprKind::String(text), token.start, token.end)
             }
             Tok::LeftParen => {
                 self.next();
                 let inner = self.nested(|p| p.expr(0))?;
-                if !self.accept(Tok::RightParen) {
-                    return Err(self.unexpected("", ""));
-                }
+                self.require(Tok::RightParen, "", "")?;
                 self.node(ExprKind::Paren(Box::new(inner)), token.start, self.last_end())
             }
             Tok::LeftBrace => self.vector_selector(None),
@@ -65,11 +64,21 @@ impl Parser<'_> {
         let token = self.next();
         let text = self.text(token);
         if token.tok == Tok::Duration {
-            let ms = duration_ms(text).map_err(|e| self.fault(token, e))?;
+            let ms = parse_duration(text).map_err(|e| self.fault(token, e.to_string()))?;
             return Ok(NumberLiteral { value: ms as f64 / 1000.0, duration: true });
         }
         let value = parse_number(text).map_err(|e| self.fault(token, e))?;
         Ok(NumberLiteral { value, duration: false })
+    }
+
+    /// Like `number_token`, after an optional sign.
+    pub(super) fn signed_number(&mut self, context: &str, expected: &str) -> ParseResult<NumberLiteral> {
+        let is_negative = self.sign() == Some(true);
+        if !matches!(self.peek().tok, Tok::Number | Tok::Duration) {
+            return Err(self.unexpected(context, expected));
+        }
+        self.number_token()
+            .map(|n| NumberLiteral { value: if is_negative { -n.value } else { n.value }, ..n })
     }
 
     fn call(&mut self) -> ParseResult<Expr> {
@@ -79,15 +88,11 @@ impl Parser<'_> {
             let message = format!("unknown function with name {}", koios_model::format::go_quote(name));
             return Err(self.fault(token, message));
         };
-        if func.experimental && !self.options.experimental_functions {
-            let message = format!("function \"{name}\" is not enabled");
-            return Err(self.fault(token, message));
-        }
-        let args = self.arguments("call")?;
+        let args = self.arguments()?;
         self.node(ExprKind::Call(CallExpr { func, args }), token.start, self.last_end())
     }
 
-    fn arguments(&mut self, _context: &str) -> ParseResult<Vec<Expr>> {
+    fn arguments(&mut self) -> ParseResult<Vec<Expr>> {
         self.next();
         let mut args = Vec::new();
         if self.accept(Tok::RightParen) {
@@ -99,9 +104,7 @@ impl Parser<'_> {
             if self.accept(Tok::RightParen) {
                 return Ok(args);
             }
-            if !self.accept(Tok::Comma) {
-                return Err(self.unexpected("", ""));
-            }
+            self.require(Tok::Comma, "", "")?;
             if self.peek().tok == Tok::RightParen {
                 return Err(self.fault(separator, "trailing commas not allowed in function call args"));
             }
@@ -110,39 +113,27 @@ impl Parser<'_> {
 
     fn aggregation(&mut self, op: AggOp) -> ParseResult<Expr> {
         let token = self.next();
-        if matches!(op, AggOp::Limitk | AggOp::LimitRatio) && !self.options.experimental_functions {
-            let message = format!(
-                "{}() is experimental and must be enabled with --enable-feature=promql-experimental-functions",
-                op.as_str()
-            );
-            return Err(self.fault(token, message));
-        }
         let mut modifier = self.aggregate_modifier()?;
         if self.peek().tok != Tok::LeftParen {
             return Err(self.unexpected("aggregation", ""));
         }
-        let args = self.arguments("aggregation")?;
+        let mut args = self.arguments()?;
         if modifier.is_none() {
             modifier = self.aggregate_modifier()?;
         }
         let (without, grouping) = modifier.unwrap_or_default();
         let span = Span::bytes(token.start, self.last_end());
-        if args.is_empty() {
+        let (wanted, got) = (1 + usize::from(op.has_param()), args.len());
+        let Some(expr) = args.pop() else {
             return Err(self.fault_at(span, "no arguments for aggregate expression provided"));
-        }
-        let wanted = 1 + usize::from(op.has_param());
-        if args.len() != wanted {
-            let got = args.len();
+        };
+        if got != wanted {
             let message = format!(
                 "wrong number of arguments for aggregate expression provided, expected {wanted}, got {got}"
             );
             return Err(self.fault_at(span, message));
         }
-        let mut args = args.into_iter();
-        let param = if op.has_param() { args.next() } else { None };
-        let Some(expr) = args.next() else {
-            return Err(self.fault_at(span, "no arguments for aggregate expression provided"));
-        };
+        let param = args.pop();
         let aggregate = AggregateExpr { op, expr, param, grouping, without };
         self.node(ExprKind::Aggregate(Box::new(aggregate)), span.start, span.end)
     }
@@ -165,9 +156,7 @@ impl Parser<'_> {
         if self.accept(Tok::RightBracket) {
             return self.matrix(expr, range, open);
         }
-        if !self.accept(Tok::Colon) {
-            return Err(self.unexpected("subquery or range", "\":\" or \"]\""));
-        }
+        self.require(Tok::Colon, "subquery or range", "\":\" or \"]\"")?;
         let step =
             if self.peek().tok == Tok::RightBracket {
                 None
@@ -177,9 +166,7 @@ impl Parser<'_> {
                     "number, duration, step(), range(), or \"]\"",
                 )?)
             };
-        if !self.accept(Tok::RightBracket) {
-            return Err(self.unexpected("subquery selector", "\"]\""));
-        }
+        self.require(Tok::RightBracket, "subquery selector", "\"]\"")?;
         let start = expr.span.start;
         let subquery = SubqueryExpr { expr, range, step, offset: Duration::Fixed(0), at: None };
         self.node(ExprKind::Subquery(Box::new(subquery)), start, self.last_end())
@@ -254,20 +241,7 @@ impl Parser<'_> {
             }
             return Ok(if kw == Kw::Start { AtModifier::Start } else { AtModifier::End });
         }
-        let negative = match token.tok {
-            Tok::Op(crate::syntax::ast::BinaryOp::Sub) => true,
-            Tok::Op(crate::syntax::ast::BinaryOp::Add) => false,
-            _ => {
-                self.at = self.at.wrapping_sub(1);
-                false
-            }
-        };
-        self.at = self.at.wrapping_add(1);
-        if !matches!(self.peek().tok, Tok::Number | Tok::Duration) {
-            return Err(self.unexpected("@", "timestamp"));
-        }
-        let value = self.number_token()?.value;
-        let seconds = if negative { -value } else { value };
+        let seconds = self.signed_number("@", "timestamp")?.value;
         if !seconds.is_finite() || seconds.abs() >= i64::MAX as f64 / 1000.0 {
             let text = koios_model::format::float_f(seconds);
             return Err(self.fault(token, format!("timestamp out of bounds for @ modifier: {text}")));
@@ -277,11 +251,6 @@ impl Parser<'_> {
 
     fn edges(&mut self, mut expr: Expr, edges: RangeEdges) -> ParseResult<Expr> {
         let token = self.next();
-        if !self.options.extended_range_selectors {
-            let message =
-                format!("{} modifier is experimental and not enabled", self.text(token).to_ascii_lowercase());
-            return Err(self.fault(token, message));
-        }
         let span = expr.span;
         let name = self.text(token).to_ascii_lowercase();
         let target = match &mut expr.kind {

@@ -21,7 +21,11 @@ impl Parser<'_> {
             None => String::new(),
         };
         if self.accept(Tok::LeftBrace) {
-            self.matchers(&mut matchers)?;
+            matchers = self.list(Tok::RightBrace, "label matching", "\",\" or \"}\"", |p| {
+                let (token, matcher) = (p.peek(), p.matcher()?);
+                p.budget.add(&matcher).map_err(|e| p.fault(token, e.to_string()))?;
+                Ok(matcher)
+            })?;
         }
         if !name.is_empty() {
             matchers.push(Matcher::equal(METRIC_NAME, name.clone()));
@@ -31,24 +35,22 @@ impl Parser<'_> {
         self.node(ExprKind::Vector(Box::new(selector)), start, self.last_end())
     }
 
-    fn matchers(&mut self, out: &mut Vec<Matcher>) -> ParseResult<()> {
-        if self.accept(Tok::RightBrace) {
-            return Ok(());
-        }
-        loop {
-            let (token, m) = (self.peek(), self.matcher()?);
-            self.budget.add(&m).map_err(|e| self.fault(token, e.to_string()))?;
-            out.push(m);
-            if self.accept(Tok::RightBrace) {
-                return Ok(());
-            }
-            if !self.accept(Tok::Comma) {
-                return Err(self.unexpected("label matching", "\",\" or \"}\""));
-            }
-            if self.accept(Tok::RightBrace) {
-                return Ok(());
+    /// Parses items up to and with `end`. Commas stand between them, and one may follow the last.
+    fn list<T>(
+        &mut self,
+        end: Tok,
+        context: &str,
+        expected: &str,
+        item: impl Fn(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Vec<T>> {
+        let mut items = Vec::new();
+        while !self.accept(end) {
+            items.push(item(self)?);
+            if self.peek().tok != end {
+                self.require(Tok::Comma, context, expected)?;
             }
         }
+        Ok(items)
     }
 
     fn matcher(&mut self) -> ParseResult<Matcher> {
@@ -85,31 +87,14 @@ impl Parser<'_> {
         })
     }
 
-    fn unquoted(&self, token: Token) -> ParseResult<String> {
+    pub(super) fn unquoted(&self, token: Token) -> ParseResult<String> {
         unquote(self.text(token)).map_err(|e| self.fault(token, format!("error unquoting string: {e}")))
     }
 
     /// Parses `(a, "b", c)`.
     pub(super) fn grouping_labels(&mut self) -> ParseResult<Vec<String>> {
-        if !self.accept(Tok::LeftParen) {
-            return Err(self.unexpected("grouping opts", "\"(\""));
-        }
-        let mut labels = Vec::new();
-        if self.accept(Tok::RightParen) {
-            return Ok(labels);
-        }
-        loop {
-            labels.push(self.grouping_label()?);
-            if self.accept(Tok::RightParen) {
-                return Ok(labels);
-            }
-            if !self.accept(Tok::Comma) {
-                return Err(self.unexpected("grouping opts", "\",\" or \")\""));
-            }
-            if self.accept(Tok::RightParen) {
-                return Ok(labels);
-            }
-        }
+        self.require(Tok::LeftParen, "grouping opts", "\"(\"")?;
+        self.list(Tok::RightParen, "grouping opts", "\",\" or \")\"", Self::grouping_label)
     }
 
     fn grouping_label(&mut self) -> ParseResult<String> {

@@ -12,9 +12,8 @@ use std::sync::Arc;
 use inputs::{Inputs, Rng};
 use koios_model::{Labels, SampleColumns, SystemClock};
 use koios_promql::{
-    EngineOptions, EvalLimits, HelperTask, HelperThreads, MemorySeries, ParserOptions, QueryControl,
-    QueryOutput, QueryParams, QueryPlan, Select, SeriesSource, expr_to_json, parse, parse_selector,
-    parse_with, prettify,
+    EngineOptions, EvalLimits, HelperTask, HelperThreads, MemorySeries, QueryControl, QueryOutput,
+    QueryParams, QueryPlan, expr_to_json, parse, parse_selector, prettify,
 };
 
 /// Default duration of a run, seconds.
@@ -65,7 +64,6 @@ fn parser_and_printers() {
 
 fn feed_parser(inputs: &Inputs) {
     feed("parser", 1, inputs, |_, input| {
-        let _ = parse_with(input, &ParserOptions::stable());
         let _ = parse_selector(input);
         let tree = match parse(input) {
             Ok(tree) => tree,
@@ -144,19 +142,15 @@ fn feed_planner(inputs: &Inputs) {
         let Ok(tree) = parse(input) else { return false };
         let Ok(plan) = QueryPlan::new(&tree, &params(rng)) else { return false };
         let plan = Arc::new(plan);
-        let inputs = || -> Vec<Vec<Box<dyn SeriesSource>>> {
-            let of = |s: &Select| {
-                assert!(s.min_time_ms <= s.max_time_ms.saturating_add(1), "{s:?}");
-                let wanted =
-                    |m: &&Arc<MemorySeries>| s.matchers.iter().all(|k| k.matches(m.labels.value(&k.name)));
-                store.iter().filter(wanted).map(|m| Box::new(m.clone()) as Box<dyn SeriesSource>).collect()
-            };
-            plan.selects().iter().map(of).collect()
-        };
+        plan.selects()
+            .iter()
+            .for_each(|s| assert!(s.min_time_ms <= s.max_time_ms.saturating_add(1), "{s:?}"));
+        let inputs = || plan.inputs_from(&store, None);
         let (begun, now) = (clock.mono_ns(), clock.clone());
         let control = QueryControl::with_deadline(move || now.mono_ns() > begun + EVALUATION_MS * 1_000_000);
         let alone = plan.evaluate(inputs(), &control);
-        let helped = plan.evaluate_parallel(inputs(), &control, Arc::new(Shards(1 + rng.below(3))));
+        let helped =
+            plan.evaluate_parallel(inputs(), Vec::new(), &control, Arc::new(Shards(1 + rng.below(3))));
         if let (Ok(alone), Ok(helped)) = (alone, helped) {
             let text = |o: QueryOutput| format!("{:?} {:?} {:?}", o.value, o.warnings, o.infos);
             assert_eq!(text(helped), text(alone), "with helpers: {input}");
