@@ -8,7 +8,7 @@ use crate::request::fragment::{MissingPart, MissingReason};
 /// Counters of a node as coordinator.
 #[derive(Debug, Default)]
 pub struct CoordinatorStats {
-    missing: [AtomicU64; MissingReason::COUNT],
+    missing: [AtomicU64; MissingReason::ALL.len()],
     /// Fragment requests that a node did not answer.
     pub unanswered: AtomicU64,
     /// Fragment requests of a later round that the coordinator served itself: as the last resort, or for blocks just
@@ -32,19 +32,19 @@ impl CoordinatorStats {
     /// Counts parts that a node did not serve.
     pub fn missed(&self, missing: &[MissingPart]) {
         for m in missing {
-            self.missing[m.reason.index()].fetch_add(1, Ordering::Relaxed);
+            count(&self.missing[m.reason as usize]);
         }
-    }
-
-    /// Adds one.
-    pub fn count(counter: &AtomicU64) {
-        counter.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Number of parts not served, by reason.
     pub fn by_reason(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        MissingReason::all().map(|r| (r.as_str(), self.missing[r.index()].load(Ordering::Relaxed)))
+        MissingReason::ALL.into_iter().map(|r| (r.as_str(), self.missing[r as usize].load(Ordering::Relaxed)))
     }
+}
+
+/// Adds one to a counter.
+pub(crate) fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Counters of a node as leaf, for its own requests and those of peers.
@@ -72,6 +72,6 @@ mod tests {
         stats.missed(&[m(MissingReason::Gone), m(MissingReason::Limit), m(MissingReason::Gone)]);
         let counted: Vec<_> = stats.by_reason().filter(|(_, n)| *n > 0).collect();
         assert_eq!(counted, [("gone", 2), ("limit", 1)]);
-        assert_eq!(stats.by_reason().count(), MissingReason::COUNT);
+        assert_eq!(stats.by_reason().count(), MissingReason::ALL.len());
     }
 }

@@ -2,43 +2,20 @@
 
 use std::sync::Arc;
 
-use crate::request::fragment::{FragmentRequest, FragmentShard};
-use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState};
-use koios_store::ExternalLabelMode;
+use koios_cluster::{ClusterView, Member};
+
+use crate::{FragmentRequest, SelectParams};
 
 /// A ready member on a bucket.
 pub fn member(name: &str, bucket: &str) -> Member {
-    Member {
-        name: name.into(),
-        generation: 1,
-        gossip: ([127, 0, 0, 1], 1).into(),
-        liveness: Liveness::Alive,
-        record: NodeRecord {
-            state: NodeState::Ready,
-            bucket: bucket.into(),
-            ..NodeRecord::new("z", ([127, 0, 0, 1], 2).into(), ([127, 0, 0, 1], 3).into())
-        },
-    }
+    let mut member = koios_cluster::testing::member(name, "z", 1);
+    member.record.bucket = bucket.into();
+    member
 }
 
 /// A request for all series, without limits.
 pub fn scope() -> FragmentRequest {
-    FragmentRequest {
-        query_id: String::new(),
-        mint: i64::MIN,
-        maxt: i64::MAX,
-        own: false,
-        blocks: Vec::new(),
-        whole_bucket: false,
-        series_max: u64::MAX,
-        bytes_max: u64::MAX,
-        samples_max: u64::MAX,
-        shard: FragmentShard::WHOLE,
-        may_split: false,
-        max_resolution_ms: 0,
-        label_mode: ExternalLabelMode::WithoutClusterLabels,
-        timeout: std::time::Duration::from_secs(60),
-    }
+    SelectParams::default().fragment(false, Vec::new(), false)
 }
 
 /// A view of `me` over `members`.

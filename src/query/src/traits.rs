@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use koios_chunk::{SeriesChunks, SeriesCopy, Times, Window};
-use koios_model::{Labels, Matcher};
-use koios_promql::{HelperTask, HelperThreads};
+use koios_model::{Labels, Matcher, MemoryUse};
+use koios_promql::{HelperTask, HelperThreads, QueryControl};
 use koios_scheduler::{LightQuery, QueryClass};
 use tokio::runtime::Handle;
 
@@ -204,6 +204,12 @@ impl CancelFlag {
     /// Whether the job should stop.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
+    }
+
+    /// The control of an evaluation that stops with the job.
+    pub(crate) fn control(&self, memory: Arc<MemoryUse>) -> QueryControl {
+        let stop = self.clone();
+        QueryControl::with_deadline(move || stop.is_set()).with_memory(memory)
     }
 }
 

@@ -335,8 +335,8 @@ mod tests {
         };
         assert_eq!(gap(&["a"], "is dead"), "a is dead");
         assert_eq!(gap(&["a", "b"], "is dead; does not answer"), "a and b are dead; do not answer");
-        let told = "cannot read its head: this is a damaged chunk";
-        assert_eq!(gap(&["a", "b"], told), format!("a and b {told}"), "words of others stay");
+        let reason = "cannot read its head: this is a damaged chunk";
+        assert_eq!(gap(&["a", "b"], reason), format!("a and b {reason}"), "words of others stay");
     }
 
     #[test]

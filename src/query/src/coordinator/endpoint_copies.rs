@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use koios_cluster::TimeRange;
-use koios_model::{Labels, LabelsBuilder};
+use koios_model::Labels;
 use koios_store::CatalogueView;
 use koios_store::block_ranges::subtract;
 use koios_store::storeapi::client::EndpointInfo;
@@ -45,10 +45,11 @@ impl EndpointCopies<'_> {
 
     /// The same for one producer with these external labels, now or earlier.
     fn uncovered_producer(&self, sets: &[Labels], range: (i64, i64)) -> Vec<(i64, i64)> {
-        let pairs: Vec<Labels> = sets.iter().map(|labels| self.without_replica(labels)).collect();
+        let pairs: Vec<Labels> = sets.iter().map(|labels| labels.without(self.replica_labels)).collect();
         let mut open = vec![range];
         for other in self.answering {
-            let is_replica = || other.label_sets.iter().any(|set| pairs.contains(&self.without_replica(set)));
+            let is_replica =
+                || other.label_sets.iter().any(|set| pairs.contains(&set.without(self.replica_labels)));
             if let Some(since) = other.continuous_since.filter(|_| is_replica()) {
                 subtract(&mut open, (since, i64::MAX));
             }
@@ -63,14 +64,6 @@ impl EndpointCopies<'_> {
             }
         }
         open
-    }
-
-    fn without_replica(&self, labels: &Labels) -> Labels {
-        let mut builder = LabelsBuilder::from_labels(labels);
-        self.replica_labels.iter().for_each(|name| {
-            builder.del(name);
-        });
-        builder.build()
     }
 }
 

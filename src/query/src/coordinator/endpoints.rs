@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use koios_chunk::replicas::{FIVE_MINUTES, HOUR};
 use koios_chunk::{Aggregate, SeriesChunks};
-use koios_model::{Labels, LabelsBuilder, Matcher, ReplicaSlot};
+use koios_model::{Labels, Matcher, ReplicaSlot};
 use koios_store::endpoints::{Endpoint, EndpointSet};
 use koios_store::storeapi::client::{EndpointInfo, ResponseLimits};
 use koios_store::storeapi::{SeriesRequest, WithWarnings};
@@ -87,11 +87,7 @@ struct EndpointRequests {
 /// External labels that the cluster and all producers of an endpoint have with the same value.
 fn shared_external_labels(own: &Labels, info: &EndpointInfo) -> Labels {
     let common = |n: &str, v: &str| info.label_sets.iter().all(|set| set.get(n) == Some(v));
-    if info.label_sets.is_empty() {
-        Labels::empty()
-    } else {
-        Labels::from_pairs(own.iter().filter(|(n, v)| common(n, v)))
-    }
+    Labels::from_sorted(own.iter().filter(|(n, v)| !info.label_sets.is_empty() && common(n, v)))
 }
 
 /// Removes matchers on labels that the result does not show; `None` if one of them does not match.
@@ -119,8 +115,8 @@ fn translate_tenants(endpoint: &Endpoint, matchers: &mut Vec<Matcher>) -> bool {
     true
 }
 
-fn missing_range((from, until): (i64, i64), endpoint: &Endpoint, reason: String) -> MissingRange {
-    let holders = vec![endpoint.display_name()];
+fn missing_range(range: (i64, i64), endpoint: &Endpoint, reason: String) -> MissingRange {
+    let ((from, until), holders) = (range, vec![endpoint.display_name()]);
     MissingRange { from, until, holders, reason, remedy: Remedy::CheckEndpoint }
 }
 
@@ -271,7 +267,8 @@ pub(crate) async fn select_series(
     own: &Labels,
     select: &SelectParams,
     form: SeriesForm,
-    (budget, catalogue): (&FetchBudget, &CatalogueView),
+    budget: &FetchBudget,
+    catalogue: &CatalogueView,
 ) -> (Vec<FragmentResponse>, Vec<MissingRange>) {
     let EndpointRequests { requests, mut absent } =
         matching_endpoints(endpoints, own, select, form == SeriesForm::Labels);
@@ -280,7 +277,7 @@ pub(crate) async fn select_series(
     let calls = requests.iter().map(|a| endpoints.while_responding(&a.endpoint, a.series(&wanted, &cost)));
     let (mut answers, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
     for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
-        let Some(mut series) = collect_result(response, select, &a.endpoint, (&mut gaps, &mut absent)) else {
+        let Some(mut series) = collect_result(response, select, &a.endpoint, &mut gaps, &mut absent) else {
             continue;
         };
         answering.push(a.info.clone());
@@ -288,7 +285,7 @@ pub(crate) async fn select_series(
             series.iter_mut().for_each(|s| s.slot = ReplicaSlot::LIVE);
         }
         if !a.home.is_empty() {
-            series.iter_mut().for_each(|s| s.labels = without(&s.labels, &a.home));
+            series.iter_mut().for_each(|s| s.labels = s.labels.filtered(|name| a.home.get(name).is_none()));
         }
         a.partly.hide(&mut series);
         if select.reader.tenants.is_some() && names_tenants(&a.endpoint) {
@@ -307,7 +304,8 @@ fn collect_result<T>(
     response: Result<WithWarnings<T>, tonic::Status>,
     select: &SelectParams,
     endpoint: &Arc<Endpoint>,
-    (gaps, absent): (&mut Vec<MissingRange>, &mut Vec<(Arc<Endpoint>, String)>),
+    gaps: &mut Vec<MissingRange>,
+    absent: &mut Vec<(Arc<Endpoint>, String)>,
 ) -> Option<Vec<T>> {
     match response {
         Ok(response) => {
@@ -322,14 +320,6 @@ fn collect_result<T>(
             None
         }
     }
-}
-
-fn without(labels: &Labels, home: &Labels) -> Labels {
-    let mut builder = LabelsBuilder::from_labels(labels);
-    home.iter().for_each(|(name, _)| {
-        builder.del(name);
-    });
-    builder.build()
 }
 
 /// Label names (with an empty `name`) or values of a label from endpoints, and what is missing.
@@ -350,7 +340,7 @@ pub(crate) async fn label_values(
     });
     let (mut all, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
     for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
-        let found = collect_result(response, select, &a.endpoint, (&mut gaps, &mut absent));
+        let found = collect_result(response, select, &a.endpoint, &mut gaps, &mut absent);
         let Some(found) = found else { continue };
         answering.push(a.info.clone());
         let shown = |w: &String| a.partly.shows(name, w) && (!name.is_empty() || a.home.get(w).is_none());
@@ -401,7 +391,5 @@ mod tests {
             (matchers_left(MatchType::NotEqual, "eu"), matchers_left(MatchType::Equal, "")),
             (Some(1), Some(1))
         );
-        let series = labels(&[("__name__", "m"), ("cluster", "eu")]);
-        assert_eq!(without(&series, &home), labels(&[("__name__", "m")]));
     }
 }

@@ -5,7 +5,7 @@
 //! takes an equality matcher on its own label for granted and does not check again; in a bucket with data of other
 //! producers that would return theirs as ours.)
 
-use koios_model::{Labels, LabelsBuilder, Matcher};
+use koios_model::{Labels, Matcher};
 
 use crate::samples::merge::{MergedList, merge_equal};
 
@@ -26,19 +26,11 @@ pub(crate) fn add_external_labels(mut list: MergedList, external: &Labels, shown
         return list;
     }
     for series in &mut list.series {
-        series.labels = fill_external_labels(external, &series.labels);
+        series.labels = Labels::from_pairs(external.iter().chain(&series.labels));
     }
     list.series.retain(|s| shown.iter().all(|m| m.matches(s.labels.value(&m.name))));
     merge_equal(&mut list.series);
     list
-}
-
-fn fill_external_labels(external: &Labels, labels: &Labels) -> Labels {
-    let mut b = LabelsBuilder::from_labels(external);
-    for (name, value) in labels {
-        b.set(name, value);
-    }
-    b.build()
 }
 
 #[cfg(test)]

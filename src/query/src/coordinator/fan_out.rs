@@ -20,9 +20,10 @@ use koios_cluster::Member;
 use koios_model::BlockId;
 
 use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
-use crate::coordinator::hedge::{Hedger, RequestClass, count};
+use crate::coordinator::hedge::{Hedger, RequestClass};
 use crate::coordinator::select::FRAGMENT_TIMEOUT;
 use crate::request::fragment::{FragmentRequest, MissingPart};
+use crate::stats::count;
 use koios_peer::CallError;
 
 /// Maximum number of requests that run at a time.

@@ -30,7 +30,8 @@ pub const ROUNDS_MAX: usize = 3;
 pub type FragmentRequests = Vec<(Arc<Member>, FragmentRequest)>;
 
 impl SelectParams {
-    pub(crate) fn fragment(&self, own: bool, blocks: Vec<BlockId>, whole_bucket: bool) -> FragmentRequest {
+    /// The request for these parts of a node's data.
+    pub fn fragment(&self, own: bool, blocks: Vec<BlockId>, whole_bucket: bool) -> FragmentRequest {
         FragmentRequest {
             query_id: self.query_id.clone(),
             mint: self.mint,

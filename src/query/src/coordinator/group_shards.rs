@@ -10,23 +10,25 @@ use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
 use crate::samples::merge::MergedList;
-use crate::stats::CoordinatorStats;
+use crate::stats::count;
 
 impl Querier {
-    /// `by` and `labels` are those of `QueryPlan::shard_labels`.
+    /// `shard` has the labels of `QueryPlan::shard_labels`.
     pub(super) async fn evaluate_shards(
         &self,
         run: &RunningQuery,
         list: MergedList,
-        (by, labels): (bool, Vec<String>),
-        (control, helpers): (QueryControl, Arc<dyn HelperThreads>),
+        shard: SeriesShard,
+        control: QueryControl,
+        helpers: Arc<dyn HelperThreads>,
     ) -> Result<QueryOutput, QueryError> {
-        CoordinatorStats::count(&self.coordinator.stats.sharded);
-        let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };
+        count(&self.coordinator.stats.sharded);
         let lists = self.run_on_pool(move || divide(list, &shard)).await?;
         let evaluations = lists.into_iter().map(|list| {
             let (plan, control, helpers) = (run.plan.clone(), control.clone(), helpers.clone());
-            let work = self.run_on_pool(move || plan.evaluate_sets(vec![Box::new(list)], &control, helpers));
+            let work = self.run_on_pool(move || {
+                plan.evaluate_parallel(vec![Box::new(list)], Vec::new(), &control, helpers)
+            });
             async move { Ok::<_, QueryError>(work.await??) }
         });
         let outputs = try_join_all(evaluations).await?;

@@ -16,7 +16,7 @@ use koios_promql::{
     EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
     Select, bare_notes, parse,
 };
-use koios_store::{ExternalLabelMode, PREFER_RAW};
+use koios_store::{ExternalLabelMode, PREFER_RAW, SeriesShard};
 use koios_tenant::Tenancy;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ use crate::samples::replica_labels::ReplicaLabels;
 use crate::samples::sample_reader::{
     SampleReader, lookback_of, read_options, resolution_of, resolution_warning,
 };
-use crate::stats::CoordinatorStats;
+use crate::stats::count;
 use crate::traits::{PoolHelpers, QueryAdmission, run_on_pool};
 use koios_scheduler::QueryClass;
 use koios_scheduler::memory_queue::MemoryQueue;
@@ -285,7 +285,7 @@ impl Querier {
         gaps.dedup();
         if !gaps.is_empty() {
             let stats = &self.coordinator.stats;
-            CoordinatorStats::count(if run.partial { &stats.partial } else { &stats.refused });
+            count(if run.partial { &stats.partial } else { &stats.refused });
         }
         if !gaps.is_empty() && !run.partial {
             return Err(QueryError::Incomplete(gaps));
@@ -322,20 +322,14 @@ impl Querier {
         if run.setup.shards > 1
             && pushed.is_empty()
             && let [SelectedSeries::List(list)] = &mut inputs[..]
-            && let Some(labels) = run.plan.shard_labels()
+            && let Some((by, labels)) = run.plan.shard_labels()
         {
-            return self.evaluate_shards(run, std::mem::take(list), labels, (control, helpers)).await;
+            let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };
+            return self.evaluate_shards(run, std::mem::take(list), shard, control, helpers).await;
         }
         let (plan, inputs) =
             (run.plan.clone(), inputs.into_iter().map(SelectedSeries::into_series_set).collect());
-        let evaluate = move || {
-            if pushed.is_empty() {
-                plan.evaluate_sets(inputs, &control, helpers)
-            } else {
-                plan.evaluate_with_pushdown(inputs, pushed, &control, helpers)
-            }
-        };
-        Ok(self.run_on_pool(evaluate).await??)
+        Ok(self.run_on_pool(move || plan.evaluate_parallel(inputs, pushed, &control, helpers)).await??)
     }
 
     fn select_params(&self, run: &RunningQuery, timeout: Duration) -> Vec<SelectParams> {
@@ -348,13 +342,6 @@ impl Querier {
         let select = |s: &Select| {
             let max_resolution_ms = resolution_of(s, run.resolution_ms);
             SelectParams {
-                query_id: run.id.clone(),
-                mint: s.min_time_ms,
-                maxt: s.max_time_ms,
-                matchers: s.matchers.clone(),
-                series_max: self.limits.engine.series_max,
-                bytes_max: self.limits.fetch_bytes_max,
-                samples_max: self.limits.fetch_samples_max,
                 timeout,
                 max_resolution_ms,
                 label_mode,
@@ -373,6 +360,7 @@ impl Querier {
                 outside: run.options.endpoint_options(),
                 pending: run.pending.clone(),
                 trace: run.setup.trace.clone(),
+                ..self.select_within_limits(run.id.clone(), s.matchers.clone(), s.min_time_ms, s.max_time_ms)
             }
         };
         selects
@@ -403,12 +391,12 @@ impl Querier {
                     .is_none_or(|scope| scope.single().is_some() && !has_fetch_limits(scope))
                 && !self.coordinator.needs_endpoints(select)
         };
-        let asks = run.plan.pushdown_parts().into_iter().filter(here).map(|what| async move {
+        let pushes = run.plan.pushdown_parts().into_iter().filter(here).map(|what| async move {
             let select = &wants[what.input];
             self.coordinator.push_down(&run.view, &run.query, &run.params, &what, select).await
         });
-        let asks: Vec<_> = asks.collect();
-        stream::iter(asks).buffered(SELECTS_IN_FLIGHT).filter_map(std::future::ready).collect().await
+        let pushes: Vec<_> = pushes.collect();
+        stream::iter(pushes).buffered(SELECTS_IN_FLIGHT).filter_map(std::future::ready).collect().await
     }
 
     /// Label sets of matching series, sorted.
@@ -422,9 +410,9 @@ impl Querier {
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
         let (view, exclude_local) = request.options.filter_view(self.view());
         for matchers in &request.selectors {
-            let select = SelectParams { exclude_local, ..self.metadata_want(request, matchers.clone()) };
+            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
             let selected = self.coordinator.select(&view, &select, SeriesForm::Labels).await?;
-            all.extend(selected.series.into_labels());
+            all.extend(selected.series.into_list()?.series.into_iter().map(|s| s.labels));
             gaps.extend(selected.gaps);
         }
         all.sort();
@@ -446,7 +434,7 @@ impl Querier {
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
         let (view, exclude_local) = request.options.filter_view(self.view());
         for matchers in selectors {
-            let select = SelectParams { exclude_local, ..self.metadata_want(request, matchers.clone()) };
+            let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
             let (words, more) = self.coordinator.label_values(&view, &select, name).await?;
             all.extend(words);
             gaps.extend(more);
@@ -471,16 +459,8 @@ impl Querier {
         run_on_pool(&*self.coordinator.local_querier.pool, job).await
     }
 
-    fn metadata_want(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
+    fn metadata_select(&self, request: &MetadataRequest, matchers: Vec<Matcher>) -> SelectParams {
         let select = SelectParams {
-            query_id: self.query_id(),
-            mint: request.mint,
-            maxt: request.maxt,
-            matchers,
-            series_max: self.limits.engine.series_max,
-            bytes_max: self.limits.fetch_bytes_max,
-            samples_max: self.limits.fetch_samples_max,
-            timeout: Duration::from_millis(self.limits.timeout_ms),
             // Any resolution will do: retention may have left only coarse blocks.
             max_resolution_ms: i64::MAX,
             reader: SampleReader {
@@ -490,9 +470,30 @@ impl Querier {
                 ..SampleReader::default()
             },
             outside: request.options.endpoint_options(),
-            ..SelectParams::default()
+            ..self.select_within_limits(self.query_id(), matchers, request.mint, request.maxt)
         };
         self.restricted(select, request.options.tenants.as_ref())
+    }
+
+    /// A select of raw samples with the limits of this node. It still has to pass `restricted`.
+    pub(crate) fn select_within_limits(
+        &self,
+        query_id: String,
+        matchers: Vec<Matcher>,
+        mint: i64,
+        maxt: i64,
+    ) -> SelectParams {
+        SelectParams {
+            query_id,
+            mint,
+            maxt,
+            matchers,
+            series_max: self.limits.engine.series_max,
+            bytes_max: self.limits.fetch_bytes_max,
+            samples_max: self.limits.fetch_samples_max,
+            timeout: Duration::from_millis(self.limits.timeout_ms),
+            ..SelectParams::default()
+        }
     }
 
     pub(super) fn query_id(&self) -> String {

@@ -29,8 +29,9 @@ impl Coordinator {
         scope: &FragmentRequest,
         matchers: &[Matcher],
         labels_only: bool,
-        (timeout, budget): (Duration, &FetchBudget),
+        budget: &FetchBudget,
     ) -> Result<FragmentResponse, CallError> {
+        let timeout = scope.timeout;
         let request = pb::SelectRequest {
             scope: Some(fragment_pb::scope_to_pb(scope, node, ring_hash, timeout.as_millis() as u64)),
             matchers: fragment_pb::matchers_to_pb(matchers),
@@ -75,8 +76,8 @@ impl Coordinator {
         scope: &FragmentRequest,
         name: &str,
         matchers: &[Matcher],
-        timeout: Duration,
     ) -> Result<LabelValues, CallError> {
+        let timeout = scope.timeout;
         let request = pb::LabelsRequest {
             scope: Some(fragment_pb::scope_to_pb(scope, node, ring_hash, timeout.as_millis() as u64)),
             matchers: fragment_pb::matchers_to_pb(matchers),

@@ -1,7 +1,5 @@
 //! Selects for clients that evaluate samples themselves: remote read and federation.
 
-use std::time::Duration;
-
 use koios_chunk::replicas::ReadOptions;
 use koios_model::{Labels, Matcher};
 use koios_store::PREFER_RAW;
@@ -9,14 +7,14 @@ use koios_tenant::TenantScope;
 
 use crate::coordinator::external_labels;
 use crate::coordinator::querier::Querier;
-use crate::coordinator::select::{SelectResult, SelectedSeries};
+use crate::coordinator::select::SelectResult;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
 use crate::request::select_params::SelectParams;
 use crate::samples::merge::MergedList;
 use crate::samples::sample_reader::{SampleReader, read_options};
-use crate::stats::CoordinatorStats;
+use crate::stats::count;
 
 /// A selector whose samples are returned without evaluation.
 #[derive(Clone, Debug)]
@@ -56,33 +54,24 @@ impl Querier {
         let func = if func == "resets" { "" } else { &func };
         let options = ReadOptions { range: (mint, maxt), ..read_options(func, range_ms, limits.lookback_ms) };
         let select = SelectParams {
-            query_id: self.query_id(),
-            mint,
-            maxt,
-            matchers: asked,
-            series_max: limits.engine.series_max,
             bytes_max: bytes_max.min(limits.fetch_bytes_max),
-            samples_max: limits.fetch_samples_max,
-            timeout: Duration::from_millis(limits.timeout_ms),
             max_resolution_ms: PREFER_RAW,
             reader: SampleReader {
                 options,
                 replica_labels: limits.replica_labels.clone(),
                 ..Default::default()
             },
-            ..SelectParams::default()
+            ..self.select_within_limits(self.query_id(), asked, mint, maxt)
         };
         let (view, select) = (self.view(), self.restricted(select, tenants.as_ref()));
         let mut work = std::pin::pin!(self.coordinator.select(&view, &select, SeriesForm::Chunks));
         let worked = tokio::time::timeout(select.timeout, &mut work).await;
         let selected = worked.map_err(|_| QueryError::timeout(&select.pending))?;
         let SelectResult { series, gaps, .. } = selected.inspect_err(|e| self.count_failure(e))?;
-        let SelectedSeries::List(list) = series else {
-            unreachable!("BUG: no list although a list was asked for")
-        };
+        let list = series.into_list()?;
         if !gaps.is_empty() {
             let stats = &self.coordinator.stats;
-            CoordinatorStats::count(if partial { &stats.partial } else { &stats.refused });
+            count(if partial { &stats.partial } else { &stats.refused });
         }
         let (_, gaps) = self.apply_partial_policy(Vec::<()>::new(), gaps, Some(partial))?;
         let external = external.clone();

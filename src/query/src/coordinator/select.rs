@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use koios_chunk::SeriesChunks;
 use koios_cluster::{ClusterView, Member};
-use koios_model::Labels;
 use koios_promql::{EvalError, SeriesSet};
 use koios_store::endpoints::EndpointSet;
 
@@ -28,9 +27,9 @@ use crate::request::missing_range::MissingRange;
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
 use crate::samples::lazy_block_series::LazyBlockSeries;
-use crate::samples::merge::{ListContent, MergedList, MergedSeries, merge_lists};
+use crate::samples::merge::{ListContent, MergedList, MergedSeries};
 use crate::samples::sample_reader::SampleReader;
-use crate::stats::CoordinatorStats;
+use crate::stats::{CoordinatorStats, count};
 use koios_peer::{CallError, PeerClients};
 
 /// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
@@ -104,9 +103,8 @@ impl Coordinator {
                     let own = self.local_querier.select(&scope, select.matchers.clone(), own_form).await;
                     own.map_err(own_failure)?
                 } else {
-                    let matchers = &select.matchers;
                     let response =
-                        self.select_at(&node, ring_hash, &scope, matchers, labels_only, (left(), budget));
+                        self.select_at(&node, ring_hash, &scope, &select.matchers, labels_only, budget);
                     response.await.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?
                 };
                 let cost = SourceCost::of_response(&answer, self.micros_since(begun));
@@ -122,7 +120,7 @@ impl Coordinator {
         let catalogue = self.local_querier.catalogue.load_full();
         let own = self.local_querier.block_pool.own_labels();
         let begun = self.hedger.now_us();
-        let outside = endpoints::select_series(&self.endpoints, &own, select, form, (budget, &catalogue));
+        let outside = endpoints::select_series(&self.endpoints, &own, select, form, budget, &catalogue);
         let (inside, (beside, missing)) =
             tokio::join!(self.run_rounds(view, select, &send_fragment, false), outside);
         let (mut answers, mut gaps) = inside?;
@@ -164,10 +162,7 @@ impl Coordinator {
         let form = if form == SeriesForm::Lazy { SeriesForm::Chunks } else { form };
         let SelectResult { series, gaps, .. } =
             self.select(view, &SelectParams { reader, ..select.clone() }, form).await?;
-        let SelectedSeries::List(list) = series else {
-            unreachable!("BUG: no list although a list was asked for")
-        };
-        Ok((list.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
+        Ok((series.into_list()?.series.into_iter().flat_map(MergedSeries::into_parts).collect(), gaps))
     }
 
     /// `label_values` as they are stored.
@@ -190,7 +185,7 @@ impl Coordinator {
                             .await;
                         own.map_err(own_failure)?
                     } else {
-                        self.label_values_at(&node, ring_hash, &scope, name, &select.matchers, left()).await?
+                        self.label_values_at(&node, ring_hash, &scope, name, &select.matchers).await?
                     };
                     let (missing, moved) =
                         (std::mem::take(&mut values.missing), std::mem::take(&mut values.moved));
@@ -250,7 +245,7 @@ impl Coordinator {
                 trace_failure(select, &node, &scope, &result);
                 match result {
                     Ok((_, account)) if account.split > 0 => {
-                        CoordinatorStats::count(&self.stats.split);
+                        count(&self.stats.split);
                         split.extend(FragmentScheduler::split(&node, &scope, account.split));
                     }
                     Ok((payload, account)) => {
@@ -268,12 +263,12 @@ impl Coordinator {
                         hedger.record_overloaded(&node.name, !scope.blocks.is_empty()),
                     ),
                     Err(CallError::Late(why)) => {
-                        CoordinatorStats::count(&self.stats.unanswered);
+                        count(&self.stats.unanswered);
                         tracing::warn!(node = node.name, err = why, "a node did not answer a query in time");
                         rounds.record_late(&node, &scope, &why);
                     }
                     Err(e) => {
-                        CoordinatorStats::count(&self.stats.unanswered);
+                        count(&self.stats.unanswered);
                         // Peers that cannot be reached have their own event; it is not logged again for each query.
                         if !self.peers.reachability().is_ejected(&node.name, node.generation) {
                             tracing::warn!(
@@ -289,7 +284,7 @@ impl Coordinator {
             // Shards cannot be split again, so this ends.
             questions = if split.is_empty() { rounds.next_round(&catalogue, &avoid) } else { split };
             if questions.iter().any(|(node, _)| node.name == view.me) {
-                CoordinatorStats::count(&self.stats.self_reads);
+                count(&self.stats.self_reads);
             }
         }
         Ok((payloads, rounds.into_missing_ranges()))
@@ -342,11 +337,17 @@ impl SelectedSeries {
         }
     }
 
-    /// The labels. Only for series that were requested as a list.
-    pub fn into_labels(self) -> Vec<Labels> {
+    /// The series as a list.
+    ///
+    /// # Errors
+    /// When the block that they are still in is damaged.
+    pub fn into_list(self) -> Result<MergedList, QueryError> {
         match self {
-            Self::List(list) => list.series.into_iter().map(|s| s.labels).collect(),
-            Self::Lazy(_) => unreachable!("BUG: no list although only a list was asked for"),
+            Self::List(list) => Ok(list),
+            Self::Lazy(picked) => {
+                let series = picked.into_list().map_err(EvalError::unreadable)?;
+                Ok(MergedList::new(vec![series], SampleReader::default()))
+            }
         }
     }
 
@@ -372,10 +373,9 @@ fn merge(mut answers: Vec<FragmentResponse>, reader: SampleReader) -> Result<Sel
     let mut lists = Vec::with_capacity(answers.len());
     for mut answer in answers {
         if let Some(picked) = answer.picked.take() {
-            let list = picked.into_list().map_err(|e| EvalError::Source(e.to_string()))?;
-            answer.series.extend(list);
+            answer.series.extend(picked.into_list().map_err(EvalError::unreadable)?);
         }
         lists.push(answer.series);
     }
-    Ok(SelectedSeries::List(MergedList { series: merge_lists(lists, &reader), reader }))
+    Ok(SelectedSeries::List(MergedList::new(lists, reader)))
 }

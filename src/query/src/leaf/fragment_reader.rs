@@ -14,7 +14,7 @@ use koios_store::served_block::{match_external_labels, override_external_labels}
 use crate::leaf::local_querier::BlockRange;
 use crate::request::error::QueryError;
 use crate::request::fragment::SHARDS_MAX;
-use crate::request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
+use crate::request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart};
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, memory_bytes};
 use crate::traits::{CancelFlag, HeadReader};
 
@@ -31,6 +31,12 @@ pub(crate) enum StopReason {
 enum FragmentReadError {
     Damage(BlockError),
     Halt(StopReason),
+}
+
+impl From<StopReason> for FragmentReadError {
+    fn from(reason: StopReason) -> Self {
+        Self::Halt(reason)
+    }
 }
 
 impl From<BlockError> for FragmentReadError {
@@ -96,11 +102,7 @@ impl FragmentReader<'_> {
                 answer.series.extend(series);
                 answer.served.push(DataPart::NodeData);
             }
-            Err(error) => {
-                let reason = MissingReason::Corrupt;
-                let detail = error.to_string();
-                answer.missing.push(MissingPart { part: DataPart::NodeData, range: None, reason, detail });
-            }
+            Err(error) => answer.missing.push(MissingPart::corrupt(DataPart::NodeData, error)),
         }
         tally.check(scope, self.limits).map_err(StopReason::LimitExceeded)
     }
@@ -116,14 +118,13 @@ impl FragmentReader<'_> {
         for (at, block) in blocks.iter().enumerate() {
             let part = DataPart::Block(block.0.id());
             let (before, held) = (answer.series.len(), *tally);
-            match self.read_block(block, (at, blocks.len()), &mut picked, &mut answer.series, tally) {
+            match self.read_block(blocks, at, &mut picked, &mut answer.series, tally) {
                 Ok(()) => answer.served.push(part),
                 Err(FragmentReadError::Halt(halt)) => return Err(halt),
                 Err(FragmentReadError::Damage(e)) => {
                     answer.series.truncate(before);
                     *tally = held;
-                    let (reason, detail) = (MissingReason::Corrupt, e.to_string());
-                    answer.missing.push(MissingPart { part, range: None, reason, detail });
+                    answer.missing.push(MissingPart::corrupt(part, e));
                 }
             }
         }
@@ -132,12 +133,13 @@ impl FragmentReader<'_> {
 
     fn read_block(
         &self,
-        (block, (mint, maxt)): &BlockRange,
-        (at, of): (usize, usize),
+        blocks: &[BlockRange],
+        at: usize,
         picked: &mut u64,
         out: &mut Vec<SeriesChunks>,
         tally: &mut FragmentSize,
     ) -> Result<(), FragmentReadError> {
+        let ((block, (mint, maxt)), of) = (&blocks[at], blocks.len());
         let (scope, inner) = (self.scope, block.block());
         let external = &block.external_labels(scope.label_mode);
         let Some(matchers) = match_external_labels(external, self.matchers) else { return Ok(()) };
@@ -145,17 +147,14 @@ impl FragmentReader<'_> {
         *picked += numbers.len() as u64;
         if scope.may_split && *picked > self.limits.split_series {
             let all = *picked * of as u64 / (at as u64 + 1);
-            return Err(FragmentReadError::Halt(StopReason::Split(parts_needed(
-                all,
-                self.limits.split_series,
-            ))));
+            return Err(StopReason::Split(parts_needed(all, self.limits.split_series)).into());
         }
         let (from, mut cursor) = (out.len(), inner.cursor(None));
         for (i, number) in numbers.iter().enumerate() {
             // For each series, because one of a long block has thousands of chunks.
             cooperative::yield_now();
             if self.stop.is_set() {
-                return Err(FragmentReadError::Halt(StopReason::Cancelled));
+                return Err(StopReason::Cancelled.into());
             }
             cursor.seek(*number, *mint, *maxt)?;
             if !cursor.has_chunks() || (self.labels_only && cursor.is_deleted()) {
@@ -171,14 +170,11 @@ impl FragmentReader<'_> {
             }
             let series = SeriesChunks { labels, slot: inner.slot(), chunks };
             tally.add(&series);
-            let added = self.memory.add(memory_bytes(&series));
-            added.map_err(|e| FragmentReadError::Halt(StopReason::LimitExceeded(e.into())))?;
+            self.memory.add(memory_bytes(&series)).map_err(|e| StopReason::LimitExceeded(e.into()))?;
             out.push(series);
             let done = (at as f64 + (i + 1) as f64 / numbers.len() as f64) / of as f64;
-            self.check_bytes(tally, done).map_err(FragmentReadError::Halt)?;
-            tally
-                .check(scope, self.limits)
-                .map_err(|e| FragmentReadError::Halt(StopReason::LimitExceeded(e)))?;
+            self.check_bytes(tally, done)?;
+            tally.check(scope, self.limits).map_err(StopReason::LimitExceeded)?;
         }
         if !external.is_empty() {
             out[from..].sort_by(|a, b| a.labels.cmp(&b.labels));

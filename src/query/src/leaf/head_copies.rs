@@ -9,18 +9,15 @@ use std::sync::Arc;
 
 use koios_chunk::{SeriesChunks, SeriesCopy, Window};
 use koios_model::{Labels, SampleColumns};
-use koios_promql::{
-    PushdownPart, PushdownRows, QueryControl, QueryPlan, Select, SeriesReader, SeriesSet, parse,
-};
+use koios_promql::{EvalError, PushdownPart, QueryControl, QueryPlan, Select, SeriesReader, SeriesSet};
 
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentRequest;
 use crate::request::fragment_limits::FragmentSize;
 use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
-use crate::samples::merge::{MergedList, MergedSeries, merge_lists, show_to_tenants};
-use crate::samples::sample_reader::SampleReader;
-use crate::stats::CoordinatorStats;
+use crate::samples::merge::{MergedSeries, show_to_tenants};
+use crate::stats::count;
 use crate::traits::{FoundSeries, run_cancellable};
 
 /// Typical memory of a series with some hours of samples, bytes.
@@ -51,14 +48,11 @@ impl LocalQuerier {
         &self,
         request: &PushdownRequest,
     ) -> Result<Result<HeldSeries, String>, QueryError> {
-        CoordinatorStats::count(&self.served.fragments);
-        let mut params = request.params.clone();
-        params.limits.bytes_max = self.limits.bytes_max;
-        params.limits.series_max = self.limits.series_max;
-        let plan = Arc::new(QueryPlan::new(&parse(&request.query)?, &params)?);
+        count(&self.served.fragments);
+        let plan = Arc::new(self.plan_of(request)?);
         let what = request.what.clone();
         let Some(select) = plan.selects().get(what.input) else { return Ok(Err("no such part".into())) };
-        let (matchers, window) = (request.matchers(select), window(select, params.lookback_ms));
+        let (matchers, window) = (request.matchers(select), window(select, request.params.lookback_ms));
         let scope = FragmentRequest { mint: window.mint, maxt: window.maxt, ..request.scope.clone() };
         let head = self.head.clone();
         let found = run_cancellable(&*self.pool, move |_| head.find(&matchers, &window)).await?;
@@ -106,8 +100,7 @@ impl LocalQuerier {
             let mut tally = FragmentSize::default();
             sent.iter().chain(&series).for_each(|s| tally.add(s));
             tally.check(&held.scope, &limits)?;
-            let stop = stop.clone();
-            let control = QueryControl::with_deadline(move || stop.is_set()).with_memory(memory.clone());
+            let control = stop.control(memory.clone());
             // Every series is there once, so there is nothing to merge.
             let series = series.into_iter().map(MergedSeries::from).collect();
             Ok::<_, QueryError>((rows(&held.plan, &held.what, UnsortedSeries(series), &control)?, sent))
@@ -144,22 +137,22 @@ impl SeriesSet for UnsortedSeries {
 }
 
 impl SeriesReader for &UnsortedSeries {
-    fn labels(&mut self, at: usize) -> Result<Labels, String> {
+    fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
         Ok(self.0[at].labels.clone())
     }
 
-    fn read(&mut self, at: usize, mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<Labels, String> {
+    fn read(
+        &mut self,
+        at: usize,
+        mint: i64,
+        maxt: i64,
+        out: &mut SampleColumns,
+    ) -> Result<Labels, EvalError> {
         let series = &self.0[at];
-        series.read_deduplicated(mint, maxt, out).map_err(|e| format!("{}: {e}", series.labels))?;
+        series
+            .read_deduplicated(mint, maxt, out)
+            .map_err(|e| EvalError::Source(format!("{}: {e}", series.labels)))?;
         Ok(series.labels.clone())
-    }
-}
-
-/// Merges the copies of each series.
-pub(crate) fn merged(series: Vec<SeriesChunks>) -> MergedList {
-    MergedList {
-        series: merge_lists(vec![series], &SampleReader::default()),
-        reader: SampleReader::default(),
     }
 }
 
@@ -170,6 +163,6 @@ pub(crate) fn rows(
     set: impl SeriesSet + 'static,
     control: &QueryControl,
 ) -> Result<PushdownResult, QueryError> {
-    let rows: Option<PushdownRows> = plan.evaluate_part(what, Box::new(set), control)?;
+    let rows = plan.evaluate_part(what, Box::new(set), control)?;
     Ok(rows.ok_or_else(|| "pushdown would lose series".to_owned()))
 }

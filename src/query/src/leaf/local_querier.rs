@@ -26,7 +26,7 @@ use crate::request::fragment::{
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
 use crate::samples::lazy_block_series::LazyBlockSeries;
-use crate::stats::{CoordinatorStats, ServedStats};
+use crate::stats::{ServedStats, count};
 use crate::traits::{CpuPool, HeadError, HeadReader, run_cancellable};
 use koios_scheduler::request_admission::RequestAdmission;
 use koios_scheduler::request_queue::RequestKind;
@@ -56,13 +56,19 @@ pub struct LocalQuerier {
     pub problems: Arc<NodeProblems>,
 }
 
+/// Collects the blocks that have not been fetched at `until`.
+struct MissingAt<'a> {
+    until: Instant,
+    parts: &'a mut Vec<MissingPart>,
+}
+
 /// Counts a fragment whose caller went away before it was read.
 struct CountAbandoned<'a>(Option<&'a AtomicU64>);
 
 impl Drop for CountAbandoned<'_> {
     fn drop(&mut self) {
         if let Some(counter) = self.0 {
-            CoordinatorStats::count(counter);
+            count(counter);
         }
     }
 }
@@ -79,7 +85,7 @@ impl LocalQuerier {
         matchers: Vec<Matcher>,
         form: SeriesForm,
     ) -> Result<FragmentResponse, QueryError> {
-        CoordinatorStats::count(&self.served.fragments);
+        count(&self.served.fragments);
         let until = deadline(scope, FETCH_SHARE);
         let mut left = CountAbandoned(Some(&self.served.stopped));
         let (mut answer, mut tally) = (FragmentResponse::default(), FragmentSize::default());
@@ -105,8 +111,8 @@ impl LocalQuerier {
         answer.moved = self.recently_cut_blocks(scope);
         let (blocks, missing) = self.open_blocks(scope, &matchers, former, deadline(scope, OPEN_SHARE)).await;
         answer.missing.extend(missing);
-        let found = (&mut answer.missing, until);
-        let blocks = match self.prefetch_blocks(scope, &matchers, form, (blocks, tally), found).await {
+        let missing = &mut MissingAt { until, parts: &mut answer.missing };
+        let blocks = match self.prefetch_blocks(scope, &matchers, form, blocks, tally, missing).await {
             Ok(blocks) => blocks,
             Err(halt) => return self.to_response(halt, &mut left),
         };
@@ -126,9 +132,6 @@ impl LocalQuerier {
                 Ok(read) => answer = read,
                 Err(halt) => return self.to_response(halt, &mut left),
             }
-        }
-        if form == SeriesForm::Labels {
-            answer.series.iter_mut().for_each(|s| s.chunks.clear());
         }
         left.0 = None;
         self.add_ranges(&mut answer.missing);
@@ -170,7 +173,7 @@ impl LocalQuerier {
         match halt {
             StopReason::LimitExceeded(e) => Err(e),
             StopReason::Split(split) => {
-                CoordinatorStats::count(&self.served.split);
+                count(&self.served.split);
                 Ok(FragmentResponse { split, ..FragmentResponse::default() })
             }
             StopReason::Cancelled => Err(QueryError::Internal("stopped although somebody waits".into())),
@@ -193,7 +196,7 @@ impl LocalQuerier {
             let (head, name, wanted) = (self.head.clone(), name.clone(), matchers.clone());
             let external = self.head_labels(scope);
             response = run_cancellable(&*self.pool, move |_| {
-                let read = head_label_values(&*head, &external, &name, &wanted, (mint, maxt));
+                let read = head_label_values(&*head, &external, &name, &wanted, mint, maxt);
                 let mut response = LabelValues::default();
                 add_label_values(&mut response, DataPart::NodeData, read);
                 response
@@ -215,8 +218,8 @@ impl LocalQuerier {
             series_max: u64::MAX,
             bytes_max: u64::MAX,
         };
-        let found = (&mut missing, until);
-        let blocks = self.prefetch(blocks, &question, found, |_, _| Ok(())).await.unwrap_or_default();
+        let late = &mut MissingAt { until, parts: &mut missing };
+        let blocks = self.prefetch(blocks, &question, late, |_, _| Ok(())).await.unwrap_or_default();
         let mut response = run_cancellable(&*self.pool, move |_| {
             response.missing.extend(missing);
             for (block, _) in blocks {
@@ -314,8 +317,9 @@ impl LocalQuerier {
         scope: &FragmentRequest,
         matchers: &[Matcher],
         form: SeriesForm,
-        (blocks, held): (Vec<BlockRange>, FragmentSize),
-        (missing, until): (&mut Vec<MissingPart>, Instant),
+        blocks: Vec<BlockRange>,
+        mut tally: FragmentSize,
+        missing: &mut MissingAt<'_>,
     ) -> Result<Vec<BlockRange>, StopReason> {
         let (limits, of) = (&*self.limits, blocks.len() as u64);
         let may_split = scope.may_split && form != SeriesForm::Lazy;
@@ -331,7 +335,7 @@ impl LocalQuerier {
             series_max: scope.series_max.min(limits.series_max),
             bytes_max: bound(limits.split_bytes, scope.bytes_max, limits.bytes_max),
         };
-        let (mut sum, mut tally) = (PrefetchResult::default(), held);
+        let mut sum = PrefetchResult::default();
         let bounded = |at: u64, found: PrefetchResult| {
             sum.picked += found.picked;
             if may_split && sum.picked > limits.split_series {
@@ -350,18 +354,19 @@ impl LocalQuerier {
             }
             tally.check(scope, limits).map_err(StopReason::LimitExceeded)
         };
-        self.prefetch(blocks, &question, (missing, until), bounded).await
+        self.prefetch(blocks, &question, missing, bounded).await
     }
 
     /// Prefetches from each block. `bounded` sees the result of each, with the number of earlier ones, and can stop the
-    /// rest. Blocks of which not everything is here at `until` are missing.
+    /// rest. Blocks of which not everything is here in time are missing.
     async fn prefetch(
         &self,
         blocks: Vec<BlockRange>,
         question: &PrefetchRequest,
-        (missing, until): (&mut Vec<MissingPart>, Instant),
+        missing: &mut MissingAt<'_>,
         mut bounded: impl FnMut(u64, PrefetchResult) -> Result<(), StopReason>,
     ) -> Result<Vec<BlockRange>, StopReason> {
+        let until = missing.until;
         let one = async |(number, (block, range)): (usize, BlockRange)| {
             let found = self.pool_of(block.id()).prefetch_until(&block, question, range, until).await;
             (number, range, found.map_err(|e| missing_block(block.id(), &e)))
@@ -376,7 +381,7 @@ impl LocalQuerier {
                     bounded(at as u64, found)?;
                     here.push((number, (block, range)));
                 }
-                Err(absent) => missing.push(absent),
+                Err(absent) => missing.parts.push(absent),
             }
         }
         here.sort_unstable_by_key(|(number, _)| *number);
@@ -471,7 +476,8 @@ fn head_label_values(
     external: &Labels,
     name: &str,
     matchers: &[Matcher],
-    (mint, maxt): (i64, i64),
+    mint: i64,
+    maxt: i64,
 ) -> Result<Vec<String>, HeadError> {
     let Some(inner) = match_external_labels(external, matchers) else { return Ok(Vec::new()) };
     let mut response = match (name, external.get(name)) {
@@ -494,9 +500,6 @@ fn add_label_values(response: &mut LabelValues, part: DataPart, read: Result<Vec
             response.values.extend(values);
             response.served.push(part);
         }
-        Err(error) => {
-            let detail = error.to_string();
-            response.missing.push(MissingPart { part, range: None, reason: MissingReason::Corrupt, detail })
-        }
+        Err(error) => response.missing.push(MissingPart::corrupt(part, error)),
     }
 }

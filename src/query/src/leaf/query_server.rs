@@ -25,7 +25,7 @@ use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
 use crate::request::pushdown::PushdownResult;
 use crate::request::status::status;
 use crate::request::{fragment_pb, pushdown_pb};
-use crate::stats::CoordinatorStats;
+use crate::stats::count;
 
 /// A message is sent when it has this many bytes of chunks.
 const BATCH_BYTES: usize = 1 << 20;
@@ -68,7 +68,7 @@ impl QueryServer {
         timeout: Duration,
     ) -> Result<RequestPermit, Status> {
         self.local_querier.peer_requests.admit(peer, kind, timeout).await.map_err(|why| {
-            CoordinatorStats::count(&self.local_querier.served.full);
+            count(&self.local_querier.served.full);
             overloaded_status(format!("{} is overloaded: {why}", self.addressee.node))
         })
     }

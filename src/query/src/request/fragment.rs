@@ -102,36 +102,18 @@ pub enum MissingReason {
 }
 
 impl MissingReason {
-    const NAMES: [(MissingReason, &'static str); 6] = [
-        (MissingReason::NotMine, "not_mine"),
-        (MissingReason::Loading, "loading"),
-        (MissingReason::Gone, "gone"),
-        (MissingReason::Corrupt, "corrupt"),
-        (MissingReason::Denied, "denied"),
-        (MissingReason::Limit, "limit"),
-    ];
-
-    /// Number of reasons.
-    pub const COUNT: usize = Self::NAMES.len();
-
-    /// All reasons, in the order of `index`.
-    pub fn all() -> impl Iterator<Item = Self> {
-        Self::NAMES.iter().map(|(r, _)| *r)
-    }
-
-    /// Position among all reasons, less than `COUNT`.
-    pub fn index(self) -> usize {
-        self as usize
-    }
+    /// All reasons, in the order of their numbers.
+    pub const ALL: [Self; 6] =
+        [Self::NotMine, Self::Loading, Self::Gone, Self::Corrupt, Self::Denied, Self::Limit];
 
     /// Name in messages and metrics.
     pub fn as_str(self) -> &'static str {
-        Self::NAMES.iter().find(|(r, _)| *r == self).map_or("not_mine", |(_, n)| n)
+        ["not_mine", "loading", "gone", "corrupt", "denied", "limit"][self as usize]
     }
 
     /// Reads a name from a message. An unknown reason from a newer node counts as `NotMine`.
     pub fn parse(text: &str) -> Self {
-        Self::NAMES.iter().find(|(_, n)| *n == text).map_or(MissingReason::NotMine, |(r, _)| *r)
+        Self::ALL.into_iter().find(|reason| reason.as_str() == text).unwrap_or(Self::NotMine)
     }
 }
 
@@ -146,6 +128,13 @@ pub struct MissingPart {
     pub reason: MissingReason,
     /// Text for logs.
     pub detail: String,
+}
+
+impl MissingPart {
+    /// A part that could not be read because of this error.
+    pub(crate) fn corrupt(part: DataPart, error: impl ToString) -> Self {
+        Self { part, range: None, reason: MissingReason::Corrupt, detail: error.to_string() }
+    }
 }
 
 /// In which form series are requested.

@@ -109,13 +109,13 @@ mod tests {
         let own =
             FragmentLimits { series_max: 7, bytes_max: 100, samples_max: 50, ..FragmentLimits::default() };
         let asked = FragmentRequest { series_max: 9, bytes_max: 40, samples_max: 50, ..scope() };
-        let said = |t: FragmentSize| t.check(&asked, &own).map_err(|e| e.to_string());
-        assert_eq!(said(FragmentSize { series: 7, bytes: 40, samples: 50 }), Ok(()));
-        let text = said(FragmentSize { series: 8, ..FragmentSize::default() }).unwrap_err();
+        let checked = |t: FragmentSize| t.check(&asked, &own).map_err(|e| e.to_string());
+        assert_eq!(checked(FragmentSize { series: 7, bytes: 40, samples: 50 }), Ok(()));
+        let text = checked(FragmentSize { series: 8, ..FragmentSize::default() }).unwrap_err();
         assert!(text.contains("7 series") && text.contains("koios.query.fragment_max_series"), "{text}");
-        let text = said(FragmentSize { bytes: 41, ..FragmentSize::default() }).unwrap_err();
+        let text = checked(FragmentSize { bytes: 41, ..FragmentSize::default() }).unwrap_err();
         assert!(text.contains("40 bytes") && text.contains("koios.query.max_bytes"), "{text}");
-        let text = said(FragmentSize { samples: 51, ..FragmentSize::default() }).unwrap_err();
+        let text = checked(FragmentSize { samples: 51, ..FragmentSize::default() }).unwrap_err();
         assert!(text.contains("50 samples") && text.contains("koios.query.max_fetched_samples"), "{text}");
     }
 }

@@ -54,7 +54,7 @@ impl PushdownRequest {
 }
 
 /// The rows of the result, or why chunks have to be fetched.
-pub type PushdownResult = Result<PushdownRows, String>;
+pub(crate) type PushdownResult = Result<PushdownRows, String>;
 
 /// Number of steps of a query.
 pub(crate) fn steps(params: &QueryParams) -> i64 {

@@ -8,7 +8,7 @@
 use koios_block::{BlockError, SeriesCursor};
 use koios_chunk::SeriesChunks;
 use koios_model::{Labels, SampleColumns};
-use koios_promql::{SeriesReader, SeriesSet};
+use koios_promql::{EvalError, SeriesReader, SeriesSet};
 use koios_store::served_block::SharedBlock;
 
 use crate::samples::merge::MergedSeries;
@@ -37,16 +37,6 @@ impl LazyBlockSeries {
     /// labels to them.
     pub fn new(block: SharedBlock, numbers: Vec<u32>, range: (i64, i64)) -> Self {
         Self { block, numbers, range }
-    }
-
-    /// Number of series.
-    pub fn len(&self) -> usize {
-        self.numbers.len()
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.numbers.is_empty()
     }
 
     /// Whether a series of the block may have one of these labels.
@@ -94,36 +84,32 @@ struct LazySeriesReader<'a> {
     cursor: SeriesCursor<'a>,
 }
 
-impl LazySeriesReader<'_> {
-    fn try_read(
+impl SeriesReader for LazySeriesReader<'_> {
+    fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
+        let (mint, maxt) = self.picked.range;
+        let labels = self.cursor.seek(self.picked.numbers[at], mint, maxt);
+        labels.and_then(|()| self.cursor.labels()).map_err(EvalError::unreadable)
+    }
+
+    fn read(
         &mut self,
         at: usize,
-        (mint, maxt): (i64, i64),
+        mint: i64,
+        maxt: i64,
         out: &mut SampleColumns,
-    ) -> Result<Labels, Box<dyn std::error::Error>> {
-        self.cursor.seek(self.picked.numbers[at], mint, maxt)?;
+    ) -> Result<Labels, EvalError> {
+        self.cursor.seek(self.picked.numbers[at], mint, maxt).map_err(EvalError::unreadable)?;
         if !self.cursor.has_chunks() {
             return Ok(Labels::empty());
         }
-        let labels = self.cursor.labels()?;
-        if !self.cursor.read(mint, maxt, out)? {
-            let (slot, chunks) = (self.picked.block.block().slot(), self.cursor.chunks()?);
+        let labels = self.cursor.labels().map_err(EvalError::unreadable)?;
+        if !self.cursor.read(mint, maxt, out).map_err(EvalError::unreadable)? {
+            let (slot, chunks) =
+                (self.picked.block.block().slot(), self.cursor.chunks().map_err(EvalError::unreadable)?);
             let mut series = MergedSeries::from(SeriesChunks { labels: labels.clone(), slot, chunks });
             series.sort_chunks();
-            series.read_deduplicated(mint, maxt, out)?;
+            series.read_deduplicated(mint, maxt, out).map_err(EvalError::unreadable)?;
         }
         Ok(labels)
-    }
-}
-
-impl SeriesReader for LazySeriesReader<'_> {
-    fn labels(&mut self, at: usize) -> Result<Labels, String> {
-        let (mint, maxt) = self.picked.range;
-        let labels = self.cursor.seek(self.picked.numbers[at], mint, maxt);
-        labels.and_then(|()| self.cursor.labels()).map_err(|e| e.to_string())
-    }
-
-    fn read(&mut self, at: usize, mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<Labels, String> {
-        self.try_read(at, (mint, maxt), out).map_err(|e| e.to_string())
     }
 }

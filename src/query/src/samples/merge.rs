@@ -3,7 +3,7 @@
 use koios_chunk::replicas::{ReadOptions, Replica, Replicas};
 use koios_chunk::{Chunk, ChunkError, SeriesChunks};
 use koios_model::{Labels, ReplicaSlot, SampleColumns, cooperative};
-use koios_promql::{SeriesReader, SeriesSet};
+use koios_promql::{EvalError, SeriesReader, SeriesSet};
 use koios_tenant::TenantScope;
 
 use crate::samples::replica_labels::remove_labels;
@@ -106,6 +106,11 @@ pub struct ListContent {
 }
 
 impl MergedList {
+    /// Merges the lists of several sources.
+    pub(crate) fn new(lists: Vec<Vec<SeriesChunks>>, reader: SampleReader) -> Self {
+        Self { series: merge_lists(lists, &reader), reader }
+    }
+
     /// Looks at all series. A damaged chunk is reported when it is read, not here.
     pub(crate) fn content(&self) -> ListContent {
         let mut content = ListContent::default();
@@ -133,13 +138,21 @@ impl SeriesSet for MergedList {
 }
 
 impl SeriesReader for &MergedList {
-    fn labels(&mut self, at: usize) -> Result<Labels, String> {
+    fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
         Ok(self.series[at].labels.clone())
     }
 
-    fn read(&mut self, at: usize, mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<Labels, String> {
+    fn read(
+        &mut self,
+        at: usize,
+        mint: i64,
+        maxt: i64,
+        out: &mut SampleColumns,
+    ) -> Result<Labels, EvalError> {
         let series = &self.series[at];
-        series.read_samples(&self.reader, mint, maxt, out).map_err(|e| format!("{}: {e}", series.labels))?;
+        series
+            .read_samples(&self.reader, mint, maxt, out)
+            .map_err(|e| EvalError::Source(format!("{}: {e}", series.labels)))?;
         Ok(series.labels.clone())
     }
 }
@@ -165,7 +178,7 @@ fn relabel(SeriesChunks { mut labels, slot, chunks }: SeriesChunks, reader: &Sam
 }
 
 /// Merges the lists of several sources into one in which each series appears once.
-pub(crate) fn merge_lists(lists: Vec<Vec<SeriesChunks>>, reader: &SampleReader) -> Vec<MergedSeries> {
+fn merge_lists(lists: Vec<Vec<SeriesChunks>>, reader: &SampleReader) -> Vec<MergedSeries> {
     let mut lists = lists.into_iter();
     let mut all: Vec<SeriesChunks> = lists.next().unwrap_or_default();
     lists.for_each(|list| all.extend(list));

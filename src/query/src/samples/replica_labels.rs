@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use koios_block::meta::REPLICA_LABEL;
-use koios_model::{Labels, LabelsBuilder, ReplicaSlot};
+use koios_model::{Labels, ReplicaSlot};
 
 /// The usual names of replica labels in Thanos, the Prometheus operator and Mimir.
 pub const USUAL_NAMES: [&str; 5] =
@@ -43,9 +43,7 @@ impl ReplicaLabels {
         if slot.is_foreign() || labels.get(&self.slot_label).is_some() {
             return labels;
         }
-        let mut builder = LabelsBuilder::from_labels(&labels);
-        builder.set(&self.slot_label, &slot.to_string());
-        builder.build()
+        labels.with(&self.slot_label, &slot.to_string())
     }
 }
 
@@ -54,7 +52,7 @@ pub(crate) fn remove_labels(labels: &mut Labels, names: &[String]) -> u32 {
     if !names.iter().any(|name| labels.get(name).is_some()) {
         return 0;
     }
-    let removed = Labels::from_sorted(labels.iter().filter(|(name, _)| names.iter().any(|n| n == name)));
+    let removed = labels.keep(names);
     *labels = labels.without(names);
     (removed.hash64() as u32).max(1)
 }

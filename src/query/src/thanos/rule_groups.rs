@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use koios_model::{Labels, Matcher};
+use koios_promql::ParseError;
 use koios_proto::thanos::{RulesRequest, rules_request};
 use serde_json::{Value, json};
 
@@ -74,11 +75,10 @@ fn merge_rules(rules: &mut Vec<Value>, more: &mut Value, replica_labels: &[Strin
 ///
 /// # Errors
 /// A selector that does not parse.
-pub fn pick_groups(groups: Value, ask: &RulesRequest) -> Result<Value, String> {
-    let selectors = koios_promql::parse_selectors(ask.matcher_string.iter().map(String::as_str))
-        .map_err(|e| e.to_string())?;
+pub fn pick_groups(groups: Value, request: &RulesRequest) -> Result<Value, ParseError> {
+    let selectors = koios_promql::parse_selectors(request.matcher_string.iter().map(String::as_str))?;
     let named = |list: &[String], v: &Value| list.is_empty() || list.iter().any(|n| v == n);
-    let kind = match ask.r#type() {
+    let kind = match request.r#type() {
         rules_request::Type::All => None,
         rules_request::Type::Alert => Some("alerting"),
         rules_request::Type::Record => Some("recording"),
@@ -90,12 +90,12 @@ pub fn pick_groups(groups: Value, ask: &RulesRequest) -> Result<Value, String> {
         selectors.is_empty() || selectors.iter().any(all)
     };
     let wanted = |rule: &Value| {
-        kind.is_none_or(|k| rule["type"] == k) && named(&ask.rule_name, &rule["name"]) && matches(rule)
+        kind.is_none_or(|k| rule["type"] == k) && named(&request.rule_name, &rule["name"]) && matches(rule)
     };
     let Value::Array(groups) = groups else { return Ok(json!([])) };
-    let complete = kind.is_none() && ask.rule_name.is_empty() && selectors.is_empty();
+    let complete = kind.is_none() && request.rule_name.is_empty() && selectors.is_empty();
     let picked = groups.into_iter().filter_map(|mut g| {
-        if !named(&ask.rule_group, &g["name"]) || !named(&ask.file, &g["file"]) {
+        if !named(&request.rule_group, &g["name"]) || !named(&request.file, &g["file"]) {
             return None;
         }
         if let Some(rules) = g["rules"].as_array_mut() {
@@ -131,8 +131,8 @@ mod tests {
         let g = json!({"name": "g", "file": "a.yml", "rules": [rule("alerting", "A", "x"), rule("recording", "r", "y")]});
         let h = json!({"name": "h", "file": "b.yml", "rules": []});
         let all = merged_groups(vec![json!([g, h]), json!([g]), json!(3)], &[]);
-        let picked = |ask: RulesRequest| -> Vec<String> {
-            let found = pick_groups(all.clone(), &ask).unwrap();
+        let picked = |request: RulesRequest| -> Vec<String> {
+            let found = pick_groups(all.clone(), &request).unwrap();
             let rules = |g: &Value| {
                 let names =
                     g["rules"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap().to_owned());
@@ -140,14 +140,19 @@ mod tests {
             };
             found.as_array().unwrap().iter().map(rules).collect()
         };
-        let ask = RulesRequest::default;
-        assert_eq!(picked(ask()), ["g:A,r", "h:"]);
-        assert_eq!(picked(RulesRequest { r#type: 1, ..ask() }), ["g:A"]);
-        assert_eq!(picked(RulesRequest { r#type: 2, ..ask() }), ["g:r"]);
-        assert_eq!(picked(RulesRequest { rule_name: vec!["r".into()], ..ask() }), ["g:r"]);
-        assert_eq!(picked(RulesRequest { rule_group: vec!["h".into()], ..ask() }), ["h:"]);
-        assert_eq!(picked(RulesRequest { file: vec!["a.yml".into()], ..ask() }), ["g:A,r"]);
-        assert_eq!(picked(RulesRequest { matcher_string: vec!["{team=\"x\"}".into()], ..ask() }), ["g:A"]);
-        assert!(pick_groups(json!([]), &RulesRequest { matcher_string: vec!["{".into()], ..ask() }).is_err());
+        let request = RulesRequest::default;
+        assert_eq!(picked(request()), ["g:A,r", "h:"]);
+        assert_eq!(picked(RulesRequest { r#type: 1, ..request() }), ["g:A"]);
+        assert_eq!(picked(RulesRequest { r#type: 2, ..request() }), ["g:r"]);
+        assert_eq!(picked(RulesRequest { rule_name: vec!["r".into()], ..request() }), ["g:r"]);
+        assert_eq!(picked(RulesRequest { rule_group: vec!["h".into()], ..request() }), ["h:"]);
+        assert_eq!(picked(RulesRequest { file: vec!["a.yml".into()], ..request() }), ["g:A,r"]);
+        assert_eq!(
+            picked(RulesRequest { matcher_string: vec!["{team=\"x\"}".into()], ..request() }),
+            ["g:A"]
+        );
+        assert!(
+            pick_groups(json!([]), &RulesRequest { matcher_string: vec!["{".into()], ..request() }).is_err()
+        );
     }
 }

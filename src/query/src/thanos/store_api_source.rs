@@ -55,20 +55,16 @@ impl StoreApiSource {
     }
 
     fn select_params(&self, request: SeriesRequest) -> SelectParams {
-        let limits = self.querier.limits();
         let select = SelectParams {
-            query_id: "storeapi".to_owned(),
-            mint: request.mint,
-            maxt: request.maxt,
-            matchers: request.matchers,
-            series_max: limits.engine.series_max,
-            bytes_max: limits.fetch_bytes_max,
-            samples_max: limits.fetch_samples_max,
-            timeout: std::time::Duration::from_millis(limits.timeout_ms),
             max_resolution_ms: request.max_resolution_ms,
             label_mode: ExternalLabelMode::All,
             outside: EndpointOptions { via: request.via, ..EndpointOptions::default() },
-            ..SelectParams::default()
+            ..self.querier.select_within_limits(
+                "storeapi".to_owned(),
+                request.matchers,
+                request.mint,
+                request.maxt,
+            )
         };
         self.querier.restricted(select, self.tenants.as_ref())
     }

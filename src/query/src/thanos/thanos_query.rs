@@ -109,7 +109,9 @@ struct QueryRequestFields {
 impl QueryRequestFields {
     fn request(
         self,
-        (start_ms, end_ms, step_ms): (i64, i64, i64),
+        start_ms: i64,
+        end_ms: i64,
+        step_ms: i64,
         options: QueryOptions,
     ) -> Result<QueryRequest, Status> {
         let stores: Result<Vec<_>, Status> =
@@ -244,7 +246,7 @@ impl Query for QueryService {
         let time = ms(r.time_seconds, "time_seconds")?;
         let common = common!(r);
         let answer =
-            self.querier.query(common.request((time, time, 0), options)?).await.map_err(|e| status(&e))?;
+            self.querier.query(common.request(time, time, 0, options)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryResponse { result: Some(as_result!(part, Out)) });
         Ok(Response::new(Box::pin(stream::iter(
             encode_response(answer, r.response_batch_size)?.into_iter().map(out),
@@ -267,7 +269,7 @@ impl Query for QueryService {
         }
         let common = common!(r);
         let answer =
-            self.querier.query(common.request((start, end, step), options)?).await.map_err(|e| status(&e))?;
+            self.querier.query(common.request(start, end, step, options)?).await.map_err(|e| status(&e))?;
         let out = |part| Ok(pb::QueryRangeResponse { result: Some(as_result!(part, Out)) });
         Ok(Response::new(Box::pin(stream::iter(
             encode_response(answer, r.response_batch_size)?.into_iter().map(out),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, KeyRing, Liveness, Member, NodeRecord, NodeState, Reachability};
+use koios_cluster::{ClusterView, KeyRing, Member, Reachability};
 use koios_model::BlockId;
 use koios_model::clock::SystemClock;
 use koios_peer::CallError;
@@ -14,20 +14,18 @@ use koios_peer::Raw;
 use koios_peer::api_calls::CleanTombstones;
 use koios_peer::health_calls;
 use koios_placement::scrape_handover::slot_owners;
-use koios_proto::peer as pb;
-use koios_proto::peer::peer_server::{Peer, PeerServer};
+use koios_proto::peer::peer_server::PeerServer;
 use koios_query::coordinator::fragment_plan::block_candidates;
 use koios_runtime::Tasks;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
-use tonic::{Request, Response, Status};
+
+use crate::nodes::{self, Old};
 
 const TIMEOUT: Duration = Duration::from_millis(400);
 
 fn member(name: &str, rpc: SocketAddr) -> Member {
-    let record =
-        NodeRecord { state: NodeState::Ready, bucket: "B".into(), ..NodeRecord::new(name, rpc, rpc) };
-    Member { name: name.into(), generation: 1, gossip: rpc, liveness: Liveness::Alive, record }
+    nodes::member(name, name, rpc)
 }
 
 fn view(members: &[Member]) -> ClusterView {
@@ -37,63 +35,6 @@ fn view(members: &[Member]) -> ClusterView {
 
 koios_peer::peer_call! {
     Members = Read("members", ()) -> Raw;
-}
-
-/// Answers reports and nothing else, as a node without the method `Call` does.
-struct Reporter;
-
-type Nothing<T> = std::pin::Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl Peer for Reporter {
-    type SelectStream = Nothing<pb::SelectReply>;
-    type EvaluateStream = Nothing<pb::EvaluateReply>;
-    type EvaluateHeadsStream = Nothing<pb::HeadsReply>;
-
-    async fn select(&self, _: Request<pb::SelectRequest>) -> Result<Response<Self::SelectStream>, Status> {
-        Err(Status::unavailable("not here"))
-    }
-
-    async fn evaluate(
-        &self,
-        _: Request<pb::EvaluateRequest>,
-    ) -> Result<Response<Self::EvaluateStream>, Status> {
-        Err(Status::unavailable("not here"))
-    }
-
-    async fn evaluate_heads(
-        &self,
-        _: Request<tonic::Streaming<pb::HeadsRequest>>,
-    ) -> Result<Response<Self::EvaluateHeadsStream>, Status> {
-        Err(Status::unavailable("not here"))
-    }
-
-    async fn labels(&self, _: Request<pb::LabelsRequest>) -> Result<Response<pb::LabelsReply>, Status> {
-        Err(Status::unavailable("not here"))
-    }
-
-    async fn call(&self, _: Request<pb::CallRequest>) -> Result<Response<pb::CallReply>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn call_stream(
-        &self,
-        _: Request<tonic::Streaming<pb::CallRequest>>,
-    ) -> Result<Response<pb::CallReply>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn report(&self, _: Request<pb::ReportRequest>) -> Result<Response<pb::ReportReply>, Status> {
-        Ok(Response::new(pb::ReportReply { body: b"[]".to_vec() }))
-    }
-
-    async fn act(&self, _: Request<pb::ActRequest>) -> Result<Response<pb::ActReply>, Status> {
-        Err(Status::failed_precondition("this node does not do that"))
-    }
-
-    async fn write(&self, _: Request<pb::WriteRequest>) -> Result<Response<pb::WriteReply>, Status> {
-        Err(Status::unavailable("not here"))
-    }
 }
 
 /// Has `peers` find out about everybody in `view`, until the sender is dropped.
@@ -147,7 +88,7 @@ async fn serve(addr: Option<SocketAddr>) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind(addr.unwrap_or(([127, 0, 0, 1], 0).into())).await.unwrap();
     let addr = listener.local_addr().unwrap();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let server = tonic::transport::Server::builder().add_service(PeerServer::new(Reporter));
+    let server = tonic::transport::Server::builder().add_service(PeerServer::new(Old(None)));
     tokio::spawn(server.serve_with_incoming(incoming));
     addr
 }

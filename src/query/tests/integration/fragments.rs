@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_query::request::fragment::{FragmentShard, SeriesForm};
-use koios_query::{FragmentLimits, FragmentRequest, QueryError};
+use koios_query::{FragmentLimits, FragmentRequest, QueryError, SelectParams};
 use koios_scheduler::request_queue::RequestKind;
 use nodes::{Cluster, Found, HOUR, Head, made, want};
 
@@ -143,22 +143,7 @@ async fn any_number_of_parts_gives_the_same_bits() {
 }
 
 fn whole_scope(c: &Cluster) -> FragmentRequest {
-    FragmentRequest {
-        query_id: String::new(),
-        mint: 0,
-        maxt: i64::MAX,
-        own: false,
-        blocks: c.blocks.clone(),
-        whole_bucket: false,
-        series_max: u64::MAX,
-        bytes_max: u64::MAX,
-        samples_max: u64::MAX,
-        shard: FragmentShard::WHOLE,
-        may_split: false,
-        max_resolution_ms: 0,
-        label_mode: koios_store::ExternalLabelMode::WithoutClusterLabels,
-        timeout: std::time::Duration::from_secs(60),
-    }
+    SelectParams { mint: 0, ..SelectParams::default() }.fragment(false, c.blocks.clone(), false)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -65,14 +65,14 @@ async fn answer(
     let mut inputs: Vec<Box<dyn koios_promql::SeriesSet>> = Vec::new();
     for i in 0..plan.selects().len() {
         if pushed.iter().any(|(what, _)| what.input == i) {
-            inputs.push(Box::new(Vec::new()));
+            inputs.push(Box::<koios_promql::MemorySet>::default());
         } else {
             let selected = a.select(&view, &select_want(&plan, i), SeriesForm::Chunks).await.unwrap();
             inputs.push(selected.series.into_series_set());
         }
     }
     let count = pushed.len();
-    let output = plan.evaluate_with_pushdown(inputs, pushed, &QueryControl::new(), Arc::new(Alone));
+    let output = plan.evaluate_parallel(inputs, pushed, &QueryControl::new(), Arc::new(Alone));
     let QueryOutput { value, warnings, infos, .. } = output.unwrap();
     (format!("{value:?} {warnings:?} {infos:?}"), count, spots.len())
 }

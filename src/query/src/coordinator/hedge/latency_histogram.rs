@@ -89,8 +89,8 @@ mod tests {
             times.iter().for_each(|t| s.record(*t));
             times.sort_unstable();
             let rank = (times.len() as u64 * u64::from(percent)).div_ceil(100).max(1);
-            let (truth, told) = (times[rank as usize - 1], s.quantile(percent).unwrap());
-            prop_assert!(told >= truth && told <= truth + truth / 4 + 1, "{told} for {truth}");
+            let (truth, estimate) = (times[rank as usize - 1], s.quantile(percent).unwrap());
+            prop_assert!(estimate >= truth && estimate <= truth + truth / 4 + 1, "{estimate} for {truth}");
         }
     }
 }

@@ -13,12 +13,13 @@ mod retry_budget;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use koios_model::Clock;
 use parking_lot::Mutex;
 
+use crate::stats::count;
 pub use latency_histogram::LatencyHistogram;
 pub use retry_budget::RetryBudget;
 
@@ -282,10 +283,6 @@ impl Hedger {
         }
         answer.is_ok()
     }
-}
-
-pub(crate) fn count(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
 }
 
 #[cfg(test)]

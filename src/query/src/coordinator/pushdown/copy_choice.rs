@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     /// What a head would tell of samples at these times; `None` is a staleness marker.
-    fn told(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> Option<Times> {
+    fn times_of(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> Option<Times> {
         let all: Vec<(i64, bool)> = samples.iter().map(|(t, v)| (*t, v.is_some())).collect();
         let (last, is_value) = *all.last()?;
         let any = |from, to| all.iter().any(|(t, _)| (from..=to).contains(t));
@@ -176,7 +176,7 @@ mod tests {
             let newest_at = newest.then_some(mint + width);
             let window = Window { mint, maxt: mint + width + more, newest_at };
             let with = |(slot, samples): &(u8, BTreeMap<i64, Option<u8>>)| {
-                Some(SeriesCopy { hash: 7, slot: ReplicaSlot(*slot), times: told(samples, &window)?, digest: None })
+                Some(SeriesCopy { hash: 7, slot: ReplicaSlot(*slot), times: times_of(samples, &window)?, digest: None })
             };
             let held: Vec<usize> = (0..copies.len()).filter(|i| with(&copies[*i]).is_some()).collect();
             let holders: Vec<Vec<SeriesCopy>> = copies.iter().map(|c| with(c).into_iter().collect()).collect();
@@ -220,9 +220,13 @@ mod tests {
         let bits = |b: &CopyBits| (0..4).filter(|i| b.has(*i)).collect::<Vec<_>>();
         let a = vec![copy(1, 0, 0, 100), copy(2, 1, 0, 100), copy(3, 0, 0, 50)];
         let b = vec![copy(1, 1, 0, 100), copy(3, 1, 0, 100), copy(2, 0, 0, 100), copy(4, 1, 0, 90)];
-        let said = choose(&window, &[a, b], 4).unwrap();
-        assert_eq!((bits(&said[0].evaluate), bits(&said[1].evaluate)), (vec![0], vec![2, 3]));
-        assert_eq!((bits(&said[0].send), bits(&said[1].send)), (vec![2], vec![1]), "slot 0 ended early");
+        let choices = choose(&window, &[a, b], 4).unwrap();
+        assert_eq!((bits(&choices[0].evaluate), bits(&choices[1].evaluate)), (vec![0], vec![2, 3]));
+        assert_eq!(
+            (bits(&choices[0].send), bits(&choices[1].send)),
+            (vec![2], vec![1]),
+            "slot 0 ended early"
+        );
         let collision = vec![copy(5, 0, 0, 100), copy(5, 0, 0, 100)];
         assert_eq!(choose(&window, &[vec![copy(1, 0, 0, 100), copy(2, 0, 0, 100)]], 1), None);
         assert_eq!(bits(&choose(&window, &[collision], 1).unwrap()[0].send), [0, 1]);

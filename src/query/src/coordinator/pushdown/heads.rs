@@ -11,17 +11,18 @@ use futures::channel::oneshot;
 use futures::future::{join, join_all};
 use koios_chunk::{SeriesChunks, SeriesCopy};
 use koios_cluster::{ClusterView, Member};
-use koios_promql::{PushdownRows, QueryControl, QueryPlan, parse};
+use koios_promql::{PushdownRows, QueryPlan, parse};
 
 use super::copy_choice::choose;
 use crate::coordinator::completeness::missing_ranges;
 use crate::coordinator::fragment_plan;
 use crate::coordinator::select::Coordinator;
-use crate::leaf::head_copies::{merged, rows, window};
+use crate::leaf::head_copies::{rows, window};
 use crate::request::error::QueryError;
 use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
+use crate::samples::merge::MergedList;
 use crate::traits::{run_cancellable, run_on_pool};
 
 /// With fewer matching series in the own head the chunks are fetched: that takes one request to each node instead of
@@ -124,9 +125,8 @@ impl Coordinator {
             let (request, memory) = (request.clone(), Arc::new(self.local_querier.memory.request()));
             let work = run_cancellable(&*self.local_querier.pool, move |stop| {
                 let plan = QueryPlan::new(&parse(&request.query)?, &request.params)?;
-                let stop = stop.clone();
-                let control = QueryControl::with_deadline(move || stop.is_set()).with_memory(memory);
-                rows(&plan, &request.what, merged(sent), &control)
+                let merged = MergedList::new(vec![sent], Default::default());
+                rows(&plan, &request.what, merged, &stop.control(memory))
             });
             let rows = work.await.and_then(|rows| rows).map_err(|e| e.to_string())?;
             parts.push(rows?);

@@ -27,7 +27,7 @@ use crate::request::fragment::{FragmentRequest, FragmentShard, SeriesForm};
 use crate::request::pushdown::{PushdownRequest, steps};
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
-use crate::stats::CoordinatorStats;
+use crate::stats::count;
 
 /// Maximum number of blocks that every node opens for one request.
 const BLOCKS_MAX: usize = 64;
@@ -92,7 +92,7 @@ impl Coordinator {
             what = what.whole();
             rows = self.rows(view, query, params, &what, select).await?;
         }
-        CoordinatorStats::count(if rows.is_some() { &self.stats.pushed } else { &self.stats.push_declined });
+        count(if rows.is_some() { &self.stats.pushed } else { &self.stats.push_declined });
         rows.map(|rows| (what, rows))
     }
 

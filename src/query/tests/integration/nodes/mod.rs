@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
 use koios_chunk::{SeriesChunks, encode_xor};
-use koios_cluster::{ClusterView, KeyRing, Liveness, Member, NodeRecord, NodeState, Reachability, TimeRange};
+use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
@@ -99,8 +99,14 @@ impl HeadReader for Head {
     }
 }
 
-/// A peer that knows no call but `Select` and `Labels`.
-struct Old(PeerService);
+/// A peer of an old version. It answers reports, and `Select` and `Labels` if it has a service for them.
+pub struct Old(pub Option<PeerService>);
+
+impl Old {
+    fn service(&self) -> Result<&PeerService, Status> {
+        self.0.as_ref().ok_or_else(|| Status::unavailable("not here"))
+    }
+}
 
 type Streamed<T> = Result<Response<T>, Status>;
 
@@ -111,7 +117,7 @@ impl Peer for Old {
     type EvaluateHeadsStream = <PeerService as Peer>::EvaluateHeadsStream;
 
     async fn select(&self, request: Request<pb::SelectRequest>) -> Streamed<Self::SelectStream> {
-        self.0.select(request).await
+        self.service()?.select(request).await
     }
 
     async fn evaluate_heads(
@@ -122,7 +128,7 @@ impl Peer for Old {
     }
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Streamed<pb::LabelsReply> {
-        self.0.labels(request).await
+        self.service()?.labels(request).await
     }
 
     async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Streamed<Self::EvaluateStream> {
@@ -141,7 +147,7 @@ impl Peer for Old {
     }
 
     async fn report(&self, _: Request<pb::ReportRequest>) -> Streamed<pb::ReportReply> {
-        Err(Status::unimplemented(""))
+        Ok(Response::new(pb::ReportReply { body: b"[]".to_vec() }))
     }
 
     async fn act(&self, _: Request<pb::ActRequest>) -> Streamed<pb::ActReply> {
@@ -262,7 +268,7 @@ impl Cluster {
             let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
             let mut server = tonic::transport::Server::builder();
             if old.contains(&name) {
-                let service = koios_proto::peer::peer_server::PeerServer::new(Old(service));
+                let service = koios_proto::peer::peer_server::PeerServer::new(Old(Some(service)));
                 tokio::spawn(server.add_service(service).serve_with_incoming(incoming));
             } else {
                 tokio::spawn(server.add_service(service.into_server()).serve_with_incoming(incoming));
@@ -275,7 +281,7 @@ impl Cluster {
     /// What `me` sees.
     pub fn view(&self, me: &str) -> Arc<ClusterView> {
         let members = self.nodes.iter().map(|n| {
-            let mut m = member(n.name, n.addr);
+            let mut m = member(n.name, "z", n.addr);
             let alone = self.unreplicated.iter().filter(|s| s.0 == n.name);
             m.record.head.unreplicated = alone.map(|&(_, from, until)| TimeRange { from, until }).collect();
             m.record.head.min_time = self.heads_from;
@@ -345,16 +351,9 @@ pub fn want(hours: i64) -> SelectParams {
     }
 }
 
-fn member(name: &str, rpc: SocketAddr) -> Member {
-    Member {
-        name: name.into(),
-        generation: 1,
-        gossip: ([127, 0, 0, 1], 1).into(),
-        liveness: Liveness::Alive,
-        record: NodeRecord {
-            state: NodeState::Ready,
-            bucket: "B".into(),
-            ..NodeRecord::new("z", rpc, ([127, 0, 0, 1], 3).into())
-        },
-    }
+/// A ready member on the bucket `B`.
+pub fn member(name: &str, zone: &str, rpc: SocketAddr) -> Member {
+    let mut member = koios_cluster::testing::member(name, zone, 1);
+    (member.record.bucket, member.record.rpc) = ("B".into(), rpc);
+    member
 }
