@@ -113,18 +113,33 @@ impl<'a> AtomicFile<'a> {
     /// # Errors
     /// The step that failed.
     pub fn write(self, bytes: &[u8]) -> Result<(), AtomicWriteError> {
-        self.write_and_rename(bytes).inspect_err(|_| {
-            let _ = fs::remove_file(&self.temporary);
-        })?;
-        if !self.synced {
-            return Ok(());
-        }
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        self.crash_point(|names| names.directory_sync);
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|e| self.error("sync", dir, e))
+        self.write_with(|_| self.write_temporary(bytes))
     }
 
-    fn write_and_rename(&self, bytes: &[u8]) -> Result<(), AtomicWriteError> {
+    /// Like `write`, for content that is written in pieces: `fill` creates, writes and syncs the temporary file.
+    ///
+    /// # Errors
+    /// That of `fill`, or the later step that failed.
+    pub fn write_with<T, E: From<AtomicWriteError>>(
+        &self,
+        fill: impl FnOnce(&Path) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let renamed = fill(&self.temporary).and_then(|filled| {
+            self.crash_point(|names| names.rename);
+            fs::rename(&self.temporary, self.path).map_err(|e| self.error("rename", &self.temporary, e))?;
+            Ok(filled)
+        });
+        if renamed.is_err() {
+            let _ = fs::remove_file(&self.temporary);
+        } else if self.synced {
+            let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            self.crash_point(|names| names.directory_sync);
+            File::open(dir).and_then(|dir| dir.sync_all()).map_err(|e| self.error("sync", dir, e))?;
+        }
+        renamed
+    }
+
+    fn write_temporary(&self, bytes: &[u8]) -> Result<(), AtomicWriteError> {
         let error = |step, source| self.error(step, &self.temporary, source);
         let mut file = self.create().map_err(|e| error("create", e))?;
         let written = match self.crash_points {
@@ -136,8 +151,7 @@ impl<'a> AtomicFile<'a> {
             self.crash_point(|names| names.sync);
             file.sync_all().map_err(|e| error("sync", e))?;
         }
-        self.crash_point(|names| names.rename);
-        fs::rename(&self.temporary, self.path).map_err(|e| error("rename", e))
+        Ok(())
     }
 
     fn create(&self) -> io::Result<File> {

@@ -10,7 +10,16 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use koios_model::atomic_file::CrashPoints;
 use koios_model::failpoint;
+
+/// The failpoints of writing a checkpoint.
+pub(crate) const CHECKPOINT_STEPS: CrashPoints = CrashPoints {
+    write: "checkpoint write",
+    sync: "checkpoint sync",
+    rename: "checkpoint rename",
+    directory_sync: "log directory sync",
+};
 
 /// An open segment.
 pub trait DiskFile: Send + Sync {
@@ -61,8 +70,11 @@ impl Disk for OsDisk {
         failpoint::crash_point("log create");
         let file = OpenOptions::new().write(true).create_new(true).open(path)?;
         let checkpoint = path.file_name().is_some_and(|n| n.to_string_lossy().starts_with("checkpoint"));
-        let (write, sync) =
-            if checkpoint { ("checkpoint write", "checkpoint sync") } else { ("log write", "log sync") };
+        let (write, sync) = if checkpoint {
+            (CHECKPOINT_STEPS.write, CHECKPOINT_STEPS.sync)
+        } else {
+            ("log write", "log sync")
+        };
         Ok(Arc::new(OsFile { file, write, sync }))
     }
 

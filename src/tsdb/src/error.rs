@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use koios_block::BlockError;
 use koios_chunk::ChunkError;
+use koios_model::atomic_file::AtomicWriteError;
 use koios_model::{ErrorCode, HasErrorCode};
 
 /// Why a shard could not do an operation.
@@ -52,6 +53,12 @@ pub enum TsdbError {
     /// A chunk of the head does not decode.
     #[error(transparent)]
     Chunk(#[from] ChunkError),
+}
+
+impl From<AtomicWriteError> for TsdbError {
+    fn from(e: AtomicWriteError) -> Self {
+        Self::Io { what: e.step, path: e.step_path, source: e.source }
+    }
 }
 
 impl TsdbError {

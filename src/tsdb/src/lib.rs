@@ -44,6 +44,7 @@ pub use types::{
     AppendBatch, AppendResult, ExemplarAppendResult, ExemplarEntry, ExemplarRejectReason, ExemplarStats,
     HeadValue, Lsn, RejectReason, SampleEntry, SeriesExemplars, SeriesKey, SeriesRef,
 };
+pub use wal::fields::BadRecord;
 pub use wal::{WalFile, WalFileKind, WalSyncer, segment_numbers};
 
 pub use koios_chunk::SeriesChunks;

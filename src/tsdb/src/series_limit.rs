@@ -30,15 +30,6 @@ impl Default for SeriesLimit {
     }
 }
 
-/// Two limits are equal if they allow the same number of series.
-impl PartialEq for SeriesLimit {
-    fn eq(&self, other: &Self) -> bool {
-        self.max == other.max
-    }
-}
-
-impl Eq for SeriesLimit {}
-
 impl SeriesLimit {
     /// A limit of `max` series for all shards that share it.
     pub fn new(max: u64) -> Self {

@@ -79,6 +79,18 @@ pub enum CounterReset {
     Gauge,
 }
 
+impl CounterReset {
+    /// The hint with this number in remote write and in WALs, which is also its discriminant. Others are unknown.
+    pub fn from_number(number: u64) -> Self {
+        match number {
+            1 => Self::Reset,
+            2 => Self::NotReset,
+            3 => Self::Gauge,
+            _ => Self::Unknown,
+        }
+    }
+}
+
 /// A native histogram with float counts.
 #[derive(Clone, Debug, Default)]
 pub struct FloatHistogram {

@@ -34,7 +34,7 @@ pub(crate) struct ClosedChunk {
 
 impl ClosedChunk {
     /// Creates a chunk with its own data. `None` when it spans more time than a head chunk may.
-    pub(crate) fn new(min_time: i64, max_time: i64, encoding: Encoding, data: Bytes) -> Option<Self> {
+    pub(crate) fn new(Chunk { min_time, max_time, encoding, data }: Chunk) -> Option<Self> {
         let len = u32::try_from(data.len()).ok()?;
         let span = u32::try_from(max_time.checked_sub(min_time)?).ok()?;
         Some(Self { min_time, whole: Arc::new(data), at: 0, len, span, encoding, mapped: false })
@@ -43,7 +43,7 @@ impl ClosedChunk {
     /// Creates a chunk with a copy of the data. `None` when it spans more time than a head chunk may.
     pub(crate) fn from_chunk(c: &Chunk) -> Option<Self> {
         // The data may be a small part of a large allocation, which a reference would keep alive.
-        Self::new(c.min_time, c.max_time, c.encoding, Bytes::copy_from_slice(&c.data))
+        Self::new(Chunk { data: Bytes::copy_from_slice(&c.data), ..*c })
     }
 
     /// Refers to `file` without a copy if the chunk's data is a part of it, and copies otherwise.

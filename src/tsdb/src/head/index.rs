@@ -68,6 +68,7 @@ pub(crate) const NO_CELL: u32 = u32::MAX;
 
 impl HeadIndex {
     /// Adds a series whose reference is greater than all others'. Returns its ordinal.
+    #[cfg(test)]
     pub(crate) fn add(&mut self, id: u64, cell: u32, slot: ReplicaSlot, labels: &Labels) -> u32 {
         debug_assert!(self.series.last().is_none_or(|s| s.id < id), "BUG: references must ascend");
         let pairs: Vec<PairId> = labels.iter().map(|(n, v)| self.intern(n, v)).collect();

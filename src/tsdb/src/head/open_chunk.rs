@@ -186,19 +186,6 @@ impl OpenChunk {
         let (min_time, max_time) = (self.min_time, self.last_time());
         Chunk { min_time, max_time, encoding: self.encoding(), data: Bytes::from(data) }
     }
-
-    /// Closes the chunk. Returns first time, last time, encoding, and the bytes without spare capacity.
-    pub(crate) fn close(self) -> (i64, i64, Encoding, Box<[u8]>) {
-        let (min_time, max_time, encoding) = (self.min_time, self.last_time(), self.encoding());
-        let data = match self.samples {
-            // Copied into an allocation of the exact size. The larger one can serve the next open chunk.
-            OpenSamples::Xor(a) => a.to_bytes(),
-            OpenSamples::Xor2(a) => a.to_bytes(),
-            OpenSamples::Int(a) => a.app.to_bytes(),
-            OpenSamples::Float(a) => a.app.to_bytes(),
-        };
-        (min_time, max_time, encoding, data.into_boxed_slice())
-    }
 }
 
 /// Converts between `OpenSamples` and the open chunk of one histogram encoding.

@@ -201,11 +201,11 @@ impl OutOfOrderSamples {
         let mut kept: Vec<Option<Vec<TimedValue>>> = Vec::with_capacity(self.packed.len());
         for p in &self.packed {
             let within = mint <= p.chunk.min_time && p.chunk.max_time() <= maxt;
-            kept.push(match p.chunk.overlaps(mint, maxt) {
-                false => None,
-                true if within => Some(Vec::new()),
-                true => Some(p.chunk.samples()?.into_iter().filter(|(t, _)| stays(*t)).collect()),
-            });
+            let rest = || -> Result<Vec<TimedValue>, ChunkError> {
+                let samples = if within { Vec::new() } else { p.chunk.samples()? };
+                Ok(samples.into_iter().filter(|(t, _)| stays(*t)).collect())
+            };
+            kept.push(p.chunk.overlaps(mint, maxt).then(rest).transpose()?);
         }
         if kept.iter().any(Option::is_some) {
             let (mut out, mut sorted) = (Vec::new(), 0);

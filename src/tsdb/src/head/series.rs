@@ -157,8 +157,7 @@ impl SeriesState {
 
     fn close_open(&mut self) {
         let Some(open) = self.open.take() else { return };
-        let (min_time, max_time, encoding, data) = open.close();
-        let closed = ClosedChunk::new(min_time, max_time, encoding, data.into());
+        let closed = ClosedChunk::new(open.to_chunk());
         // This happens about every half hour, so reallocating is better than spare capacity.
         self.closed.reserve_exact(1);
         self.closed.push(closed.expect("BUG: a head chunk spans more than a block range"));
@@ -284,12 +283,8 @@ impl SeriesState {
         if self.closed.get(at).is_some_and(|c| c.has(t)) {
             return true;
         }
-        let open = self
-            .open
-            .as_ref()
-            .filter(|o| o.min_time <= t)
-            .and_then(|o| ClosedChunk::from_chunk(&o.to_chunk()));
-        open.is_some_and(|c| c.has(t))
+        let open = self.open.as_ref().filter(|o| o.min_time <= t);
+        open.and_then(|o| ClosedChunk::new(o.to_chunk())).is_some_and(|c| c.has(t))
     }
 
     /// Chunks that overlap `mint..=maxt`, without samples of batches that are not visible, in time order and without
@@ -328,14 +323,14 @@ impl SeriesState {
                 break;
             }
             if c.max_time() >= mint {
-                push_until(c.to_chunk(), until, out)?;
+                push_clipped(c.to_chunk(), i64::MIN, until, out)?;
             }
         }
         if let Some(open) = &self.open
             && open.min_time <= maxt.min(until)
             && open.last_time() >= mint
         {
-            push_until(open.to_chunk(), until, out)?;
+            push_clipped(open.to_chunk(), i64::MIN, until, out)?;
         }
         Ok(())
     }
@@ -377,7 +372,7 @@ impl SeriesState {
     /// `ChunkError` when chunks are damaged or out of order.
     pub(crate) fn restore(
         &mut self,
-        chunks: Vec<Chunk>,
+        mut chunks: Vec<Chunk>,
         next_at: i64,
         rule: ChunkRule,
         file: Option<&MappedFile>,
@@ -386,22 +381,14 @@ impl SeriesState {
         if chunks.windows(2).any(|w| w[0].max_time >= w[1].min_time) {
             return Err(damaged("chunks of a checkpoint are not in time order"));
         }
-        let mut closed = Vec::with_capacity(chunks.len().saturating_sub(1));
-        let count = chunks.len();
-        let mut open = None;
-        for (i, c) in chunks.into_iter().enumerate() {
-            if i + 1 == count {
-                open = Some(OpenChunk::resume(&c, next_at, rule)?);
-            } else {
-                let chunk = file.map_or_else(
-                    || ClosedChunk::from_chunk(&c),
-                    |file| ClosedChunk::in_mapped_file(&c, file),
-                );
-                closed.push(chunk.ok_or_else(|| damaged("chunk spans too much time"))?);
-            }
+        let open = chunks.pop().map(|c| OpenChunk::resume(&c, next_at, rule)).transpose()?;
+        let mut closed = Vec::with_capacity(chunks.len());
+        for c in &chunks {
+            let chunk =
+                file.map_or_else(|| ClosedChunk::from_chunk(c), |f| ClosedChunk::in_mapped_file(c, f));
+            closed.push(chunk.ok_or_else(|| damaged("chunk spans too much time"))?);
         }
-        self.closed = closed;
-        self.open = open;
+        (self.closed, self.open) = (closed, open);
         self.regular.end();
         Ok(())
     }
@@ -441,14 +428,6 @@ impl SeriesState {
         }
         Ok(self.open.is_some())
     }
-}
-
-fn push_until(chunk: Chunk, until: i64, out: &mut Vec<Chunk>) -> Result<(), ChunkError> {
-    if chunk.max_time <= until {
-        out.push(chunk);
-        return Ok(());
-    }
-    push_clipped(chunk, i64::MIN, until, out)
 }
 
 /// Adds the part of a chunk within `mint..=maxt`. A partial chunk is encoded again.

@@ -71,18 +71,11 @@ impl ChunkSpill {
 
     /// Writes bytes and returns their position in a mapping. `None` when the disk refuses the write.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Option<MappedRange> {
-        match self.try_write(bytes) {
-            Ok(slice) => {
-                self.failing = false;
-                Some(slice)
-            }
-            Err(e) => {
-                if !std::mem::replace(&mut self.failing, true) {
-                    tracing::warn!(dir = %self.dir.display(), err = %e, "cannot write full chunks to disk; keeping them in memory");
-                }
-                None
-            }
+        let written = self.try_write(bytes);
+        if let (false, Err(e)) = (std::mem::replace(&mut self.failing, written.is_err()), &written) {
+            tracing::warn!(dir = %self.dir.display(), err = %e, "cannot write full chunks to disk; keeping them in memory");
         }
+        written.ok()
     }
 
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<MappedRange> {

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 use koios_block::crc32c;
-use koios_chunk::varint::get_uvarint;
 use koios_chunk::{Chunk, Encoding};
+
+use crate::wal::fields::{BadRecord, Fields};
 
 const MAGIC: [u8; 4] = [0x01, 0x30, 0xbc, 0x91];
 const OUT_OF_ORDER: u8 = 0x80;
@@ -47,28 +48,20 @@ pub fn read_head_chunks(bytes: &Bytes) -> (Vec<HeadChunk>, Option<String>) {
 
 fn one(bytes: &Bytes, at: &mut usize) -> Result<HeadChunk, &'static str> {
     let short = "chunk is cut short";
-    let start = *at;
-    let mut rest = bytes.get(start..).ok_or(short)?;
-    let mut be64 = || -> Option<u64> {
-        let (head, tail) = rest.split_first_chunk::<8>()?;
-        rest = tail;
-        Some(u64::from_be_bytes(*head))
+    let mut fields = Fields::new(&bytes[*at..], short);
+    let mut read = || -> Result<_, BadRecord> {
+        let numbers = [fields.fixed()?, fields.fixed()?, fields.fixed()?].map(u64::swap_bytes);
+        Ok((numbers, fields.byte()?, fields.bytes()?, fields.take(4)?))
     };
-    let (series, mint, maxt) = (be64().ok_or(short)?, be64().ok_or(short)?, be64().ok_or(short)?);
-    let (&encoding, tail) = rest.split_first().ok_or(short)?;
-    let mut rest = tail;
-    let len = get_uvarint(&mut rest).and_then(|n| usize::try_from(n).ok()).ok_or(short)?;
-    let data_at = bytes.len() - rest.len();
-    let end = data_at.checked_add(len).filter(|e| e + 4 <= bytes.len()).ok_or(short)?;
-    let crc = bytes[end..].first_chunk::<4>().ok_or(short)?;
-    if crc32c(&bytes[start..end]) != u32::from_be_bytes(*crc) {
+    let ([series, mint, maxt], encoding, data, crc) = read().map_err(|_| short)?;
+    let end = bytes.len() - fields.rest.len();
+    if crc != crc32c(&bytes[*at..end - 4]).to_be_bytes() {
         return Err("checksum does not fit");
     }
     let out_of_order = encoding & OUT_OF_ORDER != 0;
     let encoding = Encoding::from_u8(encoding & !OUT_OF_ORDER).ok_or("chunk encoding is unknown")?;
-    *at = end + 4;
-    let chunk =
-        Chunk { min_time: mint as i64, max_time: maxt as i64, encoding, data: bytes.slice(data_at..end) };
+    *at = end;
+    let chunk = Chunk { min_time: mint as i64, max_time: maxt as i64, encoding, data: bytes.slice_ref(data) };
     Ok(HeadChunk { series, out_of_order, chunk })
 }
 

@@ -44,7 +44,7 @@ pub struct ImportReport {
 
 /// Collects the samples that no shard accepted, for blocks.
 #[derive(Debug, Default)]
-pub struct LateSamples {
+struct LateSamples {
     series: BTreeMap<Labels, BTreeMap<i64, HeadValue>>,
     samples: usize,
     written: u64,
@@ -54,7 +54,7 @@ pub struct LateSamples {
 
 impl LateSamples {
     /// Adds a sample. At a time that already has one, the first one stays.
-    pub fn push(&mut self, labels: &Labels, t: i64, v: HeadValue) {
+    fn push(&mut self, labels: &Labels, t: i64, v: HeadValue) {
         let times = match self.series.get_mut(labels) {
             Some(times) => times,
             None => self.series.entry(labels.clone()).or_default(),
@@ -67,10 +67,7 @@ impl LateSamples {
 
     /// Writes all samples into blocks of `range_ms` below `dir` and clears the collection. The same samples give
     /// the same block ids.
-    ///
-    /// # Errors
-    /// `TsdbError::Block`.
-    pub fn write(
+    fn write(
         &mut self,
         dir: &Path,
         range_ms: i64,
@@ -229,17 +226,12 @@ impl WalImport<'_> {
         }
         report.into_head += (part.batch.entries.len() - done.rejected.len()) as u64;
         for (at, why) in done.rejected {
-            match why {
-                RejectReason::Duplicate | RejectReason::BadHistogram => report.contradictions += 1,
-                RejectReason::OutOfOrder
-                | RejectReason::TooOld
-                | RejectReason::TooFarInFuture
-                | RejectReason::SeriesLimit
-                | RejectReason::UnknownRef => {
-                    let entry = &part.batch.entries[at];
-                    late.push(&part.names[at].1, entry.t, entry.v.clone());
-                    report.into_blocks += 1;
-                }
+            if matches!(why, RejectReason::Duplicate | RejectReason::BadHistogram) {
+                report.contradictions += 1;
+            } else {
+                let entry = &part.batch.entries[at];
+                late.push(&part.names[at].1, entry.t, entry.v.clone());
+                report.into_blocks += 1;
             }
         }
         part.batch.entries.clear();

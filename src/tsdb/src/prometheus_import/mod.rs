@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 pub use head_chunks::{HeadChunk, read_head_chunks};
 pub use import_blocks::{BlockTimes, DamagedBlock, import_block, importable_blocks};
-pub use import_wal::{ImportReport, LateSamples, WalImport};
+pub use import_wal::{ImportReport, WalImport};
 pub use wal_reader::{PrometheusWal, SampleVisitor, WalReadReport};
 pub use wal_records::{PrometheusRecord, decode_record};
 

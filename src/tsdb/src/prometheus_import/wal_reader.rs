@@ -26,10 +26,6 @@ const LATE_DIR: &str = "wbl";
 /// Result of reading a WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WalReadReport {
-    /// Number of files read.
-    pub files: u64,
-    /// Series records.
-    pub series: u64,
     /// Samples passed to the visitor.
     pub samples: u64,
     /// Samples in deleted ranges, which are left out.
@@ -97,7 +93,6 @@ impl PrometheusWal {
 
     fn first_pass(&mut self, path: &Path, last: bool) -> Result<(), TsdbError> {
         let bytes = read(path)?;
-        self.report.files += 1;
         let mut bad: Vec<(usize, &'static str)> = Vec::new();
         for found in RecordReader::new(&bytes) {
             let record = match found {
@@ -108,19 +103,16 @@ impl PrometheusWal {
                 PageItem::Record(r) => r,
             };
             match decode_record(&record) {
-                Ok(PrometheusRecord::Series(series)) => {
-                    self.report.series += series.len() as u64;
-                    self.series.extend(series);
-                }
+                Ok(PrometheusRecord::Series(series)) => self.series.extend(series),
                 Ok(PrometheusRecord::Tombstones(tombstones)) => {
-                    tombstones
-                        .into_iter()
-                        .for_each(|(r, a, b)| self.deleted.entry(r).or_default().push((a, b)));
+                    for (series, mint, maxt) in tombstones {
+                        self.deleted.entry(series).or_default().push((mint, maxt));
+                    }
                 }
                 Ok(PrometheusRecord::Exemplars(found)) => self.report.exemplars += found.len() as u64,
                 Ok(PrometheusRecord::Unknown(_)) => self.report.unknown_records += 1,
                 Ok(_) => {}
-                Err(what) => self.damage(path, 0, what),
+                Err(bad) => self.damage(path, 0, bad.0),
             }
         }
         for (i, (offset, what)) in bad.iter().enumerate() {
@@ -213,7 +205,6 @@ impl PrometheusWal {
     ) -> Result<(), TsdbError> {
         for (_, path) in numbered(&self.dir.join("chunks_head"), "")? {
             let (chunks, bad) = read_head_chunks(&Bytes::from(read(&path)?));
-            self.report.files += 1;
             if let Some(what) = bad {
                 self.damage(&path, 0, &what);
             }

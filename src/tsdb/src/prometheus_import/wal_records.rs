@@ -7,12 +7,13 @@
 
 use std::sync::Arc;
 
-use koios_chunk::varint::{get_uvarint, get_varint};
 use koios_chunk::{IntHistogram, REDUCIBLE_SCHEMAS};
 use koios_model::Labels;
-use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram, SCHEMA_MAX};
+use koios_model::histogram::{BucketSpan, CUSTOM_SCHEMA, CounterReset, FloatHistogram, SCHEMA_MAX};
 
 use crate::types::HeadValue;
+use crate::wal::fields::{BadRecord, CUT_SHORT, Fields};
+use crate::wal::histograms::{checked, get_schema};
 
 /// A decoded record. References are those of Prometheus.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,20 +34,19 @@ pub enum PrometheusRecord {
     Unknown(u8),
 }
 
-type Decoded<T> = Result<T, &'static str>;
-const SHORT: &str = "record is cut short";
+type Decoded<T> = Result<T, BadRecord>;
 
 /// Decodes one record.
 ///
 /// # Errors
-/// A text that says what is invalid.
+/// What is invalid.
 pub fn decode_record(bytes: &[u8]) -> Decoded<PrometheusRecord> {
-    let Some((&kind, mut rest)) = bytes.split_first() else { return Err("record is empty") };
-    let input = &mut rest;
+    let (&kind, body) = bytes.split_first().ok_or(BadRecord("record is empty"))?;
+    let input = &mut Fields::new(body, CUT_SHORT.0);
     Ok(match kind {
         1 => PrometheusRecord::Series(all(input, |i| Ok((be64(i)?, labels(i)?)))?),
         2 => PrometheusRecord::Samples(relative(input, float_value)?),
-        3 => PrometheusRecord::Tombstones(all(input, |i| Ok((be64(i)?, varint(i)?, varint(i)?)))?),
+        3 => PrometheusRecord::Tombstones(all(input, |i| Ok((be64(i)?, i.varint()?, i.varint()?)))?),
         4 => {
             let found = relative(input, |i| Ok((f64::from_bits(be64(i)?), labels(i)?)))?;
             PrometheusRecord::Exemplars(found.into_iter().map(|(r, t, (v, l))| (r, t, v, l)).collect())
@@ -62,29 +62,13 @@ pub fn decode_record(bytes: &[u8]) -> Decoded<PrometheusRecord> {
     })
 }
 
-fn float_value(input: &mut &[u8]) -> Decoded<HeadValue> {
+fn float_value(input: &mut Fields<'_>) -> Decoded<HeadValue> {
     float(input).map(HeadValue::Float)
 }
 
-fn int_histogram_value(input: &mut &[u8]) -> Decoded<HeadValue> {
-    let h = int_histogram(input)?;
-    let h = if REDUCIBLE_SCHEMAS.contains(&h.schema) { h.reduced_to(SCHEMA_MAX) } else { h };
-    sound(HeadValue::Histogram(Arc::new(h)))
-}
-
-fn float_histogram_value(input: &mut &[u8]) -> Decoded<HeadValue> {
-    let h = float_histogram(input)?;
-    let h = if REDUCIBLE_SCHEMAS.contains(&h.schema) { h.copy_to_schema(SCHEMA_MAX) } else { h };
-    sound(HeadValue::FloatHistogram(Arc::new(h)))
-}
-
-fn sound(v: HeadValue) -> Decoded<HeadValue> {
-    if v.is_valid() { Ok(v) } else { Err("histogram is inconsistent") }
-}
-
-fn all<T>(input: &mut &[u8], mut one: impl FnMut(&mut &[u8]) -> Decoded<T>) -> Decoded<Vec<T>> {
+fn all<T>(input: &mut Fields<'_>, mut one: impl FnMut(&mut Fields<'_>) -> Decoded<T>) -> Decoded<Vec<T>> {
     let mut out = Vec::new();
-    while !input.is_empty() {
+    while !input.rest.is_empty() {
         out.push(one(input)?);
     }
     Ok(out)
@@ -92,165 +76,103 @@ fn all<T>(input: &mut &[u8], mut one: impl FnMut(&mut &[u8]) -> Decoded<T>) -> D
 
 /// Reads entries that begin with reference and time relative to the record's first entry.
 fn relative<T>(
-    input: &mut &[u8],
-    mut one: impl FnMut(&mut &[u8]) -> Decoded<T>,
+    input: &mut Fields<'_>,
+    mut one: impl FnMut(&mut Fields<'_>) -> Decoded<T>,
 ) -> Decoded<Vec<(u64, i64, T)>> {
-    if input.is_empty() {
+    if input.rest.is_empty() {
         return Ok(Vec::new());
     }
     let (first_ref, first_t) = (be64(input)?, be64(input)? as i64);
     all(input, |i| {
-        let r = first_ref.wrapping_add(varint(i)? as u64);
-        let t = first_t.wrapping_add(varint(i)?);
+        let r = first_ref.wrapping_add(i.varint()? as u64);
+        let t = first_t.wrapping_add(i.varint()?);
         Ok((r, t, one(i)?))
     })
 }
 
 /// Reads the entries of the types 11 to 13. A reference is relative to the previous entry, times to the first one.
 fn with_starts(
-    input: &mut &[u8],
-    value: fn(&mut &[u8]) -> Decoded<HeadValue>,
+    input: &mut Fields<'_>,
+    value: fn(&mut Fields<'_>) -> Decoded<HeadValue>,
 ) -> Decoded<Vec<(u64, i64, HeadValue)>> {
     let (mut reference, mut start, mut first) = (0u64, 0, None::<(i64, i64)>);
     all(input, |i| {
-        reference = reference.wrapping_add(varint(i)? as u64);
-        let mut t = varint(i)?;
+        reference = reference.wrapping_add(i.varint()? as u64);
+        let mut t = i.varint()?;
         if let Some((first_t, first_start)) = first {
             t = t.wrapping_add(first_t);
-            start = match take(i, 1)?[0] {
+            start = match i.byte()? {
                 0 => 0,
                 1 => start,
-                _ => first_start.wrapping_add(varint(i)?),
+                _ => first_start.wrapping_add(i.varint()?),
             };
         } else {
-            start = varint(i)?;
+            start = i.varint()?;
             first = Some((t, start));
         }
         Ok((reference, t, value(i)?.with_start(start)))
     })
 }
 
-fn take<'a>(input: &mut &'a [u8], n: usize) -> Decoded<&'a [u8]> {
-    let (taken, rest) = input.split_at_checked(n).ok_or(SHORT)?;
-    *input = rest;
-    Ok(taken)
+fn be64(input: &mut Fields<'_>) -> Decoded<u64> {
+    input.fixed().map(u64::swap_bytes)
 }
 
-fn be64(input: &mut &[u8]) -> Decoded<u64> {
-    let bytes = take(input, 8)?.first_chunk::<8>().ok_or(SHORT)?;
-    Ok(u64::from_be_bytes(*bytes))
+fn text<'a>(input: &mut Fields<'a>) -> Decoded<&'a str> {
+    input.text("text is not UTF-8")
 }
 
-fn varint(input: &mut &[u8]) -> Decoded<i64> {
-    get_varint(input).ok_or(SHORT)
-}
-
-fn uvarint(input: &mut &[u8]) -> Decoded<u64> {
-    get_uvarint(input).ok_or(SHORT)
-}
-
-fn text<'a>(input: &mut &'a [u8]) -> Decoded<&'a str> {
-    let len = usize::try_from(uvarint(input)?).map_err(|_| SHORT)?;
-    std::str::from_utf8(take(input, len)?).map_err(|_| "text is not UTF-8")
-}
-
-fn labels(input: &mut &[u8]) -> Decoded<Labels> {
-    let mut pairs: Vec<(&str, &str)> = Vec::new();
-    for _ in 0..uvarint(input)? {
-        pairs.push((text(input)?, text(input)?));
-    }
+fn labels(input: &mut Fields<'_>) -> Decoded<Labels> {
+    let pairs = input.list(|i| Ok((text(i)?, text(i)?)))?;
     Ok(Labels::from_pairs(pairs.into_iter().filter(|(_, v)| !v.is_empty())))
 }
 
-fn metadata(input: &mut &[u8]) -> Decoded<(u64, Vec<(String, String)>)> {
-    let reference = uvarint(input)?;
+fn metadata(input: &mut Fields<'_>) -> Decoded<(u64, Vec<(String, String)>)> {
+    let reference = input.uvarint()?;
     let kind = ["unknown", "counter", "gauge", "histogram", "gaugehistogram", "summary", "info", "stateset"];
-    let kind = kind.get(usize::from(take(input, 1)?[0])).copied().unwrap_or("unknown");
+    let kind = kind.get(usize::from(input.byte()?)).copied().unwrap_or("unknown");
     let mut fields = vec![("TYPE".to_owned(), kind.to_owned())];
-    for _ in 0..uvarint(input)? {
+    for _ in 0..input.uvarint()? {
         fields.push((text(input)?.to_owned(), text(input)?.to_owned()));
     }
     Ok((reference, fields))
 }
 
-fn hint(byte: u8) -> CounterReset {
-    match byte {
-        1 => CounterReset::Reset,
-        2 => CounterReset::NotReset,
-        3 => CounterReset::Gauge,
-        _ => CounterReset::Unknown,
-    }
-}
-
-fn schema(input: &mut &[u8]) -> Decoded<i32> {
-    i32::try_from(varint(input)?).map_err(|_| "schema does not fit 32 bits")
-}
-
-fn float(input: &mut &[u8]) -> Decoded<f64> {
+fn float(input: &mut Fields<'_>) -> Decoded<f64> {
     be64(input).map(f64::from_bits)
 }
 
-fn spans(input: &mut &[u8]) -> Decoded<Vec<BucketSpan>> {
-    let mut out = Vec::new();
-    for _ in 0..uvarint(input)? {
-        let offset = i32::try_from(varint(input)?).map_err(|_| "span offset does not fit 32 bits")?;
-        let length = u32::try_from(uvarint(input)?).map_err(|_| "span length does not fit 32 bits")?;
-        out.push(BucketSpan { offset, length });
-    }
-    Ok(out)
+fn span(input: &mut Fields<'_>) -> Decoded<BucketSpan> {
+    let offset = i32::try_from(input.varint()?).map_err(|_| BadRecord("span offset does not fit 32 bits"))?;
+    let length =
+        u32::try_from(input.uvarint()?).map_err(|_| BadRecord("span length does not fit 32 bits"))?;
+    Ok(BucketSpan { offset, length })
 }
 
-fn list<T>(input: &mut &[u8], mut one: impl FnMut(&mut &[u8]) -> Decoded<T>) -> Decoded<Vec<T>> {
-    (0..uvarint(input)?).map(|_| one(input)).collect()
+fn bounds(input: &mut Fields<'_>, schema: i32) -> Decoded<Arc<[f64]>> {
+    Ok(if schema == CUSTOM_SCHEMA { input.list(float)?.into() } else { Arc::default() })
 }
 
-fn bounds(input: &mut &[u8], schema: i32) -> Decoded<Arc<[f64]>> {
-    if schema == CUSTOM_SCHEMA { Ok(list(input, float)?.into()) } else { Ok(Arc::default()) }
+fn int_histogram_value(i: &mut Fields<'_>) -> Decoded<HeadValue> {
+    let reset_hint = CounterReset::from_number(i.byte()?.into());
+    let mut h = IntHistogram { reset_hint, schema: get_schema(i)?, ..IntHistogram::default() };
+    (h.zero_threshold, h.zero_count, h.count, h.sum) = (float(i)?, i.uvarint()?, i.uvarint()?, float(i)?);
+    (h.positive_spans, h.negative_spans) = (i.list(span)?, i.list(span)?);
+    (h.positive, h.negative) = (i.list(Fields::varint)?, i.list(Fields::varint)?);
+    h.custom_values = bounds(i, h.schema)?;
+    let h = if REDUCIBLE_SCHEMAS.contains(&h.schema) { h.reduced_to(SCHEMA_MAX) } else { h };
+    checked(HeadValue::Histogram(Arc::new(h)))
 }
 
-fn int_histogram(input: &mut &[u8]) -> Decoded<IntHistogram> {
-    let reset_hint = hint(take(input, 1)?[0]);
-    let schema = schema(input)?;
-    let zero_threshold = float(input)?;
-    let (zero_count, count) = (uvarint(input)?, uvarint(input)?);
-    let sum = float(input)?;
-    let (positive_spans, negative_spans) = (spans(input)?, spans(input)?);
-    let (positive, negative) = (list(input, varint)?, list(input, varint)?);
-    Ok(IntHistogram {
-        reset_hint,
-        schema,
-        zero_threshold,
-        zero_count,
-        count,
-        sum,
-        positive_spans,
-        positive,
-        negative_spans,
-        negative,
-        custom_values: bounds(input, schema)?,
-    })
-}
-
-fn float_histogram(input: &mut &[u8]) -> Decoded<FloatHistogram> {
-    let reset_hint = hint(take(input, 1)?[0]);
-    let schema = schema(input)?;
-    let (zero_threshold, zero_count, count, sum) =
-        (float(input)?, float(input)?, float(input)?, float(input)?);
-    let (positive, negative) = (spans(input)?, spans(input)?);
-    let positive = Buckets { spans: positive, counts: list(input, float)? };
-    let negative = Buckets { spans: negative, counts: list(input, float)? };
-    let custom_values = bounds(input, schema)?;
-    Ok(FloatHistogram {
-        reset_hint,
-        schema,
-        zero_threshold,
-        zero_count,
-        count,
-        sum,
-        positive,
-        negative,
-        custom_values,
-    })
+fn float_histogram_value(i: &mut Fields<'_>) -> Decoded<HeadValue> {
+    let reset_hint = CounterReset::from_number(i.byte()?.into());
+    let mut h = FloatHistogram { reset_hint, schema: get_schema(i)?, ..FloatHistogram::default() };
+    (h.zero_threshold, h.zero_count, h.count, h.sum) = (float(i)?, float(i)?, float(i)?, float(i)?);
+    (h.positive.spans, h.negative.spans) = (i.list(span)?, i.list(span)?);
+    (h.positive.counts, h.negative.counts) = (i.list(float)?, i.list(float)?);
+    h.custom_values = bounds(i, h.schema)?;
+    let h = if REDUCIBLE_SCHEMAS.contains(&h.schema) { h.copy_to_schema(SCHEMA_MAX) } else { h };
+    checked(HeadValue::FloatHistogram(Arc::new(h)))
 }
 
 #[cfg(test)]
@@ -266,7 +188,7 @@ mod tests {
             Ok(PrometheusRecord::Series(vec![(9, Labels::from_pairs([("a", "xy")]))]))
         );
         series.pop();
-        assert_eq!(decode_record(&series), Err(SHORT));
+        assert_eq!(decode_record(&series), Err(CUT_SHORT));
         let mut samples = vec![2, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 100, 0, 0];
         samples.extend(1.5f64.to_bits().to_be_bytes());
         samples.extend([1, 3]);
@@ -282,7 +204,7 @@ mod tests {
                 vec![("TYPE".to_owned(), "counter".to_owned()), ("U".to_owned(), "s".to_owned())]
             )]))
         );
-        assert_eq!(decode_record(&[11, 1, 2]), Err(SHORT));
+        assert_eq!(decode_record(&[11, 1, 2]), Err(CUT_SHORT));
         assert_eq!(decode_record(&[77]), Ok(PrometheusRecord::Unknown(77)));
         assert!(decode_record(&[]).is_err());
     }

@@ -5,15 +5,14 @@
 //! succeeded are new series added to the index and samples appended to chunks, which cannot fail.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use koios_model::{Labels, ReplicaSlot};
 
 use super::Shard;
 use super::out_of_order::StagedOutOfOrder;
-use super::series_table::{SeriesAppendState, series_hash};
+use super::series_table::{SeriesAppendState, SeriesTable, series_hash};
 use crate::error::TsdbError;
-use crate::head::series::{ChunkRule, PAGE, SeriesPage};
+use crate::head::series::{ChunkRule, SeriesState};
 use crate::options::BATCH_ENTRIES_MAX;
 use crate::types::{AppendBatch, AppendResult, HeadValue, RejectReason, SampleEntry, SeriesKey, SeriesRef};
 use crate::wal::histograms::{self, RawValue};
@@ -58,8 +57,6 @@ pub(super) struct StagedBatch {
     /// Table entries before this batch changed them, in order.
     undo: Vec<(u32, SeriesAppendState)>,
     pub(super) late: Vec<StagedOutOfOrder>,
-    /// Cells in which a chunk was closed.
-    closed: Vec<u32>,
     /// Time ranges of the samples of the open batch, which readers do not see yet.
     hidden: Vec<(i64, i64)>,
 }
@@ -122,9 +119,9 @@ impl Shard {
             return Err(TsdbError::BatchTooLarge(entries.len()));
         }
         self.ensure_writable()?;
-        let mut answer = AppendResult { refs: Vec::with_capacity(entries.len()), ..AppendResult::default() };
-        self.stage(entries, &mut answer);
-        answer.lsn = match self.write_staged() {
+        let mut result = AppendResult { refs: Vec::with_capacity(entries.len()), ..AppendResult::default() };
+        self.stage(entries, &mut result);
+        result.lsn = match self.write_staged() {
             Ok(lsn) => lsn,
             Err(e) => {
                 self.undo_staged();
@@ -134,12 +131,12 @@ impl Shard {
         self.register_pending();
         let totals = &self.view.counters.totals;
         totals.count_appended(self.staged.samples.len() as u64, self.staged.histograms.len() as u64);
-        totals.count_rejected(entries, &answer.rejected);
+        totals.count_rejected(entries, &result.rejected);
         self.apply_staged(open);
-        Ok(answer)
+        Ok(result)
     }
 
-    fn stage(&mut self, entries: &[SampleEntry], answer: &mut AppendResult) {
+    fn stage(&mut self, entries: &[SampleEntry], result: &mut AppendResult) {
         self.columns.clear();
         self.staged.samples.clear();
         self.staged.histograms.clear();
@@ -154,13 +151,11 @@ impl Shard {
         let ceiling = self.clock.now_ms().saturating_add(self.opts.future_limit_ms);
         let bounds = AppendBounds { floor: self.append_floor(), ceiling, late: self.out_of_order_floor() };
         for (i, entry) in entries.iter().enumerate() {
-            match self.stage_one(entry, &bounds) {
-                Ok(id) => answer.refs.push(SeriesRef(id)),
-                Err((id, reject)) => {
-                    answer.refs.push(SeriesRef(id));
-                    answer.rejected.push((i, reject));
-                }
-            }
+            let staged = self.stage_one(entry, &bounds);
+            result.refs.push(SeriesRef(staged.unwrap_or_else(|(id, why)| {
+                result.rejected.push((i, why));
+                id
+            })));
         }
     }
 
@@ -320,13 +315,8 @@ impl Shard {
             let series = self.staged.pending.iter().map(|p| (hot[p.cell as usize].id, p.slot, &p.labels));
             put_frame(&mut self.frames, |out| encode_series(out, series));
         }
-        if !self.body.is_empty() || !self.staged.histograms.is_empty() {
-            self.encode_staged();
-            self.frames.extend_from_slice(&self.body);
-        } else if self.columns.len() > 0 {
-            self.staged.unframed_starts.put_frame(&mut self.frames);
-            put_frame(&mut self.frames, |out| self.columns.encode(out));
-        }
+        self.encode_staged();
+        self.frames.extend_from_slice(&self.body);
         self.encode_out_of_order();
         if self.frames.len() == prefix {
             return Ok(self.wal.lsn());
@@ -356,7 +346,8 @@ impl Shard {
         for piece in self.staged.pending.chunks(REGISTER_PIECE) {
             let mut index = self.view.index.write();
             for p in piece {
-                self.table.register(&mut index, p.cell, p.slot, &p.labels);
+                let pairs = Vec::from_iter(p.labels.iter().map(|(name, value)| index.intern(name, value)));
+                self.table.register(&mut index, p.cell, p.slot, &pairs);
             }
         }
         self.staged.pending.clear();
@@ -368,18 +359,19 @@ impl Shard {
         if count + self.staged.late.len() == 0 {
             return;
         }
-        let closed = std::mem::take(&mut self.staged.closed);
         let isolation = &self.view.isolation;
-        let begun = open.map_or_else(|| isolation.begin(), |open| isolation.begin_part(open.0));
-        let mut apply = BatchApplier::new(begun, self.rule(), closed);
+        let (batch, oldest_reader) =
+            open.map_or_else(|| isolation.begin(), |open| isolation.begin_part(open.0));
+        let (rule, closed) = (self.rule(), Vec::new());
+        let mut apply = BatchApplier { batch, oldest_reader, rule, min: i64::MAX, max: i64::MIN, closed };
         let mut from = 0;
         for s in &self.staged.histograms {
-            apply.floats(&self.table.pages, &self.staged, from..s.after);
-            apply.value(&self.table.pages, s.cell, s.raw.t, &s.raw.v.clone().with_start(s.start));
+            apply.floats(&self.table, &self.staged, from..s.after);
+            let v = s.raw.v.clone().with_start(s.start);
+            apply.sample(&self.table, s.cell, s.raw.t, |series, rule| series.append_value(s.raw.t, &v, rule));
             from = s.after;
         }
-        apply.floats(&self.table.pages, &self.staged, from..self.staged.samples.len());
-        let (batch, oldest_reader) = (apply.batch, apply.oldest_reader);
+        apply.floats(&self.table, &self.staged, from..self.staged.samples.len());
         let (oldest_late, newest_late) = self.apply_out_of_order(batch, oldest_reader);
         if open.is_none() {
             self.view.isolation.commit(batch);
@@ -389,7 +381,7 @@ impl Shard {
         } else {
             self.staged.hidden.extend([(apply.min, apply.max), (oldest_late, newest_late)]);
         }
-        self.note_samples(apply.min.min(oldest_late), apply.max, count as u64, apply.chunks as u64);
+        self.note_samples(apply.min.min(oldest_late), apply.max, count as u64, apply.closed.len() as u64);
         if !self.table.histograms.is_empty() {
             for (cell, ..) in &self.staged.samples {
                 if !self.table.hot[*cell as usize].is_histogram() {
@@ -399,7 +391,6 @@ impl Shard {
         }
         self.staged.histograms.clear();
         self.spill_cells(&mut apply.closed);
-        self.staged.closed = apply.closed;
     }
 }
 
@@ -410,36 +401,31 @@ struct BatchApplier {
     rule: ChunkRule,
     min: i64,
     max: i64,
-    chunks: usize,
+    /// For each chunk that was opened, its cell.
     closed: Vec<u32>,
 }
 
 impl BatchApplier {
-    fn new((batch, oldest_reader): (u64, u64), rule: ChunkRule, closed: Vec<u32>) -> Self {
-        Self { batch, oldest_reader, rule, min: i64::MAX, max: i64::MIN, chunks: 0, closed }
-    }
-
-    fn floats(&mut self, pages: &[Arc<SeriesPage>], staged: &StagedBatch, range: Range<usize>) {
+    fn floats(&mut self, table: &SeriesTable, staged: &StagedBatch, range: Range<usize>) {
         for (&(cell, t, v), at) in staged.samples[range.clone()].iter().zip(range) {
-            let mut series = pages[cell as usize / PAGE].cell(cell as usize).lock();
-            series.begin_batch(self.batch, self.oldest_reader);
-            if series.append(t, v, staged.starts.get(at), self.rule) > 0 {
-                self.chunks += 1;
-                self.closed.push(cell);
-            }
-            self.min = self.min.min(t);
-            self.max = self.max.max(t);
+            self.sample(table, cell, t, |series, rule| series.append(t, v, staged.starts.get(at), rule));
         }
     }
 
-    fn value(&mut self, pages: &[Arc<SeriesPage>], cell: u32, t: i64, v: &HeadValue) {
-        let mut series = pages[cell as usize / PAGE].cell(cell as usize).lock();
+    /// `append` adds the sample at `t`, and returns the number of chunks that it opened.
+    #[inline]
+    fn sample(
+        &mut self,
+        table: &SeriesTable,
+        cell: u32,
+        t: i64,
+        append: impl FnOnce(&mut SeriesState, ChunkRule) -> usize,
+    ) {
+        let mut series = table.series(cell);
         series.begin_batch(self.batch, self.oldest_reader);
-        if series.append_value(t, v, self.rule) > 0 {
-            self.chunks += 1;
+        if append(&mut series, self.rule) > 0 {
             self.closed.push(cell);
         }
-        self.min = self.min.min(t);
-        self.max = self.max.max(t);
+        (self.min, self.max) = (self.min.min(t), self.max.max(t));
     }
 }

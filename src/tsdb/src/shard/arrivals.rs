@@ -8,12 +8,13 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::ErrorKind;
 
-use koios_chunk::varint::{get_varint, put_varint};
+use koios_chunk::varint::put_varint;
 
 use super::Shard;
 use super::replay::decode_absolute;
 use crate::error::TsdbError;
-use crate::wal::record::{self, BadRecord};
+use crate::wal::fields::{BadRecord, Fields};
+use crate::wal::record;
 use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader, put_frame, segment_path};
 
 /// Least time between two arrival records, milliseconds.
@@ -40,8 +41,8 @@ impl LaterSamples {
 }
 
 /// Decodes an arrival record after its type byte.
-pub(super) fn decode_arrival(mut body: &[u8]) -> Result<i64, BadRecord> {
-    get_varint(&mut body).ok_or(BadRecord("arrival record is cut short"))
+pub(super) fn decode_arrival(body: &[u8]) -> Result<i64, BadRecord> {
+    Fields::new(body, "arrival record is cut short").varint()
 }
 
 impl Shard {

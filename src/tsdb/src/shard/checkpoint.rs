@@ -11,8 +11,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use koios_model::atomic_file::AtomicFile;
+
 use super::series_table::series_hash;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{CHECKPOINT_STEPS, Disk, DiskFile};
 use crate::error::TsdbError;
 use crate::head::HeadView;
 use crate::head::index::{HeadIndex, IndexedSeries, PairId};
@@ -64,26 +66,18 @@ impl CheckpointJob {
     /// # Errors
     /// `TsdbError::Io`, `Poisoned`, or `Overtaken` when samples were deleted meanwhile. The old segments stay then.
     pub fn run(self) -> Result<CheckpointReport, TsdbError> {
-        let view = self.view.clone();
-        let _one_at_a_time = view.checkpointing.lock();
-        let tmp = self.dir.join(CHECKPOINT_TMP);
-        let written = self.write(&tmp);
-        if written.is_err() {
-            // Best effort: the next checkpoint overwrites a left-over file, and the next start removes it.
-            let _ = fs::remove_file(&tmp);
-        }
-        let mut report = written?;
-        if self.view.deletions.load(SeqCst) != self.deletions {
-            let _ = fs::remove_file(&tmp);
-            return Err(TsdbError::Overtaken);
-        }
-        // WAL records of samples that are in the checkpoint must be durable before it is.
-        self.syncer.set_oldest(self.min_valid);
-        self.syncer.sync()?;
+        let _one_at_a_time = self.view.checkpointing.lock();
         let path = checkpoint_path(&self.dir, self.segment);
-        koios_model::failpoint::crash_point("checkpoint rename");
-        fs::rename(&tmp, &path).map_err(TsdbError::io("rename", &tmp))?;
-        self.syncer.disk().sync_dir(&self.dir).map_err(TsdbError::io("sync", &self.dir))?;
+        let file = AtomicFile::new(&path).temporary(self.dir.join(CHECKPOINT_TMP));
+        let mut report = file.crash_points(CHECKPOINT_STEPS).write_with(|tmp| {
+            let report = self.write(tmp)?;
+            if self.view.deletions.load(SeqCst) != self.deletions {
+                return Err(TsdbError::Overtaken);
+            }
+            // WAL records of samples that are in the checkpoint must be durable before it is.
+            self.syncer.set_oldest(self.min_valid);
+            self.syncer.sync().map(|_| report)
+        })?;
         report.segments_removed = remove_replaced(&self.dir, self.segment)?;
         Ok(report)
     }
@@ -143,8 +137,7 @@ impl CheckpointJob {
         });
         let families: Vec<_> = self.view.metadata(None);
         for piece in families.chunks(PIECE) {
-            let said = piece.iter().map(|(n, m)| (n.as_str(), m));
-            put_frame(&mut frames, |out| metadata::encode(out, said));
+            put_frame(&mut frames, |out| metadata::encode(out, piece.iter().map(|(n, m)| (n.as_str(), m))));
         }
         report.series = series_written;
         put_frame(&mut frames, |out| encode_end(out, report.series));

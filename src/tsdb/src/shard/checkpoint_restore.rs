@@ -5,14 +5,13 @@
 //! function is only slower.
 
 use bytes::Bytes;
-use koios_model::ReplicaSlot;
 
 use super::Shard;
 use super::series_table::series_hash;
 use crate::head::closed_chunk::MappedFile;
 use crate::head::index::PairId;
 use crate::wal::checkpoint_series::{CheckpointSeriesRecord, decode_pairs, decode_series};
-use crate::wal::record::BadRecord;
+use crate::wal::fields::BadRecord;
 
 /// How far the number of a pair may exceed those read so far: records between them may be damaged.
 const GAP_MAX: u64 = 1 << 20;
@@ -24,7 +23,6 @@ pub(super) struct CheckpointRestore {
     /// The mapped file, which chunks refer to instead of copying their data.
     pub(super) file: MappedFile,
     pairs: Vec<Option<PairId>>,
-    owner: CheckpointSeriesRecord,
     seen: u64,
     hashes_differ: bool,
 }
@@ -32,8 +30,7 @@ pub(super) struct CheckpointRestore {
 impl CheckpointRestore {
     /// Starts the restore of a mapped checkpoint.
     pub(super) fn new(file: Bytes) -> Self {
-        let owner = CheckpointSeriesRecord { id: 0, slot: ReplicaSlot(0), hash: 0, pairs: Vec::new() };
-        Self { file: MappedFile::new(file), pairs: Vec::new(), owner, seen: 0, hashes_differ: false }
+        Self { file: MappedFile::new(file), pairs: Vec::new(), seen: 0, hashes_differ: false }
     }
 
     pub(super) fn pairs(&mut self, shard: &Shard, body: &[u8]) -> Result<(), BadRecord> {
@@ -55,9 +52,8 @@ impl CheckpointRestore {
     }
 
     pub(super) fn series(&mut self, shard: &mut Shard, body: &[u8]) -> Result<(), BadRecord> {
-        decode_series(body, &mut self.owner)?;
-        let CheckpointSeriesRecord { id, slot, .. } = self.owner;
-        let numbers = self.owner.pairs.iter().map(|n| self.pairs.get(*n as usize).copied().flatten());
+        let CheckpointSeriesRecord { id, slot, mut hash, pairs } = decode_series(body)?;
+        let numbers = pairs.iter().map(|n| self.pairs.get(*n as usize).copied().flatten());
         let pairs: Option<Vec<PairId>> = numbers.collect();
         let pairs = pairs.ok_or(BadRecord("series with a label pair that is lost"))?;
         {
@@ -69,15 +65,14 @@ impl CheckpointRestore {
                 return Err(BadRecord("labels of a series are not sorted"));
             }
             if self.hashes_differ || self.seen.is_multiple_of(CHECK_INTERVAL) {
-                let hash = series_hash(slot, &index.labels_of(&pairs));
-                self.hashes_differ |= hash != self.owner.hash;
-                self.owner.hash = hash;
+                let stored = std::mem::replace(&mut hash, series_hash(slot, &index.labels_of(&pairs)));
+                self.hashes_differ |= hash != stored;
             }
         }
         self.seen += 1;
         shard.next_id = shard.next_id.max(id.saturating_add(1));
-        let cell = shard.table.restore(id, self.owner.hash);
-        shard.table.register_pairs(&mut shard.view.index.write(), cell, slot, &pairs);
+        let cell = shard.table.restore(id, hash);
+        shard.table.register(&mut shard.view.index.write(), cell, slot, &pairs);
         Ok(())
     }
 }
@@ -87,7 +82,7 @@ mod tests {
     use std::path::Path;
 
     use koios_chunk::encode_xor;
-    use koios_model::{Labels, ManualClock, SampleColumns};
+    use koios_model::{Labels, ManualClock, ReplicaSlot, SampleColumns};
 
     use super::*;
     use crate::options::ShardOptions;

@@ -14,7 +14,6 @@ use koios_model::Matcher;
 use super::Shard;
 use super::spill_chunks::PIECE;
 use crate::error::TsdbError;
-use crate::head::series::PAGE;
 use crate::types::{HeadValue, Lsn};
 use crate::wal::segment::put_frame;
 use crate::wal::tombstones::{self, Tombstone};
@@ -59,17 +58,13 @@ impl Shard {
     pub fn apply_deletion(&mut self, deletion: &HeadDeletion) -> Result<DeleteReport, TsdbError> {
         let HeadDeletion { ref sets, mint, maxt, .. } = *deletion;
         let mut ids = Vec::new();
-        {
+        for set in sets {
             let index = self.view.index.read();
-            for set in sets {
-                let Ok(found) = select_postings(&*index, set);
-                ids.extend(found.into_iter().map(|ordinal| &index.series[ordinal as usize]).filter_map(
-                    |s| {
-                        let cell = index.cell(s.cell)?.lock();
-                        cell.has_between(mint, maxt).then_some(s.id)
-                    },
-                ));
-            }
+            let Ok(found) = select_postings(&*index, set);
+            let found = found.into_iter().map(|ordinal| &index.series[ordinal as usize]);
+            ids.extend(
+                found.filter_map(|s| index.cell(s.cell)?.lock().has_between(mint, maxt).then_some(s.id)),
+            );
         }
         ids.sort_unstable();
         ids.dedup();
@@ -98,7 +93,7 @@ impl Shard {
         let mut later = self.samples_after(deletion.arrived_until_ms, ids)?;
         let mut by_range: BTreeMap<(i64, i64), Vec<u64>> = BTreeMap::new();
         for (id, cell) in ids.iter().filter_map(|id| Some((*id, self.table.cell_of(*id)?))) {
-            let series = self.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
+            let series = self.table.series(cell);
             let ranges = later.remove(&cell).unwrap_or_default().ranges_between(deletion.mint, deletion.maxt);
             for range in ranges.into_iter().filter(|(mint, maxt)| series.has_between(*mint, *maxt)) {
                 by_range.entry(range).or_default().push(id);
@@ -127,27 +122,10 @@ impl Shard {
     }
 
     fn delete_from_series(&mut self, cell: u32, mint: i64, maxt: i64) -> Result<(), TsdbError> {
-        let rule = self.rule();
-        let mut series = self.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
-        series.remove(mint, maxt, rule)?;
-        let hot = &mut self.table.hot[cell as usize];
-        if !(mint..=maxt).contains(&hot.last_t) {
-            return Ok(());
-        }
-        match series.last() {
-            // The value is in no current segment, so new values are not encoded relative to it.
-            Some((t, HeadValue::Float(v))) => {
-                hot.note_float(t, v, 0);
-                self.table.histograms.remove(&cell);
-            }
-            Some((t, v)) => {
-                hot.note_histogram(t);
-                self.table.histograms.insert(cell, v);
-            }
-            None => {
-                hot.note_float(i64::MIN, 0.0, 0);
-                self.table.histograms.remove(&cell);
-            }
+        self.table.series(cell).remove(mint, maxt, self.rule())?;
+        if (mint..=maxt).contains(&self.table.hot[cell as usize].last_t) {
+            let (t, v) = self.table.series(cell).last().unwrap_or((i64::MIN, HeadValue::Float(0.0)));
+            self.table.set_newest(cell, t, &v);
         }
         Ok(())
     }
@@ -155,8 +133,7 @@ impl Shard {
     /// Computes the counters again from the series in memory.
     pub(super) fn update_counters(&self) {
         let (mut min_time, mut max_time, mut chunks) = (i64::MAX, i64::MIN, 0);
-        for (cell, _) in self.table.hot.iter().enumerate().filter(|(_, h)| h.id != 0) {
-            let series = self.table.pages[cell / PAGE].cell(cell).lock();
+        for series in self.table.cells().map(|cell| self.table.series(cell)) {
             min_time = min_time.min(series.first_time().unwrap_or(i64::MAX));
             max_time = max_time.max(series.last_time().unwrap_or(i64::MIN));
             chunks += series.chunk_count() as u64;

@@ -11,7 +11,6 @@ use super::Shard;
 use super::truncate::TruncateReport;
 use crate::error::TsdbError;
 use crate::head::index::PairId;
-use crate::head::series::PAGE;
 use crate::wal::record::Truncation;
 
 /// Cells checked in one step.
@@ -106,7 +105,7 @@ impl Shard {
         sweep.cell = to;
         let (mut had, mut has, mut outcome) = (0, 0, Ok(()));
         for cell in (from..to).filter(|c| self.table.hot[*c].id != 0) {
-            let mut series = self.table.pages[cell / PAGE].cell(cell).lock();
+            let mut series = self.table.series(cell as u32);
             debug_assert_eq!(series.id, self.table.hot[cell].id, "BUG: a cell belongs to another series");
             had += series.chunk_count() as u64;
             let truncated = series.truncate(sweep.before, rule);

@@ -60,13 +60,16 @@ impl Shard {
     ///
     /// # Errors
     /// `TsdbError::Unavailable` when the WAL cannot be written now, `Poisoned`: nothing was stored.
-    pub fn append_metadata(&mut self, said: &[(String, MetricMetadata)]) -> Result<(Lsn, usize), TsdbError> {
+    pub fn append_metadata(
+        &mut self,
+        families: &[(String, MetricMetadata)],
+    ) -> Result<(Lsn, usize), TsdbError> {
         self.ensure_writable()?;
         let mut new: BTreeMap<&str, MetricMetadata> = BTreeMap::new();
         {
             let known = self.view.metadata.read();
             let mut room = FAMILIES_MAX.saturating_sub(known.len());
-            for (name, m) in said.iter().filter(|(n, _)| !n.is_empty() && n.len() <= TEXT_MAX) {
+            for (name, m) in families.iter().filter(|(n, _)| !n.is_empty() && n.len() <= TEXT_MAX) {
                 let m = MetricMetadata { kind: m.kind, help: cut(&m.help), unit: cut(&m.unit) };
                 let is_new = !known.contains_key(name.as_str()) && !new.contains_key(name.as_str());
                 if known.get(name.as_str()) == Some(&m) {

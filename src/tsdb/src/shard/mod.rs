@@ -34,7 +34,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use koios_model::{Clock, ReplicaSlot};
+use koios_model::Clock;
 
 use crate::disk::{Disk, OsDisk};
 use crate::error::TsdbError;
@@ -131,14 +131,9 @@ impl Shard {
         self.wal.lsn()
     }
 
-    /// Replica slots that have series, ascending.
-    pub fn slots_present(&self) -> Vec<ReplicaSlot> {
-        self.view.slots_present()
-    }
-
     /// Oldest time that an append may have now; `i64::MIN` while there is no limit. The limit is half a block range
     /// before the newest sample, or the out-of-order window when that is longer.
-    pub fn append_floor(&self) -> i64 {
+    fn append_floor(&self) -> i64 {
         self.min_valid.max(self.refused_before).max(self.window_floor())
     }
 

@@ -6,7 +6,6 @@
 //! `SeriesTable`. It is removed with the next truncation that is newer than its sample.
 
 use super::Shard;
-use crate::head::series::PAGE;
 use crate::types::HeadValue;
 use crate::wal::histograms::{self, RawValue};
 use crate::wal::record::{NEWEST, encode_absolute};
@@ -35,13 +34,12 @@ impl Shard {
             return out;
         }
         let (mut floats, mut others) = (WalSampleColumns::default(), [Vec::new(), Vec::new()]);
-        for (cell, hot) in self.table.hot.iter().enumerate().filter(|(_, h)| h.id != 0 && h.last_t > i64::MIN)
-        {
-            let newest = self.table.pages[cell / PAGE].cell(cell).lock().last_time();
-            if newest.is_some_and(|t| t >= hot.last_t) {
+        for cell in self.table.cells() {
+            let hot = &self.table.hot[cell as usize];
+            if self.table.series(cell).last_time().unwrap_or(i64::MIN) >= hot.last_t {
                 continue;
             }
-            match self.table.histograms.get(&(cell as u32)).filter(|_| hot.is_histogram()) {
+            match self.table.histograms.get(&cell).filter(|_| hot.is_histogram()) {
                 Some(v) => {
                     let kind = usize::from(matches!(v, HeadValue::FloatHistogram(_)));
                     others[kind].push(RawValue { id: hot.id, t: hot.last_t, v: v.clone() });
@@ -68,9 +66,8 @@ impl Shard {
         let rule = self.rule();
         self.min_valid = self.min_valid.max(accept_from);
         self.knows_newest = true;
-        for (cell, _) in self.table.hot.iter().enumerate().filter(|(_, h)| h.id != 0) {
-            let mut series = self.table.pages[cell / PAGE].cell(cell).lock();
-            if let Err(e) = series.truncate(before, rule) {
+        for cell in self.table.cells() {
+            if let Err(e) = self.table.series(cell).truncate(before, rule) {
                 tracing::warn!(shard = self.opts.shard, err = %e, "a damaged chunk stays, although a block has its samples");
             }
         }
@@ -79,17 +76,10 @@ impl Shard {
     /// Restores one of them after the chunks of its series.
     pub(super) fn restore_newest(&mut self, id: u64, t: i64, v: &HeadValue) {
         let Some(cell) = self.table.cell_of(id) else { return };
-        let hot = &mut self.table.hot[cell as usize];
-        if t > hot.last_t {
+        if t > self.table.hot[cell as usize].last_t {
             self.knows_newest = true;
             self.max_time = self.max_time.max(t);
-            if let HeadValue::Float(v) = v {
-                hot.note_float(t, *v, 0);
-                self.table.histograms.remove(&cell);
-            } else {
-                hot.note_histogram(t);
-                self.table.histograms.insert(cell, v.clone());
-            }
+            self.table.set_newest(cell, t, v);
         }
     }
 }

@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Shard;
 use super::append::AppendBounds;
 use crate::head::out_of_order::BatchVisibility;
-use crate::head::series::PAGE;
 use crate::types::{HeadValue, RejectReason};
 use crate::wal::histograms::{self, RawValue};
 use crate::wal::record::{LATE, encode_absolute};
@@ -87,8 +86,7 @@ impl Shard {
         let (mut min, mut max, mut taken, mut chunks) = (i64::MAX, i64::MIN, 0, 0u64);
         let all = self.staged.late.len() as u64;
         for s in self.staged.late.drain(..) {
-            let cell = s.cell as usize;
-            let mut series = self.table.pages[cell / PAGE].cell(cell).lock();
+            let mut series = self.table.series(s.cell);
             let before = series.chunk_count() as u64;
             series.begin_batch(batch, oldest_reader);
             let is_float = matches!(s.v, HeadValue::Float(_));

@@ -24,14 +24,14 @@ use crate::disk::Disk;
 use crate::error::TsdbError;
 use crate::head::HeadView;
 use crate::head::out_of_order::BatchVisibility;
-use crate::head::series::PAGE;
 use crate::head::spill::ChunkSpill;
 use crate::options::ShardOptions;
 use crate::types::HeadValue;
 use crate::wal::Wal;
+use crate::wal::fields::BadRecord;
 use crate::wal::flipped_bit::corrected_record;
 use crate::wal::histograms::RawValue;
-use crate::wal::record::{self, BadRecord, SeriesRecord, Truncation};
+use crate::wal::record::{self, SeriesRecord, Truncation};
 use crate::wal::samples::{self, ZeroBaseValues};
 use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader, list, segment_path};
 use crate::wal::start_timestamps::StartColumn;
@@ -41,12 +41,8 @@ use crate::wal::{exemplars, histograms, tombstones};
 /// Result of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
-    /// Number of segments read.
-    pub segments: u64,
     /// Series restored from a checkpoint.
     pub checkpoint_series: u64,
-    /// Valid records.
-    pub records: u64,
     /// Series in memory after the replay.
     pub series: u64,
     /// Samples restored from segments, without those that the checkpoint already had.
@@ -57,14 +53,10 @@ pub struct ReplayReport {
     pub torn_bytes: u64,
     /// All other damaged and missing parts. If only the length of a record was damaged, nothing is lost.
     pub damaged: Vec<WalDamage>,
-    /// Samples of valid records that are lost because they are encoded relative to damaged ones before them.
-    pub lost_samples: u64,
     /// First and last time of samples that may be lost, milliseconds. `None` when nothing is.
     pub lost: Option<(i64, i64)>,
     /// Samples without a series, because its record was lost or is older than the checkpoint.
     pub unknown_samples: u64,
-    /// Exemplars without a series, for the same reasons.
-    pub unknown_exemplars: u64,
     /// Records of types that this version does not know. They are ignored.
     pub unknown_records: u64,
 }
@@ -223,13 +215,10 @@ impl WalReplay {
         });
     }
 
-    /// Restores an exemplar. One that the checkpoint already has is a repetition or too old.
+    /// Restores an exemplar, if its series is known. One that the checkpoint already has is a repetition or too old.
     fn exemplar(&mut self, id: u64, e: Exemplar) {
         let shard = &mut self.shard;
-        let Some(cell) = shard.table.cell_of(id) else {
-            self.report.unknown_exemplars += 1;
-            return;
-        };
+        let Some(cell) = shard.table.cell_of(id) else { return };
         let hot = &shard.table.hot[cell as usize];
         let index = shard.view.index.read();
         let mut ring = shard.view.exemplars.write();
@@ -259,7 +248,6 @@ impl WalReplay {
         let path = segment_path(dir, number);
         let name = segment_name(number);
         let bytes = fs::read(&path).map_err(TsdbError::io("read", &path))?;
-        self.report.segments += 1;
         self.floats.new_segment();
         self.starts.clear();
         let frames = match WalFrameReader::open(&bytes, SegmentKind::Log, number) {
@@ -279,39 +267,28 @@ impl WalReplay {
                 }
                 _ => None,
             };
-            match corrected
-                .as_ref()
-                .map_or(found, |(offset, payload)| SegmentItem::Mended { offset: *offset, payload })
-            {
-                SegmentItem::Record(payload) => {
-                    if let Err(BadRecord(what)) = self.log_record(payload, damaged) {
-                        damaged = true;
-                        self.damage(name.clone(), 0, payload.len(), what);
-                    }
-                }
+            let corrected =
+                corrected.as_ref().map(|(offset, payload)| SegmentItem::Mended { offset: *offset, payload });
+            let (offset, length, applied) = match corrected.unwrap_or(found) {
+                SegmentItem::Record(payload) => (0, payload.len(), self.log_record(payload, damaged)),
                 SegmentItem::Mended { offset, payload } => {
-                    self.record_damage(
-                        name.clone(),
-                        offset,
-                        4,
-                        "length or one bit of a record is wrong; it was corrected",
-                    );
+                    let what = "length or one bit of a record is wrong; it was corrected";
+                    self.record_damage(name.clone(), offset, 4, what);
                     mended = true;
-                    if let Err(BadRecord(what)) = self.log_record(payload, damaged) {
-                        damaged = true;
-                        self.damage(name.clone(), offset, payload.len(), what);
-                    }
+                    (offset, payload.len(), self.log_record(payload, damaged))
                 }
-                SegmentItem::Bad { offset, bytes: stretch, .. }
-                    if last && offset >= synced && offset + stretch == bytes.len() =>
+                SegmentItem::Bad { offset, bytes: length, .. }
+                    if last && offset >= synced && offset + length == bytes.len() =>
                 {
-                    self.report.torn_bytes += stretch as u64;
+                    self.report.torn_bytes += length as u64;
                     truncate_file(&path, offset as u64)?;
+                    continue;
                 }
-                SegmentItem::Bad { offset, bytes, what } => {
-                    damaged = true;
-                    self.damage(name.clone(), offset, bytes, what);
-                }
+                SegmentItem::Bad { offset, bytes, what } => (offset, bytes, Err(BadRecord(what))),
+            };
+            if let Err(BadRecord(what)) = applied {
+                damaged = true;
+                self.damage(name.clone(), offset, length, what);
             }
         }
         if bytes.len() < synced && !damaged {
@@ -327,7 +304,6 @@ impl WalReplay {
     /// Applies a record. `after_damage`: earlier records of the segment are lost, so values relative to them cannot
     /// be decoded.
     fn log_record(&mut self, payload: &[u8], after_damage: bool) -> Result<(), BadRecord> {
-        self.report.records += 1;
         let body = &payload[1..];
         let starts = std::mem::take(&mut self.starts);
         match payload[0] {
@@ -337,7 +313,6 @@ impl WalReplay {
                 let mut samples = Vec::new();
                 samples::decode(body, &mut ZeroBaseValues::default(), &mut samples)?;
                 samples.iter().for_each(|s| self.lost.lose((s.t, s.t)));
-                self.report.lost_samples += samples.len() as u64;
             }
             record::SAMPLES => {
                 let found = self.floats.add_record(body, &starts, &self.shard.table)?;
@@ -398,7 +373,7 @@ impl WalReplay {
             return self.sample(id, t, v);
         };
         let rule = shard.rule();
-        let mut state = shard.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
+        let mut state = shard.table.series(cell);
         let before = state.chunk_count() as u64;
         if state.insert_out_of_order(t, v, BatchVisibility::new(0, u64::MAX), rule) {
             self.chunks = self.chunks.wrapping_add((state.chunk_count() as u64).wrapping_sub(before));
@@ -430,7 +405,9 @@ impl WalReplay {
             shard.table.set_ref(s.id, cell);
             self.doubled = true;
         }
-        shard.table.register(&mut shard.view.index.write(), cell, s.slot, &s.labels);
+        let mut index = shard.view.index.write();
+        let pairs = Vec::from_iter(s.labels.iter().map(|(name, value)| index.intern(name, value)));
+        shard.table.register(&mut index, cell, s.slot, &pairs);
     }
 
     fn apply_floats(&mut self) {
@@ -461,27 +438,12 @@ impl WalReplay {
             self.report.unknown_samples += 1;
             return;
         };
-        let rule = shard.rule();
-        let hot = &mut shard.table.hot[cell as usize];
-        if t <= hot.last_t {
+        if t <= shard.table.hot[cell as usize].last_t {
             self.report.known_samples += 1;
             return;
         }
-        let was_histogram = hot.is_histogram();
-        let (plain, _) = v.split_start();
-        match plain {
-            // New values are not encoded relative to those in segments from before this start.
-            HeadValue::Float(v) => hot.note_float(t, *v, 0),
-            _ => hot.note_histogram(t),
-        }
-        if hot.is_histogram() {
-            shard.table.histograms.insert(cell, plain.clone());
-        } else if was_histogram {
-            shard.table.histograms.remove(&cell);
-        }
-        let mut state = shard.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
-        let opened = state.append_value(t, v, rule) as u64;
-        drop(state);
+        shard.table.set_newest(cell, t, v.split_start().0);
+        let opened = shard.table.series(cell).append_value(t, v, shard.rule()) as u64;
         self.chunks += opened;
         self.bounds = (self.bounds.0.min(t), self.bounds.1.max(t));
         self.report.samples += 1;

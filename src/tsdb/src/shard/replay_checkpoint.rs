@@ -11,9 +11,8 @@ use super::metadata::FAMILIES_MAX;
 use super::replay::{WalReplay, decode_absolute};
 use crate::error::TsdbError;
 use crate::head::closed_chunk::MappedFile;
-use crate::head::series::PAGE;
-use crate::types::HeadValue;
-use crate::wal::record::{self, BadRecord};
+use crate::wal::fields::BadRecord;
+use crate::wal::record;
 use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader, checkpoint_path};
 use crate::wal::{exemplars, metadata};
 
@@ -35,26 +34,22 @@ impl WalReplay {
         };
         let (mut bad, mut end, mut restoring) = (false, None, CheckpointRestore::new(bytes.clone()));
         for found in frames {
-            match found {
-                SegmentItem::Record(payload) => match self.checkpoint_record(payload, &bytes, &mut restoring)
-                {
-                    Ok(e) => end = end.or(e),
-                    Err(BadRecord(what)) => {
-                        bad = true;
-                        self.damage(name.clone(), 0, payload.len(), what);
-                    }
-                },
+            let (offset, length, restored) = match found {
+                SegmentItem::Record(payload) => {
+                    (0, payload.len(), self.checkpoint_record(payload, &bytes, &mut restoring))
+                }
                 SegmentItem::Mended { offset, payload } => {
                     bad = true;
                     self.record_damage(name.clone(), offset, 4, "length of a record is wrong; it was read");
-                    match self.checkpoint_record(payload, &bytes, &mut restoring) {
-                        Ok(e) => end = end.or(e),
-                        Err(BadRecord(what)) => self.damage(name.clone(), offset, payload.len(), what),
-                    }
+                    (offset, payload.len(), self.checkpoint_record(payload, &bytes, &mut restoring))
                 }
-                SegmentItem::Bad { offset, bytes, what } => {
+                SegmentItem::Bad { offset, bytes, what } => (offset, bytes, Err(BadRecord(what))),
+            };
+            match restored {
+                Ok(series) => end = end.or(series),
+                Err(BadRecord(what)) => {
                     bad = true;
-                    self.damage(name.clone(), offset, bytes, what);
+                    self.damage(name.clone(), offset, length, what);
                 }
             }
         }
@@ -76,7 +71,6 @@ impl WalReplay {
         file: &Bytes,
         restoring: &mut CheckpointRestore,
     ) -> Result<Option<u64>, BadRecord> {
-        self.report.records += 1;
         let body = &payload[1..];
         match payload[0] {
             record::HEAD => {
@@ -124,27 +118,21 @@ impl WalReplay {
     fn restore_chunks(&mut self, record: record::ChunksRecord, file: &MappedFile) -> Result<(), BadRecord> {
         let cell = self.shard.table.cell_of(record.id).ok_or(BadRecord("chunks of an unknown series"))?;
         let rule = self.shard.rule();
-        let mut state = self.shard.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
+        let mut state = self.shard.table.series(cell);
         if state.chunk_count() > 0 {
             return Err(BadRecord("chunks of a series stand twice"));
         }
         let file = Some(file).filter(|_| self.shard.spill.is_on());
         let restored = state.restore(record.chunks, record.next_at, rule, file);
         restored.map_err(|_| BadRecord("chunk does not decode"))?;
-        let hot = &mut self.shard.table.hot[cell as usize];
-        if let Some((first, (t, v))) = state.first_time().zip(state.last()) {
-            match v {
-                HeadValue::Float(v) => hot.note_float(t, v, 0),
-                v => {
-                    hot.note_histogram(t);
-                    self.shard.table.histograms.insert(cell, v);
-                }
-            }
-            self.bounds = (self.bounds.0.min(first), self.bounds.1.max(t));
-        }
         self.chunks += state.chunk_count() as u64;
         self.report.checkpoint_series += 1;
+        let ends = state.first_time().zip(state.last());
         drop(state);
+        if let Some((first, (t, v))) = ends {
+            self.shard.table.set_newest(cell, t, &v);
+            self.bounds = (self.bounds.0.min(first), self.bounds.1.max(t));
+        }
         self.closes(cell);
         Ok(())
     }
@@ -152,7 +140,7 @@ impl WalReplay {
     fn restore_late(&mut self, record: record::ChunksRecord) -> Result<(), BadRecord> {
         let cell = self.shard.table.cell_of(record.id).ok_or(BadRecord("chunks of an unknown series"))?;
         let rule = self.shard.rule();
-        let mut state = self.shard.table.pages[cell as usize / PAGE].cell(cell as usize).lock();
+        let mut state = self.shard.table.series(cell);
         if state.last_time().is_none() || record.chunks.is_empty() {
             return Err(BadRecord("late chunks of a series without others"));
         }

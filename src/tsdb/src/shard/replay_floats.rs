@@ -10,8 +10,8 @@ use hashbrown::HashMap;
 
 use super::series_table::SeriesTable;
 use super::wal_damage::Times;
-use crate::head::series::{ChunkRule, PAGE};
-use crate::wal::record::BadRecord;
+use crate::head::series::ChunkRule;
+use crate::wal::fields::BadRecord;
 use crate::wal::samples::{self, BaseValues, RawSample};
 use crate::wal::start_timestamps::StartColumn;
 
@@ -200,25 +200,22 @@ fn apply_run(
     rule: ChunkRule,
     applied: &mut ApplyReport,
 ) {
-    let hot = &mut table.hot[cell as usize];
-    let was_histogram = hot.is_histogram();
-    let mut state = table.pages[cell as usize / PAGE].cell(cell as usize).lock();
-    let (mut taken, mut chunks) = (0, 0);
+    let (mut state, mut chunks, mut newest) = (table.series(cell), 0, None);
+    let mut last_t = table.hot[cell as usize].last_t;
     for ((t, v), start) in samples {
-        if t <= hot.last_t {
+        if t <= last_t {
             applied.known += 1;
             continue;
         }
-        // New values are not encoded relative to those in segments from before this start.
-        hot.note_float(t, v, 0);
+        (last_t, newest) = (t, Some(v));
         chunks += state.append(t, v, start, rule);
         widen(&mut applied.bounds, t);
-        taken += 1;
+        applied.samples += 1;
     }
-    if was_histogram && taken > 0 {
-        table.histograms.remove(&cell);
+    drop(state);
+    if let Some(v) = newest {
+        table.set_newest(cell, last_t, &v.into());
     }
-    applied.samples += taken;
     applied.chunks += chunks as u64;
     if chunks > 0 {
         applied.closed.push(cell);

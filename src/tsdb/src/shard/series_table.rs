@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use hashbrown::{HashMap, HashTable};
 use koios_model::{Labels, ReplicaSlot};
+use parking_lot::MutexGuard;
 
 use super::head_gc::LabelPairSet;
 use crate::head::HeadView;
 use crate::head::index::{HeadIndex, PairId};
-use crate::head::series::{PAGE, SeriesPage};
+use crate::head::series::{PAGE, SeriesPage, SeriesState};
 use crate::series_limit::{CountedSeries, SeriesLimit};
 use crate::types::HeadValue;
 
@@ -100,6 +101,32 @@ impl SeriesTable {
         self.by_labels.len()
     }
 
+    /// Locks the samples in a cell.
+    #[inline]
+    pub(super) fn series(&self, cell: u32) -> MutexGuard<'_, SeriesState> {
+        self.pages[cell as usize / PAGE].cell(cell as usize).lock()
+    }
+
+    /// The cells that are in use.
+    pub(super) fn cells(&self) -> impl Iterator<Item = u32> {
+        (0..).zip(&self.hot).filter(|(_, hot)| hot.id != 0).map(|(cell, _)| cell)
+    }
+
+    /// Sets the newest sample of a cell to one that is in no current segment, so that no value is encoded relative to
+    /// it.
+    pub(super) fn set_newest(&mut self, cell: u32, t: i64, v: &HeadValue) {
+        let hot = &mut self.hot[cell as usize];
+        if let HeadValue::Float(v) = v {
+            if hot.is_histogram() {
+                self.histograms.remove(&cell);
+            }
+            hot.note_float(t, *v, 0);
+        } else {
+            hot.note_histogram(t);
+            self.histograms.insert(cell, v.clone());
+        }
+    }
+
     /// The cell of a reference.
     #[inline]
     pub(super) fn cell_of(&self, id: u64) -> Option<u32> {
@@ -159,7 +186,7 @@ impl SeriesTable {
         self.allocate(id, hash)
     }
 
-    /// Takes a free cell for a new series. The memory for its samples exists after `grow_pages`.
+    /// Takes a free cell for a new series. The memory for its samples exists after `register`.
     pub(super) fn allocate(&mut self, id: u64, hash: u64) -> u32 {
         let hot = SeriesAppendState { id, hash, ..FREE };
         let cell = match self.free.pop() {
@@ -192,35 +219,15 @@ impl SeriesTable {
         self.free.push(cell);
     }
 
-    /// Allocates the missing pages for all cells in use, here and in the index.
-    pub(super) fn grow_pages(&mut self, index: &mut HeadIndex) {
+    /// Adds a series with its label pairs to the index, and prepares the memory for its samples.
+    pub(super) fn register(&mut self, index: &mut HeadIndex, cell: u32, slot: ReplicaSlot, pairs: &[PairId]) {
         while self.pages.len() * PAGE < self.hot.len() {
             let page = Arc::new(SeriesPage::new());
             self.pages.push(page.clone());
             index.pages.push(page);
         }
-    }
-
-    /// Adds a series to the index and sets its position in the cell.
-    pub(super) fn register(&mut self, index: &mut HeadIndex, cell: u32, slot: ReplicaSlot, labels: &Labels) {
-        self.grow_pages(index);
+        self.series(cell).reset(self.hot[cell as usize].id);
         let hot = &mut self.hot[cell as usize];
-        self.pages[cell as usize / PAGE].cell(cell as usize).lock().reset(hot.id);
-        hot.ordinal = index.add(hot.id, cell, slot, labels);
-        index.series[hot.ordinal as usize].hash = hot.hash ^ spread(slot);
-    }
-
-    /// Like `register`, with labels that are interned already.
-    pub(super) fn register_pairs(
-        &mut self,
-        index: &mut HeadIndex,
-        cell: u32,
-        slot: ReplicaSlot,
-        pairs: &[PairId],
-    ) {
-        self.grow_pages(index);
-        let hot = &mut self.hot[cell as usize];
-        self.pages[cell as usize / PAGE].cell(cell as usize).lock().reset(hot.id);
         hot.ordinal = index.add_interned(hot.id, cell, slot, pairs);
         index.series[hot.ordinal as usize].hash = hot.hash ^ spread(slot);
     }
@@ -238,15 +245,8 @@ impl SeriesTable {
     pub(super) fn remove(&mut self, view: &HeadView, dead: &[u32], pairs: &mut LabelPairSet) {
         let mut index = view.index.write();
         for &cell in dead {
-            let empty = {
-                let mut series = self.pages[cell as usize / PAGE].cell(cell as usize).lock();
-                let empty = series.chunk_count() == 0;
-                if empty {
-                    series.reset(0);
-                }
-                empty
-            };
-            if empty {
+            if self.series(cell).chunk_count() == 0 {
+                self.series(cell).reset(0);
                 let buried = index.remove_series(self.hot[cell as usize].ordinal);
                 buried.iter().for_each(|&p| pairs.add(p));
                 self.release(cell);

@@ -3,43 +3,33 @@
 //! This happens after a batch became readable, and no series is locked during the write, so no reader waits for the
 //! disk. Only the shard changes chunks, so the chunks are the same when they are replaced as when they were copied.
 
-use std::sync::Arc;
-
 use super::Shard;
-use crate::head::series::{PAGE, SeriesPage};
-use crate::head::spill::ChunkSpill;
 
 /// Series whose chunks are written together.
 pub(super) const PIECE: usize = 1024;
 
 impl Shard {
-    /// Moves the closed chunks of these cells to disk.
+    /// Moves the closed chunks of these cells to disk. Empties `cells`.
     pub(super) fn spill_cells(&mut self, cells: &mut Vec<u32>) {
-        spill(&mut self.spill, &self.table.pages, cells);
-    }
-}
-
-/// See `Shard::spill_cells`. Empties `cells`.
-fn spill(to: &mut ChunkSpill, pages: &[Arc<SeriesPage>], cells: &mut Vec<u32>) {
-    if !to.is_on() {
-        return cells.clear();
-    }
-    cells.sort_unstable();
-    cells.dedup();
-    let cell = |c: &u32| pages[*c as usize / PAGE].cell(*c as usize);
-    let mut bytes = Vec::new();
-    for piece in cells.chunks(PIECE) {
-        bytes.clear();
-        piece.iter().for_each(|c| cell(c).lock().copy_unspilled(&mut bytes));
-        if bytes.is_empty() {
-            continue;
+        if !self.spill.is_on() {
+            return cells.clear();
         }
-        let Some(mut there) = to.write(&bytes) else { break };
-        let end = there.at as usize + bytes.len();
-        piece.iter().for_each(|c| cell(c).lock().replace_with_spilled(&mut there));
-        assert!(there.at as usize == end, "BUG: chunks changed while they were spilled");
+        cells.sort_unstable();
+        cells.dedup();
+        let mut bytes = Vec::new();
+        for piece in cells.chunks(PIECE) {
+            bytes.clear();
+            piece.iter().for_each(|c| self.table.series(*c).copy_unspilled(&mut bytes));
+            if bytes.is_empty() {
+                continue;
+            }
+            let Some(mut there) = self.spill.write(&bytes) else { break };
+            let end = there.at as usize + bytes.len();
+            piece.iter().for_each(|c| self.table.series(*c).replace_with_spilled(&mut there));
+            assert!(there.at as usize == end, "BUG: chunks changed while they were spilled");
+        }
+        cells.clear();
     }
-    cells.clear();
 }
 
 #[cfg(test)]

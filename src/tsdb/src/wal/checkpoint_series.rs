@@ -10,10 +10,11 @@
 //!
 //! Invariant: decoding never allocates more than a small multiple of the record's length.
 
-use koios_chunk::varint::{get_uvarint, put_uvarint};
+use koios_chunk::varint::put_uvarint;
 use koios_model::ReplicaSlot;
 
-use super::record::{BadRecord, OWNER, PAIRS, take};
+use super::fields::{BadRecord, Fields, put_text};
+use super::record::{OWNER, PAIRS};
 
 /// Writes a record of type 21.
 pub(crate) fn encode_pairs<'a>(
@@ -24,29 +25,17 @@ pub(crate) fn encode_pairs<'a>(
     out.push(PAIRS);
     put_uvarint(out, first);
     put_uvarint(out, pairs.len() as u64);
-    for text in pairs.flat_map(|(n, v)| [n, v]) {
-        put_uvarint(out, text.len() as u64);
-        out.extend_from_slice(text.as_bytes());
-    }
+    pairs.flat_map(|(n, v)| [n, v]).for_each(|text| put_text(out, text));
 }
 
 /// Number of the first pair, and the pairs.
 pub(crate) type NumberedPairs<'a> = (u64, Vec<(&'a str, &'a str)>);
 
 /// Decodes a record of type 21 after its type byte. Returns the first number and the pairs in order.
-pub(crate) fn decode_pairs(mut rest: &[u8]) -> Result<NumberedPairs<'_>, BadRecord> {
-    let short = BadRecord("label pairs are cut short");
-    let input = &mut rest;
-    let (first, n) = get_uvarint(input).zip(get_uvarint(input)).ok_or(short)?;
-    let mut pairs = Vec::new();
-    for _ in 0..n {
-        let mut text = || {
-            let len = get_uvarint(input).and_then(|n| usize::try_from(n).ok()).ok_or(short)?;
-            std::str::from_utf8(take(input, len)?).map_err(|_| BadRecord("label text is not UTF-8"))
-        };
-        pairs.push((text()?, text()?));
-    }
-    if input.is_empty() { Ok((first, pairs)) } else { Err(BadRecord("label pairs have bytes left over")) }
+pub(crate) fn decode_pairs(body: &[u8]) -> Result<NumberedPairs<'_>, BadRecord> {
+    let mut fields = Fields::new(body, "label pairs are cut short");
+    let pairs = (fields.uvarint()?, fields.list(|f| Ok((f.label_text()?, f.label_text()?)))?);
+    fields.end(pairs, "label pairs have bytes left over")
 }
 
 /// A series with its label pair numbers.
@@ -74,24 +63,18 @@ pub(crate) fn encode_checkpoint_series(
     pairs.for_each(|p| put_uvarint(out, p));
 }
 
-/// Decodes a record of type 22 after its type byte into `owner`.
-pub(crate) fn decode_series(mut rest: &[u8], owner: &mut CheckpointSeriesRecord) -> Result<(), BadRecord> {
-    let short = BadRecord("series of a checkpoint is cut short");
-    let input = &mut rest;
-    owner.id = get_uvarint(input).ok_or(short)?;
-    owner.slot = ReplicaSlot(take(input, 1)?[0]);
-    owner.hash = u64::from_le_bytes(*take(input, 8)?.first_chunk::<8>().ok_or(short)?);
-    owner.pairs.clear();
-    for _ in 0..get_uvarint(input).ok_or(short)? {
-        owner.pairs.push(get_uvarint(input).ok_or(short)?);
-    }
-    if input.is_empty() { Ok(()) } else { Err(BadRecord("series of a checkpoint has bytes left over")) }
+/// Decodes a record of type 22 after its type byte.
+pub(crate) fn decode_series(body: &[u8]) -> Result<CheckpointSeriesRecord, BadRecord> {
+    let mut fields = Fields::new(body, "series of a checkpoint is cut short");
+    let (id, slot, hash) = (fields.uvarint()?, ReplicaSlot(fields.byte()?), fields.fixed()?);
+    let series = CheckpointSeriesRecord { id, slot, hash, pairs: fields.list(Fields::uvarint)? };
+    fields.end(series, "series of a checkpoint has bytes left over")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::wal::fields::tests::assert_cuts_fail;
 
     #[test]
     fn golden_and_round_trip() {
@@ -100,28 +83,13 @@ mod tests {
         encode_pairs(&mut out, 300, pairs.into_iter());
         assert_eq!(out, [21, 0xac, 2, 2, 1, b'a', 1, b'x', 2, b'b', b'c', 2, 0xc3, 0xa9]);
         assert_eq!(decode_pairs(&out[1..]).unwrap(), (300, pairs.to_vec()));
-        for cut in 1..out.len() {
-            assert!(decode_pairs(&out[1..cut]).is_err(), "cut at {cut}");
-        }
+        assert_cuts_fail(&out, decode_pairs);
         out.clear();
         encode_checkpoint_series(&mut out, 7, ReplicaSlot(1), 0x0102, [300, 1].into_iter());
         assert_eq!(out, [22, 7, 1, 2, 1, 0, 0, 0, 0, 0, 0, 2, 0xac, 2, 1]);
-        let mut back = CheckpointSeriesRecord { id: 0, slot: ReplicaSlot(0), hash: 0, pairs: vec![9] };
-        decode_series(&out[1..], &mut back).unwrap();
-        assert_eq!(
-            back,
-            CheckpointSeriesRecord { id: 7, slot: ReplicaSlot(1), hash: 0x0102, pairs: vec![300, 1] }
-        );
-        for cut in 1..out.len() {
-            assert!(decode_series(&out[1..cut], &mut back).is_err(), "cut at {cut}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
-            let _ = decode_pairs(&bytes);
-            let _ = decode_series(&bytes, &mut CheckpointSeriesRecord { id: 0, slot: ReplicaSlot(0), hash: 0, pairs: Vec::new() });
-        }
+        let series =
+            CheckpointSeriesRecord { id: 7, slot: ReplicaSlot(1), hash: 0x0102, pairs: vec![300, 1] };
+        assert_eq!(decode_series(&out[1..]), Ok(series));
+        assert_cuts_fail(&out, decode_series);
     }
 }

@@ -8,14 +8,13 @@
 //!
 //! Invariant: decoding never allocates more than a small multiple of the record's length.
 
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
+use koios_chunk::varint::{put_uvarint, put_varint};
 use koios_model::{Exemplar, Labels, ReplicaSlot};
 
-use super::record::{
-    BadRecord, EXEMPLARS, OWNED_EXEMPLARS, SERIES, SeriesRecord, decode_series, encode_series, take,
-};
+use super::fields::{BadRecord, Fields, put_text};
+use super::record::{EXEMPLARS, OWNED_EXEMPLARS, SERIES, SeriesRecord, decode_series, encode_series};
 
-const SHORT: BadRecord = BadRecord("exemplar record is cut short");
+const SHORT: &str = "exemplar record is cut short";
 
 /// Writes a record of type 6.
 pub(crate) fn encode<'a>(out: &mut Vec<u8>, exemplars: impl ExactSizeIterator<Item = (u64, &'a Exemplar)>) {
@@ -28,40 +27,22 @@ pub(crate) fn encode<'a>(out: &mut Vec<u8>, exemplars: impl ExactSizeIterator<It
         (id, t) = (own, e.t);
         out.extend_from_slice(&e.v.to_bits().to_le_bytes());
         put_uvarint(out, e.labels.len() as u64);
-        for text in e.labels.iter().flat_map(|(n, v)| [n, v]) {
-            put_uvarint(out, text.len() as u64);
-            out.extend_from_slice(text.as_bytes());
-        }
+        e.labels.iter().flat_map(|(n, v)| [n, v]).for_each(|text| put_text(out, text));
     }
 }
 
 /// Decodes a record of type 6 after its type byte.
-pub(crate) fn decode(mut rest: &[u8]) -> Result<Vec<(u64, Exemplar)>, BadRecord> {
-    let input = &mut rest;
-    let (mut id, mut t) = (0u64, 0i64);
-    let mut out = Vec::new();
-    let mut pairs: Vec<(&str, &str)> = Vec::new();
-    for _ in 0..get_uvarint(input).ok_or(SHORT)? {
-        id = id.wrapping_add(get_varint(input).ok_or(SHORT)? as u64);
-        t = t.wrapping_add(get_varint(input).ok_or(SHORT)?);
-        let bits = take(input, 8)?.first_chunk::<8>().ok_or(SHORT)?;
-        let v = f64::from_bits(u64::from_le_bytes(*bits));
-        pairs.clear();
-        for _ in 0..get_uvarint(input).ok_or(SHORT)? {
-            let (name, value) = (get_text(input)?, get_text(input)?);
-            if value.is_empty() || pairs.last().is_some_and(|(last, _)| *last >= name) {
-                return Err(BadRecord("labels of an exemplar are not sorted or have an empty value"));
-            }
-            pairs.push((name, value));
+pub(crate) fn decode(body: &[u8]) -> Result<Vec<(u64, Exemplar)>, BadRecord> {
+    let (mut fields, mut id, mut t) = (Fields::new(body, SHORT), 0u64, 0i64);
+    let exemplars = fields.list(|f| {
+        (id, t) = (id.wrapping_add_signed(f.varint()?), t.wrapping_add(f.varint()?));
+        let (v, pairs) = (f.float()?, f.list(|f| Ok((f.label_text()?, f.label_text()?)))?);
+        if pairs.iter().any(|(_, value)| value.is_empty()) || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(BadRecord("labels of an exemplar are not sorted or have an empty value"));
         }
-        out.push((id, Exemplar { labels: Labels::from_sorted(pairs.iter().copied()), t, v }));
-    }
-    if input.is_empty() { Ok(out) } else { Err(BadRecord("exemplar record has bytes left over")) }
-}
-
-fn get_text<'a>(input: &mut &'a [u8]) -> Result<&'a str, BadRecord> {
-    let len = get_uvarint(input).and_then(|n| usize::try_from(n).ok()).ok_or(SHORT)?;
-    std::str::from_utf8(take(input, len)?).map_err(|_| BadRecord("label text is not UTF-8"))
+        Ok((id, Exemplar { labels: Labels::from_sorted(pairs), t, v }))
+    })?;
+    fields.end(exemplars, "exemplar record has bytes left over")
 }
 
 /// Writes a record of type 20. `series` must be sorted by reference.
@@ -82,23 +63,17 @@ pub(crate) fn encode_owned(
 pub(crate) type OwnedExemplars = (Vec<SeriesRecord>, Vec<(u64, Exemplar)>);
 
 /// Decodes a record of type 20 after its type byte.
-pub(crate) fn decode_owned(mut rest: &[u8]) -> Result<OwnedExemplars, BadRecord> {
-    let input = &mut rest;
-    let len = get_uvarint(input).and_then(|n| usize::try_from(n).ok()).ok_or(SHORT)?;
-    let series = match take(input, len)?.split_first() {
-        Some((&SERIES, body)) => decode_series(body)?,
-        _ => return Err(BadRecord("exemplars without the names of their series")),
-    };
-    match input.split_first() {
-        Some((&EXEMPLARS, body)) => Ok((series, decode(body)?)),
-        _ => Err(SHORT),
-    }
+pub(crate) fn decode_owned(body: &[u8]) -> Result<OwnedExemplars, BadRecord> {
+    let mut fields = Fields::new(body, SHORT);
+    let series = fields.bytes()?.strip_prefix(&[SERIES]);
+    let series = decode_series(series.ok_or(BadRecord("exemplars without the names of their series"))?)?;
+    Ok((series, decode(fields.rest.strip_prefix(&[EXEMPLARS]).ok_or(BadRecord(SHORT))?)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::wal::fields::tests::assert_cuts_fail;
 
     fn exemplar(t: i64, v: f64) -> Exemplar {
         Exemplar { labels: Labels::from_pairs([("id", "é")]), t, v }
@@ -116,9 +91,7 @@ mod tests {
         want.push(0);
         assert_eq!(out, want);
         assert_eq!(decode(&out[1..]).unwrap(), [(300, a.clone()), (7, b.clone())]);
-        for cut in 1..out.len() {
-            assert!(decode(&out[1..cut]).is_err(), "cut at {cut}");
-        }
+        assert_cuts_fail(&out, decode);
 
         let labels = Labels::from_pairs([("a", "x")]);
         let mut owned = Vec::new();
@@ -128,16 +101,6 @@ mod tests {
         let (series, exemplars) = decode_owned(&owned[1..]).unwrap();
         assert_eq!(series, [SeriesRecord { id: 300, slot: ReplicaSlot(1), labels }]);
         assert_eq!(exemplars, [(300, a)]);
-        for cut in 1..owned.len() {
-            assert!(decode_owned(&owned[1..cut]).is_err(), "cut at {cut}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _ = decode(&bytes);
-            let _ = decode_owned(&bytes);
-        }
+        assert_cuts_fail(&owned, decode_owned);
     }
 }

@@ -15,14 +15,14 @@
 use std::sync::Arc;
 
 use koios_chunk::IntHistogram;
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
-use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram};
+use koios_chunk::varint::{put_uvarint, put_varint};
+use koios_model::histogram::{BucketSpan, CUSTOM_SCHEMA, CounterReset, FloatHistogram};
 
-use super::record::{BadRecord, FLOAT_HISTOGRAMS, HISTOGRAMS, take};
+use super::fields::{BadRecord, Fields};
+use super::record::{FLOAT_HISTOGRAMS, HISTOGRAMS};
 use crate::types::HeadValue;
 
 const STALE: u8 = 4;
-const SHORT: BadRecord = BadRecord("histogram record is cut short");
 
 /// A sample of any kind with its series reference and time.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,24 +30,6 @@ pub(crate) struct RawValue {
     pub(crate) id: u64,
     pub(crate) t: i64,
     pub(crate) v: HeadValue,
-}
-
-fn hint_bits(reset_hint: CounterReset) -> u8 {
-    match reset_hint {
-        CounterReset::Unknown => 0,
-        CounterReset::Reset => 1,
-        CounterReset::NotReset => 2,
-        CounterReset::Gauge => 3,
-    }
-}
-
-fn hint_of(bits: u8) -> CounterReset {
-    match bits & 3 {
-        1 => CounterReset::Reset,
-        2 => CounterReset::NotReset,
-        3 => CounterReset::Gauge,
-        _ => CounterReset::Unknown,
-    }
 }
 
 /// Writes one record. All samples must be of one kind.
@@ -91,7 +73,7 @@ fn put_int(out: &mut Vec<u8>, h: &IntHistogram) {
     if h.is_stale() {
         return out.push(STALE);
     }
-    out.push(hint_bits(h.reset_hint));
+    out.push(h.reset_hint as u8);
     put_varint(out, i64::from(h.schema));
     put_f64(out, h.zero_threshold);
     put_uvarint(out, h.count);
@@ -108,7 +90,7 @@ fn put_float(out: &mut Vec<u8>, h: &FloatHistogram) {
     if h.is_stale() {
         return out.push(STALE);
     }
-    out.push(hint_bits(h.reset_hint));
+    out.push(h.reset_hint as u8);
     put_varint(out, i64::from(h.schema));
     for v in [h.zero_threshold, h.count, h.zero_count, h.sum] {
         put_f64(out, v);
@@ -121,122 +103,83 @@ fn put_float(out: &mut Vec<u8>, h: &FloatHistogram) {
 }
 
 /// Decodes a record of type `kind` after its type byte.
-pub(crate) fn decode(kind: u8, mut rest: &[u8]) -> Result<Vec<RawValue>, BadRecord> {
-    let input = &mut rest;
-    let (mut id, mut t) = (0u64, 0i64);
-    let mut out = Vec::new();
-    for _ in 0..get_uvarint(input).ok_or(SHORT)? {
-        id = id.wrapping_add(get_varint(input).ok_or(SHORT)? as u64);
-        t = t.wrapping_add(get_varint(input).ok_or(SHORT)?);
+pub(crate) fn decode(kind: u8, body: &[u8]) -> Result<Vec<RawValue>, BadRecord> {
+    let (mut fields, mut id, mut t) = (Fields::new(body, "histogram record is cut short"), 0u64, 0i64);
+    let samples = fields.list(|f| {
+        (id, t) = (id.wrapping_add_signed(f.varint()?), t.wrapping_add(f.varint()?));
         let v = if kind == FLOAT_HISTOGRAMS {
-            HeadValue::FloatHistogram(Arc::new(get_float(input)?))
+            HeadValue::FloatHistogram(Arc::new(get_float(f)?))
         } else {
-            HeadValue::Histogram(Arc::new(get_int(input)?))
+            HeadValue::Histogram(Arc::new(get_int(f)?))
         };
-        if !v.is_valid() {
-            return Err(BadRecord("histogram is inconsistent"));
-        }
-        out.push(RawValue { id, t, v });
-    }
-    if input.is_empty() { Ok(out) } else { Err(BadRecord("histogram record has bytes left over")) }
+        Ok(RawValue { id, t, v: checked(v)? })
+    })?;
+    fields.end(samples, "histogram record has bytes left over")
 }
 
-fn get_f64(input: &mut &[u8]) -> Result<f64, BadRecord> {
-    let bytes = take(input, 8)?.first_chunk::<8>().ok_or(SHORT)?;
-    Ok(f64::from_bits(u64::from_le_bytes(*bytes)))
+/// The histogram, if its spans match its buckets.
+pub(crate) fn checked(v: HeadValue) -> Result<HeadValue, BadRecord> {
+    if v.is_valid() { Ok(v) } else { Err(BadRecord("histogram is inconsistent")) }
 }
 
-/// Decodes spans and counts their buckets. Each bucket takes at least a byte, so more buckets than remaining bytes
-/// are an error.
-fn get_spans(input: &mut &[u8]) -> Result<(Vec<BucketSpan>, usize), BadRecord> {
+/// Decodes the spans and the buckets of one side. Each bucket takes at least a byte, so more buckets than remaining
+/// bytes are an error.
+fn get_side<'a, T>(
+    fields: &mut Fields<'a>,
+    bucket: fn(&mut Fields<'a>) -> Result<T, BadRecord>,
+) -> Result<(Vec<BucketSpan>, Vec<T>), BadRecord> {
     let bad = |_| BadRecord("span does not fit 32 bits");
-    let (mut spans, mut buckets) = (Vec::new(), 0u64);
-    for _ in 0..get_uvarint(input).ok_or(SHORT)? {
-        let offset = i32::try_from(get_varint(input).ok_or(SHORT)?).map_err(bad)?;
-        let length = u32::try_from(get_uvarint(input).ok_or(SHORT)?).map_err(bad)?;
-        buckets += u64::from(length);
-        spans.push(BucketSpan { offset, length });
+    let spans = fields.list(|f| {
+        let offset = i32::try_from(f.varint()?).map_err(bad)?;
+        Ok(BucketSpan { offset, length: u32::try_from(f.uvarint()?).map_err(bad)? })
+    })?;
+    let buckets: u64 = spans.iter().map(|span| u64::from(span.length)).sum();
+    if buckets > fields.rest.len() as u64 {
+        return Err(BadRecord("spans name more buckets than the record has"));
     }
-    let buckets = usize::try_from(buckets).ok().filter(|n| *n <= input.len());
-    Ok((spans, buckets.ok_or(BadRecord("spans name more buckets than the record has"))?))
+    Ok((spans, (0..buckets).map(|_| bucket(fields)).collect::<Result<_, _>>()?))
 }
 
-fn get_schema(input: &mut &[u8]) -> Result<i32, BadRecord> {
-    i32::try_from(get_varint(input).ok_or(SHORT)?).map_err(|_| BadRecord("schema does not fit 32 bits"))
+pub(crate) fn get_schema(fields: &mut Fields<'_>) -> Result<i32, BadRecord> {
+    i32::try_from(fields.varint()?).map_err(|_| BadRecord("schema does not fit 32 bits"))
 }
 
-fn get_bounds(input: &mut &[u8], schema: i32) -> Result<Arc<[f64]>, BadRecord> {
-    if schema != CUSTOM_SCHEMA {
-        return Ok(Arc::default());
-    }
-    let n = get_uvarint(input).ok_or(SHORT)?;
-    (0..n).map(|_| get_f64(input)).collect()
+fn get_bounds(fields: &mut Fields<'_>, schema: i32) -> Result<Arc<[f64]>, BadRecord> {
+    Ok(if schema == CUSTOM_SCHEMA { fields.list(Fields::float)?.into() } else { Arc::default() })
 }
 
-fn get_int(input: &mut &[u8]) -> Result<IntHistogram, BadRecord> {
-    let flags = take(input, 1)?[0];
+fn get_int(f: &mut Fields<'_>) -> Result<IntHistogram, BadRecord> {
+    let flags = f.byte()?;
     if flags & STALE != 0 {
         return Ok(IntHistogram::stale());
     }
-    let schema = get_schema(input)?;
-    let zero_threshold = get_f64(input)?;
-    let (count, zero_count) = get_uvarint(input).zip(get_uvarint(input)).ok_or(SHORT)?;
-    let sum = get_f64(input)?;
-    let mut side = || -> Result<_, BadRecord> {
-        let (spans, n) = get_spans(input)?;
-        let buckets = (0..n).map(|_| get_varint(input).ok_or(SHORT)).collect::<Result<Vec<_>, _>>()?;
-        Ok((spans, buckets))
-    };
-    let ((positive_spans, positive), (negative_spans, negative)) = (side()?, side()?);
-    let custom_values = get_bounds(input, schema)?;
-    Ok(IntHistogram {
-        reset_hint: hint_of(flags),
-        schema,
-        zero_threshold,
-        zero_count,
-        count,
-        sum,
-        positive_spans,
-        positive,
-        negative_spans,
-        negative,
-        custom_values,
-    })
+    let reset_hint = CounterReset::from_number((flags & 3).into());
+    let mut h = IntHistogram { reset_hint, schema: get_schema(f)?, ..IntHistogram::default() };
+    (h.zero_threshold, h.count, h.zero_count, h.sum) = (f.float()?, f.uvarint()?, f.uvarint()?, f.float()?);
+    (h.positive_spans, h.positive) = get_side(f, Fields::varint)?;
+    (h.negative_spans, h.negative) = get_side(f, Fields::varint)?;
+    h.custom_values = get_bounds(f, h.schema)?;
+    Ok(h)
 }
 
-fn get_float(input: &mut &[u8]) -> Result<FloatHistogram, BadRecord> {
-    let flags = take(input, 1)?[0];
+fn get_float(f: &mut Fields<'_>) -> Result<FloatHistogram, BadRecord> {
+    let flags = f.byte()?;
     if flags & STALE != 0 {
         return Ok(FloatHistogram { sum: koios_model::stale_nan(), ..FloatHistogram::default() });
     }
-    let schema = get_schema(input)?;
-    let [zero_threshold, count, zero_count, sum] =
-        [get_f64(input)?, get_f64(input)?, get_f64(input)?, get_f64(input)?];
-    let mut side = || -> Result<_, BadRecord> {
-        let (spans, n) = get_spans(input)?;
-        let counts = (0..n).map(|_| get_f64(input)).collect::<Result<Vec<_>, _>>()?;
-        Ok(Buckets { spans, counts })
-    };
-    let (positive, negative) = (side()?, side()?);
-    let custom_values = get_bounds(input, schema)?;
-    let reset_hint = hint_of(flags);
-    Ok(FloatHistogram {
-        reset_hint,
-        schema,
-        zero_threshold,
-        zero_count,
-        count,
-        sum,
-        positive,
-        negative,
-        custom_values,
-    })
+    let reset_hint = CounterReset::from_number((flags & 3).into());
+    let mut h = FloatHistogram { reset_hint, schema: get_schema(f)?, ..FloatHistogram::default() };
+    (h.zero_threshold, h.count, h.zero_count, h.sum) = (f.float()?, f.float()?, f.float()?, f.float()?);
+    (h.positive.spans, h.positive.counts) = get_side(f, Fields::float)?;
+    (h.negative.spans, h.negative.counts) = get_side(f, Fields::float)?;
+    h.custom_values = get_bounds(f, h.schema)?;
+    Ok(h)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::wal::fields::tests::assert_cuts_fail;
 
     fn custom() -> IntHistogram {
         IntHistogram {
@@ -274,16 +217,6 @@ mod tests {
         encode(&mut out, &floats);
         let back = decode(5, &out[1..]).unwrap();
         assert_eq!(back, floats);
-        for cut in 1..out.len() {
-            assert!(decode(5, &out[1..cut]).is_err(), "cut at {cut}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
-            let _ = decode(HISTOGRAMS, &bytes);
-            let _ = decode(FLOAT_HISTOGRAMS, &bytes);
-        }
+        assert_cuts_fail(&out, |body| decode(5, body));
     }
 }

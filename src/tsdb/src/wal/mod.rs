@@ -7,6 +7,7 @@
 
 pub(crate) mod checkpoint_series;
 pub(crate) mod exemplars;
+pub(crate) mod fields;
 mod files;
 pub(crate) mod flipped_bit;
 pub(crate) mod histograms;

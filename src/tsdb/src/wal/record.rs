@@ -23,9 +23,11 @@
 //! Invariant: decoding never allocates more than a small multiple of the record's length.
 
 use bytes::Bytes;
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
+use koios_chunk::varint::{put_uvarint, put_varint};
 use koios_chunk::{Chunk, Encoding};
 use koios_model::{Labels, ReplicaSlot};
+
+use super::fields::{BadRecord, Fields, put_text};
 
 pub(crate) const SERIES: u8 = 1;
 pub(crate) const SAMPLES: u8 = 2;
@@ -46,10 +48,6 @@ pub(crate) const OWNED_EXEMPLARS: u8 = 20;
 pub(crate) const PAIRS: u8 = 21;
 pub(crate) const OWNER: u8 = 22;
 pub(crate) const NEWEST: u8 = 23;
-
-/// A record with a valid checksum and invalid contents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BadRecord(pub(crate) &'static str);
 
 /// A new series.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +81,7 @@ pub(crate) fn encode_series<'a>(
                     hashbrown::hash_map::Entry::Vacant(free) => {
                         free.insert(next);
                         out.push(0);
-                        put_uvarint(out, text.len() as u64);
-                        out.extend_from_slice(text.as_bytes());
+                        put_text(out, text);
                     }
                 }
             }
@@ -93,50 +90,25 @@ pub(crate) fn encode_series<'a>(
 }
 
 /// Decodes a record of `encode_series`.
-pub(crate) fn decode_series(mut rest: &[u8]) -> Result<Vec<SeriesRecord>, BadRecord> {
-    let short = BadRecord("series record is cut short");
-    let input = &mut rest;
-    let count = get_uvarint(input).ok_or(short)?;
-    let mut out = Vec::new();
-    let mut texts: Vec<&str> = Vec::new();
-    let mut pairs: Vec<(&str, &str)> = Vec::new();
-    let mut id = 0u64;
-    for _ in 0..count {
-        let step = get_uvarint(input).ok_or(short)?;
+pub(crate) fn decode_series(body: &[u8]) -> Result<Vec<SeriesRecord>, BadRecord> {
+    let (mut texts, mut id) = (Vec::new(), 0u64);
+    Fields::new(body, "series record is cut short").list(|f| {
+        let step = f.uvarint()?;
         id = id.checked_add(step).filter(|_| step > 0).ok_or(BadRecord("series references do not ascend"))?;
-        let slot = ReplicaSlot(take(input, 1)?[0]);
-        let labels = get_uvarint(input).ok_or(short)?;
-        pairs.clear();
-        for _ in 0..labels {
-            let name = get_text(input, &mut texts)?;
-            let value = get_text(input, &mut texts)?;
-            if value.is_empty() || pairs.last().is_some_and(|(last, _)| *last >= name) {
-                return Err(BadRecord("labels of a series are not sorted or have an empty value"));
-            }
-            pairs.push((name, value));
+        let slot = ReplicaSlot(f.byte()?);
+        let pairs = f.list(|f| Ok((get_text(f, &mut texts)?, get_text(f, &mut texts)?)))?;
+        if pairs.iter().any(|(_, value)| value.is_empty()) || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(BadRecord("labels of a series are not sorted or have an empty value"));
         }
-        out.push(SeriesRecord { id, slot, labels: Labels::from_sorted(pairs.iter().copied()) });
-    }
-    Ok(out)
+        Ok(SeriesRecord { id, slot, labels: Labels::from_sorted(pairs) })
+    })
 }
 
-fn get_text<'a>(input: &mut &'a [u8], texts: &mut Vec<&'a str>) -> Result<&'a str, BadRecord> {
-    match get_uvarint(input).ok_or(BadRecord("series record is cut short"))? {
-        0 => {
-            let len = get_uvarint(input).ok_or(BadRecord("series record is cut short"))?;
-            let bytes = take(input, usize::try_from(len).unwrap_or(usize::MAX))?;
-            let text = std::str::from_utf8(bytes).map_err(|_| BadRecord("label text is not UTF-8"))?;
-            texts.push(text);
-            Ok(text)
-        }
+fn get_text<'a>(fields: &mut Fields<'a>, texts: &mut Vec<&'a str>) -> Result<&'a str, BadRecord> {
+    match fields.uvarint()? {
+        0 => fields.label_text().inspect(|text| texts.push(text)),
         n => texts.get(n as usize - 1).copied().ok_or(BadRecord("label text has no such number")),
     }
-}
-
-pub(crate) fn take<'a>(input: &mut &'a [u8], n: usize) -> Result<&'a [u8], BadRecord> {
-    let (head, tail) = input.split_at_checked(n).ok_or(BadRecord("record is cut short"))?;
-    *input = tail;
-    Ok(head)
 }
 
 /// Writes samples with absolute values: the type byte `kind` (`LATE` or `NEWEST`), then a whole record of
@@ -165,9 +137,10 @@ pub(crate) fn encode_truncate(out: &mut Vec<u8>, truncation: Truncation) {
 }
 
 /// Reads a truncation.
-pub(crate) fn decode_truncate(mut rest: &[u8]) -> Result<Truncation, BadRecord> {
-    let before = get_varint(&mut rest).ok_or(BadRecord("truncation record is cut short"))?;
-    Ok(Truncation { before, accept_from: get_varint(&mut rest).unwrap_or(before) })
+pub(crate) fn decode_truncate(body: &[u8]) -> Result<Truncation, BadRecord> {
+    let mut fields = Fields::new(body, "truncation record is cut short");
+    let before = fields.varint()?;
+    Ok(Truncation { before, accept_from: fields.varint().unwrap_or(before) })
 }
 
 /// First record of a checkpoint.
@@ -191,13 +164,11 @@ pub(crate) fn encode_head(out: &mut Vec<u8>, head: HeadRecord) {
     }
 }
 
-pub(crate) fn decode_head(mut rest: &[u8]) -> Result<HeadRecord, BadRecord> {
-    let input = &mut rest;
-    let fields = get_uvarint(input).zip(get_varint(input));
-    let (next_id, min_valid) = fields.ok_or(BadRecord("head record is cut short"))?;
+pub(crate) fn decode_head(body: &[u8]) -> Result<HeadRecord, BadRecord> {
+    let mut fields = Fields::new(body, "head record is cut short");
+    let (next_id, min_valid) = (fields.uvarint()?, fields.varint()?);
     // The record may end here or after the next field in checkpoints of earlier versions.
-    let series = get_uvarint(input).unwrap_or(0);
-    Ok(HeadRecord { next_id, min_valid, series, newest: get_varint(input) })
+    Ok(HeadRecord { next_id, min_valid, series: fields.uvarint().unwrap_or(0), newest: fields.varint().ok() })
 }
 
 /// Chunks of one series in a checkpoint.
@@ -227,22 +198,16 @@ pub(crate) fn encode_chunks(out: &mut Vec<u8>, kind: u8, record: &ChunksRecord) 
 }
 
 /// Decodes the record. `file` contains its bytes, so the chunks share them without a copy.
-pub(crate) fn decode_chunks(mut rest: &[u8], file: &Bytes) -> Result<ChunksRecord, BadRecord> {
-    let short = BadRecord("chunks record is cut short");
-    let input = &mut rest;
-    let id = get_uvarint(input).ok_or(short)?;
-    let next_at = get_varint(input).ok_or(short)?;
-    let count = get_uvarint(input).ok_or(short)?;
-    let mut chunks = Vec::new();
-    for _ in 0..count {
-        let min_time = get_varint(input).ok_or(short)?;
-        let span = get_uvarint(input).ok_or(short)?;
-        let max_time = min_time.checked_add_unsigned(span).ok_or(BadRecord("chunk spans too much time"))?;
-        let encoding = Encoding::from_u8(take(input, 1)?[0]).ok_or(BadRecord("chunk encoding is unknown"))?;
-        let len = get_uvarint(input).ok_or(short)?;
-        let data = file.slice_ref(take(input, usize::try_from(len).unwrap_or(usize::MAX))?);
-        chunks.push(Chunk { min_time, max_time, encoding, data });
-    }
+pub(crate) fn decode_chunks(body: &[u8], file: &Bytes) -> Result<ChunksRecord, BadRecord> {
+    let mut fields = Fields::new(body, "chunks record is cut short");
+    let (id, next_at) = (fields.uvarint()?, fields.varint()?);
+    let chunks = fields.list(|f| {
+        let min_time = f.varint()?;
+        let max_time =
+            min_time.checked_add_unsigned(f.uvarint()?).ok_or(BadRecord("chunk spans too much time"))?;
+        let encoding = Encoding::from_u8(f.byte()?).ok_or(BadRecord("chunk encoding is unknown"))?;
+        Ok(Chunk { min_time, max_time, encoding, data: file.slice_ref(f.bytes()?) })
+    })?;
     Ok(ChunksRecord { id, next_at, chunks })
 }
 
@@ -252,14 +217,15 @@ pub(crate) fn encode_end(out: &mut Vec<u8>, series: u64) {
     put_uvarint(out, series);
 }
 
-pub(crate) fn decode_end(mut rest: &[u8]) -> Result<u64, BadRecord> {
-    get_uvarint(&mut rest).ok_or(BadRecord("end record is cut short"))
+pub(crate) fn decode_end(body: &[u8]) -> Result<u64, BadRecord> {
+    Fields::new(body, "end record is cut short").uvarint()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::wal::fields::tests::assert_cuts_fail;
+    use crate::wal::samples::{self, WalSampleColumns, ZeroBaseValues};
 
     #[test]
     fn golden_series() {
@@ -274,14 +240,12 @@ mod tests {
         let back = decode_series(&out[1..]).unwrap();
         assert_eq!(back[0], SeriesRecord { id: 300, slot: ReplicaSlot(1), labels: a });
         assert_eq!(back[1], SeriesRecord { id: 301, slot: ReplicaSlot(0), labels: b });
-        for cut in 1..out.len() {
-            assert!(decode_series(&out[1..cut]).is_err(), "cut at {cut}");
-        }
+        assert_cuts_fail(&out, decode_series);
     }
 
     #[test]
     fn golden_late() {
-        let mut columns = crate::wal::samples::WalSampleColumns::default();
+        let mut columns = WalSampleColumns::default();
         columns.push(5, 1000, 7.0, 0.0);
         columns.push(5, 990, 1.5, 0.0);
         let mut out = Vec::new();
@@ -289,12 +253,7 @@ mod tests {
         let want = [8, 2, 2, 0, 10, 0, 0xd0, 0x0f, 0x13, 9, 14, 0x62, 0xf8, 0x3f];
         assert_eq!(out, want);
         let mut back = Vec::new();
-        crate::wal::samples::decode(
-            &out[2..],
-            &mut crate::wal::samples::ZeroBaseValues::default(),
-            &mut back,
-        )
-        .unwrap();
+        samples::decode(&out[2..], &mut ZeroBaseValues::default(), &mut back).unwrap();
         let back: Vec<_> = back.iter().map(|s| (s.id, s.t, s.v)).collect();
         assert_eq!(back, [(5, 1000, 7.0), (5, 990, 1.5)]);
         let chunk = Chunk { min_time: -1, max_time: 1, encoding: Encoding::Xor, data: vec![9, 8].into() };
@@ -328,15 +287,5 @@ mod tests {
         encode_chunks(&mut out, CHUNKS, &record);
         let out = Bytes::from(out);
         assert_eq!(decode_chunks(&out[1..], &out), Ok(record));
-    }
-
-    proptest! {
-        #[test]
-        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _ = decode_series(&bytes);
-            let bytes = Bytes::from(bytes);
-            let _ = decode_chunks(&bytes, &bytes);
-            let _ = decode_head(&bytes);
-        }
     }
 }

@@ -16,9 +16,10 @@
 //! - values: class 0 same as before; class 1 `varint` difference of integers; class 2 XOR with the previous value,
 //!   as `trailing zero bytes << 4 | kept bytes` and the kept bytes; class 3 XOR as 8 bytes
 
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
+use koios_chunk::varint::{put_uvarint, put_varint};
 
-use super::record::{BadRecord, SAMPLES, take};
+use super::fields::{BadRecord, Fields};
+use super::record::SAMPLES;
 
 const ONE_TIME: u8 = 1;
 const RUNS: u8 = 2;
@@ -148,55 +149,54 @@ impl BaseValues for ZeroBaseValues {
 
 /// Decodes a record after its type byte into `out`, which is cleared first.
 pub(crate) fn decode(
-    mut rest: &[u8],
+    body: &[u8],
     bases: &mut impl BaseValues,
     out: &mut Vec<RawSample>,
 ) -> Result<(), BadRecord> {
-    let short = BadRecord("samples record is cut short");
-    let input = &mut rest;
+    let short = "samples record is cut short";
+    let input = &mut Fields::new(body, short);
     out.clear();
-    let n = get_uvarint(input).ok_or(short)?;
-    let flags = take(input, 1)?[0];
+    let n = input.uvarint()?;
+    let flags = input.byte()?;
     // Each sample needs at least the two bits of its class.
-    let n = usize::try_from(n).ok().filter(|n| n.div_ceil(4) <= input.len()).ok_or(short)?;
+    let n = usize::try_from(n).ok().filter(|n| n.div_ceil(4) <= input.rest.len()).ok_or(BadRecord(short))?;
     if n == 0 || flags & !(ONE_TIME | RUNS) != 0 {
         return Err(BadRecord("samples record has no samples or unknown flags"));
     }
     out.reserve(n);
     get_refs(input, n, flags, out)?;
-    let mut t = get_varint(input).ok_or(short)?;
+    let mut t = input.varint()?;
     for (i, sample) in out.iter_mut().enumerate() {
         if i > 0 && flags & ONE_TIME == 0 {
-            t = t.wrapping_add(get_varint(input).ok_or(short)?);
+            t = t.wrapping_add(input.varint()?);
         }
         sample.t = t;
     }
-    let classes = take(input, n.div_ceil(4))?;
+    let classes = input.take(n.div_ceil(4))?;
     for (i, sample) in out.iter_mut().enumerate() {
         let class = classes[i / 4] >> (2 * (i % 4)) & 3;
         let base = bases.base(sample.id);
         *base = get_value(input, class, *base)?;
         sample.v = *base;
     }
-    if input.is_empty() { Ok(()) } else { Err(BadRecord("samples record has bytes left over")) }
+    input.end((), "samples record has bytes left over")
 }
 
-fn get_refs(input: &mut &[u8], n: usize, flags: u8, out: &mut Vec<RawSample>) -> Result<(), BadRecord> {
-    let short = BadRecord("samples record is cut short");
+fn get_refs(input: &mut Fields<'_>, n: usize, flags: u8, out: &mut Vec<RawSample>) -> Result<(), BadRecord> {
     let mut push = |id| out.push(RawSample { id, t: 0, v: 0.0 });
     if flags & RUNS == 0 {
         let mut id = 0u64;
         for _ in 0..n {
-            id = id.wrapping_add(get_varint(input).ok_or(short)? as u64);
+            id = id.wrapping_add(input.varint()? as u64);
             push(id);
         }
         return Ok(());
     }
-    let runs = get_uvarint(input).ok_or(short)?;
+    let runs = input.uvarint()?;
     let (mut next, mut left) = (0u64, n as u64);
     for _ in 0..runs {
-        next = next.wrapping_add(get_varint(input).ok_or(short)? as u64);
-        let more = get_uvarint(input).ok_or(short)?;
+        next = next.wrapping_add(input.varint()? as u64);
+        let more = input.uvarint()?;
         if more >= left {
             return Err(BadRecord("runs of references are longer than the record"));
         }
@@ -209,28 +209,24 @@ fn get_refs(input: &mut &[u8], n: usize, flags: u8, out: &mut Vec<RawSample>) ->
     if left == 0 { Ok(()) } else { Err(BadRecord("runs of references are shorter than the record")) }
 }
 
-fn get_value(input: &mut &[u8], class: u8, base: f64) -> Result<f64, BadRecord> {
+fn get_value(input: &mut Fields<'_>, class: u8, base: f64) -> Result<f64, BadRecord> {
     Ok(match class {
         0 => base,
         1 => {
-            let diff = get_varint(input).ok_or(BadRecord("samples record is cut short"))?;
+            let diff = input.varint()?;
             (base as i64).wrapping_add(diff) as f64
         }
         2 => {
-            let head = take(input, 1)?[0];
+            let head = input.byte()?;
             let (low, kept) = (u32::from(head >> 4), usize::from(head & 15));
             if low as usize + kept > 8 || kept == 0 {
                 return Err(BadRecord("a value has more than eight bytes"));
             }
             let mut bytes = [0; 8];
-            bytes[..kept].copy_from_slice(take(input, kept)?);
+            bytes[..kept].copy_from_slice(input.take(kept)?);
             f64::from_bits(base.to_bits() ^ u64::from_le_bytes(bytes) << (8 * low))
         }
-        _ => {
-            let mut bytes = [0; 8];
-            bytes.copy_from_slice(take(input, 8)?);
-            f64::from_bits(base.to_bits() ^ u64::from_le_bytes(bytes))
-        }
+        _ => f64::from_bits(base.to_bits() ^ input.fixed()?),
     })
 }
 

@@ -3,9 +3,10 @@
 //! They are a record of their own, so a version that does not know it still reads all samples. Layout after the type
 //! byte: for each sample `varint start - previous start`, beginning at 0, up to the last sample that has one.
 
-use koios_chunk::varint::{get_varint, put_varint};
+use koios_chunk::varint::put_varint;
 
-use super::record::{BadRecord, START_TIMESTAMPS};
+use super::fields::{BadRecord, Fields};
+use super::record::START_TIMESTAMPS;
 use super::segment::put_frame;
 
 /// Start timestamps by the position of their samples; 0 is unknown. Takes no memory as long as all are unknown.
@@ -46,11 +47,11 @@ impl StartColumn {
     }
 
     /// Decodes a record after its type byte.
-    pub(crate) fn decode(mut rest: &[u8]) -> Result<Self, BadRecord> {
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, BadRecord> {
+        let mut fields = Fields::new(body, "start timestamps are cut short");
         let (mut starts, mut start) = (Vec::new(), 0i64);
-        while !rest.is_empty() {
-            start =
-                start.wrapping_add(get_varint(&mut rest).ok_or(BadRecord("start timestamps are cut short"))?);
+        while !fields.rest.is_empty() {
+            start = start.wrapping_add(fields.varint()?);
             starts.push(start);
         }
         Ok(Self(starts))

@@ -4,9 +4,10 @@
 //! as `varint first - (end of the previous run)`, `uvarint length - 1`. Invariant: decoding gives runs, not single
 //! references, so a record never needs more memory than a small multiple of its length.
 
-use koios_chunk::varint::{get_uvarint, get_varint, put_uvarint, put_varint};
+use koios_chunk::varint::{put_uvarint, put_varint};
 
-use super::record::{BadRecord, TOMBSTONES};
+use super::fields::{BadRecord, Fields};
+use super::record::TOMBSTONES;
 
 /// A deleted time range of some series.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,29 +41,23 @@ pub(crate) fn encode(out: &mut Vec<u8>, stone: &Tombstone) {
 }
 
 /// Decodes a record after its type byte.
-pub(crate) fn decode(mut rest: &[u8]) -> Result<Tombstone, BadRecord> {
-    let short = BadRecord("tombstone record is cut short");
-    let input = &mut rest;
-    let (mint, maxt) = get_varint(input).zip(get_varint(input)).ok_or(short)?;
-    let (mut runs, mut end) = (Vec::new(), 0u64);
-    for _ in 0..get_uvarint(input).ok_or(short)? {
-        let first = end.wrapping_add(get_varint(input).ok_or(short)? as u64);
-        let last = first.checked_add(get_uvarint(input).ok_or(short)?);
-        let last = last.filter(|_| first >= end).ok_or(BadRecord("tombstones do not ascend"))?;
-        runs.push((first, last));
+pub(crate) fn decode(body: &[u8]) -> Result<Tombstone, BadRecord> {
+    let mut fields = Fields::new(body, "tombstone record is cut short");
+    let (mint, maxt, mut end) = (fields.varint()?, fields.varint()?, 0u64);
+    let runs = fields.list(|f| {
+        let first = end.wrapping_add_signed(f.varint()?);
+        let last = first.checked_add(f.uvarint()?).filter(|_| first >= end);
+        let last = last.ok_or(BadRecord("tombstones do not ascend"))?;
         end = last.wrapping_add(1);
-    }
-    if input.is_empty() {
-        Ok(Tombstone { mint, maxt, runs })
-    } else {
-        Err(BadRecord("tombstone record has bytes left over"))
-    }
+        Ok((first, last))
+    })?;
+    fields.end(Tombstone { mint, maxt, runs }, "tombstone record has bytes left over")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::wal::fields::tests::assert_cuts_fail;
 
     #[test]
     fn golden_and_round_trip() {
@@ -72,16 +67,7 @@ mod tests {
         encode(&mut out, &stone);
         assert_eq!(out, [9, 9, 0xd0, 0x0f, 2, 10, 2, 0xc8, 0x04, 0]);
         assert_eq!(decode(&out[1..]).unwrap(), stone);
-        for cut in 1..out.len() {
-            assert!(decode(&out[1..cut]).is_err(), "cut at {cut}");
-        }
+        assert_cuts_fail(&out, decode);
         assert!(decode(&[0, 0, 2, 10, 2, 1, 0]).is_err(), "runs that go back");
-    }
-
-    proptest! {
-        #[test]
-        fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
-            let _ = decode(&bytes);
-        }
     }
 }

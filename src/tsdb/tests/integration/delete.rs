@@ -5,10 +5,9 @@ use crate::common;
 
 use std::sync::Arc;
 
-use common::{FaultyDisk, batch, everything, far_clock, new_entry, open, options};
-use koios_block::{Block, BlockMetaExtras};
-use koios_model::{BlockId, ManualClock, Matcher, ReplicaSlot};
-use koios_tsdb::{HeadDeletion, SampleEntry, SeriesKey, Shard, ShardOptions, TsdbError, cut_block};
+use common::{FaultyDisk, batch, cut, everything, far_clock, new_entry, open, open_faulty, options};
+use koios_model::{ManualClock, Matcher};
+use koios_tsdb::{HeadDeletion, SampleEntry, SeriesKey, Shard, ShardOptions, TsdbError};
 
 fn fill(shard: &mut Shard) {
     for t in 0..50i64 {
@@ -62,12 +61,9 @@ fn blocks_do_not_have_it_and_truncation_forgets_the_series() {
     fill(&mut shard);
     shard.delete(&[instance("i000")], i64::MIN, i64::MAX).unwrap();
     shard.delete(&[instance("i002")], 0, 950).unwrap();
-    let (out, id) = (tempfile::tempdir().unwrap(), BlockId::from_parts(1, 1));
-    let meta =
-        cut_block(&[shard.view()], ReplicaSlot(0), 0, 100_000, out.path(), id, BlockMetaExtras::default());
-    let meta = meta.unwrap().unwrap();
-    assert_eq!((meta.stats.num_series, meta.stats.num_samples), (1, 40));
-    Block::open(&out.path().join(id.to_string())).unwrap().verify().unwrap();
+    let out = tempfile::tempdir().unwrap();
+    let stats = cut(&[shard.view()], 100_000, out.path()).unwrap().meta().stats.clone();
+    assert_eq!((stats.num_series, stats.num_samples), (1, 40));
     assert_eq!(shard.view().label_values("instance", &[]).len(), 4);
     shard.truncate(100).unwrap();
     assert_eq!(shard.view().label_values("instance", &[]), ["i001", "i002", "i003"]);
@@ -133,8 +129,7 @@ fn a_shard_opens_on_a_full_disk_and_goes_on_when_there_is_room() {
 #[test]
 fn a_full_disk_deletes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = FaultyDisk::default();
-    let mut shard = Shard::open_on(options(dir.path()), far_clock(), Arc::new(disk.clone())).unwrap().0;
+    let (mut shard, disk) = open_faulty(options(dir.path()));
     fill(&mut shard);
     let before = everything(&shard.view());
     for room in [0, 10, 30] {

@@ -3,9 +3,8 @@
 use crate::common;
 
 use std::path::Path;
-use std::sync::Arc;
 
-use common::{FaultyDisk, batch, far_clock, labels, new_entry, options};
+use common::{batch, far_clock, labels, new_entry, open_faulty, options};
 use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
 use koios_tsdb::{
     ExemplarEntry, ExemplarRejectReason, HeadView, SeriesKey, SeriesRef, Shard, ShardOptions, TsdbError,
@@ -128,8 +127,7 @@ fn restarts_keep_the_ring() {
 #[test]
 fn a_full_disk_takes_none() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = FaultyDisk::default();
-    let mut shard = Shard::open_on(options(dir.path()), far_clock(), Arc::new(disk.clone())).unwrap().0;
+    let (mut shard, disk) = open_faulty(options(dir.path()));
     shard.append(&batch([new_entry(0, 10, 1.0)])).unwrap();
     disk.fill_after(7);
     let entry = [of(0, exemplar(10, "a"))];

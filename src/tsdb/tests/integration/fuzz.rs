@@ -101,8 +101,8 @@ fn fuzz_own_log_and_checkpoint() {
             let exemplar = Exemplar { labels: Labels::from_pairs([("id", "x")]), t, v: 1.0 };
             shard.append_exemplars(&[ExemplarEntry { series, exemplar }]).unwrap();
         }
-        let said = MetricMetadata { help: "words".to_owned(), ..MetricMetadata::default() };
-        shard.append_metadata(&[("metric".to_owned(), said)]).unwrap();
+        let metadata = MetricMetadata { help: "words".to_owned(), ..MetricMetadata::default() };
+        shard.append_metadata(&[("metric".to_owned(), metadata)]).unwrap();
     };
     fill(&mut shard, 0..8);
     shard.begin_checkpoint().unwrap().run().unwrap();

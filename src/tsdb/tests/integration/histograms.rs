@@ -4,12 +4,11 @@ use crate::common;
 
 use std::sync::Arc;
 
-use common::{FaultyDisk, batch, far_clock, labels, open, options};
-use koios_block::{Block, BlockMetaExtras};
+use common::{batch, check, cut, entry, labels, open, open_faulty, options, same};
 use koios_chunk::{Encoding, IntHistogram};
 use koios_model::histogram::{BucketSpan, CounterReset, FloatHistogram};
-use koios_model::{BlockId, ReplicaSlot, SampleColumns, is_stale, stale_nan};
-use koios_tsdb::{HeadValue, HeadView, RejectReason, SampleEntry, SeriesKey, Shard, cut_block};
+use koios_model::stale_nan;
+use koios_tsdb::{HeadValue, RejectReason};
 use proptest::prelude::*;
 
 fn int(n: i64) -> HeadValue {
@@ -37,45 +36,6 @@ fn value(kind: u8, n: i64) -> HeadValue {
         1 => int(n),
         2 => float(n),
         _ => HeadValue::Float(stale_nan()),
-    }
-}
-
-fn entry(n: usize, t: i64, v: HeadValue) -> SampleEntry {
-    SampleEntry { series: SeriesKey::New(ReplicaSlot(0), labels(n)), t, v }
-}
-
-fn as_float(v: &HeadValue) -> Option<FloatHistogram> {
-    match v {
-        HeadValue::WithStart(_) => unreachable!("these tests have no start timestamps"),
-        HeadValue::Float(_) => None,
-        HeadValue::Histogram(h) => Some(h.to_float()),
-        HeadValue::FloatHistogram(h) => Some((**h).clone()),
-    }
-}
-
-fn same(c: &SampleColumns, i: usize, v: &HeadValue) -> bool {
-    match (c.histogram(i), as_float(v), v) {
-        (Some(a), Some(b), _) => (is_stale(a.sum) && is_stale(b.sum)) || **a == b,
-        (None, None, HeadValue::Float(v)) => c.values[i].to_bits() == v.to_bits(),
-        // A staleness marker after a histogram was stored as a histogram.
-        (Some(a), None, HeadValue::Float(v)) => is_stale(a.sum) && is_stale(*v),
-        _ => false,
-    }
-}
-
-fn read(view: &HeadView, n: usize) -> SampleColumns {
-    let all = view.select(&[], i64::MIN, i64::MAX).unwrap();
-    let one = all.into_iter().find(|s| s.labels == labels(n));
-    one.map_or_else(SampleColumns::default, |s| s.read(i64::MIN, i64::MAX).unwrap())
-}
-
-fn check(shard: &Shard, want: &[Vec<(i64, HeadValue)>]) {
-    for (n, samples) in want.iter().enumerate() {
-        let got = read(&shard.view(), n);
-        assert_eq!(got.times, samples.iter().map(|s| s.0).collect::<Vec<_>>(), "series {n}");
-        for (i, (t, v)) in samples.iter().enumerate() {
-            assert!(same(&got, i, v), "series {n} at {t}: {v:?} became {:?}", got.histogram(i));
-        }
     }
 }
 
@@ -116,8 +76,7 @@ fn duplicates_and_unsound_ones() {
 #[test]
 fn a_refused_batch_leaves_no_trace() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = FaultyDisk::default();
-    let (mut shard, _) = Shard::open_on(options(dir.path()), far_clock(), Arc::new(disk.clone())).unwrap();
+    let (mut shard, disk) = open_faulty(options(dir.path()));
     shard.append(&batch([entry(0, 1, int(1)), entry(1, 1, 1.0.into())])).unwrap();
     disk.fill_after(10);
     let mixed =
@@ -147,19 +106,8 @@ fn cut_blocks_hold_histograms_and_truncation_forgets_them() {
         shard.append(&batch(v.iter().enumerate().map(|(n, v)| entry(n, t, v.clone())))).unwrap();
         want.iter_mut().zip(v).for_each(|(w, v)| w.push((t, v)));
     }
-    let meta = cut_block(
-        &[shard.view()],
-        ReplicaSlot(0),
-        0,
-        100_000,
-        dir.path(),
-        BlockId::from_parts(1, 1),
-        BlockMetaExtras::default(),
-    );
-    let meta = meta.unwrap().unwrap();
-    assert_eq!((meta.stats.num_histogram_samples, meta.stats.num_float_samples), (200, 0));
-    let block = Block::open(&dir.path().join(meta.ulid.to_string())).unwrap();
-    block.verify().unwrap();
+    let block = cut(&[shard.view()], 100_000, dir.path()).unwrap();
+    assert_eq!((block.meta().stats.num_histogram_samples, block.meta().stats.num_float_samples), (200, 0));
     for (n, kind) in [(0, Encoding::Histogram), (1, Encoding::FloatHistogram)] {
         let series =
             block.select(&[], 0, i64::MAX).unwrap().into_iter().find(|s| s.labels == labels(n)).unwrap();
@@ -168,14 +116,10 @@ fn cut_blocks_hold_histograms_and_truncation_forgets_them() {
         assert!((0..100).all(|i| same(&got, i, &want[n][i].1)));
     }
     shard.truncate(100_000).unwrap();
-    want.iter_mut().for_each(|w| {
-        w.drain(..100);
-    });
+    want.iter_mut().for_each(|w| drop(w.drain(..100)));
     check(&shard, &want);
     shard.truncate(150_500).unwrap();
-    want.iter_mut().for_each(|w| {
-        w.drain(..51);
-    });
+    want.iter_mut().for_each(|w| drop(w.drain(..51)));
     check(&shard, &want);
     drop(shard);
     let (mut shard, report) = open(dir.path());
@@ -205,14 +149,11 @@ proptest! {
             for &(n, kind, step, v) in items {
                 clock += step;
                 let v = value(kind, v);
-                let reject = match want[n].last() {
-                    Some((t, _)) if *t == clock => Some(()),
-                    _ => None,
-                };
-                if reject.is_none() {
+                let is_repeated = want[n].last().is_some_and(|(t, _)| *t == clock);
+                if !is_repeated {
                     want[n].push((clock, v.clone()));
                 }
-                expected.push(reject.is_some());
+                expected.push(is_repeated);
                 entries.push(entry(n, clock, v));
             }
             let got = shard.append(&batch(entries)).unwrap();

@@ -3,24 +3,17 @@
 use crate::common;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
-use common::{FaultyDisk, batch, everything, far_clock, labels, new_entry};
-use koios_block::{Block, BlockMetaExtras};
+use common::{
+    batch, check, cut, entry, everything, far_clock, labels, late_options, new_entry, open_faulty, open_late,
+    read,
+};
 use koios_chunk::{Encoding, IntHistogram};
+use koios_model::Matcher;
 use koios_model::histogram::{BucketSpan, CounterReset, FloatHistogram};
-use koios_model::{BlockId, Matcher, ReplicaSlot, SampleColumns};
-use koios_tsdb::{HeadValue, HeadView, RejectReason, SampleEntry, SeriesKey, Shard, ShardOptions, cut_block};
+use koios_tsdb::{HeadValue, RejectReason, Shard};
 use proptest::prelude::*;
-
-fn options(dir: &Path, window: i64) -> ShardOptions {
-    ShardOptions { out_of_order_window_ms: window, ..common::options(dir) }
-}
-
-fn open(dir: &Path, window: i64) -> Shard {
-    Shard::open(options(dir, window), far_clock()).unwrap().0
-}
 
 fn value(kind: u8, n: i64) -> HeadValue {
     let h = IntHistogram {
@@ -41,56 +34,24 @@ fn value(kind: u8, n: i64) -> HeadValue {
     }
 }
 
-fn entry(n: usize, t: i64, v: HeadValue) -> SampleEntry {
-    SampleEntry { series: SeriesKey::New(ReplicaSlot(0), labels(n)), t, v }
-}
-
-fn read(view: &HeadView, n: usize) -> SampleColumns {
-    let all = view.select(&[], i64::MIN, i64::MAX).unwrap();
-    let one = all.into_iter().find(|s| s.labels == labels(n));
-    one.map_or_else(SampleColumns::default, |s| {
-        assert!(s.chunks.windows(2).all(|w| w[0].max_time < w[1].min_time), "chunks overlap");
-        s.read(i64::MIN, i64::MAX).unwrap()
-    })
-}
-
-fn same(c: &SampleColumns, i: usize, v: &HeadValue) -> bool {
-    match (c.histogram(i), v) {
-        (None, HeadValue::Float(v)) => c.values[i].to_bits() == v.to_bits(),
-        (Some(a), HeadValue::Histogram(h)) => **a == h.to_float(),
-        (Some(a), HeadValue::FloatHistogram(h)) => a == h,
-        _ => false,
-    }
-}
-
-fn check(shard: &Shard, want: &[BTreeMap<i64, HeadValue>]) {
-    for (n, samples) in want.iter().enumerate() {
-        let got = read(&shard.view(), n);
-        assert_eq!(got.times, samples.keys().copied().collect::<Vec<_>>(), "series {n}");
-        for (i, (t, v)) in samples.iter().enumerate() {
-            assert!(same(&got, i, v), "series {n} at {t}: {v:?} became {:?}", got.histogram(i));
-        }
-    }
-}
-
 #[test]
 fn the_window_decides() {
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 10_000);
-    let ask = |shard: &mut Shard, n, t, v: f64| {
+    let mut shard = open_late(dir.path(), 10_000);
+    let refusal = |shard: &mut Shard, n, t, v: f64| {
         let done = shard.append(&batch([new_entry(n, t, v)])).unwrap();
         done.rejected.first().map(|r| r.1)
     };
-    assert_eq!(ask(&mut shard, 0, 100_000, 1.0), None);
-    assert_eq!(ask(&mut shard, 0, 90_000, 2.0), None);
-    assert_eq!(ask(&mut shard, 0, 89_999, 2.0), Some(RejectReason::TooOld));
+    assert_eq!(refusal(&mut shard, 0, 100_000, 1.0), None);
+    assert_eq!(refusal(&mut shard, 0, 90_000, 2.0), None);
+    assert_eq!(refusal(&mut shard, 0, 89_999, 2.0), Some(RejectReason::TooOld));
     // For a new series the limit is half a block range, as without a window.
-    assert_eq!(ask(&mut shard, 1, 50_000, 3.0), None);
-    assert_eq!(ask(&mut shard, 2, 49_999, 3.0), Some(RejectReason::TooOld));
+    assert_eq!(refusal(&mut shard, 1, 50_000, 3.0), None);
+    assert_eq!(refusal(&mut shard, 2, 49_999, 3.0), Some(RejectReason::TooOld));
     // At the newest sample's time, another value is reported as a duplicate. At an older time the first value
     // stays, and nothing is reported.
-    assert_eq!(ask(&mut shard, 0, 100_000, 5.0), Some(RejectReason::Duplicate));
-    assert_eq!((ask(&mut shard, 0, 90_000, 2.0), ask(&mut shard, 0, 90_000, 9.0)), (None, None));
+    assert_eq!(refusal(&mut shard, 0, 100_000, 5.0), Some(RejectReason::Duplicate));
+    assert_eq!((refusal(&mut shard, 0, 90_000, 2.0), refusal(&mut shard, 0, 90_000, 9.0)), (None, None));
     let stats = shard.view().stats();
     assert_eq!((stats.out_of_order_appended, stats.out_of_order_repeated), (1, 2));
     assert_eq!((stats.min_time, stats.samples_appended, stats.out_of_order_window_ms), (50_000, 3, 10_000));
@@ -98,13 +59,10 @@ fn the_window_decides() {
     assert_eq!((c.times, c.values), (vec![90_000, 100_000], vec![2.0, 1.0]));
 
     let dir = tempfile::tempdir().unwrap();
-    let mut off = open(dir.path(), 0);
-    assert_eq!(ask(&mut off, 0, 100_000, 1.0), None);
-    assert_eq!(ask(&mut off, 0, 99_999, 1.0), Some(RejectReason::OutOfOrder));
-    assert!(
-        ShardOptions { out_of_order_window_ms: -1, ..common::options(dir.path()) }.out_of_order_window_ms < 0
-    );
-    let bad = ShardOptions { out_of_order_window_ms: -1, ..common::options(dir.path()) };
+    let mut off = open_late(dir.path(), 0);
+    assert_eq!(refusal(&mut off, 0, 100_000, 1.0), None);
+    assert_eq!(refusal(&mut off, 0, 99_999, 1.0), Some(RejectReason::OutOfOrder));
+    let bad = late_options(dir.path(), -1);
     assert!(Shard::open(bad, far_clock()).unwrap_err().to_string().contains("out-of-order window"));
 }
 
@@ -112,7 +70,7 @@ fn the_window_decides() {
 #[test]
 fn a_long_window_reaches_further_than_half_a_range() {
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 150_000);
+    let mut shard = open_late(dir.path(), 150_000);
     shard.append(&batch([new_entry(0, 200_000, 1.0)])).unwrap();
     let got = shard.append(&batch([
         new_entry(0, 50_000, 1.0),
@@ -128,9 +86,7 @@ fn a_long_window_reaches_further_than_half_a_range() {
 #[test]
 fn a_failed_write_takes_nothing_late() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = FaultyDisk::default();
-    let mut shard =
-        Shard::open_on(options(dir.path(), 50_000), far_clock(), Arc::new(disk.clone())).unwrap().0;
+    let (mut shard, disk) = open_faulty(late_options(dir.path(), 50_000));
     shard.append(&batch([new_entry(0, 1000, 1.0)])).unwrap();
     let before = everything(&shard.view());
     let mixed = batch([
@@ -149,14 +105,14 @@ fn a_failed_write_takes_nothing_late() {
     let want = everything(&shard.view());
     assert_eq!(want.values().map(BTreeMap::len).sum::<usize>(), 5);
     drop(shard);
-    assert_eq!(everything(&open(dir.path(), 50_000).view()), want);
+    assert_eq!(everything(&open_late(dir.path(), 50_000).view()), want);
 }
 
 /// A block has the out-of-order samples of its range, merged with the others and with their own kind.
 #[test]
 fn a_block_has_them_in_place() {
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 90_000);
+    let mut shard = open_late(dir.path(), 90_000);
     let mut want: BTreeMap<i64, HeadValue> = BTreeMap::new();
     let mut push = |shard: &mut Shard, t: i64, kind| {
         shard.append(&batch([entry(0, t, value(kind, t / 10))])).unwrap();
@@ -169,12 +125,8 @@ fn a_block_has_them_in_place() {
         push(&mut shard, 49_500 + (i * 17 % 50) * 1000, if i % 10 == 0 { 0 } else { 1 });
     }
     shard.refuse_before(100_000);
-    let (out, id) = (tempfile::tempdir().unwrap(), BlockId::from_parts(1, 1));
-    let meta =
-        cut_block(&[shard.view()], ReplicaSlot(0), 0, 100_000, out.path(), id, BlockMetaExtras::default());
-    let meta = meta.unwrap().unwrap();
-    let block = Block::open(&out.path().join(id.to_string())).unwrap();
-    assert_eq!(block.verify().unwrap().samples, meta.stats.num_samples);
+    let out = tempfile::tempdir().unwrap();
+    let block = cut(&[shard.view()], 100_000, out.path()).unwrap();
     let found = block.select(&[], i64::MIN, i64::MAX).unwrap();
     let columns = found[0].read(i64::MIN, i64::MAX).unwrap();
     let cut: Vec<i64> = want.range(..100_000).map(|(t, _)| *t).collect();
@@ -185,14 +137,14 @@ fn a_block_has_them_in_place() {
     want.retain(|t, _| *t >= 100_000);
     check(&shard, &[want.clone()]);
     drop(shard);
-    check(&open(dir.path(), 90_000), &[want]);
+    check(&open_late(dir.path(), 90_000), &[want]);
 }
 
 /// A flipped byte in a record of out-of-order samples loses only that record.
 #[test]
 fn damage_to_late_records_is_local() {
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 90_000);
+    let mut shard = open_late(dir.path(), 90_000);
     shard.append(&batch([new_entry(0, 10_000, 1.0)])).unwrap();
     let from = (shard.lsn().0 & 0xffff_ffff) as usize;
     shard.append(&batch([new_entry(0, 9000, 2.0)])).unwrap();
@@ -207,7 +159,7 @@ fn damage_to_late_records_is_local() {
         let trial = tempfile::tempdir().unwrap();
         std::fs::create_dir(trial.path().join("wal")).unwrap();
         std::fs::write(trial.path().join("wal/00000001.wal"), bad).unwrap();
-        let (shard, report) = Shard::open(options(trial.path(), 90_000), far_clock()).unwrap();
+        let (shard, report) = Shard::open(late_options(trial.path(), 90_000), far_clock()).unwrap();
         assert!(report.lost_data());
         assert_eq!(read(&shard.view(), 0).times, [8000, 10_000]);
     }
@@ -244,7 +196,7 @@ proptest! {
     #[test]
     fn every_kind_in_any_order(ops in proptest::collection::vec(op(), 1..20)) {
         let dir = tempfile::tempdir().unwrap();
-        let mut shard = open(dir.path(), 1_000_000);
+        let mut shard = open_late(dir.path(), 1_000_000);
         let mut want = vec![BTreeMap::<i64, HeadValue>::new(); 3];
         let mut floor = 0;
         let (mut job, mut deletions) = (None, 0);
@@ -295,7 +247,7 @@ proptest! {
                 Op::Reopen => {
                     job = None;
                     drop(shard);
-                    shard = open(dir.path(), 1_000_000);
+                    shard = open_late(dir.path(), 1_000_000);
                 }
                 Op::Checkpoint => {
                     job = None;
@@ -318,7 +270,7 @@ proptest! {
 fn readers_see_whole_batches() {
     const SERIES: usize = 20;
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 90_000);
+    let mut shard = open_late(dir.path(), 90_000);
     shard.append(&batch((0..SERIES).map(|n| new_entry(n, 80_000, 0.0)))).unwrap();
     let view = shard.view();
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));

@@ -251,37 +251,17 @@ fn shards_merge_into_one_block() {
     shards[1].append(&batch([new_entry(0, 29_000, -1.0), new_entry(0, 29_500, -2.0)])).unwrap();
     let views: Vec<_> = shards.iter().map(Shard::view).collect();
     let out = tempfile::tempdir().unwrap();
-    let id = BlockId::from_parts(9, 9);
-    let meta = cut_block(&views, ReplicaSlot(0), 0, 29_800, out.path(), id, BlockMetaExtras::default())
-        .unwrap()
-        .unwrap();
+    let block = common::cut(&views, 29_800, out.path()).unwrap();
+    let meta = block.meta();
     assert_eq!((meta.min_time, meta.max_time, meta.stats.num_series), (0, 29_800, 30));
     assert_eq!(meta.stats.num_samples, 30 * 30 + 1);
-    let block = Block::open(&out.path().join(id.to_string())).unwrap();
-    block.verify().unwrap();
     let zero = block.select(&[Matcher::equal("instance", "i000")], 0, i64::MAX).unwrap();
     let columns = zero[0].read(28_000, i64::MAX).unwrap();
     assert_eq!((columns.times, columns.values), (vec![28_000, 29_000, 29_500], vec![28.0, 29.0, -2.0]));
-    let none = cut_block(
-        &views,
-        ReplicaSlot(7),
-        0,
-        29_800,
-        out.path(),
-        BlockId::from_parts(1, 1),
-        BlockMetaExtras::default(),
-    );
-    assert!(none.unwrap().is_none());
-    let empty = cut_block(
-        &views,
-        ReplicaSlot(0),
-        500_000,
-        600_000,
-        out.path(),
-        BlockId::from_parts(2, 1),
-        BlockMetaExtras::default(),
-    );
-    assert!(empty.unwrap().is_none());
+    for (slot, mint, maxt) in [(7, 0, 29_800), (0, 500_000, 600_000)] {
+        let (id, extras) = (BlockId::from_parts(2, 1), BlockMetaExtras::default());
+        assert!(cut_block(&views, ReplicaSlot(slot), mint, maxt, out.path(), id, extras).unwrap().is_none());
+    }
     assert_eq!(std::fs::read_dir(out.path()).unwrap().count(), 1);
 }
 
@@ -325,7 +305,7 @@ fn names_values_and_cardinality() {
         ["i000", "i003", "i006", "i009"]
     );
     assert_eq!(view.label_values("job", &[]), ["job0", "job1", "job2"]);
-    assert_eq!(shard.slots_present(), [ReplicaSlot(0), ReplicaSlot(1)]);
+    assert_eq!(view.slots_present(), [ReplicaSlot(0), ReplicaSlot(1)]);
     let top = view.cardinality(2);
     assert_eq!(top.series_by_metric, [("metric".to_owned(), 10)]);
     assert_eq!(top.series_by_pair, [("__name__=metric".to_owned(), 10), ("job=job0".to_owned(), 4)]);

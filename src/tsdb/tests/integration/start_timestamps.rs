@@ -4,14 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_block::{Block, BlockMetaExtras};
 use koios_chunk::{IntHistogram, pack_buckets};
-use koios_model::{BlockId, Labels, Matcher, ReplicaSlot};
-use koios_tsdb::{
-    HeadEncodings, HeadValue, SampleEntry, SeriesChunks, SeriesKey, Shard, ShardOptions, cut_block,
-};
+use koios_model::{Labels, Matcher};
+use koios_tsdb::{HeadEncodings, HeadValue, SeriesChunks, Shard, ShardOptions};
 
-use crate::common::{batch, far_clock, labels, options};
+use crate::common::{batch, cut, entry, far_clock, labels, options};
 
 /// Value and start timestamp by series and time.
 type Samples = BTreeMap<(Labels, i64), (f64, i64)>;
@@ -43,11 +40,7 @@ fn append(shard: &mut Shard, steps: impl Iterator<Item = i64>, all: &mut Samples
         };
         let start = if (i + n) % 7 == 0 { 0 } else { i / 10 * 1000 - n };
         all.insert((labels(n as usize), t), (sum, start));
-        entries.push(SampleEntry {
-            series: SeriesKey::New(ReplicaSlot(0), labels(n as usize)),
-            t,
-            v: v.with_start(start),
-        });
+        entries.push(entry(n as usize, t, v.with_start(start)));
     }
     assert_eq!(shard.append(&batch(entries)).unwrap().rejected, []);
 }
@@ -86,10 +79,7 @@ fn they_survive_replay_checkpoint_deletion_and_cut() {
     drop(shard);
     let shard = open(dir.path(), encodings(true, true));
     assert_eq!(samples(&head(&shard)), want);
-    let id = BlockId::from_parts(1, 1);
-    cut_block(&[shard.view()], ReplicaSlot(0), 0, 12_550, dir.path(), id, BlockMetaExtras::default())
-        .unwrap();
-    let block = Block::open(&dir.path().join(id.to_string())).unwrap();
+    let block = cut(&[shard.view()], 12_550, dir.path()).unwrap();
     want.retain(|(_, t), _| *t < 12_550);
     assert_eq!(samples(&block.select(&[], i64::MIN, i64::MAX).unwrap()), want);
     let report = block.verify().unwrap();

@@ -3,27 +3,18 @@
 
 use crate::common;
 
-use std::path::Path;
 use std::sync::Arc;
 
-use common::{batch, everything, far_clock, labels, new_entry};
+use common::{batch, entry, everything, late_options, new_entry, open_late};
 use koios_chunk::IntHistogram;
 use koios_model::{ManualClock, ReplicaSlot};
-use koios_tsdb::{HeadValue, SampleEntry, SeriesKey, Shard, ShardOptions, sample_count_and_digest};
+use koios_tsdb::{HeadValue, SampleEntry, Shard, sample_count_and_digest};
 
 const NEWEST: i64 = 190_000;
 
-fn options(dir: &Path, window: i64) -> ShardOptions {
-    ShardOptions { out_of_order_window_ms: window, ..common::options(dir) }
-}
-
-fn open(dir: &Path, window: i64) -> Shard {
-    Shard::open(options(dir, window), far_clock()).unwrap().0
-}
-
 fn histogram(n: usize, t: i64, sum: f64) -> SampleEntry {
     let h = IntHistogram { count: 1, zero_count: 1, sum, ..IntHistogram::default() };
-    SampleEntry { series: SeriesKey::New(ReplicaSlot(0), labels(n)), t, v: HeadValue::Histogram(Arc::new(h)) }
+    entry(n, t, HeadValue::Histogram(Arc::new(h)))
 }
 
 /// Removes everything, as at a clean stop.
@@ -44,7 +35,7 @@ fn flush(shard: &mut Shard, with_checkpoint: bool) {
 fn a_stop_changes_nothing_in_what_is_accepted() {
     for (window, with_checkpoint) in [0, 10_000, 120_000].into_iter().flat_map(|w| [(w, true), (w, false)]) {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let [mut stays, mut stops] = dirs.each_ref().map(|d| open(d.path(), window));
+        let [mut stays, mut stops] = dirs.each_ref().map(|d| open_late(d.path(), window));
         for (n, t) in [(0, 150_000), (1, 185_000), (2, 60_000), (3, NEWEST), (2, 100_000)] {
             for shard in [&mut stays, &mut stops] {
                 shard.append(&batch([new_entry(n, t, t as f64), histogram(n + 10, t, t as f64)])).unwrap();
@@ -56,8 +47,8 @@ fn a_stop_changes_nothing_in_what_is_accepted() {
         assert_eq!(late.rejected.len(), 1, "nothing is added to what is in a block now");
         drop(stops);
         // Once more, so that also the next start knows it.
-        drop(open(dirs[1].path(), window));
-        let mut stops = open(dirs[1].path(), window);
+        drop(open_late(dirs[1].path(), window));
+        let mut stops = open_late(dirs[1].path(), window);
         let stats = stops.view().stats();
         assert!(everything(&stops.view()).is_empty() && stats.min_time > stats.max_time, "{stats:?}");
 
@@ -78,11 +69,11 @@ fn a_stop_changes_nothing_in_what_is_accepted() {
         // What came since is restored, also what is older than the stop.
         let want = everything(&stops.view());
         drop(stops);
-        let mut stops = open(dirs[1].path(), window);
+        let mut stops = open_late(dirs[1].path(), window);
         assert_eq!(everything(&stops.view()), want, "window {window}, {with_checkpoint}");
         stops.begin_checkpoint().unwrap().run().unwrap();
         drop(stops);
-        assert_eq!(everything(&open(dirs[1].path(), window).view()), want);
+        assert_eq!(everything(&open_late(dirs[1].path(), window).view()), want);
     }
 }
 
@@ -90,11 +81,11 @@ fn a_stop_changes_nothing_in_what_is_accepted() {
 #[test]
 fn series_without_new_samples_go_with_the_next_truncation() {
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 10_000);
+    let mut shard = open_late(dir.path(), 10_000);
     shard.append(&batch([new_entry(0, NEWEST, 1.0), new_entry(1, NEWEST, 1.0)])).unwrap();
     flush(&mut shard, true);
     drop(shard);
-    let mut shard = open(dir.path(), 10_000);
+    let mut shard = open_late(dir.path(), 10_000);
     assert_eq!(shard.view().stats().series, 2);
     shard.append(&batch([new_entry(1, NEWEST + 200_000, 1.0)])).unwrap();
     shard.truncate(NEWEST + 50_000).unwrap();
@@ -105,7 +96,7 @@ fn series_without_new_samples_go_with_the_next_truncation() {
 fn a_sample_of_the_future_shuts_out_no_others() {
     let dir = tempfile::tempdir().unwrap();
     let clock = ManualClock::at(1_000_000);
-    let mut shard = Shard::open(options(dir.path(), 0), clock.clone()).unwrap().0;
+    let mut shard = Shard::open(late_options(dir.path(), 0), clock.clone()).unwrap().0;
     let ahead = 540_000;
     let fast = batch([new_entry(0, 1_000_000, 1.0), new_entry(1, 1_000_000 + ahead, 1.0)]);
     assert!(shard.append(&fast).unwrap().rejected.is_empty());
@@ -122,7 +113,7 @@ fn a_sample_of_the_future_shuts_out_no_others() {
             shard.begin_flush(1_000_000 + ahead + 1).unwrap();
             while shard.truncate_step().unwrap().is_none() {}
             drop(shard);
-            shard = Shard::open(options(dir.path(), 0), clock.clone()).unwrap().0;
+            shard = Shard::open(late_options(dir.path(), 0), clock.clone()).unwrap().0;
         }
     }
 }
@@ -130,7 +121,7 @@ fn a_sample_of_the_future_shuts_out_no_others() {
 #[test]
 fn samples_are_counted_as_a_block_would_have_them() {
     let dir = tempfile::tempdir().unwrap();
-    let mut shard = open(dir.path(), 90_000);
+    let mut shard = open_late(dir.path(), 90_000);
     for t in [50_000, 99_999, 100_000, 60_000] {
         shard.append(&batch([new_entry(0, t, 1.0), new_entry(1, t, 1.0)])).unwrap();
     }

@@ -1,5 +1,4 @@
 //! Shared code of the shard tests: numbered series, reading everything back, a disk that fails on command.
-#![allow(dead_code, reason = "each test file uses a part")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,10 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 
-use koios_model::{Clock, Labels, ManualClock, ReplicaSlot};
+use koios_block::Block;
+use koios_model::{
+    BlockId, Clock, FloatHistogram, Labels, ManualClock, ReplicaSlot, SampleColumns, is_stale,
+};
 use koios_tsdb::{
-    AppendBatch, Disk, DiskFile, HeadView, OsDisk, ReplayReport, SampleEntry, SeriesChunks, SeriesKey, Shard,
-    ShardOptions,
+    AppendBatch, Disk, DiskFile, HeadValue, HeadView, OsDisk, ReplayReport, SampleEntry, SeriesChunks,
+    SeriesKey, Shard, ShardOptions, cut_block,
 };
 
 /// Samples by series and time; values as bits.
@@ -23,6 +25,11 @@ pub fn labels(n: usize) -> Labels {
 
 pub fn new_entry(n: usize, t: i64, v: f64) -> SampleEntry {
     SampleEntry { series: SeriesKey::New(ReplicaSlot((n % 2) as u8), labels(n)), t, v: v.into() }
+}
+
+/// A sample of series `n` in slot 0.
+pub fn entry(n: usize, t: i64, v: HeadValue) -> SampleEntry {
+    SampleEntry { series: SeriesKey::New(ReplicaSlot(0), labels(n)), t, v }
 }
 
 pub fn batch(entries: impl IntoIterator<Item = SampleEntry>) -> AppendBatch {
@@ -40,6 +47,62 @@ pub fn far_clock() -> Arc<dyn Clock> {
 
 pub fn open(dir: &Path) -> (Shard, ReplayReport) {
     Shard::open(options(dir), far_clock()).unwrap()
+}
+
+pub fn late_options(dir: &Path, out_of_order_window_ms: i64) -> ShardOptions {
+    ShardOptions { out_of_order_window_ms, ..options(dir) }
+}
+
+pub fn open_late(dir: &Path, window_ms: i64) -> Shard {
+    Shard::open(late_options(dir, window_ms), far_clock()).unwrap().0
+}
+
+/// Opens a shard on a disk that can be made to fail.
+pub fn open_faulty(options: ShardOptions) -> (Shard, FaultyDisk) {
+    let disk = FaultyDisk::default();
+    (Shard::open_on(options, far_clock(), Arc::new(disk.clone())).unwrap().0, disk)
+}
+
+/// Cuts the samples of slot 0 before `maxt` into a block below `dir`, and verifies it. `None` without samples.
+pub fn cut(views: &[Arc<HeadView>], maxt: i64, dir: &Path) -> Option<Block> {
+    let id = BlockId::from_parts(1, 1);
+    let meta = cut_block(views, ReplicaSlot(0), 0, maxt, dir, id, Default::default()).unwrap()?;
+    let block = Block::open(&dir.join(id.to_string())).unwrap();
+    assert_eq!((block.verify().unwrap().samples, &block.meta().stats), (meta.stats.num_samples, &meta.stats));
+    Some(block)
+}
+
+/// The samples of series `n`.
+pub fn read(view: &HeadView, n: usize) -> SampleColumns {
+    let one = view.select(&[], i64::MIN, i64::MAX).unwrap().into_iter().find(|s| s.labels == labels(n));
+    one.map_or_else(SampleColumns::default, |s| {
+        assert!(s.chunks.windows(2).all(|w| w[0].max_time < w[1].min_time), "chunks overlap");
+        s.read(i64::MIN, i64::MAX).unwrap()
+    })
+}
+
+/// Whether sample `i` has this value.
+pub fn same(c: &SampleColumns, i: usize, v: &HeadValue) -> bool {
+    let equal = |a: &FloatHistogram, b: &FloatHistogram| (is_stale(a.sum) && is_stale(b.sum)) || a == b;
+    match (c.histogram(i), v) {
+        (None, HeadValue::Float(v)) => c.values[i].to_bits() == v.to_bits(),
+        // A staleness marker after a histogram was stored as a histogram.
+        (Some(a), HeadValue::Float(v)) => is_stale(a.sum) && is_stale(*v),
+        (Some(a), HeadValue::Histogram(h)) => equal(a, &h.to_float()),
+        (Some(a), HeadValue::FloatHistogram(h)) => equal(a, h),
+        _ => false,
+    }
+}
+
+/// Asserts that each series has exactly the samples at its position in `want`.
+pub fn check<S: IntoIterator<Item = (i64, HeadValue)> + Clone>(shard: &Shard, want: &[S]) {
+    for (n, samples) in want.iter().enumerate() {
+        let (got, samples) = (read(&shard.view(), n), Vec::from_iter(samples.clone()));
+        assert_eq!(got.times, Vec::from_iter(samples.iter().map(|s| s.0)), "series {n}");
+        for (i, (t, v)) in samples.iter().enumerate() {
+            assert!(same(&got, i, v), "series {n} at {t}: {v:?} became {:?}", got.histogram(i));
+        }
+    }
 }
 
 /// Decodes the results of several selects. Where a series has two samples at one time, the first is kept.
