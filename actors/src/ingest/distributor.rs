@@ -3,7 +3,7 @@
 //! Implements the backend of the remote-write receiver with this node's shards and its peers. The pure
 //! functions in `koios_cluster::{replica_placement, quorum_write}` decide which nodes keep a series and when
 //! a write has a quorum. This module sends the requests and handles responses and timeouts. The quorum is
-//! counted per sample, because a sender can be told about single samples. The sender gets its response as
+//! counted per sample, because the response names single samples. The sender gets its response as
 //! soon as the result of every sample is known; requests that are still in progress continue. `send_permits`
 //! limits their number.
 //!
@@ -25,7 +25,7 @@ use koios_cluster::{ClusterView, Member, ReplicaPlacement, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_peer::PeerClients;
 use koios_placement::QuorumWrite;
-use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite as ToSend};
+use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
 use koios_remote::encode_v2::encode;
 use koios_remote::replica_messages::read_outcome;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
@@ -58,7 +58,7 @@ pub trait ReplicaClient: Send + Sync {
     ///
     /// # Errors
     /// Why there is no response.
-    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String>;
+    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, PushError>;
 
     /// Whether a recent request to the node failed, so that other nodes are preferred.
     fn is_ejected(&self, node: &Member) -> bool;
@@ -66,10 +66,12 @@ pub trait ReplicaClient: Send + Sync {
 
 #[async_trait]
 impl ReplicaClient for PeerClients {
-    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
-        let response =
-            self.write(node, batch, one_zone, TIMEOUT).await.map_err(|e| e.message().to_owned())?;
-        response.map_err(|why| format!("{}: {why}", node.name))
+    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, PushError> {
+        let response = self
+            .write(node, batch, one_zone, TIMEOUT)
+            .await
+            .map_err(|e| unavailable(e.message().to_owned()))?;
+        response.map_err(|why| unavailable(format!("{}: {why}", node.name)))
     }
 
     fn is_ejected(&self, node: &Member) -> bool {
@@ -108,9 +110,9 @@ pub struct Distributor {
 /// Response of one node.
 struct ReplicaResponse {
     node: Arc<Member>,
-    /// Result by sample number, or why the request failed.
-    results: Result<Vec<(u32, ReplicaResult<PushRejectReason>)>, String>,
-    exemplars_rejected: u32,
+    /// The samples that were sent, by their ascending numbers in the batch.
+    samples: Vec<u32>,
+    outcome: Result<PushOutcome, PushError>,
 }
 
 impl Distributor {
@@ -124,9 +126,7 @@ impl Distributor {
         unreplicated: &Mutex<UnreplicatedTracker>,
         batch: &PushBatch,
     ) -> Result<(), PushError> {
-        if declare_unreplicated(unreplicated, batch, self.setup.clock.now_ms())
-            .map_err(|e| unavailable(e.to_string()))?
-        {
+        if declare_unreplicated(unreplicated, batch, self.setup.clock.now_ms())? {
             (self.setup.publish_unreplicated)();
         }
         Ok(())
@@ -156,46 +156,27 @@ impl Distributor {
         }
     }
 
-    /// Starts the requests.
-    fn send_all(
+    /// Starts a request. `bare` are the series with only exemplars that go with it.
+    fn send(
         &self,
         me: &str,
         batch: &Arc<PushBatch>,
-        sends: Vec<ToSend>,
-        bare: &mut ExemplarOnlySeries,
-        one_zone: bool,
-    ) -> Vec<JoinHandle<ReplicaResponse>> {
-        let mut begun = Vec::with_capacity(sends.len());
-        for ToSend { node, series: samples } in sends {
-            let bare = bare.remove(&node.name).map(|(_, list)| list).unwrap_or_default();
-            begun.push(self.send_to(me, batch, node, samples, bare, one_zone));
-        }
-        begun
-    }
-
-    fn send_to(
-        &self,
-        me: &str,
-        batch: &Arc<PushBatch>,
-        node: Arc<Member>,
-        samples: Vec<u32>,
+        write: ReplicaWrite,
         bare: Vec<u32>,
         one_zone: bool,
     ) -> JoinHandle<ReplicaResponse> {
-        let is_me = node.name == me;
-        let batch = batch.clone();
-        let permits = self.permits.clone();
-        let local = self.setup.local.clone();
-        let peers = self.setup.peers.clone();
+        let ReplicaWrite { node, series: samples } = write;
+        let (is_me, batch, permits) = (node.name == me, batch.clone(), self.permits.clone());
+        let (local, peers) = (self.setup.local.clone(), self.setup.peers.clone());
         let pending = self.setup.pending.begin();
         self.setup.net.spawn(async move {
             let _pending = pending;
-            let result = match permits.acquire(&node.name, || batch.memory_bytes(), TIMEOUT / 2).await {
-                Ok(_permit) if is_me => to_local(&*local, &batch, &samples, &bare).await,
+            let outcome = match permits.acquire(&node.name, || batch.memory_bytes(), TIMEOUT / 2).await {
+                Ok(_permit) if is_me => push_part(&*local, &batch, &samples, &bare).await,
                 Ok(_permit) => to_peer(&*peers, &node, &batch, &samples, &bare, one_zone).await,
-                Err(why) => Err(why),
+                Err(why) => Err(unavailable(why)),
             };
-            to_response(node, result)
+            ReplicaResponse { node, samples, outcome }
         })
     }
 }
@@ -203,29 +184,19 @@ impl Distributor {
 /// Series that have exemplars but no samples, by node.
 type ExemplarOnlySeries = BTreeMap<String, (Arc<Member>, Vec<u32>)>;
 
-type ReplicaAnswer = Result<(Vec<(u32, ReplicaResult<PushRejectReason>)>, u32), String>;
-
-fn to_response(node: Arc<Member>, result: ReplicaAnswer) -> ReplicaResponse {
-    match result {
-        Ok((results, exemplars_rejected)) => {
-            ReplicaResponse { node, results: Ok(results), exemplars_rejected }
-        }
-        Err(why) => ReplicaResponse { node, results: Err(why), exemplars_rejected: 0 },
-    }
-}
-
-async fn to_local(
-    local: &dyn WriteBackend,
+/// Stores what `PushBatch::subset` selects. The outcome has the sample numbers of the whole batch.
+pub(super) async fn push_part(
+    backend: &dyn WriteBackend,
     batch: &Arc<PushBatch>,
     samples: &[u32],
     bare: &[u32],
-) -> ReplicaAnswer {
-    let complete = samples.len() == batch.samples.len();
-    let part = if complete { batch.clone() } else { Arc::new(batch.subset(samples, bare)) };
-    let outcome = local.push(part).await.map_err(|e| e.to_string())?;
-    Ok((results(samples, &outcome), outcome.exemplars_rejected))
+) -> Result<PushOutcome, PushError> {
+    let is_whole = samples.len() == batch.samples.len();
+    let part = if is_whole { batch.clone() } else { Arc::new(batch.subset(samples, bare)) };
+    Ok(backend.push(part).await?.renumbered(samples))
 }
 
+/// Like `push_part`, on another node.
 pub(super) async fn to_peer(
     peers: &dyn ReplicaClient,
     node: &Member,
@@ -233,28 +204,23 @@ pub(super) async fn to_peer(
     samples: &[u32],
     bare: &[u32],
     one_zone: bool,
-) -> ReplicaAnswer {
+) -> Result<PushOutcome, PushError> {
     let (bytes, numbers) = encode(batch, samples, bare);
     if bytes.len() > REQUEST_BYTES_MAX && samples.len() > 1 {
         let (first, second) = samples.split_at(samples.len() / 2);
-        let (mut all, exemplars) = Box::pin(to_peer(peers, node, batch, first, bare, one_zone)).await?;
-        let (more, further) = Box::pin(to_peer(peers, node, batch, second, &[], one_zone)).await?;
-        all.extend(more);
-        return Ok((all, exemplars + further));
+        let outcome = Box::pin(to_peer(peers, node, batch, first, bare, one_zone)).await?;
+        return Ok(outcome.merged(Box::pin(to_peer(peers, node, batch, second, &[], one_zone)).await?));
     }
-    let response = peers.write(node, bytes, one_zone).await?;
-    let outcome = read_outcome(&response, numbers.len()).map_err(|e| format!("{}: {e}", node.name))?;
-    Ok((results(&numbers, &outcome), outcome.exemplars_rejected))
+    let outcome = read_outcome(&peers.write(node, bytes, one_zone).await?, numbers.len());
+    Ok(outcome.map_err(|e| unavailable(format!("{}: {e}", node.name)))?.renumbered(&numbers))
 }
 
-/// Result of each sample. `numbers` are the sample numbers in the batch, in the order in which they were sent
-/// to the node.
-fn results(numbers: &[u32], outcome: &PushOutcome) -> Vec<(u32, ReplicaResult<PushRejectReason>)> {
-    let mut all: Vec<(u32, ReplicaResult<PushRejectReason>)> =
-        numbers.iter().map(|n| (*n, ReplicaResult::Stored)).collect();
-    for (at, why) in &outcome.rejected {
-        if let Some(one) = all.get_mut(*at as usize) {
-            one.1 = ReplicaResult::Refused(*why);
+/// The result of each of the ascending `samples`.
+fn results(samples: &[u32], outcome: &PushOutcome) -> Vec<(u32, ReplicaResult<PushRejectReason>)> {
+    let mut all = Vec::from_iter(samples.iter().map(|number| (*number, ReplicaResult::Stored)));
+    for (number, why) in &outcome.rejected {
+        if let Ok(at) = samples.binary_search(number) {
+            all[at].1 = ReplicaResult::Refused(*why);
         }
     }
     all
@@ -264,28 +230,22 @@ pub(super) fn unavailable(why: String) -> PushError {
     PushError::Unavailable { why, retry_after: RETRY }
 }
 
-/// The record of the time ranges without another copy cannot be saved.
-#[derive(Debug, thiserror::Error)]
-#[error("could not record that these samples have only one copy: {0}")]
-pub struct UnreplicatedNotSaved(#[source] Box<dyn std::error::Error + Send + Sync>);
-
 /// Records that the time range of a batch has no other copy, or none in another zone. Samples too far in the
 /// future are not counted, because they are rejected. Returns whether the range is new; peers should then be
 /// notified at once.
-///
-/// # Errors
-/// When the record cannot be saved.
-pub fn declare_unreplicated(
+pub(super) fn declare_unreplicated(
     unreplicated: &Mutex<UnreplicatedTracker>,
     batch: &PushBatch,
     now_ms: i64,
-) -> Result<bool, UnreplicatedNotSaved> {
+) -> Result<bool, PushError> {
     let times = || batch.samples.iter().map(|s| s.t).filter(|t| *t <= now_ms.saturating_add(FUTURE_MS));
     let (Some(from), Some(until)) = (times().min(), times().max()) else { return Ok(false) };
     let mut unreplicated = unreplicated.lock();
     let is_new = unreplicated.add_range(from, until);
     if is_new {
-        unreplicated.save().map_err(|e| UnreplicatedNotSaved(e.into()))?;
+        unreplicated.save().map_err(|e| {
+            unavailable(format!("could not record that these samples have only one copy: {e}"))
+        })?;
     }
     Ok(is_new)
 }
@@ -351,33 +311,32 @@ impl WriteBackend for Distributor {
         }
         let (mut quorum, sends) = QuorumWrite::new(placed);
         let went_along = sends.iter().any(|s| s.node.name == me && s.series.len() == batch.samples.len());
-        let mut open: FuturesUnordered<_> =
-            self.send_all(me, &batch, sends, &mut bare, one_zone).into_iter().collect();
+        let send = |write: ReplicaWrite, bare: &mut ExemplarOnlySeries| {
+            let bare = bare.remove(&write.node.name).map(|(_, list)| list).unwrap_or_default();
+            self.send(me, &batch, write, bare, one_zone)
+        };
+        let mut open: FuturesUnordered<_> = sends.into_iter().map(|write| send(write, &mut bare)).collect();
         for (node, list) in std::mem::take(&mut bare).into_values() {
-            open.push(self.send_to(me, &batch, node, Vec::new(), list, one_zone));
+            open.push(self.send(me, &batch, ReplicaWrite { node, series: Vec::new() }, list, one_zone));
         }
         let (mut copies, mut here, mut exemplars_rejected) = (0, false, 0);
         while pair || quorum.outcome().is_none() {
             let Some(response) = open.next().await else { break };
-            let Ok(heard) = response else { continue };
-            exemplars_rejected = exemplars_rejected.max(heard.exemplars_rejected);
-            let further = match heard.results {
-                Ok(results) => {
+            let Ok(ReplicaResponse { node, samples, outcome }) = response else { continue };
+            let further = match outcome {
+                Ok(outcome) => {
                     copies += 1;
-                    here |= heard.node.name == me;
-                    quorum.record_response(&heard.node.name, &results)
+                    here |= node.name == me;
+                    exemplars_rejected = outcome.exemplars_rejected.max(exemplars_rejected);
+                    quorum.record_response(&node.name, &results(&samples, &outcome))
                 }
-                Err(text) => {
-                    tracing::debug!(
-                        node = heard.node.name,
-                        err = text,
-                        "could not write a copy of the samples to a peer"
-                    );
-                    why.get_or_insert(text);
-                    quorum.record_failure(&heard.node.name)
+                Err(e) => {
+                    tracing::debug!(node = node.name, err = %e, "could not write a copy of the samples to a peer");
+                    why.get_or_insert_with(|| e.to_string());
+                    quorum.record_failure(&node.name)
                 }
             };
-            open.extend(self.send_all(me, &batch, further, &mut bare, one_zone));
+            open.extend(further.into_iter().map(|write| send(write, &mut bare)));
         }
         let why = || why.unwrap_or_else(|| "a node stopped while it was writing".to_owned());
         let Some(verdict) = quorum.outcome().filter(|v| !v.is_retryable()) else {

@@ -10,13 +10,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use koios_cluster::ownership::ranked;
 use koios_cluster::{ClusterView, Member};
 use koios_config::ReceiveSection;
-use koios_placement::quorum_write::ReplicaResult;
 use koios_remote::ha_pairs::{BatchPart, HaLabels, Sender};
 use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
 use koios_tenant::{STORED_LABEL, Tenancy};
 use tokio::sync::watch;
 
-use super::distributor::{ReplicaClient, to_peer, unavailable};
+use super::distributor::{ReplicaClient, to_peer};
 use super::ha_tracker::HaElections;
 
 /// Senders of one request that are handled at the same time.
@@ -30,16 +29,10 @@ pub fn ha_settings(receive: ReceiveSection, tenancy: Option<Arc<Tenancy>>) -> Ha
     Box::new(move |mark| {
         let limits = tenancy.as_ref().map(|t| (t.limits.get(), mark.unwrap_or(&t.default_tenant)));
         let overrides = || limits.iter().flat_map(|(table, tenant)| table.ha_overrides(tenant));
-        overrides().find_map(|o| o.is_enabled).unwrap_or(receive.accept_ha_samples).then(|| HaLabels {
-            cluster: overrides()
-                .find_map(|o| o.cluster_label.as_ref())
-                .unwrap_or(&receive.ha_cluster_label)
-                .clone(),
-            replica: overrides()
-                .find_map(|o| o.replica_label.as_ref())
-                .unwrap_or(&receive.ha_replica_label)
-                .clone(),
-        })
+        let cluster = overrides().find_map(|o| o.cluster_label.as_ref()).unwrap_or(&receive.ha_cluster_label);
+        let replica = overrides().find_map(|o| o.replica_label.as_ref()).unwrap_or(&receive.ha_replica_label);
+        let is_enabled = overrides().find_map(|o| o.is_enabled).unwrap_or(receive.accept_ha_samples);
+        is_enabled.then(|| HaLabels { cluster: cluster.clone(), replica: replica.clone() })
     })
 }
 
@@ -62,7 +55,7 @@ struct SenderClient<'a>(&'a dyn ReplicaClient, Vec<u8>);
 
 #[async_trait]
 impl ReplicaClient for SenderClient<'_> {
-    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
+    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, PushError> {
         self.0.write(node, [&self.1[..], &batch].concat(), one_zone).await
     }
 
@@ -83,20 +76,15 @@ impl HaRouter {
         let all = Vec::from_iter(0..batch.samples.len() as u32);
         let bare =
             Vec::from_iter((0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at));
-        let (results, exemplars_rejected) =
-            to_peer(&client, &owner, &batch, &all, &bare, false).await.map_err(unavailable)?;
-        let refused =
-            |(n, result)| if let ReplicaResult::Refused(why) = result { Some((n, why)) } else { None };
-        Ok(PushOutcome { rejected: results.into_iter().filter_map(refused).collect(), exemplars_rejected })
+        to_peer(&client, &owner, &batch, &all, &bare, false).await
     }
 
     async fn push_part(&self, sender: Option<Sender>, part: BatchPart) -> Result<PushOutcome, PushError> {
-        let mut outcome = match sender {
+        let outcome = match sender {
             Some(sender) => self.push_to_owner(&sender, Arc::new(part.batch)).await?,
             None => self.backend.push(Arc::new(part.batch)).await?,
         };
-        outcome.rejected.iter_mut().for_each(|(number, _)| *number = part.numbers[*number as usize]);
-        Ok(outcome)
+        Ok(outcome.renumbered(&part.numbers))
     }
 }
 
@@ -112,9 +100,6 @@ impl WriteBackend for HaRouter {
             labels.split(&batch).into_iter().map(|(sender, part)| self.push_part(sender, part)),
         );
         let outcomes: Vec<PushOutcome> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).try_collect().await?;
-        let exemplars_rejected = outcomes.iter().map(|outcome| outcome.exemplars_rejected).sum();
-        let mut rejected = Vec::from_iter(outcomes.into_iter().flat_map(|outcome| outcome.rejected));
-        rejected.sort_unstable();
-        Ok(PushOutcome { rejected, exemplars_rejected })
+        Ok(outcomes.into_iter().fold(PushOutcome::default(), PushOutcome::merged))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The rules are in `koios_remote::ha_pairs::election`; `ha_routing` brings all requests of a pair here. A loop checks
 //! each second for failovers that no request causes. Bounds: `PAIRS_MAX` pairs, and `HELD_BYTES_MAX`
-//! of held batches; beyond them the sender is told to try again, and keeps the samples in its own WAL.
+//! of held batches; beyond them the sender has to try again, and keeps the samples in its own WAL.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use koios_runtime::Tasks;
 use koios_telemetry::{MetricWriter, Registry};
 use tokio::sync::Mutex;
 
-use super::distributor::unavailable;
+use super::distributor::{push_part, unavailable};
 
 const PAIRS_MAX: usize = 100_000;
 /// For all pairs, and a quarter of it for one.
@@ -61,12 +61,8 @@ impl HaElections {
     }
 
     fn export(&self, e: &mut MetricWriter) {
-        e.gauge(
-            "koios_ha_pairs",
-            "Number of HA pairs whose sender this node elects.",
-            &[],
-            self.pairs.lock().len() as f64,
-        );
+        let help = "Number of HA pairs whose sender this node elects.";
+        e.gauge("koios_ha_pairs", help, &[], self.pairs.lock().len() as f64);
         let help = "Total number of times that another sender of an HA pair was elected.";
         e.counter("koios_ha_failovers_total", help, &[], self.failovers.load(Relaxed) as f64);
         let help = "Total number of samples from senders of HA pairs that were not elected.";
@@ -149,15 +145,10 @@ impl HaElections {
 
     /// Stores the samples with these numbers.
     async fn store(&self, batch: &Arc<PushBatch>, numbers: &[u32]) -> Result<PushOutcome, PushError> {
-        if numbers.len() == batch.samples.len() {
-            return self.backend.push(batch.clone()).await;
-        }
-        if numbers.is_empty() {
+        if numbers.is_empty() && !batch.samples.is_empty() {
             return Ok(PushOutcome::default());
         }
-        let mut outcome = self.backend.push(Arc::new(batch.subset(numbers, &[]))).await?;
-        outcome.rejected.iter_mut().for_each(|(number, _)| *number = numbers[*number as usize]);
-        Ok(outcome)
+        push_part(&*self.backend, batch, numbers, &[]).await
     }
 
     async fn check(&self) {

@@ -13,7 +13,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher};
 use koios_query::traits::{FoundCopies, FoundSeries};
 use koios_query::{HeadError, HeadReader};
-use koios_tsdb::{self as tsdb, ExemplarStats, HeadStats, HeadView, SeriesExemplars};
+use koios_tsdb::{self as tsdb, HeadStats, HeadView, SeriesExemplars};
 
 use super::head_metrics::WalMetrics;
 
@@ -126,19 +126,6 @@ impl HeadViews {
     /// When a shard is not open.
     pub fn metadata(&self, family: Option<&str>) -> Result<Vec<(String, MetricMetadata)>, ShardNotOpen> {
         Ok(self.all()?.iter().flat_map(|v| v.metadata(family)).collect())
-    }
-
-    /// Counts of the exemplars of all shards together; `None` while one is not open.
-    pub fn exemplar_stats(&self) -> Option<ExemplarStats> {
-        let views = self.all().ok()?;
-        views.iter().map(|v| v.exemplar_stats()).reduce(|a, b| ExemplarStats {
-            stored: a.stored + b.stored,
-            series: a.series + b.series,
-            max: a.max + b.max,
-            appended: a.appended + b.appended,
-            out_of_order: a.out_of_order + b.out_of_order,
-            newest: a.newest.max(b.newest),
-        })
     }
 }
 

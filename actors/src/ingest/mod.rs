@@ -27,7 +27,7 @@ pub mod shard;
 pub mod shard_router;
 pub mod tenant_series;
 
-pub use distributor::{Distributor, DistributorSetup, ReplicaClient, declare_unreplicated};
+pub use distributor::{Distributor, DistributorSetup, ReplicaClient};
 pub use error::IngestError;
 pub use group_commit::GroupCommitter;
 pub use head_views::HeadViews;

@@ -2,14 +2,12 @@
 //! (`koios_placement::archived_wals::ArchiveCoverage::older_stranger`).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use koios_cluster::Gossip;
 use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
 
+use super::distributor::unavailable;
 use crate::store::CatalogueHandle;
-
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Passes writes on unless this node may be cut off from its cluster.
 pub struct PartitionGuard {
@@ -33,6 +31,6 @@ impl WriteBackend for PartitionGuard {
              If it is gone, this ends within two minutes. Otherwise restore the network to it",
             log.node
         );
-        Err(PushError::Unavailable { why, retry_after: RETRY_INTERVAL })
+        Err(unavailable(why))
     }
 }

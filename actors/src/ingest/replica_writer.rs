@@ -6,10 +6,10 @@ use koios_cluster::UnreplicatedTracker;
 use koios_model::{Clock, RequestMemory};
 use koios_peer::ReplicaWriter;
 use koios_remote::ha_pairs::Sender;
-use koios_remote::{WriteBackend, replica_messages};
+use koios_remote::{PushOutcome, WriteBackend, replica_messages};
 use parking_lot::Mutex;
 
-use super::declare_unreplicated;
+use super::distributor::declare_unreplicated;
 use super::ha_tracker::HaElections;
 use super::limits::replica_limits;
 
@@ -32,23 +32,29 @@ pub struct LocalReplicaWriter {
 /// Memory of a decoded batch, as a multiple of its size between nodes.
 const DECODED_SIZE_FACTOR: u64 = 4;
 
+impl LocalReplicaWriter {
+    async fn store(
+        &self,
+        message: &[u8],
+        one_zone: bool,
+    ) -> Result<PushOutcome, Box<dyn std::error::Error + Send + Sync>> {
+        self.memory.request().add(DECODED_SIZE_FACTOR * message.len() as u64)?;
+        let (sender, batch) = Sender::read_header(message).unzip();
+        let batch = Arc::new(replica_messages::read_batch(batch.unwrap_or(message), &replica_limits())?);
+        if let Some(sender) = sender {
+            return Ok(self.elections.push(&sender, batch).await?);
+        }
+        if one_zone && declare_unreplicated(&self.zone_unreplicated, &batch, self.clock.now_ms())? {
+            (self.publish_unreplicated)();
+        }
+        Ok(self.local.push(batch).await?)
+    }
+}
+
 #[async_trait::async_trait]
 impl ReplicaWriter for LocalReplicaWriter {
     async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
-        self.memory.request().add(DECODED_SIZE_FACTOR * batch.len() as u64).map_err(|e| e.to_string())?;
-        if let Some((sender, batch)) = Sender::read_header(&batch) {
-            let batch = Arc::new(replica_messages::read_batch(batch, &replica_limits())?);
-            let outcome = self.elections.push(&sender, batch).await.map_err(|e| e.to_string())?;
-            return Ok(replica_messages::write_outcome(&outcome));
-        }
-        let batch = replica_messages::read_batch(&batch, &replica_limits())?;
-        if one_zone
-            && declare_unreplicated(&self.zone_unreplicated, &batch, self.clock.now_ms())
-                .map_err(|e| e.to_string())?
-        {
-            (self.publish_unreplicated)();
-        }
-        let outcome = self.local.push(Arc::new(batch)).await.map_err(|e| e.to_string())?;
+        let outcome = self.store(&batch, one_zone).await.map_err(|e| e.to_string())?;
         Ok(replica_messages::write_outcome(&outcome))
     }
 }

@@ -14,6 +14,7 @@ use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBac
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
 use tokio::sync::{Mutex, watch};
 
+use super::distributor::unavailable;
 use super::{HeadViews, LocalPush};
 
 /// Nodes that store a pushed series.
@@ -64,10 +65,10 @@ impl SeriesLimitedPush {
         known.clone()
     }
 
-    async fn read_head(&self, mark: &str) -> Result<HashSet<u64>, String> {
-        let (views, matchers) =
-            (self.heads.all().map_err(|e| e.to_string())?, [Matcher::equal(STORED_LABEL, mark)]);
-        let read = tokio::task::spawn_blocking(move || {
+    async fn read_head(&self, mark: &str) -> Result<HashSet<u64>, PushError> {
+        let views = self.heads.all().map_err(|e| unavailable(e.to_string()))?;
+        let matchers = [Matcher::equal(STORED_LABEL, mark)];
+        let read = koios_scheduler::compute(move || {
             let mut hashes = HashSet::new();
             for view in views {
                 let (mint, maxt) = view.time_range();
@@ -76,11 +77,11 @@ impl SeriesLimitedPush {
             }
             hashes
         });
-        read.await.map_err(|e| e.to_string())
+        read.await.map_err(|e| unavailable(e.to_string()))
     }
 
     /// For each series, whether it is refused.
-    async fn refusals(&self, batch: &PushBatch, mark: &str, limit: u64) -> Result<Vec<bool>, String> {
+    async fn refusals(&self, batch: &PushBatch, mark: &str, limit: u64) -> Result<Vec<bool>, PushError> {
         let nodes = self.views.borrow().ready_members("receive").len() as u64;
         let share = limit.saturating_mul(COPIES).div_ceil(nodes.max(COPIES)) as usize;
         let hashes: Vec<u64> = batch.series.iter().map(|series| series.labels.hash64()).collect();
@@ -111,9 +112,7 @@ impl WriteBackend for SeriesLimitedPush {
             self.known.lock().remove(mark);
             return self.local.push(batch).await;
         };
-        let unavailable =
-            |why| PushError::Unavailable { why, retry_after: std::time::Duration::from_secs(5) };
-        let refused = self.refusals(&batch, mark, limit.value).await.map_err(unavailable)?;
+        let refused = self.refusals(&batch, mark, limit.value).await?;
         push_except(&self.local, batch, &refused, PushRejectReason::TenantSeriesLimit).await
     }
 }

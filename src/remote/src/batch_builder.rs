@@ -79,8 +79,9 @@ pub(crate) struct BatchBuilder<'a> {
     limits: WriteLimits,
     parts: usize,
     start: usize,
-    histograms: Vec<&'a [u8]>,
-    exemplars: Vec<&'a [u8]>,
+    /// The messages of the current series.
+    pub(crate) histograms: Vec<&'a [u8]>,
+    pub(crate) exemplars: Vec<&'a [u8]>,
     families: HashSet<&'a [u8]>,
 }
 
@@ -105,6 +106,23 @@ impl DecodeStop {
     }
 }
 
+/// Time, value and start timestamp of a `Sample`. Only version 2 has the start timestamp.
+#[inline]
+pub(crate) fn read_sample(message: &[u8]) -> Result<(i64, f64, i64), ProtobufError> {
+    let (mut t, mut v, mut start) = (0, 0.0, 0);
+    let mut fields = FieldIter::of(message);
+    while let Some((number, value)) = fields.next()? {
+        match number {
+            1 => v = value.double()?,
+            2 => t = value.int()?,
+            // In version 1 the field is unknown and may have any type.
+            3 => start = value.int().unwrap_or(0),
+            _ => {}
+        }
+    }
+    Ok((t, v, start))
+}
+
 impl<'a> BatchBuilder<'a> {
     pub(crate) fn new(limits: &WriteLimits) -> Self {
         Self {
@@ -127,20 +145,10 @@ impl<'a> BatchBuilder<'a> {
         self.start = self.out.batch.samples.len();
     }
 
-    /// Decodes a `Sample`. It is the same in both versions except for the start timestamp of version 2.
+    /// Adds a `Sample` to the current series.
     #[inline]
     pub(crate) fn sample(&mut self, message: &[u8]) -> Result<(), DecodeStop> {
-        let (mut t, mut v, mut start) = (0, 0.0, 0);
-        let mut fields = FieldIter::of(message);
-        while let Some((number, value)) = fields.next()? {
-            match number {
-                1 => v = value.double()?,
-                2 => t = value.int()?,
-                // In version 1 the field is unknown and may have any type.
-                3 => start = value.int().unwrap_or(0),
-                _ => {}
-            }
-        }
+        let (t, v, start) = read_sample(message)?;
         self.out.floats += 1;
         self.push(PushSample { t, v: PushValue::Float(v), start })
     }
@@ -154,14 +162,6 @@ impl<'a> BatchBuilder<'a> {
         Ok(())
     }
 
-    pub(crate) fn histogram(&mut self, message: &'a [u8]) {
-        self.histograms.push(message);
-    }
-
-    pub(crate) fn exemplar(&mut self, message: &'a [u8]) {
-        self.exemplars.push(message);
-    }
-
     /// Number of floats and histograms of the current series.
     pub(crate) fn samples_here(&self) -> u64 {
         (self.out.batch.samples.len() - self.start + self.histograms.len()) as u64
@@ -169,27 +169,25 @@ impl<'a> BatchBuilder<'a> {
 
     /// Rejects the current series with all its samples.
     pub(crate) fn reject_series(&mut self, reason: PushRejectReason, why: String) {
+        let samples = self.discard_series();
+        self.out.faults.add(reason, samples, || why);
+    }
+
+    /// Removes the current series. Returns the number of its samples.
+    fn discard_series(&mut self) -> u64 {
         let samples = self.samples_here();
         self.out.histograms += self.histograms.len() as u64;
         self.out.exemplars += self.exemplars.len() as u64;
         self.out.batch.samples.truncate(self.start);
-        self.out.faults.add(reason, samples, || why);
+        samples
     }
 
-    fn drop_series(&mut self, why: String) {
-        self.out.dropped_samples += self.samples_here();
-        self.out.histograms += self.histograms.len() as u64;
-        self.out.exemplars += self.exemplars.len() as u64;
-        self.out.batch.samples.truncate(self.start);
-        self.out.dropped_series += 1;
-        self.out.dropped_first.get_or_insert(why);
-    }
-
-    /// Finishes the current series, whose labels are in `labels`. `labels_of` reads the labels of an exemplar.
+    /// Finishes the current series, whose labels are in `labels`. `labels_of` reads the labels of an exemplar, and
+    /// returns whether it could resolve them.
     pub(crate) fn finish_series(
         &mut self,
         on_invalid: InvalidSeriesPolicy,
-        labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<Option<String>, DecodeStop>,
+        labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<bool, DecodeStop>,
     ) -> Result<(), DecodeStop> {
         let labels = match self.labels.series(&self.limits) {
             Ok(labels) => labels,
@@ -199,7 +197,9 @@ impl<'a> BatchBuilder<'a> {
             Err(LabelFault::Series(PushRejectReason::InvalidLabels, why))
                 if on_invalid == InvalidSeriesPolicy::Drop =>
             {
-                self.drop_series(why);
+                self.out.dropped_samples += self.discard_series();
+                self.out.dropped_series += 1;
+                self.out.dropped_first.get_or_insert(why);
                 return Ok(());
             }
             Err(LabelFault::Series(reason, why)) => {
@@ -248,13 +248,13 @@ impl<'a> BatchBuilder<'a> {
     /// Reads the exemplars. They are optional data: an invalid one is left out and counted.
     fn read_exemplars(
         &mut self,
-        labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<Option<String>, DecodeStop>,
+        labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<bool, DecodeStop>,
     ) -> Result<(), DecodeStop> {
         let series = (self.out.batch.series.len() - 1) as u32;
         for message in std::mem::take(&mut self.exemplars) {
             self.out.exemplars += 1;
             self.labels.clear();
-            if labels_of(&mut self.labels, message)?.is_some() {
+            if !labels_of(&mut self.labels, message)? {
                 continue;
             }
             let (mut t, mut v) = (0, 0.0);

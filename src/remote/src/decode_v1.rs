@@ -7,53 +7,54 @@
 use crate::batch_builder::{BatchBuilder, DecodeError, DecodeStop, DecodedWrite, InvalidSeriesPolicy};
 use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
-use koios_model::protobuf::FieldIter;
+use koios_model::protobuf::{FieldIter, ProtobufError};
 
 /// Decodes a decompressed request.
 ///
 /// # Errors
 /// When the bytes are not such a message or exceed a limit. Then nothing of the request can be used.
 pub fn decode(body: &[u8], limits: &WriteLimits) -> Result<DecodedWrite, DecodeError> {
-    let mut assembly = BatchBuilder::new(limits);
+    let mut builder = BatchBuilder::new(limits);
     let mut fields = FieldIter::of(body);
     let mut at = 0;
     while let Some((number, value)) = fields.next().map_err(|e| DecodeStop::Broken(e).at(at))? {
         let read = match number {
-            1 => value.bytes().map_err(DecodeStop::Broken).and_then(|m| series(&mut assembly, m)),
-            3 => value.bytes().map_err(DecodeStop::Broken).and_then(|m| metadata(&mut assembly, m)),
+            1 => value.bytes().map_err(DecodeStop::Broken).and_then(|m| series(&mut builder, m)),
+            3 => value.bytes().map_err(DecodeStop::Broken).and_then(|m| metadata(&mut builder, m)),
             _ => Ok(()),
         };
         read.map_err(|stop| stop.at(at))?;
         at += 1;
     }
-    Ok(assembly.out)
+    Ok(builder.out)
 }
 
-fn series<'a>(assembly: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
-    assembly.begin_series();
+fn series<'a>(builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
+    builder.begin_series();
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
-            1 => label(&mut assembly.labels, value.bytes()?)?,
-            2 => assembly.sample(value.bytes()?)?,
-            3 => assembly.exemplar(value.bytes()?),
-            4 => assembly.histogram(value.bytes()?),
+            1 => label(&mut builder.labels, value.bytes()?)?,
+            2 => builder.sample(value.bytes()?)?,
+            3 => builder.exemplars.push(value.bytes()?),
+            4 => builder.histograms.push(value.bytes()?),
             _ => {}
         }
     }
-    assembly.finish_series(InvalidSeriesPolicy::Drop, |labels, exemplar| {
+    builder.finish_series(InvalidSeriesPolicy::Drop, |labels, exemplar| {
         let mut fields = FieldIter::of(exemplar);
         while let Some((number, value)) = fields.next()? {
             if number == 1 {
                 label(labels, value.bytes()?)?;
             }
         }
-        Ok(None)
+        Ok(true)
     })
 }
 
+/// Name and value of a `Label`.
 #[inline]
-fn label<'a>(labels: &mut LabelReader<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
+pub(crate) fn read_label(message: &[u8]) -> Result<(&[u8], &[u8]), ProtobufError> {
     let (mut name, mut text): (&[u8], &[u8]) = (&[], &[]);
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
@@ -63,11 +64,15 @@ fn label<'a>(labels: &mut LabelReader<'a>, message: &'a [u8]) -> Result<(), Deco
             _ => {}
         }
     }
-    labels.push(name, text);
-    Ok(())
+    Ok((name, text))
 }
 
-fn metadata<'a>(assembly: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
+#[inline]
+fn label<'a>(labels: &mut LabelReader<'a>, message: &'a [u8]) -> Result<(), ProtobufError> {
+    read_label(message).map(|(name, value)| labels.push(name, value))
+}
+
+fn metadata<'a>(builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
     let (mut kind, mut name, mut help, mut unit): (u64, &[u8], &[u8], &[u8]) = (0, &[], &[], &[]);
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
@@ -79,6 +84,6 @@ fn metadata<'a>(assembly: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<()
             _ => {}
         }
     }
-    assembly.family(name, kind, help, unit);
+    builder.family(name, kind, help, unit);
     Ok(())
 }

@@ -27,18 +27,18 @@ pub(crate) fn decode_with(
     invalid: InvalidSeriesPolicy,
 ) -> Result<DecodedWrite, DecodeError> {
     let symbols = symbols(body, limits)?;
-    let mut assembly = BatchBuilder::new(limits);
+    let mut builder = BatchBuilder::new(limits);
     let mut reader = SeriesDecoder { symbols: &symbols, refs: Vec::new(), invalid };
     let mut fields = FieldIter::of(body);
     let mut at = 0;
     while let Some((number, value)) = fields.next().map_err(|e| DecodeStop::Broken(e).at(at))? {
         if number == 5 {
             let read = value.bytes().map_err(DecodeStop::Broken);
-            read.and_then(|m| reader.series(&mut assembly, m)).map_err(|stop| stop.at(at))?;
+            read.and_then(|m| reader.series(&mut builder, m)).map_err(|stop| stop.at(at))?;
             at += 1;
         }
     }
-    Ok(assembly.out)
+    Ok(builder.out)
 }
 
 fn symbols<'a>(body: &'a [u8], limits: &WriteLimits) -> Result<Vec<&'a [u8]>, DecodeError> {
@@ -62,35 +62,34 @@ struct SeriesDecoder<'s, 'a> {
 }
 
 impl<'a> SeriesDecoder<'_, 'a> {
-    fn series(&mut self, assembly: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
-        assembly.begin_series();
+    fn series(&mut self, builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
+        builder.begin_series();
         self.refs.clear();
-        let mut said: &[u8] = &[];
+        let mut metadata: &[u8] = &[];
         let mut fields = FieldIter::of(message);
         while let Some((number, value)) = fields.next()? {
             match number {
                 1 => each_uint(value, |v| self.refs.push(v))?,
-                2 => assembly.sample(value.bytes()?)?,
-                3 => assembly.histogram(value.bytes()?),
-                4 => assembly.exemplar(value.bytes()?),
-                5 => said = value.bytes()?,
+                2 => builder.sample(value.bytes()?)?,
+                3 => builder.histograms.push(value.bytes()?),
+                4 => builder.exemplars.push(value.bytes()?),
+                5 => metadata = value.bytes()?,
                 _ => {}
             }
         }
-        if let Err(why) = resolve(self.symbols, &self.refs, &mut assembly.labels) {
-            assembly.reject_series(PushRejectReason::InvalidLabels, why);
+        if let Err(why) = resolve(self.symbols, &self.refs, &mut builder.labels) {
+            builder.reject_series(PushRejectReason::InvalidLabels, why);
             return Ok(());
         }
-        let name = assembly.labels.metric_name();
+        let name = builder.labels.metric_name();
         let symbols = self.symbols;
-        assembly
-            .finish_series(self.invalid, |labels, exemplar| exemplar_labels(symbols, labels, exemplar))?;
-        self.metadata(assembly, name, said)
+        builder.finish_series(self.invalid, |labels, exemplar| exemplar_labels(symbols, labels, exemplar))?;
+        self.metadata(builder, name, metadata)
     }
 
     fn metadata(
         &self,
-        assembly: &mut BatchBuilder<'a>,
+        builder: &mut BatchBuilder<'a>,
         name: &'a [u8],
         message: &'a [u8],
     ) -> Result<(), DecodeStop> {
@@ -106,12 +105,8 @@ impl<'a> SeriesDecoder<'_, 'a> {
         }
         if (kind, help, unit) != (0, 0, 0) {
             let text = |r: u64| usize::try_from(r).ok().and_then(|r| self.symbols.get(r)).copied();
-            assembly.family(
-                family_of(name, kind),
-                kind,
-                text(help).unwrap_or_default(),
-                text(unit).unwrap_or_default(),
-            );
+            let (help, unit) = (text(help).unwrap_or_default(), text(unit).unwrap_or_default());
+            builder.family(family_of(name, kind), kind, help, unit);
         }
         Ok(())
     }
@@ -143,7 +138,7 @@ fn exemplar_labels<'a>(
     symbols: &[&'a [u8]],
     labels: &mut LabelReader<'a>,
     message: &'a [u8],
-) -> Result<Option<String>, DecodeStop> {
+) -> Result<bool, DecodeStop> {
     let mut refs = Vec::new();
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
@@ -151,7 +146,7 @@ fn exemplar_labels<'a>(
             each_uint(value, |v| refs.push(v))?;
         }
     }
-    Ok(resolve(symbols, &refs, labels).err())
+    Ok(resolve(symbols, &refs, labels).is_ok())
 }
 
 #[cfg(test)]

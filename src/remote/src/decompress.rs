@@ -48,17 +48,9 @@ pub(crate) fn decompress(
     limits: &WriteLimits,
     held: &mut InflightReservation,
 ) -> Result<Vec<u8>, DecompressError> {
-    match encoding {
-        ContentEncoding::Snappy => snappy(body, limits, held),
-        ContentEncoding::Zstd => zstd(body, limits, held),
+    if encoding == ContentEncoding::Zstd {
+        return zstd(body, limits, held);
     }
-}
-
-fn snappy(
-    body: &[u8],
-    limits: &WriteLimits,
-    held: &mut InflightReservation,
-) -> Result<Vec<u8>, DecompressError> {
     if !held.reserve(snappy_length(body, limits.decoded_bytes)?) {
         return Err(DecompressError::NoRoom(limits.bytes_in_flight));
     }

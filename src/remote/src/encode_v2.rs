@@ -7,7 +7,8 @@
 use std::collections::HashMap;
 
 use koios_chunk::IntHistogram;
-use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, CounterReset, FloatHistogram};
+use koios_chunk::varint::{put_uvarint, zigzag};
+use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, FloatHistogram};
 use koios_model::{Exemplar, Labels};
 
 use crate::batch::{PushBatch, PushSample, PushValue};
@@ -72,8 +73,8 @@ fn labels<'a>(
 ) {
     part.clear();
     for (name, value) in l {
-        put_varint(part, symbols.number(name));
-        put_varint(part, symbols.number(value));
+        put_uvarint(part, symbols.number(name));
+        put_uvarint(part, symbols.number(value));
     }
     put_bytes(out, field, part);
 }
@@ -86,11 +87,11 @@ fn put_sample(s: &PushSample, out: &mut Vec<u8>, part: &mut Vec<u8>) {
             (2, 2, 3)
         }
         PushValue::Histogram(h) => {
-            put_whole(part, h);
+            put_int_histogram(part, h);
             (3, 15, 17)
         }
         PushValue::FloatHistogram(h) => {
-            put_float(part, h);
+            put_float_histogram(part, h);
             (3, 15, 17)
         }
     };
@@ -109,16 +110,7 @@ fn put_exemplar<'a>(symbols: &mut SymbolTable<'a>, e: &'a Exemplar, out: &mut Ve
     put_bytes(out, 4, &message);
 }
 
-fn hint(h: CounterReset) -> u64 {
-    match h {
-        CounterReset::Unknown => 0,
-        CounterReset::Reset => 1,
-        CounterReset::NotReset => 2,
-        CounterReset::Gauge => 3,
-    }
-}
-
-fn put_whole(out: &mut Vec<u8>, h: &IntHistogram) {
+fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
     put_int(out, 1, h.count);
     put_double(out, 3, h.sum);
     put_int(out, 4, zigzag(i64::from(h.schema)));
@@ -128,14 +120,14 @@ fn put_whole(out: &mut Vec<u8>, h: &IntHistogram) {
     {
         put_spans(out, field, spans);
         let mut packed = Vec::with_capacity(deltas.len());
-        deltas.iter().for_each(|d| put_varint(&mut packed, zigzag(*d)));
+        deltas.iter().for_each(|d| put_uvarint(&mut packed, zigzag(*d)));
         put_bytes(out, field + 1, &packed);
     }
-    put_int(out, 14, hint(h.reset_hint));
+    put_int(out, 14, h.reset_hint as u64);
     put_custom(out, h.schema, &h.custom_values);
 }
 
-pub(crate) fn put_float(out: &mut Vec<u8>, h: &FloatHistogram) {
+pub(crate) fn put_float_histogram(out: &mut Vec<u8>, h: &FloatHistogram) {
     // These two fields select between integer and float, so they are written even when they are 0.
     put_double(out, 2, h.count);
     put_double(out, 3, h.sum);
@@ -146,7 +138,7 @@ pub(crate) fn put_float(out: &mut Vec<u8>, h: &FloatHistogram) {
         put_spans(out, field, spans);
         put_doubles(out, field + 2, counts);
     }
-    put_int(out, 14, hint(h.reset_hint));
+    put_int(out, 14, h.reset_hint as u64);
     put_custom(out, h.schema, &h.custom_values);
 }
 
@@ -165,31 +157,19 @@ fn put_spans(out: &mut Vec<u8>, field: u64, spans: &[BucketSpan]) {
     }
 }
 
-fn zigzag(v: i64) -> u64 {
-    (v << 1 ^ v >> 63) as u64
-}
-
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut v: u64) {
-    while v >= 0x80 {
-        out.push(v as u8 | 0x80);
-        v >>= 7;
-    }
-    out.push(v as u8);
-}
-
 pub(crate) fn put_int(out: &mut Vec<u8>, field: u64, v: u64) {
-    put_varint(out, field << 3);
-    put_varint(out, v);
+    put_uvarint(out, field << 3);
+    put_uvarint(out, v);
 }
 
 pub(crate) fn put_double(out: &mut Vec<u8>, field: u64, v: f64) {
-    put_varint(out, field << 3 | 1);
+    put_uvarint(out, field << 3 | 1);
     out.extend_from_slice(&v.to_bits().to_le_bytes());
 }
 
 pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
-    put_varint(out, field << 3 | 2);
-    put_varint(out, bytes.len() as u64);
+    put_uvarint(out, field << 3 | 2);
+    put_uvarint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 

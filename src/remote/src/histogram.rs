@@ -122,12 +122,7 @@ impl HistogramMessage {
     }
 
     fn into_value(self) -> Result<PushValue, String> {
-        let reset_hint = match self.hint {
-            1 => CounterReset::Reset,
-            2 => CounterReset::NotReset,
-            3 => CounterReset::Gauge,
-            _ => CounterReset::Unknown,
-        };
+        let reset_hint = CounterReset::from_number(self.hint);
         let (schema, zero_threshold, sum) = (self.schema, self.zero_threshold, self.sum);
         let custom_values: Arc<[f64]> = self.custom.into();
         if let Some(count) = self.count_float {

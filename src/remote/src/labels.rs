@@ -86,13 +86,7 @@ impl<'a> LabelReader<'a> {
 
     /// Counts resolved bytes against the size limit of the request; `false` when it is exceeded.
     pub(crate) fn charge(&mut self, bytes: usize) -> bool {
-        match self.budget.checked_sub(bytes) {
-            Some(rest) => {
-                self.budget = rest;
-                true
-            }
-            None => false,
-        }
+        self.budget.checked_sub(bytes).map(|rest| self.budget = rest).is_some()
     }
 
     /// The label set of a series.

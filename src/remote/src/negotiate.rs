@@ -73,10 +73,11 @@ impl WriteFormat {
     ///
     /// # Errors
     /// A response with status 415 that lists the accepted formats.
-    pub fn read(said: WriteHeaders<'_>, accepted: &[WriteProtocol]) -> Result<Self, WriteResponse> {
-        let message = message(said.content_type.unwrap_or_default().trim(), accepted)?;
-        let vmagent = said.vm_version.is_some();
-        let encoding = match said.content_encoding.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+    pub fn read(headers: WriteHeaders<'_>, accepted: &[WriteProtocol]) -> Result<Self, WriteResponse> {
+        let message = message(headers.content_type.unwrap_or_default().trim(), accepted)?;
+        let vmagent = headers.vm_version.is_some();
+        let encoding = match headers.content_encoding.unwrap_or_default().trim().to_ascii_lowercase().as_str()
+        {
             "" | "snappy" => ContentEncoding::Snappy,
             "zstd" => ContentEncoding::Zstd,
             other => {
@@ -93,9 +94,9 @@ impl WriteFormat {
 fn message(content_type: &str, accepted: &[WriteProtocol]) -> Result<WriteProtocol, WriteResponse> {
     let unsupported = |why: &str| {
         let names: Vec<&str> = accepted.iter().map(|m| m.as_str()).collect();
-        let said: String = content_type.chars().take(200).collect();
+        let shown: String = content_type.chars().take(200).collect();
         WriteResponse::unsupported(format!(
-            "Content-Type {said:?} is not supported: {why}. Send {MEDIA} with proto={}",
+            "Content-Type {shown:?} is not supported: {why}. Send {MEDIA} with proto={}",
             names.join(" or ")
         ))
     };
@@ -128,47 +129,30 @@ mod tests {
     use super::*;
 
     fn read(content_type: &str, content_encoding: &str) -> Result<WriteFormat, u16> {
-        let said = WriteHeaders {
+        let headers = WriteHeaders {
             content_type: Some(content_type),
             content_encoding: Some(content_encoding),
             vm_version: None,
         };
-        WriteFormat::read(said, &WriteProtocol::ALL).map_err(|a| a.status)
+        WriteFormat::read(headers, &WriteProtocol::ALL).map_err(|a| a.status)
     }
 
     #[test]
     fn what_is_taken() {
+        use {ContentEncoding::*, WriteProtocol::*};
+        let quoted = " Application/X-Protobuf ; charset=x; proto=\"io.prometheus.write.v2.Request\"";
         for (kind, encoding, want) in [
-            ("application/x-protobuf", "snappy", (WriteProtocol::V1, ContentEncoding::Snappy)),
-            (
-                "application/x-protobuf;proto=prometheus.WriteRequest",
-                "snappy",
-                (WriteProtocol::V1, ContentEncoding::Snappy),
-            ),
-            (
-                "application/x-protobuf;proto=io.prometheus.write.v2.Request",
-                "",
-                (WriteProtocol::V2, ContentEncoding::Snappy),
-            ),
-            (
-                " Application/X-Protobuf ; charset=x; proto=\"io.prometheus.write.v2.Request\"",
-                "Snappy",
-                (WriteProtocol::V2, ContentEncoding::Snappy),
-            ),
-            ("application/x-protobuf", "zstd", (WriteProtocol::V1, ContentEncoding::Zstd)),
-            ("", "", (WriteProtocol::V1, ContentEncoding::Snappy)),
+            ("application/x-protobuf", "snappy", (V1, Snappy)),
+            ("application/x-protobuf;proto=prometheus.WriteRequest", "snappy", (V1, Snappy)),
+            ("application/x-protobuf;proto=io.prometheus.write.v2.Request", "", (V2, Snappy)),
+            (quoted, "Snappy", (V2, Snappy)),
+            ("application/x-protobuf", "zstd", (V1, Zstd)),
+            ("", "", (V1, Snappy)),
         ] {
-            let got = read(kind, encoding).map(|h| (h.message, h.encoding));
-            assert_eq!(got, Ok(want), "{kind} {encoding}");
+            assert_eq!(read(kind, encoding).map(|h| (h.message, h.encoding)), Ok(want), "{kind} {encoding}");
         }
-        assert!(
-            WriteFormat::read(
-                WriteHeaders { vm_version: Some("1"), ..WriteHeaders::default() },
-                &WriteProtocol::ALL
-            )
-            .unwrap()
-            .vmagent
-        );
+        let vmagent = WriteHeaders { vm_version: Some("1"), ..WriteHeaders::default() };
+        assert!(WriteFormat::read(vmagent, &WriteProtocol::ALL).unwrap().vmagent);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use crate::{decode_v1, decode_v2, decompress};
 
 /// Receives remote write requests. Share it with `Arc`.
 pub struct Receiver {
-    port: Arc<dyn WriteBackend>,
+    backend: Arc<dyn WriteBackend>,
     limits: WriteLimits,
     accepted: Vec<WriteProtocol>,
     inflight: Arc<InflightBytes>,
@@ -30,11 +30,11 @@ pub struct Receiver {
 }
 
 /// A request whose body is still arriving.
-#[derive(Debug)]
 pub struct IncomingWrite {
     head: WriteFormat,
     body: Vec<u8>,
     held: InflightReservation,
+    tenant: Option<TenantWrite>,
 }
 
 impl IncomingWrite {
@@ -45,26 +45,26 @@ impl IncomingWrite {
 }
 
 /// A decoded request that has not been stored yet.
-#[derive(Debug)]
 pub struct PendingWrite {
     head: WriteFormat,
     decoded: DecodedWrite,
     /// Size after decompression.
     bytes: usize,
+    tenant: Option<TenantWrite>,
     _held: InflightReservation,
 }
 
 impl Receiver {
-    /// A receiver that stores in `port` and accepts the messages `accepted`. `memory` is what all requests of
+    /// A receiver that stores in `backend` and accepts the messages `accepted`. `memory` is what all requests of
     /// the process share.
     pub fn new(
-        port: Arc<dyn WriteBackend>,
+        backend: Arc<dyn WriteBackend>,
         limits: WriteLimits,
         accepted: Vec<WriteProtocol>,
         memory: Arc<RequestMemory>,
     ) -> Self {
         let inflight = InflightBytes::new(limits.bytes_in_flight, memory);
-        Self { port, limits, accepted, inflight, counters: ReceiverCounters::default() }
+        Self { backend, limits, accepted, inflight, counters: ReceiverCounters::default() }
     }
 
     /// Counters of the receiver.
@@ -77,52 +77,53 @@ impl Receiver {
         self.inflight.reserved_bytes()
     }
 
-    /// Starts a request.
+    /// Starts a request, of a tenant if the node has tenants.
     ///
     /// # Errors
     /// The response to send at once.
     pub fn start_request(
         &self,
-        said: WriteHeaders<'_>,
-        tenant: Option<&koios_tenant::TenantScope>,
+        headers: WriteHeaders<'_>,
+        tenant: Option<TenantWrite>,
     ) -> Result<IncomingWrite, WriteResponse> {
-        let head = WriteFormat::read(said, &self.accepted).inspect_err(|_| {
+        let head = WriteFormat::read(headers, &self.accepted).inspect_err(|_| {
             add(&self.counters.unsupported, 1);
         })?;
-        Ok(IncomingWrite { head, body: Vec::new(), held: InflightReservation::empty(&self.inflight, tenant) })
+        let held = InflightReservation::empty(&self.inflight, tenant.as_ref().map(|tenant| &tenant.scope));
+        Ok(IncomingWrite { head, body: Vec::new(), held, tenant })
     }
 
     /// Checks the length of the body, so far or as announced.
     ///
     /// # Errors
     /// The response to send at once, if it is too long.
-    pub fn check_length(&self, intake: &IncomingWrite, bytes: usize) -> Result<(), WriteResponse> {
+    pub fn check_length(&self, request: &IncomingWrite, bytes: usize) -> Result<(), WriteResponse> {
         let max = self.limits.body_bytes;
         if bytes <= max {
             return Ok(());
         }
         let why = format!("the body has more than {max} bytes. Send fewer samples per request");
-        Err(self.count(&intake.head, WriteResponse::bad_request(&intake.head, why)))
+        Err(self.count(&request.head, WriteResponse::bad_request(&request.head, why)))
     }
 
     /// Adds a part of the body.
     ///
     /// # Errors
     /// The response to send at once: the body is too long, or all requests together need too much memory.
-    pub fn push_body(&self, intake: &mut IncomingWrite, piece: &[u8]) -> Result<(), WriteResponse> {
-        self.check_length(intake, intake.body.len() + piece.len())?;
-        if !intake.held.reserve(piece.len()) {
-            let answer = WriteResponse::overloaded(&intake.head, self.limits.bytes_in_flight);
-            return Err(self.count(&intake.head, answer));
+    pub fn push_body(&self, request: &mut IncomingWrite, piece: &[u8]) -> Result<(), WriteResponse> {
+        self.check_length(request, request.body.len() + piece.len())?;
+        if !request.held.reserve(piece.len()) {
+            let answer = WriteResponse::overloaded(&request.head, self.limits.bytes_in_flight);
+            return Err(self.count(&request.head, answer));
         }
-        intake.body.extend_from_slice(piece);
+        request.body.extend_from_slice(piece);
         Ok(())
     }
 
     /// Response for a body that could not be read to its end.
-    pub fn body_failed(&self, intake: &IncomingWrite, why: &str) -> WriteResponse {
+    pub fn body_failed(&self, request: &IncomingWrite, why: &str) -> WriteResponse {
         let why = format!("the body ended early: {why}");
-        self.count(&intake.head, WriteResponse::bad_request(&intake.head, why))
+        self.count(&request.head, WriteResponse::bad_request(&request.head, why))
     }
 
     /// Decompresses and decodes the body. Takes CPU time in proportion to its length: about half a microsecond per
@@ -130,53 +131,42 @@ impl Receiver {
     ///
     /// # Errors
     /// The response to send: nothing of the request can be used.
-    pub fn decode(&self, intake: IncomingWrite) -> Result<PendingWrite, WriteResponse> {
-        let IncomingWrite { head, body, mut held } = intake;
+    pub fn decode(&self, request: IncomingWrite) -> Result<PendingWrite, WriteResponse> {
+        let head = request.head;
+        self.decode_body(request).map_err(|answer| self.count(&head, answer))
+    }
+
+    fn decode_body(&self, request: IncomingWrite) -> Result<PendingWrite, WriteResponse> {
+        let IncomingWrite { head, body, mut held, tenant } = request;
         add(&self.counters.bytes, body.len() as u64);
-        let mut size = 0;
-        let opened = decompress::decompress(head.encoding, &body, &self.limits, &mut held)
-            .map_err(|e| WriteResponse::from_decompress_error(&head, e))
-            .and_then(|bytes| {
-                size = bytes.len();
-                decode(head.message, &bytes, &self.limits)
-                    .map_err(|e| WriteResponse::from_decode_error(&head, &e))
-            });
-        drop(body);
-        // The compressed and the decompressed body are freed. From here on the batch takes the memory.
+        let message = decompress::decompress(head.encoding, &body, &self.limits, &mut held)
+            .map_err(|e| WriteResponse::from_decompress_error(&head, e))?;
+        let decoded = decode(head.message, &message, &self.limits)
+            .map_err(|e| WriteResponse::bad_request(&head, e.to_string()))?;
+        // From here on the batch takes the memory, and no longer the body.
         held.release();
-        let opened = opened.and_then(|decoded| {
-            let (bytes, max) = (decoded.batch.memory_bytes(), self.limits.bytes_in_flight);
-            if bytes as u64 > max {
-                // The request can never fit.
-                let why = format!("the request needs {bytes} bytes of memory; the limit is {max}. Send fewer samples per request");
-                return Err(WriteResponse::bad_request(&head, why));
-            }
-            if held.reserve(bytes) { Ok(decoded) } else { Err(WriteResponse::overloaded(&head, max)) }
-        });
-        match opened {
-            Ok(decoded) => Ok(PendingWrite { head, decoded, bytes: size, _held: held }),
-            Err(answer) => Err(self.count(&head, answer)),
+        let (bytes, max) = (decoded.batch.memory_bytes(), self.limits.bytes_in_flight);
+        if bytes as u64 > max {
+            // The request can never fit.
+            let why = format!(
+                "the request needs {bytes} bytes of memory; the limit is {max}. Send fewer samples per request"
+            );
+            return Err(WriteResponse::bad_request(&head, why));
         }
+        if !held.reserve(bytes) {
+            return Err(WriteResponse::overloaded(&head, max));
+        }
+        Ok(PendingWrite { head, decoded, bytes: message.len(), tenant, _held: held })
     }
 
     /// Stores a decoded request and returns the response.
-    pub async fn write(&self, opened: PendingWrite) -> WriteResponse {
-        self.write_for(opened, None).await
+    pub async fn write(&self, request: PendingWrite) -> WriteResponse {
+        let head = request.head;
+        self.count(&head, self.push(request).await)
     }
 
-    /// As `write`, for a tenant if the node has tenants.
-    pub async fn write_for(&self, opened: PendingWrite, tenant: Option<&TenantWrite>) -> WriteResponse {
-        let PendingWrite { head, decoded, bytes, _held } = opened;
-        let answer = self.push(&head, (decoded, bytes), tenant).await;
-        self.count(&head, answer)
-    }
-
-    async fn push(
-        &self,
-        head: &WriteFormat,
-        (decoded, bytes): (DecodedWrite, usize),
-        tenant: Option<&TenantWrite>,
-    ) -> WriteResponse {
+    async fn push(&self, request: PendingWrite) -> WriteResponse {
+        let PendingWrite { head, decoded, bytes, tenant, _held } = request;
         let c = &self.counters;
         add(&c.floats, decoded.floats);
         add(&c.histograms, decoded.histograms);
@@ -190,14 +180,14 @@ impl Receiver {
             }
         }
         let (batch, mut faults) = (Arc::new(decoded.batch), decoded.faults);
-        let pushed = match tenant {
+        let pushed = match &tenant {
             _ if batch.is_empty() => Ok(Default::default()),
-            Some(tenant) => tenant.push(&*self.port, &batch, Some(bytes)).await,
-            None => self.port.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
+            Some(tenant) => tenant.push(&*self.backend, &batch, Some(bytes)).await,
+            None => self.backend.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
         };
         let (outcome, limits) = match pushed {
             Ok(outcome) => outcome,
-            Err(e) => return WriteResponse::from_push_error(head, e),
+            Err(e) => return WriteResponse::from_push_error(&head, e),
         };
         let stored = count_stored(&batch, &outcome, &mut faults);
         add(&c.exemplars_rejected, decoded.exemplars - stored.exemplars.min(decoded.exemplars));
@@ -206,7 +196,7 @@ impl Receiver {
             if faults.is_empty() { String::new() } else { faults.text(stored.samples + stored.histograms) };
         // First, because senders log only the start.
         let lines = Vec::from_iter(limits.iter().map(ToString::to_string).chain([words]));
-        let answer = WriteResponse::from_outcome(head, stored, lines.join("\n"));
+        let answer = WriteResponse::from_outcome(&head, stored, lines.join("\n"));
         // Thanos' status for its limit. vmagent would repeat the request for ever.
         if answer.status == 400 && limits.iter().any(|limit| limit.key == "head_series_limit") {
             WriteResponse { status: 429, ..answer }
@@ -263,10 +253,8 @@ fn count_stored(batch: &PushBatch, outcome: &PushOutcome, faults: &mut Rejection
         let of_kind = if sample.v.is_float() { &mut stored.samples } else { &mut stored.histograms };
         *of_kind = of_kind.saturating_sub(1);
         faults.add(reason, 1, || {
-            let labels = batch
-                .series_index(number)
-                .map(|i| display_labels(&batch.series[i].labels))
-                .unwrap_or_default();
+            let series = batch.series_index(number).map(|at| &batch.series[at]);
+            let labels = series.map(|series| display_labels(&series.labels)).unwrap_or_default();
             format!("{labels} at {}", koios_model::timestamp::rfc3339(sample.t))
         });
     }

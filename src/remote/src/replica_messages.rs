@@ -5,36 +5,50 @@
 //! run different versions; another replica may still accept it.
 
 use crate::batch::PushBatch;
-use crate::batch_builder::InvalidSeriesPolicy;
+use crate::batch_builder::{DecodeError, InvalidSeriesPolicy};
 use crate::decode_v2;
-use crate::encode_v2::put_varint;
 use crate::limits::WriteLimits;
-use crate::rejections::PushRejectReason;
+use crate::rejections::{PushRejectReason, Rejections};
 use crate::write_backend::PushOutcome;
-use koios_model::protobuf::varint;
+use koios_chunk::varint::put_uvarint;
+use koios_model::protobuf::{ProtobufError, varint};
+
+/// Why a message from another node is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaMessageError {
+    /// The batch does not decode.
+    #[error(transparent)]
+    Batch(#[from] DecodeError),
+    /// Samples of the batch are invalid here.
+    #[error(
+        "this node rejects samples that another node accepted: {}. Use the same version and limits on all nodes",
+        .0.text(0)
+    )]
+    Rejected(Box<Rejections>),
+    /// The outcome does not decode.
+    #[error("{0}")]
+    Outcome(ProtobufError),
+}
 
 /// Decodes the batch of a request.
 ///
 /// # Errors
 /// Why it is refused.
-pub fn read_batch(bytes: &[u8], limits: &WriteLimits) -> Result<PushBatch, String> {
-    let decoded =
-        decode_v2::decode_with(bytes, limits, InvalidSeriesPolicy::Relay).map_err(|e| e.to_string())?;
+pub fn read_batch(bytes: &[u8], limits: &WriteLimits) -> Result<PushBatch, ReplicaMessageError> {
+    let decoded = decode_v2::decode_with(bytes, limits, InvalidSeriesPolicy::Relay)?;
     if decoded.faults.is_empty() {
-        return Ok(decoded.batch);
+        Ok(decoded.batch)
+    } else {
+        Err(ReplicaMessageError::Rejected(decoded.faults.into()))
     }
-    Err(format!(
-        "this node rejects samples that another node accepted: {}. Use the same version and limits on all nodes",
-        decoded.faults.text(0)
-    ))
 }
 
 /// Encodes an outcome.
 pub fn write_outcome(outcome: &PushOutcome) -> Vec<u8> {
     let mut out = Vec::with_capacity(2 + 4 * outcome.rejected.len());
-    put_varint(&mut out, u64::from(outcome.exemplars_rejected));
+    put_uvarint(&mut out, u64::from(outcome.exemplars_rejected));
     for (sample, reason) in &outcome.rejected {
-        put_varint(&mut out, u64::from(*sample));
+        put_uvarint(&mut out, u64::from(*sample));
         out.push(*reason as u8);
     }
     out
@@ -44,18 +58,18 @@ pub fn write_outcome(outcome: &PushOutcome) -> Vec<u8> {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn read_outcome(mut bytes: &[u8], samples: usize) -> Result<PushOutcome, String> {
-    let exemplars_rejected = u32::try_from(varint(&mut bytes)?).map_err(|_| "too many exemplars")?;
+pub fn read_outcome(mut bytes: &[u8], samples: usize) -> Result<PushOutcome, ReplicaMessageError> {
+    use ReplicaMessageError::Outcome;
+    let exemplars = varint(&mut bytes).map_err(Outcome)?;
+    let exemplars_rejected = u32::try_from(exemplars).map_err(|_| Outcome("too many exemplars"))?;
     let mut rejected = Vec::new();
     while !bytes.is_empty() {
-        let sample = varint(&mut bytes)?;
-        let (reason, rest) = bytes.split_first().ok_or("response is truncated")?;
-        bytes = rest;
-        let known = PushRejectReason::ALL.get(usize::from(*reason)).copied();
-        // The other node is newer and sent a reason that this version does not know.
-        let reason = known.unwrap_or(PushRejectReason::OutOfBounds);
+        let sample = varint(&mut bytes).map_err(Outcome)?;
+        let reason = bytes.split_off_first().ok_or(Outcome("response is truncated"))?;
+        // A newer node may send a reason that this version does not know.
+        let reason = PushRejectReason::from_u8(*reason).unwrap_or(PushRejectReason::OutOfBounds);
         if sample >= samples as u64 || rejected.len() >= samples {
-            return Err("an answer about samples that were not sent".to_owned());
+            return Err(Outcome("an answer about samples that were not sent"));
         }
         rejected.push((sample as u32, reason));
     }

@@ -37,18 +37,18 @@ pub async fn push_except(
     }
     let (mut kept, mut bare, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
     for (at, series) in batch.series.iter().enumerate() {
-        match refused[at] {
-            true => rejected.extend(series.samples.clone().map(|number| (number, reason))),
-            false if series.samples.is_empty() => bare.push(at as u32),
-            false => kept.extend(series.samples.clone()),
+        if refused[at] {
+            rejected.extend(series.samples.clone().map(|number| (number, reason)));
+        } else if series.samples.is_empty() {
+            bare.push(at as u32);
+        } else {
+            kept.extend(series.samples.clone());
         }
     }
     let part = PushBatch { metadata: batch.metadata.clone(), ..batch.subset(&kept, &bare) };
-    let exemplars = (batch.exemplars.len() - part.exemplars.len()) as u32;
+    let exemplars_rejected = (batch.exemplars.len() - part.exemplars.len()) as u32;
     let outcome = if part.is_empty() { PushOutcome::default() } else { backend.push(Arc::new(part)).await? };
-    rejected.extend(outcome.rejected.iter().map(|&(number, why)| (kept[number as usize], why)));
-    rejected.sort_unstable();
-    Ok(PushOutcome { rejected, exemplars_rejected: outcome.exemplars_rejected + exemplars })
+    Ok(outcome.renumbered(&kept).merged(PushOutcome { rejected, exemplars_rejected }))
 }
 
 impl TenantWrite {

@@ -19,6 +19,25 @@ pub struct PushOutcome {
     pub exemplars_rejected: u32,
 }
 
+impl PushOutcome {
+    /// Turns the outcome for a part of a batch into one for the whole. `numbers` has the number there of each sample of
+    /// the part.
+    #[must_use]
+    pub fn renumbered(mut self, numbers: &[u32]) -> Self {
+        self.rejected.iter_mut().for_each(|(number, _)| *number = numbers[*number as usize]);
+        self
+    }
+
+    /// Adds the outcome for other samples of the batch. The rejected samples ascend afterwards.
+    #[must_use]
+    pub fn merged(mut self, other: Self) -> Self {
+        self.exemplars_rejected += other.exemplars_rejected;
+        self.rejected.extend(other.rejected);
+        self.rejected.sort();
+        self
+    }
+}
+
 /// Why there is no result per sample.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PushError {

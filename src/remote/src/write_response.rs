@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use crate::batch_builder::DecodeError;
 use crate::decompress::DecompressError;
 use crate::negotiate::{WriteFormat, WriteProtocol};
 use crate::write_backend::PushError;
@@ -35,7 +34,7 @@ pub const STORED_HEADERS: [&str; 3] = [
     "X-Prometheus-Remote-Write-Exemplars-Written",
 ];
 
-/// What a remote write sender is told.
+/// The response to a remote write request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteResponse {
     /// HTTP status.
@@ -97,10 +96,6 @@ impl WriteResponse {
         }
     }
 
-    pub(crate) fn from_decode_error(head: &WriteFormat, e: &DecodeError) -> Self {
-        Self::bad_request(head, e.to_string())
-    }
-
     pub(crate) fn from_push_error(head: &WriteFormat, e: PushError) -> Self {
         match e {
             PushError::Unavailable { why, retry_after } => Self::retry_later(head, 503, why, retry_after),
@@ -135,14 +130,8 @@ mod tests {
         let limited = PushError::RateLimited { why: String::new(), retry_after: Duration::ZERO };
         let a = WriteResponse::from_push_error(&V1, limited);
         assert_eq!((a.status, a.retry_after_seconds(), a.stored), (429, Some(1), None));
-        let refused = || PushError::Refused("no".to_owned());
-        assert_eq!(
-            (
-                WriteResponse::from_push_error(&V1, refused()).status,
-                WriteResponse::from_push_error(&VM, refused()).status
-            ),
-            (400, 409)
-        );
+        let refused = |format| WriteResponse::from_push_error(format, PushError::Refused("no".to_owned()));
+        assert_eq!((refused(&V1).status, refused(&VM).status), (400, 409));
         assert_eq!(WriteResponse::from_push_error(&VM, PushError::Internal(String::new())).status, 500);
         assert_eq!(WriteResponse::overloaded(&V1, 1).retry_after_seconds(), Some(1));
     }

@@ -30,9 +30,9 @@ struct Cast {
 }
 
 impl Cast {
-    async fn play(&self, name: &str, samples: usize) -> Result<PushOutcome, String> {
+    async fn play(&self, name: &str, samples: usize) -> Result<PushOutcome, PushError> {
         match self.roles.get(name).cloned().unwrap_or(Role::Stores) {
-            Role::Fails => return Err("is full".to_owned()),
+            Role::Fails => return Err(unavailable("is full".to_owned())),
             Role::Waits(release) => release.notified().await,
             Role::Refuses(why) => {
                 let rejected = (0..samples as u32).map(|n| (n, why)).collect();
@@ -47,8 +47,8 @@ impl Cast {
 
 #[async_trait]
 impl ReplicaClient for Cast {
-    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
-        let batch = read_batch(&batch, &WriteLimits::default())?;
+    async fn write(&self, node: &Member, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, PushError> {
+        let batch = read_batch(&batch, &WriteLimits::default()).unwrap();
         self.one_zone.lock().insert(one_zone);
         Ok(write_outcome(&self.play(&node.name, batch.samples.len()).await?))
     }
@@ -64,7 +64,7 @@ struct Here(Arc<Cast>);
 #[async_trait]
 impl WriteBackend for Here {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        self.0.play("n0", batch.samples.len()).await.map_err(unavailable)
+        self.0.play("n0", batch.samples.len()).await
     }
 }
 
@@ -168,13 +168,11 @@ async fn a_lost_quorum_is_worth_another_try_and_refusals_are_not() {
     let s = stage(3, &[("n1", Role::Fails), ("n2", Role::Fails)]);
     let Err(PushError::Unavailable { why, .. }) = s.distributor.push(batch(3)).await else { panic!() };
     assert!(why.contains("is full"), "{why}");
-    let s = stage(
-        3,
-        &[("n1", Role::Refuses(PushRejectReason::TooOld)), ("n2", Role::Refuses(PushRejectReason::TooOld))],
-    );
+    let too_old = Role::Refuses(PushRejectReason::TooOld);
+    let s = stage(3, &[("n1", too_old.clone()), ("n2", too_old.clone())]);
     let refused = s.distributor.push(batch(3)).await.unwrap().rejected;
     assert_eq!(refused, (0..6).map(|n| (n, PushRejectReason::TooOld)).collect::<Vec<_>>());
-    let s = stage(3, &[("n1", Role::Refuses(PushRejectReason::TooOld)), ("n2", Role::Fails)]);
+    let s = stage(3, &[("n1", too_old), ("n2", Role::Fails)]);
     assert!(
         s.distributor.push(batch(3)).await.is_err(),
         "one copy, one refusal, one failure: a retry may help"
@@ -212,7 +210,7 @@ async fn the_only_copy_is_noted_first() {
 }
 
 #[tokio::test]
-async fn holders_are_told_when_all_copies_may_lie_in_one_zone() {
+async fn holders_learn_when_all_copies_may_lie_in_one_zone() {
     let far = 4_000_000_000_000;
     for (zones, one_zone) in [(["a", "a", "b", "c"], false), (["a", "a", "b", "b"], true), (["z"; 4], true)] {
         let s = zoned(&zones, &[]);

@@ -39,16 +39,12 @@ pub async fn handle(
     let Some(receiver) = state.receiver.clone() else {
         return Ok(HttpResponse::NotFound().content_type("text/plain; charset=utf-8").body(OFF));
     };
-    let intake = match collect(&receiver, &request, body).await {
+    let tenant = state.querier.tenancy().cloned().zip(crate::tenants::scope(&request));
+    let tenant = tenant.map(|(tenancy, scope)| TenantWrite { tenancy, scope });
+    let intake = match collect(&receiver, &request, tenant, body).await {
         Ok(intake) => intake,
         Err(answer) => return Ok(reply(answer)),
     };
-    let tenant = state
-        .querier
-        .tenancy()
-        .cloned()
-        .zip(crate::tenants::scope(&request))
-        .map(|(tenancy, scope)| TenantWrite { tenancy, scope });
     let work = async move {
         let opened = if intake.bytes() > INLINE_BYTES_MAX {
             let receiver = receiver.clone();
@@ -57,7 +53,7 @@ pub async fn handle(
             receiver.decode(intake)
         };
         Ok::<_, ApiError>(match opened {
-            Ok(opened) => receiver.write_for(opened, tenant.as_ref()).await,
+            Ok(opened) => receiver.write(opened).await,
             Err(answer) => answer,
         })
     };
@@ -67,6 +63,7 @@ pub async fn handle(
 async fn collect(
     receiver: &Arc<Receiver>,
     request: &HttpRequest,
+    tenant: Option<TenantWrite>,
     mut body: web::Payload,
 ) -> Result<IncomingWrite, WriteResponse> {
     // A header that is not ASCII becomes `?`, which is rejected as an unknown type.
@@ -77,7 +74,7 @@ async fn collect(
             content_encoding: text(header::CONTENT_ENCODING.as_str()),
             vm_version: text("x-victoriametrics-remote-write-version"),
         },
-        crate::tenants::scope(request).as_ref(),
+        tenant,
     )?;
     let length = text(header::CONTENT_LENGTH.as_str()).and_then(|length| length.parse().ok());
     receiver.check_length(&intake, length.unwrap_or(0))?;

@@ -6,11 +6,12 @@
 //! encodings 1 to 3.
 
 use koios_block::crc32c;
+use koios_chunk::varint::put_uvarint;
 use koios_chunk::{Chunk, Encoding, encode};
 use koios_model::{Labels, SampleColumns};
 
 use super::put_labels;
-use crate::encode_v2::{put_bytes, put_int, put_varint};
+use crate::encode_v2::{put_bytes, put_int};
 
 /// Maximum size of the message in a frame, in bytes: Prometheus' `--storage.remote.read-max-bytes-in-frame`.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -82,7 +83,7 @@ fn put_frame(out: &mut Vec<u8>, query: usize, series: &[u8]) {
     if query > 0 {
         put_int(&mut message, 2, query as u64);
     }
-    put_varint(out, message.len() as u64);
+    put_uvarint(out, message.len() as u64);
     out.extend_from_slice(&crc32c(&message).to_be_bytes());
     out.extend_from_slice(&message);
 }
@@ -94,6 +95,10 @@ mod tests {
     use koios_model::SampleColumns;
     use koios_proto::prometheus as wire;
     use prost::Message;
+
+    fn labels() -> Labels {
+        Labels::from_pairs([("a", "b")])
+    }
 
     fn chunks(n: i64, per_chunk: usize) -> Vec<Chunk> {
         let mut columns = SampleColumns::default();
@@ -123,7 +128,7 @@ mod tests {
             data: bytes::Bytes::from_static(b"abc"),
         };
         let mut out = Vec::new();
-        ChunkedResponseWriter::default().put(&mut out, 2, &Labels::from_pairs([("a", "b")]), &[chunk]);
+        ChunkedResponseWriter::default().put(&mut out, 2, &labels(), &[chunk]);
         let message = [
             0x0a, 0x16, // chunked_series
             0x0a, 0x06, 0x0a, 1, b'a', 0x12, 1, b'b', // a label
@@ -165,12 +170,7 @@ mod tests {
         let mut columns = SampleColumns::default();
         (0..250).for_each(|k| columns.push(k, k as f64));
         let mut out = Vec::new();
-        ChunkedResponseWriter::default().put_samples(
-            &mut out,
-            0,
-            &Labels::from_pairs([("a", "b")]),
-            &columns,
-        );
+        ChunkedResponseWriter::default().put_samples(&mut out, 0, &labels(), &columns);
         let got = read(&out);
         let bounds: Vec<_> = got[0].1.chunked_series[0]
             .chunks
@@ -187,12 +187,7 @@ mod tests {
     #[test]
     fn a_chunk_too_long_for_a_frame_goes_alone() {
         let mut out = Vec::new();
-        ChunkedResponseWriter { bytes_max: 10 }.put(
-            &mut out,
-            0,
-            &Labels::from_pairs([("a", "b")]),
-            &chunks(50, 10),
-        );
+        ChunkedResponseWriter { bytes_max: 10 }.put(&mut out, 0, &labels(), &chunks(50, 10));
         assert_eq!(read(&out).len(), 5);
     }
 
@@ -201,12 +196,7 @@ mod tests {
         let (mut samples, mut out) = (SampleColumns::default(), Vec::new());
         samples.push(10, 1.5);
         samples.set_start(3);
-        ChunkedResponseWriter::default().put_samples(
-            &mut out,
-            0,
-            &Labels::from_pairs([("a", "b")]),
-            &samples,
-        );
+        ChunkedResponseWriter::default().put_samples(&mut out, 0, &labels(), &samples);
         assert_eq!(read(&out)[0].1.chunked_series[0].chunks[0].r#type, 1);
     }
 }

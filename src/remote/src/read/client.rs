@@ -5,6 +5,8 @@
 //! allocated for a length that a frame claims before its bytes have arrived. A frame with a wrong checksum ends the
 //! response. A series that continues in the next frame becomes one series.
 
+use std::str::from_utf8;
+
 use bytes::{Buf, Bytes, BytesMut};
 use koios_block::crc32c;
 use koios_chunk::{Chunk, Encoding, SeriesChunks, encode};
@@ -13,8 +15,10 @@ use koios_model::{Labels, MatchType, ReplicaSlot, SampleColumns};
 use super::chunked_response::SAMPLES_PER_CHUNK;
 use super::request::{ReadQuery, ResponseType};
 use crate::batch::PushValue;
+use crate::batch_builder::read_sample;
+use crate::decode_v1::read_label;
 use crate::decompress::decompress_snappy;
-use crate::encode_v2::{put_bytes, put_int, put_varint};
+use crate::encode_v2::{put_bytes, put_int};
 use crate::histogram;
 use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError, varint};
 
@@ -77,12 +81,7 @@ pub fn encode_request(query: &ReadQuery, wanted: ResponseType) -> Vec<u8> {
     }
     let mut message = Vec::with_capacity(inner.len() + 16);
     put_bytes(&mut message, 1, &inner);
-    let mut kinds = Vec::new();
-    if wanted == ResponseType::Chunks {
-        put_varint(&mut kinds, 1);
-    }
-    put_varint(&mut kinds, 0);
-    put_bytes(&mut message, 2, &kinds);
+    put_bytes(&mut message, 2, if wanted == ResponseType::Chunks { &[1, 0] } else { &[0] });
     snap::raw::Encoder::new().compress_vec(&message).expect("BUG: a question is shorter than 4 GiB")
 }
 
@@ -160,7 +159,9 @@ impl FrameReader {
             let series = chunked(message, value.bytes()?)?;
             self.bytes += series.chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
             add(&mut self.found, series, &self.limits)?;
-            check_bytes(self.bytes, &self.limits)?;
+            if self.bytes > self.limits.bytes {
+                return Err(ReadResponseError::TooMuch { what: "bytes", max: self.limits.bytes });
+            }
         }
         Ok(())
     }
@@ -178,14 +179,6 @@ fn add(
         _ => found.push(more),
     }
     Ok(())
-}
-
-fn check_bytes(bytes: u64, limits: &ReadResponseLimits) -> Result<(), ReadResponseError> {
-    if bytes > limits.bytes {
-        Err(ReadResponseError::TooMuch { what: "bytes", max: limits.bytes })
-    } else {
-        Ok(())
-    }
 }
 
 /// Decodes a `ChunkedSeries`. Its chunk data references `frame` without a copy.
@@ -210,18 +203,9 @@ fn named(labels: &[(&str, &str)]) -> Result<Labels, ReadResponseError> {
     }
 }
 
-fn label<'a>(value: FieldValue<'a>) -> Result<(&'a str, &'a str), ReadResponseError> {
-    let (mut name, mut text) = ("", "");
-    let mut fields = FieldIter::of(value.bytes()?);
-    let utf8 = |bytes| std::str::from_utf8(bytes).map_err(|_| "a label is not UTF-8");
-    while let Some((number, value)) = fields.next()? {
-        match number {
-            1 => name = utf8(value.bytes()?)?,
-            2 => text = utf8(value.bytes()?)?,
-            _ => {}
-        }
-    }
-    Ok((name, text))
+fn label(field: FieldValue<'_>) -> Result<(&str, &str), ProtobufError> {
+    let (name, value) = read_label(field.bytes()?)?;
+    from_utf8(name).ok().zip(from_utf8(value).ok()).ok_or("a label is not UTF-8")
 }
 
 fn chunk(frame: &Bytes, message: &[u8]) -> Result<Chunk, ReadResponseError> {
@@ -280,7 +264,7 @@ fn sampled(message: &[u8], mut parts: usize) -> Result<SeriesChunks, ReadRespons
         match number {
             1 => labels.push(label(value)?),
             2 => {
-                let (t, v) = float(value)?;
+                let (t, v, _) = read_sample(value.bytes()?)?;
                 columns.push(t, v);
             }
             4 => match histogram::read(value.bytes()?, &mut parts)? {
@@ -309,19 +293,6 @@ fn in_time_order(columns: &SampleColumns) -> SampleColumns {
     let mut sorted = SampleColumns::default();
     order.into_iter().for_each(|i| sorted.push_from(columns, i));
     sorted
-}
-
-fn float(value: FieldValue<'_>) -> Result<(i64, f64), ReadResponseError> {
-    let (mut t, mut v) = (0, 0.0);
-    let mut fields = FieldIter::of(value.bytes()?);
-    while let Some((number, value)) = fields.next()? {
-        match number {
-            1 => v = value.double()?,
-            2 => t = value.int()?,
-            _ => {}
-        }
-    }
-    Ok((t, v))
 }
 
 #[cfg(test)]

@@ -84,6 +84,12 @@ pub enum ReadError {
     Kinds(Vec<u64>),
 }
 
+impl From<ProtobufError> for ReadError {
+    fn from(why: ProtobufError) -> Self {
+        Self::Protobuf(why)
+    }
+}
+
 impl ReadRequest {
     /// Decompresses and decodes a body.
     ///
@@ -104,27 +110,14 @@ impl ReadRequest {
     pub fn decode(message: &[u8]) -> Result<Self, ReadError> {
         let (mut queries, mut kinds, mut budget) = (Vec::new(), Vec::new(), MatcherBudget::default());
         let mut fields = FieldIter::of(message);
-        while let Some((number, value)) = fields.next().map_err(ReadError::Protobuf)? {
+        while let Some((number, value)) = fields.next()? {
             match number {
-                1 => {
-                    if queries.len() == QUERIES_MAX {
-                        return Err(ReadError::TooMuch { what: "queries", max: QUERIES_MAX });
-                    }
-                    queries.push(query(
-                        queries.len(),
-                        value.bytes().map_err(ReadError::Protobuf)?,
-                        &mut budget,
-                    )?);
+                1 if queries.len() == QUERIES_MAX => {
+                    return Err(ReadError::TooMuch { what: "queries", max: QUERIES_MAX });
                 }
-                2 => {
-                    // Of a long list only the first few types count, and the error message names no more.
-                    each_uint(value, |kind| {
-                        if kinds.len() < 16 {
-                            kinds.push(kind)
-                        }
-                    })
-                    .map_err(ReadError::Protobuf)?;
-                }
+                1 => queries.push(query(queries.len(), value.bytes()?, &mut budget)?),
+                // Of a long list only the first few types count, and the error message names no more.
+                2 => each_uint(value, |kind| kinds.extend((kinds.len() < 16).then_some(kind)))?,
                 _ => {}
             }
         }
@@ -147,16 +140,15 @@ fn negotiate(kinds: &[u64]) -> Option<ResponseType> {
 fn query(index: usize, message: &[u8], budget: &mut MatcherBudget) -> Result<ReadQuery, ReadError> {
     let mut q = ReadQuery::default();
     let mut fields = FieldIter::of(message);
-    while let Some((number, value)) = fields.next().map_err(ReadError::Protobuf)? {
+    while let Some((number, value)) = fields.next()? {
         match number {
-            1 => q.mint = value.int().map_err(ReadError::Protobuf)?,
-            2 => q.maxt = value.int().map_err(ReadError::Protobuf)?,
+            1 => q.mint = value.int()?,
+            2 => q.maxt = value.int()?,
             3 => {
                 if q.matchers.len() == MATCHERS_MAX {
                     return Err(ReadError::TooMuch { what: "matchers in one query", max: MATCHERS_MAX });
                 }
-                let (kind, name, value) =
-                    raw_matcher(value.bytes().map_err(ReadError::Protobuf)?).map_err(ReadError::Protobuf)?;
+                let (kind, name, value) = raw_matcher(value.bytes()?)?;
                 let wrong = |why: String| ReadError::Matcher { query: index, name: name.to_owned(), why };
                 let kind = match kind {
                     0 => MatchType::Equal,
@@ -169,7 +161,7 @@ fn query(index: usize, message: &[u8], budget: &mut MatcherBudget) -> Result<Rea
                 budget.add(&matcher).map_err(|e| wrong(e.to_string()))?;
                 q.matchers.push(matcher);
             }
-            4 => value.bytes().and_then(|hints| read_hints(hints, &mut q)).map_err(ReadError::Protobuf)?,
+            4 => read_hints(value.bytes()?, &mut q)?,
             _ => {}
         }
     }

@@ -6,7 +6,7 @@
 use koios_model::{Labels, SampleColumns};
 
 use super::put_labels;
-use crate::encode_v2::{put_bytes, put_double, put_float, put_int};
+use crate::encode_v2::{put_bytes, put_double, put_float_histogram, put_int};
 
 /// Maximum number of samples in a response: Prometheus' `--storage.remote.read-sample-limit`.
 pub const SAMPLES_MAX: usize = 50_000_000;
@@ -60,7 +60,7 @@ impl SampledResponseWriter {
             self.part.clear();
             let (field, time) = match samples.histogram(i) {
                 Some(h) => {
-                    put_float(&mut self.part, h);
+                    put_float_histogram(&mut self.part, h);
                     (4, 15)
                 }
                 None => {

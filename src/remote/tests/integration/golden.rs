@@ -5,9 +5,17 @@ use crate::support;
 use koios_model::Labels;
 use koios_model::metadata::MetricKind;
 use koios_proto::{prometheus as v1, write_v2 as v2};
-use koios_remote::{PushBatch, PushRejectReason, PushValue, WriteLimits};
+use koios_remote::{DecodedWrite, PushBatch, PushRejectReason, PushValue, WriteLimits};
 use prost::Message;
 use support::{Row, owned, row, to_v1, to_v2};
+
+fn decode_v1(request: &v1::WriteRequest) -> DecodedWrite {
+    koios_remote::decode_v1::decode(&request.encode_to_vec(), &WriteLimits::default()).unwrap()
+}
+
+fn decode_v2(request: &v2::Request) -> DecodedWrite {
+    koios_remote::decode_v2::decode(&request.encode_to_vec(), &WriteLimits::default()).unwrap()
+}
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
@@ -65,9 +73,8 @@ fn the_bytes_are_these() {
 
 #[test]
 fn both_decode_to_the_same() {
-    let l = WriteLimits::default();
-    let mut a = koios_remote::decode_v1::decode(&to_v1(&one()).encode_to_vec(), &l).unwrap();
-    let b = koios_remote::decode_v2::decode(&to_v2(&one()).encode_to_vec(), &l).unwrap();
+    let mut a = decode_v1(&to_v1(&one()));
+    let b = decode_v2(&to_v2(&one()));
     a.batch = with_starts(a.batch);
     assert_eq!(a, b);
     assert_eq!(a.batch.series[0].labels, Labels::from_pairs([("__name__", "up"), ("a", "1")]));
@@ -77,25 +84,23 @@ fn both_decode_to_the_same() {
 
 #[test]
 fn version_1_drops_bad_labels_quietly_and_version_2_says_so() {
-    let l = WriteLimits::default();
     let mut rows = vec![row("good", &[(1, 1.0)]), row("", &[(1, 1.0), (2, 2.0)])];
     rows.push(Row { labels: owned(&[("__name__", "x"), ("a", "1"), ("a", "2")]), ..rows[0].clone() });
-    let a = koios_remote::decode_v1::decode(&to_v1(&rows).encode_to_vec(), &l).unwrap();
+    let a = decode_v1(&to_v1(&rows));
     assert_eq!((a.batch.series.len(), a.batch.samples.len(), a.floats), (1, 1, 4));
     assert_eq!((a.dropped_series, a.faults.is_empty()), (2, true));
     assert!(a.dropped_first.unwrap().contains("no metric name"));
-    let b = koios_remote::decode_v2::decode(&to_v2(&rows).encode_to_vec(), &l).unwrap();
+    let b = decode_v2(&to_v2(&rows));
     assert_eq!(b.batch, with_starts(a.batch));
     assert_eq!((b.dropped_series, b.faults.count(PushRejectReason::InvalidLabels)), (0, 3));
 }
 
 #[test]
 fn a_series_without_samples() {
-    let l = WriteLimits::default();
     let rows = [row("none", &[]), row("some", &[(1, 1.0)])];
-    let a = koios_remote::decode_v1::decode(&to_v1(&rows).encode_to_vec(), &l).unwrap();
+    let a = decode_v1(&to_v1(&rows));
     assert_eq!((a.batch.series.len(), a.faults.is_empty()), (1, true));
-    let b = koios_remote::decode_v2::decode(&to_v2(&rows).encode_to_vec(), &l).unwrap();
+    let b = decode_v2(&to_v2(&rows));
     assert_eq!((b.batch, b.faults.count(PushRejectReason::EmptySeries)), (with_starts(a.batch), 1));
 }
 
@@ -104,14 +109,13 @@ fn references_to_nowhere_cost_only_their_series() {
     let mut request = to_v2(&[row("a", &[(1, 1.0)]), row("b", &[(1, 1.0)]), row("c", &[(1, 1.0)])]);
     request.timeseries[0].labels_refs[1] = 99;
     request.timeseries[1].labels_refs.pop();
-    let got = koios_remote::decode_v2::decode(&request.encode_to_vec(), &WriteLimits::default()).unwrap();
+    let got = decode_v2(&request);
     assert_eq!((got.batch.series.len(), got.faults.count(PushRejectReason::InvalidLabels)), (1, 2));
     assert_eq!(got.batch.series[0].labels.metric_name(), "c");
 }
 
 #[test]
 fn metadata_of_both() {
-    let l = WriteLimits::default();
     let mut one = to_v1(&[]);
     one.metadata = vec![v1::MetricMetadata {
         r#type: 1,
@@ -120,7 +124,7 @@ fn metadata_of_both() {
         unit: "s".to_owned(),
     }];
     one.metadata.push(v1::MetricMetadata { help: "again".to_owned(), ..one.metadata[0].clone() });
-    let got = koios_remote::decode_v1::decode(&one.encode_to_vec(), &l).unwrap().batch.metadata;
+    let got = decode_v1(&one).batch.metadata;
     assert_eq!(got.len(), 1);
     let (name, m) = &got[0];
     assert_eq!(
@@ -134,7 +138,7 @@ fn metadata_of_both() {
     for s in &mut two.timeseries {
         s.metadata = Some(v2::Metadata { r#type: 3, help_ref, unit_ref: 0 });
     }
-    let got = koios_remote::decode_v2::decode(&two.encode_to_vec(), &l).unwrap().batch.metadata;
+    let got = decode_v2(&two).batch.metadata;
     assert_eq!(got.len(), 1, "one family");
     assert_eq!((got[0].0.as_str(), got[0].1.kind), ("h", MetricKind::Histogram));
 }
@@ -147,12 +151,8 @@ fn exemplars_that_do_not_fit_are_left_out() {
         (owned(&[("trace", &"y".repeat(200))]), 5, 0.5),
         (owned(&[("trace", &"z".repeat(2000))]), 5, 0.5),
     ];
-    for decoded in [
-        koios_remote::decode_v1::decode(&to_v1(&[r.clone()]).encode_to_vec(), &WriteLimits::default())
-            .unwrap(),
-        koios_remote::decode_v2::decode(&to_v2(&[r.clone()]).encode_to_vec(), &WriteLimits::default())
-            .unwrap(),
-    ] {
+    let rows = [r];
+    for decoded in [decode_v1(&to_v1(&rows)), decode_v2(&to_v2(&rows))] {
         assert_eq!((decoded.exemplars, decoded.batch.exemplars.len()), (3, 1));
         assert_eq!(decoded.batch.exemplars[0].exemplar.labels, Labels::from_pairs([("trace", "x")]));
         assert!(decoded.faults.is_empty());
