@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 
-use actix::{Actor, ArbiterHandle, Context};
+use actix::{Actor, Context};
 use koios_model::{Clock, RequestMemory};
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
@@ -65,16 +65,7 @@ impl NodeRuntime {
         arbiter: &str,
         factory: impl Fn(ExitGuard) -> A + Send + Sync + 'static,
     ) {
-        self.start_actor_on(mailbox, self.arbiters.arbiter(arbiter), factory);
-    }
-
-    /// As `start_actor`, on a given thread.
-    pub fn start_actor_on<A: Actor<Context = Context<A>>>(
-        &self,
-        mailbox: &Mailbox<A>,
-        arbiter: ArbiterHandle,
-        factory: impl Fn(ExitGuard) -> A + Send + Sync + 'static,
-    ) {
+        let arbiter = self.arbiters.arbiter(arbiter);
         let supervisor = Supervisor::start(&self.tasks, mailbox.clone(), arbiter, factory);
         let observed = mailbox.clone();
         let depth = Box::new(move || observed.depth());

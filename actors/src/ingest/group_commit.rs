@@ -2,12 +2,17 @@
 //!
 //! A sync takes as long for one batch as for a hundred. Writers that arrive while a sync is running share the
 //! next one. An arbiter never waits for the disk. Bound: 1,024 waiting writers; further ones get an error.
-//! After a failed sync the storage engine closes the WAL: all waiting writers get the error.
+//! After a failed sync the storage engine closes the WAL: all waiting writers get the error. A panic during a sync
+//! counts as such a failure. After any other panic the writers of that group get an error, and the thread goes on.
 
-use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
+use std::sync::Arc;
+
+use koios_runtime::Tasks;
 use koios_telemetry::Summary;
 use koios_tsdb::{Lsn, WalSyncer};
-use tokio::sync::oneshot;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::{Mutex, oneshot};
 
 use super::error::IngestError;
 use crate::actix_ext::AskError;
@@ -31,11 +36,12 @@ impl GroupCommitter {
     ///
     /// # Errors
     /// When the operating system cannot start a thread.
-    pub fn start(shard: usize, syncer: WalSyncer, durations: Summary) -> std::io::Result<Self> {
-        let (queue, waiters) = bounded(WAITERS_MAX);
-        std::thread::Builder::new()
-            .name(format!("wal-sync-{shard}"))
-            .spawn(move || run(&waiters, &syncer, &durations))?;
+    pub fn start(tasks: &Tasks, syncer: WalSyncer, durations: Summary) -> std::io::Result<Self> {
+        let (queue, waiters) = channel(WAITERS_MAX);
+        let state = (Arc::new(Mutex::new(waiters)), syncer, durations);
+        tasks.supervise_on_thread("wal-sync", state, |(waiters, syncer, durations)| async move {
+            run(&mut *waiters.lock().await, &syncer, &durations).await;
+        })?;
         Ok(Self { queue })
     }
 
@@ -50,16 +56,16 @@ impl GroupCommitter {
             Err(TrySendError::Full(_)) => {
                 Err(AskError::Overloaded { actor: "wal-sync", bound: WAITERS_MAX }.into())
             }
-            Err(TrySendError::Disconnected(_)) => Err(AskError::Down { actor: "wal-sync" }.into()),
+            Err(TrySendError::Closed(_)) => Err(AskError::Down { actor: "wal-sync" }.into()),
         }
     }
 }
 
-fn run(waiters: &Receiver<CommitWaiter>, syncer: &WalSyncer, durations: &Summary) {
-    while let Ok(first) = waiters.recv() {
-        let group: Vec<CommitWaiter> = std::iter::once(first).chain(waiters.try_iter()).collect();
+async fn run(waiters: &mut Receiver<CommitWaiter>, syncer: &WalSyncer, durations: &Summary) {
+    let mut group = Vec::new();
+    while waiters.recv_many(&mut group, WAITERS_MAX).await > 0 {
         let outcome = durations.time(|| syncer.sync()).map_err(IngestError::from);
-        for w in group {
+        for w in group.drain(..) {
             let result = match &outcome {
                 Ok(durable) if *durable >= w.lsn => Ok(()),
                 Ok(durable) => Err(IngestError::Storage(format!(

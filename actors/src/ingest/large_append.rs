@@ -153,6 +153,7 @@ mod tests {
                     0,
                     || first.lock().take().ok_or_else(|| "died".to_owned()),
                     &heads,
+                    koios_runtime::Tasks::current(),
                     exit_guard,
                 )
             },

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_model::metadata::MetricMetadata;
+use koios_runtime::Tasks;
 use koios_telemetry::Summary;
 use koios_tsdb::{
     AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, HeadDeletion, Shard,
@@ -36,6 +37,7 @@ pub struct ShardActor {
     shard: Result<(Shard, GroupCommitter), String>,
     /// Durations of the syncs of the WAL.
     syncs: Summary,
+    tasks: Tasks,
     pub(super) large: LargeAppends,
     _exit_guard: ExitGuard,
 }
@@ -47,11 +49,12 @@ impl ShardActor {
         number: usize,
         open: impl FnOnce() -> Result<Shard, String>,
         heads: &Arc<HeadViews>,
+        tasks: Tasks,
         exit_guard: ExitGuard,
     ) -> Self {
         let syncs = heads.wal_metrics.syncs.clone();
         let shard = open().and_then(|shard| {
-            let journal = GroupCommitter::start(number, shard.syncer(), syncs.clone())
+            let journal = GroupCommitter::start(&tasks, shard.syncer(), syncs.clone())
                 .map_err(|e| format!("cannot start the thread that syncs the WAL: {e}"))?;
             heads.publish(number, shard.view());
             Ok((shard, journal))
@@ -59,7 +62,7 @@ impl ShardActor {
         if let Err(why) = &shard {
             tracing::error!(shard = number, err = why, "cannot open a shard of the head; writes to it fail");
         }
-        Self { number, shard, syncs, large: LargeAppends::default(), _exit_guard: exit_guard }
+        Self { number, shard, syncs, tasks, large: LargeAppends::default(), _exit_guard: exit_guard }
     }
 
     /// After a failed sync: writes the WAL again on a separate thread, and retries later if that fails. Reads
@@ -115,7 +118,7 @@ impl ShardActor {
     fn finish_repair(&mut self, series: u64) {
         let Ok((shard, journal)) = &mut self.shard else { return };
         // The WAL of the old sync thread stays closed.
-        match GroupCommitter::start(self.number, shard.syncer(), self.syncs.clone()) {
+        match GroupCommitter::start(&self.tasks, shard.syncer(), self.syncs.clone()) {
             Ok(new) => {
                 *journal = new;
                 shard.end_repair();
@@ -433,19 +436,16 @@ mod tests {
         let syncer = shard.syncer();
         let (heads, first) = (Arc::new(HeadViews::new(1)), Mutex::new(Some(shard)));
         let (mailbox, arbiter) = (Mailbox::new("shard", BOUND), Arbiter::new());
-        let supervisor = Supervisor::start(
-            &koios_runtime::Tasks::current(),
-            mailbox.clone(),
-            arbiter.handle(),
-            move |exit_guard| {
+        let supervisor =
+            Supervisor::start(&Tasks::current(), mailbox.clone(), arbiter.handle(), move |exit_guard| {
                 ShardActor::new(
                     0,
                     || first.lock().take().ok_or_else(|| "died".to_owned()),
                     &heads,
+                    Tasks::current(),
                     exit_guard,
                 )
-            },
-        );
+            });
         let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
         let batch = AppendBatch { entries: vec![SampleEntry { series, t: 1_000, v: 1.0.into() }] };
         let appended = mailbox.ask(Append(batch), TIMEOUT).await.unwrap().unwrap();

@@ -1,23 +1,29 @@
-//! Each loop and actor of three nodes panics once. It is back within seconds, and its work goes on.
+//! Each loop and actor of three nodes panics once. It is back within seconds, and its work goes on. A server that
+//! ends takes the process with it.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
 use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::Behaviour;
 use koios_cluster_tests::http_recorder::HttpRecorder;
+use koios_cluster_tests::kubernetes::ApiServer;
 use koios_cluster_tests::netns::lab::all_ready;
+use koios_cluster_tests::netns::namespace::{NetNamespace, OriginalNamespace};
 use koios_cluster_tests::push::{Push, ms, named};
 use koios_cluster_tests::{Exporter, Node, NodeSpec, free_ports, scratch, until};
+use koios_model::failpoint::PANIC_VARIABLE;
+use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What runs in every cluster that scrapes and alerts.
-const ALWAYS: &str = "alert-sender backfill bucket-identity catalogue config-follower config-loader departure discovery \
-    endpoints event-watcher gossip grpc-health ha-tracker health-calls limit-watcher membership missed-deletions \
-    node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-desk rule-assigner rules scrape-pool \
-    scraper second-copies security-review self-check shard store uploader";
+const ALWAYS: &str = "active-queries alert-sender backfill bucket-identity catalogue config-follower config-loader \
+    departure discovery endpoints event-watcher gossip grpc-health ha-tracker health-calls limit-watcher membership memory \
+    missed-deletions node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-desk query-log \
+    rule-assigner rules scrape-pool scraper second-copies security-review self-check shard store uploader wal-sync";
 
 fn assert_all_panicked(panicked: &BTreeSet<String>, names: &[&str]) {
     let missing = Vec::from_iter(
@@ -34,7 +40,7 @@ fn configure(dir: &Path, round: &str, target: &Exporter, alertmanager: &HttpReco
     );
     std::fs::write(dir.join("rules.yml"), rules).unwrap();
     let config = format!(
-        "global: {{evaluation_interval: 1s, scrape_interval: 1s, external_labels: {{site: x}}}}\n\
+        "global: {{evaluation_interval: 1s, scrape_interval: 1s, external_labels: {{site: x}}, query_log_file: queries.log}}\n\
          rule_files: [rules.yml]\n\
          alerting: {{alertmanagers: [{{static_configs: [{{targets: ['{}']}}]}}]}}\n\
          scrape_configs: [{{job_name: {round}, static_configs: [{{targets: ['{}']}}]}}]",
@@ -70,6 +76,23 @@ async fn push(node: &Node, name: &str) {
     assert_eq!(reply.status, 204, "{}", reply.body);
 }
 
+/// The flag for an object store on a port where nothing listens.
+fn absent_bucket(port: u16) -> String {
+    let store = format!(
+        "{{bucket: b, endpoint: '127.0.0.1:{port}', region: r, insecure: true, access_key: a, secret_key: s}}"
+    );
+    format!("--objstore.config={{type: S3, config: {store}}}")
+}
+
+/// Starts a node and makes each of its tasks panic. The tasks in `names` must be among them.
+async fn start_and_panic(spec: &NodeSpec, names: &[&str]) -> Node {
+    let node = spec.start_for_panics();
+    node.ready().await;
+    node.runs_tasks(names).await;
+    assert_all_panicked(&node.panic_each_task().await, names);
+    node
+}
+
 async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> BTreeSet<String> {
     let target = Exporter::start("target", Behaviour::Series(3)).await;
     let alertmanager = HttpRecorder::start(200, "").await;
@@ -94,6 +117,11 @@ async fn work_goes_on_after_panics(dir: &Path, flags: &[String]) -> BTreeSet<Str
     configure(dir, "after", &target, &alertmanager);
     assert_eq!(nodes[0].api().post_form("/-/reload", "").await.unwrap().0, 200);
     all_works(&nodes, "after", &alertmanager).await;
+    until("a line in the query log", TIMEOUT, || async {
+        let log = std::fs::read_to_string(dir.join("queries.log")).map_err(|e| e.to_string())?;
+        if log.contains("timestamp(after)") { Ok(()) } else { Err(format!("{} bytes", log.len())) }
+    })
+    .await;
     push(&nodes[1], "kept_too").await;
     let api = nodes[1].api().uncached();
     let deleted = api.post_form("/api/v1/admin/tsdb/delete_series", "match[]=deleted").await.unwrap();
@@ -146,19 +174,80 @@ async fn the_tasks_of_optional_features_come_back() {
         .arg("--tenants.enabled")
         .arg("--tenants.limits-file=limits.yml")
         .arg(format!("--alertmanagers.url=dns+http://127.0.0.1:{closed}"));
-    let store = format!(
-        "{{bucket: b, endpoint: '127.0.0.1:{closed}', region: r, insecure: true, access_key: a, secret_key: s}}"
-    );
     let cut_off = NodeSpec::new("cut-off", dir)
         .arg(format!("--cluster.static-peer=127.0.0.1:{closed}"))
-        .arg(format!("--objstore.config={{type: S3, config: {store}}}"));
+        .arg(absent_bucket(closed));
     for (spec, names) in [
         (secured, &["alertmanager-lookup", "certificate-renewal", "scrape-failure-log", "tenant-limits"][..]),
         (cut_off, &["block-cache", "bucket-connect", "static-peers"]),
     ] {
-        let node = spec.start_for_panics();
-        node.ready().await;
-        node.runs_tasks(names).await;
-        assert_all_panicked(&node.panic_each_task().await, names);
+        start_and_panic(&spec, names).await;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn the_task_that_empties_a_former_bucket_comes_back() {
+    let dir = scratch();
+    let spec = NodeSpec::new("n0", dir.path());
+    let mut node = spec.start();
+    node.ready().await;
+    push(&node, "kept").await;
+    node.terminate();
+    assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()), "{}", node.log());
+    drop(node);
+    // The new bucket is away, so the task does not end.
+    let [closed] = free_ports();
+    start_and_panic(&spec.arg(absent_bucket(closed)), &["former-buckets"]).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+async fn a_secret_of_kubernetes_is_read_again_after_a_panic() {
+    let dir = scratch();
+    let (server, target) = (ApiServer::start().await, HttpRecorder::start(200, "").await);
+    let metadata = json!({ "name": "login", "namespace": "shop", "uid": "1" });
+    let job = json!({
+        "scrapeInterval": "1s",
+        "authorization": { "credentials": { "name": "login", "key": "token" } },
+        "staticConfigs": [{ "targets": [target.addr] }],
+    });
+    server.put("scrapeconfigs", json!({ "metadata": metadata, "spec": job }));
+    let spec = NodeSpec::new("n0", dir.path())
+        .arg("--kubernetes.operator-objects")
+        .arg(format!("--kubernetes.kubeconfig={}", server.kubeconfig(dir.path()).display()));
+    let _node = start_and_panic(&spec, &["kubernetes-secret"]).await;
+    server.put("secrets", json!({ "metadata": metadata, "data": { "token": "aHVudGVyMg==" } }));
+    until("a scrape with the secret", TIMEOUT, || async {
+        let requests = target.requests.lock();
+        let has_token = requests.iter().any(|(_, request)| request.head.contains("Bearer hunter2"));
+        if has_token { Ok(()) } else { Err(format!("{} requests", requests.len())) }
+    })
+    .await;
+}
+
+/// The task runs only on a node that listens on all addresses, so this node gets a network with nothing but loopback.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn the_task_that_chooses_the_advertised_addresses_comes_back() {
+    koios_testing::require_namespaces(&["--net"]);
+    let network = NetNamespace::next().unwrap();
+    network.ip(&["link", "set", "lo", "up"]).unwrap();
+    let _original = OriginalNamespace::here();
+    network.enter();
+    let dir = scratch();
+    let spec = NodeSpec::at("n0", dir.path(), Ipv4Addr::UNSPECIFIED.into(), [9090, 10901, 7946]);
+    start_and_panic(&spec, &["advertised-addresses"]).await;
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+fn a_server_that_ends_takes_the_process_with_it() {
+    let dir = scratch();
+    for server in ["HTTP", "gRPC", "handshake"] {
+        let spec = NodeSpec::new(&server.to_lowercase(), dir.path());
+        let mut node = spec.start_with(&[(PANIC_VARIABLE, format!("{server}:1"))]);
+        assert_eq!(node.wait(TIMEOUT).and_then(|status| status.code()), Some(1), "{}", node.log());
+        assert!(node.log().contains(&format!("{server} server ended")), "{}", node.log());
     }
 }

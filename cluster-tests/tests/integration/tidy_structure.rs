@@ -22,6 +22,13 @@ const SPAWN_LOOPS: &[(&str, &str)] = &[
     ("src/peer/src/health_calls.rs", "the panic of a call ends the supervised loop"),
 ];
 
+/// Files that start a thread themselves, each with what ends its work. A loop needs `Tasks::supervise_on_thread`.
+const START_THREADS: &[(&str, &str)] = &[
+    ("src/runtime/src/tasks.rs", "the supervisor of loops"),
+    ("src/promql/src/deep_recursion.rs", "the caller waits for one computation"),
+    ("actors/src/ingest/shard.rs", "one repair of a WAL"),
+];
+
 /// The files of the product, without their tests.
 pub fn product_sources() -> impl Iterator<Item = (String, String)> {
     let is_product = |path: &str| {
@@ -86,8 +93,7 @@ fn spawned_loops(text: &str, looping: &[String]) -> Vec<usize> {
         let task = &text[*at..at + end.unwrap_or(0)];
         let calls =
             |name: &String| ["(", ".", " "].iter().any(|before| task.contains(&format!("{before}{name}(")));
-        let is_thread = task.starts_with("spawn(move ||");
-        !is_thread && !task.contains(".supervise(") && (task.contains("loop {") || looping.iter().any(calls))
+        !task.contains(".supervise(") && (task.contains("loop {") || looping.iter().any(calls))
     };
     text.match_indices("spawn(").filter(spawns_loop).map(|(at, _)| text[..=at].lines().count()).collect()
 }
@@ -106,6 +112,22 @@ fn no_loop_is_spawned_without_a_supervisor() {
             Some(_) if lines.is_empty() => broken.push(format!("{path} needs no exception any more")),
             Some(_) => {}
             None => broken.extend(lines.iter().map(|line| format!("{path}:{line}: use Tasks::supervise"))),
+        }
+    }
+    report(broken);
+}
+
+#[test]
+fn no_thread_is_started_without_a_supervisor() {
+    let mut broken = Vec::new();
+    for (path, text) in product_sources().filter(|(path, _)| !path.starts_with("src/tools/")) {
+        let starts_thread =
+            ["thread::spawn", "thread::Builder", "thread::{"].iter().any(|call| text.contains(call));
+        let is_allowed = START_THREADS.iter().any(|(allowed, _)| *allowed == path);
+        if starts_thread && !is_allowed {
+            broken.push(format!("{path}: use Tasks::supervise_on_thread"));
+        } else if is_allowed && !starts_thread {
+            broken.push(format!("{path} needs no exception any more"));
         }
     }
     report(broken);

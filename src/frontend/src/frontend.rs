@@ -81,8 +81,9 @@ impl Frontend {
                 cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
             }
         });
-        let running = RunningQueries::start(settings.dir.join("queries.active"));
-        let (statistics, query_log, recent, metrics) = Default::default();
+        let running = RunningQueries::start(settings.dir.join("queries.active"), tasks);
+        let query_log = QueryLog::new(tasks.clone());
+        let (statistics, recent, metrics) = Default::default();
         Arc::new(Self { querier, clock, settings, cache, running, statistics, query_log, recent, metrics })
     }
 

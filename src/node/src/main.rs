@@ -40,7 +40,7 @@ fn main() -> ExitCode {
     cli.run.ignored_flags = line.notes;
     cli.run.replaces_thanos = line.is_of_thanos;
     servers::open_files::raise_limit();
-    koios_runtime::allocator::start();
+    koios_runtime::allocator::prepare();
     #[cfg(debug_assertions)]
     koios_model::failpoint::arm_from_environment();
     // Two crypto providers may be compiled in through dependencies; without a default rustls would panic.

@@ -16,6 +16,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use std::time::Duration;
 
+use crate::Tasks;
+
 /// Size of the reserve, bytes. It is never touched, so it takes no memory.
 const RESERVE: Layout = match Layout::from_size_align(32 << 20, 4096) {
     Ok(layout) => layout,
@@ -106,14 +108,19 @@ pub(crate) fn return_free_memory() {
     WANTED.store(true, Ordering::Relaxed);
 }
 
-/// Creates the reserve, and starts the thread that returns free memory to the system.
-pub fn start() {
+/// Configures the allocator of the system and creates the reserve.
+pub fn prepare() {
     configure();
     restore_reserve();
-    let run = || {
+}
+
+/// Starts the loop that returns free memory to the system and restores the reserve. It has a thread of its own, because
+/// it waits for the locks of the heaps, and must run while other threads wait for memory.
+pub fn start_trimming(tasks: &Tasks) {
+    let run = |()| async {
         let (mut schedule, mut load) = (TrimSchedule::default(), RecentLoad::default());
         loop {
-            std::thread::sleep(CHECK_INTERVAL);
+            tokio::time::sleep(CHECK_INTERVAL).await;
             restore_reserve();
             let used = crate::free_memory::used_bytes();
             let has_finished = load.has_ended(cpu_time());
@@ -123,7 +130,7 @@ pub fn start() {
             }
         }
     };
-    if let Err(e) = std::thread::Builder::new().name("memory".to_owned()).spawn(run) {
+    if let Err(e) = tasks.supervise_on_thread("memory", (), run) {
         tracing::warn!(err = %e, "free memory is not returned to the system");
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -70,8 +70,45 @@ impl Tasks {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
+        TaskHandle(self.net.spawn(self.supervisor(name, state, work)).abort_handle())
+    }
+
+    /// As `supervise`, on a thread of its own with the same name. So `work` may block, and waits for no other task. It
+    /// can use timers and channels, but no sockets.
+    ///
+    /// # Errors
+    /// When the operating system cannot start a thread.
+    pub fn supervise_on_thread<S, F>(
+        &self,
+        name: &'static str,
+        state: S,
+        work: impl Fn(S) -> F + Send + 'static,
+    ) -> std::io::Result<()>
+    where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let supervisor = self.supervisor(name, state, work);
+        let run = move || {
+            let runtime = Builder::new_current_thread().enable_time().build();
+            runtime.expect("BUG: a runtime without sockets needs nothing of the system").block_on(supervisor);
+        };
+        std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
+    }
+
+    fn supervisor<S, F, W>(
+        &self,
+        name: &'static str,
+        state: S,
+        work: W,
+    ) -> impl Future<Output = ()> + use<S, F, W>
+    where
+        S: Clone,
+        F: Future<Output = ()> + Send + 'static,
+        W: Fn(S) -> F,
+    {
         let mut instance = self.instance(name);
-        let supervisor = self.net.spawn(async move {
+        async move {
             loop {
                 let (run, panic) = (work(state.clone()), instance.panic_on_request());
                 // The set aborts the work when the supervisor is stopped.
@@ -87,8 +124,7 @@ impl Tasks {
                     _ => return,
                 }
             }
-        });
-        TaskHandle(supervisor.abort_handle())
+        }
     }
 
     /// Counts an instance as running until the result is dropped. For the supervisor of actors.
@@ -194,6 +230,25 @@ mod tests {
         handle.stop();
         assert_eq!(starts.recv().await, None);
         assert_eq!(tasks.statuses()[0].running, 0);
+    }
+
+    #[tokio::test]
+    async fn a_loop_on_a_thread_may_block_and_is_started_again() {
+        let tasks = Tasks::current();
+        let (started, mut starts) = mpsc::channel(1);
+        let gate = Arc::new(std::sync::Barrier::new(2));
+        let work = |(started, gate): (mpsc::Sender<_>, Arc<std::sync::Barrier>)| async move {
+            started.send(std::thread::current().name().map(str::to_owned)).await.unwrap();
+            gate.wait();
+            started.closed().await;
+        };
+        tasks.supervise_on_thread("disk", (started, gate.clone()), work).unwrap();
+        assert_eq!(starts.recv().await.unwrap().as_deref(), Some("disk"));
+        tasks.request_panic("disk");
+        gate.wait();
+        starts.recv().await.unwrap();
+        assert_eq!(tasks.statuses(), [TaskStatus { name: "disk", running: 1, restarts: 1 }]);
+        gate.wait();
     }
 
     #[tokio::test]

@@ -5,34 +5,44 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::Arc;
 
 use koios_model::timestamp::rfc3339;
+use koios_runtime::Tasks;
 use koios_telemetry::Counter;
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::sync::mpsc::{Sender, channel};
 
 use super::QueryWork;
 use super::running::{QueryKind, RunningQuery};
 
 const WAITING_MAX: usize = 4096;
 
-#[derive(Default)]
 pub(crate) struct QueryLog {
-    lines: Mutex<Option<SyncSender<String>>>,
+    tasks: Tasks,
+    lines: Mutex<Option<Sender<String>>>,
     pub failures: Counter,
 }
 
 impl QueryLog {
+    pub fn new(tasks: Tasks) -> Self {
+        Self { tasks, lines: Mutex::default(), failures: Counter::default() }
+    }
+
     /// Closes the file, and opens this one. A log that cannot be written costs only itself.
     pub fn open(&self, path: Option<&Path>) {
         let start = |path: &Path| {
-            let mut file = File::options().create(true).append(true).open(path)?;
-            let ((sender, lines), failures) = (sync_channel::<String>(WAITING_MAX), self.failures.clone());
-            let write = move || {
-                lines.iter().for_each(|line| failures.inc_by(file.write_all(line.as_bytes()).is_err().into()))
-            };
-            std::thread::Builder::new().name("query-log".to_owned()).spawn(write).map(|_| sender)
+            let file = File::options().create(true).append(true).open(path)?;
+            let (sender, lines) = channel::<String>(WAITING_MAX);
+            let state = (Arc::new(tokio::sync::Mutex::new((file, lines))), self.failures.clone());
+            let started = self.tasks.supervise_on_thread("query-log", state, |(log, failures)| async move {
+                let (file, lines) = &mut *log.lock().await;
+                while let Some(line) = lines.recv().await {
+                    failures.inc_by(file.write_all(line.as_bytes()).is_err().into());
+                }
+            });
+            started.map(|()| sender)
         };
         let opened = path.and_then(|path| {
             let fix = "queries are not logged; correct global.query_log_file and reload";

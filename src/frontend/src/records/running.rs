@@ -8,17 +8,17 @@ use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use koios_model::Clock;
 use koios_query::QueryTrace;
+use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::{SHOWN_MAX, shortened};
 use crate::caller::Caller;
@@ -58,7 +58,7 @@ pub(crate) struct RunningQueries {
     queries: Mutex<BTreeMap<u64, Arc<RunningQuery>>>,
     /// Begins at a random number, so that ids differ between nodes and processes.
     next_id: AtomicU64,
-    changed: SyncSender<()>,
+    changed: watch::Sender<()>,
 }
 
 /// Logs the queries in the file. What follows the list is the rest of a longer one.
@@ -70,24 +70,30 @@ fn log_unfinished(path: &Path) {
     }
 }
 
+/// Writes the file after each change, for as long as the list exists.
+async fn keep_written(running: Weak<RunningQueries>, file: Arc<File>, mut changes: watch::Receiver<()>) {
+    while let Some(text) = running.upgrade().map(|running| running.file_text()) {
+        let _ = file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_len(text.len() as u64));
+        tokio::time::sleep(PAUSE).await;
+        let _ = changes.changed().await;
+    }
+}
+
 impl RunningQueries {
-    pub fn start(path: PathBuf) -> Arc<Self> {
+    pub fn start(path: PathBuf, tasks: &Tasks) -> Arc<Self> {
         log_unfinished(&path);
-        let (changed, changes) = sync_channel(1);
+        let (changed, changes) = watch::channel(());
         let next_id = AtomicU64::new(RandomState::new().hash_one(0) >> 1);
         let running = Arc::new(Self { queries: Mutex::default(), next_id, changed });
         // A new file, because a Prometheus may have the old one mapped.
         let _ = std::fs::remove_file(&path);
-        let source = Arc::downgrade(&running);
-        let write = move |file: File| {
-            while let Some(text) = source.upgrade().map(|running| running.file_text()) {
-                let _ = file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_len(text.len() as u64));
-                std::thread::sleep(PAUSE);
-                let _ = changes.recv();
-            }
+        let start = |file| {
+            let state = (Arc::downgrade(&running), Arc::new(file), changes);
+            tasks.supervise_on_thread("active-queries", state, |(running, file, changes)| {
+                keep_written(running, file, changes)
+            })
         };
-        let thread = std::thread::Builder::new().name("active-queries".to_owned()).stack_size(256 << 10);
-        if let Err(e) = File::create(&path).and_then(|file| thread.spawn(move || write(file))) {
+        if let Err(e) = File::create(&path).and_then(start) {
             tracing::warn!(file = %path.display(), err = %e, "running queries are not written to the file");
         }
         running
@@ -123,13 +129,13 @@ impl RunningQueries {
             stop: Notify::new(),
         });
         self.queries.lock().insert(query.id, query.clone());
-        let _ = self.changed.try_send(());
+        self.changed.send_replace(());
         query
     }
 
     pub fn remove(&self, query: &RunningQuery) {
         self.queries.lock().remove(&query.id);
-        let _ = self.changed.try_send(());
+        self.changed.send_replace(());
     }
 
     pub fn stop(&self, id: &str, even_rules: bool) -> StopOutcome {

@@ -129,8 +129,8 @@ impl IngestComponents {
             let (heads, clock, options) =
                 (self.heads.clone(), self.runtime.clock.clone(), self.live_shard_options(settings, number));
             let (mailbox, limits) = (self.router.shards()[number].clone(), self.head_limits.clone());
-            let arbiter = self.runtime.arbiters.arbiter(&format!("ingest-{number}"));
-            self.runtime.start_actor_on(&mailbox, arbiter, move |exit_guard| {
+            let tasks = self.runtime.tasks.clone();
+            self.runtime.start_actor(&mailbox, &format!("ingest-{number}"), move |exit_guard| {
                 let taken = first.lock().take();
                 let open = || match taken {
                     Some(shard) => Ok(shard),
@@ -141,7 +141,7 @@ impl IngestComponents {
                         Shard::open(options, clock.clone()).map(|(s, _)| s).map_err(|e| e.to_string())
                     }
                 };
-                ShardActor::new(number, open, &heads, exit_guard)
+                ShardActor::new(number, open, &heads, tasks.clone(), exit_guard)
             });
         }
         if !lost.is_empty() {

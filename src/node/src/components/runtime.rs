@@ -18,6 +18,7 @@ pub fn open(clock: Arc<dyn Clock>, net: Handle, reserved: u64) -> NodeRuntime {
     let free = FreeMemory::detect(reserved);
     let memory = RequestMemory::new(Box::new(move || free.available()), clock.clone());
     let runtime = NodeRuntime::new(clock, net, memory, super::cores());
+    koios_runtime::allocator::start_trimming(&runtime.tasks);
     if let Some(directory) = std::env::var_os(PANIC_DIRECTORY_VARIABLE).filter(|_| cfg!(debug_assertions)) {
         runtime.tasks.supervise("panic-requests", (runtime.tasks.clone(), directory.into()), |state| {
             follow_panic_requests(state.0, state.1)

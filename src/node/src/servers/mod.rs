@@ -12,8 +12,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use futures::FutureExt;
 use koios_http::Readiness;
+use koios_model::failpoint;
 
-/// Runs `server`. If it ends or panics before the node stops, logs one line and exits with code 1.
+/// Runs `server`. If it ends or panics before the node stops, logs one line and exits with code 1. `name` is also
+/// that of a failpoint.
 ///
 /// The caller spawns the result. Dropping it, as the end of a runtime does, has no effect on the process.
 pub async fn serve_or_exit<E: Display>(
@@ -21,6 +23,10 @@ pub async fn serve_or_exit<E: Display>(
     readiness: Arc<AtomicU8>,
     server: impl Future<Output = Result<(), E>>,
 ) {
+    let server = async move {
+        failpoint::panic_point(name);
+        server.await
+    };
     let error = match AssertUnwindSafe(server).catch_unwind().await {
         Ok(result) => result.err().map(|e| e.to_string()),
         Err(_) => Some("it had a panic".to_owned()),

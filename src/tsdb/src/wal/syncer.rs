@@ -4,6 +4,7 @@
 //! Invariant: the position reported as durable is never ahead of what the disk confirmed. After one failure nothing
 //! is confirmed any more, because a kernel that failed to write pages may drop them.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -109,7 +110,10 @@ impl WalSyncer {
             (all, std::mem::take(&mut files.new_names))
         };
         let names = || if new_names { self.0.disk.sync_dir(&self.0.dir) } else { Ok(()) };
-        if let Err(e) = files.iter().try_for_each(|f| f.sync()).and_then(|()| names()) {
+        let sync_all = || files.iter().try_for_each(|f| f.sync()).and_then(|()| names());
+        // A panic counts as a failure, because no later sync would cover the retired segments.
+        let synced = catch_unwind(AssertUnwindSafe(sync_all));
+        if let Err(e) = synced.unwrap_or_else(|_| Err(std::io::Error::other("it had a panic"))) {
             self.0.poison(format!("sync of {} failed: {e}", self.0.dir.display()));
             self.0.check()?;
         }

@@ -100,6 +100,19 @@ fn a_failed_sync_closes_the_log_for_good() {
     shard.syncer().sync().unwrap();
 }
 
+#[test]
+fn after_a_panic_in_a_sync_nothing_is_confirmed() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = FaultyDisk::default();
+    let mut shard = open_faulty(dir.path(), &disk);
+    let written = shard.append(&batch([new_entry(0, 1, 1.0)])).unwrap().lsn;
+    disk.faults().panic_in_sync.store(true, SeqCst);
+    for _ in 0..2 {
+        assert!(matches!(shard.syncer().sync(), Err(TsdbError::Poisoned(_))));
+    }
+    assert!(shard.syncer().durable() < written && shard.is_poisoned());
+}
+
 /// After a failed sync, the whole WAL is written again into new files before the shard accepts writes.
 #[test]
 fn a_failed_sync_is_healed_by_writing_everything_again() {

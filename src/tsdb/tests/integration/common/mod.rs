@@ -133,6 +133,7 @@ pub struct Faults {
     room: AtomicI64,
     limited: AtomicBool,
     pub fail_sync: AtomicBool,
+    pub panic_in_sync: AtomicBool,
     pub fail_set_len: AtomicBool,
 }
 
@@ -177,6 +178,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        assert!(!self.1.panic_in_sync.swap(false, SeqCst), "this sync panics");
         if self.1.fail_sync.load(SeqCst) {
             Err(io::Error::other("input/output error"))
         } else {
