@@ -20,4 +20,6 @@ pub mod rules;
 pub mod status;
 pub mod store;
 pub mod tenants;
+#[cfg(test)]
+mod testing;
 pub mod upload;

@@ -15,11 +15,6 @@ pub struct Arbiters {
 }
 
 impl Arbiters {
-    /// No arbiters yet.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// The arbiter called `name`, started on first use. Call from within the actix system.
     pub fn arbiter(&self, name: &str) -> ArbiterHandle {
         self.arbiters.lock().entry(name.to_owned()).or_insert_with(Arbiter::new).handle()
@@ -77,7 +72,7 @@ mod tests {
 
     #[actix::test]
     async fn names_are_threads_and_stop_joins_them() {
-        let arbiters = Arbiters::new();
+        let arbiters = Arbiters::default();
         let (tx, rx) = mpsc::channel();
         let (end_tx, end_rx) = mpsc::channel();
         for name in ["a", "b", "a"] {

@@ -57,10 +57,9 @@ mod tests {
     impl Actor for Deaf {
         type Context = Context<Self>;
     }
+    #[derive(Message)]
+    #[rtype(result = "()")]
     struct Ask;
-    impl Message for Ask {
-        type Result = ();
-    }
     impl Handler<BoundedMessage<Ask>> for Deaf {
         type Result = actix::ResponseFuture<()>;
         fn handle(&mut self, m: BoundedMessage<Ask>, _: &mut Context<Self>) -> Self::Result {

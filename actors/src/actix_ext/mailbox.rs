@@ -6,13 +6,13 @@
 //! replaces the address behind the mailbox after a restart, so callers can keep their handle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use actix::dev::ToEnvelope;
-use actix::{Actor, Addr, Handler, Message};
+use actix::{Actor, Addr, Context, Handler, Message, ResponseFuture};
 use arc_swap::ArcSwapOption;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinError;
 
 use super::ask_error::AskError;
 
@@ -32,13 +32,17 @@ where
     type Result = M::Result;
 }
 
-/// Counters of one mailbox.
-#[derive(Debug, Default)]
-pub struct MailboxStats {
-    /// Messages accepted.
-    pub accepted: AtomicU64,
-    /// Messages rejected because the mailbox was full.
-    pub refused: AtomicU64,
+/// The response of a handler that runs `work` on the runtime `net`. `permit` is kept until the work has finished.
+pub fn respond_later<T: Send + 'static, E: From<JoinError> + Send + 'static>(
+    net: &Handle,
+    permit: OwnedSemaphorePermit,
+    work: impl Future<Output = Result<T, E>> + Send + 'static,
+) -> ResponseFuture<Result<T, E>> {
+    let task = net.spawn(work);
+    Box::pin(async move {
+        let _permit = permit;
+        task.await?
+    })
 }
 
 /// A bounded handle to an actor that stays valid when the actor restarts. Clones share the bound.
@@ -47,7 +51,6 @@ pub struct Mailbox<A: Actor> {
     bound: usize,
     permits: Arc<Semaphore>,
     address: Arc<ArcSwapOption<Addr<A>>>,
-    stats: Arc<MailboxStats>,
 }
 
 impl<A: Actor> Clone for Mailbox<A> {
@@ -57,21 +60,14 @@ impl<A: Actor> Clone for Mailbox<A> {
             bound: self.bound,
             permits: self.permits.clone(),
             address: self.address.clone(),
-            stats: self.stats.clone(),
         }
     }
 }
 
-impl<A: Actor> Mailbox<A> {
+impl<A: Actor<Context = Context<A>>> Mailbox<A> {
     /// A mailbox that has no actor yet.
     pub fn new(name: &'static str, bound: usize) -> Self {
-        Self {
-            name,
-            bound,
-            permits: Arc::new(Semaphore::new(bound)),
-            address: Arc::default(),
-            stats: Arc::default(),
-        }
+        Self { name, bound, permits: Arc::new(Semaphore::new(bound)), address: Arc::default() }
     }
 
     /// Sets the current address of the actor.
@@ -94,26 +90,14 @@ impl<A: Actor> Mailbox<A> {
         self.bound - self.permits.available_permits().min(self.bound)
     }
 
-    /// Whether an actor is running behind the mailbox.
-    pub fn is_running(&self) -> bool {
-        self.address.load().as_ref().is_some_and(|a| a.connected())
-    }
-
-    /// Counters.
-    pub fn stats(&self) -> &MailboxStats {
-        &self.stats
-    }
-
     /// Sends a message and waits for the result. If the mailbox is full, waits until there is room.
     ///
     /// # Errors
     /// `AskError::Down` when the actor ended before it responded, `TimedOut` after `timeout`.
     pub async fn ask<M>(&self, body: M, timeout: Duration) -> Result<M::Result, AskError>
     where
-        M: Message + Send + 'static,
-        M::Result: Send + 'static,
+        M: Message<Result: Send> + Send + 'static,
         A: Handler<BoundedMessage<M>>,
-        A::Context: ToEnvelope<A, BoundedMessage<M>>,
     {
         let late = AskError::TimedOut { actor: self.name };
         let whole = async {
@@ -134,16 +118,10 @@ impl<A: Actor> Mailbox<A> {
     /// `AskError::Overloaded`, or `Down` when the actor ended before it responded.
     pub async fn try_ask<M>(&self, body: M) -> Result<M::Result, AskError>
     where
-        M: Message + Send + 'static,
-        M::Result: Send + 'static,
+        M: Message<Result: Send> + Send + 'static,
         A: Handler<BoundedMessage<M>>,
-        A::Context: ToEnvelope<A, BoundedMessage<M>>,
     {
-        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
-            self.stats.refused.fetch_add(1, Ordering::Relaxed);
-            return Err(AskError::Overloaded { actor: self.name, bound: self.bound });
-        };
-        self.deliver(body, permit).await
+        self.deliver(body, self.try_permit()?).await
     }
 
     /// Sends a message without waiting for a result. Fails if the mailbox is full.
@@ -154,27 +132,24 @@ impl<A: Actor> Mailbox<A> {
     where
         M: Message<Result = ()> + Send + 'static,
         A: Handler<BoundedMessage<M>>,
-        A::Context: ToEnvelope<A, BoundedMessage<M>>,
     {
-        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
-            self.stats.refused.fetch_add(1, Ordering::Relaxed);
-            return Err(AskError::Overloaded { actor: self.name, bound: self.bound });
-        };
+        let permit = self.try_permit()?;
         let address = self.address.load_full().ok_or(AskError::Down { actor: self.name })?;
-        self.stats.accepted.fetch_add(1, Ordering::Relaxed);
         address.do_send(BoundedMessage { body, permit });
         Ok(())
     }
 
+    fn try_permit(&self) -> Result<OwnedSemaphorePermit, AskError> {
+        let permit = self.permits.clone().try_acquire_owned();
+        permit.map_err(|_| AskError::Overloaded { actor: self.name, bound: self.bound })
+    }
+
     async fn deliver<M>(&self, body: M, permit: OwnedSemaphorePermit) -> Result<M::Result, AskError>
     where
-        M: Message + Send + 'static,
-        M::Result: Send + 'static,
+        M: Message<Result: Send> + Send + 'static,
         A: Handler<BoundedMessage<M>>,
-        A::Context: ToEnvelope<A, BoundedMessage<M>>,
     {
         let address = self.address.load_full().ok_or(AskError::Down { actor: self.name })?;
-        self.stats.accepted.fetch_add(1, Ordering::Relaxed);
         address.send(BoundedMessage { body, permit }).await.map_err(|e| AskError::from_mailbox(self.name, e))
     }
 }
@@ -182,8 +157,7 @@ impl<A: Actor> Mailbox<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use actix::Context;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     struct Slow(Arc<AtomicUsize>);
 
@@ -191,10 +165,9 @@ mod tests {
         type Context = Context<Self>;
     }
 
+    #[derive(Message)]
+    #[rtype(result = "()")]
     struct Work(Arc<AtomicUsize>);
-    impl Message for Work {
-        type Result = ();
-    }
     impl Drop for Work {
         fn drop(&mut self) {
             self.0.fetch_sub(1, Ordering::SeqCst);
@@ -204,18 +177,6 @@ mod tests {
     fn work(alive: &Arc<AtomicUsize>) -> Work {
         alive.fetch_add(1, Ordering::SeqCst);
         Work(alive.clone())
-    }
-
-    impl Handler<Work> for Slow {
-        type Result = actix::ResponseFuture<()>;
-        fn handle(&mut self, m: Work, _: &mut Context<Self>) -> Self::Result {
-            let done = self.0.clone();
-            Box::pin(async move {
-                std::future::pending::<()>().await;
-                drop(m);
-                done.fetch_add(1, Ordering::SeqCst);
-            })
-        }
     }
 
     impl Handler<BoundedMessage<Work>> for Slow {
@@ -286,6 +247,5 @@ mod tests {
         mailbox.set_address(Some(Slow(Arc::default()).start()));
         mailbox.send(work(&alive)).unwrap();
         assert_eq!(mailbox.send(work(&alive)), Err(AskError::Overloaded { actor: "slow", bound: 1 }));
-        assert_eq!(mailbox.stats().refused.load(Ordering::Relaxed), 1);
     }
 }

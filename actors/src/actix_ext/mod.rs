@@ -3,8 +3,10 @@
 //!
 //! `mailbox` limits the messages that wait for an actor, `supervisor` restarts an actor after a panic,
 //! `shutdown` stops a node in order, `node_runtime` starts and lists the actors of a node, `arbiters` assigns actors
-//! to threads, `timer` computes wake-ups from an absolute schedule, `ask_error` converts mailbox failures
-//! into errors of this project.
+//! to threads, `ask_error` converts mailbox failures into errors of this project.
+//!
+//! `run_interval` is not used either: after a stall it fires once for each missed tick. Actors set their next timer when
+//! the last one is handled.
 
 pub mod arbiters;
 pub mod ask_error;
@@ -12,11 +14,9 @@ pub mod mailbox;
 pub mod node_runtime;
 pub mod shutdown;
 pub mod supervisor;
-pub mod timer;
 
 pub use arbiters::Arbiters;
 pub use ask_error::AskError;
-pub use mailbox::{BoundedMessage, Mailbox};
+pub use mailbox::{BoundedMessage, Mailbox, respond_later};
 pub use node_runtime::NodeRuntime;
-pub use shutdown::ShutdownSequence;
 pub use supervisor::{ExitGuard, Supervisor};

@@ -33,7 +33,7 @@ pub struct NodeRuntime {
     /// Supervises the loops on `net`.
     pub tasks: Tasks,
     /// Threads of the actors.
-    pub arbiters: Arc<Arbiters>,
+    pub arbiters: Arbiters,
     /// Threads for work that needs a processor.
     pub pool: ComputePool,
     /// Memory that queries, remote write and other requests share.
@@ -50,7 +50,7 @@ impl NodeRuntime {
             clock,
             tasks: Tasks::new(net.clone()),
             net,
-            arbiters: Arc::new(Arbiters::new()),
+            arbiters: Arbiters::default(),
             pool: ComputePool::new(cores, COMPUTE_QUEUE),
             memory,
             readiness: Arc::default(),

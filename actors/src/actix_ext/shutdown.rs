@@ -1,14 +1,14 @@
 //! Stops a node in order.
 //!
-//! `System::stop` drops queued messages and joins no threads. A shutdown is a list of named steps, each with
+//! `System::stop` drops queued messages and joins no threads. A shutdown is a sequence of named steps, each with
 //! its own timeout. A step that fails or times out is logged, and the next one runs nevertheless, because a
 //! stuck upload must not prevent the sync of the WAL.
 
-use std::future::Future;
-use std::pin::Pin;
+use std::error::Error;
 use std::time::Duration;
 
-type ShutdownWork = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+/// What the work of a step returns.
+pub type StepResult = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// How a step ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,46 +21,22 @@ pub enum StepOutcome {
     TimedOut,
 }
 
-/// An ordered list of steps to run before the process exits.
-#[derive(Default)]
-pub struct ShutdownSequence {
-    steps: Vec<(&'static str, Duration, ShutdownWork)>,
-}
-
-impl ShutdownSequence {
-    /// An empty list.
-    pub fn new() -> Self {
-        Self::default()
+/// Runs one step and logs how it ended.
+pub async fn run_step(
+    name: &'static str,
+    timeout: Duration,
+    work: impl Future<Output = StepResult>,
+) -> StepOutcome {
+    let outcome = match tokio::time::timeout(timeout, work).await {
+        Ok(Ok(())) => StepOutcome::Done,
+        Ok(Err(why)) => StepOutcome::Failed(why.to_string()),
+        Err(_) => StepOutcome::TimedOut,
+    };
+    match &outcome {
+        StepOutcome::Done => tracing::info!(step = name, "shutdown step finished"),
+        bad => tracing::warn!(step = name, outcome = ?bad, "shutdown step failed or timed out"),
     }
-
-    /// Adds a step at the end.
-    pub fn step(
-        &mut self,
-        name: &'static str,
-        deadline: Duration,
-        work: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> &mut Self {
-        self.steps.push((name, deadline, Box::pin(work)));
-        self
-    }
-
-    /// Runs all steps in order and returns the outcome of each.
-    pub async fn run(self) -> Vec<(&'static str, StepOutcome)> {
-        let mut report = Vec::with_capacity(self.steps.len());
-        for (name, deadline, work) in self.steps {
-            let outcome = match tokio::time::timeout(deadline, work).await {
-                Ok(Ok(())) => StepOutcome::Done,
-                Ok(Err(why)) => StepOutcome::Failed(why),
-                Err(_) => StepOutcome::TimedOut,
-            };
-            match &outcome {
-                StepOutcome::Done => tracing::info!(step = name, "shutdown step finished"),
-                bad => tracing::warn!(step = name, outcome = ?bad, "shutdown step failed or timed out"),
-            }
-            report.push((name, outcome));
-        }
-        report
-    }
+    outcome
 }
 
 #[cfg(test)]
@@ -110,30 +86,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn steps_run_in_order_and_a_stuck_one_does_not_stop_the_rest() {
-        let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
-        let note = |n: u32| {
-            let order = order.clone();
-            async move {
-                order.lock().push(n);
-                Ok(())
-            }
-        };
-        let mut drain = ShutdownSequence::new();
-        drain.step("one", Duration::from_secs(1), note(1));
-        drain.step("stuck", Duration::from_millis(10), std::future::pending());
-        drain.step("fails", Duration::from_secs(1), async { Err("disk is gone".to_owned()) });
-        drain.step("last", Duration::from_secs(1), note(2));
-        let report = drain.run().await;
-        assert_eq!(
-            report,
-            [
-                ("one", StepOutcome::Done),
-                ("stuck", StepOutcome::TimedOut),
-                ("fails", StepOutcome::Failed("disk is gone".into())),
-                ("last", StepOutcome::Done)
-            ]
-        );
-        assert_eq!(*order.lock(), [1, 2]);
+    async fn a_step_that_is_stuck_or_fails_ends_too() {
+        let timeout = Duration::from_millis(10);
+        assert_eq!(run_step("one", timeout, async { Ok(()) }).await, StepOutcome::Done);
+        assert_eq!(run_step("stuck", timeout, std::future::pending()).await, StepOutcome::TimedOut);
+        let failed = run_step("fails", timeout, async { Err("disk is gone".into()) }).await;
+        assert_eq!(failed, StepOutcome::Failed("disk is gone".into()));
     }
 }

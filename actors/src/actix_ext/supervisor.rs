@@ -132,10 +132,9 @@ mod tests {
     }
     impl actix::Supervised for Touchy {}
 
+    #[derive(Message)]
+    #[rtype(result = "u32")]
     struct Poke(bool);
-    impl Message for Poke {
-        type Result = u32;
-    }
     impl Handler<Poke> for Touchy {
         type Result = u32;
         fn handle(&mut self, m: Poke, _: &mut Context<Self>) -> u32 {

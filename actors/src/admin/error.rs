@@ -4,6 +4,7 @@ use koios_model::{BlockId, ErrorCode, HasErrorCode};
 use koios_placement::deletion_log::{BYTES_MAX, DELETIONS_MAX};
 
 use crate::actix_ext::AskError;
+use crate::store::StorageError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -100,12 +101,12 @@ pub enum AdminError {
     Task(#[from] tokio::task::JoinError),
     /// The head, the bucket or the compactor failed.
     #[error(transparent)]
-    Storage(Cause),
+    Storage(#[from] StorageError),
 }
 
 impl AdminError {
     pub(super) fn storage(cause: impl Into<Cause>) -> Self {
-        Self::Storage(cause.into())
+        Self::Storage(StorageError::other(cause))
     }
 }
 

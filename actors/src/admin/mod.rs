@@ -5,27 +5,22 @@
 mod deletions;
 mod error;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems};
 use koios_model::timestamp::rfc3339;
-use koios_model::{Labels, Reloadable};
-use koios_objstore::Bucket;
 use koios_peer::{CallRefusal, PeerCalls, PeerClients, api_calls};
-use koios_store::BlockPool;
+use koios_runtime::Tasks;
 
-use crate::actix_ext::{Mailbox, NodeRuntime};
-use crate::compaction::shared_bucket::LeaseManager;
 use crate::compaction::shared_bucket::scheduler::CompactionStats;
-use crate::compaction::{CleanTombstones, LocalBucket, LocalCompactor, SnapshotBlocks};
-use crate::ingest::{HeadViews, PendingCopies, ShardRouter};
-use crate::store::CatalogueHandle;
+use crate::compaction::{BucketCompaction, CleanTombstones, SnapshotBlocks};
+use crate::ingest::PendingCopies;
+use crate::store::NodeStorage;
 use crate::upload::block_uploader::block_id;
 use crate::upload::head_parts::HeadPart;
-use crate::upload::recently_cut::RecentlyCutBlocks;
 
 pub use deletions::Deletions;
 pub use error::{AdminError, DeletionRefusal};
@@ -39,50 +34,29 @@ const STORED_FILES: [&str; 2] = [crate::rules::STORED_FILE, koios_placement::del
 pub struct AdminSetup {
     /// Whether the node has the admin API.
     pub enabled: bool,
-    /// The storage path.
-    pub storage: PathBuf,
     /// When the storage of the node was first used, milliseconds.
     pub born_ms: i64,
-    /// Whether the bucket belongs to this node alone.
-    pub own_bucket: bool,
     /// Whether tenants share the list of deletions.
     pub has_tenants: bool,
-    /// Clock, threads and supervision.
-    pub runtime: Arc<NodeRuntime>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
     /// Connections to the peers.
     pub peers: Arc<PeerClients>,
     /// What `/cluster` shows about this node.
     pub problems: Arc<NodeProblems>,
-    /// Read-only views of all shards.
-    pub heads: Arc<HeadViews>,
-    /// The shards of the head.
-    pub router: ShardRouter,
     /// Copies of pushed samples that are on their way.
     pub pending_copies: Arc<PendingCopies>,
-    /// External labels of this cluster.
-    pub external: Reloadable<Labels>,
-    /// The bucket of this node.
-    pub bucket: Bucket,
-    /// The blocks of the bucket.
-    pub catalogue: CatalogueHandle,
-    /// The open blocks.
-    pub block_pool: Arc<BlockPool>,
-    /// No block is cut while this is locked.
-    pub cutting: Arc<tokio::sync::Mutex<()>>,
-    /// The blocks that this node has cut lately.
-    pub moved: Arc<RecentlyCutBlocks>,
-    /// The compactor of the node's own bucket, once it runs.
-    pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
-    /// Leases over the groups of a shared bucket, once its compaction runs.
-    pub leases: Arc<OnceLock<Arc<LeaseManager>>>,
+    /// Supervises the loops.
+    pub tasks: Tasks,
+    /// Changes the blocks.
+    pub compaction: BucketCompaction,
     /// Takes the request to clean the tombstones of a shared bucket.
     pub shared_compaction: Arc<CompactionStats>,
 }
 
 /// Runs the admin actions.
 pub struct AdminActions {
+    storage: Arc<NodeStorage>,
     setup: Arc<AdminSetup>,
     /// The deletions of this cluster.
     pub deletions: Arc<Deletions>,
@@ -90,9 +64,13 @@ pub struct AdminActions {
 
 impl AdminActions {
     /// Reads the recorded deletions.
-    pub fn open(setup: AdminSetup) -> Arc<Self> {
+    pub fn open(storage: Arc<NodeStorage>, setup: AdminSetup) -> Arc<Self> {
         let setup = Arc::new(setup);
-        Arc::new(Self { deletions: Arc::new(Deletions::open(setup.clone())), setup })
+        Arc::new(Self {
+            deletions: Arc::new(Deletions::open(storage.clone(), setup.clone())),
+            storage,
+            setup,
+        })
     }
 
     /// Answers the calls of peers.
@@ -111,14 +89,13 @@ impl AdminActions {
         if !self.setup.enabled {
             return Err(AdminError::Disabled(self.setup.gossip.view().me.clone()));
         }
-        let Some((compactor, _)) = self.setup.compactor.get() else {
+        let Some(local) = self.setup.compaction.own() else {
             // Blocks in a shared bucket are rewritten by the node that holds the lease of their group, in its
             // next rounds.
             self.setup.shared_compaction.clean.store(true, Ordering::Release);
             return Ok(());
         };
-        let replaced =
-            compactor.ask(CleanTombstones, COMPACTOR_TIMEOUT).await?.map_err(AdminError::storage)?;
+        let replaced = local.compactor.ask(CleanTombstones, COMPACTOR_TIMEOUT).await??;
         tracing::info!(blocks = replaced.len(), "deleted samples removed from blocks");
         Ok(())
     }
@@ -130,10 +107,10 @@ impl AdminActions {
     /// # Errors
     /// An error message for the operator. An incomplete snapshot is removed.
     pub async fn snapshot(&self, head: bool) -> Result<String, AdminError> {
-        let now = self.setup.runtime.clock.now_ms();
-        let unique = self.setup.runtime.clock.mono_ns() ^ u64::from(std::process::id()).rotate_left(40);
+        let now = self.storage.clock.now_ms();
+        let unique = self.storage.clock.mono_ns() ^ u64::from(std::process::id()).rotate_left(40);
         let name = format!("{}-{unique:016x}", compact_time(now));
-        let dir = self.setup.storage.join("snapshots").join(&name);
+        let dir = self.storage.dir.join("snapshots").join(&name);
         std::fs::create_dir_all(&dir)
             .map_err(|source| AdminError::File { what: dir.display().to_string(), source })?;
         let done = self.write_snapshot(&dir, head).await;
@@ -146,7 +123,7 @@ impl AdminActions {
     async fn write_snapshot(&self, dir: &Path, head: bool) -> Result<(), AdminError> {
         let _no_deletion = self.deletions.pause().await?;
         for name in STORED_FILES {
-            let (from, to) = (self.setup.storage.join("cluster").join(name), dir.join("cluster"));
+            let (from, to) = (self.storage.dir.join("cluster").join(name), dir.join("cluster"));
             if from.exists() {
                 let copied = std::fs::create_dir_all(&to).and_then(|()| std::fs::copy(&from, to.join(name)));
                 copied.map_err(|source| AdminError::File {
@@ -156,28 +133,24 @@ impl AdminActions {
             }
         }
         if head {
-            let views = self.setup.heads.all().map_err(AdminError::storage)?;
+            let views = self.storage.heads.all().map_err(AdminError::storage)?;
             let stats =
-                self.setup.heads.stats().ok_or_else(|| AdminError::storage("the head is not open yet"))?;
+                self.storage.heads.stats().ok_or_else(|| AdminError::storage("the head is not open yet"))?;
             let (mint, maxt) = (stats.min_time, stats.max_time.saturating_add(1));
             for part in HeadPart::all(&views) {
                 let id = block_id(&part.origin(&dir.display().to_string()), part.slot, (mint, maxt), 0);
                 let (views, dir, extras) =
-                    (views.clone(), dir.to_path_buf(), part.extras(&self.setup.external.get()));
+                    (views.clone(), dir.to_path_buf(), part.extras(&self.storage.external.get()));
                 let cut = self
-                    .setup
-                    .runtime
+                    .storage
                     .pool
                     .run(move || koios_tsdb::cut_block(&views, part.series(), mint, maxt, &dir, id, extras))
                     .await;
                 cut.map_err(AdminError::storage)?.map_err(AdminError::storage)?;
             }
         }
-        let Some((compactor, _)) = self.setup.compactor.get() else { return Ok(()) };
-        compactor
-            .ask(SnapshotBlocks(dir.to_path_buf()), COMPACTOR_TIMEOUT)
-            .await?
-            .map_err(AdminError::storage)?;
+        let Some(local) = self.setup.compaction.own() else { return Ok(()) };
+        local.compactor.ask(SnapshotBlocks(dir.to_path_buf()), COMPACTOR_TIMEOUT).await??;
         Ok(())
     }
 }

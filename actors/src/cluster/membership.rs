@@ -26,12 +26,13 @@ use koios_store::CatalogueView;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::actix_ext::{BoundedMessage, ExitGuard};
+use super::UnreplicatedRanges;
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::HeadViews;
 use crate::store::{CatalogueHandle, Refresh, WarmupState};
 
 /// Bound of the mailbox.
-pub const BOUND: usize = 16;
+const BOUND: usize = 16;
 const ROUND: Duration = Duration::from_millis(500);
 /// The oldest time of the head is rounded to five minutes, so that the published value rarely changes.
 const MIN_TIME_STEP_MS: i64 = 300_000;
@@ -50,10 +51,8 @@ pub struct MembershipSetup {
     pub heads: Arc<HeadViews>,
     /// The blocks that this node sees.
     pub catalogue: CatalogueHandle,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Time ranges of which only this node's zone has a copy.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
     /// Time ranges that this node lost with a part of its WAL.
     pub losses: Arc<Mutex<LostRanges>>,
     /// Number of nodes that scrape each target.
@@ -81,10 +80,16 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// A membership actor on a running gossip service.
-    pub fn new(setup: MembershipSetup, exit_guard: ExitGuard) -> Self {
-        let freeze = OwnershipFreeze::default().with_settle_time(setup.settled_ns);
-        Self { setup, freeze, refreshed_ns: 0, _exit_guard: exit_guard }
+    /// Starts the actor on a running gossip service.
+    pub fn start(runtime: &NodeRuntime, setup: MembershipSetup) -> Mailbox<Self> {
+        let mailbox = Mailbox::new("membership", BOUND);
+        runtime.start_actor(&mailbox, "control", move |exit_guard| Self {
+            setup: setup.clone(),
+            freeze: OwnershipFreeze::default().with_settle_time(setup.settled_ns),
+            refreshed_ns: 0,
+            _exit_guard: exit_guard,
+        });
+        mailbox
     }
 
     /// Publishes the summary of this node, with `state` if the state changed.
@@ -102,8 +107,8 @@ impl Membership {
         let warming = warmup_state.warming.load(Ordering::Relaxed);
         let catalogue = self.setup.catalogue.view.load_full();
         // The member list does not have the new state yet: it follows what is published here.
-        let says = state.unwrap_or_else(|| self.setup.gossip.record().state);
-        let mut head = self.head_summary(&view, &catalogue, says == NodeState::Ready);
+        let published = state.unwrap_or_else(|| self.setup.gossip.record().state);
+        let mut head = self.head_summary(&view, &catalogue, published == NodeState::Ready);
         if warmup_state.held_by_others.load(Ordering::Relaxed) {
             let HeadSummary { holes, lost_alone, .. } = head;
             head = HeadSummary { holes, lost_alone, ..HeadSummary::default() };
@@ -140,9 +145,10 @@ impl Membership {
         };
         let (near, far) = self.peer_counts(view);
         let (holes, lost_alone) = self.losses();
-        let unreplicated = self.update_tracker(&self.setup.unreplicated, is_ready.then_some(near), min_time);
+        let unreplicated =
+            self.update_tracker(&self.setup.unreplicated.node, is_ready.then_some(near), min_time);
         let zone_unreplicated =
-            self.update_tracker(&self.setup.zone_unreplicated, is_ready.then_some(far), min_time);
+            self.update_tracker(&self.setup.unreplicated.zone, is_ready.then_some(far), min_time);
         let series = stats.map_or(0, |s| s.series);
         let series_log2 = (u64::BITS - series.leading_zeros()) as u8;
         HeadSummary { min_time, unreplicated, zone_unreplicated, series_log2, holes, lost_alone }
@@ -234,23 +240,6 @@ pub fn peers_have_catalogue_now(
     Arc::new(move || peers_have_catalogue(&gossip.view(), catalogue.load().digest()))
 }
 
-/// Returns a function that publishes at once which time ranges only this node or its zone has. Call it after
-/// adding one: if the node fails before the next regular update (500 ms), peers would not know that data is
-/// missing.
-pub fn publish_unreplicated_now(
-    gossip: &Arc<Gossip>,
-    unreplicated: &Arc<Mutex<UnreplicatedTracker>>,
-    zone_unreplicated: &Arc<Mutex<UnreplicatedTracker>>,
-) -> Arc<dyn Fn() + Send + Sync> {
-    let (gossip, unreplicated, zone_unreplicated) =
-        (gossip.clone(), unreplicated.clone(), zone_unreplicated.clone());
-    Arc::new(move || {
-        let (node, zone) =
-            (unreplicated.lock().ranges().to_vec(), zone_unreplicated.lock().ranges().to_vec());
-        gossip.update_record(|r| (r.head.unreplicated, r.head.zone_unreplicated) = (node, zone));
-    })
-}
-
 impl Actor for Membership {
     type Context = Context<Self>;
 
@@ -267,11 +256,9 @@ fn again(ctx: &mut Context<Membership>) {
 }
 
 /// Sets and publishes the state of this node.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct SetState(pub NodeState);
-
-impl Message for SetState {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<SetState>> for Membership {
     type Result = ();

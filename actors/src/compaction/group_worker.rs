@@ -17,12 +17,12 @@ use koios_compact::coordination::cleanup::{self, MarkedBlockAction};
 use koios_compact::estimate::{MergeEstimate, SourceStats, estimate_downsample, estimate_merge};
 use koios_compact::{CompactError, MergeOptions, downsample_block, merge_blocks};
 use koios_model::{BlockId, Clock, RequestMemory, failpoint};
-use koios_objstore::{Bucket, ObjstoreError};
-use koios_store::write_marks::{BlockMark, MarkDetails, requests_data_removal};
+use koios_objstore::Bucket;
+use koios_store::write_marks::{BlockMark, MarkDetails, put_mark, requests_data_removal};
 
 use super::shared_bucket::publish::list_block_objects;
 
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Most steps per run.
 const STEPS_MAX: usize = 100_000;
@@ -118,12 +118,16 @@ pub enum StepOutput {
     Existing(Arc<BlockMeta>),
 }
 
+/// Writes the output blocks of a step from its open source blocks.
+pub type WriteBlocks =
+    Box<dyn FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send>;
+
 /// Request for a step that writes blocks.
 pub struct OutputOrder<'a> {
     /// The merge or downsampling that writes the output.
     pub step: &'a CompactionStep,
-    /// Blocks from which the output is made.
-    pub sources: &'a [BlockId],
+    /// The computation of the step.
+    pub write: WriteBlocks,
     /// Estimated memory and disk space; `None` if unknown.
     pub estimate: Option<MergeEstimate>,
     /// All blocks of the group, skipped ones included.
@@ -132,6 +136,9 @@ pub struct OutputOrder<'a> {
 
 /// Access to the bucket or directory that contains the blocks.
 pub trait CompactionBackend: Send + Sync {
+    /// Whether other processes read the bucket. If not, a block needs no deletion mark and is removed at once.
+    const IS_SHARED: bool;
+
     /// The bucket: object store or directory.
     fn bucket(&self) -> &Bucket;
 
@@ -153,11 +160,10 @@ pub trait CompactionBackend: Send + Sync {
     /// Called after a step, with the number of samples written.
     fn add_samples(&self, _samples: u64) {}
 
-    /// Opens the source blocks and calls `how` to write the output blocks.
+    /// Opens the source blocks and writes the output blocks.
     fn make(
         &mut self,
         order: OutputOrder<'_>,
-        how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
     ) -> impl Future<Output = Result<StepOutput, WorkStopped>> + Send;
 
     /// Makes a block from `make` visible. Returns its final `meta.json` and the number of bytes uploaded, or
@@ -167,21 +173,14 @@ pub trait CompactionBackend: Send + Sync {
         meta: BlockMeta,
     ) -> impl Future<Output = Result<Option<(BlockMeta, u64)>, WorkStopped>> + Send;
 
-    /// Writes a mark for a block, which all compactors respect.
-    fn mark(
-        &mut self,
-        mark: BlockMark,
-        block: BlockId,
-        details: &MarkDetails<'_>,
-    ) -> impl Future<Output = Result<(), WorkStopped>> + Send;
-
-    /// Excludes a block from the steps that `mark` prevents, because the last one could not process it.
+    /// Called when a step could not process a block. Returns whether the block gets `mark`, which all compactors
+    /// respect.
     fn set_aside(
         &mut self,
         mark: BlockMark,
         block: BlockId,
         why: &CompactError,
-    ) -> impl Future<Output = Result<(), WorkStopped>> + Send;
+    ) -> impl Future<Output = Result<bool, WorkStopped>> + Send;
 
     /// Deletes a block.
     fn remove(&mut self, block: BlockId) -> impl Future<Output = Result<(), WorkStopped>> + Send;
@@ -312,8 +311,8 @@ impl<B: CompactionBackend> GroupWorker<B> {
     ) -> Result<Option<Result<Vec<BlockMeta>, CompactError>>, WorkStopped> {
         self.wait_for_memory(estimate.as_ref().map_or(0, |e| e.memory_bytes)).await?;
         let known = self.blocks.keys().chain(&self.failed).copied().collect();
-        let order = OutputOrder { step, sources: step.sources(), estimate, known };
-        match self.backend.make(order, how).await? {
+        let order = OutputOrder { step, write: Box::new(how), estimate, known };
+        match self.backend.make(order).await? {
             StepOutput::Existing(meta) => {
                 self.blocks.insert(meta.ulid, BlockState::unmarked(meta));
                 Ok(None)
@@ -414,7 +413,12 @@ impl<B: CompactionBackend> GroupWorker<B> {
         details: &MarkDetails<'_>,
     ) -> Result<(), WorkStopped> {
         self.backend.check()?;
-        self.backend.mark(mark, block, details).await?;
+        if mark == BlockMark::Deletion && !B::IS_SHARED {
+            tracing::info!(%block, reason = details.details, "block will be deleted");
+            self.backend.remove(block).await?;
+        } else {
+            put_mark(self.backend.bucket(), mark, block, details, self.backend.clock().now_ms()).await?;
+        }
         self.did.marked += usize::from(mark == BlockMark::Deletion);
         self.record_mark(mark, block);
         Ok(())
@@ -437,15 +441,12 @@ impl<B: CompactionBackend> GroupWorker<B> {
         let Some(seen) = self.blocks.get(&block) else { return Ok(()) };
         let (meta, bucket) = (seen.meta.clone(), self.backend.bucket().clone());
         let path = BlockMark::Deletion.path(block);
-        let ordered = match bucket.get(&path).await {
-            Ok(mark) => requests_data_removal(&mark),
-            Err(ObjstoreError::NotFound(_)) => {
-                // The mark was removed meanwhile.
-                self.unmark(block);
-                return Ok(());
-            }
-            Err(e) => return Err(e.into()),
+        let Some(mark) = objects::read(&bucket, &path).await? else {
+            // The mark was removed meanwhile.
+            self.unmark(block);
+            return Ok(());
         };
+        let ordered = requests_data_removal(&mark);
         let files = list_block_objects(&bucket, block).await?.check_files(Some(&meta));
         let replaced = !ordered && self.is_replaced(&meta).await?;
         match cleanup::marked_block_action(files, ordered, replaced) {
@@ -519,7 +520,12 @@ impl<B: CompactionBackend> GroupWorker<B> {
         let only = blocks.first().copied().filter(|_| blocks.len() == 1 && !is_disk);
         let Some(culprit) = e.culprit().or(only) else { return Err(e.to_string().into()) };
         self.backend.check()?;
-        self.backend.set_aside(mark, culprit, e).await?;
+        if self.backend.set_aside(mark, culprit, e).await? {
+            // The reason is that of Thanos.
+            let details =
+                MarkDetails { details: &e.to_string(), reason: "block-unreadable", replaced_by: &[] };
+            put_mark(self.backend.bucket(), mark, culprit, &details, self.backend.clock().now_ms()).await?;
+        }
         self.failed.insert(culprit);
         self.record_mark(mark, culprit);
         self.did.passed_over.insert(culprit, e.to_string());

@@ -19,7 +19,7 @@ use koios_model::{BlockId, Clock, RequestMemory};
 use koios_objstore::Bucket;
 use koios_store::CatalogueView;
 use koios_store::block_visibility::deletion_mark_time;
-use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
+use koios_store::write_marks::BlockMark;
 
 use super::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
 use super::local_bucket::LocalBucket;
@@ -72,15 +72,17 @@ impl LocalBucket {
         &self,
         view: &Arc<CatalogueView>,
     ) -> Result<BTreeMap<BlockId, BlockState>, StorageError> {
-        let (root, view, retired) = (self.setup.root.clone(), view.clone(), self.retired_blocks());
-        self.run_on_pool(move || {
-            let listed = list_blocks(&root)?;
-            let staying =
-                listed.into_iter().filter(|b| !retired.contains(&b.id) && !view.is_superseded(b.id));
-            let states = staying.filter_map(|b| read_state(&b, view.blocks().contains_key(&b.id)));
-            Ok(states.map(|s| (s.meta.ulid, s)).collect())
-        })
-        .await?
+        let (root, view, retired) = (self.root.clone(), view.clone(), self.retired_blocks());
+        self.storage
+            .pool
+            .run(move || {
+                let listed = list_blocks(&root)?;
+                let staying =
+                    listed.into_iter().filter(|b| !retired.contains(&b.id) && !view.is_superseded(b.id));
+                let states = staying.filter_map(|b| read_state(&b, view.blocks().contains_key(&b.id)));
+                Ok(states.map(|s| (s.meta.ulid, s)).collect())
+            })
+            .await?
     }
 }
 
@@ -117,12 +119,14 @@ fn open_sources(root: &Path, ids: &[BlockId]) -> Result<Vec<Block>, CompactError
 }
 
 impl CompactionBackend for LocalBackend {
+    const IS_SHARED: bool = false;
+
     fn bucket(&self) -> &Bucket {
-        &self.local.setup.bucket
+        &self.local.storage.bucket
     }
 
     fn clock(&self) -> &dyn Clock {
-        &*self.local.setup.clock
+        &*self.local.storage.clock
     }
 
     fn memory(&self) -> &RequestMemory {
@@ -133,19 +137,15 @@ impl CompactionBackend for LocalBackend {
         if self.may_stop && self.local.should_stop() { Err(WorkStopped::Stopped) } else { Ok(()) }
     }
 
-    async fn make(
-        &mut self,
-        order: OutputOrder<'_>,
-        how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
-    ) -> Result<StepOutput, WorkStopped> {
-        let (ids, id) = (order.sources.to_vec(), output_id(self.clock().now_ms(), order.step));
+    async fn make(&mut self, order: OutputOrder<'_>) -> Result<StepOutput, WorkStopped> {
+        let (ids, id) = (order.step.sources().to_vec(), output_id(self.clock().now_ms(), order.step));
         let (local, may_stop) = (self.local.clone(), self.may_stop);
         let work = move || {
-            let sources = open_sources(&local.setup.root, &ids)?;
+            let sources = open_sources(&local.root, &ids)?;
             let stop = || may_stop && local.should_stop();
-            how(&sources, MergeOptions::new(&local.setup.root, id, &stop))
+            (order.write)(&sources, MergeOptions::new(&local.root, id, &stop))
         };
-        let blocks = self.local.run_on_pool(work).await?;
+        let blocks = self.local.storage.pool.run(work).await?;
         self.replaced = match order.step {
             CompactionStep::Merge { blocks, .. } => blocks.clone(),
             _ => Vec::new(),
@@ -169,11 +169,11 @@ impl CompactionBackend for LocalBackend {
 
     async fn publish(&mut self, meta: BlockMeta) -> Result<Option<(BlockMeta, u64)>, WorkStopped> {
         let (local, id) = (&self.local, meta.ulid);
-        let view = local.refresh_view().await?;
+        let view = local.storage.catalogue.refresh().await?;
         if !view.blocks().contains_key(&id) {
             return Err(format!("compacted block {id} is not in the bucket").into());
         }
-        let opened = local.setup.block_pool.get(id).await;
+        let opened = local.storage.block_pool.get(id).await;
         opened.map_err(|e| StorageError::context("compacted block cannot be opened", e))?;
         let is_replaced = |id: &BlockId| !view.blocks().contains_key(id) || view.is_superseded(*id);
         if !self.replaced.iter().all(is_replaced) {
@@ -190,42 +190,24 @@ impl CompactionBackend for LocalBackend {
         Ok(Some((meta, 0)))
     }
 
-    async fn mark(
-        &mut self,
-        mark: BlockMark,
-        block: BlockId,
-        details: &MarkDetails<'_>,
-    ) -> Result<(), WorkStopped> {
-        if mark == BlockMark::Deletion {
-            // No other node needs the mark. The block is removed from the list, and its files are deleted
-            // when no query reads them any more.
-            tracing::info!(%block, reason = details.details, "block will be deleted");
-            return Ok(self.local.retire(&[block]).await?);
-        }
-        let now_ms = self.clock().now_ms();
-        put_mark(self.bucket(), mark, block, details, now_ms).await.map_err(Into::into)
-    }
-
     async fn set_aside(
         &mut self,
         mark: BlockMark,
         block: BlockId,
         why: &CompactError,
-    ) -> Result<(), WorkStopped> {
+    ) -> Result<bool, WorkStopped> {
         let unread = matches!(why, CompactError::Source { source: BlockError::Io { .. }, .. });
         if mark == BlockMark::NoDownsample && !unread {
-            let (details, reason) = (why.to_string(), "block-unreadable");
-            return self
-                .mark(mark, block, &MarkDetails { details: &details, reason, replaced_by: &[] })
-                .await;
+            return Ok(true);
         }
         self.local.failed.lock().insert(block);
         if !unread {
-            self.local.setup.block_pool.mark_damaged(block, why.to_string());
+            self.local.storage.block_pool.mark_damaged(block, why.to_string());
         }
-        Ok(())
+        Ok(false)
     }
 
+    /// The block leaves the list, and its files are deleted when no query reads them any more.
     async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {
         Ok(self.local.retire(&[block]).await?)
     }

@@ -16,39 +16,25 @@ use koios_block::{BlockEntry, remove_block};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::retention::Retention;
 use koios_model::{BlockId, Clock, Reloadable, RequestMemory};
-use koios_objstore::Bucket;
+use koios_store::CatalogueView;
 use koios_store::disk_room::FileSystemRoom;
-use koios_store::{BlockPool, CatalogueView};
 use parking_lot::Mutex;
 
-use crate::store::StorageError;
-use crate::store::catalogue::{CatalogueHandle, WithdrawBlocks};
-use koios_scheduler::ComputePool;
+use super::local_compactor::{BOUND, LocalCompactor};
+use crate::actix_ext::Mailbox;
+use crate::store::catalogue::WithdrawBlocks;
+use crate::store::{NodeStorage, StorageError};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Dependencies of the local bucket.
+/// Settings of the local bucket.
 pub struct LocalBucketSetup {
-    /// The node's own directory, as an object store.
-    pub bucket: Bucket,
-    /// Its directory.
-    pub root: PathBuf,
-    /// The list of blocks in the bucket.
-    pub catalogue: CatalogueHandle,
-    /// The open blocks.
-    pub block_pool: Arc<BlockPool>,
-    /// Runs compaction.
-    pub pool: ComputePool,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
     /// Memory that queries and other requests leave.
     pub memory: Arc<RequestMemory>,
     /// Compaction policy. Its block ranges come from `koios_compact::level_ranges`.
     pub policy: CompactionPolicy,
     /// Retention by time and size, for blocks of all resolutions together.
     pub retention: Reloadable<Retention>,
-    /// Size of other data that counts for the retention size but is not deleted: the WAL, bytes.
-    pub other_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// How long the files of a retired block are kept.
     pub keep: Duration,
 }
@@ -81,7 +67,12 @@ struct RetiredBlock {
 
 /// The local bucket and its pending changes. One instance per process.
 pub struct LocalBucket {
+    pub(crate) storage: Arc<NodeStorage>,
+    /// The directory of the bucket.
+    pub(crate) root: PathBuf,
     pub(crate) setup: LocalBucketSetup,
+    /// Takes the changes that operators request, from `LocalCompactor::start` on.
+    pub(crate) compactor: Mailbox<LocalCompactor>,
     /// Counters.
     pub stats: LocalBucketStats,
     /// Allows one change at a time.
@@ -97,9 +88,12 @@ pub struct LocalBucket {
 
 impl LocalBucket {
     /// Does not change any file yet.
-    pub fn new(setup: LocalBucketSetup) -> Arc<Self> {
+    pub fn new(storage: Arc<NodeStorage>, root: PathBuf, setup: LocalBucketSetup) -> Arc<Self> {
         Arc::new(Self {
+            storage,
+            root,
             setup,
+            compactor: Mailbox::new("compactor", BOUND),
             stats: LocalBucketStats::default(),
             change_lock: tokio::sync::Mutex::default(),
             waiting: AtomicUsize::new(0),
@@ -120,9 +114,11 @@ impl LocalBucket {
         self.stopped.load(Ordering::Acquire) || self.waiting.load(Ordering::Acquire) > 0
     }
 
-    /// Reads the bucket again and returns the new list of blocks.
-    pub(crate) async fn refresh_view(&self) -> Result<Arc<CatalogueView>, StorageError> {
-        self.setup.catalogue.refresh().await
+    /// Takes `change_lock`. A running merge stops to release it.
+    pub(super) async fn lock_for_change(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.waiting.fetch_add(1, Ordering::AcqRel);
+        let _pending = PendingChange(self);
+        self.change_lock.lock().await
     }
 
     /// Runs once: opens every block to detect corruption.
@@ -132,20 +128,13 @@ impl LocalBucket {
         }
         for id in view.blocks().keys() {
             // The block pool records errors.
-            let _ = self.setup.block_pool.get(*id).await;
+            let _ = self.storage.block_pool.get(*id).await;
         }
-    }
-
-    pub(super) async fn run_on_pool<T: Send + 'static>(
-        &self,
-        job: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, StorageError> {
-        Ok(self.setup.pool.run(job).await?)
     }
 
     /// Retires the blocks that another block in the list replaces.
     pub(super) fn retire_superseded(&self, view: &CatalogueView) {
-        let since = self.setup.clock.mono_ns();
+        let since = self.storage.clock.mono_ns();
         let mut leaving = self.leaving.lock();
         for id in view.blocks().keys().filter(|id| view.is_superseded(**id)) {
             leaving.entry(*id).or_insert(RetiredBlock { since, withdrawn: false });
@@ -155,7 +144,7 @@ impl LocalBucket {
     /// Retires blocks without a replacement: queries that start later do not see them. Blocks that they had
     /// replaced are retired too, because they would become visible again.
     pub(crate) async fn retire(&self, ids: &[BlockId]) -> Result<(), StorageError> {
-        let (since, view) = (self.setup.clock.mono_ns(), self.setup.catalogue.view.load_full());
+        let (since, view) = (self.storage.clock.mono_ns(), self.storage.view());
         let gone: Vec<_> = ids.iter().filter_map(|id| view.blocks().get(id)).collect();
         let replaced =
             view.blocks().values().filter(|m| gone.iter().any(|g| g.supersedes(m))).map(|m| m.ulid);
@@ -170,15 +159,15 @@ impl LocalBucket {
             return Ok(());
         }
         // Always sends all of them, because the catalogue loses this list when it restarts.
-        Ok(self.setup.catalogue.mailbox.ask(WithdrawBlocks(withdrawn), TIMEOUT).await?)
+        Ok(self.storage.catalogue.mailbox.ask(WithdrawBlocks(withdrawn), TIMEOUT).await?)
     }
 
     /// Deletes the files of blocks that were retired long enough ago. Returns their number.
     pub(super) async fn remove_retired_files(&self, view: &CatalogueView) -> Result<usize, StorageError> {
         // On a full disk new samples matter more than a running query, which keeps the blocks that it has opened.
-        let is_full = FileSystemRoom::of(&self.setup.root).is_ok_and(|room| room.is_full());
+        let is_full = FileSystemRoom::of(&self.root).is_ok_and(|room| room.is_full());
         let (now, keep) =
-            (self.setup.clock.mono_ns(), if is_full { 0 } else { self.setup.keep.as_nanos() as u64 });
+            (self.storage.clock.mono_ns(), if is_full { 0 } else { self.setup.keep.as_nanos() as u64 });
         let due: Vec<BlockId> = {
             let mut leaving = self.leaving.lock();
             // The replacement of a block may have turned out to be corrupted meanwhile.
@@ -187,10 +176,10 @@ impl LocalBucket {
             leaving.iter().filter(|(_, l)| now - l.since >= keep).map(|(id, _)| *id).collect()
         };
         for id in &due {
-            let (root, id) = (self.setup.root.clone(), *id);
-            self.run_on_pool(move || remove_block(&root, id).map_err(StorageError::from)).await??;
+            let (root, id) = (self.root.clone(), *id);
+            self.storage.pool.run(move || remove_block(&root, id).map_err(StorageError::from)).await??;
             // The space of a file is free only when it is no longer mapped.
-            self.setup.block_pool.close_for_reload(id);
+            self.storage.block_pool.close_for_reload(id);
             self.leaving.lock().remove(&id);
             self.stats.removed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(block = %id, "block deleted");
@@ -205,35 +194,28 @@ impl LocalBucket {
 
     /// Creates the directory `dir` and links all visible, intact blocks into it.
     pub(super) async fn snapshot(self: &Arc<Self>, dir: PathBuf) -> Result<Vec<BlockId>, StorageError> {
-        let announced = PendingChange::announce(self);
-        let _turn = self.change_lock.lock().await;
-        drop(announced);
-        let view = self.refresh_view().await?;
+        let _turn = self.lock_for_change().await;
+        let view = self.storage.catalogue.refresh().await?;
         let sound = view.active_blocks().filter(|m| !view.damaged_blocks().contains_key(&m.ulid));
         let ids: Vec<BlockId> = sound.map(|m| m.ulid).collect();
-        let (root, linked) = (self.setup.root.clone(), ids.clone());
-        self.run_on_pool(move || {
-            std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
-            for id in linked {
-                let entry = BlockEntry { id, path: root.join(id.to_string()) };
-                koios_block::link_block(&entry, &dir)?;
-            }
-            Ok::<(), StorageError>(())
-        })
-        .await??;
+        let (root, linked) = (self.root.clone(), ids.clone());
+        self.storage
+            .pool
+            .run(move || {
+                std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
+                for id in linked {
+                    let entry = BlockEntry { id, path: root.join(id.to_string()) };
+                    koios_block::link_block(&entry, &dir)?;
+                }
+                Ok::<(), StorageError>(())
+            })
+            .await??;
         Ok(ids)
     }
 }
 
-/// While this exists, a running merge stops to release the lock.
-pub(super) struct PendingChange<'a>(&'a LocalBucket);
-
-impl<'a> PendingChange<'a> {
-    pub(super) fn announce(blocks: &'a LocalBucket) -> Self {
-        blocks.waiting.fetch_add(1, Ordering::AcqRel);
-        Self(blocks)
-    }
-}
+/// Ends the count of a change that waits for the lock, also if its wait is cancelled.
+struct PendingChange<'a>(&'a LocalBucket);
 
 impl Drop for PendingChange<'_> {
     fn drop(&mut self) {

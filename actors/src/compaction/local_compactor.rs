@@ -15,14 +15,13 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_compact::DeletionScope;
 use koios_model::{BlockId, Matcher};
-use tokio::runtime::Handle;
 
 use super::local_bucket::LocalBucket;
-use crate::actix_ext::{BoundedMessage, ExitGuard};
+use crate::actix_ext::{BoundedMessage, ExitGuard, NodeRuntime, respond_later};
 use crate::store::StorageError;
 
 /// Bound of the mailbox.
-pub const BOUND: usize = 8;
+pub(super) const BOUND: usize = 8;
 /// Longest time between rounds. With short blocks there are four rounds per block range.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
@@ -43,14 +42,17 @@ pub struct CompactionReport {
 /// Runs the rounds on the local bucket, and the changes that operators request.
 pub struct LocalCompactor {
     blocks: Arc<LocalBucket>,
-    net: Handle,
     _exit_guard: ExitGuard,
 }
 
 impl LocalCompactor {
-    /// A compactor for the local bucket.
-    pub fn new(blocks: Arc<LocalBucket>, net: Handle, exit_guard: ExitGuard) -> Self {
-        Self { blocks, net, _exit_guard: exit_guard }
+    /// Starts the compactor of this bucket.
+    pub fn start(runtime: &NodeRuntime, bucket: &Arc<LocalBucket>) {
+        let blocks = bucket.clone();
+        runtime.start_actor(&bucket.compactor, "background", move |exit_guard| Self {
+            blocks: blocks.clone(),
+            _exit_guard: exit_guard,
+        });
     }
 }
 
@@ -65,7 +67,7 @@ impl Actor for LocalCompactor {
 fn tick(ctx: &mut Context<LocalCompactor>, after: Duration) {
     ctx.run_later(after, |me, ctx| {
         let blocks = me.blocks.clone();
-        let work = me.net.spawn(async move { blocks.run_round().await });
+        let work = me.blocks.storage.net.spawn(async move { blocks.run_round().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
             match joined {
                 Ok(Ok(_)) => {}
@@ -89,37 +91,37 @@ impl LocalBucket {
     /// Runs one round, as described at the top of this module.
     pub(super) async fn run_round(self: &Arc<Self>) -> Result<CompactionReport, StorageError> {
         let _turn = self.change_lock.lock().await;
-        let view = self.refresh_view().await?;
+        let view = self.storage.catalogue.refresh().await?;
         self.check_on_start(&view).await;
         // Reads the list again, because opening the blocks may have found corrupted ones.
-        let mut view = self.refresh_view().await?;
+        let mut view = self.storage.catalogue.refresh().await?;
         let mut report = CompactionReport::default();
         loop {
             self.retire_superseded(&view);
             report.expired += self.apply_retention(&view).await?;
             report.removed += self.remove_retired_files(&view).await?;
-            view = self.refresh_view().await?;
+            view = self.storage.catalogue.refresh().await?;
             if self.should_stop() {
                 break;
             }
             let Some(step) = self.take_step(&view, &self.setup.policy, true).await? else { break };
             report.made.extend(step.made);
-            view = self.refresh_view().await?;
+            view = self.storage.catalogue.refresh().await?;
         }
         Ok(report)
     }
 }
 
 /// Runs a round now.
+#[derive(Message)]
+#[rtype(result = "Result<CompactionReport, StorageError>")]
 pub struct CompactNow;
-
-impl Message for CompactNow {
-    type Result = Result<CompactionReport, StorageError>;
-}
 
 /// Deletes the samples in `mint..=maxt` of all series that match all matchers of at least one set, in every
 /// block. Returns the number of affected series, counted per block: a series in three blocks counts as three.
 /// Queries that start after the response do not see the samples.
+#[derive(Message)]
+#[rtype(result = "Result<u64, StorageError>")]
 pub struct DeleteSeries {
     /// Matchers of the series; a series must match at least one of the sets.
     pub sets: Vec<Vec<Matcher>>,
@@ -131,23 +133,15 @@ pub struct DeleteSeries {
     pub scope: Option<DeletionScope>,
 }
 
-impl Message for DeleteSeries {
-    type Result = Result<u64, StorageError>;
-}
-
 /// Rewrites every block with deletions without the deleted samples. Returns the ids of the replaced blocks.
+#[derive(Message)]
+#[rtype(result = "Result<Vec<BlockId>, StorageError>")]
 pub struct CleanTombstones;
 
-impl Message for CleanTombstones {
-    type Result = Result<Vec<BlockId>, StorageError>;
-}
-
 /// Creates this directory and links all visible blocks into it. Returns their ids.
+#[derive(Message)]
+#[rtype(result = "Result<Vec<BlockId>, StorageError>")]
 pub struct SnapshotBlocks(pub PathBuf);
-
-impl Message for SnapshotBlocks {
-    type Result = Result<Vec<BlockId>, StorageError>;
-}
 
 /// Implements a handler that runs the work on the network runtime and keeps the permit until it has finished.
 macro_rules! answers {
@@ -158,11 +152,7 @@ macro_rules! answers {
             fn handle(&mut self, m: BoundedMessage<$message>, _: &mut Context<Self>) -> Self::Result {
                 let $blocks = self.blocks.clone();
                 let BoundedMessage { body: $body, permit } = m;
-                let work = self.net.spawn(async move { $work.await });
-                Box::pin(async move {
-                    let _held = permit;
-                    work.await?
-                })
+                respond_later(&self.blocks.storage.net, permit, async move { $work.await })
             }
         }
     };

@@ -6,7 +6,7 @@ use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::delete_from_block;
 use koios_model::{BlockId, Matcher};
 
-use super::local_bucket::{LocalBucket, PendingChange};
+use super::local_bucket::LocalBucket;
 use super::local_compactor::DeleteSeries;
 use crate::store::StorageError;
 
@@ -14,10 +14,8 @@ impl LocalBucket {
     /// Deletes series in the blocks of the scope. A corrupted block is skipped and named in the error at the end.
     pub(super) async fn delete(self: &Arc<Self>, deletion: DeleteSeries) -> Result<u64, StorageError> {
         let DeleteSeries { sets, mint, maxt, scope } = deletion;
-        let announced = PendingChange::announce(self);
-        let _turn = self.change_lock.lock().await;
-        drop(announced);
-        let view = self.refresh_view().await?;
+        let _turn = self.lock_for_change().await;
+        let view = self.storage.catalogue.refresh().await?;
         let (mut touched, mut refused) = (0, Vec::new());
         for meta in view
             .blocks()
@@ -26,8 +24,8 @@ impl LocalBucket {
         {
             let id = meta.ulid;
             // Opened again, because the block in the block pool may be older than the last deletion.
-            self.setup.block_pool.close_for_reload(id);
-            let block = match self.setup.block_pool.get(id).await {
+            self.storage.block_pool.close_for_reload(id);
+            let block = match self.storage.block_pool.get(id).await {
                 Ok(block) => block,
                 Err(e) => {
                     refused.push(format!("block {id}: {e}"));
@@ -35,8 +33,9 @@ impl LocalBucket {
                 }
             };
             let inner: Vec<Vec<Matcher>> = sets.iter().filter_map(|set| block.split_matchers(set)).collect();
-            let done = self.run_on_pool(move || delete_from_block(block.block(), &inner, mint, maxt)).await?;
-            self.setup.block_pool.close_for_reload(id);
+            let done =
+                self.storage.pool.run(move || delete_from_block(block.block(), &inner, mint, maxt)).await?;
+            self.storage.block_pool.close_for_reload(id);
             match done {
                 Ok(n) => touched += n,
                 Err(e) => refused.push(e.to_string()),
@@ -47,9 +46,7 @@ impl LocalBucket {
 
     /// Rewrites every block that has deletions. Returns the ids of the replaced blocks.
     pub(super) async fn clean_tombstones(self: &Arc<Self>) -> Result<Vec<BlockId>, StorageError> {
-        let announced = PendingChange::announce(self);
-        let _turn = self.change_lock.lock().await;
-        drop(announced);
+        let _turn = self.lock_for_change().await;
         let policy = CompactionPolicy {
             clean: true,
             merge: false,
@@ -61,7 +58,7 @@ impl LocalBucket {
             ..self.setup.policy.clone()
         };
         let mut replaced = Vec::new();
-        let mut view = self.refresh_view().await?;
+        let mut view = self.storage.catalogue.refresh().await?;
         while let Some(step) = self.take_step(&view, &policy, false).await? {
             if step.failed {
                 return Err(format!(
@@ -71,7 +68,7 @@ impl LocalBucket {
                 .into());
             }
             replaced.extend(step.sources);
-            view = self.refresh_view().await?;
+            view = self.storage.catalogue.refresh().await?;
         }
         self.remove_retired_files(&view).await?;
         Ok(replaced)

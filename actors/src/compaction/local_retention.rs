@@ -22,8 +22,10 @@ impl LocalBucket {
         let counting: Vec<(BlockId, i64)> = staying.map(|m| (m.ulid, m.max_time)).collect();
         let me = self.clone();
         let gone = self
-            .run_on_pool(move || {
-                let root = &me.setup.root;
+            .storage
+            .pool
+            .run(move || {
+                let root = &me.root;
                 let extent = |&(id, max_time): &(BlockId, i64)| BlockSize {
                     id,
                     max_time,
@@ -37,12 +39,9 @@ impl LocalBucket {
                 } else {
                     limits.bytes_max(0)
                 };
-                Ok::<_, StorageError>(expired_blocks(
-                    &extents,
-                    limits.time_ms,
-                    bytes_max,
-                    (me.setup.other_bytes)(),
-                ))
+                // The WAL counts for the size, but is not deleted.
+                let wal_bytes = dir_bytes(&me.storage.head_dir());
+                Ok::<_, StorageError>(expired_blocks(&extents, limits.time_ms, bytes_max, wal_bytes))
             })
             .await??;
         for (id, why) in &gone {

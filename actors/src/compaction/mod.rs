@@ -16,7 +16,25 @@ mod local_retention;
 pub mod policy;
 pub mod shared_bucket;
 
+use std::sync::Arc;
+
 pub use local_bucket::{LocalBucket, LocalBucketSetup, LocalBucketStats};
 pub use local_compactor::{
     CleanTombstones, CompactNow, CompactionReport, DeleteSeries, LocalCompactor, SnapshotBlocks,
 };
+
+/// Who changes the blocks in the bucket of this node.
+#[derive(Clone)]
+pub enum BucketCompaction {
+    /// The bucket belongs to this node alone, and its compactor makes all changes.
+    Own(Arc<LocalBucket>),
+    /// The bucket is shared, and each change needs a lease.
+    Shared(Arc<shared_bucket::LeaseManager>),
+}
+
+impl BucketCompaction {
+    /// The node's own bucket; `None` if the bucket is shared.
+    pub fn own(&self) -> Option<&Arc<LocalBucket>> {
+        if let Self::Own(local) = self { Some(local) } else { None }
+    }
+}

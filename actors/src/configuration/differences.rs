@@ -53,7 +53,7 @@ impl NodeConfiguration {
             let is_notable = |r: &ConfigurationRecord| {
                 r.is_partial || (is_configured(own) && is_configured(*r) && r.digest != own.digest)
             };
-            let alive = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+            let alive = view.living_peers();
             let notable: BTreeMap<_, _> = alive
                 .filter_map(|m| {
                     Some((m.name.clone(), (m.clone(), m.record.configuration.filter(is_notable)?)))

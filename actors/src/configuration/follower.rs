@@ -80,7 +80,7 @@ impl ConfigFollower {
 
     /// Encodes this node's configuration if a peer may request it.
     async fn update_offer(&self, view: &ClusterView) {
-        if alive_peers(view).all(|peer| has_file(peer)) {
+        if view.living_peers().all(|peer| has_file(peer)) {
             return;
         }
         let configuration = self.setup.configuration.clone();
@@ -136,11 +136,11 @@ impl ConfigFollower {
     /// node are decided.
     fn knows_that_no_node_is_configured(&self, view: &ClusterView) -> bool {
         let mut state = self.setup.configuration.state.lock();
-        if state.is_decided || (alive_peers(view).next().is_none() && !state.is_alone) {
+        if state.is_decided || (view.living_peers().next().is_none() && !state.is_alone) {
             return false;
         }
         state.undecided_rounds += 1;
-        alive_peers(view).all(|peer| peer.record.configuration.is_some())
+        view.living_peers().all(|peer| peer.record.configuration.is_some())
             || state.undecided_rounds >= UNDECIDED_ROUNDS
     }
 
@@ -149,7 +149,7 @@ impl ConfigFollower {
     fn sources<'a>(&self, view: &'a ClusterView, wanted: u64) -> Vec<&'a Arc<Member>> {
         let last = self.setup.configuration.state.lock().origin.from.clone();
         let has_wanted = |peer: &Member| peer.record.configuration.is_some_and(|r| r.digest == wanted);
-        let mut sources = Vec::from_iter(alive_peers(view).filter(|peer| has_wanted(peer)));
+        let mut sources = Vec::from_iter(view.living_peers().filter(|peer| has_wanted(peer)));
         sources.sort_by_key(|peer| (!has_file(peer), peer.name != last));
         sources
     }
@@ -196,10 +196,6 @@ impl ConfigFollower {
             }
         }
     }
-}
-
-fn alive_peers(view: &ClusterView) -> impl Iterator<Item = &Arc<Member>> {
-    view.members.values().filter(|member| member.name != view.me && member.is_alive())
 }
 
 fn has_file(member: &Member) -> bool {

@@ -118,11 +118,9 @@ impl ConfigLoader {
     }
 }
 
+#[derive(Message)]
+#[rtype(result = "Result<(), ConfigurationError>")]
 struct Reload;
-
-impl Message for Reload {
-    type Result = Result<(), ConfigurationError>;
-}
 
 impl Handler<BoundedMessage<Reload>> for ConfigLoader {
     type Result = AtomicResponse<Self, Result<(), ConfigurationError>>;
@@ -137,13 +135,11 @@ impl Handler<BoundedMessage<Reload>> for ConfigLoader {
 }
 
 /// Saves and applies a configuration of the cluster. If it is invalid here, the last valid one stays active.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub(super) struct ApplyFetched {
     pub content: ConfigurationContent,
     pub origin: ConfigurationOrigin,
-}
-
-impl Message for ApplyFetched {
-    type Result = ();
 }
 
 impl Handler<BoundedMessage<ApplyFetched>> for ConfigLoader {
@@ -161,11 +157,9 @@ impl Handler<BoundedMessage<ApplyFetched>> for ConfigLoader {
 }
 
 /// No node has a configuration, so this one scrapes the nodes of the cluster.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub(super) struct ScrapeOwnNodes;
-
-impl Message for ScrapeOwnNodes {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<ScrapeOwnNodes>> for ConfigLoader {
     type Result = AtomicResponse<Self, ()>;

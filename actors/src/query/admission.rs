@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message};
@@ -15,15 +16,17 @@ use koios_scheduler::QueryClass;
 use tokio::sync::oneshot;
 
 use super::engine_metrics::EngineMetrics;
-use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox};
+use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use koios_scheduler::fair_queue::FairQueue;
 
 /// Bound of the mailbox.
-pub const BOUND: usize = 512;
+const BOUND: usize = 512;
+
+/// Outlives a restart, so that a slot of the previous actor never has the id of a current one.
+static NEXT_SLOT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// The actor; see the module documentation.
 pub struct ActiveQueryTracker {
-    next: u64,
     active: BTreeMap<u64, QueryClass>,
     queue: FairQueue<oneshot::Sender<RunningQuerySlot>>,
     mailbox: Mailbox<ActiveQueryTracker>,
@@ -51,22 +54,23 @@ impl Drop for RunningQuerySlot {
 }
 
 impl ActiveQueryTracker {
-    /// A tracker with `places` slots that receives its messages through `mailbox`.
-    pub fn new(places: usize, mailbox: Mailbox<ActiveQueryTracker>, exit_guard: ExitGuard) -> Self {
-        Self {
-            next: 1,
+    /// Starts a tracker with this number of slots.
+    pub fn start(runtime: &NodeRuntime, slots: usize) -> Mailbox<Self> {
+        let mailbox = Mailbox::new("query-desk", BOUND);
+        let own = mailbox.clone();
+        runtime.start_actor(&mailbox, "control", move |exit_guard| Self {
             active: BTreeMap::new(),
-            queue: FairQueue::new(places),
-            mailbox,
+            queue: FairQueue::new(slots),
+            mailbox: own.clone(),
             _exit_guard: exit_guard,
-        }
+        });
+        mailbox
     }
 
     fn start_queries(&mut self) {
         self.queue.retain(|reply| !reply.is_closed());
         while let Some((class, reply)) = self.queue.pop() {
-            let id = self.next;
-            self.next += 1;
+            let id = NEXT_SLOT_ID.fetch_add(1, Ordering::Relaxed);
             self.active.insert(id, class);
             // If the caller is gone, the slot is released when the value that could not be sent is dropped.
             let _ = reply.send(RunningQuerySlot { id, mailbox: self.mailbox.clone() });
@@ -79,11 +83,9 @@ impl Actor for ActiveQueryTracker {
 }
 
 /// Requests a slot. The result is a receiver for the slot, or `None` if too many queries wait.
+#[derive(Message)]
+#[rtype(result = "Option<PendingAdmission>")]
 pub struct AdmitQuery(QueryClass);
-
-impl Message for AdmitQuery {
-    type Result = Option<PendingAdmission>;
-}
 
 /// Receives the slot as soon as one is free.
 pub struct PendingAdmission(oneshot::Receiver<RunningQuerySlot>);
@@ -91,11 +93,7 @@ pub struct PendingAdmission(oneshot::Receiver<RunningQuerySlot>);
 impl Handler<BoundedMessage<AdmitQuery>> for ActiveQueryTracker {
     type Result = actix::MessageResult<BoundedMessage<AdmitQuery>>;
 
-    fn handle(
-        &mut self,
-        m: BoundedMessage<AdmitQuery>,
-        _: &mut Context<Self>,
-    ) -> actix::MessageResult<BoundedMessage<AdmitQuery>> {
+    fn handle(&mut self, m: BoundedMessage<AdmitQuery>, _: &mut Context<Self>) -> Self::Result {
         let (reply, waiting) = oneshot::channel();
         let has_room = self.queue.push(m.body.0, reply);
         self.start_queries();
@@ -103,11 +101,9 @@ impl Handler<BoundedMessage<AdmitQuery>> for ActiveQueryTracker {
     }
 }
 
+#[derive(Message)]
+#[rtype(result = "()")]
 struct ReleaseQuery(u64);
-
-impl Message for ReleaseQuery {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<ReleaseQuery>> for ActiveQueryTracker {
     type Result = ();
@@ -156,32 +152,40 @@ impl QueryAdmission for TrackerAdmission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actix_ext::Supervisor;
+
+    fn admission() -> (NodeRuntime, TrackerAdmission) {
+        let runtime = crate::testing::runtime(koios_model::SystemClock::shared());
+        let metrics = EngineMetrics::new(1, runtime.clock.clone());
+        let admission = TrackerAdmission(ActiveQueryTracker::start(&runtime, 1), metrics);
+        (runtime, admission)
+    }
+
+    async fn must_wait(admission: &TrackerAdmission, timeout_ms: u64) -> bool {
+        matches!(admission.admit(QueryClass::default(), timeout_ms).await, Err(QueryError::TimeoutWaiting(_)))
+    }
 
     #[actix::test]
-    async fn places_are_limited_and_come_back() {
-        let arbiter = actix::Arbiter::new();
-        let mailbox: Mailbox<ActiveQueryTracker> = Mailbox::new("desk", BOUND);
-        let inner = mailbox.clone();
-        let supervisor = Supervisor::start(
-            &koios_runtime::Tasks::current(),
-            mailbox.clone(),
-            arbiter.handle(),
-            move |f| ActiveQueryTracker::new(1, inner.clone(), f),
-        );
-        let desk =
-            TrackerAdmission(mailbox.clone(), EngineMetrics::new(1, koios_model::SystemClock::shared()));
-        let first = desk.admit(QueryClass::default(), 1000).await.unwrap();
-        for ms in [0, 20] {
-            assert!(matches!(
-                desk.admit(QueryClass::default(), ms).await,
-                Err(QueryError::TimeoutWaiting(_))
-            ));
-        }
+    async fn slots_are_limited_and_come_back() {
+        let (_runtime, admission) = admission();
+        let first = admission.admit(QueryClass::default(), 30_000).await.unwrap();
+        assert!(must_wait(&admission, 0).await && must_wait(&admission, 20).await);
         drop(first);
-        let third = desk.admit(QueryClass::default(), 5000).await.unwrap();
-        drop(third);
-        supervisor.stop();
-        arbiter.stop();
+        admission.admit(QueryClass::default(), 30_000).await.unwrap();
+    }
+
+    #[actix::test]
+    #[cfg_attr(not(debug_assertions), ignore = "needs a debug build")]
+    async fn a_slot_from_before_a_restart_frees_no_other() {
+        let (runtime, admission) = admission();
+        let old = admission.admit(QueryClass::default(), 30_000).await.unwrap();
+        runtime.tasks.request_panic("query-desk");
+        let _current = loop {
+            match admission.admit(QueryClass::default(), 30_000).await {
+                Ok(slot) => break slot,
+                Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        };
+        drop(old);
+        assert!(must_wait(&admission, 100).await);
     }
 }

@@ -101,11 +101,9 @@ impl Actor for RuleAssigner {
 }
 
 /// Assigns the groups now, because they have changed. The response comes when the manager has them.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct AssignGroups;
-
-impl Message for AssignGroups {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<AssignGroups>> for RuleAssigner {
     type Result = AtomicResponse<Self, ()>;

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use koios_block::{BlockEntry, BlockError, BlockMetaExtras, BlockWriter};
-use koios_cluster::UnreplicatedTracker;
 use koios_model::{BlockId, Labels, ReplicaSlot, SampleColumns};
 use koios_promql::{MatrixSeries, QueryValue};
 use koios_query::QueryRequest;
@@ -15,11 +14,11 @@ use koios_rules::RuleQuery;
 use koios_rules::api::BackfillRequest;
 use koios_rules::backfill::{BackfillRange, PART_MS};
 use koios_rules::schedule::Schedule;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::query::to_request;
 use super::{NodeRules, RuleApiError};
+use crate::cluster::UnreplicatedRanges;
 use crate::store::StorageError;
 use crate::upload::BlockImporter;
 use crate::upload::block_uploader::block_id;
@@ -33,10 +32,8 @@ pub struct RuleBackfill {
     pub rules: Arc<NodeRules>,
     /// Puts blocks into the bucket. Locked for a whole request.
     pub importer: tokio::sync::Mutex<BlockImporter>,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Publishes those ranges to the peers at once.
-    pub publish_unreplicated: Arc<dyn Fn() + Send + Sync>,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
 }
 
 impl RuleBackfill {
@@ -106,19 +103,19 @@ impl RuleBackfill {
         range: BackfillRange,
     ) -> Result<(), StorageError> {
         let (mint, maxt) = (range.first_ms, range.last_ms + 1);
-        importer.bucket.check_writable()?;
+        importer.storage.bucket.check_writable()?;
         let clock = &self.rules.clock;
-        let origin = format!("{} {} {}", importer.node, clock.now_ms(), clock.mono_ns());
+        let origin = format!("{} {} {}", importer.storage.node, clock.now_ms(), clock.mono_ns());
         let id = block_id(&origin, ReplicaSlot(0), (mint, maxt), 0);
         let dir = importer.staging.join("new");
         std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
         importer.import(importer.on_pool(move || write_block(&dir, id, &series, mint, maxt)).await?).await?;
-        importer.catalogue.refresh().await?;
-        if importer.own_bucket {
+        importer.storage.catalogue.refresh().await?;
+        if importer.storage.own_bucket {
             // Only this node has the block. The declaration has it copied to another.
-            self.unreplicated.lock().add_range(mint, maxt);
-            self.unreplicated.lock().save().map_err(StorageError::other)?;
-            (self.publish_unreplicated)();
+            self.unreplicated.node.lock().add_range(mint, maxt);
+            self.unreplicated.node.lock().save().map_err(StorageError::other)?;
+            self.unreplicated.publish(&self.rules.gossip);
         }
         Ok(())
     }

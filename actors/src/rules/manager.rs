@@ -63,11 +63,9 @@ impl Actor for RuleManager {
 }
 
 /// All groups that this node knows, by their keys. It evaluates those that it owns.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct RunGroups(pub Arc<BTreeMap<u64, GroupAssignment>>);
-
-impl Message for RunGroups {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<RunGroups>> for RuleManager {
     type Result = ();

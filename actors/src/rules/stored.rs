@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::NodeRules;
 use super::sources::RuleSources;
+use crate::store::StorageError;
 use crate::store::bucket_mirror::{BucketMirror, MirroredContent};
 
 /// Name of the file, and of the object in the bucket.
@@ -124,9 +125,9 @@ impl MirroredContent for MirroredRules {
         self.0.sources.known().revision
     }
 
-    async fn merge(&self, object: &[u8]) -> Result<bool, String> {
+    async fn merge(&self, object: &[u8]) -> Result<bool, StorageError> {
         let mirrored: StoredRules = serde_json::from_slice(object).unwrap_or_default();
-        self.0.merge(mirrored.clone(), false).await.map_err(|e| e.to_string())?;
+        self.0.merge(mirrored.clone(), false).await.map_err(StorageError::other)?;
         Ok(mirrored == *self.0.current())
     }
 

@@ -4,8 +4,8 @@
 //! Several quick changes of the view are reported as one. The task ends with the gossip service.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -17,8 +17,7 @@ use koios_runtime::Tasks;
 use koios_store::CatalogueView;
 use tokio::sync::{Mutex, watch};
 
-use crate::actix_ext::Mailbox;
-use crate::compaction::{LocalBucket, LocalCompactor};
+use crate::compaction::LocalBucket;
 use crate::ingest::scrape::TargetRegistry;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +38,7 @@ pub struct EventWatcher {
     /// Damaged blocks.
     pub catalogue: Arc<ArcSwap<CatalogueView>>,
     /// Failed compactions of the local bucket.
-    pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
+    pub local: Option<Arc<LocalBucket>>,
     /// Failures to write the head to a block and upload it.
     pub cuts_failed: Arc<AtomicU64>,
     /// The view on which scrape assignments are based.
@@ -125,7 +124,7 @@ impl EventWatcher {
             report(EventKind::Data, &me, format!("block {id} is corrupted and is not read"), why.clone());
         }
         seen.damaged = catalogue.damaged_blocks().keys().copied().collect();
-        let failed = self.compactor.get().map_or(0, |(_, local)| local.stats.failed.load(Ordering::Relaxed));
+        let failed = self.local.as_ref().map_or(0, |local| local.stats.failed.load(Ordering::Relaxed));
         if failed > seen.merges_failed {
             let why = "the log of that node has the error".to_owned();
             report(EventKind::Node, &me, format!("compaction failed on {me}"), why);

@@ -18,7 +18,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
-use arc_swap::ArcSwap;
 use koios_cluster::{ClusterView, Member};
 use koios_model::{BlockId, Clock};
 use koios_peer::{PeerCalls, PeerClients};
@@ -27,10 +26,9 @@ use koios_placement::block_warmup::{BlockWarmup, WarmupInput};
 use koios_query::coordinator::fragment_plan::{block_owners, nodes_on_bucket};
 use koios_store::{BlockPool, CatalogueView};
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::StorageError;
+use super::{NodeStorage, StorageError};
 use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox. Only the actor itself sends messages.
@@ -72,20 +70,14 @@ impl Default for WarmupState {
 /// Dependencies of the block loader.
 #[derive(Clone)]
 pub struct BlockLoaderSetup {
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// The version of the member list that assigns blocks to nodes.
     pub ownership_view: watch::Receiver<Arc<ClusterView>>,
-    /// The list of blocks in the bucket.
-    pub catalogue: Arc<ArcSwap<CatalogueView>>,
-    /// Opened blocks.
-    pub block_pool: Arc<BlockPool>,
     /// Shared with membership.
     pub warmup_state: Arc<WarmupState>,
     /// Calls the other owners of blocks.
     pub peers: Arc<PeerClients>,
-    /// Runtime for loading and requests.
-    pub net: Handle,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
 }
 
 /// Nodes of a bucket by name and generation, and the digest of its blocks.
@@ -122,7 +114,7 @@ impl BlockLoader {
 
     fn update(&mut self, ctx: &mut Context<Self>) {
         let view = self.view.clone();
-        let catalogue = self.setup.catalogue.load_full();
+        let catalogue = self.setup.storage.view();
         let Some(me) = view.local_member().filter(|m| m.is_ready() && catalogue.was_read()) else { return };
         let stores = nodes_on_bucket(&view, &me.record.bucket);
         let nodes = stores.iter().map(|m| (m.name.clone(), m.generation)).collect();
@@ -134,8 +126,8 @@ impl BlockLoader {
         self.load(ctx);
         if self.round.is_multiple_of(CLOSE_INTERVAL) {
             self.unload(&me.name, &stores, ctx);
-            let block_pool = self.setup.block_pool.clone();
-            self.setup.net.spawn(async move { block_pool.check_silent().await });
+            let block_pool = self.setup.storage.block_pool.clone();
+            self.setup.storage.net.spawn(async move { block_pool.check_silent().await });
         }
         self.round += 1;
         self.setup.warmup_state.warming.fetch_and(self.warmup.is_warming(), Ordering::Relaxed);
@@ -148,14 +140,17 @@ impl BlockLoader {
         let blocks: Vec<BlockId> = newest.into_iter().map(|(_, id)| id).collect();
         let mine = |id| block_owners(stores, id).iter().any(|m| m.name == me);
         let others = stores.iter().any(|m| m.name != me);
-        self.warmup.update(self.setup.clock.mono_ns(), &WarmupInput { blocks: &blocks, mine: &mine, others });
+        self.warmup.update(
+            self.setup.storage.clock.mono_ns(),
+            &WarmupInput { blocks: &blocks, mine: &mine, others },
+        );
     }
 
     fn load(&mut self, ctx: &mut Context<Self>) {
         while self.warmup.loading() < LOADS {
             let Some(id) = self.warmup.next_block() else { return };
-            let block_pool = self.setup.block_pool.clone();
-            let work = self.setup.net.spawn(async move { Ok(block_pool.get(id).await.map(drop)?) });
+            let block_pool = self.setup.storage.block_pool.clone();
+            let work = self.setup.storage.net.spawn(async move { Ok(block_pool.get(id).await.map(drop)?) });
             ctx.spawn(work.into_actor(self).map(move |joined, _, ctx| {
                 ctx.notify(LoadFinished { id, result: joined.unwrap_or_else(|e| Err(e.into())) });
             }));
@@ -164,12 +159,12 @@ impl BlockLoader {
 
     fn unload(&mut self, me: &str, stores: &[Arc<Member>], ctx: &mut Context<Self>) {
         let settled = self.setup.warmup_state.settled.load(Ordering::Relaxed);
-        let loaded = self.setup.block_pool.open_blocks();
+        let loaded = self.setup.storage.block_pool.open_blocks();
         let owners = |id| block_owners(stores, id);
-        for step in self.unload.update(self.setup.clock.mono_ns(), me, &loaded, settled, &owners) {
+        for step in self.unload.update(self.setup.storage.clock.mono_ns(), me, &loaded, settled, &owners) {
             match step {
                 UnloadAction::AskOwner { node, blocks } => self.request_loaded_blocks(node, &blocks, ctx),
-                UnloadAction::Unload(id) if self.setup.block_pool.close_if_unused(id) => {
+                UnloadAction::Unload(id) if self.setup.storage.block_pool.close_if_unused(id) => {
                     tracing::debug!(block = %id, "block closed; other nodes serve it now");
                 }
                 UnloadAction::Unload(_) => {}
@@ -180,7 +175,7 @@ impl BlockLoader {
     fn request_loaded_blocks(&self, owner: Arc<Member>, blocks: &[BlockId], ctx: &mut Context<Self>) {
         let blocks = blocks.iter().take(BLOCKS_PER_REQUEST_MAX).map(BlockId::to_string).collect();
         let peers = self.setup.peers.clone();
-        let call = self.setup.net.spawn(async move {
+        let call = self.setup.storage.net.spawn(async move {
             let response =
                 peers.call::<Loaded>(&owner, &LoadedRequest { blocks }, REQUEST_TIMEOUT).await.ok()?;
             let loaded = response.iter().filter_map(|id| id.parse().ok()).collect();
@@ -229,11 +224,9 @@ impl Actor for BlockLoader {
 }
 
 /// Another member list assigns the blocks now. The next round acts on it.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct ViewChanged(Arc<ClusterView>);
-
-impl Message for ViewChanged {
-    type Result = ();
-}
 
 impl Handler<ViewChanged> for BlockLoader {
     type Result = ();
@@ -244,11 +237,9 @@ impl Handler<ViewChanged> for BlockLoader {
 }
 
 /// It is time to compare the open blocks with the catalogue and the member list.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct RoundDue;
-
-impl Message for RoundDue {
-    type Result = ();
-}
 
 impl Handler<RoundDue> for BlockLoader {
     type Result = ();
@@ -260,20 +251,18 @@ impl Handler<RoundDue> for BlockLoader {
 }
 
 /// A block is open, or could not be opened.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct LoadFinished {
     id: BlockId,
     result: Result<(), StorageError>,
-}
-
-impl Message for LoadFinished {
-    type Result = ();
 }
 
 impl Handler<LoadFinished> for BlockLoader {
     type Result = ();
 
     fn handle(&mut self, LoadFinished { id, result }: LoadFinished, ctx: &mut Context<Self>) {
-        self.warmup.record_result(self.setup.clock.mono_ns(), id, result.is_ok());
+        self.warmup.record_result(self.setup.storage.clock.mono_ns(), id, result.is_ok());
         if let Err(why) = result {
             tracing::warn!(block = %id, err = %why, "could not preload a block, will retry");
         }
@@ -282,19 +271,17 @@ impl Handler<LoadFinished> for BlockLoader {
 }
 
 /// Another owner has these blocks open.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct OwnerResponded {
     owner: Arc<Member>,
     loaded: Vec<BlockId>,
-}
-
-impl Message for OwnerResponded {
-    type Result = ();
 }
 
 impl Handler<OwnerResponded> for BlockLoader {
     type Result = ();
 
     fn handle(&mut self, OwnerResponded { owner, loaded }: OwnerResponded, _: &mut Context<Self>) {
-        self.unload.record_loaded(self.setup.clock.mono_ns(), &owner.name, owner.generation, &loaded);
+        self.unload.record_loaded(self.setup.storage.clock.mono_ns(), &owner.name, owner.generation, &loaded);
     }
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use koios_model::Clock;
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_objstore::Bucket;
 use koios_runtime::Tasks;
 
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Folder of the objects.
 const FOLDER: &str = "_koios/stored";
@@ -31,7 +31,7 @@ pub trait MirroredContent: Send + Sync {
 
     /// Takes what is new in the object, which is empty if there is none. Returns whether the object has everything that
     /// this node has. A damaged object has nothing.
-    async fn merge(&self, object: &[u8]) -> Result<bool, String>;
+    async fn merge(&self, object: &[u8]) -> Result<bool, StorageError>;
 
     /// The content as an object; `None` if there is nothing to keep.
     fn encode(&self) -> Option<String>;
@@ -103,10 +103,7 @@ impl BucketMirror {
         if state.synced.is_some_and(|(known, at_ns)| known == revision && now_ns - at_ns < SYNC_INTERVAL_NS) {
             return Ok(());
         }
-        let object = match self.bucket.get(&self.key).await {
-            Err(ObjstoreError::NotFound(_)) => Default::default(),
-            read => read?,
-        };
+        let object = objects::read(&self.bucket, &self.key).await?.unwrap_or_default();
         let is_complete = self.content.merge(&object).await?;
         let is_young = state.written_ns.is_some_and(|at_ns| now_ns - at_ns < REWRITE_INTERVAL_NS);
         if !(is_complete && is_young)

@@ -16,21 +16,18 @@ use arc_swap::ArcSwap;
 use futures::future::OptionFuture;
 use koios_block::BlockMeta;
 use koios_model::{BlockId, Clock};
-use koios_objstore::Bucket;
 use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{
-    BlockPool, BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, StoreError,
-    VisibilityDelays,
+    BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, StoreError, VisibilityDelays,
 };
-use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::StorageError;
-use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox};
+use super::{NodeStorage, StorageError};
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.
-pub const BOUND: usize = 16;
+const BOUND: usize = 16;
 /// Time between regular refreshes.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,6 +43,13 @@ pub struct CatalogueHandle {
     pub mailbox: Mailbox<CatalogueActor>,
     /// Set when there are new marks or deletions. The next refresh then looks for them.
     pub refresh_flag: Arc<AtomicBool>,
+}
+
+impl Default for CatalogueHandle {
+    /// An empty list, without an actor yet.
+    fn default() -> Self {
+        Self { view: Arc::default(), mailbox: Mailbox::new("catalogue", BOUND), refresh_flag: Arc::default() }
+    }
 }
 
 impl CatalogueHandle {
@@ -66,30 +70,20 @@ impl CatalogueHandle {
     }
 }
 
-/// Dependencies of the catalogue.
+/// Settings of the catalogue.
 pub struct CatalogueSetup {
-    /// The bucket that is listed.
-    pub bucket: Bucket,
-    /// Where the list is published.
-    pub handle: CatalogueHandle,
-    /// The open blocks.
-    pub block_pool: Arc<BlockPool>,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
     /// When new and marked blocks count.
     pub visibility: VisibilityDelays,
     /// Selects the blocks that are published; `None` for all.
     pub selector: Option<BlockSelector>,
     /// Keeps what was read from the bucket for the next start.
     pub cache_file: Option<PathBuf>,
-    /// Runtime for the reads.
-    pub net: Handle,
 }
 
 impl CatalogueSetup {
-    fn new_catalogue(&self) -> Catalogue {
-        let catalogue = Catalogue::new(self.bucket.clone(), self.clock.clone(), self.visibility)
-            .with_refresh_flag(self.handle.refresh_flag.clone());
+    fn new_catalogue(&self, storage: &NodeStorage) -> Catalogue {
+        let catalogue = Catalogue::new(storage.bucket.clone(), storage.clock.clone(), self.visibility)
+            .with_refresh_flag(storage.catalogue.refresh_flag.clone());
         match self.cache_file.clone() {
             Some(file) => catalogue.with_cache_file(file),
             None => catalogue,
@@ -102,6 +96,7 @@ type FinishedRead = (Catalogue, Result<Arc<CatalogueView>, StoreError>);
 
 /// Reads the bucket and publishes its list of blocks.
 pub struct CatalogueActor {
+    storage: Arc<NodeStorage>,
     setup: Arc<CatalogueSetup>,
     /// `None` while a refresh is running.
     catalogue: Option<Catalogue>,
@@ -113,25 +108,30 @@ pub struct CatalogueActor {
 }
 
 impl CatalogueActor {
-    /// Makes the actor for its supervisor.
-    pub fn factory(setup: CatalogueSetup) -> impl Fn(ExitGuard) -> Self + Send + Sync {
-        let setup = Arc::new(setup);
+    /// Starts the actor, which reads the bucket at once.
+    pub fn start(runtime: &NodeRuntime, storage: Arc<NodeStorage>, setup: CatalogueSetup) {
+        let (mailbox, setup) = (storage.catalogue.mailbox.clone(), Arc::new(setup));
         let read_lock = Arc::new(Mutex::new(()));
-        move |exit_guard| Self {
+        runtime.start_actor(&mailbox, "background", move |exit_guard| Self {
+            storage: storage.clone(),
             setup: setup.clone(),
-            catalogue: Some(setup.new_catalogue()),
+            catalogue: Some(setup.new_catalogue(&storage)),
             read_lock: read_lock.clone(),
             withdrawn: BTreeSet::new(),
             _exit_guard: exit_guard,
-        }
+        });
+    }
+
+    fn publish(&self, view: CatalogueView) {
+        self.storage.catalogue.view.store(Arc::new(view));
     }
 
     /// Starts to read the bucket; `None` if a read is running.
     fn start_read(&mut self) -> Option<JoinHandle<FinishedRead>> {
         let mut catalogue = self.catalogue.take()?;
-        let block_pool = self.setup.block_pool.clone();
+        let block_pool = self.storage.block_pool.clone();
         let read_lock = self.read_lock.clone();
-        Some(self.setup.net.spawn(async move {
+        Some(self.storage.net.spawn(async move {
             let _held = read_lock.lock().await;
             let result = catalogue.refresh().await;
             if let Ok(view) = &result {
@@ -143,7 +143,7 @@ impl CatalogueActor {
 
     /// The blocks of `view` that are withdrawn or not selected.
     fn hidden(&self, view: &CatalogueView) -> BTreeSet<BlockId> {
-        let now_ms = self.setup.clock.now_ms();
+        let now_ms = self.storage.clock.now_ms();
         let is_selected =
             |meta: &BlockMeta| self.setup.selector.as_ref().is_none_or(|s| s.selects(meta, now_ms));
         let unselected = view.blocks().values().filter(|m| !is_selected(m)).map(|m| m.ulid);
@@ -152,61 +152,58 @@ impl CatalogueActor {
 
     /// The problem for users when the bucket cannot be read.
     fn unreadable(&self, why: &StoreError) -> BucketNotice {
-        let advice = if self.setup.bucket.is_elsewhere() {
+        let advice = if self.storage.bucket.is_elsewhere() {
             "mount the volume or correct the configuration. New samples stay in the WAL of this node until \
                  then. If the new bucket is right, run `koios bucket accept` on this node and restart it"
         } else {
             "restore it or the connection to it. New samples stay in the WAL of this node until then"
         };
         BucketNotice {
-            cause: format!("the bucket {} cannot be read: {why}", self.setup.bucket.place()),
+            cause: format!("the bucket {} cannot be read: {why}", self.storage.bucket.place()),
             advice: advice.to_owned(),
         }
     }
 
     /// Publishes the blocks that the last process saw, until the bucket was read.
     fn publish_remembered(&self) {
-        let last = self.setup.handle.view.load();
+        let last = self.storage.view();
         let remembered = self.catalogue.as_ref().and_then(Catalogue::remembered_view);
         // The place was read and is empty, but it may not become a bucket.
-        let is_empty = self.setup.bucket.is_elsewhere() && self.setup.bucket.id().is_empty();
+        let is_empty = self.storage.bucket.is_elsewhere() && self.storage.bucket.id().is_empty();
         let remembered =
             remembered.or_else(|| is_empty.then(|| CatalogueView::new(BTreeMap::new(), BTreeMap::new())));
         if let Some(view) = remembered.filter(|_| !last.was_read()) {
             let view = view.without_blocks(&self.hidden(&view), BTreeMap::new());
             let archives = if is_empty { Arc::default() } else { last.archives().clone() };
-            self.setup
-                .handle
-                .view
-                .store(Arc::new(view.with_archives(archives).with_status(last.status().clone())));
+            self.publish(view.with_archives(archives).with_status(last.status().clone()));
         }
     }
 
     fn finish_read(&mut self, joined: Result<FinishedRead, JoinError>) -> Result<(), StorageError> {
         let (catalogue, result) = joined.map_err(|panic| {
             // The read that panicked has lost the catalogue.
-            self.catalogue = Some(self.setup.new_catalogue());
+            self.catalogue = Some(self.setup.new_catalogue(&self.storage));
             StorageError::context("internal error while refreshing the list of blocks", panic)
         })?;
         self.catalogue = Some(catalogue);
-        let loads = &self.setup.block_pool.fetch_stats().loads;
+        let loads = &self.storage.block_pool.fetch_stats().loads;
         loads.listings.fetch_add(1, Ordering::Relaxed);
         loads.listings_failed.fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
-        let status = self.setup.handle.view.load().status().clone();
+        let status = self.storage.view().status().clone();
         status.set(BucketIssue::Read, result.as_ref().err().map(|why| self.unreadable(why)));
         let read = result?;
         self.withdrawn.retain(|id| read.blocks().contains_key(id));
-        self.setup.block_pool.retain(|id| read.blocks().contains_key(&id));
+        self.storage.block_pool.retain(|id| read.blocks().contains_key(&id));
         let view = read
-            .without_blocks(&self.hidden(&read), self.setup.block_pool.damaged())
-            .with_archives(self.setup.handle.view.load().archives().clone())
+            .without_blocks(&self.hidden(&read), self.storage.block_pool.damaged())
+            .with_archives(self.storage.view().archives().clone())
             .with_status(status);
         for (id, why) in view.damaged_blocks() {
-            if !self.setup.handle.view.load().damaged_blocks().contains_key(id) {
+            if !self.storage.view().damaged_blocks().contains_key(id) {
                 tracing::error!(block = %id, err = why, "block is corrupted and is not read");
             }
         }
-        self.setup.handle.view.store(Arc::new(view));
+        self.publish(view);
         Ok(())
     }
 }
@@ -221,11 +218,9 @@ impl Actor for CatalogueActor {
 }
 
 /// It is time for the regular refresh.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct RefreshDue;
-
-impl Message for RefreshDue {
-    type Result = ();
-}
 
 impl Handler<RefreshDue> for CatalogueActor {
     type Result = ();
@@ -245,6 +240,8 @@ impl Handler<RefreshDue> for CatalogueActor {
 }
 
 /// Reads the bucket now. `CatalogueHandle::refresh` repeats it until a read of its own has finished.
+#[derive(Message)]
+#[rtype(result = "Result<(), RefreshError>")]
 pub struct Refresh;
 
 /// Why there is no new list.
@@ -254,10 +251,6 @@ pub enum RefreshError {
     Running,
     /// The bucket could not be read, with the reason.
     Failed(StorageError),
-}
-
-impl Message for Refresh {
-    type Result = Result<(), RefreshError>;
 }
 
 impl Handler<BoundedMessage<Refresh>> for CatalogueActor {
@@ -275,55 +268,29 @@ impl Handler<BoundedMessage<Refresh>> for CatalogueActor {
 
 /// Removes blocks from the list at once. Before deleting their files, the sender waits until running queries
 /// have finished.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct WithdrawBlocks(pub Vec<BlockId>);
-
-impl Message for WithdrawBlocks {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<WithdrawBlocks>> for CatalogueActor {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<WithdrawBlocks>, _: &mut Context<Self>) {
         self.withdrawn.extend(m.body.0);
-        let view = self.setup.handle.view.load().without_blocks(&self.withdrawn, BTreeMap::new());
-        self.setup.handle.view.store(Arc::new(view));
+        let view = self.storage.view().without_blocks(&self.withdrawn, BTreeMap::new());
+        self.publish(view);
     }
 }
 
 /// Says which archived WALs are in blocks. The sender must refresh the list first, so that it contains these.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub struct SetArchiveCoverage(pub Arc<ArchiveCoverage>);
-
-impl Message for SetArchiveCoverage {
-    type Result = ();
-}
 
 impl Handler<BoundedMessage<SetArchiveCoverage>> for CatalogueActor {
     type Result = ();
 
     fn handle(&mut self, m: BoundedMessage<SetArchiveCoverage>, _: &mut Context<Self>) {
-        self.setup.handle.view.store(Arc::new(self.setup.handle.view.load().with_archives(m.body.0)));
-    }
-}
-
-#[cfg(test)]
-impl CatalogueSetup {
-    /// A catalogue of all blocks, without a cache file, on the runtime of the test.
-    pub(crate) fn plain(
-        bucket: Bucket,
-        handle: &CatalogueHandle,
-        block_pool: Arc<BlockPool>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self {
-            bucket,
-            handle: handle.clone(),
-            block_pool,
-            clock,
-            visibility: VisibilityDelays::default(),
-            selector: None,
-            cache_file: None,
-            net: Handle::current(),
-        }
+        self.publish(self.storage.view().with_archives(m.body.0));
     }
 }

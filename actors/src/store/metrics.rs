@@ -1,24 +1,16 @@
 //! `prometheus_tsdb_*` for the blocks and the files of a node. The head exports its own.
 
-use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use koios_compact::disk_usage::{dir_bytes, file_system_bytes};
 use koios_compact::retention::Retention;
-use koios_store::{BlockPool, CatalogueView};
 use koios_telemetry::MetricWriter;
 
-use crate::ingest::HeadViews;
+use super::NodeStorage;
 
-/// Writes the metrics of the node whose storage directory is `storage`. Only a node's own bucket has a `retention`.
-pub fn export(
-    e: &mut MetricWriter,
-    catalogue: &CatalogueView,
-    block_pool: &BlockPool,
-    heads: &HeadViews,
-    storage: &Path,
-    retention: Option<Retention>,
-) {
+/// Writes the metrics. Only a node's own bucket has a `retention`.
+pub fn export(e: &mut MetricWriter, storage: &NodeStorage, retention: Option<Retention>) {
+    let (NodeStorage { block_pool, heads, dir, .. }, catalogue) = (storage, storage.view());
     let loads = &block_pool.fetch_stats().loads;
     let help = "Attempts to read the list of blocks.";
     e.counter("prometheus_tsdb_reloads_total", help, &[], loads.listings.load(Relaxed) as f64);
@@ -33,7 +25,7 @@ pub fn export(
         gauge("lowest_timestamp", "Oldest time in head and bucket, milliseconds.", ms as f64);
         gauge("lowest_timestamp_seconds", "Oldest time in head and bucket.", ms as f64 / 1000.0);
     }
-    let wals: Vec<_> = (0..heads.shards()).map(|n| storage.join(format!("head/shard-{n}/wal"))).collect();
+    let wals: Vec<_> = (0..heads.shards()).map(|n| dir.join(format!("head/shard-{n}/wal"))).collect();
     let bytes: u64 = wals.iter().map(|dir| dir_bytes(dir)).sum();
     gauge("wal_storage_size_bytes", "Size of the WALs of all shards.", bytes as f64);
     if let Some(last) = wals.iter().filter_map(|dir| Some(koios_tsdb::segment_numbers(dir)?.1)).max() {
@@ -45,7 +37,7 @@ pub fn export(
             "Retention by time; 0 means none.",
             retention.time_ms as f64 / 1000.0,
         );
-        if let Ok(disk) = file_system_bytes(storage) {
+        if let Ok(disk) = file_system_bytes(dir) {
             gauge(
                 "retention_limit_bytes",
                 "Retention by size; 0 means none.",

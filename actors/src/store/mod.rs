@@ -6,7 +6,8 @@
 //! | `BlockLoader` | | `RoundDue`, `ViewChanged`, `LoadFinished`, `OwnerResponded` |
 //!
 //! Supervised loops open the bucket and keep its identity (`node_bucket`), refresh `endpoints`, and run each
-//! `bucket_mirror`. Queries read the published `CatalogueView` and the `BlockPool` without a message.
+//! `bucket_mirror`. Queries read the published `CatalogueView` and the `BlockPool` without a message. `NodeStorage` has
+//! the handles of head and blocks that the actors of all folders share.
 
 pub mod block_loader;
 pub mod bucket_memory;
@@ -16,6 +17,8 @@ pub mod endpoints;
 mod error;
 pub mod metrics;
 pub mod node_bucket;
+mod node_storage;
+pub(crate) mod objects;
 
 pub use block_loader::{BlockLoader, BlockLoaderSetup, WarmupState};
 pub use catalogue::{
@@ -24,3 +27,4 @@ pub use catalogue::{
 };
 pub use error::StorageError;
 pub use node_bucket::{NodeBucket, NodeBucketSetup};
+pub use node_storage::NodeStorage;

@@ -12,10 +12,8 @@ use std::time::Duration;
 
 use koios_block::{Block, BlockEntry, BlockMeta, link_block};
 use koios_compact::disk_usage::dir_bytes;
-use koios_model::{BlockId, Labels, Reloadable, ReplicaSlot};
-use koios_objstore::Bucket;
+use koios_model::{BlockId, ReplicaSlot};
 use koios_runtime::Tasks;
-use koios_store::OwnBlocks;
 use koios_tsdb::prometheus_import::import_block;
 use tokio::sync::{Mutex, Notify};
 
@@ -23,8 +21,7 @@ pub use self::imported_blocks::ImportedBlocks;
 use super::block_uploader::block_id;
 use super::prometheus_import::thanos_section;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
-use crate::store::{CatalogueHandle, StorageError};
-use koios_scheduler::ComputePool;
+use crate::store::{NodeStorage, StorageError};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a failure of the bucket or the disk.
@@ -36,20 +33,8 @@ const ATTEMPTS: u32 = 8;
 
 /// Puts blocks into the bucket as data of this cluster, one at a time.
 pub struct BlockImporter {
-    /// Bucket for the blocks.
-    pub bucket: Bucket,
-    /// Whether the bucket belongs to this node alone.
-    pub own_bucket: bool,
-    /// The list of blocks in the bucket.
-    pub catalogue: CatalogueHandle,
-    /// Marks a block as data of this cluster.
-    pub own_blocks: OwnBlocks,
-    /// External labels of the configuration.
-    pub external: Reloadable<Labels>,
-    /// Runs the reading and writing of blocks.
-    pub pool: ComputePool,
-    /// Name of this node.
-    pub node: String,
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// Deleted after each block.
     pub staging: PathBuf,
 }
@@ -63,10 +48,11 @@ struct Backfill {
     damaged: BTreeMap<BlockId, u64>,
 }
 
-/// Starts to watch the storage directory `root`. `sidecar_dir` is the data directory of the node's Prometheus.
-pub async fn start(tasks: &Tasks, importer: BlockImporter, root: &Path, sidecar_dir: Option<&Path>) {
+/// Starts to watch the storage directory. `sidecar_dir` is the data directory of the node's Prometheus.
+pub async fn start(tasks: &Tasks, importer: BlockImporter, sidecar_dir: Option<&Path>) {
+    let root = &importer.storage.dir;
     // There the blocks are in the bucket already, or the sidecar uploads them.
-    let others = [importer.bucket.local_root(), sidecar_dir];
+    let others = [importer.storage.bucket.local_root(), sidecar_dir];
     if others.into_iter().flatten().any(|dir| dir.canonicalize().ok() == root.canonicalize().ok()) {
         return;
     }
@@ -102,7 +88,7 @@ impl Backfill {
             if before.get(&block.id) != Some(&size) || self.damaged.contains_key(&block.id) {
                 continue;
             }
-            self.importer.bucket.check_writable()?;
+            self.importer.storage.bucket.check_writable()?;
             if let Err(why) = self.importer.on_pool(move || Block::open(&path).and_then(|b| b.verify())).await
             {
                 tracing::error!(block = %block.id, err = %why, "block cannot be read and is not imported");
@@ -119,7 +105,7 @@ impl Backfill {
             tracing::info!(path = %block.path.display(), "block imported; the original can be deleted");
         }
         if has_new {
-            self.importer.catalogue.refresh().await?;
+            self.importer.storage.catalogue.refresh().await?;
         }
         result
     }
@@ -139,25 +125,30 @@ impl BlockImporter {
     async fn copy_to_bucket(&self, block: BlockEntry) -> Result<(), StorageError> {
         let id = block.id;
         let staging = self.staging.clone();
-        let mut view = self.catalogue.view.load_full();
+        let mut view = self.storage.view();
         if !view.was_read() {
-            view = self.catalogue.refresh().await?;
+            view = self.storage.catalogue.refresh().await?;
         }
         if view.contains_samples_of(id) {
             return Ok(());
         }
-        let mut thanos = thanos_section(&self.external.get());
+        let mut thanos = thanos_section(&self.storage.external.get());
         let meta = BlockMeta::read(&block.path)?;
         // Imported blocks may overlap each other, and the list of the bucket may not have the last one yet.
-        self.own_blocks.describe(&mut thanos, (meta.min_time, meta.max_time), &id.to_string(), view.blocks());
+        self.storage.own_blocks().describe(
+            &mut thanos,
+            (meta.min_time, meta.max_time),
+            &id.to_string(),
+            view.blocks(),
+        );
         let path = self.on_pool(move || import_block(&block, &staging, &thanos)).await?;
-        if let Some(root) = self.bucket.local_root().filter(|_| self.own_bucket).map(PathBuf::from) {
+        if let Some(root) = self.storage.own_root().map(PathBuf::from) {
             return self.on_pool(move || link_block(&BlockEntry { id, path }, &root).map(drop)).await;
         }
         let mut meta = BlockMeta::read(&path)?;
-        let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
+        let origin = BlockOrigin::of_node(&self.storage.node);
         for attempt in 0..ATTEMPTS {
-            if publish(&self.bucket, &path, &meta, &origin).await?.0 == PublishOutcome::Published {
+            if publish(&self.storage.bucket, &path, &meta, &origin).await?.0 == PublishOutcome::Published {
                 return Ok(());
             }
             meta.ulid = block_id(&id.to_string(), ReplicaSlot(0), (meta.min_time, meta.max_time), attempt);
@@ -174,6 +165,6 @@ impl BlockImporter {
         &self,
         work: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) -> Result<T, StorageError> {
-        self.pool.run(move || work().map_err(Into::into)).await?
+        self.storage.pool.run(move || work().map_err(Into::into)).await?
     }
 }

@@ -9,7 +9,7 @@
 //! late for a range make another block. Bound: 4 messages. After a panic the supervisor starts the actor
 //! again, and the next check continues.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,25 +17,20 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 use koios_block::{BlockMeta, BlockMetaExtras};
-use koios_model::{BlockId, Clock, Labels, Reloadable, ReplicaSlot};
-use koios_objstore::{Bucket, block_transfer};
+use koios_model::{BlockId, Clock, Labels, ReplicaSlot};
+use koios_objstore::block_transfer;
 use koios_store::served_block::REPLICA_LABEL;
-use koios_store::{BlockPool, BucketIssue, BucketNotice};
+use koios_store::{BucketIssue, BucketNotice};
 use koios_tsdb::{HeadView, cut_block, next_cut_range, sample_count_and_digest};
-use tokio::runtime::Handle;
-use tokio::sync::Mutex;
 
 use super::head_parts::HeadPart;
-use super::recently_cut::RecentlyCutBlocks;
-use crate::actix_ext::{BoundedMessage, ExitGuard};
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
-use crate::ingest::{HeadViews, RefuseBefore, ShardRouter, Truncate};
-use crate::store::StorageError;
-use crate::store::catalogue::CatalogueHandle;
-use koios_scheduler::ComputePool;
+use crate::ingest::{RefuseBefore, Truncate};
+use crate::store::{NodeStorage, StorageError};
 
 /// Bound of the mailbox.
-pub const BOUND: usize = 4;
+const BOUND: usize = 4;
 /// Longest time between checks whether a range is complete. With short ranges there are 20 checks per range.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -49,41 +44,15 @@ const ATTEMPTS: u32 = 8;
 
 /// Dependencies of the uploader.
 pub struct BlockUploaderSetup {
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// Counts failed attempts.
     pub failures: Arc<AtomicU64>,
-    /// Read-only views of all shards.
-    pub heads: Arc<HeadViews>,
-    /// Shards whose head is truncated after the upload.
-    pub router: ShardRouter,
-    /// Bucket for the blocks.
-    pub bucket: Bucket,
-    /// The list of blocks, to check that an uploaded block is visible.
-    pub catalogue: CatalogueHandle,
-    /// Opens uploaded blocks.
-    pub block_pool: Arc<BlockPool>,
-    /// Runs the writing of blocks.
-    pub pool: ComputePool,
-    /// Runtime for uploads.
-    pub net: Handle,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
     /// Name of this node and number of its WAL. Both are part of block ids, so a node that lost its disk
     /// writes different blocks.
-    pub node: String,
-    /// External labels of this cluster.
-    pub external: Reloadable<Labels>,
-    /// Length of a block, milliseconds.
-    pub block_range_ms: i64,
-    /// Directory where blocks are written before the upload.
-    pub out_dir: PathBuf,
+    pub writer: String,
     /// Whether all peers on the bucket see the same blocks as this node.
     pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// The blocks that the head was written to recently, for the responses of the head.
-    pub moved: Arc<RecentlyCutBlocks>,
-    /// Allows one upload at a time, whoever requests it.
-    pub change_lock: Arc<Mutex<()>>,
-    /// Whether other nodes clean up the bucket. A block then becomes valid through its commit record.
-    pub shared: bool,
 }
 
 /// Result of writing the head to blocks.
@@ -102,9 +71,14 @@ pub struct BlockUploader {
 }
 
 impl BlockUploader {
-    /// An uploader with these dependencies.
-    pub fn new(setup: Arc<BlockUploaderSetup>, exit_guard: ExitGuard) -> Self {
-        Self { setup, _exit_guard: exit_guard }
+    /// Starts the actor.
+    pub fn start(runtime: &NodeRuntime, setup: BlockUploaderSetup) -> Mailbox<Self> {
+        let (setup, mailbox) = (Arc::new(setup), Mailbox::new("uploader", BOUND));
+        runtime.start_actor(&mailbox, "background", move |exit_guard| Self {
+            setup: setup.clone(),
+            _exit_guard: exit_guard,
+        });
+        mailbox
     }
 }
 
@@ -117,10 +91,10 @@ impl Actor for BlockUploader {
 }
 
 fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
-    let every = Duration::from_millis((me.setup.block_range_ms / 20).max(0) as u64);
+    let every = Duration::from_millis((me.setup.storage.block_range_ms / 20).max(0) as u64);
     ctx.run_later(every.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), |me, ctx| {
         let setup = me.setup.clone();
-        let work = me.setup.net.clone().spawn(async move { setup.cut_complete_ranges().await });
+        let work = me.setup.storage.net.spawn(async move { setup.cut_complete_ranges().await });
         let done = work.into_actor(me).map(|joined, me, ctx| {
             match joined {
                 Ok(Ok(report)) if !report.blocks.is_empty() => {
@@ -147,28 +121,22 @@ fn schedule_upload(me: &BlockUploader, ctx: &mut Context<BlockUploader>) {
 }
 
 /// Writes the whole head to blocks and uploads them. The node must have stopped accepting samples.
+#[derive(Message)]
+#[rtype(result = "Result<CutReport, StorageError>")]
 pub struct CutAll;
-
-impl Message for CutAll {
-    type Result = Result<CutReport, StorageError>;
-}
 
 impl Handler<BoundedMessage<CutAll>> for BlockUploader {
     type Result = ResponseFuture<Result<CutReport, StorageError>>;
 
     fn handle(&mut self, m: BoundedMessage<CutAll>, _: &mut Context<Self>) -> Self::Result {
         let setup = self.setup.clone();
-        let work = self.setup.net.spawn(async move { setup.cut_everything().await });
-        Box::pin(async move {
-            let _held = m.permit;
-            work.await?
-        })
+        respond_later(&self.setup.storage.net, m.permit, async move { setup.cut_everything().await })
     }
 }
 
 impl BlockUploaderSetup {
     async fn cut_complete_ranges(&self) -> Result<CutReport, StorageError> {
-        let _turn = self.change_lock.lock().await;
+        let _turn = self.storage.cutting.lock().await;
         let mut report = CutReport::default();
         while let Some((mint, maxt)) = self.next_range() {
             self.cut(mint, maxt, false, &mut report).await?;
@@ -177,18 +145,18 @@ impl BlockUploaderSetup {
     }
 
     fn next_range(&self) -> Option<(i64, i64)> {
-        let stats = self.heads.stats()?;
+        let stats = self.storage.heads.stats()?;
         // A sample from a fast clock must not end a range for all others.
-        let newest = stats.max_time.min(self.clock.now_ms());
-        next_cut_range(stats.min_time, newest, self.block_range_ms, stats.out_of_order_window_ms)
+        let newest = stats.max_time.min(self.storage.clock.now_ms());
+        next_cut_range(stats.min_time, newest, self.storage.block_range_ms, stats.out_of_order_window_ms)
     }
 
     async fn cut_everything(&self) -> Result<CutReport, StorageError> {
-        let _turn = self.change_lock.lock().await;
+        let _turn = self.storage.cutting.lock().await;
         let mut report = CutReport::default();
-        while let Some(stats) = self.heads.stats().filter(|s| s.min_time <= s.max_time) {
-            let start = stats.min_time.div_euclid(self.block_range_ms) * self.block_range_ms;
-            let end = start.saturating_add(self.block_range_ms).min(stats.max_time.saturating_add(1));
+        while let Some(stats) = self.storage.heads.stats().filter(|s| s.min_time <= s.max_time) {
+            let start = stats.min_time.div_euclid(self.storage.block_range_ms) * self.storage.block_range_ms;
+            let end = start.saturating_add(self.storage.block_range_ms).min(stats.max_time.saturating_add(1));
             self.cut(start, end, true, &mut report).await?;
         }
         Ok(report)
@@ -203,18 +171,18 @@ impl BlockUploaderSetup {
         report: &mut CutReport,
     ) -> Result<(), StorageError> {
         // While the bucket is known to be away, the head stays as it is and goes on accepting late samples.
-        let done = match self.bucket.check_writable() {
+        let done = match self.storage.bucket.check_writable() {
             Ok(()) => self.cut_and_upload(mint, maxt, is_stopping, report).await,
             Err(e) => Err(e.into()),
         };
         let notice = done.as_ref().err().map(|why| BucketNotice {
-            cause: format!("blocks cannot be written to the bucket {}: {why}", self.bucket.place()),
+            cause: format!("blocks cannot be written to the bucket {}: {why}", self.storage.bucket.place()),
             advice:
                 "make it writable again. Until then, their samples stay in the memory and the WAL of this \
                      node, which answers queries for them"
                     .to_owned(),
         });
-        self.catalogue.view.load().status().set(BucketIssue::Write, notice);
+        self.storage.view().status().set(BucketIssue::Write, notice);
         done
     }
 
@@ -225,10 +193,10 @@ impl BlockUploaderSetup {
         is_stopping: bool,
         report: &mut CutReport,
     ) -> Result<(), StorageError> {
-        for shard in self.router.shards() {
+        for shard in self.storage.router.shards() {
             shard.ask(RefuseBefore(maxt), TIMEOUT).await??;
         }
-        let views = self.heads.all().map_err(StorageError::other)?;
+        let views = self.storage.heads.all().map_err(StorageError::other)?;
         let mut made = Vec::new();
         for part in HeadPart::all(&views) {
             if let Some((id, samples)) = self.cut_part(&views, &part, mint, maxt).await? {
@@ -238,13 +206,13 @@ impl BlockUploaderSetup {
         }
         self.wait_until_visible(&made).await?;
         self.wait_for_peers().await;
-        self.moved.add(&made, (mint, maxt))?;
-        for shard in self.router.shards() {
+        self.storage.recently_cut.add(&made, (mint, maxt))?;
+        for shard in self.storage.router.shards() {
             let truncate = Truncate { before: maxt, is_stopping };
             let truncated = shard.ask(truncate, TIMEOUT).await?;
             let (_, checkpoint) = truncated?;
-            let written = self.pool.run(move || checkpoint.run()).await?;
-            self.heads.wal_metrics.count_truncation(written.is_ok());
+            let written = self.storage.pool.run(move || checkpoint.run()).await?;
+            self.storage.heads.wal_metrics.count_truncation(written.is_ok());
             if let Err(e) = written {
                 tracing::warn!(err = %e, "could not truncate the WAL; will retry after the next block");
             }
@@ -260,30 +228,29 @@ impl BlockUploaderSetup {
         mint: i64,
         maxt: i64,
     ) -> Result<Option<(BlockId, u64)>, StorageError> {
-        let (counted, series) = (views.to_vec(), part.series());
-        let count = self.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt)).await;
-        let (samples, digest) = count??;
+        let (storage, counted, series) = (&self.storage, views.to_vec(), part.series());
+        let count = storage.pool.run(move || sample_count_and_digest(&counted, series, mint, maxt));
+        let (samples, digest) = count.await??;
         if samples == 0 {
             return Ok(None);
         }
-        let origin = part.origin(&format!("{}/{samples}/{digest}", self.node));
+        let origin = part.origin(&format!("{}/{samples}/{digest}", self.writer));
         for attempt in 0..ATTEMPTS {
             let id = block_id(&origin, part.slot, (mint, maxt), attempt);
             // Written before a crash. It may have been compacted since.
-            if self.catalogue.view.load().contains_samples_of(id) {
+            if self.storage.view().contains_samples_of(id) {
                 return Ok(Some((id, 0)));
             }
-            let dir = self.out_dir.join(id.to_string());
+            let out_dir = storage.dir.join("cut");
+            let dir = out_dir.join(id.to_string());
             let _ = std::fs::remove_dir_all(&dir);
-            std::fs::create_dir_all(&self.out_dir).map_err(StorageError::file(&self.out_dir))?;
-            let (series, views, out_dir) = (part.series(), views.to_vec(), self.out_dir.clone());
-            let mut extras = part.extras(&self.external.get());
-            let (own, writer) =
-                (self.block_pool.own_blocks(), self.node.split('/').next().unwrap_or_default());
+            std::fs::create_dir_all(&out_dir).map_err(StorageError::file(&out_dir))?;
+            let (series, views) = (part.series(), views.to_vec());
+            let mut extras = part.extras(&storage.external.get());
             let thanos = extras.thanos.get_or_insert_default();
-            own.describe(thanos, (mint, maxt), writer, self.catalogue.view.load().blocks());
+            storage.own_blocks().describe(thanos, (mint, maxt), &storage.node, storage.view().blocks());
             let cut =
-                self.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
+                storage.pool.run(move || cut_block(&views, series, mint, maxt, &out_dir, id, extras)).await;
             let Some(meta) = cut?? else {
                 return Ok(None);
             };
@@ -301,23 +268,24 @@ impl BlockUploaderSetup {
     }
 
     async fn upload(&self, dir: &Path, meta: &BlockMeta) -> Result<PublishOutcome, StorageError> {
-        if self.shared {
-            let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
-            return publish(&self.bucket, dir, meta, &origin).await.map(|(outcome, _)| outcome);
+        if !self.storage.own_bucket {
+            let origin = BlockOrigin::of_node(&self.writer);
+            return publish(&self.storage.bucket, dir, meta, &origin).await.map(|(outcome, _)| outcome);
         }
-        let uploaded = block_transfer::upload_block(&self.bucket, dir, meta.ulid).await;
+        let uploaded = block_transfer::upload_block(&self.storage.bucket, dir, meta.ulid).await;
         Ok(uploaded.map(|_| PublishOutcome::Published)?)
     }
 
     /// Waits until this node can serve the blocks.
     async fn wait_until_visible(&self, ids: &[BlockId]) -> Result<(), StorageError> {
-        let mut view = self.catalogue.view.load_full();
+        let mut view = self.storage.view();
         if !ids.iter().all(|id| view.contains_samples_of(*id)) {
-            view = self.catalogue.refresh().await?;
+            view = self.storage.catalogue.refresh().await?;
         }
         for id in ids {
             if view.blocks().contains_key(id) {
-                self.block_pool
+                self.storage
+                    .block_pool
                     .get(*id)
                     .await
                     .map_err(|e| StorageError::context("uploaded block cannot be opened", e))?;

@@ -16,16 +16,12 @@ use std::time::Duration;
 
 use koios_block::{Block, BlockError, BlockMeta, remove_block};
 use koios_model::{BlockId, Clock, ReplicaSlot};
-use koios_objstore::{Bucket, BucketAccess, ConnectOptions};
-use koios_store::{
-    BucketIssue, BucketNotice, BucketStatus, Catalogue, CatalogueView, FormerBucket, OwnBlocks,
-};
+use koios_objstore::{BucketAccess, ConnectOptions};
+use koios_store::{BucketIssue, BucketNotice, Catalogue, CatalogueView, FormerBucket};
 
 use self::copy_block::BlockCopier;
 use super::block_uploader::{block_meta_extras, wait_for_peers};
-use super::recently_cut::RecentlyCutBlocks;
-use crate::store::StorageError;
-use crate::store::catalogue::CatalogueHandle;
+use crate::store::{NodeStorage, StorageError};
 
 mod copy_block;
 pub mod start;
@@ -143,36 +139,17 @@ pub type CopierRank = Arc<dyn Fn(&str, &BlockMeta) -> Option<usize> + Send + Syn
 
 /// Dependencies.
 pub struct FormerBucketsSetup {
-    /// Receives problems and progress, and has the lists of blocks for queries.
-    pub status: Arc<BucketStatus>,
-    /// The current bucket.
-    pub bucket: Bucket,
-    /// Its list of blocks.
-    pub catalogue: CatalogueHandle,
-    /// Tells coordinators on the same bucket about blocks that are new there.
-    pub moved: Arc<RecentlyCutBlocks>,
     /// Whether all peers on the bucket see the same blocks as this node.
     pub peers_see: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
-    /// Name of this node.
-    pub node: String,
-    /// Identity of its cluster; empty if none is needed.
-    pub cluster: Arc<dyn Fn() -> String + Send + Sync>,
-    /// Has the labels for blocks without any, and names slots.
-    pub own_blocks: OwnBlocks,
-    /// Whether other nodes use the current bucket too.
-    pub shared: bool,
     /// How long the files of a copied block are kept for running queries.
     pub keep: Duration,
     /// The place of this node among those that would copy a block of this bucket; `None` if it should not.
     pub rank: CopierRank,
-    /// Called with the identity of a bucket of which nothing is left.
-    pub on_empty: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 /// Copies the blocks of all former buckets, one at a time.
 pub struct FormerBuckets {
+    storage: Arc<NodeStorage>,
     setup: FormerBucketsSetup,
     sources: Vec<FormerSource>,
     /// Number of failed attempts for each block. The others come first.
@@ -181,8 +158,8 @@ pub struct FormerBuckets {
 
 impl FormerBuckets {
     /// Moves the blocks of `sources`, which queries already see.
-    pub fn new(setup: FormerBucketsSetup, sources: Vec<FormerSource>) -> Self {
-        Self { setup, sources, failures: BTreeMap::new() }
+    pub fn new(storage: Arc<NodeStorage>, setup: FormerBucketsSetup, sources: Vec<FormerSource>) -> Self {
+        Self { storage, setup, sources, failures: BTreeMap::new() }
     }
 
     /// Runs until nothing is left.
@@ -198,13 +175,13 @@ impl FormerBuckets {
             };
             tokio::time::sleep(pause).await;
         }
-        self.setup.status.set(BucketIssue::Moving, None);
+        self.storage.view().status().set(BucketIssue::Moving, None);
     }
 
     /// Moves one block. Returns whether there was one.
     async fn round(&mut self) -> Result<bool, StorageError> {
         self.read_sources().await;
-        let setup = &self.setup;
+        let (storage, setup) = (&self.storage, &self.setup);
         let mut todo = Vec::new();
         for (at, source) in self.sources.iter().enumerate() {
             let (left, id) = (source.former.left(), source.former.bucket.id());
@@ -221,7 +198,7 @@ impl FormerBuckets {
         }
         self.report_progress(todo.len());
         let Some((_, at, meta)) = todo.into_iter().min_by_key(|(order, ..)| *order) else { return Ok(false) };
-        if setup.bucket.check_writable().is_err() || !setup.catalogue.view.load().was_read() {
+        if storage.bucket.check_writable().is_err() || !storage.view().was_read() {
             return Ok(false);
         }
         let moved = self.move_block(at, &meta).await;
@@ -234,11 +211,11 @@ impl FormerBuckets {
     /// Reads the former buckets, deletes files that are no longer needed, and drops the buckets that are
     /// empty.
     async fn read_sources(&mut self) {
-        let setup = &self.setup;
+        let (storage, setup) = (&self.storage, &self.setup);
         let mut problem = None;
         for source in &mut self.sources {
-            let read = source.refresh(&*setup.clock).await;
-            let cleaned = source.remove_files(setup.clock.mono_ns(), setup.keep);
+            let read = source.refresh(&*storage.clock).await;
+            let cleaned = source.remove_files(storage.clock.mono_ns(), setup.keep);
             let left = source.former.left();
             let damaged = left.active_blocks().find_map(|m| left.damaged_blocks().get(&m.ulid));
             let why = read.and(cleaned).err().map(String::from).or_else(|| damaged.cloned());
@@ -254,19 +231,19 @@ impl FormerBuckets {
                 });
             }
         }
-        setup.status.set(BucketIssue::Former, problem);
+        storage.view().status().set(BucketIssue::Former, problem);
         // The current bucket may turn out to be a former one at another address.
         let is_over =
-            |source: &FormerSource| source.is_empty() || source.former.bucket.id() == setup.bucket.id();
+            |source: &FormerSource| source.is_empty() || source.former.bucket.id() == storage.bucket.id();
         for source in self.sources.iter().filter(|f| is_over(f)) {
             tracing::info!(bucket = source.former.bucket.place(), "nothing is left in the former bucket");
-            (setup.on_empty)(source.former.bucket.id());
+            start::note_empty(&storage.dir, source.former.bucket.id());
             let _ = std::fs::remove_dir_all(&source.dir);
         }
         let before = self.sources.len();
         self.sources.retain(|f| !is_over(f));
         if self.sources.len() < before {
-            setup.status.set_former(self.sources.iter().map(|f| f.former.clone()).collect());
+            storage.view().status().set_former(self.sources.iter().map(|f| f.former.clone()).collect());
         }
     }
 
@@ -276,67 +253,51 @@ impl FormerBuckets {
             cause: format!(
                 "{left} of {} blocks of this node are still being copied from its former bucket to {}",
                 left + done,
-                self.setup.bucket.place()
+                self.storage.bucket.place()
             ),
             advice: "keep the former bucket until this message is gone. Queries read the blocks there"
                 .to_owned(),
         });
-        self.setup.status.set(BucketIssue::Moving, notice);
+        self.storage.view().status().set(BucketIssue::Moving, notice);
     }
 
     async fn move_block(&mut self, at: usize, meta: &Arc<BlockMeta>) -> Result<(), StorageError> {
-        let setup = &self.setup;
+        let (storage, setup) = (&self.storage, &self.setup);
         let source = &mut self.sources[at];
         let mut id = meta.ulid;
-        if !has_block(&setup.catalogue.view.load(), meta) {
+        if !has_block(&storage.view(), meta) {
             verify(&source.former, id).await?;
             let copier = BlockCopier {
                 from: &source.former.bucket,
-                to: &setup.bucket,
+                to: &storage.bucket,
                 dir: &source.dir,
-                clock: &*setup.clock,
+                clock: &*storage.clock,
             };
-            id = match setup.bucket.local_root().filter(|_| !setup.shared) {
+            id = match storage.own_root() {
                 Some(root) => copier.copy_to_dir(meta, root).await?,
+                // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it joined.
                 None => {
-                    // In the bucket of one node, all blocks of Koios are those of its cluster, also from before it
-                    // joined.
-                    let cluster = if source.private { (setup.cluster)() } else { String::new() };
-                    copier
-                        .publish(
-                            for_shared_bucket(
-                                meta,
-                                &setup.own_blocks,
-                                &cluster,
-                                &setup.catalogue.view.load_full(),
-                            ),
-                            &setup.node,
-                        )
-                        .await?
+                    copier.publish(for_shared_bucket(meta, storage, source.private), &storage.node).await?
                 }
             };
-            let view = setup.catalogue.refresh().await?;
+            let view = storage.catalogue.refresh().await?;
             if !has_block(&view, meta) && !view.blocks().contains_key(&id) {
                 return Err("it was copied, but the bucket does not show it yet".into());
             }
         }
         // After this time a peer reads the block by its id, as that of a head that was cut.
         wait_for_peers(&*setup.peers_see, PEERS_TIMEOUT).await;
-        setup.moved.add(&[id], (meta.min_time, meta.max_time))?;
+        storage.recently_cut.add(&[id], (meta.min_time, meta.max_time))?;
         source.finish(meta)?;
         tracing::info!(block = %id, "block copied from the former bucket");
         Ok(())
     }
 }
 
-/// The `meta.json` for a shared bucket. A block without external labels gets those of `own`. A block of Koios becomes
-/// one of `cluster`, unless that is empty.
-pub(crate) fn for_shared_bucket(
-    meta: &BlockMeta,
-    own: &OwnBlocks,
-    cluster: &str,
-    bucket: &CatalogueView,
-) -> BlockMeta {
+/// The `meta.json` for a shared bucket. A block without external labels gets those of this node. A block of Koios that
+/// `is_own` becomes one of this node's cluster.
+pub(crate) fn for_shared_bucket(meta: &BlockMeta, storage: &NodeStorage, is_own: bool) -> BlockMeta {
+    let own = storage.own_blocks();
     let mut meta = meta.clone();
     if meta.external_labels().is_empty() {
         let usual = block_meta_extras(&own.labels(), ReplicaSlot(0)).thanos.unwrap_or_default();
@@ -345,10 +306,11 @@ pub(crate) fn for_shared_bucket(
     }
     if meta.is_from_koios() {
         let origin = meta.compaction.sources.first().copied().unwrap_or(meta.ulid);
-        own.name_slot(meta.thanos.get_or_insert_default(), origin, bucket.blocks());
-    }
-    if meta.is_from_koios() && !cluster.is_empty() {
-        meta.thanos.get_or_insert_default().set_cluster(cluster);
+        let thanos = meta.thanos.get_or_insert_default();
+        own.name_slot(thanos, origin, storage.view().blocks());
+        if let Some(cluster) = own.cluster().filter(|id| is_own && !id.is_empty()) {
+            thanos.set_cluster(&cluster);
+        }
     }
     meta
 }

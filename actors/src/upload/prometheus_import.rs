@@ -8,6 +8,7 @@
 //! again.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockEntry, BlockMetaExtras};
@@ -20,37 +21,20 @@ use koios_tsdb::{Shard, ShardOptions};
 
 use super::ImportedBlocks;
 use super::block_uploader::block_meta_extras;
-use crate::actix_ext::NodeRuntime;
-use crate::ingest::ShardRouter;
-use crate::store::StorageError;
+use crate::store::{NodeStorage, StorageError};
 
 /// File with the state of the import.
 pub(super) const MARKER: &str = "moved-in";
 const BEGUN: &str = "begun\n";
 const DONE: &str = "done\n";
 
-/// Where the data of a Prometheus is, and where it goes.
-pub struct PrometheusImport {
-    /// The storage directory of the node.
-    pub root: PathBuf,
-    /// The bucket of the node, unless an object store is configured.
-    pub own_bucket: Option<Bucket>,
-    /// External labels of the configuration.
-    pub external: Labels,
-    /// The options of all shards, none of which is open yet.
-    pub shards: Vec<ShardOptions>,
-    /// Assigns series to shards.
-    pub router: ShardRouter,
-    /// Length of a block, milliseconds.
-    pub block_range_ms: i64,
-}
-
-/// Imports the directory if it belongs to a Prometheus and was not imported before.
+/// Imports the directory if it belongs to a Prometheus and was not imported before. `shards` has the options of all
+/// shards, none of which is open yet.
 ///
 /// # Errors
 /// What could not be read or written. The next start tries again.
-pub async fn run(import: PrometheusImport, runtime: &NodeRuntime) -> Result<(), StorageError> {
-    let root = import.root.clone();
+pub async fn run(storage: &Arc<NodeStorage>, shards: Vec<ShardOptions>) -> Result<(), StorageError> {
+    let root = storage.dir.clone();
     let state = std::fs::read_to_string(root.join(MARKER)).unwrap_or_default();
     if state == DONE || !is_prometheus_dir(&root) {
         return Ok(());
@@ -74,18 +58,18 @@ pub async fn run(import: PrometheusImport, runtime: &NodeRuntime) -> Result<(), 
     atomic_file::write(&root.join(MARKER), BEGUN.as_bytes())?;
     let staging = root.join("cut");
     std::fs::create_dir_all(&staging).map_err(StorageError::file(&staging))?;
-    let thanos = thanos_section(&import.external);
+    let thanos = thanos_section(&storage.external.get());
     let (sound, damaged) = importable_blocks(&root)?;
     let times = BlockTimes::new(&sound, &damaged);
     for (block, why) in damaged {
         tracing::error!(block = %block.id, err = %why, "block cannot be read and is not imported");
     }
     let adopted = sound.len();
-    let own = own_bucket(&import, runtime).await?;
+    let own = own_bucket(storage).await?;
     for block in &sound {
         import_block(block, &own, &thanos)?;
     }
-    let late = import_wal(import, runtime, staging, thanos, times).await?;
+    let late = import_wal(storage.clone(), shards, staging, thanos, times).await?;
     for block in &late {
         koios_block::link_block(block, &own)?;
         std::fs::remove_dir_all(&block.path).map_err(StorageError::file(&block.path))?;
@@ -106,12 +90,13 @@ pub(super) fn thanos_section(external: &Labels) -> ThanosMeta {
 }
 
 /// The directory of the node's own bucket, which becomes a bucket if it is none.
-async fn own_bucket(import: &PrometheusImport, runtime: &NodeRuntime) -> Result<PathBuf, StorageError> {
-    let config = BucketConfig::directory(import.root.join("bucket"));
-    let fresh = BlockId::from_parts(runtime.clock.now_ms().max(0) as u64, 0);
-    let bucket = match import.own_bucket.clone() {
-        Some(bucket) => bucket,
-        None => runtime.net.spawn(async move { Bucket::open(&config, fresh).await }).await??,
+async fn own_bucket(storage: &NodeStorage) -> Result<PathBuf, StorageError> {
+    let config = BucketConfig::directory(storage.dir.join("bucket"));
+    let fresh = BlockId::from_parts(storage.clock.now_ms().max(0) as u64, 0);
+    let bucket = if storage.own_bucket {
+        storage.bucket.clone()
+    } else {
+        storage.net.spawn(async move { Bucket::open(&config, fresh).await }).await??
     };
     bucket.check_writable()?;
     let root = bucket.local_root().ok_or("the node's own bucket is no directory")?;
@@ -121,8 +106,8 @@ async fn own_bucket(import: &PrometheusImport, runtime: &NodeRuntime) -> Result<
 /// Imports the WAL into the shards, without what the blocks have or had. Returns the blocks with late
 /// samples.
 async fn import_wal(
-    import: PrometheusImport,
-    runtime: &NodeRuntime,
+    storage: Arc<NodeStorage>,
+    shards: Vec<ShardOptions>,
     out_dir: PathBuf,
     thanos: ThanosMeta,
     times: BlockTimes,
@@ -132,16 +117,16 @@ async fn import_wal(
         hints: vec!["from-out-of-order".to_owned()],
         ..BlockMetaExtras::default()
     };
-    let clock = runtime.clock.clone();
+    let pool = storage.pool.clone();
     let work = move || -> Result<Vec<BlockEntry>, StorageError> {
-        let mut log = PrometheusWal::open(&import.root)?.without_blocks(times);
-        let open = |o| Shard::open(o, clock.clone()).map(|(shard, _)| shard);
-        let mut shards = import.shards.into_iter().map(open).collect::<Result<Vec<Shard>, _>>()?;
+        let mut log = PrometheusWal::open(&storage.dir)?.without_blocks(times);
+        let open = |o| Shard::open(o, storage.clock.clone()).map(|(shard, _)| shard);
+        let mut shards = shards.into_iter().map(open).collect::<Result<Vec<Shard>, _>>()?;
         let report = WalImport {
             shards: &mut shards,
-            route: &|slot, labels| import.router.shard_of(slot, labels),
+            route: &|slot, labels| storage.router.shard_of(slot, labels),
             out_dir: &out_dir,
-            range_ms: import.block_range_ms,
+            range_ms: storage.block_range_ms,
             extras,
         }
         .run(&mut log)?;
@@ -171,5 +156,5 @@ async fn import_wal(
         }
         Ok(report.blocks.iter().map(|&id| BlockEntry { id, path: out_dir.join(id.to_string()) }).collect())
     };
-    runtime.pool.run(work).await?
+    pool.run(work).await?
 }

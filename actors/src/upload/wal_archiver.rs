@@ -7,7 +7,6 @@
 //! and starts a new archive with everything that the head still has. It deletes objects that an archived
 //! checkpoint replaces. Bound: 4 messages. The state file next to the WAL says where the next process continues.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,20 +16,18 @@ use koios_block::crc32c;
 use koios_cluster::ClusterId;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS};
 use koios_config::WalArchiveMode;
-use koios_model::{Clock, Labels, Reloadable};
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_model::Clock;
+use koios_objstore::ObjstoreError;
 use koios_placement::wal_recovery::{RecoveryDecision, RecoveryVerdict, ResumeAction, WalId, resume_action};
 use koios_tsdb::{WalFile, WalSyncer};
-use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use super::wal_archive::archive_object::{self, ArchiveObjectIndex, ArchivePart};
 use super::wal_archive::archive_state::{ArchiveState, BUNDLE_BYTES, PendingPart};
 use super::wal_archive::decisions;
-use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
-use crate::ingest::{GetWalSyncer, HeadViews, ShardRouter};
-use crate::store::StorageError;
-use koios_scheduler::ComputePool;
+use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime, respond_later};
+use crate::ingest::GetWalSyncer;
+use crate::store::{NodeStorage, StorageError};
 
 /// Bound of the mailbox.
 const BOUND: usize = 4;
@@ -42,28 +39,12 @@ const CHAIN_NS: u64 = 60_000_000_000;
 
 /// Dependencies of the archiver.
 pub struct WalArchiverSetup {
-    /// Shards whose WALs are archived.
-    pub router: ShardRouter,
-    /// The head, for the time of its oldest sample.
-    pub heads: Arc<HeadViews>,
-    /// Bucket for the archive.
-    pub bucket: Bucket,
-    /// Runs the reading of files.
-    pub pool: ComputePool,
-    /// Runtime for uploads.
-    pub net: Handle,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
-    /// Name of this node.
-    pub node: String,
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// Generation of this process: the number of the node's start.
     pub generation: u64,
     /// Generation of the first process on this disk. Other nodes take WALs with lower numbers for lost ones.
     pub born: u64,
-    /// External labels of this node.
-    pub external: Reloadable<Labels>,
-    /// Directory of the WALs. The state of the archive is saved there.
-    pub dir: PathBuf,
     /// When to archive the WAL.
     pub mode: WalArchiveMode,
     /// Time between uploads, milliseconds.
@@ -145,7 +126,8 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
     let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(CHECK_INTERVAL);
     ctx.run_later(every, |me, ctx| {
         let (setup, state) = (me.setup.clone(), me.state.clone());
-        let work = me.setup.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });
+        let work =
+            me.setup.storage.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });
         ctx.spawn(work.into_actor(me).map(|joined, me, ctx| {
             let outcome = joined.unwrap_or_else(|e| Err(e.into()));
             if let Err(why) = outcome {
@@ -159,34 +141,30 @@ fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
 
 /// Sent at the end of a shutdown. Deletes the archive if the head is in the bucket, otherwise uploads the
 /// rest of the WAL.
+#[derive(Message)]
+#[rtype(result = "Result<(), StorageError>")]
 pub struct FinishArchive;
-
-impl Message for FinishArchive {
-    type Result = Result<(), StorageError>;
-}
 
 impl Handler<BoundedMessage<FinishArchive>> for WalArchiver {
     type Result = ResponseFuture<Result<(), StorageError>>;
 
     fn handle(&mut self, m: BoundedMessage<FinishArchive>, _: &mut Context<Self>) -> Self::Result {
         let (setup, state) = (self.setup.clone(), self.state.clone());
-        let work = self.setup.net.spawn(async move { setup.finish(&mut *state.lock().await).await });
-        Box::pin(async move {
-            let _held = m.permit;
-            work.await?
-        })
+        let work = async move { setup.finish(&mut *state.lock().await).await };
+        respond_later(&self.setup.storage.net, m.permit, work)
     }
 }
 
 impl WalArchiverSetup {
     fn log(&self, ledger: &ArchiveState) -> WalId {
-        WalId { node: self.node.clone(), log: ledger.log }
+        WalId { node: self.storage.node.clone(), log: ledger.log }
     }
 
     /// The saved state of the archive, or that of a new one.
     fn ledger<'a>(&self, state: &'a mut ArchiverState) -> &'a mut ArchiveState {
         if state.ledger.is_none() {
-            let ledger = ArchiveState::load(&self.dir).filter(|ledger| ledger.log >= self.born);
+            let ledger =
+                ArchiveState::load(&self.storage.head_dir()).filter(|ledger| ledger.log >= self.born);
             let ledger = ledger.unwrap_or_else(|| ArchiveState::new(self.generation));
             self.stats.log.store(ledger.log, Relaxed);
             state.ledger = Some(ledger);
@@ -197,11 +175,11 @@ impl WalArchiverSetup {
     /// Whether the WAL belongs into the bucket now. One without samples would only look like missing data to others.
     fn is_enabled(&self) -> bool {
         match self.mode {
-            _ if self.heads.stats().is_some_and(|s| s.min_time > s.max_time) => false,
+            _ if self.storage.heads.stats().is_some_and(|s| s.min_time > s.max_time) => false,
             WalArchiveMode::Always => true,
             WalArchiveMode::Never => false,
             // No node could recover the archive.
-            WalArchiveMode::Auto => self.bucket.is_conditional(),
+            WalArchiveMode::Auto => self.storage.bucket.is_conditional(),
         }
     }
 
@@ -214,7 +192,7 @@ impl WalArchiverSetup {
             *self.stats.current_ns.lock() = None;
             return self.remove_archive(state).await;
         }
-        let now = self.clock.mono_ns();
+        let now = self.storage.clock.mono_ns();
         self.stats.current_ns.lock().get_or_insert(now);
         let syncers = self.syncers().await?;
         if self.is_due(state, &syncers, now) { self.archive(state, &syncers).await } else { Ok(()) }
@@ -231,7 +209,7 @@ impl WalArchiverSetup {
 
     async fn syncers(&self) -> Result<Vec<WalSyncer>, StorageError> {
         let mut all = Vec::new();
-        for shard in self.router.shards() {
+        for shard in self.storage.router.shards() {
             all.push(shard.ask(GetWalSyncer, TIMEOUT).await??);
         }
         Ok(all)
@@ -252,9 +230,9 @@ impl WalArchiverSetup {
     }
 
     async fn archive(&self, state: &mut ArchiverState, syncers: &[WalSyncer]) -> Result<(), StorageError> {
-        let begun = self.clock.mono_ns();
-        let window = self.heads.stats().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
-        let settled = HeadSummary::min_time_bound(None, self.clock.now_ms(), window, 1);
+        let begun = self.storage.clock.mono_ns();
+        let window = self.storage.heads.stats().map_or(0, |s| s.out_of_order_window_ms) + SKEW_MS;
+        let settled = HeadSummary::min_time_bound(None, self.storage.clock.now_ms(), window, 1);
         state.shipped_ns = Some(begun);
         state.written = syncers.iter().map(|s| s.written().0).collect();
         let files = self.files(syncers).await?;
@@ -286,7 +264,7 @@ impl WalArchiverSetup {
             }
             Ok(all)
         };
-        self.pool.run(list).await?
+        self.storage.pool.run(list).await?
     }
 
     /// Reads the parts from the WAL. `None` when a checkpoint replaced one of the files meanwhile.
@@ -307,7 +285,7 @@ impl WalArchiverSetup {
             }
             Ok(Some(parts))
         };
-        self.pool.run(read).await?
+        self.storage.pool.run(read).await?
     }
 
     async fn upload(
@@ -317,11 +295,12 @@ impl WalArchiverSetup {
         settled: Option<i64>,
     ) -> Result<(), StorageError> {
         let (parts, stretches): (Vec<ArchivePart>, Vec<Vec<u8>>) = parts.into_iter().unzip();
-        let external = self.external.get().iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
+        let external = self.storage.external.get();
+        let external = external.iter().map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
         let index = ArchiveObjectIndex { external, parts, settled };
         let object = archive_object::encode(&index, &stretches);
         let (bytes, key) = (object.len() as u64, self.log(ledger).segment_key(ledger.next));
-        match self.bucket.create_if_absent(&key, object).await {
+        match self.storage.bucket.create_if_absent(&key, object).await {
             Ok(()) => {
                 ledger.record_archived(&index.parts);
                 self.stats.bytes.fetch_add(bytes, Relaxed);
@@ -330,24 +309,24 @@ impl WalArchiverSetup {
             // The response to an earlier upload, or its entry in the state file, was lost. The object belongs
             // to this WAL.
             Err(ObjstoreError::Exists(_)) => {
-                let there = self.bucket.get(&key).await?;
+                let there = self.storage.bucket.get(&key).await?;
                 let index = archive_object::decode(&there).map(|(index, _)| index).unwrap_or_default();
                 ledger.record_archived(&index.parts);
             }
             Err(e) => return Err(e.into()),
         }
-        ledger.save(&self.dir)
+        ledger.save(&self.storage.head_dir())
     }
 
     /// Makes sure that the last decision in the chain is this process' own. Starts a new archive if a peer
     /// recovered this one, and from the beginning if objects of it are gone.
     async fn confirm_ownership(&self, state: &mut ArchiverState, fresh_ns: u64) -> Result<(), StorageError> {
-        let now = self.clock.mono_ns();
+        let now = self.storage.clock.mono_ns();
         if state.checked_ns.is_some_and(|at| now.saturating_sub(at) < fresh_ns) {
             return Ok(());
         }
         let log = self.log(self.ledger(state));
-        let seen = decisions::read_wal_state(&self.bucket, &log).await?;
+        let seen = decisions::read_wal_state(&self.storage.bucket, &log).await?;
         match resume_action(&log, self.generation, &seen) {
             ResumeAction::Continue => {}
             ResumeAction::Resume { term } => self.resume(&log, term).await?,
@@ -359,20 +338,20 @@ impl WalArchiverSetup {
                     next = ledger.log,
                     "another node recovered the archived WAL of this node; starting a new upload"
                 );
-                ledger.save(&self.dir)?;
+                ledger.save(&self.storage.head_dir())?;
                 self.stats.log.store(ledger.log, Relaxed);
                 let new = self.log(&ledger);
                 state.ledger = Some(ledger);
-                let seen = decisions::read_wal_state(&self.bucket, &new).await?;
+                let seen = decisions::read_wal_state(&self.storage.bucket, &new).await?;
                 self.resume(&new, seen.next_term()).await?;
             }
         }
         let ledger = self.ledger(state);
         if !ledger.is_empty() {
-            let present = decisions::list_object_numbers(&self.bucket, &self.log(ledger)).await?;
+            let present = decisions::list_object_numbers(&self.storage.bucket, &self.log(ledger)).await?;
             if ledger.compare_with_bucket(&present) {
                 tracing::warn!("another program deleted objects of the archived WAL; uploading it again");
-                ledger.save(&self.dir)?;
+                ledger.save(&self.storage.head_dir())?;
             }
         }
         state.checked_ns = Some(now);
@@ -382,11 +361,11 @@ impl WalArchiverSetup {
     async fn resume(&self, log: &WalId, term: u64) -> Result<(), StorageError> {
         let mine = RecoveryDecision {
             verdict: RecoveryVerdict::Resumed,
-            by: self.node.clone(),
+            by: self.storage.node.clone(),
             generation: self.generation,
             cluster: (self.cluster)(),
         };
-        if decisions::create_decision(&self.bucket, log, term, &mine).await? {
+        if decisions::create_decision(&self.storage.bucket, log, term, &mine).await? {
             Ok(())
         } else {
             Err(format!("another node changed the archived WAL {} at the same time", log.log).into())
@@ -409,11 +388,11 @@ impl WalArchiverSetup {
         self.confirm_ownership(state, 0).await?;
         let log = self.log(self.ledger(state));
         for number in select(self.ledger(state)) {
-            self.bucket.delete(&log.segment_key(number)).await?;
+            self.storage.bucket.delete(&log.segment_key(number)).await?;
             self.ledger(state).record_removed(number);
             self.stats.removed.fetch_add(1, Relaxed);
         }
-        self.ledger(state).save(&self.dir)
+        self.ledger(state).save(&self.storage.head_dir())
     }
 }
 

@@ -15,20 +15,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_cluster::{ClusterId, ClusterView, ranked};
 use koios_model::{BlockId, Clock, Labels};
-use koios_objstore::{Bucket, BucketAccess, ObjstoreError, block_transfer};
+use koios_objstore::{BucketAccess, block_transfer};
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_placement::wal_recovery::{
     ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
     RecoveryWatcher, SILENCE_NS, WalId,
 };
 use koios_runtime::Tasks;
-use koios_store::OwnBlocks;
 use koios_tsdb::{Shard, ShardOptions, cut_block};
-use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use super::block_uploader::derived_block_id;
@@ -38,9 +35,8 @@ use super::wal_archive::restore::ArchiveRestorer;
 use super::wal_archiver::WalArchiveStats;
 use crate::compaction::shared_bucket::delete_series::recorded_deletions;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
-use crate::store::StorageError;
-use crate::store::catalogue::{CatalogueHandle, SetArchiveCoverage};
-use koios_scheduler::ComputePool;
+use crate::store::catalogue::SetArchiveCoverage;
+use crate::store::{NodeStorage, StorageError, objects};
 
 /// Time between checks whether the bucket should be listed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,24 +48,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The WAL recovery, with its dependencies.
 pub struct WalRecovery {
-    /// The bucket with the archived WALs, which also receives the blocks.
-    pub bucket: Bucket,
-    /// The list of blocks, to check that new blocks are visible.
-    pub catalogue: Option<CatalogueHandle>,
-    /// Names the slots of new blocks.
-    pub own_blocks: OwnBlocks,
-    /// Runs the replay and the writing of blocks.
-    pub pool: ComputePool,
-    /// Runtime for downloads and uploads.
-    pub net: Handle,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
-    /// Name of this node.
-    pub node: String,
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// Generation of this process: the number of the node's start.
     pub generation: u64,
-    /// Temporary directory for restored files. Its content may be deleted at any time.
-    pub scratch: PathBuf,
     /// Options for opening a restored shard; the directory is replaced.
     pub shard: ShardOptions,
     /// Time without a sign of life after which a WAL is recovered, nanoseconds.
@@ -84,11 +66,11 @@ pub struct WalRecovery {
     pub cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
     /// The number of this node's current WAL.
     pub shipper: Arc<WalArchiveStats>,
-    /// Counters and results.
+    /// Counters.
     pub stats: Arc<WalRecoveryStats>,
 }
 
-/// Counters and results of the WAL recovery.
+/// Counters of the WAL recovery.
 #[derive(Debug, Default)]
 pub struct WalRecoveryStats {
     /// Number of recovered WALs.
@@ -97,8 +79,6 @@ pub struct WalRecoveryStats {
     pub blocks: AtomicU64,
     /// Number of failed checks.
     pub failures: AtomicU64,
-    /// What was last sent to the catalogue.
-    pub coverage: ArcSwap<ArchiveCoverage>,
 }
 
 /// State between checks.
@@ -151,8 +131,8 @@ impl WalRecovery {
     /// Starts the checks when the bucket is readable.
     pub fn start(self, tasks: &Tasks) {
         let tasks = tasks.clone();
-        self.net.clone().spawn(async move {
-            self.bucket.wait_for_access(BucketAccess::Readable).await;
+        self.storage.net.clone().spawn(async move {
+            self.storage.bucket.wait_for_access(BucketAccess::Readable).await;
             let state = Arc::new(Mutex::new(RecoveryState::new(self.silence_ns)));
             tasks.supervise("adopter", (Arc::new(self), state), |(this, state)| this.run(state));
         });
@@ -164,7 +144,11 @@ impl WalRecovery {
             let mut memory = state.clone().lock_owned().await;
             if self.is_due(&memory) {
                 let this = self.clone();
-                let outcome = match self.net.spawn(async move { this.scan_archives(&mut memory).await }).await
+                let outcome = match self
+                    .storage
+                    .net
+                    .spawn(async move { this.scan_archives(&mut memory).await })
+                    .await
                 {
                     Ok(outcome) => outcome,
                     Err(panic) => {
@@ -181,17 +165,22 @@ impl WalRecovery {
         }
     }
 
+    /// Temporary directory for restored files. Its content may be deleted at any time.
+    fn scratch(&self) -> PathBuf {
+        self.storage.dir.join("adopting")
+    }
+
     fn is_due(&self, memory: &RecoveryState) -> bool {
         let Some(listed_ns) = memory.listed_ns else { return true };
-        let age_ns = self.clock.mono_ns().saturating_sub(listed_ns);
+        let age_ns = self.storage.clock.mono_ns().saturating_sub(listed_ns);
         let is_urgent = || !memory.has_acted || memory.origins.has_urgent(&(self.view)());
         age_ns >= self.silence_ns / 10 || age_ns >= URGENT_INTERVAL_NS && is_urgent()
     }
 
     pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), StorageError> {
-        (memory.listed_ns, memory.has_acted) = (Some(self.clock.mono_ns()), false);
-        let decided = decisions::list_decisions(&self.bucket).await?;
-        let shipped = decisions::list_archived_objects(&self.bucket).await?;
+        (memory.listed_ns, memory.has_acted) = (Some(self.storage.clock.mono_ns()), false);
+        let decided = decisions::list_decisions(&self.storage.bucket).await?;
+        let shipped = decisions::list_archived_objects(&self.storage.bucket).await?;
         let known = |log: &WalId| shipped.contains_key(log) || decided.contains_key(log);
         memory.has_recoveries = decided.values().any(|d| d.committed);
         memory.watch.retain(known);
@@ -217,7 +206,8 @@ impl WalRecovery {
                 Err(e) => outcome = outcome.and(Err(failed(log, e))),
             }
         }
-        let unknown = memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.clock.now_ms());
+        let unknown =
+            memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.storage.clock.now_ms());
         // Before the recoveries, which take long.
         self.publish_coverage(memory, &unknown).await?;
         let current = self.shipper.log.load(Relaxed);
@@ -226,11 +216,11 @@ impl WalRecovery {
         }
         memory.has_acted = true;
         // Without conditional writes, two nodes could recover the same WAL.
-        if self.bucket.check_writable().is_err() || !self.bucket.is_conditional() {
+        if self.storage.bucket.check_writable().is_err() || !self.storage.bucket.is_conditional() {
             return outcome;
         }
         for (log, numbers, seen) in states {
-            if log.node != self.node || log.log != current {
+            if log.node != self.storage.node || log.log != current {
                 let done = self.check_wal(memory, log, &numbers, seen).await;
                 outcome = outcome.and(done.map_err(|e| failed(log, e)));
             }
@@ -246,22 +236,21 @@ impl WalRecovery {
         unknown: &BTreeMap<WalId, i64>,
     ) -> Result<(), StorageError> {
         let mut coverage = ArchiveCoverage::default();
-        if self.bucket.is_conditional() {
+        if self.storage.bucket.is_conditional() {
             coverage.unknown.clone_from(unknown);
         }
         for (log, until) in memory.done.iter().filter_map(|(log, until)| Some((log, (*until)?))) {
             let of_node = coverage.recovered_until.entry(log.node.clone()).or_insert(until);
             *of_node = until.max(*of_node);
         }
-        let coverage = Arc::new(coverage);
-        if let Some(catalogue) = self.catalogue.as_ref().filter(|c| *c.view.load().archives() != coverage) {
+        let (catalogue, published) = (&self.storage.catalogue, self.storage.view().archives().clone());
+        if *published != coverage {
             // Only a recovery makes blocks that the list may lack.
-            if memory.has_recoveries || !catalogue.view.load().archives().unknown.is_empty() {
+            if memory.has_recoveries || !published.unknown.is_empty() {
                 catalogue.refresh().await?;
             }
-            catalogue.mailbox.ask(SetArchiveCoverage(coverage.clone()), TIMEOUT).await?;
+            catalogue.mailbox.ask(SetArchiveCoverage(Arc::new(coverage)), TIMEOUT).await?;
         }
-        self.stats.coverage.store(coverage);
         Ok(())
     }
 
@@ -269,7 +258,8 @@ impl WalRecovery {
     fn wait_ns(&self, memory: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
         let ready: Vec<_> = view.members.values().filter(|m| m.is_ready()).cloned().collect();
         let key = Labels::from_pairs([("log", log.folder().as_str())]).hash64();
-        let rank = ranked(&ready, key).iter().position(|m| m.name == self.node).unwrap_or(ready.len());
+        let rank =
+            ranked(&ready, key).iter().position(|m| m.name == self.storage.node).unwrap_or(ready.len());
         let is_urgent = memory.origins.is_urgent(view, log);
         rank as u64 * RANK_NS + if is_urgent { self.urgent_silence_ns } else { self.silence_ns }
     }
@@ -291,15 +281,15 @@ impl WalRecovery {
             }
             _ => (&log.node, writer(&view, log)),
         };
-        let own = *author == self.node;
+        let own = *author == self.storage.node;
         let alive = !own && process.is_some_and(|m| m.is_alive());
         let wait_ns = if own { 0 } else { self.wait_ns(memory, &view, log) };
-        match memory.watch.update_with_wait(self.clock.mono_ns(), log, seen, alive, wait_ns) {
+        match memory.watch.update_with_wait(self.storage.clock.mono_ns(), log, seen, alive, wait_ns) {
             Some(RecoveryAction::Adopt { term, through }) => {
                 let verdict = RecoveryVerdict::Adopted { through };
-                let (by, generation) = (self.node.clone(), self.generation);
+                let (by, generation) = (self.storage.node.clone(), self.generation);
                 let mine = RecoveryDecision { verdict, by, generation, cluster: None };
-                if decisions::create_decision(&self.bucket, log, term, &mine).await? {
+                if decisions::create_decision(&self.storage.bucket, log, term, &mine).await? {
                     tracing::info!(
                         node = log.node,
                         wal = log.log,
@@ -328,7 +318,7 @@ impl WalRecovery {
         if let Some(term) = decided.last {
             let key = (log.clone(), term);
             if !memory.decisions.contains_key(&key)
-                && let Some(decision) = decisions::read_decision(&self.bucket, log, term).await?
+                && let Some(decision) = decisions::read_decision(&self.storage.bucket, log, term).await?
             {
                 memory.decisions.insert(key.clone(), decision);
             }
@@ -337,7 +327,7 @@ impl WalRecovery {
         if decided.committed && numbers.is_empty() && memory.done.contains_key(log) {
             seen.commit = Some(RecoveredBlocks::new(Vec::new(), "", None).first);
         } else if decided.committed {
-            seen.commit = decisions::read_recovered_blocks(&self.bucket, log).await?.map(|c| c.first);
+            seen.commit = decisions::read_recovered_blocks(&self.storage.bucket, log).await?.map(|c| c.first);
         }
         Ok(seen)
     }
@@ -354,13 +344,13 @@ impl WalRecovery {
             memory.unfinished.remove(log);
             // The objects were deleted after all `meta.json` files had been written.
             if !memory.done.contains_key(log)
-                && let Some(committed) = decisions::read_recovered_blocks(&self.bucket, log).await?
+                && let Some(committed) = decisions::read_recovered_blocks(&self.storage.bucket, log).await?
             {
                 memory.done.insert(log.clone(), committed.settled);
             }
             // The node has started another WAL, so the decisions about this one are no longer needed.
-            return if log.node == self.node {
-                decisions::remove_decisions(&self.bucket, log).await
+            return if log.node == self.storage.node {
+                decisions::remove_decisions(&self.storage.bucket, log).await
             } else {
                 Ok(())
             };
@@ -368,7 +358,7 @@ impl WalRecovery {
         if memory.unfinished.insert(log.clone()) {
             return Ok(());
         }
-        let Some(committed) = decisions::read_recovered_blocks(&self.bucket, log).await? else {
+        let Some(committed) = decisions::read_recovered_blocks(&self.storage.bucket, log).await? else {
             return Ok(());
         };
         self.publish(&committed).await?;
@@ -377,44 +367,40 @@ impl WalRecovery {
 
     /// Turns the objects up to `through` into blocks, unless another node has done so.
     pub(super) async fn adopt(&self, log: &WalId, through: u64) -> Result<(), StorageError> {
-        let numbers = decisions::list_object_numbers(&self.bucket, log).await?;
-        let (mut assembly, mut damaged) = (ArchiveRestorer::new(&self.scratch)?, false);
+        let numbers = decisions::list_object_numbers(&self.storage.bucket, log).await?;
+        let (mut assembly, mut damaged) = (ArchiveRestorer::new(&self.scratch())?, false);
         for number in numbers.iter().filter(|n| **n <= through) {
-            match self.bucket.get(&log.segment_key(*number)).await {
-                Ok(object) => {
-                    if let Err(why) = assembly.restore_object(&object) {
-                        damaged = true;
-                        tracing::error!(
-                            node = log.node,
-                            wal = log.log,
-                            number,
-                            err = %why,
-                            "skipped a corrupted object of an archived WAL"
-                        );
-                    }
-                }
-                // The node deleted the object because a block has its samples.
-                Err(ObjstoreError::NotFound(_)) => {}
-                Err(e) => return Err(e.into()),
+            // An object is missing if the node deleted it because a block has its samples.
+            if let Some(object) = objects::read(&self.storage.bucket, &log.segment_key(*number)).await?
+                && let Err(why) = assembly.restore_object(&object)
+            {
+                damaged = true;
+                tracing::error!(
+                    node = log.node,
+                    wal = log.log,
+                    number,
+                    err = %why,
+                    "skipped a corrupted object of an archived WAL"
+                );
             }
         }
         let settled = assembly.settled.filter(|_| !damaged);
         let (made, complete) = self.cut_blocks(log, assembly).await?;
         let settled = settled.filter(|_| complete);
         for (dir, id, meta) in &made {
-            block_transfer::upload_data(&self.bucket, dir, *id).await?;
+            block_transfer::upload_data(&self.storage.bucket, dir, *id).await?;
             // From here on no node treats the upload as abandoned, however long the rest takes.
             let described = BlockMeta::parse(meta.as_bytes()).map_err(StorageError::other)?;
-            let origin = BlockOrigin { by: self.node.clone(), ..BlockOrigin::default() };
-            if commit_block(&self.bucket, &described, &origin).await? != PublishOutcome::Published {
+            let origin = BlockOrigin::of_node(&self.storage.node);
+            if commit_block(&self.storage.bucket, &described, &origin).await? != PublishOutcome::Published {
                 return Err(
                     format!("another node aborted the upload of block {id}; will upload it again").into()
                 );
             }
         }
         let blocks = made.iter().map(|(_, id, meta)| (id.to_string(), meta.clone())).collect();
-        let mine = RecoveredBlocks::new(blocks, &self.node, settled);
-        let committed = decisions::commit_recovered_blocks(&self.bucket, log, &mine).await?;
+        let mine = RecoveredBlocks::new(blocks, &self.storage.node, settled);
+        let committed = decisions::commit_recovered_blocks(&self.storage.bucket, log, &mine).await?;
         if committed == mine {
             self.publish(&committed).await?;
             self.remove_archive(log, &numbers).await?;
@@ -429,10 +415,10 @@ impl WalRecovery {
         } else {
             // Blocks without a `meta.json` are never visible.
             for (_, id, _) in &made {
-                block_transfer::delete_block(&self.bucket, *id).await?;
+                block_transfer::delete_block(&self.storage.bucket, *id).await?;
             }
         }
-        let _ = std::fs::remove_dir_all(&self.scratch);
+        let _ = std::fs::remove_dir_all(self.scratch());
         Ok(())
     }
 
@@ -444,14 +430,13 @@ impl WalRecovery {
     ) -> Result<(Vec<CutBlock>, bool), StorageError> {
         let pairs = assembly.external.iter().map(|(n, v)| (n.as_str(), v.as_str()));
         let (external, shards) = (Labels::from_pairs(pairs), assembly.finish()?);
-        let (clock, options, out) = (self.clock.clone(), self.shard.clone(), self.scratch.join("blocks"));
-        let attempt = format!("{}\n{}\n{}\n{}", log.folder(), self.node, self.generation, clock.mono_ns());
+        let (clock, options, out) =
+            (self.storage.clock.clone(), self.shard.clone(), self.scratch().join("blocks"));
+        let attempt =
+            format!("{}\n{}\n{}\n{}", log.folder(), self.storage.node, self.generation, clock.mono_ns());
         // The dead node did not hear of the last ones.
-        let deletions = recorded_deletions(&self.bucket).await?;
-        let (own, view) = (
-            self.own_blocks.clone(),
-            self.catalogue.as_ref().map(|c| c.view.load_full()).unwrap_or_default(),
-        );
+        let deletions = recorded_deletions(&self.storage.bucket).await?;
+        let (own, view) = (self.storage.own_blocks().clone(), self.storage.view());
         let describe = move |part: &HeadPart, id| {
             let mut extras = part.extras(&external);
             own.name_slot(extras.thanos.get_or_insert_default(), id, view.blocks());
@@ -488,32 +473,24 @@ impl WalRecovery {
             }
             Ok((made, is_complete))
         };
-        self.pool.run(work).await?
+        self.storage.pool.run(work).await?
     }
 
     /// Writes the missing `meta.json` files of committed blocks and waits until this node sees the blocks.
     async fn publish(&self, committed: &RecoveredBlocks) -> Result<(), StorageError> {
         let blocks = committed.all().filter_map(|c: &RecoveryCommit| Some((c.block_id()?, &c.meta)));
         for (id, meta) in blocks {
-            let known = self.catalogue.as_ref().is_some_and(|c| c.view.load().contains_samples_of(id));
-            if known {
-                continue;
-            }
-            let path = format!("{id}/{}", block_transfer::META);
-            match self.bucket.create_if_absent(&path, meta.clone().into_bytes()).await {
-                Ok(()) | Err(ObjstoreError::Exists(_)) => {}
-                Err(e) => return Err(e.into()),
+            if !self.storage.view().contains_samples_of(id) {
+                let path = format!("{id}/{}", block_transfer::META);
+                objects::create(&self.storage.bucket, &path, meta.clone().into_bytes()).await?;
             }
         }
-        match &self.catalogue {
-            Some(catalogue) => catalogue.refresh().await.map(drop),
-            None => Ok(()),
-        }
+        self.storage.catalogue.refresh().await.map(drop)
     }
 
     async fn remove_archive(&self, log: &WalId, numbers: &[u64]) -> Result<(), StorageError> {
         for number in numbers {
-            self.bucket.delete(&log.segment_key(*number)).await?;
+            self.storage.bucket.delete(&log.segment_key(*number)).await?;
         }
         Ok(())
     }

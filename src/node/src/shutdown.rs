@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use futures::FutureExt;
-use koios_actors::actix_ext::{Mailbox, NodeRuntime, ShutdownSequence};
+use koios_actors::actix_ext::shutdown::{StepResult, run_step};
+use koios_actors::actix_ext::{Mailbox, NodeRuntime};
 use koios_actors::cluster::departure::DepartureHandle;
 use koios_actors::cluster::{Membership, SetState};
 use koios_actors::compaction::shared_bucket::CompactionStop;
@@ -25,7 +26,6 @@ use koios_actors::upload::{BlockUploader, CutAll, FinishArchive, WalArchiver};
 use koios_cluster::{EventLog, Gossip, NodeState};
 use koios_http::Readiness;
 use koios_notifier::Notifier;
-use koios_scheduler::ComputePool;
 
 /// Everything that the shutdown needs.
 pub struct DrainContext {
@@ -64,90 +64,62 @@ impl DrainContext {
         let view = self.gossip.view();
         let alone = !view.members.values().any(|m| m.name != view.me && m.shown_state() != "left");
         let news = if alone { Duration::ZERO } else { self.gossip_interval * 2 };
-        let mut drain = ShutdownSequence::new();
-        drain.step(
-            "tell peers",
-            STEP_TIMEOUT,
-            announce_state(self.membership.clone(), NodeState::Draining, news),
-        );
-        let (discovery, router) = (self.discovery.clone(), self.router.clone());
-        drain.step("stop scraping", STEP_TIMEOUT, async move {
-            discovery.ask(StopAllJobs, STEP_TIMEOUT).await.map_err(|e| e.to_string())?;
-            router.close();
-            Ok(())
-        });
-        let (uploader, departure) = (self.uploader.clone(), self.departure.clone());
-        drain.step("write the head to a block and upload it", CUT_TIMEOUT, async move {
-            let report = uploader.ask(CutAll, CUT_TIMEOUT).await.map_err(|e| e.to_string())??;
-            tracing::info!(blocks = report.blocks.len(), samples = report.samples, "head uploaded");
-            departure.end_single_copies().await.map_err(|e| e.to_string())
-        });
-        if let Some(archiver) = self.archiver.clone() {
-            drain.step("finish the WAL archive", STEP_TIMEOUT, async move {
-                Ok(archiver.ask(FinishArchive, STEP_TIMEOUT).await.map_err(|e| e.to_string())??)
-            });
+        run_step("tell peers", STEP_TIMEOUT, self.announce(NodeState::Draining, news)).await;
+        run_step("stop scraping", STEP_TIMEOUT, self.stop_scraping()).await;
+        run_step("write the head to a block and upload it", CUT_TIMEOUT, self.upload_head()).await;
+        if let Some(archiver) = &self.archiver {
+            let finish = async { Ok(archiver.ask(FinishArchive, STEP_TIMEOUT).await??) };
+            run_step("finish the WAL archive", STEP_TIMEOUT, finish).await;
         }
         if let Some(limit) = copy_limit {
-            let departure = self.departure.clone();
-            drain.step("copy blocks to the remaining nodes", limit + STEP_TIMEOUT, async move {
-                departure.hand_over_blocks(limit).await.map_err(|e| e.to_string())
-            });
+            let copy = async { Ok(self.departure.hand_over_blocks(limit).await?) };
+            run_step("copy blocks to the remaining nodes", limit + STEP_TIMEOUT, copy).await;
         }
-        let notifier = self.notifier.clone();
-        drain.step("send the waiting alerts", STEP_TIMEOUT, async move { notifier.stop().map(Ok).await });
-        drain.step("leave", STEP_TIMEOUT, announce_state(self.membership.clone(), NodeState::Leaving, news));
-        let (http, events) = (self.http.clone(), self.events.clone());
-        drain.step("stop serving", STEP_TIMEOUT, async move {
-            // Open event streams would prevent the server from stopping.
-            events.close();
-            http.stop(true).await;
-            Ok(())
-        });
-        let router = self.router.clone();
-        drain.step("sync the WAL", STEP_TIMEOUT, async move {
-            for shard in router.shards() {
-                shard
-                    .ask(SyncWal, STEP_TIMEOUT)
-                    .await
-                    .map_err(|e| e.to_string())?
-                    .map_err(|e| e.to_string())?;
-            }
-            Ok(())
-        });
-        let (router, pool) = (self.router.clone(), self.runtime.pool.clone());
-        drain.step("checkpoint", CHECKPOINT_TIMEOUT, checkpoint(router, pool));
-        drain.run().await;
+        run_step("send the waiting alerts", STEP_TIMEOUT, self.notifier.stop().map(Ok)).await;
+        run_step("leave", STEP_TIMEOUT, self.announce(NodeState::Leaving, news)).await;
+        // Open event streams would prevent the server from stopping.
+        self.events.close();
+        run_step("stop serving", STEP_TIMEOUT, self.http.stop(true).map(Ok)).await;
+        run_step("sync the WAL", STEP_TIMEOUT, self.sync_wals()).await;
+        run_step("checkpoint", CHECKPOINT_TIMEOUT, self.checkpoint()).await;
         self.gossip.stop();
         self.runtime.stop_actors();
     }
-}
 
-async fn announce_state(
-    membership: Mailbox<Membership>,
-    state: NodeState,
-    then: Duration,
-) -> Result<(), String> {
-    membership.ask(SetState(state), STEP_TIMEOUT).await.map_err(|e| e.to_string())?;
-    tokio::time::sleep(then).await;
-    Ok(())
-}
+    /// Publishes a state, and gives gossip the time `spread` to pass it on.
+    async fn announce(&self, state: NodeState, spread: Duration) -> StepResult {
+        self.membership.ask(SetState(state), STEP_TIMEOUT).await?;
+        tokio::time::sleep(spread).await;
+        Ok(())
+    }
 
-/// Replaces the WAL of every shard with a checkpoint, all shards in parallel. If that fails, the shard keeps
-/// its WAL, which has the same data.
-async fn checkpoint(router: ShardRouter, pool: ComputePool) -> Result<(), String> {
-    let mut writing = tokio::task::JoinSet::new();
-    for shard in router.shards() {
-        let (shard, pool) = (shard.clone(), pool.clone());
-        writing.spawn(async move {
-            let begun = shard.ask(Checkpoint, STEP_TIMEOUT).await.map_err(|e| e.to_string())?;
-            let job = begun.map_err(|e| e.to_string())?;
-            let written = pool.run(move || job.run()).await.map_err(|e| e.to_string())?;
-            written.map(|_| ()).map_err(|e| e.to_string())
+    async fn stop_scraping(&self) -> StepResult {
+        self.discovery.ask(StopAllJobs, STEP_TIMEOUT).await?;
+        self.router.close();
+        Ok(())
+    }
+
+    async fn upload_head(&self) -> StepResult {
+        let report = self.uploader.ask(CutAll, CUT_TIMEOUT).await??;
+        tracing::info!(blocks = report.blocks.len(), samples = report.samples, "head uploaded");
+        Ok(self.departure.end_single_copies().await?)
+    }
+
+    async fn sync_wals(&self) -> StepResult {
+        for shard in self.router.shards() {
+            shard.ask(SyncWal, STEP_TIMEOUT).await??;
+        }
+        Ok(())
+    }
+
+    /// Replaces the WAL of every shard with a checkpoint, all shards in parallel. If that fails, the shard keeps its WAL,
+    /// which has the same data.
+    async fn checkpoint(&self) -> StepResult {
+        let writes = self.router.shards().iter().map(|shard| async {
+            let job = shard.ask(Checkpoint, STEP_TIMEOUT).await??;
+            self.runtime.pool.run(move || job.run()).await??;
+            Ok(())
         });
+        futures::future::join_all(writes).await.into_iter().collect()
     }
-    let mut outcome = Ok(());
-    while let Some(written) = writing.join_next().await {
-        outcome = outcome.and(written.unwrap_or_else(|e| Err(e.to_string())));
-    }
-    outcome
 }

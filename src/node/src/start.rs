@@ -101,10 +101,15 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let listeners = Listeners::open(&settings.args)?;
     let opened = Arc::new(crate::components::open_bucket(&settings, &*clock, &net).await?);
     let components =
-        Arc::new(NodeComponents::new(&settings, clock.clone(), net, opened.bucket.clone(), security));
-    let gossiping =
-        gossip::start(&settings, &me, &components.cluster, &components.blocks.bucket, listeners.handshake)
-            .await?;
+        Arc::new(NodeComponents::new(&settings, &me, clock.clone(), net, opened.bucket.clone(), security));
+    let gossiping = gossip::start(
+        &settings,
+        &me,
+        &components.cluster,
+        &components.blocks.storage.bucket,
+        listeners.handshake,
+    )
+    .await?;
     components.queries.open_sidecar(
         &settings,
         &components.blocks,
@@ -284,7 +289,7 @@ impl RunningNode {
             sources: ApiSources {
                 cluster: Arc::new(StoreApiSource {
                     querier: state.querier.clone(),
-                    own: components.blocks.external.clone(),
+                    own: components.blocks.storage.external.clone(),
                     slots: settings.config.koios.scrape.replicas.max(1),
                     tenants: None,
                     has_seen_slot_label: Arc::default(),
@@ -314,12 +319,11 @@ impl RunningNode {
         api: &Arc<NodeApiHandler>,
     ) -> Result<DrainContext, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
-        components.blocks.import_prometheus(settings, &components.ingest).await?;
-        components.blocks.open_former_buckets(settings, self.opened.former(), &self.me.name, gossip).await;
+        components.blocks.import_prometheus(settings).await?;
+        components.blocks.open_former_buckets(settings, self.opened.former(), gossip).await;
         components.blocks.open_catalogue(settings);
-        self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.catalogue);
+        self.opened.follow(&components.runtime.tasks, gossip, &components.blocks.storage.catalogue);
         components.ingest.open_shards(settings, &components.cluster).await?;
-        components.blocks.open_compactor(settings);
         api.departure.start_surplus_removal(components);
         tenants::start(settings, components, gossip, &api.peers, &api.registry);
         components.blocks.open_store(&components.cluster, &api.peers);
@@ -336,14 +340,9 @@ impl RunningNode {
                 &components.blocks,
             ),
             discovery: api.discovery.clone(),
-            uploader: components.blocks.open_uploader(
-                settings,
-                format!("{}/{}", self.me.name, self.me.log_id(settings)?),
-                &components.ingest,
-                gossip,
-            ),
-            archiver: components.blocks.open_wal_archive(settings, &self.me, &components.ingest, gossip),
-            shared_compaction: components.blocks.open_leader(settings, &self.me, gossip),
+            uploader: components.blocks.open_uploader(&self.me.log_id(settings)?, gossip),
+            archiver: components.blocks.open_wal_archive(settings, &self.me, gossip),
+            shared_compaction: components.blocks.start_compaction(settings, gossip),
             http,
             events: api.events.clone(),
             departure: api.departure.actor.clone(),
@@ -360,7 +359,7 @@ impl RunningNode {
         set(NodeState::Joining).await.map_err(|e| e.to_string())?;
         let (gossip, tasks) = (self.gossiping.gossip.clone(), self.components.runtime.tasks.clone());
         let (bucket, catalogue) =
-            (self.components.blocks.bucket.clone(), self.components.blocks.catalogue.clone());
+            (self.components.blocks.storage.bucket.clone(), self.components.blocks.storage.catalogue.clone());
         let mut join = ClusterJoin {
             joiner: self.gossiping.joiner.clone(),
             contacts: self.gossiping.contacts.clone(),
@@ -398,7 +397,7 @@ impl RunningNode {
             joined = self.components.runtime.net.spawn(work) => {
                 let joined = joined.map_err(|e| e.to_string())?.map_err(|problem| format!("cannot join: {problem}"))?;
                 // After the deletions that the node has missed, which are not meant for these blocks.
-                self.components.blocks.start_backfill(&self.settings, &self.me.name).await;
+                self.components.blocks.start_backfill(&self.settings).await;
                 set(NodeState::Ready).await.map_err(|e| e.to_string())?;
                 self.components.runtime.readiness.store(Readiness::Ready as u8, Ordering::Release);
                 Ok(Some(joined))
@@ -425,7 +424,6 @@ impl RunningNode {
     ) -> MetricSources {
         MetricSources {
             components: self.components.clone(),
-            storage: self.settings.args.storage_path.clone(),
             configuration: self.settings.configuration.clone(),
             gossip: self.gossiping.gossip.clone(),
             targets: targets.clone(),
@@ -445,7 +443,7 @@ impl RunningNode {
             flags: self.settings.flags(),
             hostname: hostname.to_owned(),
             cwd: std::env::current_dir().map(|p| p.display().to_string()).unwrap_or_default(),
-            external: self.components.blocks.external.clone(),
+            external: self.components.blocks.storage.external.clone(),
         }
     }
 
@@ -463,7 +461,7 @@ impl RunningNode {
             JoinResult::Rejoining => warnings.push("no seed responded; only local data is served".to_owned()),
             JoinResult::Met => {}
         }
-        if !self.components.blocks.bucket.is_conditional() {
+        if !self.components.blocks.storage.bucket.is_conditional() {
             let unsafe_store = "the object store does not support conditional writes, so the WAL of a dead node cannot be \
                      recovered from it";
             warnings.push(unsafe_store.to_owned());

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Deletions;
-use crate::admin::AdminSetup;
+use crate::store::{NodeStorage, StorageError};
 
 koios_peer::peer_call! {
     /// The list of a node, unless it has this summary.
@@ -60,7 +60,7 @@ impl MirroredContent for SharedLog {
         self.lock().revision()
     }
 
-    async fn merge(&self, object: &[u8]) -> Result<bool, String> {
+    async fn merge(&self, object: &[u8]) -> Result<bool, StorageError> {
         let listed: Vec<KnownDeletion> = serde_json::from_slice(object).unwrap_or_default();
         let is_complete = self.lock().all().all(|own| listed.iter().any(|d| d.id == own.id));
         self.learn(listed);
@@ -120,14 +120,13 @@ impl Deletions {
     pub fn follow(self: &Arc<Self>, waits: bool) {
         if self.setup.enabled {
             self.setup
-                .runtime
                 .tasks
                 .supervise("missed-deletions", self.clone(), move |deletions| deletions.run(waits));
         }
     }
 
     async fn run(self: Arc<Self>, waits: bool) {
-        let AdminSetup { runtime, cutting, .. } = &*self.setup;
+        let NodeStorage { clock, cutting, .. } = &*self.storage;
         let mut seen = BTreeMap::new();
         if !*self.caught_up.borrow() {
             let no_cut = cutting.lock().await;
@@ -136,16 +135,16 @@ impl Deletions {
             drop(no_cut);
             self.caught_up.send_replace(true);
             if let Some(mirror) = &self.mirror {
-                mirror.start(&runtime.tasks, "deletion-mirror");
+                mirror.start(&self.setup.tasks, "deletion-mirror");
             }
         }
         let mut next_ns = 0;
         loop {
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
             self.request_lists(&mut seen).await;
-            let is_due = runtime.clock.mono_ns() >= next_ns && !self.log.lock().unfinished().is_empty();
+            let is_due = clock.mono_ns() >= next_ns && !self.log.lock().unfinished().is_empty();
             if is_due && self.apply_unfinished(&cutting.lock().await).await.is_err() {
-                next_ns = runtime.clock.mono_ns() + FAILURE_PAUSE_NS;
+                next_ns = clock.mono_ns() + FAILURE_PAUSE_NS;
             }
         }
     }

@@ -16,11 +16,13 @@ use koios_placement::deletion_log::DeletionLog;
 use tokio::sync::{Notify, watch};
 
 use super::AdminSetup;
+use crate::store::NodeStorage;
 use crate::store::bucket_mirror::BucketMirror;
 use exchange::SharedLog;
 
 /// The deletions of this cluster, as far as this node knows them.
 pub struct Deletions {
+    storage: Arc<NodeStorage>,
     setup: Arc<AdminSetup>,
     log: Arc<SharedLog>,
     /// The list in a shared bucket, for a node that returns when its peers are gone.
@@ -33,18 +35,19 @@ pub struct Deletions {
 }
 
 impl Deletions {
-    pub(super) fn open(setup: Arc<AdminSetup>) -> Self {
-        let clock = &setup.runtime.clock;
-        let log = DeletionLog::open(&setup.storage.join("cluster"), setup.born_ms).into();
+    pub(super) fn open(storage: Arc<NodeStorage>, setup: Arc<AdminSetup>) -> Self {
+        let clock = &storage.clock;
+        let log = DeletionLog::open(&storage.dir.join("cluster"), setup.born_ms).into();
         let log = Arc::new(SharedLog { log, clock: clock.clone() });
         Self {
-            mirror: (!setup.own_bucket).then(|| {
-                BucketMirror::new(setup.bucket.clone(), "deletions.json", log.clone(), clock.clone())
+            mirror: (!storage.own_bucket).then(|| {
+                BucketMirror::new(storage.bucket.clone(), "deletions.json", log.clone(), clock.clone())
             }),
             log,
             caught_up: watch::Sender::new(!setup.enabled),
             is_alone: Notify::new(),
             admission: tokio::sync::Mutex::default(),
+            storage,
             setup,
         }
     }

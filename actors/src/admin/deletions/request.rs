@@ -75,7 +75,7 @@ impl Deletions {
         let this = self.clone();
         let work =
             async move { this.carry_out(this.admit(this.name(selectors, mint, maxt).await).await?).await };
-        koios_scheduler::spawn(&self.setup.runtime.net, work).await?
+        koios_scheduler::spawn(&self.storage.net, work).await?
     }
 
     /// Gives the deletion its id and its time, which is after the last copy of all acknowledged samples is stored.
@@ -84,7 +84,7 @@ impl Deletions {
         let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
         let sends = peers.map(|peer| self.setup.peers.call::<SettleWrites>(peer, &(), SETTLE_TIMEOUT));
         tokio::join!(self.settle_writes(), join_all(Vec::from_iter(sends)));
-        let clock = &self.setup.runtime.clock;
+        let clock = &self.storage.clock;
         let (at, unique) =
             (clock.now_ms(), u128::from(clock.mono_ns()) << 16 | u128::from(std::process::id()));
         KnownDeletion {
@@ -108,7 +108,7 @@ impl Deletions {
         if !*self.caught_up.borrow() {
             return Err(own(DeletionRefusal::Starting));
         }
-        self.setup.catalogue.refresh().await.map_err(|e| own(DeletionRefusal::Bucket(e.into())))?;
+        self.storage.catalogue.refresh().await.map_err(|e| own(DeletionRefusal::Bucket(e.into())))?;
         self.check(&deletion).map_err(own)?;
         let peers = Vec::from_iter(view.members.values().filter(|m| m.name != view.me));
         let checks =
@@ -131,7 +131,7 @@ impl Deletions {
         }
         let entry = DeletionEntry::new(deletion.clone(), Some(deletion.at));
         log.begin(entry, settled_until_ms).map_err(|e| own(e.into()))?;
-        let age_ms = self.setup.runtime.clock.now_ms() - deletion.at;
+        let age_ms = self.storage.clock.now_ms() - deletion.at;
         Ok(DeleteAction { deletion, settled_until_ms, age_ms })
     }
 
@@ -200,7 +200,7 @@ impl Deletions {
         });
         let deletions = self.clone();
         calls.register::<Delete, _>(move |action| {
-            let task = deletions.setup.runtime.net.spawn(deletions.clone().follow_peer(action));
+            let task = deletions.storage.net.spawn(deletions.clone().follow_peer(action));
             async move { task.await.map_err(CallRefusal::failed)?.map_err(CallRefusal::failed) }
         });
         let deletions = self.clone();
@@ -219,7 +219,7 @@ impl Deletions {
             self.log.learn(vec![action.deletion]);
             return Ok(());
         }
-        let (id, now_ms) = (action.deletion.id.clone(), self.setup.runtime.clock.now_ms());
+        let (id, now_ms) = (action.deletion.id.clone(), self.storage.clock.now_ms());
         let entry = DeletionEntry::new(action.deletion, Some(now_ms.saturating_sub(action.age_ms.max(0))));
         self.log.lock().begin(entry, action.settled_until_ms)?;
         self.apply_now(&id).await

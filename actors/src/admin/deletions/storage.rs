@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::compaction::DeleteSeries;
 use crate::compaction::shared_bucket::delete_series::{SeriesDeletion, delete_series};
+use crate::compaction::{BucketCompaction, DeleteSeries};
 use koios_cluster::Problem;
 use koios_compact::DeletionScope;
 use koios_model::Matcher;
@@ -39,17 +39,17 @@ fn matcher_sets(deletion: &KnownDeletion) -> Result<Vec<Vec<Matcher>>, AdminErro
 impl Deletions {
     /// Whether this node could apply a deletion now.
     pub(super) fn check(&self, deletion: &KnownDeletion) -> Result<(), DeletionRefusal> {
-        let view = self.setup.catalogue.view.load();
+        let view = self.storage.view();
         if !self.setup.enabled {
             return Err(DeletionRefusal::Disabled);
         }
-        if FileSystemRoom::of(&self.setup.storage).is_ok_and(|room| room.is_full()) {
+        if FileSystemRoom::of(&self.storage.dir).is_ok_and(|room| room.is_full()) {
             return Err(DeletionRefusal::DiskFull);
         }
         if !view.status().former_ranges(deletion.mint, deletion.maxt, koios_store::PREFER_RAW).is_empty() {
             return Err(DeletionRefusal::FormerBucket);
         }
-        self.setup.bucket.check_writable().map_err(|e| DeletionRefusal::Bucket(e.into()))?;
+        self.storage.bucket.check_writable().map_err(|e| DeletionRefusal::Bucket(e.into()))?;
         let mut notices = view.status().notices();
         if let Some(notice) = notices.remove(&BucketIssue::Write) {
             return Err(DeletionRefusal::Bucket(notice.cause.into()));
@@ -63,7 +63,7 @@ impl Deletions {
 
     /// Applies a deletion that was just recorded.
     pub(super) async fn apply_now(&self, id: &str) -> Result<(), AdminError> {
-        let no_cut = self.setup.cutting.lock().await;
+        let no_cut = self.storage.cutting.lock().await;
         let entry = self.log.lock().unfinished().into_iter().find(|e| e.deletion.id == id);
         // Without one, the task in the background was faster.
         let Some(entry) = entry else { return Ok(()) };
@@ -101,14 +101,10 @@ impl Deletions {
         &self,
         applied: &BTreeSet<String>,
     ) -> Result<(NoCut<'_>, Vec<SeriesDeletion>), AdminError> {
-        let no_cut = self.setup.cutting.lock().await;
-        let missed = self.log.lock().missed_by_copy(applied, self.setup.runtime.clock.now_ms());
+        let no_cut = self.storage.cutting.lock().await;
+        let missed = self.log.lock().missed_by_copy(applied, self.storage.clock.now_ms());
         let in_block = |d: &KnownDeletion| {
-            Ok(SeriesDeletion::new(
-                &matcher_sets(d)?,
-                (d.mint, d.maxt.min(d.at)),
-                self.setup.block_pool.own_blocks(),
-            ))
+            Ok(SeriesDeletion::new(&matcher_sets(d)?, (d.mint, d.maxt.min(d.at)), self.storage.own_blocks()))
         };
         Ok((no_cut, missed.iter().map(in_block).collect::<Result<_, AdminError>>()?))
     }
@@ -123,7 +119,7 @@ impl Deletions {
     /// # Errors
     /// Why one cannot be finished.
     pub(crate) async fn pause(&self) -> Result<NoCut<'_>, AdminError> {
-        let no_cut = self.setup.cutting.lock().await;
+        let no_cut = self.storage.cutting.lock().await;
         self.apply_unfinished(&no_cut).await.map_err(|why| AdminError::UnfinishedDeletion(why.into()))?;
         Ok(no_cut)
     }
@@ -140,7 +136,7 @@ impl Deletions {
         } else {
             let arrived_until_ms = entry.received_ms.unwrap_or(deletion.at);
             let in_head = Arc::new(HeadDeletion { sets: sets.clone(), mint, maxt, arrived_until_ms });
-            series = self.setup.router.delete(in_head).await.map_err(AdminError::storage)?;
+            series = self.storage.router.delete(in_head).await.map_err(AdminError::storage)?;
             let scope = self.current_blocks(entry).await;
             self.log.lock().set_blocks(&deletion.id, scope.0.clone())?;
             scope
@@ -163,7 +159,7 @@ impl Deletions {
     /// The blocks from which this node has to delete. If it missed the request, the others have done a shared bucket,
     /// except for what this node has cut or copied there since.
     async fn current_blocks(&self, entry: &DeletionEntry) -> DeletionScope {
-        let catalogue = &self.setup.catalogue;
+        let catalogue = &self.storage.catalogue;
         let mut scope = DeletionScope::default();
         let mut add = |view: &CatalogueView| {
             view.blocks()
@@ -173,17 +169,17 @@ impl Deletions {
         };
         // First, because blocks move from there to the current bucket.
         catalogue.view.load().status().former().iter().for_each(|former| add(&former.left()));
-        if self.setup.own_bucket || entry.received_ms.is_some() {
+        if self.storage.own_bucket || entry.received_ms.is_some() {
             // The last list has all that this node has cut. A later one could have samples that were written afterwards.
             add(&catalogue.refresh().await.unwrap_or_else(|_| catalogue.view.load_full()));
         }
-        if !self.setup.own_bucket && entry.received_ms.is_some() {
+        if !self.storage.own_bucket && entry.received_ms.is_some() {
             // Blocks that this node does not show, for example because of a consistency delay.
-            let (listed, view) = (self.setup.bucket.list_blocks().await, catalogue.view.load_full());
+            let (listed, view) = (self.storage.bucket.list_blocks().await, catalogue.view.load_full());
             let hidden = listed.into_iter().flatten().filter(|id| !view.blocks().contains_key(id));
             scope.0.extend(hidden.map(|id| id.to_string()));
-        } else if !self.setup.own_bucket && *self.caught_up.borrow() {
-            let cut = self.setup.moved.recent(entry.deletion.mint, entry.maxt());
+        } else if !self.storage.own_bucket && *self.caught_up.borrow() {
+            let cut = self.storage.recently_cut.recent(entry.deletion.mint, entry.maxt());
             let (view, head) =
                 (catalogue.view.load_full(), self.setup.gossip.view().local_member().map(|me| me.head_id()));
             let copies =
@@ -200,35 +196,32 @@ impl Deletions {
         scope: DeletionScope,
     ) -> Result<u64, AdminError> {
         let (mint, maxt) = (entry.deletion.mint, entry.maxt());
-        let former = self.setup.catalogue.view.load().status().former();
+        let former = self.storage.view().status().former();
         let is_moving = former.iter().any(|f| f.left().active_blocks().any(|m| scope.contains(m)));
-        let touched = match (self.setup.compactor.get(), self.setup.leases.get()) {
+        let touched = match &self.setup.compaction {
             _ if scope.0.is_empty() && entry.received_ms.is_none() => 0,
-            (Some((compactor, _)), _) => {
+            BucketCompaction::Own(local) => {
                 let deletion = DeleteSeries { sets, mint, maxt, scope: Some(scope) };
-                compactor.ask(deletion, BLOCKS_TIMEOUT).await?.map_err(AdminError::storage)?
+                local.compactor.ask(deletion, BLOCKS_TIMEOUT).await??
             }
-            (None, Some(leases)) => {
-                let mut deletion =
-                    SeriesDeletion::new(&sets, (mint, maxt), self.setup.block_pool.own_blocks());
+            BucketCompaction::Shared(leases) => {
+                let mut deletion = SeriesDeletion::new(&sets, (mint, maxt), self.storage.own_blocks());
                 (deletion.requested_ms, deletion.scope) = (Some(entry.deletion.at), Some(scope));
-                let touched = delete_series(&self.setup.bucket, &self.setup.block_pool, leases, &deletion)
-                    .await
-                    .map_err(AdminError::storage)?;
+                let touched =
+                    delete_series(&self.storage.bucket, &self.storage.block_pool, leases, &deletion).await?;
                 self.reload_tombstones().await?;
                 touched
             }
-            (None, None) => return Err(DeletionRefusal::Starting.into()),
         };
         if is_moving { Err(AdminError::BlocksAreMoving) } else { Ok(touched) }
     }
 
     /// Reads the tombstones of a shared bucket now, and not at the next regular time.
     pub(super) async fn reload_tombstones(&self) -> Result<(), AdminError> {
-        if !self.setup.own_bucket {
-            let catalogue = &self.setup.catalogue;
+        if !self.storage.own_bucket {
+            let catalogue = &self.storage.catalogue;
             catalogue.refresh_flag.store(true, Ordering::Release);
-            catalogue.refresh().await.map_err(AdminError::storage)?;
+            catalogue.refresh().await?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use koios_model::BlockId;
 
 use crate::actix_ext::AskError;
+use crate::store::StorageError;
 use koios_scheduler::compute_pool::ComputeError;
 
 /// An error on either side of a copy.
@@ -42,7 +43,7 @@ pub enum CopyError {
     Actor(#[from] AskError),
     /// The head, the catalogue or the compactor failed.
     #[error(transparent)]
-    Storage(Box<dyn Error + Send + Sync>),
+    Storage(#[from] StorageError),
     /// No node accepted some blocks of a node that leaves.
     #[error(
         "{blocks} blocks are only on this node: {first}. Restart it with its data directory if query results are \
@@ -68,7 +69,7 @@ impl CopyError {
     }
 
     pub(crate) fn storage(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self::Storage(cause.into())
+        Self::Storage(StorageError::other(cause))
     }
 
     pub(super) fn step(step: String, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream;
-use koios_cluster::{Gossip, Member, UnreplicatedTracker};
+use koios_cluster::{Gossip, Member};
 use koios_peer::{CallError, CallRefusal, Frames, PeerCalls, PeerClients, WithData};
 use koios_telemetry::Registry;
-use parking_lot::Mutex;
+use koios_tsdb::HeadStats;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -24,8 +24,7 @@ use super::{
     CopyStats, CopyTarget, Holdings, HoldingsRequest, PART_BYTES,
 };
 use crate::admin::Deletions;
-use crate::cluster::membership::publish_unreplicated_now;
-use crate::ingest::HeadViews;
+use crate::cluster::UnreplicatedRanges;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The receiver reads a whole block, to verify it or to compare its series.
@@ -56,14 +55,10 @@ pub struct CopyExchange {
     pub peers: Arc<PeerClients>,
     /// The deletions that a copy may have missed.
     pub deletions: Arc<Deletions>,
-    /// The head of this node.
-    pub heads: Arc<HeadViews>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Time ranges of which only this node's zone has a copy.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
     /// Counters of sent copies.
     pub stats: Arc<CopyStats>,
 }
@@ -98,7 +93,7 @@ impl CopyExchange {
     pub fn export(self: &Arc<Self>, registry: &Registry) {
         let exchange = self.clone();
         registry.collector(move |e| {
-            let ranges = exchange.unreplicated.lock().ranges().len();
+            let ranges = exchange.unreplicated.node.lock().ranges().len();
             let backlog = exchange.gossip.record().copies.and_then(|c| c.backlog).unwrap_or_default();
             for (name, help, value) in [
                 (
@@ -137,12 +132,9 @@ impl CopyExchange {
     }
 
     async fn holdings(self: Arc<Self>, request: HoldingsRequest) -> Result<Holdings, CallRefusal> {
-        if request.after_cut
-            && self
-                .heads
-                .stats()
-                .is_none_or(|head| request.batch.overlaps(head.min_time, head.max_time.saturating_add(1)))
-        {
+        let overlaps =
+            |head: HeadStats| request.batch.overlaps(head.min_time, head.max_time.saturating_add(1));
+        if request.after_cut && self.receiver.storage.heads.stats().is_none_or(overlaps) {
             return Err(CallRefusal::failed("its head still has samples of that time"));
         }
         self.receiver.holdings(request).await.map_err(CallRefusal::failed)
@@ -184,12 +176,12 @@ impl CopyExchange {
     }
 
     fn declare(&self, alone: CopyAlone) -> Result<(), CallRefusal> {
-        let mut tracker = if alone.zone { self.zone_unreplicated.lock() } else { self.unreplicated.lock() };
+        let mut tracker = if alone.zone { &self.unreplicated.zone } else { &self.unreplicated.node }.lock();
         if tracker.add_range(alone.from, alone.until) {
             tracker.save().map_err(CallRefusal::failed)?;
         }
         drop(tracker);
-        publish_unreplicated_now(&self.gossip, &self.unreplicated, &self.zone_unreplicated)();
+        self.unreplicated.publish(&self.gossip);
         Ok(())
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn with_block<T: Send + 'static>(
 ///
 /// # Errors
 /// When the block is damaged or a target does not tell.
-pub(super) async fn ask(
+pub(super) async fn request(
     pool: &ComputePool,
     dir: &Path,
     targets: &[Arc<dyn CopyTarget>],

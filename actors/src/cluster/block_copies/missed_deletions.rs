@@ -20,7 +20,7 @@ impl CopyReceiver {
         end: CopyEnd,
         deletions: Vec<SeriesDeletion>,
     ) -> Result<CopyEnd, CopyError> {
-        let dir = self.dir.join(end.block.to_string());
+        let dir = self.dir(end.block);
         // Without all files the block is here already, or `end` refuses it.
         if deletions.is_empty() || !file_sizes(&dir).is_ok_and(|files| files == end.files) {
             return Ok(end);
@@ -29,7 +29,7 @@ impl CopyReceiver {
             let applied = deletions.iter().try_for_each(|deletion| apply(&dir, deletion));
             applied.and_then(|()| file_sizes(&dir)).inspect_err(|_| drop(std::fs::remove_dir_all(&dir)))
         };
-        Ok(CopyEnd { block: end.block, files: self.pool.run(work).await?? })
+        Ok(CopyEnd { block: end.block, files: self.storage.pool.run(work).await?? })
     }
 }
 

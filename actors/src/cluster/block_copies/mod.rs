@@ -16,7 +16,7 @@ pub mod placement;
 pub mod receiver;
 pub mod second_copies;
 pub mod sender;
-pub mod shared_copies;
+mod shared_copies;
 pub mod surplus;
 
 use std::collections::BTreeMap;
@@ -31,10 +31,9 @@ pub use error::CopyError;
 pub use exchange::CopyExchange;
 pub use holdings::{Holdings, HoldingsRequest};
 pub use placement::{Connect, CopyPlacement, PlacementReport, PlacementSetup};
-pub use receiver::{CopyDestination, CopyReceiver};
+pub use receiver::CopyReceiver;
 pub use second_copies::{SecondCopies, SecondCopiesSetup};
 pub use sender::CopyStats;
-pub use shared_copies::SharedCopies;
 pub use surplus::SurplusCopies;
 
 /// Most bytes of a file in one message.

@@ -16,7 +16,6 @@ use futures::StreamExt;
 use koios_block::BlockMeta;
 use koios_cluster::{Member, owners};
 use koios_compact::series_holdings::write_series;
-use koios_model::Clock;
 use koios_query::coordinator::fragment_plan::block_key;
 use xxhash_rust::xxh64::Xxh64;
 
@@ -24,8 +23,8 @@ use super::CopyError;
 use super::holdings::{self, is_compared, with_block};
 use super::sender::{CopyStats, send_block};
 use super::{CopyAlone, CopyOffer, CopyTarget};
+use crate::store::NodeStorage;
 use crate::upload::block_uploader::derived_block_id;
-use koios_scheduler::ComputePool;
 
 const BLOCKS_AT_ONCE: usize = 3;
 /// Number of nodes that must hold each series, in as many zones.
@@ -49,14 +48,12 @@ pub struct CopyPlacement {
 /// Dependencies of a placement.
 #[derive(Clone)]
 pub struct PlacementSetup {
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// Directory for blocks that are made for a copy.
     pub out_dir: PathBuf,
     /// Connects to a node.
     pub connect: Connect,
-    /// Runs the reading and writing of blocks.
-    pub pool: ComputePool,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
     /// Counters.
     pub stats: Arc<CopyStats>,
 }
@@ -214,7 +211,9 @@ impl CopyPlacement {
                 series.push(holders);
             }
         };
-        if !by_series || holdings::ask(&self.setup.pool, dir, &self.targets, false, count).await.is_err() {
+        if !by_series
+            || holdings::request(&self.setup.storage.pool, dir, &self.targets, false, count).await.is_err()
+        {
             let offer = CopyOffer { block: meta.ulid, bytes: 0 };
             let states = futures::future::join_all(self.targets.iter().map(|t| t.offer(&offer))).await;
             is_holder = states.iter().map(|state| state.as_ref().is_ok_and(|s| s.held)).collect();
@@ -235,7 +234,7 @@ impl CopyPlacement {
     ) -> Result<(), CopyError> {
         let (s, target) = (&self.setup, self.target(&to.name));
         let Some(numbers) = part else {
-            return send_block(dir, meta.ulid, target, &*s.clock, &s.stats).await;
+            return send_block(dir, meta.ulid, target, &*s.storage.clock, &s.stats).await;
         };
         let mut digest = Xxh64::new(0);
         numbers.iter().for_each(|n| digest.update(&n.to_le_bytes()));
@@ -243,8 +242,8 @@ impl CopyPlacement {
         let (parent, made) = (s.out_dir.clone(), s.out_dir.join(id.to_string()));
         let _ = std::fs::remove_dir_all(&made);
         std::fs::create_dir_all(&parent).map_err(|e| CopyError::directory(&parent, e))?;
-        with_block(&s.pool, dir, move |block| write_series(block, &numbers, &parent, id)).await?;
-        let sent = send_block(&made, id, target, &*s.clock, &s.stats).await;
+        with_block(&s.storage.pool, dir, move |block| write_series(block, &numbers, &parent, id)).await?;
+        let sent = send_block(&made, id, target, &*s.storage.clock, &s.stats).await;
         let _ = std::fs::remove_dir_all(&made);
         sent
     }

@@ -16,40 +16,23 @@ use koios_block::{Block, BlockEntry, BlockMeta, link_block};
 use koios_cluster::UnreplicatedTracker;
 use koios_compact::disk_usage::has_room_for;
 use koios_model::{BlockId, Clock};
-use koios_store::{BlockPool, BucketIssue};
+use koios_store::BucketIssue;
 use parking_lot::Mutex;
 
 use super::CopyError;
 use super::holdings::{self, Holdings, HoldingsRequest};
-use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, SharedCopies, file_sizes, is_block_file};
-use crate::store::CatalogueHandle;
-use koios_scheduler::ComputePool;
+use super::shared_copies::upload_copy;
+use super::{CopyEnd, CopyOffer, CopyPart, CopyState, FileSizes, file_sizes, is_block_file};
+use crate::store::NodeStorage;
 
+const FOLDER: &str = "copies";
 const UNFINISHED_MAX: usize = 32;
 const ABANDONED_MS: i64 = 3_600_000;
 
-/// Where a node puts the copies that it receives.
-pub enum CopyDestination {
-    /// The directory of its own bucket.
-    Directory(PathBuf),
-    /// The bucket that it shares, for senders that do not use this bucket.
-    Shared(SharedCopies),
-}
-
 /// Receives copies into the node's bucket. One instance per process.
 pub struct CopyReceiver {
-    /// Directory of unfinished copies.
-    pub dir: PathBuf,
-    /// The bucket.
-    pub destination: CopyDestination,
-    /// The list of blocks in the bucket.
-    pub catalogue: CatalogueHandle,
-    /// The open blocks.
-    pub block_pool: Arc<BlockPool>,
-    /// Runs the reading and writing of blocks.
-    pub pool: ComputePool,
-    /// Source of the current time.
-    pub clock: Arc<dyn Clock>,
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// Set when this node is shutting down and accepts no more copies.
     pub stops: Arc<AtomicBool>,
     /// Gets the time ranges of the copies, which may be surplus.
@@ -57,14 +40,19 @@ pub struct CopyReceiver {
 }
 
 impl CopyReceiver {
+    /// Directory of the unfinished copy of a block.
+    pub(super) fn dir(&self, block: BlockId) -> PathBuf {
+        self.storage.dir.join(FOLDER).join(block.to_string())
+    }
+
     /// Returns how much of a block this node has.
     pub fn offer(&self, offer: &CopyOffer) -> CopyState {
-        if self.catalogue.view.load().contains_samples_of(offer.block) {
+        if self.storage.view().contains_samples_of(offer.block) {
             return CopyState { held: true, ..CopyState::default() };
         }
         match self.check_space(offer) {
             Ok(()) => {
-                let files = file_sizes(&self.dir.join(offer.block.to_string())).unwrap_or_default();
+                let files = file_sizes(&self.dir(offer.block)).unwrap_or_default();
                 CopyState { files, ..CopyState::default() }
             }
             Err(refused) => CopyState { refused: refused.to_string(), ..CopyState::default() },
@@ -76,30 +64,23 @@ impl CopyReceiver {
     /// # Errors
     /// When its bucket is shared or cannot be read.
     pub async fn holdings(&self, request: HoldingsRequest) -> Result<Holdings, CopyError> {
-        let CopyDestination::Directory(root) = &self.destination else {
-            return Err(CopyError::refused("it uses a shared bucket"));
-        };
-        holdings::answer(&self.pool, root, &self.catalogue.view.load_full(), request).await
+        let root = self.storage.own_root().ok_or_else(|| CopyError::refused("it uses a shared bucket"))?;
+        holdings::answer(&self.storage.pool, root, &self.storage.view(), request).await
     }
 
     fn check_space(&self, offer: &CopyOffer) -> Result<(), CopyError> {
         if self.stops.load(Ordering::Acquire) {
             return Err(CopyError::refused("it is shutting down"));
         }
-        let catalogue = self.catalogue.view.load();
+        let catalogue = self.storage.view();
         if !catalogue.was_read() || catalogue.status().notices().contains_key(&BucketIssue::Read) {
             return Err(CopyError::refused("it cannot read its bucket"));
         }
-        let disk = match &self.destination {
-            CopyDestination::Directory(root) => root,
-            CopyDestination::Shared(shared) => {
-                shared
-                    .bucket
-                    .check_writable()
-                    .map_err(|e| CopyError::step("it cannot write to its bucket".to_owned(), e))?;
-                self.dir.parent().unwrap_or(&self.dir)
-            }
-        };
+        if !self.storage.own_bucket {
+            let writable = self.storage.bucket.check_writable();
+            writable.map_err(|e| CopyError::step("it cannot write to its bucket".to_owned(), e))?;
+        }
+        let disk = self.storage.own_root().unwrap_or(&self.storage.dir);
         if !has_room_for(disk, offer.bytes).map_err(CopyError::storage)? {
             return Err(CopyError::Refused(format!(
                 "its disk has no room for another {} bytes",
@@ -115,14 +96,14 @@ impl CopyReceiver {
 
     /// Names of the copies in progress. Deletes abandoned ones.
     fn unfinished(&self) -> Vec<String> {
-        let now = self.clock.now_ms();
+        let now = self.storage.clock.now_ms();
         let is_old = |e: &fs::DirEntry| {
             let changed = e.metadata().and_then(|m| m.modified()).ok();
             let ms = changed.and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok());
             ms.is_none_or(|d| now.saturating_sub(d.as_millis() as i64) > ABANDONED_MS)
         };
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(self.storage.dir.join(FOLDER)).into_iter().flatten().flatten() {
             if is_old(&entry) {
                 let _ = fs::remove_dir_all(entry.path());
             } else {
@@ -141,8 +122,8 @@ impl CopyReceiver {
         if !is_block_file(&part.file) {
             return Err(CopyError::Refused(format!("{:?} is not a valid file name in a block", part.file)));
         }
-        let dir = self.dir.join(part.block.to_string());
-        self.pool.run(move || write_part(&dir, &part, &data)).await?
+        let dir = self.dir(part.block);
+        self.storage.pool.run(move || write_part(&dir, &part, &data)).await?
     }
 
     /// Verifies a block after its last part and puts it into the bucket.
@@ -150,28 +131,28 @@ impl CopyReceiver {
     /// # Errors
     /// What is wrong with the block. Its files are deleted then, and it can be sent again.
     pub async fn end(&self, end: CopyEnd) -> Result<(), CopyError> {
-        let (id, dir) = (end.block, self.dir.join(end.block.to_string()));
-        if !self.catalogue.view.load().contains_samples_of(id) {
+        let (id, dir) = (end.block, self.dir(end.block));
+        if !self.storage.view().contains_samples_of(id) {
             let from = dir.clone();
-            let checked = self.pool.run(move || verify(&from, &end.files, id)).await?;
+            let checked = self.storage.pool.run(move || verify(&from, &end.files, id)).await?;
             if checked.is_err() {
                 let _ = fs::remove_dir_all(&dir);
             }
             checked?;
-            match &self.destination {
-                CopyDestination::Shared(shared) => shared.upload(&dir).await?,
-                CopyDestination::Directory(root) => {
-                    let (block, root) = (BlockEntry { id, path: dir.clone() }, root.clone());
-                    self.pool.run(move || link_block(&block, &root)).await??;
+            match self.storage.own_root() {
+                None => upload_copy(&self.storage, &dir).await?,
+                Some(root) => {
+                    let (block, root) = (BlockEntry { id, path: dir.clone() }, root.to_owned());
+                    self.storage.pool.run(move || link_block(&block, &root)).await??;
                 }
             }
-            let view = self.catalogue.refresh().await.map_err(CopyError::storage)?;
+            let view = self.storage.catalogue.refresh().await?;
             if !view.contains_samples_of(id) {
                 return Err(CopyError::Refused(format!("block {id} is not in the bucket")));
             }
             if let Some(meta) = view.blocks().get(&id) {
                 self.note_unchecked(meta);
-                self.block_pool.get(id).await.map_err(|e| CopyError::not_opened(id, e))?;
+                self.storage.block_pool.get(id).await.map_err(|e| CopyError::not_opened(id, e))?;
             }
             tracing::info!(block = %id, "received a copy of a block");
         }

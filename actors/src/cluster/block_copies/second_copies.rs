@@ -18,22 +18,21 @@ use std::time::Duration;
 
 use koios_block::BlockMeta;
 use koios_cluster::view::removed_nodes::CopyBacklog;
-use koios_cluster::{ClusterView, Gossip, Member, TimeRange, UnreplicatedTracker};
-use koios_model::{Labels, Reloadable};
-use koios_objstore::Bucket;
+use koios_cluster::{ClusterView, Gossip, Member, TimeRange};
 use koios_objstore::block_transfer::fetch_block;
 use koios_runtime::{Backoff, Tasks};
 use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;
-use parking_lot::Mutex;
 
 use super::CopyError;
 use super::copy_plan::{CopyPass, CopyStep, due_ranges, next_step, split_at_blocks};
+use super::file_sizes;
 use super::placement::{CopyPlacement, PlacementSetup};
 use super::sender::BYTES_PER_SECOND;
-use super::{SharedCopies, file_sizes};
-use crate::ingest::{HeadViews, ShardRouter};
-use crate::store::CatalogueHandle;
+use super::shared_copies::upload_copy;
+use crate::cluster::UnreplicatedRanges;
+use crate::cluster::membership::peers_have_catalogue_now;
+use crate::store::NodeStorage;
 use crate::upload::block_uploader::block_id;
 use crate::upload::block_uploader::wait_for_peers;
 use crate::upload::head_parts::HeadPart;
@@ -54,30 +53,10 @@ const LONE_BUCKET_AGE_MS: i64 = 6 * 3_600_000;
 /// Dependencies of `SecondCopies`.
 #[derive(Clone)]
 pub struct SecondCopiesSetup {
-    /// The bucket of this node.
-    pub bucket: Bucket,
-    /// Uploads copies; `None` if the bucket belongs to this node alone.
-    pub shared: Option<SharedCopies>,
     /// Sends copies to other nodes.
     pub placement: PlacementSetup,
-    /// Length of a block, milliseconds.
-    pub block_range_ms: i64,
-    /// External labels of this cluster.
-    pub external: Reloadable<Labels>,
-    /// Read-only views of all shards.
-    pub heads: Arc<HeadViews>,
-    /// The shards of the head.
-    pub router: ShardRouter,
-    /// The list of blocks in the bucket.
-    pub catalogue: CatalogueHandle,
-    /// Held while the head is written to blocks and truncated.
-    pub change_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Time ranges of which only this node's zone has a copy.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Publishes both at once.
-    pub publish: Arc<dyn Fn() + Send + Sync>,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
     /// How long after its timestamp a scraped sample may be stored, milliseconds: the longest scrape timeout.
@@ -88,6 +67,7 @@ pub struct SecondCopiesSetup {
 
 /// The loop that makes second copies, with the progress of its current pass.
 pub struct SecondCopies {
+    storage: Arc<NodeStorage>,
     setup: SecondCopiesSetup,
     pass: CopyPass,
     /// When the samples were settled (`ShardRouter::settle`) that the current pass copies, wall-clock milliseconds.
@@ -104,7 +84,7 @@ pub struct SecondCopies {
 /// Where copies go.
 enum Destination {
     /// To the shared bucket, which another node reads.
-    Bucket(SharedCopies),
+    Bucket,
     /// To other nodes.
     Nodes(CopyPlacement),
 }
@@ -123,6 +103,7 @@ impl SecondCopies {
 
     fn new(setup: SecondCopiesSetup) -> Self {
         Self {
+            storage: setup.placement.storage.clone(),
             setup,
             pass: CopyPass::default(),
             settled_ms: None,
@@ -143,12 +124,12 @@ impl SecondCopies {
 
     async fn round(&mut self) -> Duration {
         let s = &self.setup;
-        let (view, now) = (s.gossip.view(), s.placement.clock.now_ms());
-        let mut due = due_ranges(s.unreplicated.lock().ranges(), now, self.late_ms(), s.shares);
+        let (view, now) = (s.gossip.view(), self.storage.clock.now_ms());
+        let mut due = due_ranges(s.unreplicated.node.lock().ranges(), now, self.late_ms(), s.shares);
         let me = view.local_member().filter(|m| m.is_ready() && !due.is_empty());
         let destination = me.and_then(|me| self.destination(&view, me));
-        let is_to_bucket = matches!(destination, Some(Destination::Bucket(_)));
-        if s.shared.is_some() && !is_to_bucket {
+        let is_to_bucket = matches!(destination, Some(Destination::Bucket));
+        if !self.storage.own_bucket && !is_to_bucket {
             due.iter_mut().for_each(|r| r.from = r.from.max(now - LONE_BUCKET_AGE_MS));
             due.retain(|r| r.from <= r.until);
         }
@@ -174,8 +155,8 @@ impl SecondCopies {
 
     fn destination(&self, view: &ClusterView, me: &Member) -> Option<Destination> {
         let has_reader = view.members.values().any(|m| m.is_ready() && me.shares_bucket_with(m));
-        if let Some(shared) = self.setup.shared.as_ref().filter(|_| has_reader) {
-            return Some(Destination::Bucket(shared.clone()));
+        if has_reader && !self.storage.own_bucket {
+            return Some(Destination::Bucket);
         }
         let nodes = receivers(view);
         (!nodes.is_empty())
@@ -188,8 +169,8 @@ impl SecondCopies {
 
     /// How long after its timestamp a sample may be stored.
     fn late_ms(&self) -> i64 {
-        let window = self.setup.heads.stats().map_or(0, |s| s.out_of_order_window_ms);
-        (self.setup.late_ms)() + self.setup.router.scrape_lag().min(window)
+        let window = self.storage.heads.stats().map_or(0, |s| s.out_of_order_window_ms);
+        (self.setup.late_ms)() + self.storage.router.scrape_lag().min(window)
     }
 
     async fn step(
@@ -202,9 +183,10 @@ impl SecondCopies {
             self.settle().await?;
         }
         // The head is read before the list of blocks: samples that leave it are in a block by then.
-        let head = self.setup.heads.stats().ok_or_else(|| CopyError::refused("the head is not open yet"))?;
+        let head =
+            self.storage.heads.stats().ok_or_else(|| CopyError::refused("the head is not open yet"))?;
         let held = TimeRange { from: head.min_time, until: head.max_time };
-        let catalogue = self.setup.catalogue.view.load_full();
+        let catalogue = self.storage.view();
         if !catalogue.was_read() {
             return Ok(CHECK_INTERVAL);
         }
@@ -214,7 +196,7 @@ impl SecondCopies {
         let is_single =
             |m: &&Arc<BlockMeta>| m.copied_head().is_none_or(|head| !heads.iter().any(|h| h == head));
         let blocks: Vec<Arc<BlockMeta>> = match to {
-            Destination::Bucket(_) => Vec::new(),
+            Destination::Bucket => Vec::new(),
             Destination::Nodes(_) => {
                 catalogue.active_blocks().filter(sound).filter(is_single).cloned().collect()
             }
@@ -237,20 +219,20 @@ impl SecondCopies {
     }
 
     async fn settle(&mut self) -> Result<(), CopyError> {
-        let now = self.setup.placement.clock.now_ms();
-        self.setup.router.settle().await.map_err(CopyError::storage)?;
+        let now = self.storage.clock.now_ms();
+        self.storage.router.settle().await.map_err(CopyError::storage)?;
         self.settled_ms = Some(now);
         Ok(())
     }
 
     /// Writes a time range of the head to blocks, one for each replica slot and tenant, and copies them.
     async fn copy_head(&mut self, part: TimeRange, me: &Member, to: &Destination) -> Result<(), CopyError> {
-        let (clock, out_dir) = (self.setup.placement.clock.clone(), self.setup.placement.out_dir.clone());
-        if let Destination::Bucket(shared) = to {
-            shared.bucket.check_writable()?;
+        let (clock, out_dir) = (self.storage.clock.clone(), self.setup.placement.out_dir.clone());
+        if let Destination::Bucket = to {
+            self.storage.bucket.check_writable()?;
         }
         // Otherwise the head could be truncated while it is read.
-        let nothing_is_cut = self.setup.change_lock.clone().lock_owned().await;
+        let nothing_is_cut = self.storage.cutting.clone().lock_owned().await;
         self.settle().await?;
         let begun = clock.mono_ns();
         let made = self.cut(part, me).await?;
@@ -262,10 +244,10 @@ impl SecondCopies {
             "copying a part of the head"
         );
         match to {
-            Destination::Bucket(shared) => {
+            Destination::Bucket => {
                 // Deletions of series wait for the lock too, and then find the blocks in the bucket.
                 for meta in &made {
-                    shared.upload(&out_dir.join(meta.ulid.to_string())).await?;
+                    upload_copy(&self.storage, &out_dir.join(meta.ulid.to_string())).await?;
                     self.setup.placement.stats.copies.fetch_add(1, Ordering::Relaxed);
                 }
                 drop(nothing_is_cut);
@@ -278,9 +260,13 @@ impl SecondCopies {
             }
         }
         let _ = std::fs::remove_dir_all(&out_dir);
-        if let (Destination::Bucket(shared), Some(last)) = (to, made.last()) {
-            self.setup.catalogue.refresh().await.map_err(CopyError::storage)?;
-            wait_for_peers(&*shared.peers_see, PUBLISHED).await;
+        if let (Destination::Bucket, Some(last)) = (to, made.last()) {
+            self.storage.catalogue.refresh().await?;
+            wait_for_peers(
+                &*peers_have_catalogue_now(&self.setup.gossip, &self.storage.catalogue.view),
+                PUBLISHED,
+            )
+            .await;
             self.setup.gossip.update_record(|r| r.copies.get_or_insert_default().add_upload(last.ulid, part));
         }
         self.pass.head = Some(part);
@@ -288,23 +274,22 @@ impl SecondCopies {
     }
 
     async fn cut(&self, part: TimeRange, me: &Member) -> Result<Vec<BlockMeta>, CopyError> {
-        let (s, out_dir) = (&self.setup, &self.setup.placement.out_dir);
+        let (storage, out_dir) = (&self.storage, &self.setup.placement.out_dir);
         let _ = std::fs::remove_dir_all(out_dir);
         std::fs::create_dir_all(out_dir).map_err(|e| CopyError::directory(out_dir, e))?;
-        let (views, mut made) = (s.heads.all().map_err(CopyError::storage)?, Vec::new());
+        let (views, mut made) = (storage.heads.all().map_err(CopyError::storage)?, Vec::new());
         // A later copy of the same range may have more samples, so it must have another id.
-        let origin = format!("{}/copy/{}", me.name, s.placement.clock.now_ms());
+        let origin = format!("{}/copy/{}", me.name, storage.clock.now_ms());
         for content in HeadPart::all(&views) {
-            for range in split_at_blocks(part, s.block_range_ms) {
+            for range in split_at_blocks(part, storage.block_range_ms) {
                 let (from, end) = (range.from, range.until.saturating_add(1));
                 let id = block_id(&content.origin(&origin), content.slot, (from, end), 0);
                 let (views, series, dir) = (views.clone(), content.series(), out_dir.clone());
-                let mut extras = content.extras(&s.external.get());
+                let mut extras = content.extras(&storage.external.get());
                 if let Some(thanos) = &mut extras.thanos {
                     thanos.set_copied_head(&me.head_id());
                 }
-                let cut =
-                    s.placement.pool.run(move || cut_block(&views, series, from, end, &dir, id, extras));
+                let cut = storage.pool.run(move || cut_block(&views, series, from, end, &dir, id, extras));
                 made.extend(cut.await?.map_err(CopyError::storage)?);
             }
         }
@@ -318,10 +303,10 @@ impl SecondCopies {
         me: &Member,
         to: &CopyPlacement,
     ) -> Result<(), CopyError> {
-        if let Some(dir) = self.setup.bucket.local_block_dir(meta.ulid) {
+        if let Some(dir) = self.storage.bucket.local_block_dir(meta.ulid) {
             return self.place(&dir, meta, me, to).await;
         }
-        let fetched = fetch_block(&self.setup.bucket, &self.setup.placement.out_dir, meta.ulid).await;
+        let fetched = fetch_block(&self.storage.bucket, &self.setup.placement.out_dir, meta.ulid).await;
         let dir: PathBuf = fetched?;
         let placed = self.place(&dir, meta, me, to).await;
         let _ = std::fs::remove_dir_all(&dir);
@@ -349,10 +334,10 @@ impl SecondCopies {
 
     /// Records that a time range has a second copy.
     fn finish(&mut self, range: TimeRange) -> Result<Duration, CopyError> {
-        let s = &self.setup;
         let settled = self.settled_ms.unwrap_or(i64::MIN);
-        let safe =
-            settled.saturating_sub(self.late_ms()).min(s.router.oldest_since_settled().saturating_sub(1));
+        let safe = settled
+            .saturating_sub(self.late_ms())
+            .min(self.storage.router.oldest_since_settled().saturating_sub(1));
         let until = range.until.min(safe);
         if let Some(copied) =
             self.pass.head.as_mut().filter(|c| (c.from..c.until.min(range.from)).contains(&safe))
@@ -376,7 +361,7 @@ impl SecondCopies {
         }
         self.late_backoff.reset();
         {
-            let mut zone = self.setup.zone_unreplicated.lock();
+            let mut zone = self.setup.unreplicated.zone.lock();
             let changed = if self.is_zone_safe || self.is_to_bucket {
                 zone.remove_range(range.from, until)
             } else {
@@ -387,11 +372,11 @@ impl SecondCopies {
             }
         }
         {
-            let mut tracker = self.setup.unreplicated.lock();
+            let mut tracker = self.setup.unreplicated.node.lock();
             tracker.remove_range(range.from, until);
             tracker.save()?;
         }
-        (self.setup.publish)();
+        self.setup.unreplicated.publish(&self.setup.gossip);
         tracing::info!(from = range.from, until, "data of this node has a second copy now");
         Ok(pause)
     }
@@ -399,7 +384,7 @@ impl SecondCopies {
     fn backlog(&self, due: &[TimeRange], blocks: &[Arc<BlockMeta>]) -> CopyBacklog {
         let overlaps = |m: &&Arc<BlockMeta>| due.iter().any(|r| m.min_time <= r.until && m.max_time > r.from);
         let left = blocks.iter().filter(overlaps).filter(|m| !self.pass.has(m));
-        let size = |m: &Arc<BlockMeta>| file_sizes(&self.setup.bucket.local_block_dir(m.ulid)?).ok();
+        let size = |m: &Arc<BlockMeta>| file_sizes(&self.storage.bucket.local_block_dir(m.ulid)?).ok();
         let bytes: u64 = left.filter_map(size).flat_map(|files| files.into_values()).sum();
         CopyBacklog::estimate(bytes, BYTES_PER_SECOND)
     }

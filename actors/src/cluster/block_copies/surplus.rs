@@ -24,10 +24,9 @@ use super::CopyError;
 use super::holdings::{self, Holdings, is_compared, with_block};
 use super::placement::Connect;
 use super::second_copies::receivers;
+use crate::admin::Deletions;
 use crate::compaction::LocalBucket;
-use crate::ingest::HeadViews;
 use crate::upload::block_uploader::derived_block_id;
-use crate::upload::recently_cut::RecentlyCutBlocks;
 
 /// A block is written again if at least one in this many of its series is surplus.
 const SURPLUS_SHARE: usize = 50;
@@ -38,18 +37,12 @@ pub struct SurplusCopies {
     pub local: Arc<LocalBucket>,
     /// Time ranges that are still to be checked.
     pub unchecked: Arc<Mutex<UnreplicatedTracker>>,
-    /// Read-only views of all shards.
-    pub heads: Arc<HeadViews>,
-    /// The blocks that the head names to queries.
-    pub moved: Arc<RecentlyCutBlocks>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
     /// Connects to a node.
     pub connect: Connect,
-    /// No deletion of series begins while this is locked.
-    pub cutting: Arc<tokio::sync::Mutex<()>>,
-    /// Whether a deletion has noted its blocks and is not finished. It would miss a block that got a new id.
-    pub is_deleting: Box<dyn Fn() -> bool + Send + Sync>,
+    /// A deletion that has noted its blocks and is not finished would miss a block that got a new id.
+    pub deletions: Arc<Deletions>,
 }
 
 #[derive(Default)]
@@ -100,10 +93,10 @@ impl SurplusCopies {
             return Ok(());
         }
         self.add_returned_nodes(&view, progress);
-        let Some(head) = self.heads.stats() else { return Ok(()) };
-        let (catalogue, s) = (self.local.setup.catalogue.view.load_full(), &self.local.setup);
+        let Some(head) = self.local.storage.heads.stats() else { return Ok(()) };
+        let (catalogue, s) = (self.local.storage.view(), &self.local.storage);
         // Heads usually keep a time for less than two block ranges.
-        let range_ms = s.policy.ranges_ms.first().copied().unwrap_or(0);
+        let range_ms = s.block_range_ms;
         let cut_until = head.min_time.min(s.clock.now_ms().saturating_sub(2 * range_ms));
         let blocks = self.unchecked_blocks(&catalogue);
         progress.checked.retain(|id| blocks.iter().any(|m| m.ulid == *id));
@@ -160,8 +153,8 @@ impl SurplusCopies {
         me: &Arc<Member>,
         nodes: &[Arc<Member>],
     ) -> Result<Option<BlockId>, CopyError> {
-        let (s, slot) = (&self.local.setup, meta.slot().0);
-        let dir = s.root.join(meta.ulid.to_string());
+        let (s, slot) = (&self.local.storage, meta.slot().0);
+        let dir = self.local.root.join(meta.ulid.to_string());
         let targets: Vec<_> = nodes.iter().map(|m| (self.connect)(m)).collect();
         let (mut kept, mut surplus) = (Vec::new(), 0);
         let sort = |batch: &SeriesBatch, held: &[Holdings]| {
@@ -174,7 +167,7 @@ impl SurplusCopies {
                 }
             }
         };
-        if let Err(why) = holdings::ask(&s.pool, &dir, &targets, true, sort).await {
+        if let Err(why) = holdings::request(&s.pool, &dir, &targets, true, sort).await {
             tracing::debug!(block = %meta.ulid, err = why.to_string(), "cannot compare the block with those of other nodes yet");
             return Ok(None);
         }
@@ -182,31 +175,23 @@ impl SurplusCopies {
         if surplus == 0 || surplus * SURPLUS_SHARE < kept.len() || is_protected {
             return Ok(Some(meta.ulid));
         }
-        let _no_deletion = self.cutting.lock().await;
+        let _no_deletion = s.cutting.lock().await;
         let _turn = self.local.change_lock.lock().await;
-        if (self.is_deleting)()
-            || !self
-                .local
-                .refresh_view()
-                .await
-                .map_err(CopyError::storage)?
-                .active_blocks()
-                .any(|m| m.ulid == meta.ulid)
+        if self.deletions.has_unfinished()
+            || !s.catalogue.refresh().await?.active_blocks().any(|m| m.ulid == meta.ulid)
         {
             return Ok(None);
         }
         let id =
             (!kept.is_empty()).then(|| derived_block_id(s.clock.now_ms(), "kept", &meta.ulid.to_string()));
         if let Some(id) = id {
-            let root = s.root.clone();
+            let root = self.local.root.clone();
             with_block(&s.pool, &dir, move |block| write_series(block, &kept, &root, id)).await?;
-            self.local.refresh_view().await.map_err(CopyError::storage)?;
+            s.catalogue.refresh().await?;
             s.block_pool.get(id).await.map_err(|e| CopyError::not_opened(id, e))?;
         }
-        self.moved
-            .remove(&[&meta.compaction.sources[..], &[meta.ulid]].concat())
-            .map_err(CopyError::storage)?;
-        self.local.retire(&[meta.ulid]).await.map_err(CopyError::storage)?;
+        s.recently_cut.remove(&[&meta.compaction.sources[..], &[meta.ulid]].concat())?;
+        self.local.retire(&[meta.ulid]).await?;
         tracing::info!(block = %meta.ulid, series = surplus, "removed series of which other nodes have enough copies");
         Ok(id)
     }

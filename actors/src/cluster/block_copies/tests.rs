@@ -4,38 +4,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use koios_block::{Block, BlockMeta, BlockMetaExtras, BlockWriter, list_blocks};
-use koios_chunk::encode_xor;
-use koios_cluster::{Liveness, Member, NodeRecord, NodeState, UnreplicatedTracker};
-use koios_model::{Labels, SampleColumns, SystemClock};
-use koios_objstore::{Bucket, BucketConfig};
-use koios_store::BlockPool;
+use koios_block::{Block, BlockMeta, BlockMetaExtras};
+use koios_cluster::{Member, UnreplicatedTracker};
+use koios_model::{Labels, SystemClock};
 use parking_lot::Mutex;
 
 use super::sender::send_block;
 use super::*;
-use crate::actix_ext::{Arbiters, Mailbox, Supervisor};
-use crate::store::catalogue;
-use crate::store::catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup};
-use koios_scheduler::ComputePool;
-
-fn id(n: u64) -> BlockId {
-    BlockId::from_parts(n, 7)
-}
+use crate::actix_ext::NodeRuntime;
+use crate::testing::{self, id, write_block};
 
 fn write(root: &Path, n: u64) -> Arc<BlockMeta> {
-    write_series(root, n, &["a", "b"], BlockMetaExtras::default())
-}
-
-fn write_series(root: &Path, n: u64, names: &[&str], extras: BlockMetaExtras) -> Arc<BlockMeta> {
-    let mut w = BlockWriter::create(root, id(n)).unwrap();
-    for &name in names {
-        let mut c = SampleColumns::default();
-        (0..500).for_each(|t| c.push(t * 100, t as f64));
-        w.add_series(&Labels::from_pairs([("__name__", name)]), &encode_xor(&c, 120)).unwrap();
-    }
-    w.finish(0, 50_000, extras).unwrap();
-    Arc::new(BlockMeta::read(&root.join(id(n).to_string())).unwrap())
+    write_block(root, n, &["a", "b"], 0..50_000, BlockMetaExtras::default()).into()
 }
 
 /// A simulated node that receives copies, with faults on the connection.
@@ -49,55 +29,22 @@ struct Taker {
     /// Corrupts the next part.
     damages: AtomicBool,
     alone: Mutex<Vec<CopyAlone>>,
-    _warden: Supervisor,
-    _plan: Arbiters,
+    _runtime: NodeRuntime,
 }
 
 impl Taker {
     async fn open() -> Arc<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("bucket");
-        let bucket = Bucket::open(&BucketConfig::directory(&root), id(99)).await.unwrap();
-        let block_pool = Arc::new(BlockPool::new(bucket.clone(), dir.path().join("cache"), Labels::empty()));
-        let catalogue = CatalogueHandle {
-            view: Arc::default(),
-            mailbox: Mailbox::new("catalogue", catalogue::BOUND),
-            refresh_flag: Arc::default(),
-        };
-        let arbiters = Arbiters::new();
-        let setup = CatalogueSetup::plain(bucket, &catalogue, block_pool.clone(), SystemClock::shared());
-        let supervisor = Supervisor::start(
-            &koios_runtime::Tasks::current(),
-            catalogue.mailbox.clone(),
-            arbiters.arbiter("test"),
-            CatalogueActor::factory(setup),
-        );
-        catalogue.refresh().await.unwrap();
-        let receiver = CopyReceiver {
-            dir: dir.path().join("copies"),
-            destination: CopyDestination::Directory(root),
-            catalogue,
-            block_pool,
-            pool: ComputePool::new(1, 16),
-            clock: SystemClock::shared(),
-            stops: Arc::default(),
-            unchecked: Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path()))),
-        };
-        let (parts, damages, alone) = (AtomicUsize::new(usize::MAX), AtomicBool::default(), Mutex::default());
-        Arc::new(Self {
-            dir,
-            receiver,
-            parts,
-            streams: AtomicBool::default(),
-            damages,
-            alone,
-            _warden: supervisor,
-            _plan: arbiters,
-        })
+        let (dir, runtime) = (tempfile::tempdir().unwrap(), testing::runtime(SystemClock::shared()));
+        let storage = testing::with_catalogue(&runtime, testing::storage(&runtime, dir.path()).await);
+        storage.catalogue.refresh().await.unwrap();
+        let unchecked = Arc::new(Mutex::new(UnreplicatedTracker::open(dir.path())));
+        let receiver = CopyReceiver { storage, stops: Arc::default(), unchecked };
+        let (parts, (streams, damages, alone)) = (AtomicUsize::new(usize::MAX), Default::default());
+        Arc::new(Self { dir, receiver, parts, streams, damages, alone, _runtime: runtime })
     }
 
     fn on_disk(&self) -> Vec<BlockId> {
-        list_blocks(&self.dir.path().join("bucket")).unwrap().into_iter().map(|e| e.id).collect()
+        testing::on_disk(&self.dir.path().join("bucket"))
     }
 }
 
@@ -167,7 +114,7 @@ async fn what_broke_off_goes_on_and_damage_never_counts() {
         (vec![id(1)], all),
         "{sent} bytes once"
     );
-    assert!(taker.receiver.catalogue.view.load().contains_samples_of(id(1)));
+    assert!(taker.receiver.storage.view().contains_samples_of(id(1)));
     let copy = Block::open(&taker.dir.path().join("bucket").join(id(1).to_string())).unwrap();
     assert_eq!(copy.verify().unwrap().samples, 1000);
     send().await.unwrap();
@@ -215,20 +162,16 @@ async fn parts_belong_into_their_block() {
 }
 
 pub(super) fn member(name: &str, zone: &str) -> Arc<Member> {
-    let any = ([127, 0, 0, 1], 1).into();
-    let record = NodeRecord { state: NodeState::Ready, ..NodeRecord::new(zone, any, any) };
-    let liveness = Liveness::Alive;
-    Arc::new(Member { name: name.into(), generation: 1, gossip: any, liveness, record })
+    Arc::new(koios_cluster::testing::member(name, zone, 1))
 }
 
 /// A placement on the `takers`, of which each node has its number as its name.
 fn placement(takers: &[Arc<Taker>], nodes: Vec<Arc<Member>>, source: &Path) -> CopyPlacement {
     let takers = takers.to_vec();
     let setup = PlacementSetup {
+        storage: takers[0].receiver.storage.clone(),
         out_dir: source.join("parts"),
         connect: Arc::new(move |m| takers[m.name.parse::<usize>().unwrap()].clone() as Arc<dyn CopyTarget>),
-        pool: ComputePool::new(1, 16),
-        clock: SystemClock::shared(),
         stats: Arc::default(),
     };
     CopyPlacement::new(setup, nodes)
@@ -238,13 +181,13 @@ fn placement(takers: &[Arc<Taker>], nodes: Vec<Arc<Member>>, source: &Path) -> C
 async fn only_series_with_too_few_holders_are_sent() {
     let (source, takers) = (tempfile::tempdir().unwrap(), [Taker::open().await, Taker::open().await]);
     let extras = || crate::upload::block_uploader::block_meta_extras(&Labels::empty(), Default::default());
-    let own = write_series(source.path(), 1, &["a", "b", "c"], extras());
+    let own = write_block(source.path(), 1, &["a", "b", "c"], 0..50_000, extras());
     for (taker, names) in takers.iter().zip([&["a", "b"][..], &["a"]]) {
-        write_series(&taker.dir.path().join("bucket"), 2, names, extras());
-        taker.receiver.catalogue.refresh().await.unwrap();
+        write_block(&taker.dir.path().join("bucket"), 2, names, 0..50_000, extras());
+        taker.receiver.storage.catalogue.refresh().await.unwrap();
     }
     let series = || -> u64 {
-        let views = takers.iter().map(|t| t.receiver.catalogue.view.load_full());
+        let views = takers.iter().map(|t| t.receiver.storage.view());
         views.map(|v| v.active_blocks().map(|m| m.stats.num_series).sum::<u64>()).sum()
     };
     let placement = placement(&takers, vec![member("0", "x"), member("1", "x")], source.path());
@@ -279,9 +222,9 @@ async fn each_block_has_two_copies_or_its_holder_says_that_it_has_one() {
     assert_eq!((report.done, report.failed.len()), (0, 4), "{report:?}");
     takers[2].receiver.stops.store(false, Ordering::Relaxed);
     let done = Arc::new(AtomicUsize::new(0));
-    let told = done.clone();
+    let counter = done.clone();
     let report = spread(all[2..].to_vec())
-        .run(source.path(), blocks, Arc::new(move |n| told.store(n as usize, Ordering::Relaxed)))
+        .run(source.path(), blocks, Arc::new(move |n| counter.store(n as usize, Ordering::Relaxed)))
         .await;
     assert_eq!((report.done, done.load(Ordering::Relaxed)), (4, 4), "{report:?}");
     assert_eq!(*takers[2].alone.lock(), [CopyAlone { from: 0, until: 50_000, zone: false }]);

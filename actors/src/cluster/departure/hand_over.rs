@@ -50,22 +50,20 @@ impl DepartureState {
 
     /// Whether this node copies its blocks when it stops.
     fn copies_blocks(&self) -> bool {
-        self.setup.own_bucket.is_some() && !self.returns.load(Ordering::Acquire)
+        self.setup.local.is_some() && !self.returns.load(Ordering::Acquire)
     }
 
     /// Copies all finished blocks to the remaining nodes. Blocks that were copied before are not sent again.
     /// Compaction stops, because it would create blocks without a copy.
     async fn copy_blocks(self: &Arc<Self>) -> Result<u64, CopyError> {
-        let Some((root, (_, local))) = self.setup.own_bucket.as_ref().zip(self.setup.compactor.get()) else {
-            return Ok(0);
-        };
+        let Some(local) = &self.setup.local else { return Ok(0) };
         local.stop();
         let mut failed = Vec::new();
         for attempt in 0..ATTEMPTS {
             if attempt > 0 {
                 tokio::time::sleep(ATTEMPT_INTERVAL).await;
             }
-            let catalogue = self.setup.catalogue.refresh().await.map_err(CopyError::storage)?;
+            let catalogue = self.setup.storage.catalogue.refresh().await?;
             let sound = |m: &&Arc<BlockMeta>| !catalogue.damaged_blocks().contains_key(&m.ulid);
             let blocks: Vec<Arc<BlockMeta>> = catalogue.active_blocks().filter(sound).cloned().collect();
             let total = blocks.len() as u64;
@@ -83,7 +81,7 @@ impl DepartureState {
                 tracing::info!(done, total, "blocks copied to the remaining nodes");
                 state.publish(Departure::Copies { done, total });
             });
-            let report = placement.run(root, blocks, progress).await;
+            let report = placement.run(&local.root, blocks, progress).await;
             if report.failed.is_empty() {
                 return Ok(total);
             }
@@ -98,7 +96,7 @@ impl DepartureState {
     pub(super) async fn hand_over_blocks(self: Arc<Self>, limit: Duration) -> Result<(), CopyError> {
         let copied = tokio::time::timeout(limit, self.copy_blocks()).await;
         let blocks = copied.map_err(|_| CopyError::TimedOut(limit.as_secs()))??;
-        if self.setup.heads.stats().is_some_and(|head| head.min_time <= head.max_time) {
+        if self.setup.storage.heads.stats().is_some_and(|head| head.min_time <= head.max_time) {
             return Err(CopyError::refused(
                 "the head was not written to a block, so its samples are only on this node",
             ));
@@ -112,10 +110,10 @@ impl DepartureState {
         let view = self.setup.gossip.view();
         let has_reader =
             view.local_member().is_some_and(|me| view.members.values().any(|m| me.shares_bucket_with(m)));
-        if !has_reader || !self.setup.catalogue.view.load().status().former().is_empty() {
+        if !has_reader || !self.setup.storage.view().status().former().is_empty() {
             return Ok(());
         }
-        for tracker in [&self.setup.unreplicated, &self.setup.zone_unreplicated] {
+        for tracker in [&self.setup.unreplicated.node, &self.setup.unreplicated.zone] {
             let mut tracker = tracker.lock();
             tracker.clear();
             tracker.save()?;

@@ -8,26 +8,24 @@
 mod hand_over;
 mod permission;
 
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
+use koios_cluster::Gossip;
 use koios_cluster::view::departure::Departure;
-use koios_cluster::{Gossip, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_peer::{CallRefusal, PeerCalls, PeerClients};
 use koios_placement::stop_permission::{self, Vote, VoteRequest, Voter};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::UnreplicatedRanges;
 use super::block_copies::{CopyError, PlacementSetup};
 use crate::actix_ext::{AskError, BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
-use crate::compaction::{LocalBucket, LocalCompactor};
-use crate::ingest::HeadViews;
-use crate::store::{CatalogueHandle, WarmupState};
+use crate::compaction::LocalBucket;
+use crate::store::{NodeStorage, WarmupState};
 
 pub use permission::StopAnswer;
 
@@ -45,6 +43,8 @@ koios_peer::peer_call! {
 
 /// Dependencies of the departure actor.
 pub struct DepartureSetup {
+    /// The head and the blocks of this node.
+    pub storage: Arc<NodeStorage>,
     /// The gossip service.
     pub gossip: Arc<Gossip>,
     /// Connections to the peers.
@@ -53,28 +53,19 @@ pub struct DepartureSetup {
     pub generation: u64,
     /// Set when this node was told to stop.
     pub stops: Arc<AtomicBool>,
-    /// The directory of the bucket, if the bucket belongs to this node alone.
-    pub own_bucket: Option<PathBuf>,
-    /// The compactor of that bucket, once it runs.
-    pub compactor: Arc<OnceLock<(Mailbox<LocalCompactor>, Arc<LocalBucket>)>>,
+    /// The bucket, if it belongs to this node alone.
+    pub local: Option<Arc<LocalBucket>>,
     /// Sends copies to other nodes.
     pub placement: PlacementSetup,
-    /// The blocks of the bucket.
-    pub catalogue: CatalogueHandle,
-    /// The head of this node.
-    pub heads: Arc<HeadViews>,
     /// Learns that the other nodes have all data of this one.
     pub warmup_state: Arc<WarmupState>,
-    /// Time ranges of which only this node has a copy.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
-    /// Time ranges of which only this node's zone has a copy.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    /// Time ranges of which only this node or its zone has a copy.
+    pub unreplicated: UnreplicatedRanges,
 }
 
 /// What outlives a restart of the actor.
 struct DepartureState {
     setup: DepartureSetup,
-    clock: Arc<dyn Clock>,
     voter: Mutex<Voter>,
     /// Whether this node will restart with its data directory.
     returns: AtomicBool,
@@ -88,7 +79,7 @@ impl DepartureState {
         let view = self.setup.gossip.view();
         let stage = |node: &str, generation| stop_permission::stage(&view, node, generation);
         let leaving = stop_permission::leaving_node(&view, &request.node);
-        let holder = self.voter.lock().answer(self.clock.mono_ns(), request, &stage, leaving);
+        let holder = self.voter.lock().answer(self.setup.storage.clock.mono_ns(), request, &stage, leaving);
         Vote { holder, stops: self.setup.stops.load(Ordering::Acquire) }
     }
 
@@ -100,7 +91,6 @@ impl DepartureState {
 
 struct DepartureActor {
     state: Arc<DepartureState>,
-    net: Handle,
     _exit_guard: ExitGuard,
 }
 
@@ -118,7 +108,7 @@ impl DepartureActor {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let task = self.net.spawn(work(self.state.clone()));
+        let task = self.state.setup.storage.net.spawn(work(self.state.clone()));
         Box::pin(async move {
             let _permit = permit;
             task.await.ok()
@@ -127,12 +117,9 @@ impl DepartureActor {
 }
 
 /// A peer requests this node's vote.
-#[derive(Clone)]
+#[derive(Clone, Message)]
+#[rtype(result = "Vote")]
 struct CastVote(VoteRequest);
-
-impl Message for CastVote {
-    type Result = Vote;
-}
 
 impl Handler<BoundedMessage<CastVote>> for DepartureActor {
     type Result = MessageResult<BoundedMessage<CastVote>>;
@@ -142,13 +129,10 @@ impl Handler<BoundedMessage<CastVote>> for DepartureActor {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Message)]
+#[rtype(result = "Option<StopAnswer>")]
 struct RequestStop {
     returns: bool,
-}
-
-impl Message for RequestStop {
-    type Result = Option<StopAnswer>;
 }
 
 impl Handler<BoundedMessage<RequestStop>> for DepartureActor {
@@ -160,17 +144,14 @@ impl Handler<BoundedMessage<RequestStop>> for DepartureActor {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Message)]
+#[rtype(result = "Option<StopTurn>")]
 struct WaitForTurn;
 
 /// What a node does after its wait for the permission to stop.
 struct StopTurn {
     /// Time limit for copying its blocks; `None` if it copies none.
     copy_limit: Option<Duration>,
-}
-
-impl Message for WaitForTurn {
-    type Result = Option<StopTurn>;
 }
 
 impl Handler<BoundedMessage<WaitForTurn>> for DepartureActor {
@@ -181,12 +162,9 @@ impl Handler<BoundedMessage<WaitForTurn>> for DepartureActor {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Message)]
+#[rtype(result = "Result<(), CopyError>")]
 struct EndSingleCopies;
-
-impl Message for EndSingleCopies {
-    type Result = Result<(), CopyError>;
-}
 
 impl Handler<BoundedMessage<EndSingleCopies>> for DepartureActor {
     type Result = Result<(), CopyError>;
@@ -196,12 +174,9 @@ impl Handler<BoundedMessage<EndSingleCopies>> for DepartureActor {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Message)]
+#[rtype(result = "Option<Result<(), CopyError>>")]
 struct HandOverBlocks(Duration);
-
-impl Message for HandOverBlocks {
-    type Result = Option<Result<(), CopyError>>;
-}
 
 impl Handler<BoundedMessage<HandOverBlocks>> for DepartureActor {
     type Result = ResponseFuture<Option<Result<(), CopyError>>>;
@@ -221,17 +196,14 @@ impl DepartureHandle {
     pub fn start(setup: DepartureSetup, runtime: &NodeRuntime) -> Self {
         let state = Arc::new(DepartureState {
             setup,
-            clock: runtime.clock.clone(),
             voter: Mutex::default(),
             returns: AtomicBool::new(false),
             leaves: AtomicBool::new(false),
         });
         state.publish(Departure::Stays);
         let mailbox = Mailbox::new(NAME, BOUND);
-        let net = runtime.net.clone();
         runtime.start_actor(&mailbox, "control", move |exit_guard| DepartureActor {
             state: state.clone(),
-            net: net.clone(),
             _exit_guard: exit_guard,
         });
         Self(mailbox)

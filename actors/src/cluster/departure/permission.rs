@@ -50,7 +50,7 @@ impl DepartureState {
         let mut answer = StopAnswer::Unknown;
         let mut number = 0;
         for _ in 0..ROUNDS {
-            number = self.clock.mono_ns();
+            number = self.setup.storage.clock.mono_ns();
             let (outcome, all_stop) = self.round(number).await;
             answer = match outcome {
                 _ if all_stop => StopAnswer::AllStop,
@@ -75,7 +75,7 @@ impl DepartureState {
     /// Requests a vote from all peers once. Also returns whether all ready peers were told to stop.
     async fn round(&self, number: u64) -> (VoteOutcome, bool) {
         let view = self.setup.gossip.view();
-        let mut round = VoteRound::new(&view.me, voters(&view, self.clock.now_ms()).len());
+        let mut round = VoteRound::new(&view.me, voters(&view, self.setup.storage.clock.now_ms()).len());
         round.count(&self.vote(&self.request(&view.me, VoteIntent::Vote, number)).holder);
         let (mut ready, mut stop) = (0, 0);
         for (is_ready, response) in self.send_all(VoteIntent::Vote, number).await {
@@ -105,8 +105,9 @@ impl DepartureState {
         if wish != VoteIntent::Vote {
             self.vote(&request);
         }
-        let others =
-            voters(&view, self.clock.now_ms()).into_iter().filter(|m| m.name != view.me && m.is_alive());
+        let others = voters(&view, self.setup.storage.clock.now_ms())
+            .into_iter()
+            .filter(|m| m.name != view.me && m.is_alive());
         let requests = others.map(|m| {
             let vote = self.setup.peers.call::<VoteCall>(m, &request, VOTE_TIMEOUT);
             async move { (m.is_ready(), vote.await) }
@@ -118,7 +119,7 @@ impl DepartureState {
     /// another node remains.
     pub(super) async fn wait_for_permission(&self) -> bool {
         self.setup.stops.store(true, Ordering::Release);
-        let clock = &self.clock;
+        let clock = &self.setup.storage.clock;
         let begun = clock.mono_ns();
         let is_over = |limit: Duration| clock.mono_ns().saturating_sub(begun) >= limit.as_nanos() as u64;
         let mut last = None;

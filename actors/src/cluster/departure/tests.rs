@@ -1,39 +1,31 @@
 //! The departure actor over real gossip services on loopback.
 
 use koios_cluster::{KeyRing, NodeState, Reachability};
-use koios_model::{RequestMemory, SystemClock};
+use koios_model::SystemClock;
 use koios_placement::stop_permission::VoteIntent;
 
 use super::*;
 use crate::cluster::membership::tests::gossip;
 
-fn setup(dir: &std::path::Path, gossip: Arc<Gossip>, runtime: &NodeRuntime) -> DepartureSetup {
+async fn setup(dir: &std::path::Path, gossip: Arc<Gossip>, runtime: &NodeRuntime) -> DepartureSetup {
     let clock = &runtime.clock;
     let reachability = Arc::new(Reachability::new(clock.clone()));
-    let tracker = Arc::new(Mutex::new(UnreplicatedTracker::open(dir)));
+    let storage = Arc::new(crate::testing::storage(runtime, dir).await);
     DepartureSetup {
         gossip,
         peers: Arc::new(PeerClients::new(Arc::new(KeyRing::new("test", &[])), clock.clone(), reachability)),
         generation: 1,
         stops: Arc::default(),
-        own_bucket: None,
-        compactor: Arc::default(),
+        local: None,
         placement: PlacementSetup {
+            storage: storage.clone(),
             out_dir: dir.join("copies"),
             connect: Arc::new(|_| unreachable!("nothing is copied")),
-            pool: runtime.pool.clone(),
-            clock: clock.clone(),
             stats: Arc::default(),
         },
-        catalogue: CatalogueHandle {
-            view: Arc::default(),
-            mailbox: Mailbox::new("catalogue", 1),
-            refresh_flag: Arc::default(),
-        },
-        heads: Arc::new(HeadViews::new(1)),
+        storage,
         warmup_state: Arc::default(),
-        unreplicated: tracker.clone(),
-        zone_unreplicated: tracker,
+        unreplicated: UnreplicatedRanges::open(dir, false, 0),
     }
 }
 
@@ -43,11 +35,9 @@ async fn a_vote_outlives_a_restart_of_the_actor() {
     let dir = tempfile::tempdir().unwrap();
     let gossip = gossip(dir.path(), "me", NodeState::Ready, &[]).await;
     gossip.subscribe().wait_for(|view| view.local_member().is_some()).await.unwrap();
-    let clock = SystemClock::shared();
-    let memory = RequestMemory::new(Box::new(|| u64::MAX), clock.clone());
-    let runtime = NodeRuntime::new(clock, Handle::current(), memory, 1);
+    let runtime = crate::testing::runtime(SystemClock::shared());
     let calls = PeerCalls::default();
-    DepartureHandle::start(setup(dir.path(), gossip, &runtime), &runtime).register(&calls);
+    DepartureHandle::start(setup(dir.path(), gossip, &runtime).await, &runtime).register(&calls);
     let request = |node: &str, wish| VoteRequest { node: node.to_owned(), generation: 1, round: 1, wish };
     assert_eq!(calls.call::<VoteCall>(&request("me", VoteIntent::Keep)).await.unwrap().holder, "me");
 

@@ -2,13 +2,11 @@
 
 use std::net::SocketAddr;
 
-use actix::Arbiter;
 use koios_cluster::gossip::gossip_keys::NodeRecord;
 use koios_cluster::{GossipOptions, KeyRing};
 use koios_model::{ManualClock, SystemClock};
 
 use super::*;
-use crate::actix_ext::{Mailbox, Supervisor};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NOW_MS: i64 = 1_700_000_000_000;
@@ -48,13 +46,8 @@ fn setup(dir: &std::path::Path, gossip: &Arc<Gossip>) -> MembershipSetup {
     MembershipSetup {
         gossip: gossip.clone(),
         heads: Arc::new(HeadViews::new(1)),
-        catalogue: CatalogueHandle {
-            view: Arc::default(),
-            mailbox: Mailbox::new("catalogue", 1),
-            refresh_flag: Arc::default(),
-        },
-        unreplicated: Arc::new(Mutex::new(UnreplicatedTracker::open(dir))),
-        zone_unreplicated: Arc::new(Mutex::new(UnreplicatedTracker::open_for_zone(dir, false, 0))),
+        catalogue: CatalogueHandle::default(),
+        unreplicated: UnreplicatedRanges::open(dir, false, 0),
         losses: Arc::new(Mutex::new(LostRanges::open(dir, &[], 0))),
         replicas: 2,
         ownership_view: watch::channel(gossip.view()).0,
@@ -81,20 +74,11 @@ async fn first_words_when_ready(peers: usize) -> NodeRecord {
     let mut views = own.subscribe();
     let met = views.wait_for(|v| v.local_member().is_some() && v.ready_members("scrape").len() == peers);
     tokio::time::timeout(TIMEOUT, met).await.expect("peers in time").unwrap();
-    let setup = setup(dir.path(), &own);
-    let (mailbox, arbiter) = (Mailbox::new("membership", BOUND), Arbiter::new());
-    let supervisor = Supervisor::start(
-        &koios_runtime::Tasks::current(),
-        mailbox.clone(),
-        arbiter.handle(),
-        move |exit_guard| Membership::new(setup.clone(), exit_guard),
-    );
+    let runtime = crate::testing::runtime(SystemClock::shared());
+    let mailbox = Membership::start(&runtime, setup(dir.path(), &own));
     mailbox.ask(SetState(NodeState::Ready), TIMEOUT).await.unwrap();
     // Before the next regular update, which follows after 500 ms.
-    let first = own.record();
-    supervisor.stop();
-    arbiter.stop();
-    first
+    own.record()
 }
 
 #[actix::test]
@@ -116,10 +100,9 @@ async fn a_ready_peer_counts_before_the_own_readiness_is_seen() {
 async fn what_is_added_meanwhile_is_said_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let gossip = gossip(dir.path(), "me", NodeState::Ready, &[]).await;
-    let setup = setup(dir.path(), &gossip);
-    let say = publish_unreplicated_now(&gossip, &setup.unreplicated, &setup.zone_unreplicated);
-    assert!(setup.unreplicated.lock().add_range(1, 2) && setup.zone_unreplicated.lock().add_range(3, 4));
-    say();
+    let ranges = UnreplicatedRanges::open(dir.path(), false, 0);
+    assert!(ranges.node.lock().add_range(1, 2) && ranges.zone.lock().add_range(3, 4));
+    ranges.publish(&gossip);
     let head = gossip.record().head;
     assert_eq!(head.unreplicated, [TimeRange { from: 1, until: 2 }]);
     assert_eq!(head.zone_unreplicated, [TimeRange { from: 3, until: 4 }]);

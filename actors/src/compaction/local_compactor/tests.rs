@@ -5,116 +5,68 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use koios_block::meta::ThanosMeta;
-use koios_block::{Block, BlockEntry, BlockMetaExtras, BlockWriter, list_blocks};
-use koios_chunk::encode_xor;
+use koios_block::{Block, BlockEntry, BlockMetaExtras, list_blocks};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::level_ranges;
 use koios_compact::retention::Retention;
-use koios_model::{Labels, ManualClock, SampleColumns};
-use koios_objstore::{Bucket, BucketConfig};
-use koios_store::{BlockPool, CatalogueView};
+use koios_model::ManualClock;
+use koios_store::CatalogueView;
 
 use super::super::local_bucket::LocalBucketSetup;
 use super::*;
-use crate::actix_ext::{Arbiters, Mailbox, Supervisor};
-use crate::store::catalogue;
-use crate::store::catalogue::{CatalogueActor, CatalogueHandle, CatalogueSetup};
-use koios_scheduler::ComputePool;
+use crate::testing::{self, STEP, id};
 
 const RANGE: i64 = 20_000;
-const STEP: i64 = 100;
-
-fn id(n: u64) -> BlockId {
-    BlockId::from_parts(n, 7)
-}
 
 /// Block `n` with two series over `[mint, maxt)`, a sample every 100 ms.
 fn write(root: &Path, n: u64, mint: i64, maxt: i64) {
-    let mut w = BlockWriter::create(root, id(n)).unwrap();
-    for name in ["a", "b"] {
-        let mut c = SampleColumns::default();
-        (mint..maxt).step_by(STEP as usize).for_each(|t| c.push(t, t as f64));
-        w.add_series(&Labels::from_pairs([("__name__", name)]), &encode_xor(&c, 120)).unwrap();
-    }
     let labels = [("replica".to_owned(), "0".to_owned())].into();
     let thanos = ThanosMeta { labels, source: "test".to_owned(), ..ThanosMeta::default() };
-    w.finish(mint, maxt, BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() }).unwrap();
+    let extras = BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() };
+    testing::write_block(root, n, &["a", "b"], mint..maxt, extras);
 }
 
 struct Bench {
+    runtime: NodeRuntime,
     dir: tempfile::TempDir,
     local: Arc<LocalBucket>,
-    mailbox: Mailbox<LocalCompactor>,
     clock: Arc<ManualClock>,
-    supervisors: Vec<Supervisor>,
-    _plan: Arbiters,
 }
 
 impl Bench {
     async fn open(dir: tempfile::TempDir, retention: Retention, keep: Duration) -> Self {
-        Self::open_with(dir, (retention, CompactionPolicy::default()), keep).await
+        Self::open_with(dir, retention, CompactionPolicy::default(), keep).await
     }
 
     async fn open_with(
         dir: tempfile::TempDir,
-        (retention, policy): (Retention, CompactionPolicy),
+        retention: Retention,
+        policy: CompactionPolicy,
         keep: Duration,
     ) -> Self {
-        let root = dir.path().join("bucket");
-        let bucket = Bucket::open(&BucketConfig::directory(&root), id(99)).await.unwrap();
-        let net = Handle::current();
-        let view = Arc::default();
-        let block_pool = Arc::new(BlockPool::new(bucket.clone(), dir.path().join("cache"), Labels::empty()));
-        let catalogue = CatalogueHandle {
-            view,
-            mailbox: Mailbox::new("catalogue", catalogue::BOUND),
-            refresh_flag: Arc::default(),
-        };
         let clock = ManualClock::at(1_000_000);
-        let arbiters = Arbiters::new();
-        let mut supervisors = vec![Supervisor::start(
-            &koios_runtime::Tasks::current(),
-            catalogue.mailbox.clone(),
-            arbiters.arbiter("test"),
-            CatalogueActor::factory(CatalogueSetup::plain(
-                bucket.clone(),
-                &catalogue,
-                block_pool.clone(),
-                clock.clone(),
-            )),
-        )];
-        let local = LocalBucket::new(LocalBucketSetup {
-            bucket,
-            root,
-            catalogue,
-            block_pool,
-            pool: ComputePool::new(2, 16),
-            clock: clock.clone(),
-            memory: koios_model::RequestMemory::unlimited(),
+        let runtime = testing::runtime(clock.clone());
+        let storage = testing::with_catalogue(&runtime, testing::storage(&runtime, dir.path()).await);
+        let setup = LocalBucketSetup {
+            memory: runtime.memory.clone(),
             policy: CompactionPolicy { ranges_ms: level_ranges(RANGE, 9 * RANGE), ..policy },
             retention: retention.into(),
-            other_bytes: Arc::new(|| 0),
             keep,
-        });
-        let mailbox = Mailbox::new("compactor", BOUND);
-        let blocks = local.clone();
-        supervisors.push(Supervisor::start(
-            &koios_runtime::Tasks::current(),
-            mailbox.clone(),
-            arbiters.arbiter("test"),
-            move |exit_guard| LocalCompactor::new(blocks.clone(), net.clone(), exit_guard),
-        ));
-        Self { dir, local, mailbox, clock, supervisors, _plan: arbiters }
+        };
+        let local = LocalBucket::new(storage, dir.path().join("bucket"), setup);
+        LocalCompactor::start(&runtime, &local);
+        Self { runtime, dir, local, clock }
     }
 
-    async fn ask<M>(&self, m: M) -> M::Result
+    async fn ask<M: Message<Result: Send> + Send + 'static>(&self, m: M) -> M::Result
     where
-        M: Message + Send + 'static,
-        M::Result: Send + 'static,
         LocalCompactor: Handler<BoundedMessage<M>>,
-        <LocalCompactor as Actor>::Context: actix::dev::ToEnvelope<LocalCompactor, BoundedMessage<M>>,
     {
-        self.mailbox.ask(m, Duration::from_secs(60)).await.unwrap()
+        self.local.compactor.ask(m, Duration::from_secs(60)).await.unwrap()
+    }
+
+    async fn refresh(&self) -> Arc<CatalogueView> {
+        self.local.storage.catalogue.refresh().await.unwrap()
     }
 
     fn root(&self) -> std::path::PathBuf {
@@ -122,18 +74,18 @@ impl Bench {
     }
 
     fn on_disk(&self) -> Vec<BlockId> {
-        list_blocks(&self.root()).unwrap().into_iter().map(|e| e.id).collect()
+        testing::on_disk(&self.root())
     }
 
     fn view(&self) -> Arc<CatalogueView> {
-        self.local.setup.catalogue.view.load_full()
+        self.local.storage.view()
     }
 
     /// How often a query with this list of blocks counts each sample, by series.
     async fn counted(&self, view: &CatalogueView) -> BTreeMap<String, BTreeMap<i64, usize>> {
         let mut counts: BTreeMap<String, BTreeMap<i64, usize>> = BTreeMap::new();
         for id in view.covering_blocks(i64::MIN, i64::MAX) {
-            let block = self.local.setup.block_pool.get(id).await.unwrap();
+            let block = self.local.storage.block_pool.get(id).await.unwrap();
             for series in block.select(&[], i64::MIN, i64::MAX).unwrap() {
                 let times = series.read(i64::MIN, i64::MAX).unwrap().times;
                 let of = counts.entry(series.labels.metric_name().to_owned()).or_default();
@@ -151,7 +103,7 @@ impl Bench {
     }
 
     fn close(self) -> tempfile::TempDir {
-        self.supervisors.iter().for_each(Supervisor::stop);
+        self.runtime.stop_actors();
         self.dir
     }
 }
@@ -171,7 +123,7 @@ fn five_blocks() -> tempfile::TempDir {
 #[actix::test]
 async fn a_round_merges_and_old_questions_stay_complete_until_the_sources_go() {
     let bench = Bench::open(five_blocks(), Retention::default(), Duration::from_secs(100)).await;
-    bench.local.refresh_view().await.unwrap();
+    bench.refresh().await;
     let before = bench.view();
     let report = bench.ask(CompactNow).await.unwrap();
     assert_eq!((report.made.len(), report.removed, report.expired), (1, 0, 0));
@@ -186,7 +138,6 @@ async fn a_round_merges_and_old_questions_stay_complete_until_the_sources_go() {
     bench.assert_each_once(&bench.view(), 0, 5 * RANGE).await;
     assert!(bench.root().join(format!("{}.tmp-for-creation/chunks", id(50))).exists());
     assert_eq!(bench.ask(CompactNow).await.unwrap(), CompactionReport::default(), "nothing more to do");
-    bench.close();
 }
 
 #[actix::test]
@@ -196,13 +147,12 @@ async fn after_a_crash_between_merge_and_removal_the_restart_resolves() {
     // The process dies. Only the directory is left, with source blocks and output.
     let dir = bench.close();
     let bench = Bench::open(dir, Retention::default(), Duration::ZERO).await;
-    bench.local.refresh_view().await.unwrap();
+    bench.refresh().await;
     bench.assert_each_once(&bench.view(), 0, 5 * RANGE).await;
     let report = bench.ask(CompactNow).await.unwrap();
     assert_eq!((report.removed, report.made.len()), (3, 0));
     assert_eq!(bench.on_disk(), [id(3), id(4), made]);
     bench.assert_each_once(&bench.view(), 0, 5 * RANGE).await;
-    bench.close();
 }
 
 #[actix::test]
@@ -215,16 +165,15 @@ async fn a_damaged_output_gives_way_to_its_sources() {
     std::fs::write(&index, &bytes[..bytes.len() / 2]).unwrap();
     let bench = Bench::open(dir, Retention::default(), Duration::ZERO).await;
     bench.clock.advance_ms(1000);
-    bench.local.refresh_view().await.unwrap();
-    assert!(bench.local.setup.block_pool.get(made).await.is_err(), "a question meets the damage");
-    let view = bench.local.refresh_view().await.unwrap();
+    bench.refresh().await;
+    assert!(bench.local.storage.block_pool.get(made).await.is_err(), "a question meets the damage");
+    let view = bench.refresh().await;
     assert!(view.damaged_blocks().contains_key(&made));
     bench.assert_each_once(&view, 0, 5 * RANGE).await;
     let report = bench.ask(CompactNow).await.unwrap();
     assert_eq!((report.made.len(), bench.on_disk().contains(&made)), (1, false), "merged again: {report:?}");
     assert_ne!(report.made[0], made);
     bench.assert_each_once(&bench.view(), 0, 5 * RANGE).await;
-    bench.close();
 }
 
 #[actix::test]
@@ -243,18 +192,17 @@ async fn a_damaged_source_is_put_aside_and_the_rest_goes_on() {
     let bench = Bench::open(dir, Retention::default(), Duration::ZERO).await;
     let report = bench.ask(CompactNow).await.unwrap();
     assert_eq!(report.made.len(), 1, "the other range is merged: {report:?}");
-    let view = bench.local.refresh_view().await.unwrap();
+    let view = bench.refresh().await;
     assert!(view.damaged_blocks()[&id(1)].contains("checksum"), "{:?}", view.damaged_blocks());
     assert!(view.covering_blocks(0, 10 * RANGE).contains(&id(1)), "an answer names what it lacks");
     assert!(bench.root().join(id(1).to_string()).exists(), "nothing is thrown away");
-    bench.close();
 }
 
 #[actix::test]
 async fn retention_takes_the_oldest_blocks_out_of_the_view_first() {
     let retention = Retention { time_ms: 3 * RANGE, ..Retention::default() };
     let bench = Bench::open(five_blocks(), retention, Duration::from_secs(100)).await;
-    bench.local.refresh_view().await.unwrap();
+    bench.refresh().await;
     let before = bench.view();
     let report = bench.ask(CompactNow).await.unwrap();
     assert_eq!(report.expired, 2);
@@ -269,7 +217,6 @@ async fn retention_takes_the_oldest_blocks_out_of_the_view_first() {
     let bench = Bench::open(dir, retention, Duration::ZERO).await;
     bench.ask(CompactNow).await.unwrap();
     assert_eq!(bench.on_disk(), [id(3), id(4)]);
-    bench.close();
 }
 
 /// A raw block is deleted while its source blocks still have their files: they do not become visible again.
@@ -281,7 +228,7 @@ async fn coarse_blocks_outlive_raw_ones_by_the_retention_of_resolutions() {
         ..CompactionPolicy::default()
     };
     let keep = Duration::from_secs(100);
-    let bench = Bench::open_with(five_blocks(), (Retention::default(), policy), keep).await;
+    let bench = Bench::open_with(five_blocks(), Retention::default(), policy, keep).await;
     let made = bench.ask(CompactNow).await.unwrap().made;
     let [_, five, hour] = made[..] else { panic!("one merged, two coarse: {made:?}") };
     let view = bench.view();
@@ -291,7 +238,6 @@ async fn coarse_blocks_outlive_raw_ones_by_the_retention_of_resolutions() {
     bench.clock.advance_ms(100_000);
     assert_eq!(bench.ask(CompactNow).await.unwrap().removed, 6);
     assert_eq!(bench.on_disk(), [five.min(hour), five.max(hour)]);
-    bench.close();
 }
 
 #[actix::test]
@@ -312,7 +258,7 @@ async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     assert_eq!(linked.len(), 5);
     let replaced = bench.ask(CleanTombstones).await.unwrap();
     assert_eq!(replaced, [id(0), id(1)]);
-    assert_eq!(left(&bench.counted(&bench.local.refresh_view().await.unwrap()).await), (all - deleted, all));
+    assert_eq!(left(&bench.counted(&*bench.refresh().await).await), (all - deleted, all));
     assert_eq!(bench.on_disk().len(), 5);
     let tombstones = |entry: &BlockEntry| Block::open(&entry.path).unwrap().tombstones().len();
     assert!(list_blocks(&bench.root()).unwrap().iter().all(|e| tombstones(e) == 0));
@@ -322,16 +268,15 @@ async fn deleted_series_vanish_at_once_and_for_good_after_cleaning() {
     let everything = DeleteSeries { sets: vec![vec![]], mint: i64::MIN, maxt: i64::MAX, scope: None };
     assert_eq!(bench.ask(everything).await.unwrap(), 10);
     assert_eq!(bench.ask(CleanTombstones).await.unwrap().len(), 5);
-    assert!(bench.counted(&bench.local.refresh_view().await.unwrap()).await.is_empty());
+    assert!(bench.counted(&*bench.refresh().await).await.is_empty());
     assert!(bench.on_disk().is_empty(), "nothing was left to write");
-    bench.close();
 }
 
 /// Queries that start at any moment of a round, each with the list of blocks of that moment.
 #[actix::test]
 async fn questions_during_rounds_count_each_sample_once() {
     let bench = Arc::new(Bench::open(five_blocks(), Retention::default(), Duration::from_secs(100)).await);
-    bench.local.refresh_view().await.unwrap();
+    bench.refresh().await;
     let done = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let (asking, end) = (bench.clone(), done.clone());
     let asker = actix::spawn(async move {
@@ -354,5 +299,4 @@ async fn questions_during_rounds_count_each_sample_once() {
     }
     done.store(true, std::sync::atomic::Ordering::Release);
     assert!(asker.await.unwrap() >= 20);
-    bench.supervisors.iter().for_each(Supervisor::stop);
 }

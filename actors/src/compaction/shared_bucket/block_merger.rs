@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use super::resume_merge::ResumableMerge;
 use super::shared_backend::WorkerContext;
 use super::upload_stream::upload_channel;
-use crate::compaction::group_worker::WorkStopped;
+use crate::compaction::group_worker::{WorkStopped, WriteBlocks};
 use crate::store::StorageError;
 
 /// Result of a merge.
@@ -88,25 +88,25 @@ impl BlockMerger {
         context: &WorkerContext,
         order: MergeOrder,
         may_go_on: impl Fn() -> bool + Send + Sync + 'static,
-        how: impl FnOnce(&[Block], MergeOptions<'_>) -> MergeResult<Vec<BlockMeta>> + Send + 'static,
+        how: WriteBlocks,
     ) -> MergeResult<MergeOutput, WorkStopped> {
-        let passage =
+        let reader =
             StreamingBlockReader::new(context.bucket.clone(), Handle::current(), order.sources.len());
-        let opened = match self.open(context, &passage, &order.sources).await? {
+        let opened = match self.open(context, &reader, &order.sources).await? {
             Ok(opened) => opened,
             Err(e) => {
                 return Ok(MergeOutput {
                     blocks: Err(e),
-                    read: passage.fetched_bytes(),
+                    read: reader.fetched_bytes(),
                     written: 0,
                     paused: false,
                 });
             }
         };
         let pauses = Arc::new(AtomicU32::new(order.from.as_ref().map_or(0, |(kept, _)| kept.entries)));
-        let (carrier, road) = upload_channel(context.bucket.clone(), pauses.clone(), order.deletions);
+        let (sink, upload) = upload_channel(context.bucket.clone(), pauses.clone(), order.deletions);
         let from = order.from.map(|(kept, files)| (kept.at, files));
-        let streamed = StreamedOutput { to: Arc::new(carrier), segment_bytes: context.segment_bytes, from };
+        let streamed = StreamedOutput { to: Arc::new(sink), segment_bytes: context.segment_bytes, from };
         let (parent, stop) = (self.dir.clone(), context.stop.clone());
         let work = move || {
             let local =
@@ -123,17 +123,17 @@ impl BlockMerger {
         };
         // The one that ends first also ends the other: the merge drops its sender, or the upload drops its
         // receiver.
-        let (done, carried) = tokio::join!(context.pool.run(work), road.run());
+        let (done, uploaded) = tokio::join!(context.pool.run(work), upload.run());
         let (local, blocks) = done?;
-        let (read, paused) = (local + passage.fetched_bytes(), pauses.load(Ordering::Relaxed) > 0);
-        Ok(MergeOutput { blocks, read, written: carried?, paused })
+        let (read, paused) = (local + reader.fetched_bytes(), pauses.load(Ordering::Relaxed) > 0);
+        Ok(MergeOutput { blocks, read, written: uploaded?, paused })
     }
 
     /// Opens the source blocks. The inner error names a corrupted one.
     async fn open(
         &self,
         context: &WorkerContext,
-        passage: &StreamingBlockReader,
+        reader: &StreamingBlockReader,
         ids: &[BlockId],
     ) -> MergeResult<MergeResult<Vec<Block>>, WorkStopped> {
         let mut opened = Vec::with_capacity(ids.len());
@@ -143,7 +143,7 @@ impl BlockMerger {
                     let open = move || Block::open(&dir).map_err(StoreError::Block);
                     context.pool.run(open).await?
                 }
-                None => passage.open(&self.dir, id).await,
+                None => reader.open(&self.dir, id).await,
             };
             opened.push(match block {
                 Ok(block) => block,

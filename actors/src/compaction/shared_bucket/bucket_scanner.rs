@@ -12,13 +12,13 @@ use koios_block::BlockMeta;
 use koios_compact::bucket_plan::BlockState;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_model::{BlockId, Clock};
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_objstore::Bucket;
 use koios_store::block_visibility::{TOMBSTONES, deletion_mark_time, has_tombstones};
 use koios_store::write_marks::BlockMark;
 use koios_store::{Catalogue, VisibilityDelays};
 
 use super::delete_series::read_tombstones;
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Longest time for which the copy of a head waits for that head, milliseconds.
 const HEAD_COPY_WAIT_MS: i64 = 86_400_000;
@@ -125,12 +125,11 @@ impl BucketScanner {
         if let Some(ms) = self.deletions.get(&id) {
             return Ok(Some(*ms));
         }
-        let ms = match self.bucket.get(&BlockMark::Deletion.path(id)).await {
-            // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
-            Ok(bytes) => deletion_mark_time(&bytes).unwrap_or(i64::MAX),
-            Err(ObjstoreError::NotFound(_)) => return Ok(None),
-            Err(e) => return Err(e.into()),
+        let Some(mark) = objects::read(&self.bucket, &BlockMark::Deletion.path(id)).await? else {
+            return Ok(None);
         };
+        // An unreadable mark still counts as a mark. The time `i64::MAX` keeps the files.
+        let ms = deletion_mark_time(&mark).unwrap_or(i64::MAX);
         self.deletions.insert(id, ms);
         Ok(Some(ms))
     }

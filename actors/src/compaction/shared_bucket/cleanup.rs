@@ -16,7 +16,6 @@ use koios_compact::coordination::cleanup::{self, PartialBlockAction};
 use koios_compact::coordination::decision::{self, BlockDecision};
 use koios_compact::coordination::{lease, plan_claim};
 use koios_model::BlockId;
-use koios_objstore::ObjstoreError;
 use koios_objstore::block_transfer::{META, delete_block, remove_empty};
 
 use super::delete_series;
@@ -24,7 +23,7 @@ use super::leases::LeaseManager;
 use super::pending_deletions;
 use super::publish::{complete_publish, list_block_objects, read_decision};
 use super::resume_merge;
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 const DAY_MS: i64 = 86_400_000;
 /// How long an upload may make no progress, milliseconds: 48 hours, as in Thanos.
@@ -94,10 +93,7 @@ async fn remove_partial_block(
             PartialBlockAction::Keep => return Ok(false),
             PartialBlockAction::Abort => {
                 let abort = BlockDecision::Abort { by: leases.owner.clone() };
-                match bucket.create_if_absent(&decision::key(id), abort.to_json()).await {
-                    Ok(()) | Err(ObjstoreError::Exists(_)) => {}
-                    Err(e) => return Err(e.into()),
-                }
+                objects::create(bucket, &decision::key(id), abort.to_json()).await?;
                 // Another process may have been first. The record in the bucket and its current files count.
                 decision = read_decision(bucket, id).await?;
                 lying = list_block_objects(bucket, id).await?;
@@ -153,15 +149,15 @@ fn expired_keys(own: &[(String, i64)], blocks: &BTreeMap<BlockId, BlockObjects>,
 mod tests {
     use super::*;
     use crate::compaction::shared_bucket::delete_series::{SeriesDeletion, read_tombstones};
+    use crate::testing::{self, id};
+    use koios_block::BlockMetaExtras;
     use koios_block::meta::ThanosMeta;
-    use koios_block::{BlockMetaExtras, BlockWriter};
-    use koios_model::{Labels, Matcher, SampleColumns};
+    use koios_model::{Labels, Matcher};
     use koios_store::OwnBlocks;
 
     #[tokio::test]
     async fn what_nobody_finished_goes_and_what_was_decided_is_finished() {
         let dir = tempfile::tempdir().unwrap();
-        let id = |n| BlockId::from_parts(n, 0);
         let leases = LeaseManager::on_directory(dir.path(), "me", 9000).await;
         let (bucket, side) = (&leases.bucket, tempfile::tempdir().unwrap());
         let put = async |n: u64, file: &str| {
@@ -212,16 +208,9 @@ mod tests {
         let leases = LeaseManager::on_directory(dir.path(), "me", 9000).await;
         let bucket = &leases.bucket;
         for n in [1, 2] {
-            let id = BlockId::from_parts(n, 0);
-            let mut samples = SampleColumns::default();
-            (0..9).for_each(|t| samples.push(t, 1.0));
-            let mut w = BlockWriter::create(side.path(), id).unwrap();
-            for name in ["goes", "stays"] {
-                let labels = Labels::from_pairs([("__name__", name)]);
-                w.add_series(&labels, &koios_chunk::encode_xor(&samples, 120)).unwrap();
-            }
-            let thanos = Some(ThanosMeta::default());
-            let meta = w.finish(0, 9, BlockMetaExtras { thanos, ..Default::default() }).unwrap();
+            let extras = BlockMetaExtras { thanos: Some(ThanosMeta::default()), ..Default::default() };
+            let meta = testing::write_block(side.path(), n, &["goes", "stays"], 0..900, extras);
+            let id = meta.ulid;
             let from = side.path().join(id.to_string());
             if n == 1 {
                 let bytes = std::fs::metadata(from.join("index")).unwrap().len();
@@ -235,21 +224,18 @@ mod tests {
         }
         let deletion = SeriesDeletion::new(
             &[vec![Matcher::equal("__name__", "goes")]],
-            (0, 4),
+            (0, 400),
             &OwnBlocks::none(Labels::default()),
         );
-        let record = serde_json::to_vec(&deletion).unwrap();
-        bucket
-            .put(&format!("{}/{}", delete_series::FOLDER, BlockId::from_parts(3, 0)), record)
+        objects::write_json(bucket, &format!("{}/{}", delete_series::FOLDER, id(3)), &deletion)
             .await
             .unwrap();
         assert_eq!(remove_partial_uploads(&leases, side.path(), -60_000).await.unwrap(), 0);
-        let gone = async |n| read_tombstones(bucket, BlockId::from_parts(n, 0)).await.unwrap().len();
-        let described =
-            async |n| list_block_objects(bucket, BlockId::from_parts(n, 0)).await.unwrap().has(META);
+        let gone = async |n| read_tombstones(bucket, id(n)).await.unwrap().len();
+        let described = async |n| list_block_objects(bucket, id(n)).await.unwrap().has(META);
         assert_eq!((gone(1).await, described(1).await), (0, false));
         assert_eq!((gone(2).await, described(2).await), (1, true));
-        assert_eq!(pending_deletions::list_pending(bucket).await.unwrap(), [BlockId::from_parts(1, 0)]);
+        assert_eq!(pending_deletions::list_pending(bucket).await.unwrap(), [id(1)]);
     }
 
     #[test]

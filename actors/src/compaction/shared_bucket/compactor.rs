@@ -117,11 +117,9 @@ impl Actor for SharedCompactor {
 }
 
 /// The pause after the last round is over.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct RoundDue;
-
-impl Message for RoundDue {
-    type Result = ();
-}
 
 impl Handler<RoundDue> for SharedCompactor {
     type Result = ();
@@ -138,11 +136,9 @@ impl Handler<RoundDue> for SharedCompactor {
 }
 
 /// A round has started the work on its groups, and returns the scheduler unless it panicked.
+#[derive(Message)]
+#[rtype(result = "()")]
 struct RoundFinished(Result<(CompactionScheduler, Result<(), StorageError>), JoinError>);
-
-impl Message for RoundFinished {
-    type Result = ();
-}
 
 impl Handler<RoundFinished> for SharedCompactor {
     type Result = ();

@@ -16,8 +16,8 @@ use koios_compact::coordination::lease::LeaseWatcher;
 use koios_compact::{DeletionScope, add_deletions};
 use koios_model::matcher::MatchType;
 use koios_model::{BlockId, Labels, Matcher};
+use koios_objstore::Bucket;
 use koios_objstore::block_transfer::META;
-use koios_objstore::{Bucket, ObjstoreError};
 use koios_store::block_visibility::TOMBSTONES;
 use koios_store::served_block::{ExternalLabelMode, match_external_labels};
 use koios_store::{BlockPool, OwnBlocks, PrefetchDepth, PrefetchRequest};
@@ -25,7 +25,7 @@ use koios_tsdb::HeadDeletion;
 use serde::{Deserialize, Serialize};
 
 use super::leases::{LeaseGuard, LeaseManager};
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Folder of the records.
 pub const FOLDER: &str = "_koios/deletion";
@@ -100,13 +100,7 @@ pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, St
     for (path, _) in bucket.list(FOLDER).await? {
         let name = path.rsplit('/').next().and_then(|name| name.parse::<BlockId>().ok());
         let at = name.map_or(i64::MAX, |id| i64::try_from(id.timestamp_ms()).unwrap_or(i64::MAX));
-        let record = match bucket.get(&path).await {
-            Ok(record) => record,
-            Err(ObjstoreError::NotFound(_)) => continue,
-            Err(e) => return Err(e.into()),
-        };
-        let deletion: SeriesDeletion =
-            serde_json::from_slice(&record).map_err(|e| StorageError::context(&path, e))?;
+        let Some(deletion) = objects::read_json::<SeriesDeletion>(bucket, &path).await? else { continue };
         let ((mint, maxt), at) = (deletion.range, deletion.requested_ms.unwrap_or(at));
         // The limit on timestamps is for a WAL without arrival times.
         all.push(HeadDeletion { sets: deletion.matchers()?, mint, maxt: maxt.min(at), arrived_until_ms: at });
@@ -119,11 +113,10 @@ pub async fn recorded_deletions(bucket: &Bucket) -> Result<Vec<HeadDeletion>, St
 /// # Errors
 /// When the object store does not respond, or the file is corrupted.
 pub async fn read_tombstones(bucket: &Bucket, id: BlockId) -> Result<Tombstones, StorageError> {
-    match bucket.get(&format!("{id}/{TOMBSTONES}")).await {
-        Ok(bytes) => Tombstones::decode(&bytes).map_err(|e| StorageError::context(format!("block {id}"), e)),
-        Err(ObjstoreError::NotFound(_)) => Ok(Tombstones::default()),
-        Err(e) => Err(e.into()),
-    }
+    let Some(bytes) = objects::read(bucket, &format!("{id}/{TOMBSTONES}")).await? else {
+        return Ok(Tombstones::default());
+    };
+    Tombstones::decode(&bytes).map_err(|e| StorageError::context(format!("block {id}"), e))
 }
 
 /// Writes the tombstones of a block, if there are any. The caller must hold the deletion lease.
@@ -159,8 +152,7 @@ pub async fn delete_series(
     for _ in 0..2 {
         let name =
             BlockId::from_parts(leases.clock.now_ms().max(0) as u64, u128::from(leases.clock.mono_ns()));
-        let record = serde_json::to_vec(deletion)?;
-        bucket.put(&format!("{FOLDER}/{name}"), record).await?;
+        objects::write_json(bucket, &format!("{FOLDER}/{name}"), deletion).await?;
         pass.delete_in_new_blocks(bucket, block_pool, deletion).await?;
         if pass.touched == 0 {
             break;
@@ -258,19 +250,16 @@ async fn match_block(
     deletion: &SeriesDeletion,
 ) -> Result<(u64, Tombstones), StorageError> {
     let nothing = (0, Tombstones::default());
-    let meta = match bucket.get(&format!("{id}/{META}")).await {
-        Ok(bytes) => BlockMeta::parse(&bytes).map_err(StorageError::other)?,
-        // The block is being uploaded or deleted.
-        Err(ObjstoreError::NotFound(_)) => return Ok(nothing),
-        Err(e) => return Err(e.into()),
-    };
+    // Without a `meta.json`, the block is being uploaded or deleted.
+    let Some(json) = objects::read(bucket, &format!("{id}/{META}")).await? else { return Ok(nothing) };
+    let meta = BlockMeta::parse(&json).map_err(StorageError::other)?;
     let inside = deletion.inside(&meta)?;
     if inside.is_empty() || !meta.overlaps(deletion.range.0, deletion.range.1) {
         return Ok(nothing);
     }
     let mut block = block_pool.get(id).await?;
     for set in deletion.matchers()? {
-        let question = PrefetchRequest {
+        let request = PrefetchRequest {
             matchers: set.into(),
             label_mode: ExternalLabelMode::WithoutClusterLabels,
             depth: PrefetchDepth::Series,
@@ -279,7 +268,7 @@ async fn match_block(
             series_max: u64::MAX,
             bytes_max: u64::MAX,
         };
-        let fetched = block_pool.prefetch(&block, &question, deletion.range).await;
+        let fetched = block_pool.prefetch(&block, &request, deletion.range).await;
         (block, _) = fetched?;
     }
     let (mut tombstones, range) = (read_tombstones(bucket, id).await?, deletion.range);

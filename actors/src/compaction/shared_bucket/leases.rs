@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use koios_compact::coordination::lease::{self, HeldLease, Lease, LeaseHeartbeat, LeaseState};
 use koios_model::{Clock, Labels};
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_objstore::Bucket;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Takes leases for this node.
 pub struct LeaseManager {
@@ -59,17 +59,11 @@ impl LeaseManager {
     /// The error of the object store.
     pub async fn read_state(&self, group: &str, terms: &[u64]) -> Result<Option<LeaseState>, StorageError> {
         let Some(&term) = terms.iter().max() else { return Ok(None) };
-        let Some(lease) = self.read::<Lease>(&lease::key(group, term)).await? else { return Ok(None) };
-        let beat = self.read::<LeaseHeartbeat>(&lease::heartbeat_key(group, term)).await?;
+        let Some(lease) = objects::read_json(&self.bucket, &lease::key(group, term)).await? else {
+            return Ok(None);
+        };
+        let beat = objects::read_json(&self.bucket, &lease::heartbeat_key(group, term)).await?;
         Ok(Some(LeaseState { term, lease, beat }))
-    }
-
-    async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<Option<T>, StorageError> {
-        match self.bucket.get(path).await {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| StorageError::context(path, e)),
-            Err(ObjstoreError::NotFound(_)) => Ok(None),
-            Err(e) => Err(e.into()),
-        }
     }
 
     /// Tries to take lease number `term` of a group. `None` when another process was first. `about` describes
@@ -93,11 +87,8 @@ impl LeaseManager {
             ttl_ms: self.ttl_ms,
             about: about.to_owned(),
         };
-        let json = serde_json::to_vec(&lease)?;
-        match self.bucket.create_if_absent(&lease::key(group, term), json).await {
-            Ok(()) => {}
-            Err(ObjstoreError::Exists(_)) => return Ok(None),
-            Err(e) => return Err(e.into()),
+        if !objects::create(&self.bucket, &lease::key(group, term), serde_json::to_vec(&lease)?).await? {
+            return Ok(None);
         }
         let held = HeldLease::new(term, self.ttl_ms, begun_ns);
         let terms = self.group_terms(group).await?;
@@ -171,6 +162,10 @@ struct LeaseRenewal {
 }
 
 impl LeaseRenewal {
+    fn is_valid(&self) -> bool {
+        !self.lost.load(Ordering::Acquire) && self.held.lock().is_valid(self.leases.clock.mono_ns())
+    }
+
     async fn renew(&self) {
         let every = Duration::from_nanos(self.held.lock().renew_every_ns());
         loop {
@@ -210,6 +205,11 @@ impl LeaseRenewal {
 }
 
 impl LeaseGuard {
+    /// The group that the lease is for.
+    pub fn group(&self) -> &str {
+        &self.state.group
+    }
+
     /// Number of the lease.
     pub fn term(&self) -> u64 {
         self.state.term
@@ -222,8 +222,7 @@ impl LeaseGuard {
 
     /// Whether a step may start under this lease. Sends no request.
     pub fn is_valid(&self) -> bool {
-        !self.state.lost.load(Ordering::Acquire)
-            && self.state.held.lock().is_valid(self.state.leases.clock.mono_ns())
+        self.state.is_valid()
     }
 
     /// Returns a function that the merge calls before each series: whether to continue. The calls are counted
@@ -232,7 +231,7 @@ impl LeaseGuard {
         let state = self.state.clone();
         move || {
             state.series.fetch_add(1, Ordering::Relaxed);
-            !state.lost.load(Ordering::Acquire) && state.held.lock().is_valid(state.leases.clock.mono_ns())
+            state.is_valid()
         }
     }
 

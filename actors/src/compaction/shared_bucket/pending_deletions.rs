@@ -14,12 +14,12 @@ use std::sync::Arc;
 use koios_block::{Block, BlockMeta};
 use koios_compact::add_deletions;
 use koios_model::BlockId;
+use koios_objstore::Bucket;
 use koios_objstore::block_transfer::fetch_file;
-use koios_objstore::{Bucket, ObjstoreError};
 
 use super::delete_series::{self, SeriesDeletion, acquire_deletion_lease, read_tombstones, write_tombstones};
 use super::leases::LeaseManager;
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Folder of the records of pending checks.
 pub const FOLDER: &str = "_koios/due";
@@ -93,8 +93,7 @@ pub async fn mark_pending(
     id: BlockId,
     known: &BTreeSet<String>,
 ) -> Result<(), StorageError> {
-    let json = serde_json::to_vec(known)?;
-    Ok(bucket.put(&key(id), json).await?)
+    objects::write_json(bucket, &key(id), known).await
 }
 
 /// Deletes the record of `mark_pending`.
@@ -125,11 +124,7 @@ pub async fn apply_if_pending(
     meta: &BlockMeta,
 ) -> Result<bool, StorageError> {
     let (bucket, id) = (&leases.bucket, meta.ulid);
-    let known: BTreeSet<String> = match bucket.get(&key(id)).await {
-        Ok(json) => serde_json::from_slice(&json).map_err(|e| format!("{}: {e}", key(id)))?,
-        Err(ObjstoreError::NotFound(_)) => return Ok(true),
-        Err(e) => return Err(e.into()),
-    };
+    let Some(known) = objects::read_json(bucket, &key(id)).await? else { return Ok(true) };
     if list_deletions(bucket).await?.is_subset(&known) {
         return Ok(true);
     }

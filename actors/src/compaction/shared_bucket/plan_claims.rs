@@ -12,13 +12,13 @@ use koios_block::BlockMeta;
 use koios_compact::bucket_plan::CompactionStep;
 use koios_compact::coordination::plan_claim::{self, PlanClaim};
 use koios_model::{BlockId, failpoint};
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_objstore::Bucket;
 
 use super::leases::LeaseManager;
 use super::publish::{BlockOrigin, complete_publish};
 use super::resume_merge::{ResumableMerge, abort_block, copy_partial_output, delete_partial_output};
 use crate::compaction::group_worker::WorkStopped;
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// How a step starts.
 pub enum ClaimResult {
@@ -38,7 +38,8 @@ pub async fn claim_plan(
     leases: &Arc<LeaseManager>,
     origin: BlockOrigin,
     step: &CompactionStep,
-    (output, dir): (BlockId, &Path),
+    output: BlockId,
+    dir: &Path,
     is_known: impl Fn(BlockId) -> bool,
 ) -> Result<ClaimResult, WorkStopped> {
     let bucket = &leases.bucket;
@@ -58,7 +59,7 @@ pub async fn claim_plan(
             return Err(WorkStopped::LeaseLost);
         }
         claim.output = there.output;
-        overwrite_claim(bucket, &plan, &claim).await?;
+        objects::write_json(bucket, &plan_claim::key(&plan), &claim).await?;
         let mut dead: Option<BlockId> = claim.output.parse().ok().filter(|old| *old != output);
         if let Some(old) = dead
             && let Some(decision) = abort_block(bucket, old, output).await?
@@ -84,7 +85,7 @@ pub async fn claim_plan(
             }
         }
         claim.output = output.to_string();
-        overwrite_claim(bucket, &plan, &claim).await?;
+        objects::write_json(bucket, &plan_claim::key(&plan), &claim).await?;
         if let Some(dead) = dead {
             delete_partial_output(bucket, dead).await?;
         }
@@ -100,17 +101,10 @@ async fn create_claim(
     claim: &PlanClaim,
 ) -> Result<Option<PlanClaim>, StorageError> {
     let (key, json) = (plan_claim::key(plan), serde_json::to_vec(claim)?);
-    match bucket.create_if_absent(&key, json).await {
-        Ok(()) => return Ok(None),
-        Err(ObjstoreError::Exists(_)) => {}
-        Err(e) => return Err(e.into()),
+    if objects::create(bucket, &key, json).await? {
+        return Ok(None);
     }
     let there = bucket.get(&key).await?;
     let unreadable = || PlanClaim { term: 0, output: String::new(), ..claim.clone() };
     Ok(Some(serde_json::from_slice(&there).unwrap_or_else(|_| unreadable())))
-}
-
-async fn overwrite_claim(bucket: &Bucket, plan: &str, claim: &PlanClaim) -> Result<(), StorageError> {
-    let json = serde_json::to_vec(claim)?;
-    Ok(bucket.put(&plan_claim::key(plan), json).await?)
 }

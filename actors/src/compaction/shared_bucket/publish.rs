@@ -13,12 +13,12 @@ use koios_block::BlockMeta;
 use koios_compact::coordination::block_objects::{self, BlockObjects};
 use koios_compact::coordination::decision::{self, BlockDecision};
 use koios_model::{BlockId, failpoint};
+use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{self, META};
-use koios_objstore::{Bucket, ObjstoreError};
 
 use super::leases::LeaseManager;
 use super::pending_deletions;
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Which step wrote a block, and on which node. For users, and to count how often a step was repeated.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +31,13 @@ pub struct BlockOrigin {
     pub term: u64,
     /// Name of the node.
     pub by: String,
+}
+
+impl BlockOrigin {
+    /// The origin of a block that no compaction step wrote.
+    pub fn of_node(name: &str) -> Self {
+        Self { by: name.to_owned(), ..Self::default() }
+    }
 }
 
 /// Result of publishing a block.
@@ -74,16 +81,10 @@ pub async fn commit_block(
     let text = String::from_utf8_lossy(&meta.to_json()).into_owned();
     let BlockOrigin { plan, group, term, by } = origin.clone();
     let mine = BlockDecision::Commit { meta: text.clone(), plan, group, term, by };
-    let outcome = match bucket.create_if_absent(&decision::key(meta.ulid), mine.to_json()).await {
-        Ok(()) => PublishOutcome::Published,
-        Err(ObjstoreError::Exists(_)) => match read_decision(bucket, meta.ulid).await? {
-            Some(BlockDecision::Commit { meta, .. }) if meta == text => PublishOutcome::Published,
-            _ => PublishOutcome::IdTaken,
-        },
-        Err(e) => return Err(e.into()),
-    };
+    let is_published = objects::create(bucket, &decision::key(meta.ulid), mine.to_json()).await?
+        || matches!(read_decision(bucket, meta.ulid).await?, Some(BlockDecision::Commit { meta, .. }) if meta == text);
     failpoint::crash_point("compaction decided");
-    Ok(outcome)
+    Ok(if is_published { PublishOutcome::Published } else { PublishOutcome::IdTaken })
 }
 
 /// Reads the commit record of a block.
@@ -91,13 +92,8 @@ pub async fn commit_block(
 /// # Errors
 /// When the object store does not respond, or the record is invalid.
 pub async fn read_decision(bucket: &Bucket, id: BlockId) -> Result<Option<BlockDecision>, StorageError> {
-    match bucket.get(&decision::key(id)).await {
-        Ok(bytes) => BlockDecision::parse(&bytes)
-            .map(Some)
-            .map_err(|e| StorageError::context(format!("block {id}"), e)),
-        Err(ObjstoreError::NotFound(_)) => Ok(None),
-        Err(e) => Err(e.into()),
-    }
+    let Some(json) = objects::read(bucket, &decision::key(id)).await? else { return Ok(None) };
+    BlockDecision::parse(&json).map(Some).map_err(|e| StorageError::context(format!("block {id}"), e))
 }
 
 /// Writes the `meta.json` of a committed block, unless it exists.
@@ -117,10 +113,8 @@ pub async fn write_meta(bucket: &Bucket, id: BlockId, json: &[u8]) -> Result<(),
         )
         .into());
     }
-    match bucket.create_if_absent(&format!("{id}/{META}"), json.to_vec()).await {
-        Ok(()) | Err(ObjstoreError::Exists(_)) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
+    objects::create(bucket, &format!("{id}/{META}"), json.to_vec()).await?;
+    Ok(())
 }
 
 /// Finishes the publishing of a committed block whose process may have stopped: writes `meta.json` and

@@ -19,7 +19,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use serde::{Deserialize, Serialize};
 
 use super::publish::read_decision;
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 
 /// Folder of the checkpoints.
 pub const FOLDER: &str = "_koios/resume";
@@ -60,13 +60,10 @@ pub async fn abort_block(
     new: BlockId,
 ) -> Result<Option<BlockDecision>, StorageError> {
     let abort = BlockDecision::Abort { by: format!("compaction continues as block {new}") };
-    match bucket.create_if_absent(&decision::key(old), abort.to_json()).await {
-        Ok(()) => Ok(None),
-        Err(ObjstoreError::Exists(_)) => {
-            Ok(read_decision(bucket, old).await?.filter(|d| matches!(d, BlockDecision::Commit { .. })))
-        }
-        Err(e) => Err(e.into()),
+    if objects::create(bucket, &decision::key(old), abort.to_json()).await? {
+        return Ok(None);
     }
+    Ok(read_decision(bucket, old).await?.filter(|d| matches!(d, BlockDecision::Commit { .. })))
 }
 
 /// Copies the finished part of the aborted block `old` to block `new`, and its index entries to `dir`.
@@ -80,19 +77,15 @@ pub async fn copy_partial_output(
     new: BlockId,
     dir: &Path,
 ) -> Result<Option<ResumableMerge>, StorageError> {
-    let kept: MergeCheckpoint = match bucket.get(&checkpoint_key(old)).await {
-        // Written by another version in a format that this one cannot read.
-        Ok(json) => match serde_json::from_slice(&json) {
-            Ok(kept) => kept,
-            Err(_) => return Ok(None),
-        },
-        Err(ObjstoreError::NotFound(_)) => return Ok(None),
-        Err(e) => return Err(e.into()),
-    };
+    let json = objects::read(bucket, &checkpoint_key(old)).await?.unwrap_or_default();
+    // There is none, or another version wrote it in a format that this one cannot read.
+    let Ok(kept) = serde_json::from_slice::<MergeCheckpoint>(&json) else { return Ok(None) };
     let segments = kept.at.segments().map(|(name, _)| (format!("{old}/{name}"), format!("{new}/{name}")));
     let entries = (0..kept.entries).map(|n| (index_part_key(old, n), index_part_key(new, n)));
-    let copies: Vec<_> =
-        segments.chain(entries).map(|(from, to)| copy_one(bucket.clone(), from, to).boxed()).collect();
+    let copies: Vec<_> = segments
+        .chain(entries)
+        .map(|(from, to)| async move { copy(bucket, &from, &to).await }.boxed())
+        .collect();
     match stream::iter(copies).buffer_unordered(COPIES).try_collect::<()>().await {
         Ok(()) => {}
         // The cleanup deleted them.
@@ -105,13 +98,8 @@ pub async fn copy_partial_output(
         fetch_file(bucket, &index_part_key(new, n), &path).await?;
         files.push(path);
     }
-    let json = serde_json::to_vec(&kept)?;
-    bucket.put(&checkpoint_key(new), json).await?;
+    objects::write_json(bucket, &checkpoint_key(new), &kept).await?;
     Ok(Some((kept, files)))
-}
-
-async fn copy_one(bucket: Bucket, from: String, to: String) -> Result<(), ObjstoreError> {
-    copy(&bucket, &from, &to).await
 }
 
 /// Deletes the objects of an aborted block and the checkpoint of its merge.

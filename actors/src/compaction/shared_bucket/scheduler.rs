@@ -294,12 +294,7 @@ impl CompactionScheduler {
             return Ok(());
         };
         let turn = GroupPermit::begin(&self.running, &group.id, place);
-        let work = GroupWorker::new(
-            self.setup.worker.clone(),
-            group.policy,
-            (group.id, guard),
-            (group.blocks, short),
-        )?;
+        let work = GroupWorker::new(self.setup.worker.clone(), group.policy, guard, group.blocks, short)?;
         let stats = self.setup.stats.clone();
         self.setup.leases.net.spawn(async move {
             run_group(work, &group.about, &stats).await;

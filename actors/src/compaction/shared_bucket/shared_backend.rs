@@ -9,17 +9,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use koios_block::{Block, BlockError, BlockMeta};
+use koios_block::{BlockError, BlockMeta};
+use koios_compact::CompactError;
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::merge_budget::MergeBudget;
-use koios_compact::{CompactError, MergeOptions};
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, Clock, Labels, RequestMemory, failpoint};
 use koios_objstore::Bucket;
 use koios_objstore::block_transfer::delete_block;
 use koios_store::READ_WINDOWS_BYTES;
 use koios_store::disk_room::NoRoom;
-use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
+use koios_store::write_marks::BlockMark;
 
 use super::block_merger::{BlockMerger, MergeOrder};
 use super::leases::LeaseGuard;
@@ -34,9 +34,6 @@ use crate::compaction::group_worker::{
 };
 use crate::store::StorageError;
 use koios_scheduler::ComputePool;
-
-/// Reason in the no-compact mark of a block that cannot be read, as in Thanos.
-const UNREADABLE: &str = "block-unreadable";
 
 /// Shared by all runs on a bucket.
 #[derive(Clone)]
@@ -68,7 +65,6 @@ pub struct WorkerContext {
 /// A run on one group of a shared bucket.
 pub struct SharedBackend {
     context: WorkerContext,
-    group: String,
     guard: LeaseGuard,
     merger: BlockMerger,
     /// Origin of the last output.
@@ -80,20 +76,21 @@ pub struct SharedBackend {
 }
 
 impl GroupWorker<SharedBackend> {
-    /// A worker for `blocks` of `group`, under a lease.
+    /// A worker for `blocks` of the group that `guard` is the lease of.
     ///
     /// # Errors
     /// When the temporary directory cannot be created.
     pub fn new(
         context: WorkerContext,
         policy: CompactionPolicy,
-        (group, guard): (String, LeaseGuard),
-        (blocks, failed): (BTreeMap<BlockId, BlockState>, BTreeSet<BlockId>),
+        guard: LeaseGuard,
+        blocks: BTreeMap<BlockId, BlockState>,
+        failed: BTreeSet<BlockId>,
     ) -> Result<Self, StorageError> {
-        let merger = BlockMerger::new(&context, &group)?;
+        let merger = BlockMerger::new(&context, guard.group())?;
         let (origin, deletions, begun) =
             (BlockOrigin::default(), BTreeSet::new(), (BlockId::from_parts(0, 0), false));
-        let backend = SharedBackend { context, group, guard, merger, origin, deletions, begun };
+        let backend = SharedBackend { context, guard, merger, origin, deletions, begun };
         Ok(Self::over(backend, policy, blocks, failed))
     }
 
@@ -137,6 +134,8 @@ impl SharedBackend {
 }
 
 impl CompactionBackend for SharedBackend {
+    const IS_SHARED: bool = true;
+
     fn bucket(&self) -> &Bucket {
         &self.context.bucket
     }
@@ -165,16 +164,12 @@ impl CompactionBackend for SharedBackend {
         self.guard.add_samples(samples);
     }
 
-    async fn make(
-        &mut self,
-        order: OutputOrder<'_>,
-        how: impl FnOnce(&[Block], MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError> + Send + 'static,
-    ) -> Result<StepOutput, WorkStopped> {
-        let OutputOrder { step, sources, estimate, known } = order;
-        let output = self.new_block_id(sources);
-        let (group, by) = (self.group.clone(), self.context.by.clone());
+    async fn make(&mut self, order: OutputOrder<'_>) -> Result<StepOutput, WorkStopped> {
+        let OutputOrder { step, write, estimate, known } = order;
+        let output = self.new_block_id(step.sources());
+        let (group, by) = (self.guard.group().to_owned(), self.context.by.clone());
         let origin = BlockOrigin { group, by, term: self.guard.term(), ..BlockOrigin::default() };
-        let claim = claim_plan(self.guard.leases(), origin, step, (output, self.merger.dir()), |id| {
+        let claim = claim_plan(self.guard.leases(), origin, step, output, self.merger.dir(), |id| {
             known.contains(&id)
         });
         let (origin, from) = match claim.await? {
@@ -194,8 +189,9 @@ impl CompactionBackend for SharedBackend {
             Some((kept, _)) => kept.deletions.clone(),
             None => list_deletions(&self.context.bucket).await?,
         };
-        let order = MergeOrder { sources: sources.to_vec(), output, deletions: self.deletions.clone(), from };
-        let made = self.merger.merge(&self.context, order, self.guard.cancel_check(), how).await?;
+        let order =
+            MergeOrder { sources: step.sources().to_vec(), output, deletions: self.deletions.clone(), from };
+        let made = self.merger.merge(&self.context, order, self.guard.cancel_check(), write).await?;
         failpoint::crash_point("compaction built");
         self.begun = (output, made.paused);
         Ok(StepOutput::New { blocks: made.blocks, read: made.read, written: made.written })
@@ -227,22 +223,7 @@ impl CompactionBackend for SharedBackend {
         Ok((outcome == PublishOutcome::Published).then_some((meta, bytes)))
     }
 
-    async fn mark(
-        &mut self,
-        mark: BlockMark,
-        block: BlockId,
-        details: &MarkDetails<'_>,
-    ) -> Result<(), WorkStopped> {
-        let now_ms = self.context.clock.now_ms();
-        put_mark(&self.context.bucket, mark, block, details, now_ms).await.map_err(Into::into)
-    }
-
-    async fn set_aside(
-        &mut self,
-        mark: BlockMark,
-        block: BlockId,
-        why: &CompactError,
-    ) -> Result<(), WorkStopped> {
+    async fn set_aside(&mut self, _: BlockMark, _: BlockId, why: &CompactError) -> Result<bool, WorkStopped> {
         let transient = matches!(why, CompactError::Source { source: BlockError::Io { source, .. }, .. }
             if source.kind() != std::io::ErrorKind::NotFound);
         if transient {
@@ -250,8 +231,7 @@ impl CompactionBackend for SharedBackend {
         }
         // The next attempt uses other source blocks.
         delete_partial_output(&self.context.bucket, self.begun.0).await?;
-        let details = why.to_string();
-        self.mark(mark, block, &MarkDetails { details: &details, reason: UNREADABLE, replaced_by: &[] }).await
+        Ok(true)
     }
 
     async fn remove(&mut self, block: BlockId) -> Result<(), WorkStopped> {

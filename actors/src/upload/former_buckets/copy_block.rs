@@ -10,13 +10,13 @@ use koios_block::{Block, BlockEntry, BlockMeta, link_block};
 use koios_compact::coordination::decision::BlockDecision;
 use koios_compact::disk_usage::has_room_for;
 use koios_model::{BlockId, Clock};
+use koios_objstore::Bucket;
 use koios_objstore::block_transfer::{self, META};
-use koios_objstore::{Bucket, ObjstoreError};
 
 use crate::compaction::shared_bucket::publish::{
     BlockOrigin, PublishOutcome, commit_block, read_decision, write_meta,
 };
-use crate::store::StorageError;
+use crate::store::{StorageError, objects};
 use crate::upload::block_uploader::derived_block_id;
 
 /// Rate limit, bytes per second.
@@ -42,7 +42,7 @@ impl BlockCopier<'_> {
     /// The error of a bucket or the disk. It is safe to repeat the call.
     pub async fn publish(&self, meta: BlockMeta, node: &str) -> Result<BlockId, StorageError> {
         let source = meta.ulid;
-        let origin = BlockOrigin { by: node.to_owned(), ..BlockOrigin::default() };
+        let origin = BlockOrigin::of_node(node);
         for attempt in 0..ATTEMPTS {
             let mut meta = meta.clone();
             if attempt > 0 {
@@ -50,10 +50,8 @@ impl BlockCopier<'_> {
                     derived_block_id(source.timestamp_ms() as i64, "moved", &format!("{source}\n{attempt}"));
             }
             let id = meta.ulid;
-            match self.to.get(&format!("{id}/{META}")).await {
-                Ok(_) => return Ok(id),
-                Err(ObjstoreError::NotFound(_)) => {}
-                Err(e) => return Err(e.into()),
+            if objects::read(self.to, &format!("{id}/{META}")).await?.is_some() {
+                return Ok(id);
             }
             if let Some(BlockDecision::Abort { .. }) = read_decision(self.to, id).await? {
                 continue;
@@ -85,8 +83,7 @@ impl BlockCopier<'_> {
                 Some(root) => root.join(&path),
                 None => {
                     self.check_space(size)?;
-                    let fetched = block_transfer::fetch_file(self.from, &path, &transit).await;
-                    fetched?;
+                    block_transfer::fetch_file(self.from, &path, &transit).await?;
                     transit.clone()
                 }
             };
@@ -144,8 +141,7 @@ impl BlockCopier<'_> {
         for (object, size) in self.files(id).await? {
             let begun = self.clock.mono_ns();
             self.check_space(size)?;
-            let fetched = block_transfer::fetch_file(self.from, &object, &self.dir.join(&object)).await;
-            fetched?;
+            block_transfer::fetch_file(self.from, &object, &self.dir.join(&object)).await?;
             self.rest(size, begun).await;
         }
         meta.write(&path)?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, owners};
-use koios_model::{Clock, Labels, Reloadable};
+use koios_model::Clock;
 use koios_objstore::{Bucket, BucketConfig};
 use koios_query::coordinator::fragment_plan::{BLOCK_OWNERS, block_key, nodes_on_bucket};
 use koios_runtime::Tasks;
@@ -19,6 +19,7 @@ use koios_store::{
 };
 
 use super::{CopierRank, FormerBuckets, FormerBucketsSetup, FormerSource};
+use crate::store::NodeStorage;
 use crate::store::bucket_memory::{BucketChoice, BucketMemory, KnownBucket};
 use crate::store::node_bucket::KNOWN_BLOCKS;
 
@@ -90,10 +91,6 @@ fn config(storage: &Path, known: &KnownBucket) -> BucketConfig {
 
 /// How queries read former buckets.
 pub struct FormerReaders {
-    /// The storage directory of the node.
-    pub storage: PathBuf,
-    /// External labels of the configuration.
-    pub external: Reloadable<Labels>,
     /// Size of the node's disk cache, bytes.
     pub cache_bytes: u64,
     /// When new and marked blocks count.
@@ -102,11 +99,17 @@ pub struct FormerReaders {
 
 impl FormerReaders {
     /// Has queries read the `known` buckets and starts to copy their blocks into the current one.
-    pub async fn start(&self, tasks: &Tasks, known: &[KnownBucket], setup: FormerBucketsSetup) {
+    pub async fn start(
+        &self,
+        tasks: &Tasks,
+        known: &[KnownBucket],
+        storage: Arc<NodeStorage>,
+        setup: FormerBucketsSetup,
+    ) {
         let mut sources = Vec::new();
-        for known in with_own_directory(&self.storage, !setup.shared, known) {
-            let mut source = self.source(&known, &setup);
-            let clock = setup.clock.clone();
+        for known in with_own_directory(&storage.dir, storage.own_bucket, known) {
+            let mut source = self.source(&known, &storage);
+            let clock = storage.clock.clone();
             let read = async move {
                 let read = tokio::time::timeout(FIRST_TIMEOUT, source.refresh(&*clock)).await;
                 (read.is_ok_and(|read| read.is_ok()), source)
@@ -119,24 +122,24 @@ impl FormerReaders {
         if sources.is_empty() {
             return;
         }
-        setup.status.set_former(sources.iter().map(|source| source.former().clone()).collect());
-        let buckets = Arc::new(tokio::sync::Mutex::new(FormerBuckets::new(setup, sources)));
+        storage.view().status().set_former(sources.iter().map(|source| source.former().clone()).collect());
+        let buckets = Arc::new(tokio::sync::Mutex::new(FormerBuckets::new(storage, setup, sources)));
         tasks.supervise("former-buckets", buckets, |buckets| async move { buckets.lock().await.run().await });
     }
 
-    fn source(&self, known: &KnownBucket, setup: &FormerBucketsSetup) -> FormerSource {
-        let dir = notes(&self.storage, &known.id);
-        let bucket = Bucket::closed(config(&self.storage, known), &known.id);
+    fn source(&self, known: &KnownBucket, storage: &NodeStorage) -> FormerSource {
+        let dir = notes(&storage.dir, &known.id);
+        let bucket = Bucket::closed(config(&storage.dir, known), &known.id);
         recall_blocks(&dir.join(KNOWN_BLOCKS), &bucket);
         let own = if known.private {
-            OwnBlocks::of_cluster(self.external.clone(), Arc::new(String::new))
+            OwnBlocks::of_cluster(storage.external.clone(), Arc::new(String::new))
         } else {
-            setup.own_blocks.clone()
+            storage.own_blocks().clone()
         };
-        let block_pool = BlockPool::new(bucket.clone(), dir.join("cache"), self.external.get())
+        let block_pool = BlockPool::new(bucket.clone(), dir.join("cache"), storage.external.get())
             .with_own_blocks(own)
             .with_cache_bytes(self.cache_bytes / CACHE_SHARE);
-        let catalogue = Catalogue::new(bucket.clone(), setup.clock.clone(), self.visibility)
+        let catalogue = Catalogue::new(bucket.clone(), storage.clock.clone(), self.visibility)
             .with_cache_file(dir.join(KNOWN_BLOCKS));
         let former = FormerBucket::new(bucket, Arc::new(block_pool), CatalogueView::default());
         FormerSource::new(Arc::new(former), catalogue, dir, known.private)
@@ -172,7 +175,7 @@ pub fn copier_rank(
 }
 
 /// Notes that nothing of this node is left in a former bucket.
-pub fn note_empty(storage: &Path, id: &str) {
+pub(super) fn note_empty(storage: &Path, id: &str) {
     let mut memory = BucketMemory::load(storage);
     memory.former.iter_mut().filter(|k| k.id == id).for_each(|k| k.empty = true);
     if let Err(why) = memory.save(storage) {

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use koios_objstore::{Bucket, ObjstoreError};
+use koios_objstore::Bucket;
 use koios_placement::wal_recovery::{
     ArchivedWalState, CreateResult, DecisionOutcome, RecoveryCommit, RecoveryDecision, WalId, decide_outcome,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::store::StorageError;
+use crate::store::objects::read_json;
 
 /// Folder of all archived WALs.
 pub const WAL_FOLDER: &str = "_koios/wal";
@@ -50,14 +51,6 @@ impl RecoveredBlocks {
     }
 }
 
-async fn get<T: for<'a> Deserialize<'a>>(bucket: &Bucket, path: &str) -> Result<Option<T>, StorageError> {
-    match bucket.get(path).await {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| StorageError::context(path, e)),
-        Err(ObjstoreError::NotFound(_)) => Ok(None),
-        Err(e) => Err(e.into()),
-    }
-}
-
 /// Reads the commit record of a WAL.
 ///
 /// # Errors
@@ -66,7 +59,7 @@ pub async fn read_recovered_blocks(
     bucket: &Bucket,
     log: &WalId,
 ) -> Result<Option<RecoveredBlocks>, StorageError> {
-    get(bucket, &log.commit_key()).await
+    read_json(bucket, &log.commit_key()).await
 }
 
 /// Reads the last decision about a WAL and its commit record. `last_segment` is not set.
@@ -101,7 +94,7 @@ pub async fn create_decision(
     for _ in 0..TRIES {
         let created = match bucket.create_if_absent(&key, body.clone()).await {
             Ok(()) => CreateResult::Won,
-            Err(_) => get(bucket, &key).await?.map_or(CreateResult::Absent, CreateResult::Holds),
+            Err(_) => read_json(bucket, &key).await?.map_or(CreateResult::Absent, CreateResult::Holds),
         };
         match decide_outcome(mine, &created) {
             DecisionOutcome::Won => return Ok(true),
@@ -222,7 +215,7 @@ pub async fn read_decision(
     log: &WalId,
     term: u64,
 ) -> Result<Option<RecoveryDecision>, StorageError> {
-    get(bucket, &log.decision_key(term)).await
+    read_json(bucket, &log.decision_key(term)).await
 }
 
 /// Deletes all decisions about a WAL that is no longer needed, the commit record last.

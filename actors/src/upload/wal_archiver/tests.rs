@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 
 use koios_block::Block;
-use koios_model::{ManualClock, ReplicaSlot};
-use koios_objstore::BucketConfig;
+use koios_model::{Clock, Labels, ManualClock, ReplicaSlot};
+use koios_objstore::Bucket;
 use koios_placement::wal_recovery::SILENCE_NS;
 use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, Shard, ShardOptions};
 
 use super::*;
-use crate::upload::wal_recovery::{RecoveryState as Watching, WalRecovery, WalRecoveryStats};
+use crate::testing;
+use crate::upload::wal_recovery::{RecoveryState as Watching, WalRecovery};
 
 const T0: i64 = 1_700_000_000_000;
 
 struct World {
+    runtime: NodeRuntime,
     dir: tempfile::TempDir,
     bucket: Bucket,
     clock: Arc<ManualClock>,
@@ -22,27 +24,30 @@ struct World {
 
 impl World {
     async fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let config = BucketConfig::directory(dir.path().join("bucket"));
-        let bucket = Bucket::open(&config, koios_model::BlockId::from_parts(1, 1)).await.unwrap();
-        let clock = ManualClock::at(T0);
-        let shard = open(&dir.path().join("head/shard-0"), &clock);
-        Self { dir, bucket, clock, shard }
+        let (dir, clock) = (tempfile::tempdir().unwrap(), ManualClock::at(T0));
+        let runtime = testing::runtime(clock.clone());
+        let bucket = testing::storage(&runtime, dir.path()).await.bucket;
+        let shard =
+            Shard::open(ShardOptions::new(dir.path().join("head/shard-0"), 0), clock.clone()).unwrap().0;
+        Self { runtime, dir, bucket, clock, shard }
     }
 
-    fn shipper(&self, generation: u64) -> WalArchiverSetup {
+    /// All nodes use the same directory, and so the same bucket.
+    async fn storage(&self, node: &str) -> NodeStorage {
+        let (node, external) = (node.to_owned(), Labels::from_pairs([("site", "x")]).into());
+        NodeStorage {
+            node,
+            external,
+            own_bucket: false,
+            ..testing::storage(&self.runtime, self.dir.path()).await
+        }
+    }
+
+    async fn shipper(&self, generation: u64) -> WalArchiverSetup {
         WalArchiverSetup {
-            router: ShardRouter::new(Vec::new()),
-            heads: Arc::new(HeadViews::new(0)),
-            bucket: self.bucket.clone(),
-            pool: ComputePool::new(1, 16),
-            net: Handle::current(),
-            clock: self.clock.clone(),
-            node: "a".to_owned(),
+            storage: self.storage("a").await.into(),
             generation,
             born: 7,
-            external: Labels::from_pairs([("site", "x")]).into(),
-            dir: self.dir.path().join("head"),
             mode: WalArchiveMode::Always,
             interval_ms: 15_000,
             ready: Arc::new(|| true),
@@ -51,28 +56,26 @@ impl World {
         }
     }
 
-    fn adopter(&self, node: &str) -> WalRecovery {
-        let shipper = WalArchiveStats::default();
-        shipper.log.store(99, Relaxed);
+    async fn adopter(&self, node: &str) -> WalRecovery {
         WalRecovery {
-            bucket: self.bucket.clone(),
-            catalogue: None,
-            own_blocks: koios_store::OwnBlocks::none(Default::default()),
-            pool: ComputePool::new(1, 16),
-            net: Handle::current(),
-            clock: self.clock.clone(),
-            node: node.to_owned(),
+            storage: testing::with_catalogue(&self.runtime, self.storage(node).await),
             generation: 5,
-            scratch: self.dir.path().join(node),
             shard: ShardOptions::new("", 0),
             silence_ns: SILENCE_NS,
             ready: Arc::new(|| true),
             urgent_silence_ns: SILENCE_NS,
             view: Arc::new(Arc::default),
             cluster: Arc::new(|| None),
-            shipper: Arc::new(shipper),
-            stats: Arc::new(WalRecoveryStats::default()),
+            shipper: Arc::new(WalArchiveStats { log: 99.into(), ..Default::default() }),
+            stats: Arc::default(),
         }
+    }
+
+    /// Writes the decision with which `b` takes over the first WAL of `a`.
+    async fn taken_over_by_b(&self, through: u64) {
+        let verdict = RecoveryVerdict::Adopted { through };
+        let adopted = RecoveryDecision { verdict, by: "b".to_owned(), generation: 5, cluster: None };
+        assert!(decisions::create_decision(&self.bucket, &first_wal(), 1, &adopted).await.unwrap());
     }
 
     /// Appends `count` samples of one series at intervals of one second.
@@ -113,14 +116,14 @@ impl World {
     }
 }
 
-fn open(dir: &std::path::Path, clock: &Arc<ManualClock>) -> Shard {
-    Shard::open(ShardOptions::new(dir, 0), clock.clone()).unwrap().0
+fn first_wal() -> WalId {
+    WalId { node: "a".to_owned(), log: 7 }
 }
 
-#[tokio::test]
+#[actix::test]
 async fn a_silent_log_becomes_one_set_of_blocks() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
     // One sample from 1970: the empty time range in between must cost nothing.
     world.append_at(1000);
     world.append(99);
@@ -135,21 +138,14 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     assert_eq!(world.objects().await, 2);
     let settled = BTreeMap::from([("a".to_owned(), world.clock.now_ms() - SKEW_MS)]);
 
-    let (b, c) = (world.adopter("b"), world.adopter("c"));
+    let (b, c) = (world.adopter("b").await, world.adopter("c").await);
     let (mut of_b, mut of_c) = (Watching::new(SILENCE_NS), Watching::new(SILENCE_NS));
     b.scan_archives(&mut of_b).await.unwrap();
     world.clock.advance_ms(SILENCE_NS / 1_000_000 - 1);
     b.scan_archives(&mut of_b).await.unwrap();
     assert_eq!(world.in_blocks().await, (0, 0), "not a moment before the silence is over");
     // `b` takes over the WAL and dies. `c` sees the decision, waits for its turn and does the recovery.
-    let log = WalId { node: "a".to_owned(), log: 7 };
-    let adopted = RecoveryDecision {
-        verdict: RecoveryVerdict::Adopted { through: 1 },
-        by: "b".to_owned(),
-        generation: 5,
-        cluster: None,
-    };
-    assert!(decisions::create_decision(&world.bucket, &log, 1, &adopted).await.unwrap());
+    world.taken_over_by_b(1).await;
     c.scan_archives(&mut of_c).await.unwrap();
     world.clock.advance_ms(SILENCE_NS / 1_000_000);
     c.scan_archives(&mut of_c).await.unwrap();
@@ -157,30 +153,23 @@ async fn a_silent_log_becomes_one_set_of_blocks() {
     assert_eq!(world.objects().await, 0);
     for (node, memory) in [(&c, &mut of_c), (&b, &mut of_b)] {
         node.scan_archives(memory).await.unwrap();
-        assert_eq!(node.stats.coverage.load().recovered_until, settled, "every node finds out");
+        assert_eq!(node.storage.view().archives().recovered_until, settled, "every node finds out");
     }
     // `b` was only paused and does the recovery too. The committed blocks stay, and it leaves none of its
     // own.
     let before = world.bucket.list_blocks().await.unwrap();
-    b.adopt(&log, 1).await.unwrap();
+    b.adopt(&first_wal(), 1).await.unwrap();
     assert_eq!(world.bucket.list_blocks().await.unwrap(), before);
     assert_eq!(world.in_blocks().await, (2, 150));
 }
 
-#[tokio::test]
+#[actix::test]
 async fn a_node_whose_log_was_adopted_begins_another() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
     world.append(10);
     world.ship(&shipper, &mut memory).await;
-    let log = WalId { node: "a".to_owned(), log: 7 };
-    let adopted = RecoveryDecision {
-        verdict: RecoveryVerdict::Adopted { through: 0 },
-        by: "b".to_owned(),
-        generation: 5,
-        cluster: None,
-    };
-    assert!(decisions::create_decision(&world.bucket, &log, 1, &adopted).await.unwrap());
+    world.taken_over_by_b(0).await;
     // Paused for longer than the interval at which the chain of decisions must be read.
     world.append(61);
     world.ship(&shipper, &mut memory).await;
@@ -188,17 +177,17 @@ async fn a_node_whose_log_was_adopted_begins_another() {
     let shipped = decisions::list_archived_objects(&world.bucket).await.unwrap();
     assert_eq!(shipped.into_values().map(|o| o.numbers).collect::<Vec<_>>(), [vec![0], vec![0]]);
     // The second archive has everything. The recovered one is left to the node that recovered it.
-    let second = WalId { log: 8, ..log };
+    let second = WalId { log: 8, ..first_wal() };
     let seen = decisions::read_wal_state(&world.bucket, &second).await.unwrap();
     assert_eq!(resume_action(&second, 7, &seen), ResumeAction::Continue);
-    world.adopter("c").adopt(&second, 0).await.unwrap();
+    world.adopter("c").await.adopt(&second, 0).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 71));
 }
 
-#[tokio::test]
+#[actix::test]
 async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
+    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
     let ledger = world.dir.path().join("head/shipped.json");
     world.append(10);
     world.ship(&shipper, &mut memory).await;
@@ -207,7 +196,7 @@ async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
     world.ship(&shipper, &mut memory).await;
     // The process ends before the second object is in the state file; the next process continues.
     std::fs::write(&ledger, old).unwrap();
-    let (shipper, mut memory) = (world.shipper(8), ArchiverState::default());
+    let (shipper, mut memory) = (world.shipper(8).await, ArchiverState::default());
     world.append(10);
     world.ship(&shipper, &mut memory).await;
     assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [0, 1, 2]);
@@ -217,23 +206,21 @@ async fn an_old_ledger_catches_up_and_a_checkpoint_frees_objects() {
     world.ship(&shipper, &mut memory).await;
     assert_eq!(memory.ledger.as_ref().unwrap().object_numbers(), [3]);
     assert_eq!(world.objects().await, 1);
-    let log = WalId { node: "a".to_owned(), log: 7 };
-    world.adopter("b").adopt(&log, 3).await.unwrap();
+    world.adopter("b").await.adopt(&first_wal(), 3).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 31));
 }
 
-#[tokio::test]
+#[actix::test]
 async fn an_archive_that_another_program_deleted_is_uploaded_again() {
     let mut world = World::new().await;
-    let (shipper, mut memory) = (world.shipper(7), ArchiverState::default());
-    let log = WalId { node: "a".to_owned(), log: 7 };
+    let (shipper, mut memory) = (world.shipper(7).await, ArchiverState::default());
     for _ in 0..2 {
         world.append(10);
         world.ship(&shipper, &mut memory).await;
     }
-    world.bucket.delete(&log.segment_key(0)).await.unwrap();
+    world.bucket.delete(&first_wal().segment_key(0)).await.unwrap();
     world.append(60);
     world.ship(&shipper, &mut memory).await;
-    world.adopter("b").adopt(&log, 2).await.unwrap();
+    world.adopter("b").await.adopt(&first_wal(), 2).await.unwrap();
     assert_eq!(world.in_blocks().await, (1, 80));
 }

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use koios_actors::actix_ext::Mailbox;
-use koios_actors::cluster::membership::{self, Membership, MembershipSetup};
+use koios_actors::cluster::UnreplicatedRanges;
+use koios_actors::cluster::membership::{Membership, MembershipSetup};
 use koios_cluster::ownership::unreplicated::TAKEOVER_MS;
-use koios_cluster::{ClusterView, Gossip, LostRanges, UnreplicatedTracker};
+use koios_cluster::{ClusterView, Gossip, LostRanges};
 use koios_peer::PeerCalls;
 use koios_placement::scrape_handover::overlap_ms;
 use parking_lot::Mutex;
@@ -23,12 +24,10 @@ pub struct ClusterComponents {
     pub security: Arc<NodeSecurity>,
     /// The calls of peers that this node answers.
     pub calls: PeerCalls,
-    /// Time ranges for which only this node has data.
-    pub unreplicated: Arc<Mutex<UnreplicatedTracker>>,
+    /// Time ranges for which only this node or its zone has data.
+    pub unreplicated: UnreplicatedRanges,
     /// Data that this node lost with its disk or a part of its WAL.
     pub losses: Arc<Mutex<LostRanges>>,
-    /// Time ranges for which only the zone of this node has data.
-    pub zone_unreplicated: Arc<Mutex<UnreplicatedTracker>>,
     /// The view on which scrape assignments are based.
     pub ownership_view: watch::Sender<Arc<ClusterView>>,
     /// Bytes on connections that peers opened.
@@ -41,13 +40,11 @@ impl ClusterComponents {
         let state = settings.args.storage_path.join("cluster");
         let holds = settings.args.storage_path.join("head").exists();
         let now_ms = runtime.clock.now_ms();
-        let zone_unreplicated = UnreplicatedTracker::open_for_zone(&state, holds, now_ms);
-        let unreplicated = UnreplicatedTracker::open(&state);
-        let losses = LostRanges::open(&state, unreplicated.ranges(), now_ms);
+        let unreplicated = UnreplicatedRanges::open(&state, holds, now_ms);
+        let losses = LostRanges::open(&state, unreplicated.node.lock().ranges(), now_ms);
         Self {
-            unreplicated: Arc::new(Mutex::new(unreplicated)),
+            unreplicated,
             losses: Arc::new(Mutex::new(losses)),
-            zone_unreplicated: Arc::new(Mutex::new(zone_unreplicated)),
             ownership_view: watch::Sender::default(),
             peer_bytes: Arc::default(),
             calls: PeerCalls::default(),
@@ -68,11 +65,10 @@ impl ClusterComponents {
         let setup = MembershipSetup {
             gossip: gossip.clone(),
             heads: ingest.heads.clone(),
-            catalogue: blocks.catalogue.clone(),
+            catalogue: blocks.storage.catalogue.clone(),
             unreplicated: self.unreplicated.clone(),
             ownership_view: self.ownership_view.clone(),
             losses: self.losses.clone(),
-            zone_unreplicated: self.zone_unreplicated.clone(),
             replicas: settings.config.koios.scrape.replicas,
             warmup_state: blocks.warmup_state.clone(),
             settled_ns: settings.config.koios.store.rebalance_delay_ms.max(0) as u64 * 1_000_000,
@@ -87,9 +83,6 @@ impl ClusterComponents {
             },
             clock: self.runtime.clock.clone(),
         };
-        let mailbox = Mailbox::new("membership", membership::BOUND);
-        self.runtime
-            .start_actor(&mailbox, "control", move |exit_guard| Membership::new(setup.clone(), exit_guard));
-        mailbox
+        Membership::start(&self.runtime, setup)
     }
 }

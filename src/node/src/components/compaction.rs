@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::actix_ext::Mailbox;
 use koios_actors::compaction::policy::{compaction_policy, local_policy, shared_config};
 use koios_actors::compaction::shared_bucket::{
     CompactionStop, LeaseManager, SharedCompactor, SharedCompactorSetup, WorkerContext, leader_rank,
 };
-use koios_actors::compaction::{LocalBucket, LocalBucketSetup, LocalCompactor, local_compactor};
+use koios_actors::compaction::{BucketCompaction, LocalBucket, LocalBucketSetup, LocalCompactor};
+use koios_actors::store::NodeStorage;
 use koios_cluster::Gossip;
 use koios_compact::bucket_plan::CompactionPolicy;
-use koios_compact::disk_usage::dir_bytes;
 use koios_compact::merge_budget::MergeBudget;
+use koios_compact::retention::Retention;
+use koios_model::Reloadable;
 
-use super::BlockComponents;
+use super::{BlockComponents, NodeRuntime};
 use crate::identity::Identity;
 use crate::settings::Settings;
 
@@ -22,54 +23,49 @@ use crate::settings::Settings;
 /// At most the duration of a block.
 const KEEP_MARGIN: Duration = Duration::from_secs(30);
 
-impl BlockComponents {
-    /// Starts the compactor if the bucket belongs to this node alone.
-    pub fn open_compactor(&self, settings: &Settings) {
-        let Some(root) = self.bucket.local_root().filter(|_| settings.own_bucket) else { return };
-        let logs = settings.args.storage_path.join("head");
-        let block = Duration::from_millis(settings.config.koios.storage.block_range_ms.max(0) as u64);
-        let local = LocalBucket::new(LocalBucketSetup {
-            bucket: self.bucket.clone(),
-            root: root.to_path_buf(),
-            catalogue: self.catalogue.clone(),
-            block_pool: self.block_pool.clone(),
-            pool: self.runtime.pool.clone(),
-            clock: self.runtime.clock.clone(),
-            memory: self.runtime.memory.clone(),
-            policy: CompactionPolicy {
-                tenant_retention: settings.tenant_retention(),
-                ..local_policy(&settings.config, settings.retention.time_ms)
-            },
-            retention: self.retention.clone(),
-            other_bytes: Arc::new(move || dir_bytes(&logs)),
-            keep: Duration::from_millis(settings.query_timeout_ms) + KEEP_MARGIN.min(block),
-        });
-        let mailbox: Mailbox<LocalCompactor> = Mailbox::new("compactor", local_compactor::BOUND);
-        let (blocks, net) = (local.clone(), self.runtime.net.clone());
-        self.runtime.start_actor(&mailbox, "background", move |exit_guard| {
-            LocalCompactor::new(blocks.clone(), net.clone(), exit_guard)
-        });
-        // This runs only once, so the cell is always empty here.
-        let _ = self.compactor.set((mailbox, local));
-    }
+/// Prepares the changes of the blocks in the bucket. Nothing runs yet.
+pub(super) fn open(
+    settings: &Settings,
+    me: &Identity,
+    runtime: &NodeRuntime,
+    storage: &Arc<NodeStorage>,
+    retention: Reloadable<Retention>,
+) -> BucketCompaction {
+    let Some(root) = storage.own_root() else {
+        return BucketCompaction::Shared(Arc::new(LeaseManager {
+            bucket: storage.bucket.clone(),
+            owner: me.name.clone(),
+            generation: me.generation.value,
+            ttl_ms: settings.config.koios.compact.lease_ms.max(1) as u64,
+            clock: runtime.clock.clone(),
+            net: runtime.net.clone(),
+            taken: Default::default(),
+        }));
+    };
+    let block = Duration::from_millis(storage.block_range_ms.max(0) as u64);
+    let setup = LocalBucketSetup {
+        memory: runtime.memory.clone(),
+        policy: CompactionPolicy {
+            tenant_retention: settings.tenant_retention(),
+            ..local_policy(&settings.config, settings.retention.time_ms)
+        },
+        retention,
+        keep: Duration::from_millis(settings.query_timeout_ms) + KEEP_MARGIN.min(block),
+    };
+    BucketCompaction::Own(LocalBucket::new(storage.clone(), root.to_owned(), setup))
+}
 
-    /// Starts to compact a shared bucket, if this node has the role `compact`.
-    pub fn open_leader(&self, settings: &Settings, me: &Identity, gossip: &Arc<Gossip>) -> CompactionStop {
-        if settings.own_bucket {
-            return CompactionStop::default();
-        }
+impl BlockComponents {
+    /// Starts to compact the node's own bucket, or a shared one if this node has the role `compact`.
+    pub fn start_compaction(&self, settings: &Settings, gossip: &Arc<Gossip>) -> CompactionStop {
+        let leases = match &self.compaction {
+            BucketCompaction::Shared(leases) => leases,
+            BucketCompaction::Own(local) => {
+                LocalCompactor::start(&self.runtime, local);
+                return CompactionStop::default();
+            }
+        };
         let compact = &settings.config.koios.compact;
-        let leases = self.leases.get_or_init(|| {
-            Arc::new(LeaseManager {
-                bucket: self.bucket.clone(),
-                owner: me.name.clone(),
-                generation: me.generation.value,
-                ttl_ms: compact.lease_ms.max(1) as u64,
-                clock: self.runtime.clock.clone(),
-                net: self.runtime.net.clone(),
-                taken: Default::default(),
-            })
-        });
         let has_role = gossip.view().local_member().is_none_or(|m| m.record.roles.has("compact"));
         if !compact.enabled || !has_role {
             return CompactionStop::default();
@@ -81,10 +77,10 @@ impl BlockComponents {
                 return CompactionStop::default();
             }
         };
-        let block_pool = self.block_pool.clone();
+        let block_pool = self.storage.block_pool.clone();
         let setup = SharedCompactorSetup {
             worker: WorkerContext {
-                bucket: self.bucket.clone(),
+                bucket: self.storage.bucket.clone(),
                 clock: self.runtime.clock.clone(),
                 pool: self.runtime.pool.clone(),
                 budget: MergeBudget::new(compact.memory_limit, compact.concurrency as usize),
@@ -93,7 +89,7 @@ impl BlockComponents {
                 make_room: Arc::new(move |bytes| block_pool.make_room_for(bytes)),
                 scratch: settings.args.storage_path.join("compact"),
                 segment_bytes: compact.segment_bytes,
-                by: me.name.clone(),
+                by: self.storage.node.clone(),
                 stop: Arc::default(),
             },
             leases: leases.clone(),
@@ -102,7 +98,7 @@ impl BlockComponents {
             stats: self.shared_compaction.clone(),
             block_range_ms: settings.config.koios.storage.block_range_ms,
             consistency_delay_ms: compact.consistency_delay_ms,
-            is_only_node: compact.only_node.as_deref() == Some(me.name.as_str()),
+            is_only_node: compact.only_node.as_deref() == Some(&self.storage.node),
         };
         SharedCompactor::start(self.runtime.clone(), setup)
     }

@@ -51,7 +51,7 @@ pub fn start_loader(
             security: components.cluster.security.clone(),
             notifier: components.notifier.clone(),
             frontend: frontend.clone(),
-            external_labels: components.blocks.external.clone(),
+            external_labels: components.blocks.storage.external.clone(),
             retention: components.blocks.retention.clone(),
             subquery_step_ms: components.queries.subquery_step_ms.clone(),
             discovery: discovery.clone(),

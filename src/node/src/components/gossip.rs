@@ -195,7 +195,7 @@ fn unread_head(settings: &Settings, cluster: &ClusterComponents) -> HeadSummary 
     let min_time = settings.args.storage_path.join("head").exists().then_some(0);
     let ranges = |tracker: &Mutex<UnreplicatedTracker>| tracker.lock().ranges().to_vec();
     let (unreplicated, zone_unreplicated) =
-        (ranges(&cluster.unreplicated), ranges(&cluster.zone_unreplicated));
+        (ranges(&cluster.unreplicated.node), ranges(&cluster.unreplicated.zone));
     let losses = cluster.losses.lock();
     let (holes, lost_alone) = (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec());
     HeadSummary { min_time, unreplicated, zone_unreplicated, holes, lost_alone, ..HeadSummary::default() }

@@ -149,7 +149,7 @@ impl IngestComponents {
             // unless they are down too.
             let lost = TimeRange::merged(lost);
             let until = lost.last().map_or(0, |r| r.until);
-            let alone: Vec<TimeRange> = cluster.unreplicated.lock().ranges().to_vec();
+            let alone: Vec<TimeRange> = cluster.unreplicated.node.lock().ranges().to_vec();
             let alone = alone.into_iter().filter(|r| r.from <= until);
             let alone: Vec<_> = alone.map(|r| TimeRange { until: r.until.min(until), ..r }).collect();
             cluster.losses.lock().add(&lost, &alone).map_err(|e| e.to_string())?;
@@ -229,7 +229,7 @@ impl IngestComponents {
                 peers: peer_notifier,
                 first_scrapes: FirstScrapes::new(
                     !me.generation.restarted,
-                    components.cluster.unreplicated.clone(),
+                    components.cluster.unreplicated.node.clone(),
                 ),
             },
             arbiter: self.runtime.arbiters.arbiter("control"),

@@ -38,6 +38,7 @@ pub use queries::QueryComponents;
 pub use runtime::NodeRuntime;
 pub use storage::open_bucket;
 
+use crate::identity::Identity;
 use crate::settings::Settings;
 use koios_security::NodeSecurity;
 
@@ -56,6 +57,7 @@ impl NodeComponents {
     /// Creates the components: shards without a WAL, and a bucket that is not read yet.
     pub fn new(
         settings: &Settings,
+        me: &Identity,
         clock: Arc<dyn Clock>,
         net: Handle,
         bucket: Bucket,
@@ -64,11 +66,12 @@ impl NodeComponents {
         let runtime = Arc::new(runtime::open(clock, net, settings.config.koios.node.reserved_memory));
         let (queues, config) = (settings.args.alerting.queue_options(), settings.notifier.clone());
         crate::settings::alerting::check_external_labels(&config, settings.node_name.as_deref());
+        let ingest = Arc::new(IngestComponents::open(settings, runtime.clone()));
         Self {
             notifier: Notifier::new(queues, config, runtime.clock.clone(), runtime.tasks.clone()),
             events: EventLog::new(runtime.clock.clone()),
-            ingest: Arc::new(IngestComponents::open(settings, runtime.clone())),
-            blocks: BlockComponents::open(settings, runtime.clone(), bucket),
+            blocks: BlockComponents::open(settings, me, runtime.clone(), &ingest, bucket),
+            ingest,
             cluster: ClusterComponents::open(settings, runtime.clone(), security.clone()),
             queries: QueryComponents::open(settings, runtime.clone(), security.peers.clone()),
             runtime,

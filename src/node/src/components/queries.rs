@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::actix_ext::Mailbox;
-use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission, admission};
+use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_model::Reloadable;
 use koios_peer::PeerClients;
@@ -89,10 +88,10 @@ impl QueryComponents {
                 series: settings.config.koios.query.max_series,
                 bytes: settings.config.koios.query.max_bytes,
             },
-            bucket: &blocks.bucket,
-            catalogue: &blocks.catalogue.view,
+            bucket: &blocks.storage.bucket,
+            catalogue: &blocks.storage.catalogue.view,
             storage: &settings.args.storage_path,
-            cluster_labels: &blocks.external,
+            cluster_labels: &blocks.storage.external,
             replica_labels: &settings.replica_labels().names,
             clock: &self.runtime.clock,
         });
@@ -127,8 +126,8 @@ impl QueryComponents {
         };
         LocalQuerier {
             head: ingest.heads.clone(),
-            block_pool: blocks.block_pool.clone(),
-            catalogue: blocks.catalogue.view.clone(),
+            block_pool: blocks.storage.block_pool.clone(),
+            catalogue: blocks.storage.catalogue.view.clone(),
             pool: Arc::new(QueryCompute(self.runtime.pool.for_work(Work::Query))),
             limits: Arc::new(limits),
             served: self.served.clone(),
@@ -136,8 +135,8 @@ impl QueryComponents {
             peer_requests: self.peer_requests.clone(),
             problems: self.problems.clone(),
             recently_cut_blocks: {
-                let moved = blocks.moved.clone();
-                Arc::new(move |mint, maxt| moved.recent(mint, maxt))
+                let storage = blocks.storage.clone();
+                Arc::new(move |mint, maxt| storage.recently_cut.recent(mint, maxt))
             },
         }
     }
@@ -152,11 +151,7 @@ impl QueryComponents {
     ) -> (Arc<Querier>, Arc<PeerClients>) {
         let peers = Arc::new(self.peer_clients(settings));
         health_calls::start(&self.runtime.tasks, peers.clone(), gossip.subscribe());
-        let mailbox: Mailbox<ActiveQueryTracker> = Mailbox::new("query-desk", admission::BOUND);
-        let (inner, places) = (mailbox.clone(), settings.query_concurrency);
-        self.runtime.start_actor(&mailbox, "control", move |exit_guard| {
-            ActiveQueryTracker::new(places, inner.clone(), exit_guard)
-        });
+        let mailbox = ActiveQueryTracker::start(&self.runtime, settings.query_concurrency);
         let k = &settings.config.koios;
         let limit = |flag: Option<u64>, configured| flag.filter(|n| *n > 0).unwrap_or(configured);
         let limits = QuerierLimits {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use koios_actors::cluster::membership::publish_unreplicated_now;
 use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
 use koios_actors::ingest::ha_tracker::HaElections;
 use koios_actors::ingest::partition_guard::PartitionGuard;
@@ -37,8 +36,8 @@ impl WritePath {
     ) -> Self {
         let NodeComponents { runtime, ingest, cluster, blocks, .. } = components;
         let receive = &settings.config.koios.receive;
-        let publish_unreplicated =
-            publish_unreplicated_now(gossip, &cluster.unreplicated, &cluster.zone_unreplicated);
+        let (ranges, publisher) = (cluster.unreplicated.clone(), gossip.clone());
+        let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
         let shards = LocalPush::new(ingest.router.clone());
         let local: Arc<dyn WriteBackend> = match settings.tenancy.clone() {
             Some(tenancy) => {
@@ -51,8 +50,8 @@ impl WritePath {
             peers: peers.clone(),
             pending: ingest.pending_copies.clone(),
             views: gossip.subscribe(),
-            unreplicated: cluster.unreplicated.clone(),
-            zone_unreplicated: cluster.zone_unreplicated.clone(),
+            unreplicated: cluster.unreplicated.node.clone(),
+            zone_unreplicated: cluster.unreplicated.zone.clone(),
             publish_unreplicated: publish_unreplicated.clone(),
             clock: runtime.clock.clone(),
             net: runtime.net.clone(),
@@ -68,7 +67,7 @@ impl WritePath {
                 views: gossip.subscribe(),
                 settings: ha_settings(receive.clone(), settings.tenancy.clone()),
             }),
-            catalogue: blocks.catalogue.clone(),
+            catalogue: blocks.storage.catalogue.clone(),
             gossip: gossip.clone(),
         });
         let receiver = is_receiver(settings).then(|| {
@@ -79,7 +78,7 @@ impl WritePath {
             Arc::new(LocalReplicaWriter {
                 local,
                 elections,
-                zone_unreplicated: cluster.zone_unreplicated.clone(),
+                zone_unreplicated: cluster.unreplicated.zone.clone(),
                 publish_unreplicated,
                 clock: runtime.clock.clone(),
                 memory: runtime.memory.clone(),

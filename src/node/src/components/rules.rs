@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use koios_actors::cluster::membership::publish_unreplicated_now;
 use koios_actors::rules::{NodeRules, RuleApiError, RuleBackfill, RuleFileOptions, RuleSetup};
 use koios_cluster::Gossip;
 use koios_frontend::Frontend;
@@ -50,20 +49,14 @@ impl RuleComponents {
             followed_files: settings.configuration.followed_rules(),
             operator_rules: components.ingest.operator_rules.subscribe(),
             storage: settings.args.storage_path.clone(),
-            shared_bucket: (!settings.own_bucket).then(|| components.blocks.bucket.clone()),
+            shared_bucket: (!settings.own_bucket).then(|| components.blocks.storage.bucket.clone()),
             accepts_changes: settings.args.web_enable_admin_api,
         };
         let rules = NodeRules::start(&components.runtime, setup, &settings.config, registry);
-        let cluster = &components.cluster;
         let backfill = RuleBackfill {
             rules: rules.clone(),
-            importer: components.blocks.importer(settings, &gossip.view().me, "rule-backfill").into(),
-            unreplicated: cluster.unreplicated.clone(),
-            publish_unreplicated: publish_unreplicated_now(
-                gossip,
-                &cluster.unreplicated,
-                &cluster.zone_unreplicated,
-            ),
+            importer: components.blocks.importer("rule-backfill").into(),
+            unreplicated: components.cluster.unreplicated.clone(),
         };
         Arc::new(Self { rules, backfill })
     }

@@ -1,22 +1,20 @@
 //! Opens the bucket, and starts what brings blocks from elsewhere into it.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_actors::cluster::membership::peers_have_catalogue_now;
-use koios_actors::ingest::HeadViews;
 use koios_actors::store::bucket_memory::KnownBucket;
 use koios_actors::store::{NodeBucket, NodeBucketSetup, StorageError, metrics};
-use koios_actors::upload::former_buckets::start::{FormerReaders, copier_rank, note_empty};
-use koios_actors::upload::prometheus_import::{self, PrometheusImport};
+use koios_actors::upload::former_buckets::start::{FormerReaders, copier_rank};
+use koios_actors::upload::prometheus_import;
 use koios_actors::upload::{BlockImporter, FormerBucketsSetup, backfill};
 use koios_cluster::Gossip;
 use koios_model::Clock;
 use koios_telemetry::MetricWriter;
 use tokio::runtime::Handle;
 
-use super::{BlockComponents, IngestComponents, shard_options};
+use super::{BlockComponents, shard_options};
 use crate::settings::Settings;
 
 /// Opens the configured bucket, or leaves it closed if it is away.
@@ -36,20 +34,9 @@ pub async fn open_bucket(
 
 impl BlockComponents {
     /// Imports the storage directory if it is that of a Prometheus. The shards must not be open yet.
-    pub async fn import_prometheus(
-        &self,
-        settings: &Settings,
-        ingest: &IngestComponents,
-    ) -> Result<(), StorageError> {
-        let import = PrometheusImport {
-            root: settings.args.storage_path.clone(),
-            own_bucket: settings.own_bucket.then(|| self.bucket.clone()),
-            external: self.external.get(),
-            shards: (0..ingest.heads.shards()).map(|n| shard_options(settings, n)).collect(),
-            router: ingest.router.clone(),
-            block_range_ms: settings.config.koios.storage.block_range_ms,
-        };
-        prometheus_import::run(import, &self.runtime).await
+    pub async fn import_prometheus(&self, settings: &Settings) -> Result<(), StorageError> {
+        let shards = (0..self.storage.heads.shards()).map(|n| shard_options(settings, n)).collect();
+        prometheus_import::run(&self.storage, shards).await
     }
 
     /// Has queries read the former buckets and starts to copy their blocks into the current one.
@@ -57,60 +44,34 @@ impl BlockComponents {
         &self,
         settings: &Settings,
         known: &[KnownBucket],
-        node: &str,
         gossip: &Arc<Gossip>,
     ) {
-        let storage = settings.args.storage_path.clone();
         let readers = FormerReaders {
-            storage: storage.clone(),
-            external: self.external.clone(),
             cache_bytes: settings.config.koios.store.disk_cache_size,
             visibility: settings.visibility,
         };
-        let identity = self.block_pool.own_blocks().clone();
-        let clock = &self.runtime.clock;
+        let clock = self.runtime.clock.clone();
         let setup = FormerBucketsSetup {
-            status: self.catalogue.view.load().status().clone(),
-            bucket: self.bucket.clone(),
-            catalogue: self.catalogue.clone(),
-            moved: self.moved.clone(),
-            peers_see: peers_have_catalogue_now(gossip, &self.catalogue.view),
-            clock: clock.clone(),
-            node: node.to_owned(),
-            cluster: Arc::new(move || identity.cluster().unwrap_or_default()),
-            own_blocks: self.block_pool.own_blocks().clone(),
-            shared: !settings.own_bucket,
+            peers_see: peers_have_catalogue_now(gossip, &self.storage.catalogue.view),
             keep: Duration::from_millis(settings.query_timeout_ms) + Duration::from_secs(30),
-            rank: copier_rank(gossip.clone(), clock.clone(), settings.own_bucket, settings.retention.time_ms),
-            on_empty: Arc::new(move |id| note_empty(&storage, id)),
+            rank: copier_rank(gossip.clone(), clock, settings.own_bucket, settings.retention.time_ms),
         };
-        readers.start(&self.runtime.tasks, known, setup).await;
+        readers.start(&self.runtime.tasks, known, self.storage.clone(), setup).await;
     }
 
-    /// The importer of the node `node`, with the directory `staging` in its storage.
-    pub fn importer(&self, settings: &Settings, node: &str, staging: &str) -> BlockImporter {
-        BlockImporter {
-            bucket: self.bucket.clone(),
-            own_bucket: settings.own_bucket,
-            catalogue: self.catalogue.clone(),
-            own_blocks: self.block_pool.own_blocks().clone(),
-            external: self.external.clone(),
-            pool: self.runtime.pool.clone(),
-            node: node.to_owned(),
-            staging: settings.args.storage_path.join(staging),
-        }
+    /// An importer that uses the directory `staging` below the storage path.
+    pub fn importer(&self, staging: &str) -> BlockImporter {
+        BlockImporter { storage: self.storage.clone(), staging: self.storage.dir.join(staging) }
     }
 
-    /// Writes `prometheus_tsdb_*` for the blocks and for the files below `storage`.
-    pub fn export(&self, e: &mut MetricWriter, heads: &HeadViews, storage: &Path) {
-        let retention = self.compactor.get().map(|_| self.retention.get());
-        metrics::export(e, &self.catalogue.view.load(), &self.block_pool, heads, storage, retention);
+    /// Writes `prometheus_tsdb_*` for the blocks and the files of this node.
+    pub fn export(&self, e: &mut MetricWriter) {
+        metrics::export(e, &self.storage, self.compaction.own().map(|_| self.retention.get()));
     }
 
     /// Starts to import the blocks that are put into the storage directory.
-    pub async fn start_backfill(&self, settings: &Settings, node: &str) {
-        let importer = self.importer(settings, node, "backfill");
+    pub async fn start_backfill(&self, settings: &Settings) {
         let sidecar_dir = settings.args.sidecar.prometheus_data_dir.as_deref();
-        backfill::start(&self.runtime.tasks, importer, &settings.args.storage_path, sidecar_dir).await;
+        backfill::start(&self.runtime.tasks, self.importer("backfill"), sidecar_dir).await;
     }
 }

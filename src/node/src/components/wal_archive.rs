@@ -10,7 +10,7 @@ use koios_cluster::Gossip;
 use koios_http::Readiness;
 use koios_placement::wal_recovery::URGENT_SILENCE_NS;
 
-use super::{BlockComponents, IngestComponents, shard_options};
+use super::{BlockComponents, shard_options};
 use crate::identity::Identity;
 use crate::settings::Settings;
 
@@ -20,7 +20,6 @@ impl BlockComponents {
         &self,
         settings: &Settings,
         me: &Identity,
-        ingest: &IngestComponents,
         gossip: &Arc<Gossip>,
     ) -> Option<Mailbox<WalArchiver>> {
         if settings.own_bucket {
@@ -30,17 +29,9 @@ impl BlockComponents {
         let ring = settings.ring.clone();
         let interval_ms = settings.config.koios.storage.wal_archive_interval_ms;
         let archiver = WalArchiverSetup {
-            router: ingest.router.clone(),
-            heads: ingest.heads.clone(),
-            bucket: self.bucket.clone(),
-            pool: self.runtime.pool.clone(),
-            net: self.runtime.net.clone(),
-            clock: self.runtime.clock.clone(),
-            node: me.name.clone(),
+            storage: self.storage.clone(),
             generation: me.generation.value,
             born: me.generation.born,
-            external: self.external.clone(),
-            dir: settings.args.storage_path.join("head"),
             mode: settings.config.koios.storage.wal_archive,
             interval_ms,
             ready: Arc::new(move || readiness.load(Ordering::Acquire) == Readiness::Ready as u8),
@@ -50,15 +41,8 @@ impl BlockComponents {
         let gossip = gossip.clone();
         let interval_ns = interval_ms.unsigned_abs() * 1_000_000;
         let recovery = WalRecovery {
-            bucket: self.bucket.clone(),
-            catalogue: Some(self.catalogue.clone()),
-            own_blocks: self.block_pool.own_blocks().clone(),
-            pool: self.runtime.pool.clone(),
-            net: self.runtime.net.clone(),
-            clock: self.runtime.clock.clone(),
-            node: me.name.clone(),
+            storage: self.storage.clone(),
             generation: me.generation.value,
-            scratch: settings.args.storage_path.join("adopting"),
             shard: shard_options(settings, 0),
             silence_ns: silence_ns(),
             urgent_silence_ns: URGENT_SILENCE_NS.max(interval_ns.saturating_mul(3)).min(silence_ns()),

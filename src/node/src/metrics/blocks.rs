@@ -11,7 +11,7 @@ use koios_telemetry::MetricWriter;
 use crate::components::BlockComponents;
 
 pub(super) fn bucket(e: &mut MetricWriter, blocks: &BlockComponents) {
-    let catalogue = blocks.catalogue.view.load();
+    let catalogue = blocks.storage.catalogue.view.load();
     e.gauge("koios_bucket_blocks", "Number of blocks in the bucket.", &[], catalogue.blocks().len() as f64);
     e.gauge(
         "koios_bucket_blocks_damaged",

@@ -4,7 +4,6 @@
 
 mod blocks;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -28,7 +27,6 @@ use crate::version::{REVISION, VERSION};
 pub struct MetricSources {
     pub components: Arc<NodeComponents>,
     pub frontend: Arc<koios_frontend::Frontend>,
-    pub storage: PathBuf,
     pub configuration: Arc<NodeConfiguration>,
     pub gossip: Arc<Gossip>,
     pub targets: Arc<TargetSources>,
@@ -51,7 +49,7 @@ impl MetricSources {
         ingest.heads.export(e);
         ingest.target_registry.export(e);
         limits(e, &ingest.series_limit, &runtime.memory);
-        if let Some((_, local)) = blocks.compactor.get() {
+        if let Some(local) = blocks.compaction.own() {
             blocks::local_bucket(e, &local.stats);
         }
         if let Some(receiver) = &self.receiver {
@@ -74,7 +72,7 @@ impl MetricSources {
         actors(e, runtime);
         reloads(e, self.configuration.status(), ingest.wal_corruptions.load(Ordering::Relaxed) as f64);
         blocks::bucket(e, blocks);
-        blocks::block_pool(e, &blocks.block_pool);
+        blocks::block_pool(e, &blocks.storage.block_pool);
         let help = "Total number of panics since the start.";
         e.counter("koios_panics_total", help, &[], koios_telemetry::panic_count() as f64);
         let is_ready = runtime.readiness.load(Ordering::Acquire) == Readiness::Ready as u8;
@@ -86,7 +84,7 @@ impl MetricSources {
         );
         queries.metrics.export(e);
         self.frontend.export(e);
-        blocks.export(e, &ingest.heads, &self.storage);
+        blocks.export(e);
         self.components.notifier.export(e);
     }
 }

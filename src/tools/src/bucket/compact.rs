@@ -258,8 +258,7 @@ async fn run_groups(
         }
         let lease = take_lease(leases, &family.id(), &family.text()).await?;
         let failed = snapshot.short.clone();
-        let mut work =
-            GroupWorker::new(context.clone(), policy.clone(), (family.id(), lease), (blocks, failed))?;
+        let mut work = GroupWorker::new(context.clone(), policy.clone(), lease, blocks, failed)?;
         let done = work.run(&|step| progress.step(&step.to_string())).await;
         left += alive(&work.blocks);
         report.add(work.finish().await);

@@ -1,0 +1,71 @@
+//! The head and the blocks of a node: what all work on stored samples needs.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use koios_model::{Clock, Labels, Reloadable};
+use koios_objstore::Bucket;
+use koios_scheduler::ComputePool;
+use koios_store::{BlockPool, CatalogueView, OwnBlocks};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+
+use super::CatalogueHandle;
+use crate::ingest::{HeadViews, ShardRouter};
+use crate::upload::recently_cut::RecentlyCutBlocks;
+
+/// One instance per process. It exists before the shards are open and the bucket is read.
+pub struct NodeStorage {
+    /// Name of this node.
+    pub node: String,
+    /// The storage directory.
+    pub dir: PathBuf,
+    /// Read-only views of all shards.
+    pub heads: Arc<HeadViews>,
+    /// The shards of the head.
+    pub router: ShardRouter,
+    /// Length of a block that is cut from the head, milliseconds.
+    pub block_range_ms: i64,
+    /// Held while the head is written to blocks and truncated, and by work that must not run meanwhile.
+    pub cutting: Arc<Mutex<()>>,
+    /// The blocks that the head was written to recently, which its responses name.
+    pub recently_cut: RecentlyCutBlocks,
+    /// The current bucket.
+    pub bucket: Bucket,
+    /// Whether the bucket belongs to this node alone. Otherwise other nodes read it and clean it up.
+    pub own_bucket: bool,
+    /// The list of blocks in the bucket.
+    pub catalogue: CatalogueHandle,
+    /// The open blocks.
+    pub block_pool: Arc<BlockPool>,
+    /// External labels of the configuration.
+    pub external: Reloadable<Labels>,
+    /// Runs the reading and writing of blocks.
+    pub pool: ComputePool,
+    /// Runtime for requests to the bucket.
+    pub net: Handle,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl NodeStorage {
+    /// The current list of blocks.
+    pub fn view(&self) -> Arc<CatalogueView> {
+        self.catalogue.view.load_full()
+    }
+
+    /// Says which blocks are data of this cluster, and marks new ones as such.
+    pub fn own_blocks(&self) -> &OwnBlocks {
+        self.block_pool.own_blocks()
+    }
+
+    /// The directory of the bucket, if the bucket belongs to this node alone.
+    pub fn own_root(&self) -> Option<&Path> {
+        self.bucket.local_root().filter(|_| self.own_bucket)
+    }
+
+    /// The directory with the WALs of the shards.
+    pub fn head_dir(&self) -> PathBuf {
+        self.dir.join("head")
+    }
+}

@@ -1,0 +1,41 @@
+//! Reads and writes the small records that nodes keep in a bucket.
+
+use koios_objstore::{Bucket, ObjstoreError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::StorageError;
+
+/// The content of an object; `None` if there is no such object.
+pub(crate) async fn read(bucket: &Bucket, path: &str) -> Result<Option<Vec<u8>>, ObjstoreError> {
+    match bucket.get(path).await {
+        Err(ObjstoreError::NotFound(_)) => Ok(None),
+        found => Ok(Some(found?.into())),
+    }
+}
+
+/// As `read`, for an object with JSON.
+pub(crate) async fn read_json<T: DeserializeOwned>(
+    bucket: &Bucket,
+    path: &str,
+) -> Result<Option<T>, StorageError> {
+    let json = read(bucket, path).await?;
+    json.map(|json| serde_json::from_slice(&json).map_err(|e| StorageError::context(path, e))).transpose()
+}
+
+/// Writes an object with JSON, and replaces an existing one.
+pub(crate) async fn write_json(
+    bucket: &Bucket,
+    path: &str,
+    value: &impl Serialize,
+) -> Result<(), StorageError> {
+    Ok(bucket.put(path, serde_json::to_vec(value)?).await?)
+}
+
+/// Writes an object only if it does not exist. Returns `false` if another writer was first.
+pub(crate) async fn create(bucket: &Bucket, path: &str, bytes: Vec<u8>) -> Result<bool, ObjstoreError> {
+    match bucket.create_if_absent(path, bytes).await {
+        Err(ObjstoreError::Exists(_)) => Ok(false),
+        created => created.map(|()| true),
+    }
+}
