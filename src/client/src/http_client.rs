@@ -122,7 +122,8 @@ impl HttpClient {
             self.pinned_client(&parsed, name).await?
         };
         parsed.set_host(Some(name)).map_err(|e| HttpError::Config(format!("server_name {name:?}: {e}")))?;
-        let host = url.split("://").nth(1).and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();
+        let authority = url.split("://").nth(1).and_then(|rest| rest.split(['/', '?']).next());
+        let host = authority.and_then(|authority| authority.rsplit('@').next()).unwrap_or_default();
         self.authorize(client.request(method, parsed).header(HOST, host)).await
     }
 
@@ -411,5 +412,16 @@ mod tests {
         let request = client.request(reqwest::Method::GET, "http://u:hunter2@127.0.0.1:99999/");
         let why = futures::FutureExt::now_or_never(request).unwrap().unwrap_err().to_string();
         assert!(why.ends_with("\"http://u:<secret>@127.0.0.1:99999/\": invalid port number"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn with_a_server_name_the_host_header_has_the_real_host_and_no_password() {
+        let mut config = HttpClientConfig::default();
+        config.tls.server_name = Some("name.test".into());
+        let client = HttpClient::new(config, koios_model::ManualClock::at(0));
+        let request = client.request(reqwest::Method::GET, "https://u:hunter2@127.0.0.1:1/a").await;
+        let request = request.unwrap().build().unwrap();
+        assert_eq!(request.url().as_str(), "https://name.test:1/a");
+        assert_eq!(request.headers()[HOST], "127.0.0.1:1");
     }
 }
