@@ -1,5 +1,5 @@
 #!/bin/sh
-# A node beside an existing Prometheus, as a part of a cluster: what `thanos sidecar` does. See docs/start/install.md.
+# A node beside an existing Prometheus, as a part of a cluster: what `thanos sidecar` does. See docs/migrate/sidecar.md.
 #
 # The Prometheus needs external labels of its own in its configuration, e.g.
 #   global: {external_labels: {cluster: eu, replica: a}}

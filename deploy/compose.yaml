@@ -1,4 +1,4 @@
-# Three nodes on one machine, to try Koios. They scrape each other. See docs/start/packages.md.
+# Three nodes on one machine, to try Koios. They scrape each other. See docs/start/install.md.
 name: koios
 
 x-node: &node

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Upgrades three nodes one at a time under load, with rules, tenants and a bucket, as docs/operate/maintenance.md says.
+"""Upgrades three nodes one at a time under load, with rules, tenants and a bucket, as docs/operate/upgrades.md says.
 
 Fails on a failed or wrong answer, a lost sample, an alert that is resolved although its cause lasts, and if
 /cluster does not report the mixed versions meanwhile. Everything listens on loopback.

@@ -12,21 +12,16 @@ use koios_cluster_tests::{Api, until};
 const TIMEOUT: Duration = Duration::from_secs(50);
 const TARGETS: usize = 100;
 
-/// The commands in the code blocks of a section of a page, except those that build the binary.
+/// The commands in the shell blocks of a section of a page.
 pub fn printed(page: &str, section: &str) -> Vec<Vec<String>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
     let text = std::fs::read_to_string(path).expect(page);
     let (_, rest) = text.split_once(&format!("\n## {section}\n")).expect("the section");
     let section = rest.split("\n## ").next().unwrap_or(rest);
-    let blocks = section.split("```").skip(1).step_by(2);
+    let blocks = section.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
     let commands = |block: &str| -> Vec<String> {
         let lines = block.replace("\\\n", " ");
-        lines
-            .lines()
-            .map(str::trim)
-            .filter(|l| !l.is_empty() && !l.starts_with("cargo "))
-            .map(str::to_owned)
-            .collect()
+        lines.lines().map(str::trim).filter(|l| !l.is_empty()).map(str::to_owned).collect()
     };
     blocks.map(commands).collect()
 }
