@@ -142,7 +142,7 @@ impl NodeRules {
     pub(super) async fn store(&self, change: StoredRules) -> Result<(), StoreRulesError> {
         self.stored.merge(change.clone(), true).await?;
         let view = self.gossip.view();
-        let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
+        let peers = view.peers().filter(|m| m.can_answer());
         let sends = peers.map(|peer| self.peers.call::<StoreRules>(peer, &change, STORE_TIMEOUT));
         let results: Vec<Result<(), CallError>> = futures::future::join_all(Vec::from_iter(sends)).await;
         self.assign_groups().await;

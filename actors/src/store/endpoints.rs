@@ -51,7 +51,7 @@ pub async fn wait_for_sidecars(endpoints: &EndpointSet, gossip: &Gossip) {
 
 fn cluster_peers(gossip: &Gossip) -> Vec<ClusterPeer> {
     let view = gossip.view();
-    let others = view.members.values().filter(|m| m.name != view.me);
+    let others = view.peers();
     let neighbour = |m: &Arc<Member>| ClusterPeer {
         name: m.name.clone(),
         generation: m.generation,

@@ -67,7 +67,7 @@ impl UsageExchange {
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
             let view = self.gossip.view();
             let before = std::mem::take(&mut last);
-            let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
+            let peers = view.peers().filter(|m| m.can_answer());
             let (peers, without): (Vec<_>, Vec<_>) = peers.partition(|m| m.record.protection.has_tenants);
             let without = Vec::from_iter(without.iter().map(|m| m.name.as_str())).join(", ");
             let problem = (!without.is_empty()).then(|| Problem {

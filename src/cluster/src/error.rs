@@ -2,8 +2,6 @@
 
 use std::net::SocketAddr;
 
-use koios_model::{ErrorCode, HasErrorCode};
-
 /// Why this node could not join through a seed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinProblem {
@@ -154,9 +152,6 @@ pub enum ClusterError {
         /// The public address.
         addr: SocketAddr,
     },
-    /// Joining failed for good.
-    #[error("cannot join: {0}")]
-    Join(#[from] JoinProblem),
     /// The secret file cannot be used.
     #[error(
         "cluster secret file {path}: {detail}. Write one secret of at least 16 characters per line; the first \
@@ -187,16 +182,4 @@ pub enum ClusterError {
         /// The rejected text, as it was given.
         value: String,
     },
-}
-
-impl HasErrorCode for ClusterError {
-    fn code(&self) -> ErrorCode {
-        match self {
-            ClusterError::Bind { .. } | ClusterError::Join(_) => ErrorCode::Unavailable,
-            ClusterError::Secret { .. }
-            | ClusterError::BadName { .. }
-            | ClusterError::PublicWithoutSecret { .. } => ErrorCode::BadData,
-            ClusterError::State { .. } | ClusterError::Gossip(_) => ErrorCode::Internal,
-        }
-    }
 }

@@ -71,7 +71,7 @@ pub struct GossipOptions {
     /// Generation of this process.
     pub generation: u64,
     /// Simulated packet loss, for tests.
-    pub weather: Option<PacketDropRule>,
+    pub packet_drop: Option<PacketDropRule>,
 }
 
 /// Health counters of the gossip service.

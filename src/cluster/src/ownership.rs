@@ -26,16 +26,19 @@ pub fn ranked(candidates: &[Arc<Member>], key: u64) -> Vec<Arc<Member>> {
 /// The first `count` owners of `key`: the best node of each zone in rank order, then, if there are fewer zones than
 /// that, the best of the other nodes.
 pub fn owners(candidates: &[Arc<Member>], key: u64, count: usize) -> Vec<Arc<Member>> {
-    let ranked = ranked(candidates, key);
+    preferred_nodes(&ranked(candidates, key), count)
+}
+
+/// Like `owners`, for nodes that are in rank order already.
+fn preferred_nodes(order: &[Arc<Member>], count: usize) -> Vec<Arc<Member>> {
     let mut chosen: Vec<Arc<Member>> = Vec::with_capacity(count);
-    for m in &ranked {
-        if chosen.len() < count && !chosen.iter().any(|c| c.record.zone == m.record.zone) {
-            chosen.push(m.clone());
-        }
-    }
-    for m in &ranked {
-        if chosen.len() < count && !chosen.iter().any(|c| c.name == m.name) {
-            chosen.push(m.clone());
+    for needs_new_zone in [true, false] {
+        for m in order {
+            let excludes =
+                |c: &Arc<Member>| c.name == m.name || (needs_new_zone && c.record.zone == m.record.zone);
+            if chosen.len() < count && !chosen.iter().any(excludes) {
+                chosen.push(m.clone());
+            }
         }
     }
     chosen

@@ -79,6 +79,6 @@ fn run(name: &str, reason: &str) {
         .env("PORTS", [(); 4].map(|()| free_port()).join(" "))
         .output()
         .expect("timeout runs");
-    let said = [ended.stdout, ended.stderr].concat();
-    assert!(ended.status.success(), "{}\n{}", script.display(), String::from_utf8_lossy(&said));
+    let output = [ended.stdout, ended.stderr].concat();
+    assert!(ended.status.success(), "{}\n{}", script.display(), String::from_utf8_lossy(&output));
 }

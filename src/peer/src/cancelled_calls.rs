@@ -63,7 +63,7 @@ mod tests {
 
     /// A server on a single thread, which does nothing during `pauses`.
     fn serve(mut pauses: mpsc::Receiver<Duration>) -> SocketAddr {
-        let (at, told) = std::sync::mpsc::channel();
+        let (at, address) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
@@ -79,7 +79,7 @@ mod tests {
                 }
             });
         });
-        told.recv().unwrap()
+        address.recv().unwrap()
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,15 +87,15 @@ mod tests {
         let (pauses, paused) = mpsc::channel(1);
         let endpoint = Endpoint::from_shared(format!("http://{}", serve(paused))).unwrap();
         let client = InfoClient::new(may_cancel(endpoint).connect().await.unwrap());
-        let ask = || {
+        let call = || {
             let mut client = client.clone();
             async move { client.info(InfoRequest::default()).await }
         };
-        let first = tokio::spawn(ask());
+        let first = tokio::spawn(call());
         tokio::time::sleep(Duration::from_millis(50)).await;
         pauses.send(Duration::from_millis(1500)).await.unwrap();
         for _ in 0..40 {
-            let _ = tokio::time::timeout(Duration::from_millis(20), join_all((0..100).map(|_| ask()))).await;
+            let _ = tokio::time::timeout(Duration::from_millis(20), join_all((0..100).map(|_| call()))).await;
         }
         assert!(first.await.unwrap().is_ok());
     }

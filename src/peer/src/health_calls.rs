@@ -72,7 +72,7 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
     let mut called: HashMap<CalledPeer, AbortHandle> = HashMap::new();
     loop {
         let view = views.borrow_and_update().clone();
-        let others = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+        let others = view.living_peers();
         let others: HashMap<CalledPeer, &Arc<Member>> =
             others.map(|m| ((m.name.clone(), m.generation, m.record.rpc), m)).collect();
         called.extract_if(|peer, _| !others.contains_key(peer)).for_each(|(_, task)| task.abort());

@@ -1,6 +1,6 @@
 //! Authentication between peers: two metadata keys in each request.
 //!
-//! Owns the keys and the check. The secret and its tokens belong to `koios_cluster::secret`.
+//! Owns the keys and the check. The secret and its tokens belong to `koios_cluster::KeyRing`.
 
 use koios_cluster::gossip::key_ring::KeyRing;
 use tonic::Status;

@@ -146,11 +146,9 @@ impl WalOrigins {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use koios_cluster::gossip::gossip_keys::TimeRange;
-    use koios_cluster::testing::member;
+    use koios_cluster::testing::{member, view_of};
     use koios_cluster::view::cluster_view::Liveness;
     use koios_cluster::view::removed_nodes::RemovedNode;
 
@@ -163,8 +161,7 @@ mod tests {
     }
 
     fn view(members: &[Member]) -> ClusterView {
-        let members = members.iter().map(|m| (m.name.clone(), Arc::new(m.clone()))).collect();
-        ClusterView { me: "a".into(), members, ..ClusterView::default() }
+        view_of("a", members.to_vec())
     }
 
     fn wal(node: &str, log: u64, cluster: Option<ClusterId>) -> ListedWal {

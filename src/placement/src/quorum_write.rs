@@ -140,14 +140,6 @@ impl<R: Clone> QuorumWrite<R> {
         })
     }
 
-    /// Nodes whose answer for an undecided series is still missing.
-    pub fn pending_nodes(&self) -> Vec<Arc<Member>> {
-        let open = self.series.iter().filter(|s| s.state == SeriesWriteState::Open);
-        let nodes: BTreeMap<&str, &Arc<Member>> =
-            open.flat_map(|s| &s.pending).map(|m| (m.name.as_str(), m)).collect();
-        nodes.into_values().cloned().collect()
-    }
-
     fn record_series(&mut self, node: &str, at: usize, result: &ReplicaResult<R>, out: &mut ReplicaWrites) {
         let Some(s) = self.series.get_mut(at) else { return };
         if s.state != SeriesWriteState::Open {

@@ -157,7 +157,7 @@ impl SdLeadership {
 mod tests {
     use super::*;
     use koios_cluster::gossip::gossip_keys::NodeState;
-    use koios_cluster::testing::member;
+    use koios_cluster::testing::{member, view_of};
     use proptest::prelude::*;
 
     const S: u64 = 1_000_000_000;
@@ -169,9 +169,9 @@ mod tests {
             if !ready.contains(&n) {
                 m.record.state = NodeState::Joining;
             }
-            (n.to_owned(), Arc::new(m))
+            m
         });
-        ClusterView { me: me.into(), members: members.into(), ..ClusterView::default() }
+        view_of(me, members)
     }
 
     fn led_by(name: &str) -> u64 {

@@ -114,7 +114,7 @@ pub fn with_status_input<T>(
     };
     let replica_labels = &querier.limits().replica_labels.names;
     let endpoints = &absent_endpoints(&coordinator.endpoints, replica_labels, &catalogue, now_ms)[..];
-    let peers = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+    let peers = view.living_peers();
     let of_peers = peers.map(|m| (m.name.as_str(), reach.report(&m.name, m.generation).problems));
     let problems = &all_problems(local.health().problems, of_peers)[..];
     let (view, catalogue, ejected, queue) = (&view, &catalogue, &ejected, &queue);

@@ -4,7 +4,7 @@
 //! and other nodes scrape and answer queries. An orderly shutdown uploads the head, so data in a bucket that a ready
 //! peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If none takes copies, or the
 //! node says that it will be back with its disk, they are away together with the node. Which of several nodes may
-//! stop first is not decided here, but by a vote (`koios_cluster::permission`).
+//! stop first is not decided here, but by a vote (`koios_placement::stop_permission`).
 
 use std::sync::Arc;
 
@@ -33,11 +33,7 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
         return vec!["this node has not joined the cluster yet; wait until it is ready".to_owned()];
     };
     let mut out = Vec::new();
-    let others: Vec<&Arc<Member>> = view
-        .members
-        .values()
-        .filter(|m| m.name != view.me && m.is_ready() && !input.is_unreached(m))
-        .collect();
+    let others: Vec<&Arc<Member>> = view.peers().filter(|m| m.is_ready() && !input.is_unreached(m)).collect();
     if others.is_empty() {
         out.push(
             "no other node is ready, so scraping and queries would stop. Start another node first (--join)"
@@ -122,14 +118,14 @@ fn as_absent(input: &StatusInput<'_>, me: &Member) -> AbsentNode {
 
 /// The text when the node may stop.
 pub fn safe_text(view: &ClusterView) -> String {
-    let others = view.members.values().filter(|m| m.name != view.me && m.is_ready()).count();
+    let others = view.peers().filter(|m| m.is_ready()).count();
     format!("yes: {} can be stopped; {others} other ready nodes serve queries and writes", view.me)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{member, view};
+    use crate::testing::{member, quiet, view};
     use koios_cluster::NodeState;
     use koios_store::CatalogueView;
 
@@ -144,15 +140,7 @@ mod tests {
             };
             let v = view("a", vec![of("a"), of("b"), of("c")]);
             let catalogue = CatalogueView::default();
-            let input = StatusInput {
-                view: &v,
-                catalogue: &catalogue,
-                ejected: &|_| false,
-                queue: &|_| Default::default(),
-                endpoints: &[],
-                problems: &[],
-                now_ms: 100,
-            };
+            let input = quiet(&v, &catalogue, 100);
             (blocking_reasons(&input).len(), reasons_to_return(&input).len())
         };
         assert_eq!(with(Departure::Unsupported), (1, 1), "only it holds some of it");

@@ -41,7 +41,7 @@ fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{member, view};
+    use crate::testing::{member, quiet, view};
     use koios_cluster::CopyRecord;
     use koios_cluster::view::removed_nodes::CopyBacklog;
 
@@ -56,17 +56,7 @@ mod tests {
             };
             let a = node("a");
             let v = view("a", others.iter().map(|n| node(n)).chain([a.clone()]).collect());
-            let catalogue = Default::default();
-            let input = StatusInput {
-                view: &v,
-                catalogue: &catalogue,
-                ejected: &|_| false,
-                queue: &|_| Default::default(),
-                endpoints: &[],
-                problems: &[],
-                now_ms: 0,
-            };
-            outlook(&input, &a)
+            outlook(&quiet(&v, &Default::default(), 0), &a)
         };
         let backlog = Some(CopyBacklog { bytes: 2_500_000_000, seconds: 90 });
         assert!(of(Departure::Stays, backlog, &["b"]).contains("2.5 GB are being copied"));

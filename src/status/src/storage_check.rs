@@ -17,7 +17,7 @@ pub(super) struct SingleCopyWatch {
 impl SingleCopyWatch {
     /// Takes the current view. A node without peers has no such problem: the first line of `/cluster` says it anyway.
     pub(super) fn update(&mut self, view: &ClusterView, now_ms: i64) -> Option<Problem> {
-        let has_peer = view.members.values().any(|m| m.name != view.me && m.is_ready());
+        let has_peer = view.peers().any(|m| m.is_ready());
         let head = view.local_member().filter(|me| has_peer && me.is_ready()).map(|me| &me.record.head);
         let held = head
             .and_then(|head| Some((TimeRange { from: head.min_time?, until: now_ms }, &head.unreplicated)));

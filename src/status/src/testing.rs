@@ -1,26 +1,24 @@
-//! Members and views for the tests of this crate.
+//! Members and inputs for the tests of this crate.
 
-use std::sync::Arc;
+use koios_cluster::{ClusterView, Member};
+use koios_store::CatalogueView;
 
-use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState};
+use crate::StatusInput;
 
 /// A ready member on a bucket.
 pub fn member(name: &str, bucket: &str) -> Member {
-    Member {
-        name: name.into(),
-        generation: 1,
-        gossip: ([127, 0, 0, 1], 1).into(),
-        liveness: Liveness::Alive,
-        record: NodeRecord {
-            state: NodeState::Ready,
-            bucket: bucket.into(),
-            ..NodeRecord::new("z", ([127, 0, 0, 1], 2).into(), ([127, 0, 0, 1], 3).into())
-        },
-    }
+    let mut member = koios_cluster::testing::member(name, "z", 1);
+    member.record.bucket = bucket.into();
+    member
 }
 
 /// A view of `me` over `members`.
 pub fn view(me: &str, members: Vec<Member>) -> ClusterView {
-    let members = members.into_iter().map(|m| (m.name.clone(), Arc::new(m))).collect();
-    ClusterView { seq: 1, me: me.into(), cluster: "test".into(), members, ..ClusterView::default() }
+    koios_cluster::testing::view_of(me, members)
+}
+
+/// An input in which all peers answer, nothing waits and nobody reports a problem.
+pub fn quiet<'a>(view: &'a ClusterView, catalogue: &'a CatalogueView, now_ms: i64) -> StatusInput<'a> {
+    let (ejected, queue) = (&|_: &Member| false, &|_: &Member| Default::default());
+    StatusInput { view, catalogue, ejected, queue, endpoints: &[], problems: &[], now_ms }
 }

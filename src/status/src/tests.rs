@@ -6,7 +6,7 @@ use koios_cluster::{ClusterView, Liveness, Member, NodeState, TimeRange};
 use koios_store::CatalogueView;
 
 use super::*;
-use crate::testing::{member, view};
+use crate::testing::{member, quiet, view};
 
 const NOW: i64 = 100_000_000;
 const HOUR: i64 = 3_600_000;
@@ -40,17 +40,7 @@ fn agreed(members: Vec<Member>) -> ClusterView {
 fn with<T>(v: &ClusterView, ejected: &[&str], f: impl FnOnce(&StatusInput<'_>) -> T) -> T {
     let catalogue = read();
     let is = |m: &Member| ejected.contains(&m.name.as_str());
-    let queue = |_: &Member| QueueLength::default();
-    let (ejected, endpoints) = (&is, &[]);
-    f(&StatusInput {
-        view: v,
-        catalogue: &catalogue,
-        ejected,
-        queue: &queue,
-        endpoints,
-        problems: &[],
-        now_ms: NOW,
-    })
+    f(&StatusInput { ejected: &is, ..quiet(v, &catalogue, NOW) })
 }
 
 fn sentence(v: &ClusterView, ejected: &[&str]) -> (HealthLevel, String) {
@@ -150,16 +140,7 @@ fn an_unread_bucket_may_have_all_that_is_older_than_the_node() {
     a.record.since = NOW - HOUR / 2;
     let v = agreed(vec![a]);
     let unread = CatalogueView::default();
-    let (ejected, queue) = (&|_: &Member| false, &|_: &Member| QueueLength::default());
-    let input = StatusInput {
-        view: &v,
-        catalogue: &unread,
-        ejected,
-        queue,
-        endpoints: &[],
-        problems: &[],
-        now_ms: NOW,
-    };
+    let input = quiet(&v, &unread, NOW);
     let c = coverage::compute(&input, HOUR, 4);
     let missing = |at: usize| c.columns[at].cover == CoverageLevel::Missing;
     assert_eq!((missing(0), missing(3)), (true, false));
@@ -230,20 +211,16 @@ fn targets_that_nobody_scrapes_are_a_problem_and_who_knew_them_is_named() {
 #[test]
 fn a_busy_node_is_busy_and_not_away() {
     let v = agreed(vec![node("a"), node("b")]);
-    let told = |waiting, oldest_ms| {
+    let health_with = |waiting, oldest_ms| {
         let catalogue = read();
         let queue = |m: &Member| match m.name.as_str() {
             "b" => QueueLength { waiting, oldest_ms },
             _ => QueueLength::default(),
         };
-        let (ejected, queue) = (&|_: &Member| false, &queue);
-        let catalogue = &catalogue;
-        let input =
-            StatusInput { view: &v, catalogue, ejected, queue, endpoints: &[], problems: &[], now_ms: NOW };
-        health::health(&input)
+        health::health(&StatusInput { queue: &queue, ..quiet(&v, &catalogue, NOW) })
     };
-    assert_eq!(told(40, 900).level, HealthLevel::Healthy, "they have their turn soon");
-    let health = told(40, 3100);
+    assert_eq!(health_with(40, 900).level, HealthLevel::Healthy, "they have their turn soon");
+    let health = health_with(40, 3100);
     assert_eq!(health.level, HealthLevel::Degraded);
     assert_eq!(
         health.sentence,
@@ -255,29 +232,20 @@ fn a_busy_node_is_busy_and_not_away() {
 #[test]
 fn a_prometheus_that_is_away_is_named() {
     let v = agreed(vec![node("a"), node("b")]);
-    let told = |is_covered| {
+    let health_with = |is_covered| {
         let (name, error) = ("the Prometheus of sidecar b".to_owned(), "connection refused".to_owned());
         let away = [AbsentEndpoint { name, error, last_seen_ms: Some(NOW - 180_000), is_covered }];
         let catalogue = read();
-        let input = StatusInput {
-            view: &v,
-            catalogue: &catalogue,
-            ejected: &|_| false,
-            queue: &|_| Default::default(),
-            endpoints: &away,
-            problems: &[],
-            now_ms: NOW,
-        };
-        let health = health::health(&input);
+        let health = health::health(&StatusInput { endpoints: &away, ..quiet(&v, &catalogue, NOW) });
         (health.level, health.issues[0].cause.clone())
     };
-    let (level, cause) = told(true);
+    let (level, cause) = health_with(true);
     assert_eq!(level, HealthLevel::Degraded);
     assert_eq!(
         cause,
         "the Prometheus of sidecar b does not respond for 3m and its replica answers (connection refused)"
     );
-    assert_eq!(told(false).0, HealthLevel::Broken);
+    assert_eq!(health_with(false).0, HealthLevel::Broken);
 }
 
 #[test]

@@ -81,7 +81,7 @@ impl Deletions {
     /// Gives the deletion its id and its time, which is after the last copy of all acknowledged samples is stored.
     async fn name(&self, selectors: Vec<String>, mint: i64, maxt: i64) -> KnownDeletion {
         let view = self.setup.gossip.view();
-        let peers = view.members.values().filter(|m| m.name != view.me && m.can_answer());
+        let peers = view.peers().filter(|m| m.can_answer());
         let sends = peers.map(|peer| self.setup.peers.call::<SettleWrites>(peer, &(), SETTLE_TIMEOUT));
         tokio::join!(self.settle_writes(), join_all(Vec::from_iter(sends)));
         let clock = &self.storage.clock;
@@ -110,7 +110,7 @@ impl Deletions {
         }
         self.storage.catalogue.refresh().await.map_err(|e| own(DeletionRefusal::Bucket(e.into())))?;
         self.check(&deletion).map_err(own)?;
-        let peers = Vec::from_iter(view.members.values().filter(|m| m.name != view.me));
+        let peers = Vec::from_iter(view.peers());
         let checks =
             join_all(Vec::from_iter(peers.iter().map(|peer| self.check_peer(peer, &deletion)))).await;
         let mut applied = Vec::new();

@@ -125,7 +125,7 @@ impl DepartureState {
         let mut last = None;
         loop {
             let view = self.setup.gossip.view();
-            if !view.members.values().any(|m| m.name != view.me && m.is_ready()) {
+            if !view.peers().any(|m| m.is_ready()) {
                 return false;
             }
             let answer = self.request_permission(self.returns.load(Ordering::Acquire)).await;

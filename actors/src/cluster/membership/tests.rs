@@ -36,7 +36,7 @@ pub(crate) async fn gossip(
         clock: SystemClock::shared(),
         generation: 1,
         tasks: koios_runtime::Tasks::current(),
-        weather: None,
+        packet_drop: None,
     };
     let record = NodeRecord { state, ..NodeRecord::new("z", listen, listen) };
     Arc::new(Gossip::start(options, record).await.unwrap())

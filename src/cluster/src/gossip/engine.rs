@@ -91,7 +91,7 @@ pub async fn spawn(
     };
     let pairs = own_pairs(record, o.generation).0.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
     let transport = SealedTransport::new(o.ring.clone(), o.clock.clone(), stats.clone())
-        .with_packet_drop(o.weather.clone());
+        .with_packet_drop(o.packet_drop.clone());
     spawn_chitchat(config, pairs, &transport).await.map_err(|e| match e.downcast_ref::<std::io::Error>() {
         Some(io) => ClusterError::Bind { addr: o.listen, detail: io.to_string() },
         None => ClusterError::Gossip(e.to_string()),

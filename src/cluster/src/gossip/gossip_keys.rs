@@ -9,6 +9,8 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::gossip::protection::Protection;
 use crate::view::configuration::ConfigurationRecord;
 use crate::view::departure::Departure;
@@ -138,7 +140,7 @@ impl fmt::Display for NodeState {
 }
 
 /// A time range, both ends inclusive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeRange {
     /// First millisecond.
     pub from: i64,
@@ -464,7 +466,7 @@ fn parse_ranges(field: &str) -> Option<Vec<TimeRange>> {
 }
 
 /// Reduces the list to `most` ranges by merging the oldest. The result can cover too much, never too little.
-fn limit_ranges(ranges: &[TimeRange], most: usize) -> Vec<TimeRange> {
+pub(crate) fn limit_ranges(ranges: &[TimeRange], most: usize) -> Vec<TimeRange> {
     let mut out = ranges.to_vec();
     while out.len() > most.max(1) {
         let second = out.remove(1);

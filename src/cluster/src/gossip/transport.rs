@@ -95,18 +95,18 @@ pub struct SealedTransport {
     ring: Arc<KeyRing>,
     clock: Arc<dyn Clock>,
     stats: Arc<TransportStats>,
-    weather: Option<PacketDropRule>,
+    packet_drop: Option<PacketDropRule>,
 }
 
 impl SealedTransport {
     /// A transport that encrypts with the keys of `ring`.
     pub fn new(ring: Arc<KeyRing>, clock: Arc<dyn Clock>, stats: Arc<TransportStats>) -> Self {
-        Self { ring, clock, stats, weather: None }
+        Self { ring, clock, stats, packet_drop: None }
     }
 
     /// The same transport with simulated packet loss.
-    pub fn with_packet_drop(self, weather: Option<PacketDropRule>) -> Self {
-        Self { weather, ..self }
+    pub fn with_packet_drop(self, packet_drop: Option<PacketDropRule>) -> Self {
+        Self { packet_drop, ..self }
     }
 }
 
@@ -119,7 +119,7 @@ impl Transport for SealedTransport {
             ring: self.ring.clone(),
             clock: self.clock.clone(),
             stats: self.stats.clone(),
-            weather: self.weather.clone(),
+            packet_drop: self.packet_drop.clone(),
             bridge_addr: bridge.local_addr()?,
             outer,
             codec,
@@ -145,7 +145,7 @@ struct SealedSocket {
     ring: Arc<KeyRing>,
     clock: Arc<dyn Clock>,
     stats: Arc<TransportStats>,
-    weather: Option<PacketDropRule>,
+    packet_drop: Option<PacketDropRule>,
     outer: GossipSocket,
     codec: CodecSocket,
     bridge: UdpSocket,
@@ -250,7 +250,7 @@ impl Socket for SealedSocket {
         for frame in
             seal(&self.ring, &self.encoded[..len], self.next_id, self.clock.now_ms()).unwrap_or_default()
         {
-            if !self.stats.admits(to) || self.weather.as_ref().is_some_and(|loses| loses(to)) {
+            if !self.stats.admits(to) || self.packet_drop.as_ref().is_some_and(|loses| loses(to)) {
                 continue;
             }
             // A peer that is gone answers with ICMP errors; gossip tolerates lost datagrams.

@@ -184,11 +184,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = MembershipFile::new(dir.path());
         assert_eq!(file.read().unwrap(), None);
-        for said in [Membership::Waiting, Membership::Alone(id), Membership::Member(id)] {
-            file.write(said).unwrap();
-            assert_eq!(file.read().unwrap(), Some(said));
-            let text = serde_json::to_string(&said).unwrap();
-            assert_eq!(serde_json::from_str::<Membership>(&text).unwrap(), said, "{text}");
+        for membership in [Membership::Waiting, Membership::Alone(id), Membership::Member(id)] {
+            file.write(membership).unwrap();
+            assert_eq!(file.read().unwrap(), Some(membership));
+            let text = serde_json::to_string(&membership).unwrap();
+            assert_eq!(serde_json::from_str::<Membership>(&text).unwrap(), membership, "{text}");
         }
         std::fs::write(file.path(), "x-y").unwrap();
         assert!(file.read().unwrap_err().to_string().contains("delete it"));

@@ -140,11 +140,10 @@ pub fn compare_clusters(own: Membership, other: &SeedNode, is_seed: bool, now_ms
         // several members.
         let (younger, older) = (mine.max(theirs), mine.min(theirs));
         let younger_is_alone = if younger == mine { is_alone(own) } else { is_alone(other.membership) };
-        return match younger_is_alone || now_ms.saturating_sub(younger.founded_ms) < YOUNG_MS {
-            true if younger == mine => MeetingResult::Join(older),
-            true => MeetingResult::IsJoined,
-            false => MeetingResult::Apart(theirs),
-        };
+        if !younger_is_alone && now_ms.saturating_sub(younger.founded_ms) >= YOUNG_MS {
+            return MeetingResult::Apart(theirs);
+        }
+        return if younger == mine { MeetingResult::Join(older) } else { MeetingResult::IsJoined };
     }
     match (is_alone(own), is_alone(other.membership)) {
         (true, false) if is_seed || other.remembers_me => MeetingResult::Join(theirs),

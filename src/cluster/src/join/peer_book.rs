@@ -240,12 +240,12 @@ mod tests {
         let mut book = PeerBook::open(dir.path());
         book.record_alive(&m, until);
         book.record_alive(&m, until + 100_000);
-        let told = book.add_lost_ranges("a", &m.record).unwrap().head;
-        assert_eq!(told.holes, [TimeRange { from, until }]);
-        assert_eq!(told.lost_alone, [TimeRange { from: at - 50_000, until }]);
-        assert!(told.unreplicated.is_empty(), "it holds nothing alone on the new disk");
-        let again = NodeRecord { head: told.clone(), ..m.record.clone() };
-        assert_eq!(book.add_lost_ranges("a", &again).unwrap().head, told, "it says so itself by now");
+        let head = book.add_lost_ranges("a", &m.record).unwrap().head;
+        assert_eq!(head.holes, [TimeRange { from, until }]);
+        assert_eq!(head.lost_alone, [TimeRange { from: at - 50_000, until }]);
+        assert!(head.unreplicated.is_empty(), "it holds nothing alone on the new disk");
+        let again = NodeRecord { head: head.clone(), ..m.record.clone() };
+        assert_eq!(book.add_lost_ranges("a", &again).unwrap().head, head, "it says so itself by now");
         book.prune(until + LOST_RANGES_KEPT_MS);
         assert!(book.add_lost_ranges("a", &m.record).is_none());
     }

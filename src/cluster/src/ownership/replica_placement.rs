@@ -13,6 +13,7 @@ use std::sync::Arc;
 use koios_model::{ErrorCode, HasErrorCode, Labels};
 use xxhash_rust::xxh64::xxh64;
 
+use crate::ownership::preferred_nodes;
 use crate::ownership::ranked;
 use crate::view::cluster_view::{ClusterView, Liveness, Member};
 
@@ -184,20 +185,6 @@ pub fn next_spare(spares: &mut Vec<Arc<Member>>, zone: &str, held: &[Arc<Member>
     let fresh = || spares.iter().position(|m| held.iter().all(|h| h.record.zone != m.record.zone));
     let at = same().or_else(fresh).or(if spares.is_empty() { None } else { Some(0) })?;
     Some(spares.remove(at))
-}
-
-fn preferred_nodes(order: &[Arc<Member>], wanted: usize) -> Vec<Arc<Member>> {
-    let mut chosen: Vec<Arc<Member>> = Vec::with_capacity(wanted);
-    for distinct in [true, false] {
-        for m in order {
-            let taken =
-                chosen.iter().any(|c| c.name == m.name || (distinct && c.record.zone == m.record.zone));
-            if chosen.len() < wanted && !taken {
-                chosen.push(m.clone());
-            }
-        }
-    }
-    chosen
 }
 
 fn zones_of(nodes: &[Arc<Member>]) -> usize {

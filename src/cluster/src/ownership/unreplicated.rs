@@ -8,10 +8,8 @@
 
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
 use crate::error::ClusterError;
-use crate::gossip::gossip_keys::TimeRange;
+use crate::gossip::gossip_keys::{TimeRange, limit_ranges};
 use crate::join::identity::replace_file;
 
 /// Maximum number of ranges.
@@ -21,12 +19,6 @@ pub const FAILURE_DETECTION_MS: i64 = 20_000;
 /// Longest time until a new owner scrapes the targets of a lost peer, milliseconds. It does not grow with their
 /// interval: the owner makes every scrape that is due after it has detected the loss.
 pub const TAKEOVER_MS: i64 = FAILURE_DETECTION_MS + 5_000;
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct StoredRange {
-    from: i64,
-    until: i64,
-}
 
 /// Holds the unreplicated ranges and their file.
 #[derive(Debug)]
@@ -62,10 +54,7 @@ impl UnreplicatedTracker {
 
     fn open_file(path: PathBuf, until: i64) -> Self {
         let ranges = match std::fs::read_to_string(&path) {
-            Ok(text) => match serde_json::from_str::<Vec<StoredRange>>(&text) {
-                Ok(list) => list.into_iter().map(|s| TimeRange { from: s.from, until: s.until }).collect(),
-                Err(_) => vec![TimeRange { from: 0, until }],
-            },
+            Ok(text) => serde_json::from_str(&text).unwrap_or_else(|_| vec![TimeRange { from: 0, until }]),
             Err(_) => Vec::new(),
         };
         Self::from_ranges(path, ranges)
@@ -137,19 +126,12 @@ impl UnreplicatedTracker {
     /// # Errors
     /// When the file cannot be written.
     pub fn save(&self) -> Result<(), ClusterError> {
-        let list: Vec<StoredRange> =
-            self.ranges.iter().map(|r| StoredRange { from: r.from, until: r.until }).collect();
-        replace_file(&self.path, &serde_json::to_string(&list).unwrap_or_default())
+        replace_file(&self.path, &serde_json::to_string(&self.ranges).unwrap_or_default())
     }
 
     fn extend_range(&mut self, from: i64, until: i64) {
         self.ranges.push(TimeRange { from, until });
-        let mut merged = TimeRange::merged(std::mem::take(&mut self.ranges));
-        while merged.len() > RANGES_MAX {
-            let second = merged.remove(1);
-            merged[0].until = merged[0].until.max(second.until);
-        }
-        self.ranges = merged;
+        self.ranges = limit_ranges(&TimeRange::merged(std::mem::take(&mut self.ranges)), RANGES_MAX);
     }
 }
 

@@ -99,9 +99,14 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// The other nodes, also those that are down.
+    pub fn peers(&self) -> impl Iterator<Item = &Arc<Member>> + Clone {
+        self.members.values().filter(|m| m.name != self.me)
+    }
+
     /// The other nodes that are alive.
-    pub fn living_peers(&self) -> impl Iterator<Item = &Arc<Member>> {
-        self.members.values().filter(|m| m.name != self.me && m.is_alive())
+    pub fn living_peers(&self) -> impl Iterator<Item = &Arc<Member>> + Clone {
+        self.peers().filter(|m| m.is_alive())
     }
 
     /// Whether the cluster may have data of tenants. Nodes that are down count, because others have copies of theirs.

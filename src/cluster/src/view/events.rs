@@ -259,29 +259,29 @@ mod tests {
         let mut again = a.clone();
         again.generation += 1;
         again.record.head.holes = vec![TimeRange { from: 0, until: 1 }];
-        let said = |x: Vec<Member>, y: Vec<Member>| -> Vec<String> {
+        let events = |x: Vec<Member>, y: Vec<Member>| -> Vec<String> {
             diff(&view(x), &view(y)).into_iter().map(|n| n.what).collect()
         };
-        assert_eq!(said(vec![], vec![a.clone()]), ["a is new and ready"]);
-        assert_eq!(said(vec![a.clone()], vec![dead.clone()]), ["a ready → dead"]);
-        assert_eq!(said(vec![dead.clone()], vec![left]), ["a dead → left"]);
-        assert_eq!(said(vec![dead.clone()], vec![]), ["a is forgotten, it was dead"]);
-        let back = said(vec![dead], vec![again.clone()]);
+        assert_eq!(events(vec![], vec![a.clone()]), ["a is new and ready"]);
+        assert_eq!(events(vec![a.clone()], vec![dead.clone()]), ["a ready → dead"]);
+        assert_eq!(events(vec![dead.clone()], vec![left]), ["a dead → left"]);
+        assert_eq!(events(vec![dead.clone()], vec![]), ["a is forgotten, it was dead"]);
+        let back = events(vec![dead], vec![again.clone()]);
         assert_eq!(back, ["a started again and is ready", "a lost a part of what it had stored"]);
-        assert!(said(vec![again.clone()], vec![again]).is_empty());
+        assert!(events(vec![again.clone()], vec![again]).is_empty());
     }
 
     #[test]
     fn a_peer_is_not_called_dead_before_it_was_seen_alive() {
         let state = |generation, liveness| Member { generation, liveness, ..member("a", "z1", 1) };
         let (alive, dead) = (Liveness::Alive, Liveness::Dead { since: 1 });
-        let (mut told, mut said) = (view(vec![]), Vec::new());
+        let (mut last, mut events) = (view(vec![]), Vec::new());
         for next in [state(1, dead), state(1, alive), state(1, dead), state(2, dead), state(2, alive)] {
-            let next = observed(&told, &view(vec![next]));
-            said.extend(diff(&told, &next).into_iter().map(|n| n.what));
-            told = next;
+            let next = observed(&last, &view(vec![next]));
+            events.extend(diff(&last, &next).into_iter().map(|n| n.what));
+            last = next;
         }
-        assert_eq!(said, ["a is new and ready", "a ready → dead", "a started again and is ready"]);
+        assert_eq!(events, ["a is new and ready", "a ready → dead", "a started again and is ready"]);
     }
 
     #[test]

@@ -5,7 +5,6 @@ pub mod configuration;
 pub mod departure;
 pub mod events;
 pub mod known_targets;
-pub mod member_change;
 pub mod notice;
 pub mod reachability;
 pub mod removed_nodes;

@@ -221,7 +221,7 @@ pub fn add(list: &mut Vec<RemovedNode>, new: RemovedNode, now_ms: i64) -> bool {
 /// Removed nodes that others list and this node does not, except for those that this node sees alive.
 pub fn listed_by_others(view: &ClusterView, own: &[RemovedNode], now_ms: i64) -> Vec<RemovedNode> {
     let mut all = own.to_vec();
-    let others = view.members.values().filter(|m| m.name != view.me && m.is_alive());
+    let others = view.living_peers();
     let listed = others.flat_map(|m| m.record.copies.iter().flat_map(|c| &c.removed));
     listed.filter(|r| !is_alive(view, r) && add(&mut all, **r, now_ms)).copied().collect()
 }

@@ -6,13 +6,13 @@ use crate::support;
 use std::time::Duration;
 
 use koios_cluster::{Gossip, GossipOptions, NodeState};
-use support::{House, ready, record, ring, until};
+use support::{TestNetwork, ready, record, ring, until};
 
 const QUICK: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_meet_one_dies_and_returns() {
-    let support = House::new(QUICK);
+    let support = TestNetwork::new(QUICK);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed]).await;
     let (c, _) = support.node("c", 1, &[seed]).await;
@@ -33,7 +33,7 @@ async fn three_meet_one_dies_and_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_and_junk_change_nothing() {
-    let support = House::new(QUICK);
+    let support = TestNetwork::new(QUICK);
     let (a, seed) = support.node("a", 1, &[]).await;
     let options = support.options("x", support::free_address(), 1);
     let options = GossipOptions { ring: ring(&["some other secret"]), seeds: vec![seed], ..options };

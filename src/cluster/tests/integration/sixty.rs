@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use koios_cluster::gossip::gossip_keys::{HeadSummary, TimeRange};
 use koios_cluster::{Gossip, GossipOptions, NodeRecord, NodeState};
-use support::{House, Watch, free_addresses, ready, record, sent_bytes, within};
+use support::{TestNetwork, Watch, free_addresses, ready, record, sent_bytes, within};
 
 const NODES: usize = 60;
 const ZONES: usize = 3;
@@ -52,7 +52,7 @@ fn full_record(i: usize) -> NodeRecord {
 }
 
 struct Sixty {
-    support: House,
+    support: TestNetwork,
     addresses: Vec<SocketAddr>,
     nodes: Vec<Option<Gossip>>,
     generations: Vec<u64>,
@@ -62,7 +62,7 @@ impl Sixty {
     fn new() -> Self {
         let addresses = free_addresses(NODES);
         let nodes = (0..NODES).map(|_| None).collect();
-        Self { support: House::alone(INTERVAL), addresses, nodes, generations: vec![0; NODES] }
+        Self { support: TestNetwork::alone(INTERVAL), addresses, nodes, generations: vec![0; NODES] }
     }
 
     async fn start(&mut self, i: usize) {
@@ -79,7 +79,7 @@ impl Sixty {
                 state_dir: options.state_dir.clone(),
                 clock: options.clock.clone(),
                 tasks: koios_runtime::Tasks::current(),
-                weather: None,
+                packet_drop: None,
                 ..options
             };
             match Gossip::start(options, full_record(i)).await {

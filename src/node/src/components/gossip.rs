@@ -93,7 +93,7 @@ pub async fn start(
         clock: clock.clone(),
         tasks: cluster.runtime.tasks.clone(),
         generation: me.generation.value,
-        weather: None,
+        packet_drop: None,
     };
     let started =
         cluster.runtime.net.spawn(Gossip::start(options, record)).await.map_err(|e| e.to_string())?;

@@ -15,6 +15,12 @@ fn placed(ring: &[Arc<Member>], series: usize) -> Vec<Result<ReplicaPlacement, Q
     (0..series as u64).map(|key| place_series(ring, key, &|_| true)).collect()
 }
 
+/// Nodes whose answer for an undecided series is still missing.
+fn pending_nodes<R>(q: &QuorumWrite<R>) -> std::collections::BTreeSet<String> {
+    let open = q.series.iter().filter(|s| s.state == SeriesWriteState::Open);
+    open.flat_map(|s| &s.pending).map(|m| m.name.clone()).collect()
+}
+
 fn outcome(code: usize) -> ReplicaResult<&'static str> {
     [ReplicaResult::Stored, ReplicaResult::Refused("conflict"), ReplicaResult::Failed][code].clone()
 }
@@ -99,7 +105,7 @@ fn what_has_no_place_is_unavailable_and_the_rest_goes_on() {
     let none = place_series(&ring, 7, &|m| m.name == "n0");
     let (mut q, sends) = QuorumWrite::<&str>::new(vec![none, place_series(&ring, 8, &|_| true)]);
     assert!(sends.iter().all(|s| s.series == [1]));
-    assert_eq!(q.pending_nodes().len(), 3);
+    assert_eq!(pending_nodes(&q).len(), 3);
     q.record_response("n0", &[(1, ReplicaResult::Stored)]);
     q.record_response("n1", &[(1, ReplicaResult::Stored)]);
     assert_eq!(q.outcome().unwrap(), WriteOutcome { stored: 1, refused: vec![], unavailable: vec![0] });
@@ -122,7 +128,7 @@ proptest! {
         let placed = placed(&ring, series);
         let (mut q, mut sends) = QuorumWrite::new(placed.clone());
         let mut asked: Vec<(String, u32)> = Vec::new();
-        let mut said: Vec<(String, u32, bool)> = Vec::new();
+        let mut answers: Vec<(String, u32, bool)> = Vec::new();
         let mut note = |sends: &mut Vec<ReplicaWrite>| {
             for s in sends.drain(..) {
                 for at in s.series {
@@ -142,10 +148,10 @@ proptest! {
                 sends = q.record_failure(&name);
             } else {
                 // A node that answers again repeats its answer.
-                let before = said.iter().find(|(n, a, _)| *n == name && *a == at).map(|(_, _, yes)| *yes);
+                let before = answers.iter().find(|(n, a, _)| *n == name && *a == at).map(|(_, _, yes)| *yes);
                 let what = before.map_or(what, |yes| usize::from(!yes));
                 if before.is_none() && what < 2 {
-                    said.push((name.clone(), at, what == 0));
+                    answers.push((name.clone(), at, what == 0));
                 }
                 sends = q.record_response(&name, &[(at, outcome(what))]);
             }
@@ -153,28 +159,23 @@ proptest! {
         // Every node that does not answer is given up in the end.
         while q.outcome().is_none() {
             note(&mut sends);
-            let next = q.pending_nodes();
-            prop_assert!(!next.is_empty());
-            sends = q.record_failure(&next[0].name);
+            let next = pending_nodes(&q).pop_first().expect("an open series waits for a node");
+            sends = q.record_failure(&next);
         }
         let v = q.outcome().unwrap();
         prop_assert_eq!(v.stored + v.refused.len() + v.unavailable.len(), series);
         for at in 0..series as u32 {
             let rule = placed[at as usize].as_ref().unwrap();
             let copies: Vec<Arc<Member>> =
-                ring.iter().filter(|m| said.contains(&(m.name.clone(), at, true))).cloned().collect();
+                ring.iter().filter(|m| answers.contains(&(m.name.clone(), at, true))).cloned().collect();
             let open = !v.refused.iter().any(|(i, _)| *i == at) && !v.unavailable.contains(&at);
             if open {
                 prop_assert!(rule.is_quorum(copies.iter()), "series {} without its copies", at);
             }
             if v.refused.iter().any(|(i, _)| *i == at) {
-                prop_assert!(said.contains(&(name_of_refuser(&said, at), at, false)));
+                prop_assert!(answers.iter().any(|(_, a, stored)| *a == at && !stored));
                 prop_assert!(!rule.is_quorum(copies.iter()));
             }
         }
     }
-}
-
-fn name_of_refuser(said: &[(String, u32, bool)], at: u32) -> String {
-    said.iter().find(|(_, a, stored)| *a == at && !stored).map(|(n, _, _)| n.clone()).unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::scrape_handover::{HandoverAction, HandoverTarget, ScrapeHandover};
-use koios_cluster::testing::member;
+use koios_cluster::testing::{member, view_of};
 use proptest::prelude::*;
 
 const S: u64 = 1_000_000_000;
@@ -37,17 +37,17 @@ impl Cluster {
         }
     }
 
+    fn with_a_huge_target() -> Self {
+        Self::new(3, 1, 1, &[&[200.0; 45][..], &[4_000.0]].concat())
+    }
+
     fn view(&self, me: usize) -> Arc<ClusterView> {
         let members = self.names.iter().enumerate().map(|(i, n)| {
             let mut m = member(n, &format!("z{}", i % self.zones), 1);
             m.record.load = self.loads[i];
-            (n.clone(), Arc::new(m))
+            m
         });
-        Arc::new(ClusterView {
-            me: self.names[me].clone(),
-            members: members.collect(),
-            ..ClusterView::default()
-        })
+        Arc::new(view_of(&self.names[me], members))
     }
 
     fn targets(&self) -> Vec<HandoverTarget> {
@@ -149,9 +149,7 @@ impl Cluster {
 
 #[test]
 fn small_targets_leave_the_owner_of_a_huge_one() {
-    let mut rates = vec![200.0; 45];
-    rates.push(4_000.0);
-    let mut c = Cluster::new(3, 1, 1, &rates);
+    let mut c = Cluster::with_a_huge_target();
     c.run(0, 16).unwrap();
     let before = c.real_loads();
     let mean = before.iter().sum::<f64>() / 3.0;
@@ -184,9 +182,7 @@ fn quiet_nodes_and_nodes_that_nobody_knows_move_nothing() {
 
 #[test]
 fn a_move_ends_with_its_time_and_with_either_process() {
-    let mut rates = vec![200.0; 45];
-    rates.push(4_000.0);
-    let mut c = Cluster::new(3, 1, 1, &rates);
+    let mut c = Cluster::with_a_huge_target();
     c.run(0, 200).unwrap();
     let giver = c.balances.iter().position(|b| b.moved_slot_counts().0 > 0).expect("one that gave");
     let (at, moved) = c.balances[giver].given.iter().next().map(|(at, m)| (*at, m.clone())).unwrap();
@@ -211,9 +207,7 @@ fn a_move_ends_with_its_time_and_with_either_process() {
 
 #[test]
 fn a_node_that_was_paused_finds_its_moved_slots_scraped() {
-    let mut rates = vec![200.0; 45];
-    rates.push(4_000.0);
-    let mut c = Cluster::new(3, 1, 1, &rates);
+    let mut c = Cluster::with_a_huge_target();
     c.run(0, 200).unwrap();
     let giver = c.balances.iter().position(|b| b.moved_slot_counts().0 > 0).expect("one that gave");
     for other in (0..3).filter(|n| *n != giver) {

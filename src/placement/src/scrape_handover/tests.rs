@@ -2,7 +2,7 @@
 
 use super::*;
 use koios_cluster::gossip::gossip_keys::NodeState;
-use koios_cluster::testing::member;
+use koios_cluster::testing::{member, view_of};
 use koios_cluster::view::known_targets::{KnownTargets, TargetKeys};
 use proptest::prelude::*;
 
@@ -15,9 +15,9 @@ fn view(me: &str, ready: &[&str]) -> ClusterView {
         if !ready.contains(&n) {
             m.record.state = NodeState::Joining;
         }
-        (n.to_owned(), Arc::new(m))
+        m
     });
-    ClusterView { me: me.into(), members: members.into(), ..ClusterView::default() }
+    view_of(me, members)
 }
 
 /// A view in which only the nodes in `knowing` know the target with hash `key`.
@@ -45,8 +45,8 @@ fn the_old_owner_goes_on_until_it_is_told() {
     assert_eq!(b.update(0, &view("b", &["a"]), 1, &target(key)), []);
     assert_eq!(a.scrape_stored(key, slot, 1_000), []);
     assert_eq!(b.update(S, &view("b", &["a", "b"]), 1, &target(key)), [HandoverAction::Start { key, slot }]);
-    let ask = [HandoverAction::Ask { to: "b".into(), key, slot }];
-    assert_eq!(a.update(S, &view("a", &["a", "b"]), 1, &target(key)), ask);
+    let request = [HandoverAction::Ask { to: "b".into(), key, slot }];
+    assert_eq!(a.update(S, &view("a", &["a", "b"]), 1, &target(key)), request);
     assert!(a.is_waiting());
     b.asked(key, slot, "a");
     let tell = b.scrape_stored(key, slot, 31_000);
@@ -67,9 +67,9 @@ fn a_lost_message_is_repeated_for_as_long_as_it_takes() {
     a.update(0, &view("a", &["a"]), 1, &target(key));
     a.update(S, &view("a", &["a", "b"]), 1, &target(key));
     assert_eq!(a.wait(3 * S), []);
-    let ask = [HandoverAction::Ask { to: "b".into(), key, slot }];
+    let request = [HandoverAction::Ask { to: "b".into(), key, slot }];
     for minute in 1..100 {
-        assert_eq!(a.wait(minute * 60 * S), ask);
+        assert_eq!(a.wait(minute * 60 * S), request);
     }
     // The node has restarted and knows no previous owner.
     b.update(0, &view("b", &["a", "b"]), 1, &target(key));

@@ -66,7 +66,7 @@ impl World {
         self.nodes.iter().filter(|n| n.lost || n.stage != Some(DepartureStage::Done)).count()
     }
 
-    fn ask(&mut self, who: usize) {
+    fn request(&mut self, who: usize) {
         if self.stage(who) != DepartureStage::Stays || self.nodes[who].asking.is_some() {
             return;
         }
@@ -92,8 +92,8 @@ impl World {
                 }
                 let stages: Vec<DepartureStage> = (0..self.nodes.len()).map(|i| self.stage(i)).collect();
                 let stage = |n: &str, _: u64| stages[n[1..].parse::<usize>().unwrap()];
-                let ask = VoteRequest { node: name(from), generation: 1, round: number, wish };
-                let holder = self.nodes[to].voter.answer(self.now, &ask, &stage, None);
+                let request = VoteRequest { node: name(from), generation: 1, round: number, wish };
+                let holder = self.nodes[to].voter.answer(self.now, &request, &stage, None);
                 if wish == VoteIntent::Vote {
                     self.mail.push(Message::Answer(from, holder, number));
                 }
@@ -174,7 +174,7 @@ proptest! {
         for (what, n) in steps {
             let who = n % size;
             match what {
-                0..=3 => w.ask(who),
+                0..=3 => w.request(who),
                 4..=14 if !w.mail.is_empty() => w.deliver(n % w.mail.len()),
                 // A message is lost without its sender noticing.
                 15 if !w.mail.is_empty() => drop(w.mail.remove(n % w.mail.len())),
@@ -199,7 +199,7 @@ proptest! {
         let enough = 2 * w.nodes.iter().filter(|n| n.lost).count() < w.here();
         if let Some(who) = (0..size).find(|i| enough && w.stage(*i) == DepartureStage::Stays) {
             w.nodes[who].granted_until = None;
-            w.ask(who);
+            w.request(who);
             w.settle();
             prop_assert!(w.nodes[who].granted_until.is_some(), "{} cannot stop for ever", name(who));
         }
@@ -210,8 +210,8 @@ proptest! {
     #[test]
     fn of_two_exactly_one(size in 3usize..8, order in prop::collection::vec(0usize..1000, 64)) {
         let mut w = World::new(size);
-        w.ask(0);
-        w.ask(1);
+        w.request(0);
+        w.request(1);
         for n in order {
             if !w.mail.is_empty() {
                 w.deliver(n % w.mail.len());
@@ -220,7 +220,7 @@ proptest! {
         w.settle();
         let granted = |w: &World| (0..2).filter(|i| w.nodes[*i].granted_until.is_some()).count();
         if granted(&w) == 0 {
-            w.ask(0);
+            w.request(0);
             w.settle();
         }
         prop_assert_eq!(granted(&w), 1);

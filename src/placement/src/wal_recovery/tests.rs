@@ -134,11 +134,11 @@ fn exactly_one_wins_in_every_interleaving() {
 }
 
 fn act(m: &mut Model, who: usize, term: usize) {
-    let told = |i: usize| match m.chain[i] as usize {
+    let decision_of = |i: usize| match m.chain[i] as usize {
         NODE => decision(RecoveryVerdict::Resumed, "a", i as u64),
         other => decision(RecoveryVerdict::Adopted { through: 1 }, &format!("adopter {other}"), 0),
     };
-    let last = term.checked_sub(1).map(|i| (i as u64, told(i)));
+    let last = term.checked_sub(1).map(|i| (i as u64, decision_of(i)));
     let seen = ArchivedWalState { last_segment: Some(1), last, commit: None };
     let wants = if who == NODE {
         matches!(resume_action(&log(), 99, &seen), ResumeAction::Resume { .. })

@@ -39,17 +39,19 @@ impl World {
     }
 
     fn heard(&self, me: usize, now: u64) -> Vec<SeedResult> {
-        let hear = |other: &usize| match *other == me {
-            true => SeedResult::Myself,
-            false if !self.sees(me, *other, now) => SeedResult::Absent,
-            false => {
-                let n = &self.nodes[*other];
-                let calls_me = n.seeds.contains(&me);
-                SeedResult::Node(SeedNode {
-                    calls_me,
-                    ..answered(&format!("n{other}"), n.starts_at, n.membership)
-                })
+        let hear = |&other: &usize| {
+            if other == me {
+                return SeedResult::Myself;
             }
+            if !self.sees(me, other, now) {
+                return SeedResult::Absent;
+            }
+            let n = &self.nodes[other];
+            let calls_me = n.seeds.contains(&me);
+            SeedResult::Node(SeedNode {
+                calls_me,
+                ..answered(&format!("n{other}"), n.starts_at, n.membership)
+            })
         };
         self.nodes[me].seeds.iter().map(hear).collect()
     }

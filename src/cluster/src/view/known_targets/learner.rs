@@ -109,7 +109,7 @@ impl TargetLearner {
         sets.entry(0).or_default();
         self.peers.retain(|name, _| view.members.contains_key(name));
         let (mut fetches, mut asked) = (Vec::new(), BTreeSet::new());
-        for m in view.members.values().filter(|m| m.name != view.me) {
+        for m in view.peers() {
             let Some(digest) = m.record.targets else {
                 self.peers.remove(&m.name);
                 continue;

@@ -1,14 +1,13 @@
 //! Removing nodes step by step, in views of three nodes.
 
 use super::*;
-use crate::testing::member;
+use crate::testing::{member, view_of};
 
 const NOW: i64 = 1_800_000_000_000;
 const AFTER: i64 = 600_000;
 
 fn view(me: &str, members: &[Member]) -> ClusterView {
-    let members = members.iter().map(|m| (m.name.clone(), Arc::new(m.clone()))).collect();
-    ClusterView { me: me.to_owned(), members, ..ClusterView::default() }
+    view_of(me, members.to_vec())
 }
 
 fn node(name: &str) -> Member {

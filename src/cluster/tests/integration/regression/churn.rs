@@ -5,7 +5,7 @@ use std::time::Duration;
 use koios_cluster::ownership::ownership_freeze::OwnershipFreeze;
 use koios_cluster::{Gossip, GossipOptions};
 
-use crate::support::{House, TIMEOUT, free_addresses, ready, record, within};
+use crate::support::{TIMEOUT, TestNetwork, free_addresses, ready, record, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const NODES: usize = 12;
@@ -18,7 +18,7 @@ const ALL_IDS: u64 = (NODES + (NODES - 1) * ROUNDS / 2) as u64;
 /// period included.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn churn_leaves_few_identities_no_panic_and_no_settled_view_to_unload_by() {
-    let mut support = House::new(INTERVAL);
+    let mut support = TestNetwork::new(INTERVAL);
     support.grace = Duration::from_secs(3);
     let at = free_addresses(NODES);
     let start = async |i: usize, generation: u64| {

@@ -9,7 +9,7 @@ use koios_cluster::gossip::IDS_BYTES_MAX;
 use koios_cluster::{Gossip, GossipOptions};
 
 use super::hostile::{bare, pairs, sealed};
-use crate::support::{House, TIMEOUT, Watch, free_address, ready, record, until, within};
+use crate::support::{TIMEOUT, TestNetwork, Watch, free_address, ready, record, until, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -29,7 +29,7 @@ async fn flood(turn: usize, count: usize, seed: SocketAddr) -> ChitchatHandle {
     flooder
 }
 
-async fn pair(support: &House) -> (Gossip, Gossip, SocketAddr) {
+async fn pair(support: &TestNetwork) -> (Gossip, Gossip, SocketAddr) {
     let (a, seed) = support.node("a", 1, &[]).await;
     let options = GossipOptions { seeds: vec![seed], ..support.options("b", free_address(), 1) };
     let b = Gossip::start(options, record("z")).await.unwrap();
@@ -39,7 +39,7 @@ async fn pair(support: &House) -> (Gossip, Gossip, SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twelve_hundred_identities_are_borne() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, b, seed) = pair(&support).await;
     let flooder = flood(0, 1_200, seed).await;
     for g in [&a, &b] {
@@ -63,7 +63,7 @@ async fn twelve_hundred_identities_are_borne() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn at_thirty_three_hundred_identities_the_dead_are_forgotten_sooner() {
-    let mut support = House::new(INTERVAL);
+    let mut support = TestNetwork::new(INTERVAL);
     support.grace = Duration::from_secs(30);
     let (a, b, seed) = pair(&support).await;
     let mut most = 0;

@@ -13,7 +13,7 @@ use koios_cluster::gossip::transport::{SealedTransport, TransportStats};
 use koios_cluster::{Gossip, NodeState};
 use koios_model::SystemClock;
 
-use crate::support::{House, SECRET, TIMEOUT, free_address, ready, record, ring, until, within};
+use crate::support::{SECRET, TIMEOUT, TestNetwork, free_address, ready, record, ring, until, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -56,7 +56,7 @@ fn rejected(g: &Gossip) -> u64 {
 /// With the engine's own transport, any of these messages would overwrite addresses, kill peers or end the task.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_messages_without_the_seal_junk_and_replays_change_nothing() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     // A listener that is given as a seed receives real frames.
     let ear = UdpSocket::bind("127.0.0.1:0").unwrap();
     ear.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -103,7 +103,7 @@ async fn real_messages_without_the_seal_junk_and_replays_change_nothing() {
 /// During a rolling upgrade some nodes use the older format.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_both_wire_formats_meet() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed]).await;
     let old = bare("old", (1, seed), ProtocolVersion::V0, &sealed(), pairs()).await;
@@ -130,7 +130,7 @@ async fn nodes_of_both_wire_formats_meet() {
 /// A single value that fits into no datagram would block all later updates of its node, while the node looks alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_of_66_kilobytes_does_not_leave_its_node() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed]).await;
     until(&a, "a and b", |v| ready(v) == 2).await;
@@ -144,7 +144,7 @@ async fn a_value_of_66_kilobytes_does_not_leave_its_node() {
 /// A member that has the secret but ignores the bounds of this crate harms only itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_talks_nonsense_is_not_seen_and_harms_nobody() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed]).await;
     let mut nonsense = pairs();

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use koios_cluster::{Gossip, GossipOptions};
 
-use crate::support::{House, TIMEOUT, free_address, record, until, within};
+use crate::support::{TIMEOUT, TestNetwork, free_address, record, until, within};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Chitchat writes what peers remember of a generation into a process that comes back under the same one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_under_the_same_generation_says_what_it_says_now() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let listen = free_address();
     let options = || GossipOptions { seeds: vec![seed], ..support.options("b", listen, 5) };
@@ -31,7 +31,7 @@ async fn a_restart_under_the_same_generation_says_what_it_says_now() {
 /// The disk was lost and the clock went back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_under_a_lower_generation_gets_above_its_past() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let listen = free_address();
     let high = u64::MAX / 2;
@@ -50,7 +50,7 @@ async fn a_restart_under_a_lower_generation_gets_above_its_past() {
 /// A data directory was copied to a second machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_given_twice_is_noticed_and_the_second_one_told() {
-    let support = House::new(INTERVAL);
+    let support = TestNetwork::new(INTERVAL);
     let (a, seed) = support.node("a", 1, &[]).await;
     let (first, first_at) = support.node("b", 10, &[seed]).await;
     until(&a, "b", |v| v.members.get("b").is_some_and(|m| m.is_ready())).await;

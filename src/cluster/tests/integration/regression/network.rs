@@ -10,7 +10,9 @@ use koios_cluster::gossip::transport::PacketDropRule;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::{Gossip, GossipOptions};
 
-use crate::support::{House, TIMEOUT, Watch, free_address, free_addresses, ready, record, until, within};
+use crate::support::{
+    TIMEOUT, TestNetwork, Watch, free_address, free_addresses, ready, record, until, within,
+};
 
 /// Drops all datagrams between the two sides while `is_cut` is set.
 fn cut(side: &[SocketAddr], other: &[SocketAddr], is_cut: &Arc<AtomicBool>) -> [PacketDropRule; 2] {
@@ -23,17 +25,17 @@ fn cut(side: &[SocketAddr], other: &[SocketAddr], is_cut: &Arc<AtomicBool>) -> [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn halves_that_were_apart_for_longer_than_the_grace_find_each_other() {
-    let mut support = House::new(Duration::from_millis(100));
+    let mut support = TestNetwork::new(Duration::from_millis(100));
     support.grace = Duration::from_secs(2);
     let at = free_addresses(4);
     let is_cut = Arc::new(AtomicBool::new(false));
     let [left, right] = cut(&at[..2], &at[2..], &is_cut);
     let mut nodes = Vec::new();
     for i in 0..4 {
-        let weather = Some(if i < 2 { left.clone() } else { right.clone() });
+        let packet_drop = Some(if i < 2 { left.clone() } else { right.clone() });
         // Without seeds, like the first node, or one that other nodes contacted.
         let options = support.options(["a", "b", "c", "d"][i], at[i], 1);
-        nodes.push(Gossip::start(GossipOptions { weather, ..options }, record("z")).await.unwrap());
+        nodes.push(Gossip::start(GossipOptions { packet_drop, ..options }, record("z")).await.unwrap());
     }
     nodes[1..].iter().for_each(|g| g.introduce(at[0]));
     for g in &nodes {
@@ -57,7 +59,7 @@ async fn halves_that_were_apart_for_longer_than_the_grace_find_each_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_outlives_its_only_seed() {
-    let support = House::new(Duration::from_millis(100));
+    let support = TestNetwork::new(Duration::from_millis(100));
     let (seed, seed_at) = support.node("seed", 1, &[]).await;
     let (b, _) = support.node("b", 1, &[seed_at]).await;
     let (c, c_at) = support.node("c", 1, &[seed_at]).await;
@@ -84,19 +86,19 @@ async fn a_cluster_outlives_its_only_seed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_in_ten_frames_lost_lose_nobody() {
-    let support = House::new(Duration::from_millis(300));
+    let support = TestNetwork::new(Duration::from_millis(300));
     let count = Arc::new(AtomicU64::new(0));
     let at = free_addresses(8);
     let mut nodes = Vec::new();
     for i in 0..at.len() {
         let count = count.clone();
-        let weather: PacketDropRule = Arc::new(move |_| {
+        let packet_drop: PacketDropRule = Arc::new(move |_| {
             // Drops three in ten datagrams in a pseudo-random order.
             let n = count.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             (n >> 33) % 10 < 3
         });
         let options = support.options(&format!("n{i}"), at[i], 1);
-        let options = GossipOptions { weather: Some(weather), seeds: at[..2].to_vec(), ..options };
+        let options = GossipOptions { packet_drop: Some(packet_drop), seeds: at[..2].to_vec(), ..options };
         nodes.push(Gossip::start(options, record("z")).await.unwrap());
     }
     for g in &nodes {

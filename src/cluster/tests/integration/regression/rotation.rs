@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use koios_cluster::{Gossip, GossipOptions, KeyRing};
 
-use crate::support::{House, free_address, ready, record, until};
+use crate::support::{TestNetwork, free_address, ready, record, until};
 
 const OLD: &str = "0123456789abcdef";
 const NEW: &str = "fedcba9876543210";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_secret_rolls_through_without_a_lost_member() {
-    let support = House::new(Duration::from_millis(200));
+    let support = TestNetwork::new(Duration::from_millis(200));
     let mut nodes: Vec<(Gossip, Arc<KeyRing>, PathBuf)> = Vec::new();
     let mut seeds = Vec::new();
     for name in ["a", "b", "c"] {

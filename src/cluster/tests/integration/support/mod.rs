@@ -50,14 +50,14 @@ enum Share {
     Whole(RwLockWriteGuard<'static, ()>),
 }
 
-pub struct House {
+pub struct TestNetwork {
     pub dir: tempfile::TempDir,
     pub interval: Duration,
     pub grace: Duration,
     _share: Share,
 }
 
-impl House {
+impl TestNetwork {
     pub fn new(interval: Duration) -> Self {
         Self::with(interval, Share::One(MACHINE.read().unwrap_or_else(PoisonError::into_inner)))
     }
@@ -86,7 +86,7 @@ impl House {
             clock: SystemClock::shared(),
             generation,
             tasks: koios_runtime::Tasks::current(),
-            weather: None,
+            packet_drop: None,
         }
     }
 
