@@ -1,6 +1,6 @@
 //! Targets for text: exposition formats, PromQL, templates and rule files.
 
-use koios_model::{Labels, LabelsBuilder};
+use koios_model::Labels;
 use koios_promql::{QueryParams, QueryPlan};
 use koios_scrape::parse::{ExpositionFormat, ParseOptions, ParsedSample, labels_of_series, parse};
 use koios_template::{AlertData, Environment, Sample, SampleValue, Template};
@@ -23,7 +23,7 @@ pub fn exposition(input: &[u8]) -> bool {
 /// Parses with all options off and with all on.
 pub fn scrape(format: ExpositionFormat, input: &[u8]) -> bool {
     let mut sink = |s: ParsedSample<'_>| {
-        let _ = labels_of_series(s.series, s.kind, &mut LabelsBuilder::new());
+        let _ = labels_of_series(s.series, s.kind);
     };
     let options = |on| ParseOptions { native: on, convert_classic: on, classic: on, start_timestamps: on };
     [false, true].map(|on| parse(format, input, options(on), &mut sink).is_ok()) == [true; 2]

@@ -17,8 +17,11 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderName, USER_AGENT};
 
+use crate::host_turns::HostTurns;
 use crate::ingest::ScrapeFailure;
+use crate::page::{Page, SPARE_BUFFERS};
 use crate::parse::ExpositionFormat;
+use crate::schedule::tick_ms;
 use crate::target::Target;
 
 /// Maximum number of Unix sockets of a job whose connections are kept.
@@ -30,7 +33,7 @@ const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("x-prometheus-scrape-
 #[derive(Debug)]
 pub struct FetchResult {
     /// The decompressed body with its format, or the error.
-    pub body: Result<(Vec<u8>, ExpositionFormat), ScrapeFailure>,
+    pub body: Result<Page, ScrapeFailure>,
     /// Duration in seconds.
     pub seconds: f64,
 }
@@ -44,6 +47,7 @@ pub struct Fetcher {
     http: Arc<HttpClient>,
     /// One client for each Unix socket, because a client shares its connections by host name.
     by_socket: Mutex<HashMap<PathBuf, Arc<HttpClient>>>,
+    turns: HostTurns,
     clock: Arc<dyn Clock>,
     accept: String,
     accept_encoding: &'static str,
@@ -58,6 +62,7 @@ impl Fetcher {
         Self {
             http: Arc::new(HttpClient::new(job.http.clone(), clock.clone())),
             by_socket: Mutex::default(),
+            turns: HostTurns::default(),
             clock,
             accept: accept_header(&job.scrape_protocols, job.escaping_scheme),
             accept_encoding: if job.enable_compression { "gzip" } else { "identity" },
@@ -73,11 +78,13 @@ impl Fetcher {
         Self { direct: Some(direct), ..self }
     }
 
-    /// Scrapes a target once. Reuses the memory of `buffer`, which the result returns.
-    pub async fn fetch(&self, target: &Target, timeout_ms: i64, buffer: Vec<u8>) -> FetchResult {
+    /// Scrapes a target once. Timeout and duration begin after the wait for a connection, which is at most a tick.
+    pub async fn fetch(&self, target: &Target, timeout_ms: i64) -> FetchResult {
+        let tick = Duration::from_millis(tick_ms(target.interval_ms) as u64);
+        let _turn = self.turns.wait(target.host(), tick).await;
         let start = self.clock.mono_ns();
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
-        let body = match tokio::time::timeout(deadline, self.get(target, buffer)).await {
+        let body = match tokio::time::timeout(deadline, self.get(target)).await {
             Ok(body) => body,
             Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url).into()),
         };
@@ -94,13 +101,9 @@ impl Fetcher {
         clients.entry(path.clone()).or_insert_with(|| Arc::new(self.http.through_socket(path))).clone()
     }
 
-    async fn get(
-        &self,
-        target: &Target,
-        buffer: Vec<u8>,
-    ) -> Result<(Vec<u8>, ExpositionFormat), ScrapeFailure> {
+    async fn get(&self, target: &Target) -> Result<Page, ScrapeFailure> {
         if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
-            return Ok((text.await?, ExpositionFormat::Text));
+            return Ok(Page { bytes: text.await?, format: ExpositionFormat::Text });
         }
         let transport = |why: String| format!("Get {:?}: {why}", target.url);
         let request = self
@@ -119,10 +122,10 @@ impl Fetcher {
         }
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let format = ExpositionFormat::from_content_type(content_type, self.fallback);
-        let body = read_into(response, self.body_limit, buffer).await?;
+        let bytes = read_into(response, self.body_limit, SPARE_BUFFERS.take()).await?;
         // A target that has no metrics yet is up, whatever the content type.
-        let format = if body.is_empty() { ExpositionFormat::Text } else { format? };
-        Ok((body, format))
+        let format = if bytes.is_empty() { ExpositionFormat::Text } else { format? };
+        Ok(Page { bytes, format })
     }
 }
 

@@ -12,9 +12,11 @@
 
 pub mod fetcher;
 pub mod file_sd;
+mod host_turns;
 pub mod http_sd;
 pub mod ingest;
 pub mod native_histogram;
+mod page;
 pub mod parse;
 pub mod schedule;
 pub mod target;
@@ -29,7 +31,8 @@ pub use ingest::{
     SharedFamilies,
 };
 pub use native_histogram::NativeHistogram;
-pub use schedule::{due_after, next_due, timeout_when_late};
+pub use page::Page;
+pub use schedule::{due_after, next_due, start_time, timeout_when_late, write_time};
 pub use target::{Target, TargetGroup, TargetSet, populate_labels};
 pub use target_cache::{GroupList, TargetCache, group_list};
 pub use target_status::{TargetHealth, TargetStatus};

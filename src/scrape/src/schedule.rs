@@ -1,5 +1,35 @@
 //! The scrape schedule: a pure function of the target's key. So replicas on different nodes scrape at the same
 //! scheduled times and use these as timestamps. Nothing is random and nothing is stored.
+//!
+//! Requests begin and samples are written at ticks that all targets have in common, so that a thread wakes once and the
+//! WAL is synced once for many scrapes.
+
+/// The possible times between two ticks, milliseconds. Each divides the one before.
+const TICKS_MS: [i64; 3] = [100, 50, 10];
+/// Fewest ticks in a scrape interval.
+const TICKS_PER_INTERVAL_MIN: i64 = 100;
+/// Samples are written at every third tick.
+const TICKS_PER_WRITE: i64 = 3;
+
+/// Time between two ticks, milliseconds; 1 if the interval has none. It divides the interval, so all scrapes of a target
+/// have the same delay, and rates do not change.
+pub(crate) fn tick_ms(interval_ms: i64) -> i64 {
+    let fits = |tick: &i64| interval_ms % tick == 0 && interval_ms / tick >= TICKS_PER_INTERVAL_MIN;
+    TICKS_MS.into_iter().find(fits).unwrap_or(1)
+}
+
+/// When the request of the scrape that is due at `due_ms` begins: at the first tick from then on.
+pub fn start_time(interval_ms: i64, due_ms: i64) -> i64 {
+    due_ms + (-due_ms).rem_euclid(tick_ms(interval_ms))
+}
+
+/// When the samples of the scrape of `due_ms` are written, if its page arrives at `now_ms`. The next scrape does not
+/// wait for that.
+pub fn write_time(interval_ms: i64, due_ms: i64, now_ms: i64) -> i64 {
+    let tick = tick_ms(interval_ms);
+    let common = now_ms + (-now_ms).rem_euclid(tick * TICKS_PER_WRITE);
+    if tick > 1 && common < due_ms + interval_ms { common } else { now_ms }
+}
 
 /// Time after each multiple of the interval (counted from the epoch) at which the target is due, milliseconds.
 fn schedule_offset(key: u64, interval_ms: i64) -> i64 {
@@ -68,6 +98,18 @@ mod tests {
         assert_eq!(now - last, 3);
         assert_eq!(timeout_when_late(10_000, 60_000, 5_000), 10_000);
         assert_eq!(timeout_when_late(1000, 1000, 700), 900);
+    }
+
+    #[test]
+    fn scrapes_begin_and_are_written_together() {
+        assert_eq!(
+            [60_000, 10_000, 5_000, 1_000, 15_010, 15_001, 990].map(tick_ms),
+            [100, 100, 50, 10, 10, 1, 1]
+        );
+        assert_eq!([1200, 1201, 1300, 16_201].map(|due| start_time(15_000, due)), [1200, 1300, 1300, 16_300]);
+        assert_eq!([1305, 1499, 1501].map(|now| write_time(15_000, 1201, now)), [1500, 1500, 1800]);
+        assert_eq!(write_time(15_000, 1300, 16_250), 16_250, "the next scrape is due before 16,500");
+        assert_eq!((start_time(200, 1201), write_time(200, 1201, 1205)), (1201, 1205));
     }
 
     proptest! {

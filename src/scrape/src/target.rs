@@ -63,6 +63,13 @@ pub struct Target {
     pub key: u64,
 }
 
+impl Target {
+    /// Host and port in its URL.
+    pub fn host(&self) -> &str {
+        self.url.split(['/', '?']).nth(2).unwrap_or_default()
+    }
+}
+
 /// Why a discovered target cannot be scraped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
@@ -322,6 +329,7 @@ pub(crate) mod tests {
         let t = one(&job("scrape_interval: 20s"), "h:1").unwrap().unwrap();
         assert_eq!(t.labels.to_string(), "{instance=\"h:1\", job=\"j\", team=\"x\"}");
         assert_eq!((t.url.as_str(), t.interval_ms, t.timeout_ms), ("http://h:1/metrics", 20_000, 10_000));
+        assert_eq!(t.host(), "h:1");
         assert_eq!(
             t.discovered_labels.to_string(),
             "{__address__=\"h:1\", __always_scrape_classic_histograms__=\"false\", \

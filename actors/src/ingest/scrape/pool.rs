@@ -21,9 +21,11 @@ use koios_model::{Clock, ReplicaSlot};
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
 use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
+use koios_scrape::fetcher::DirectFetch;
 use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::failure_log::FailureLog;
 use super::first_scrapes::FirstScrapes;
@@ -52,8 +54,8 @@ pub struct PoolSetup {
     /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// For targets that are not scraped over HTTP.
-    pub direct: koios_scrape::fetcher::DirectFetch,
-    /// Runtime for fetching.
+    pub direct: DirectFetch,
+    /// Runtime for the fetches that would hold up other scrapers.
     pub net: Handle,
     /// Lists the scrapers.
     pub tasks: koios_runtime::Tasks,
@@ -73,6 +75,17 @@ pub struct PoolSetup {
     pub peers: PeerNotifier,
     /// Decides which targets are scraped before their scheduled time.
     pub first_scrapes: Arc<FirstScrapes>,
+}
+
+impl PoolSetup {
+    /// `direct` on the network runtime, where the connections to peers must be opened.
+    fn direct_on_net(&self) -> DirectFetch {
+        let (direct, net) = (self.direct.clone(), self.net.clone());
+        Arc::new(move |target| {
+            let fetch = net.spawn(direct(target)?);
+            Some(Box::pin(async move { fetch.await.unwrap_or_else(|e| Err(e.to_string().into())) }))
+        })
+    }
 }
 
 struct ScrapeLoop {
@@ -218,7 +231,9 @@ impl ScrapePool {
         // Cleared by the first scraper, so that a restart does not repeat the extra scrape.
         let at_once =
             AtomicBool::new(self.setup.first_scrapes.admit(&view, target.key, target.interval_ms, now_ms));
-        let arbiter = &self.setup.arbiters[(target.key % self.setup.arbiters.len() as u64) as usize];
+        // The targets of a host share connections, and a connection belongs to the thread that has opened it.
+        let arbiter = &self.setup.arbiters
+            [(xxh3_64(target.host().as_bytes()) % self.setup.arbiters.len() as u64) as usize];
         let mailbox = Mailbox::new("scraper", scraper::BOUND);
         let (setup, scraped, shown) = (self.setup.clone(), target.clone(), active.clone());
         let supervisor =
@@ -298,13 +313,14 @@ impl Handler<BoundedMessage<SetJobTargets>> for ScrapePool {
             }
             _ => {
                 let fetcher =
-                    Fetcher::new(&config, self.setup.clock.clone()).with_direct(self.setup.direct.clone());
+                    Fetcher::new(&config, self.setup.clock.clone()).with_direct(self.setup.direct_on_net());
+                let builds_clients = config.http.tls.server_name.is_some();
                 let (settings, refused) = (IngestSettings::from_job(&config), set.limit_error.clone());
                 let failure_log = config
                     .scrape_failure_log_file
                     .clone()
                     .map(|path| FailureLog::open(path, &self.setup.tasks));
-                Arc::new(JobContext { fetcher, settings, refused, failure_log })
+                Arc::new(JobContext { fetcher, builds_clients, settings, refused, failure_log })
             }
         };
         let is_same_job = self.job.as_ref().is_some_and(|(_, old, _)| Arc::ptr_eq(old, &runtime));

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use koios_model::{ReplicaSlot, is_stale};
 use koios_scheduler::compute_pool::ComputeError;
 use koios_scrape::{
-    CacheIndex, FetchResult, IngestSettings, NativeHistogram, ScrapeBody, ScrapeLoopState, ScrapeReport,
+    CacheIndex, FetchResult, IngestSettings, NativeHistogram, Page, ScrapeLoopState, ScrapeReport,
     ScrapedSample, Target,
 };
 use koios_tsdb::{HeadValue, RejectReason};
+use tokio::time::Sleep;
 
 use super::pool::PoolSetup;
 use super::target_registry::ActiveTarget;
@@ -23,8 +24,9 @@ use crate::ingest::{
 
 /// Most series that are processed on the thread of the scrapers. That takes about a millisecond, or ten when all are new.
 const INLINE_SERIES: usize = 5000;
-/// Approximate length of an exposed series, bytes.
-const SERIES_BYTES: usize = 64;
+/// Bounds for the estimated length of an exposed series, bytes. A page may have more series than its last one suggests.
+const SERIES_BYTES_MIN: usize = 64;
+const SERIES_BYTES_MAX: usize = 256;
 
 /// What became of a scrape.
 pub(super) struct ScrapeOutcome {
@@ -34,8 +36,6 @@ pub(super) struct ScrapeOutcome {
     pub stored: Result<(), IngestError>,
     /// Samples that the storage rejected, by reason.
     pub refused: HashMap<RejectReason, u64>,
-    /// The buffer of the page, for the next one.
-    pub buffer: Vec<u8>,
 }
 
 /// Parses the scrapes of one target and stores their samples.
@@ -45,6 +45,8 @@ pub(super) struct ScrapeWriter {
     slot: ReplicaSlot,
     /// All series of the target go to one shard.
     affinity: ShardAffinity,
+    /// Length of an exposed series in the last page, bytes.
+    series_bytes: usize,
     /// Samples that are being written.
     batch: Vec<ScrapedSample>,
     refused: HashMap<RejectReason, u64>,
@@ -65,54 +67,65 @@ impl ScrapeWriter {
         state.share_families(active.families.clone());
         let affinity = ShardAffinity::BySource(target.key);
         let (batch, refused) = Default::default();
-        Box::new(Self { setup: setup.clone(), state, slot: active.slot, affinity, batch, refused })
+        Box::new(Self {
+            setup: setup.clone(),
+            state,
+            slot: active.slot,
+            affinity,
+            series_bytes: SERIES_BYTES_MIN,
+            batch,
+            refused,
+        })
     }
 
-    /// Parses what a target answered to the scrape of `due`, and stores the samples.
+    /// Parses what a target answered to the scrape of `due`, and stores the samples after `pause`. Scrapes that
+    /// reach a shard together share one sync of its WAL.
     pub async fn store(
         self: Box<Self>,
         due: i64,
         settings: Arc<IngestSettings>,
         fetched: FetchResult,
+        pause: Option<Sleep>,
     ) -> Step<ScrapeOutcome> {
         let seconds = fetched.seconds;
-        let series = fetched.body.as_ref().map_or(0, |(bytes, _)| bytes.len() / SERIES_BYTES);
+        let bytes = fetched.body.as_ref().map_or(0, |page| page.bytes.len());
+        let series = bytes / self.series_bytes;
         let read = move |me: &mut Self| {
             me.state.reconfigure(settings);
             me.batch.clear();
-            let body = fetched.body.as_ref().map(|(bytes, format)| ScrapeBody { bytes, format: *format });
-            let report = me.state.ingest(due, body.map_err(Clone::clone), seconds, &mut me.batch);
+            let body = fetched.body.as_ref().map(Page::body).map_err(Clone::clone);
+            let report = me.state.ingest(due, body, seconds, &mut me.batch);
+            me.series_bytes =
+                (bytes / report.scraped.max(1) as usize).clamp(SERIES_BYTES_MIN, SERIES_BYTES_MAX);
             // Only new series can be refused because of their number. `up` must show that, so it is written after them.
             let has_new = me.batch.iter().any(|s| me.state.reference(s.series).is_none());
             let reports = if has_new { me.state.split_report(&mut me.batch) } else { Vec::new() };
-            (report, fetched.body.map(|(bytes, _)| bytes).unwrap_or_default(), reports, me.writes())
+            (report, reports)
         };
-        let (me, (report, buffer, mut reports, writes)) = self.compute(series, read).await?;
-        let (mut me, mut stored) = me.write(writes).await?;
+        let (me, (report, mut reports)) = self.compute(series, read).await?;
+        if let Some(pause) = pause {
+            pause.await;
+        }
+        let (mut me, mut stored) = me.write().await?;
         if let Some(up) = reports.first_mut() {
             if stored.is_err() || me.refused.contains_key(&RejectReason::SeriesLimit) {
                 up.v = 0.0;
             }
             me.batch = reports;
-            let writes = me.writes();
-            let (back, written) = me.write(writes).await?;
+            let (back, written) = me.write().await?;
             (me, stored) = (back, stored.and(written));
         }
         if stored.is_ok() {
             me.write_exemplars().await;
         }
         let refused = std::mem::take(&mut me.refused);
-        Ok((me, ScrapeOutcome { report, seconds, stored, refused, buffer }))
+        Ok((me, ScrapeOutcome { report, seconds, stored, refused }))
     }
 
     /// Writes staleness markers for all series, because the target is gone.
     pub async fn end(self: Box<Self>, at: i64) -> Step<Result<(), IngestError>> {
-        let read = move |me: &mut Self| {
-            me.batch = me.state.on_target_removed(at);
-            me.writes()
-        };
-        let (me, writes) = self.compute(0, read).await?;
-        me.write(writes).await
+        let (me, ()) = self.compute(0, move |me| me.batch = me.state.on_target_removed(at)).await?;
+        me.write().await
     }
 
     /// Runs a step that processes about this many series, or those in the cache when they are more.
@@ -136,7 +149,7 @@ impl ScrapeWriter {
     fn key(&self, series: CacheIndex) -> WriteKey {
         match self.state.reference(series) {
             Some(id) => WriteKey::Id(SeriesId(id)),
-            None => WriteKey::Labels(self.slot, self.state.labels_of(series).clone()),
+            None => WriteKey::Labels(self.slot, self.state.labels_of(series)),
         }
     }
 
@@ -155,15 +168,16 @@ impl ScrapeWriter {
 
     /// Writes the current batch. If the storage no longer knows the reference of a series, its sample is written again
     /// with labels.
-    async fn write(mut self: Box<Self>, mut writes: Vec<SampleWrite>) -> Step<Result<(), IngestError>> {
+    async fn write(mut self: Box<Self>) -> Step<Result<(), IngestError>> {
         for _ in 0..2 {
-            let written = match self.setup.router.write(writes, self.affinity).await {
-                Ok(written) => written,
-                Err(e) => return Ok((self, Err(e))),
-            };
             let count = self.batch.len();
-            (self, writes) = self.compute(count, move |me| me.take_result(&written)).await?;
-            if writes.is_empty() {
+            let (me, writes) = self.compute(count, |me| me.writes()).await?;
+            let written = match me.setup.router.write(writes, me.affinity).await {
+                Ok(written) => written,
+                Err(e) => return Ok((me, Err(e))),
+            };
+            (self, ()) = me.compute(count, move |me| me.take_result(&written)).await?;
+            if self.batch.is_empty() {
                 break;
             }
         }
@@ -171,8 +185,8 @@ impl ScrapeWriter {
     }
 
     /// Stores references and counts rejected samples. The samples whose references are no longer known become the
-    /// current batch, which is returned.
-    fn take_result(&mut self, written: &WriteResult) -> Vec<SampleWrite> {
+    /// current batch.
+    fn take_result(&mut self, written: &WriteResult) {
         let batch = std::mem::take(&mut self.batch);
         for (sample, id) in batch.iter().zip(&written.ids).filter(|(_, id)| id.is_some()) {
             self.state.set_reference(sample.series, id.map(|id| id.0));
@@ -188,7 +202,6 @@ impl ScrapeWriter {
                 _ => *self.refused.entry(why).or_default() += 1,
             }
         }
-        self.writes()
     }
 
     /// Writes the exemplars of a scrape after its samples, because exemplars need existing series.

@@ -1,7 +1,7 @@
 //! Scraper: scrapes one target for one replica slot and owns the staleness cache.
 //!
-//! Wakes at the next scheduled time of the target (absolute, the same on every node), fetches on the network
-//! runtime, and has the result stored (`scrape_writer`). There is one scrape at a time. One that ends when the next is
+//! Wakes at the first tick after the scheduled time of the target (absolute, the same on every node), fetches on its own
+//! thread, and has the result stored (`scrape_writer`). There is one scrape at a time. One that ends when the next is
 //! due already delays it; times that have passed before are left out. `lastScrape` in `/api/v1/targets` changes only when
 //! the samples are acknowledged. Bound: 2 messages. After a panic it starts with an empty cache and writes no stale
 //! markers.
@@ -11,7 +11,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
-use koios_scrape::{FetchResult, Fetcher, IngestSettings, Target, due_after, next_due, timeout_when_late};
+use koios_scrape::{
+    FetchResult, Fetcher, IngestSettings, Target, due_after, next_due, start_time, timeout_when_late,
+    write_time,
+};
 use koios_tsdb::RejectReason;
 
 use super::failure_log::FailureLog;
@@ -23,10 +26,18 @@ use crate::actix_ext::{BoundedMessage, ExitGuard};
 /// Bound of the mailbox.
 pub const BOUND: usize = 2;
 
+/// After a larger page the target is fetched on the network runtime, because decompressing it takes over 5 ms. Bytes.
+const INLINE_PAGE_BYTES: usize = 2 << 20;
+/// So is a target whose fetch failed after a longer time. The cause may be a name lookup that hangs, and the thread of
+/// the scrapers would wait for it at shutdown.
+const INLINE_FAILURE_SECONDS: f64 = 1.0;
+
 /// Shared by all scrapers of a job.
 pub struct JobContext {
     /// Fetches the metrics.
     pub fetcher: Fetcher,
+    /// Whether each request builds a TLS client, which is too slow for the thread of the scrapers.
+    pub builds_clients: bool,
     /// Settings for parsing and relabelling.
     pub settings: Arc<IngestSettings>,
     /// Why no target of the job is scraped: it has too many. Each then is down with this error.
@@ -45,7 +56,8 @@ pub(super) struct Scraper {
     at_once: bool,
     /// `None` while it stores a scrape.
     writer: Option<Box<ScrapeWriter>>,
-    buffer: Vec<u8>,
+    /// Whether the next fetch runs on the network runtime.
+    is_heavy: bool,
     last_due: i64,
     /// When the last scrape with the current interval began, monotonic nanoseconds.
     last_start_ns: Option<u64>,
@@ -79,7 +91,7 @@ impl Scraper {
             at_once,
             last_start_ns: None,
             timer: None,
-            buffer: Vec::new(),
+            is_heavy: false,
             last_due: i64::MIN,
             stopping: false,
             ends: false,
@@ -96,7 +108,7 @@ impl Scraper {
             None => next_due(target.key, target.interval_ms, now.max(self.last_due)),
             Some(_) => due_after(target.key, target.interval_ms, self.last_due, now),
         };
-        let wait = Duration::from_millis((due - now).max(0) as u64);
+        let wait = Duration::from_millis((start_time(target.interval_ms, due) - now).max(0) as u64);
         self.timer = Some(ctx.run_later(wait, move |me, ctx| me.fetch(due, ctx)));
     }
 
@@ -106,7 +118,7 @@ impl Scraper {
             return;
         }
         let (job, target) = (self.job.clone(), self.target.clone());
-        let late = self.setup.clock.now_ms() - due;
+        let late = self.setup.clock.now_ms() - start_time(target.interval_ms, due);
         if late >= target.interval_ms {
             // The process was stopped meanwhile. What the target exposes now belongs to a later time.
             return self.schedule_next(ctx);
@@ -123,9 +135,15 @@ impl Scraper {
             return self.store(due, FetchResult { body: Err(cause.into()), seconds: 0.0 }, ctx);
         }
         let timeout = timeout_when_late(target.timeout_ms, target.interval_ms, late.max(0));
-        let buffer = std::mem::take(&mut self.buffer);
-        let work = async move { job.fetcher.fetch(&target, timeout, buffer).await };
-        let work = self.setup.net.spawn(work);
+        let net = (self.is_heavy || job.builds_clients).then(|| self.setup.net.clone());
+        let work = async move {
+            // Boxed, so that the large future is not copied.
+            let fetch = Box::pin(async move { job.fetcher.fetch(&target, timeout).await });
+            match net {
+                Some(net) => net.spawn(fetch).await,
+                None => Ok(fetch.await),
+            }
+        };
         ctx.spawn(work.into_actor(self).map(move |fetched, me, ctx| match fetched {
             Ok(fetched) => me.store(due, fetched, ctx),
             Err(e) => {
@@ -138,7 +156,15 @@ impl Scraper {
     fn store(&mut self, due: i64, fetched: FetchResult, ctx: &mut Context<Self>) {
         // After the staleness markers of a removed target, nothing may follow.
         let Some(writer) = self.writer.take_if(|_| !self.ends) else { return };
-        let work = writer.store(due, self.settings.clone(), fetched);
+        self.is_heavy = match &fetched.body {
+            Ok(page) => page.bytes.len() > INLINE_PAGE_BYTES,
+            Err(failure) => failure.too_big || fetched.seconds > INLINE_FAILURE_SECONDS,
+        };
+        let now = self.setup.clock.now_ms();
+        let is_extra = std::mem::take(&mut self.at_once);
+        let wait_ms = if is_extra { 0 } else { write_time(self.target.interval_ms, due, now) - now };
+        let pause = (wait_ms > 0).then(|| tokio::time::sleep(Duration::from_millis(wait_ms as u64)));
+        let work = writer.store(due, self.settings.clone(), fetched, pause);
         ctx.spawn(work.into_actor(self).map(move |stored, me, ctx| {
             match stored {
                 Ok((writer, outcome)) => {
@@ -159,8 +185,7 @@ impl Scraper {
     }
 
     fn finish(&mut self, due: i64, outcome: ScrapeOutcome) {
-        let ScrapeOutcome { mut report, seconds, stored, refused, buffer } = outcome;
-        self.buffer = buffer;
+        let ScrapeOutcome { mut report, seconds, stored, refused } = outcome;
         match stored {
             Ok(()) => self.active.stored.store(due, Ordering::Release),
             Err(e) => {

@@ -11,6 +11,7 @@ use koios_model::metadata::MetricMetadata;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::slab::Slab;
 use crate::parse::MetadataLine;
 
 /// Maximum number of families per target.
@@ -24,10 +25,10 @@ const KEEP_SCRAPES: u32 = 10;
 pub type SharedFamilies = Arc<Mutex<FamilyTable>>;
 
 /// Metadata of families by name.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct FamilyTable {
     /// Each with the number of the last scrape that exposed it.
-    families: Vec<(MetricMetadata, u32)>,
+    families: Slab<(MetricMetadata, u32)>,
     by_name: HashMap<String, u32>,
     scrape: u32,
     /// Hash and family of each metadata line, for the previous scrape and the current one.
@@ -47,26 +48,16 @@ impl FamilyTable {
     }
 
     fn sweep(&mut self) {
-        let (scrape, old) = (self.scrape, std::mem::take(&mut self.families));
-        let mut kept = Vec::with_capacity(old.len());
-        self.by_name.retain(|_, index| {
-            let family = &old[*index as usize];
-            let keep = scrape.wrapping_sub(family.1) <= KEEP_SCRAPES;
-            if keep {
-                *index = kept.len() as u32;
-                kept.push(family.clone());
-            }
-            keep
-        });
-        self.families = kept;
-        // The lines refer to the old positions of families.
+        self.families.retain(|_, (_, seen)| self.scrape.wrapping_sub(*seen) <= KEEP_SCRAPES);
+        self.by_name.retain(|_, index| self.families.get(*index).is_some());
+        // The lines may refer to removed families.
         self.lines.clear();
     }
 
     pub(super) fn record(&mut self, metadata: MetadataLine<'_>) {
         let hash = hash(metadata);
         if let Some((_, index)) = self.lines.get(self.next.len()).filter(|(h, _)| *h == hash) {
-            self.families[*index as usize].1 = self.scrape;
+            self.families[*index].1 = self.scrape;
             self.next.push((hash, *index));
             return;
         }
@@ -76,13 +67,12 @@ impl FamilyTable {
             Some(index) => *index,
             None if self.families.len() >= FAMILIES_MAX => return,
             None => {
-                let index = self.families.len() as u32;
-                self.families.push(Default::default());
+                let index = self.families.insert(Default::default());
                 self.by_name.insert(name.to_owned(), index);
                 index
             }
         };
-        let (family, seen) = &mut self.families[index as usize];
+        let (family, seen) = &mut self.families[index];
         *seen = self.scrape;
         match metadata {
             MetadataLine::Kind(_, kind) => family.kind = kind,
@@ -98,7 +88,7 @@ impl FamilyTable {
     pub fn select(&self, name: Option<&str>) -> impl Iterator<Item = (&str, &MetricMetadata)> {
         let one = name.and_then(|name| self.by_name.get_key_value(name));
         let all = name.is_none().then_some(&self.by_name).into_iter().flatten();
-        one.into_iter().chain(all).map(|(name, i)| (name.as_str(), &self.families[*i as usize].0))
+        one.into_iter().chain(all).map(|(name, i)| (name.as_str(), &self.families[*i].0))
     }
 
     /// Number of families.
@@ -108,7 +98,7 @@ impl FamilyTable {
 
     /// Whether there are no families.
     pub fn is_empty(&self) -> bool {
-        self.families.is_empty()
+        self.by_name.is_empty()
     }
 }
 

@@ -5,7 +5,7 @@
 //! timestamps are exempt unless the job says otherwise. Pure and synchronous: gets the time as an argument and returns
 //! samples.
 //!
-//! The cache has two tables. *Rows* are raw exposed series, found by prediction (the previous order) or by hash.
+//! The cache has two tables. *Rows* are raw exposed series, found by prediction (the previous order) or by lookup.
 //! *Slots* are final label sets; several rows can lead to one slot. Storage references are kept in slots and belong to
 //! the caller.
 //!
@@ -14,8 +14,12 @@
 
 mod labels;
 mod metadata;
+mod rows;
 mod scrape_cache;
+mod slab;
 
+#[cfg(test)]
+mod model_tests;
 #[cfg(test)]
 mod tests;
 
@@ -25,9 +29,10 @@ use koios_config::{NameScheme, RelabelRule, ScrapeConfig, ScrapeLimits};
 use koios_model::metadata::REPORT_SERIES;
 use koios_model::{Exemplar, Labels, LabelsBuilder, METRIC_NAME, cooperative, stale_nan};
 
+use labels::Labeller;
 pub use metadata::{FamilyTable, SharedFamilies};
 pub use scrape_cache::CacheIndex;
-use scrape_cache::{CacheTarget, ScrapeCache};
+use scrape_cache::ScrapeCache;
 
 use crate::native_histogram::{HistogramResolution, NativeHistogram};
 use crate::parse::{
@@ -166,8 +171,6 @@ pub struct ScrapeReport {
 /// The state of one scrape loop.
 #[derive(Debug)]
 pub struct ScrapeLoopState {
-    target: Labels,
-    settings: Arc<IngestSettings>,
     cache: ScrapeCache,
     families: SharedFamilies,
     /// The report series that were written so far, in the order of `REPORT_SERIES`.
@@ -178,16 +181,21 @@ pub struct ScrapeLoopState {
 impl ScrapeLoopState {
     /// The state for a target with these public labels, with an empty cache.
     pub fn new(target: Labels, settings: Arc<IngestSettings>) -> Self {
-        let (cache, families, report_series, exemplars) = Default::default();
-        Self { target, settings, cache, families, report_series, exemplars }
+        let (families, report_series, exemplars) = Default::default();
+        Self { cache: ScrapeCache::new(Labeller { target, settings }), families, report_series, exemplars }
     }
 
     /// Applies new settings. The labels of exposed series are computed again; which series are live is kept.
     pub fn reconfigure(&mut self, settings: Arc<IngestSettings>) {
-        if !Arc::ptr_eq(&self.settings, &settings) && *self.settings != *settings {
-            self.cache.forget_rows();
-            self.settings = settings;
+        let current = &self.cache.labeller().settings;
+        if !Arc::ptr_eq(current, &settings) && *current != settings {
+            self.cache.set_labeller(Labeller { target: self.target().clone(), settings });
         }
+    }
+
+    #[inline]
+    fn settings(&self) -> &IngestSettings {
+        &self.cache.labeller().settings
     }
 
     /// Processes the result of one scrape at its scheduled time and appends to `out`: samples in the order of the body,
@@ -203,11 +211,12 @@ impl ScrapeLoopState {
         self.exemplars.clear();
         let mut report = ScrapeReport::default();
         let start = out.len();
+        out.reserve(self.cached() + REPORT_SERIES.len());
         match outcome {
             Ok(body) => {
                 report.body_size = i64::try_from(body.bytes.len()).unwrap_or(i64::MAX);
                 self.families.lock().begin();
-                let options = self.settings.histograms;
+                let options = self.settings().histograms;
                 let mut reader = BodyReader { state: self, scheduled_ms, out, report: &mut report };
                 if let Err(e) = parse::parse(body.format, body.bytes, options, &mut reader) {
                     report.error.get_or_insert(e.to_string());
@@ -222,7 +231,6 @@ impl ScrapeLoopState {
         if !report.up {
             out.truncate(start);
             self.exemplars.clear();
-            self.cache.undo();
         }
         let before = out.len();
         self.cache.end(report.up, |series| out.push(ScrapedSample::float(series, scheduled_ms, stale_nan())));
@@ -239,14 +247,14 @@ impl ScrapeLoopState {
             report.scraped as f64,
             report.post_relabel as f64,
             report.series_added as f64,
-            self.settings.timeout_ms as f64 / 1000.0,
-            self.settings.limits.samples as f64,
+            self.settings().timeout_ms as f64 / 1000.0,
+            self.settings().limits.samples as f64,
             report.body_size as f64,
         ];
         let count =
-            if self.settings.extra_scrape_metrics { REPORT_SERIES.len() } else { BASIC_REPORT_SERIES };
+            if self.settings().extra_scrape_metrics { REPORT_SERIES.len() } else { BASIC_REPORT_SERIES };
         for name in REPORT_SERIES[..count].iter().skip(self.report_series.len()) {
-            let labels = LabelsBuilder::from_labels(&self.target).set(METRIC_NAME, name).build();
+            let labels = LabelsBuilder::from_labels(self.target()).set(METRIC_NAME, name).build();
             self.report_series.push(self.cache.pinned_slot(labels));
         }
         let samples = self.report_series.iter().zip(values).take(count);
@@ -271,12 +279,13 @@ impl ScrapeLoopState {
             .collect()
     }
 
-    /// Labels of a series in the latest output.
-    pub fn labels_of(&self, series: CacheIndex) -> &Labels {
+    /// Labels of a series in the latest output. For a series with a reference they are computed again.
+    pub fn labels_of(&self, series: CacheIndex) -> Labels {
         self.cache.labels_of(series)
     }
 
     /// The storage reference that the caller has set with `set_reference`.
+    #[inline]
     pub fn reference(&self, series: CacheIndex) -> Option<u64> {
         self.cache.reference(series)
     }
@@ -298,12 +307,12 @@ impl ScrapeLoopState {
 
     /// Number of cached rows, for metrics and tests.
     pub fn cached(&self) -> usize {
-        self.cache.len()
+        self.cache.rows.len()
     }
 
     /// Public labels of the target.
     pub fn target(&self) -> &Labels {
-        &self.target
+        &self.cache.labeller().target
     }
 }
 
@@ -316,8 +325,9 @@ struct BodyReader<'a> {
 }
 
 impl SampleSink for BodyReader<'_> {
-    fn expected(&self) -> &[u8] {
-        self.state.cache.expected()
+    #[inline]
+    fn predict(&self, text: &[u8]) -> Option<usize> {
+        self.state.cache.rows.predict(text)
     }
 
     fn metadata(&mut self, metadata: MetadataLine<'_>) {
@@ -327,7 +337,7 @@ impl SampleSink for BodyReader<'_> {
     #[inline]
     fn sample(&mut self, sample: ParsedSample<'_>) {
         let Some((series, t)) = self.admit(&sample) else { return };
-        let settings = &self.state.settings;
+        let settings = self.state.settings();
         let start = sample.start_ms.filter(|_| settings.histograms.start_timestamps).unwrap_or(0);
         match sample.histogram.map(|h| settings.resolution.apply(h.clone())).transpose() {
             Ok(histogram) => self.out.push(ScrapedSample { series, t, v: sample.value, histogram, start }),
@@ -347,26 +357,20 @@ impl BodyReader<'_> {
         if self.report.scraped.is_multiple_of(SAMPLES_UNYIELDING) {
             cooperative::yield_now();
         }
-        let place = if sample.guessed {
-            self.state.cache.take_expected()
-        } else {
-            self.state.cache.find(sample.series)
-        };
-        let place = match place {
-            Some(place) => place,
-            None => self.create(sample)?,
-        };
-        let CacheTarget::Slot(series) = place else { return None };
+        if !sample.guessed && !self.state.cache.rows.seek(sample.series) {
+            self.create(sample)?;
+        }
+        let series = self.state.cache.rows.take_predicted()?;
         self.report.post_relabel += 1;
-        let limit = self.state.settings.limits.samples;
+        let limit = self.state.settings().limits.samples;
         if limit > 0 && self.report.post_relabel > limit && self.report.error.is_none() {
             self.report.error = Some("sample limit exceeded".to_owned());
         }
         if self.report.error.is_some() {
             return None;
         }
-        let explicit = sample.timestamp_ms.filter(|_| self.state.settings.honor_timestamps);
-        let tracked = explicit.is_none() || self.state.settings.track_timestamps_staleness;
+        let explicit = sample.timestamp_ms.filter(|_| self.state.settings().honor_timestamps);
+        let tracked = explicit.is_none() || self.state.settings().track_timestamps_staleness;
         let first = self.state.cache.visit(series, tracked);
         if !first && explicit.is_none() {
             self.report.duplicates += 1;
@@ -375,26 +379,22 @@ impl BodyReader<'_> {
         Some((series, explicit.unwrap_or(self.scheduled_ms)))
     }
 
-    /// Handles a row that is not in the cache: labels, target labels, relabelling, checks, limits.
+    /// Adds the row of a sample to the cache, unless the scrape has failed.
     #[cold]
-    fn create(&mut self, sample: &ParsedSample<'_>) -> Option<CacheTarget> {
-        // After an error such as the sample limit, samples are still counted, but they must not fill the cache.
-        let keep = self.report.error.is_none();
-        let made = labels::sample_labels(sample, &self.state.target, &self.state.settings);
-        match made {
+    fn create(&mut self, sample: &ParsedSample<'_>) -> Option<()> {
+        match self.state.cache.labeller().labels(sample.series, sample.kind) {
+            Ok(labels) if self.report.error.is_none() => {
+                self.report.series_added += u64::from(labels.is_some());
+                self.state.cache.insert(sample, labels);
+                return Some(());
+            }
+            // After an error such as the sample limit, samples are still counted, but they must not fill the cache.
+            Ok(labels) => self.report.post_relabel += u64::from(labels.is_some()),
             Err(failure) => {
                 self.report.error.get_or_insert(failure.cause);
-                None
-            }
-            Ok(labels) if !keep => {
-                self.report.post_relabel += u64::from(labels.is_some());
-                None
-            }
-            Ok(labels) => {
-                self.report.series_added += u64::from(labels.is_some());
-                Some(self.state.cache.insert(sample.series, labels))
             }
         }
+        None
     }
 
     fn exemplar(&mut self, series: CacheIndex, exposed: &ExposedExemplar, t: i64) {

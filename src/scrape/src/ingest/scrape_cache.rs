@@ -1,302 +1,223 @@
-//! The scrape cache: rows and slots, generations, and the prediction of the next line.
+//! The scrape cache: the series that the rows of a target lead to, and which of them have ended.
 //!
-//! A row stores its position in the previous body. While the body keeps its order, the next row is known before it is
-//! read, so one comparison replaces lexing and hashing. After a wrong prediction the row is found by its hash, and
-//! predictions continue from there.
+//! The storage has the labels of a series, so the cache keeps them only until it knows the reference. When they are
+//! needed again, they are made from a row of the series. Invariant: `held` has the labels of each slot that lacks a
+//! reference or a row.
 
-use hashbrown::HashTable;
-use koios_model::Labels;
-use xxhash_rust::xxh3::xxh3_64;
+use std::hash::BuildHasher;
+
+use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
+use koios_model::{Labels, cooperative};
+
+use super::labels::Labeller;
+use super::rows::Rows;
+use super::slab::{NONE, Slab};
+use crate::parse::ParsedSample;
 
 /// Index of a series in one scrape cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CacheIndex(pub u32);
 
-/// The series that a row leads to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CacheTarget {
-    /// None: metric relabelling drops it.
-    Dropped,
-    /// This series.
-    Slot(CacheIndex),
-}
-
 /// If the cache has more rows than this multiple of the last successful body, plus `GARBAGE_FLOOR`, they are removed
 /// even after failed scrapes.
 const GARBAGE_FACTOR: usize = 2;
 const GARBAGE_FLOOR: usize = 1000;
+/// The bits of the hash of labels that are used. Tests use few, so that different labels often have the same hash.
+const HASH_MASK: u32 = if cfg!(test) { 0xf } else { u32::MAX };
 
-#[derive(Debug)]
-struct CachedLine {
-    raw: Box<[u8]>,
-    hash: u64,
-    place: CacheTarget,
-    /// Position in the previous order.
-    position: u32,
-    /// Generation of the body that last contained it.
-    seen: u32,
-}
-
-#[derive(Debug)]
-struct CachedSeries {
-    labels: Labels,
-    reference: Option<u64>,
-    /// Generation of the body that last contained it.
-    seen: u32,
+#[derive(Debug, Default)]
+struct Slot {
+    /// Valid with `has_reference`. An `Option` would make the slot a third larger.
+    reference: u64,
+    has_reference: bool,
+    /// A row that leads to it, or `NONE`.
+    row: u32,
+    /// Hash of its labels.
+    hash: u32,
+    /// Whether the current body contains it.
+    seen: bool,
     /// Whether it gets a staleness marker when it ends.
     tracked: bool,
-    /// Whether it is in `live`.
+    /// Whether the last scrape succeeded and contained it, and it is tracked.
     live: bool,
-    /// Whether it is never removed; set for report series.
+    /// Whether it is never removed; set for report series. Such a slot has no row.
     pinned: bool,
 }
 
 /// The cache of one scrape loop.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ScrapeCache {
-    rows: Vec<Option<CachedLine>>,
-    free_rows: Vec<u32>,
-    by_raw: HashTable<u32>,
-    slots: Vec<Option<CachedSeries>>,
-    free_slots: Vec<u32>,
-    by_labels: HashTable<u32>,
-    /// Rows of the last successful body, and of the current one.
-    order: Vec<u32>,
-    next: Vec<u32>,
-    cursor: usize,
-    generation: u32,
-    /// Slots that are live in storage: the last successful scrape contained them, and they get staleness markers.
-    live: Vec<u32>,
-    visited: Vec<u32>,
+    labeller: Labeller,
+    pub rows: Rows,
+    slots: Slab<Slot>,
+    hasher: DefaultHashBuilder,
+    slots_by_labels: HashTable<u32>,
+    held: HashMap<u32, Labels>,
     sweep: bool,
     /// Whether there may be slots that no row leads to.
     orphans: bool,
 }
 
+/// A hash for `HashTable`, which uses the highest and the lowest bits.
+fn widen(hash: u32) -> u64 {
+    (u64::from(hash) << 32) | u64::from(hash)
+}
+
 impl ScrapeCache {
-    pub(super) fn len(&self) -> usize {
-        self.by_raw.len()
+    pub fn new(labeller: Labeller) -> Self {
+        let (rows, slots, hasher, slots_by_labels, held) = Default::default();
+        Self { labeller, rows, slots, hasher, slots_by_labels, held, sweep: false, orphans: false }
+    }
+
+    #[inline]
+    pub fn labeller(&self) -> &Labeller {
+        &self.labeller
+    }
+
+    /// Removes all rows, because they lead to other labels now. Slots stay.
+    pub fn set_labeller(&mut self, labeller: Labeller) {
+        let indexes: Vec<u32> = self.slots.iter_mut().map(|(index, _)| index).collect();
+        for index in indexes {
+            self.held.insert(index, self.labels_of(CacheIndex(index)));
+            self.slots[index].row = NONE;
+        }
+        self.rows = Rows::default();
+        self.labeller = labeller;
+        self.orphans = true;
     }
 
     /// Starts a body. Old rows and slots are removed now and not earlier, because the previous output may still have
     /// referred to them.
-    pub(super) fn begin(&mut self) {
+    pub fn begin(&mut self) {
         if std::mem::take(&mut self.sweep) {
             self.sweep();
         }
-        self.generation = self.generation.wrapping_add(1);
-        self.cursor = 0;
-        self.next.clear();
-        self.visited.clear();
+        self.rows.begin();
     }
 
-    /// Raw bytes of the row that probably comes next.
-    #[inline]
-    pub(super) fn expected(&self) -> &[u8] {
-        match self.order.get(self.cursor).and_then(|i| self.rows[*i as usize].as_ref()) {
-            Some(row) => &row.raw,
-            None => &[],
+    /// Adds the row of a sample as the predicted one; `None` as labels means that relabelling drops it.
+    pub fn insert(&mut self, sample: &ParsedSample<'_>, labels: Option<Labels>) {
+        let series = labels.map(|labels| self.slot_of(labels));
+        let row = self.rows.insert(sample.series, sample.kind, series);
+        if let Some(CacheIndex(index)) = series
+            && !self.slots[index].pinned
+        {
+            self.slots[index].row = row;
+            self.release_labels(index);
         }
-    }
-
-    /// Records that the expected row came, and returns its series.
-    #[inline]
-    pub(super) fn take_expected(&mut self) -> Option<CacheTarget> {
-        let index = *self.order.get(self.cursor)?;
-        self.cursor += 1;
-        self.touch(index)
-    }
-
-    /// Finds a row by its raw bytes.
-    pub(super) fn find(&mut self, raw: &[u8]) -> Option<CacheTarget> {
-        if self.expected() == raw {
-            return self.take_expected();
-        }
-        let hash = xxh3_64(raw);
-        let rows = &self.rows;
-        let same = |i: &u32| rows[*i as usize].as_ref().is_some_and(|r| r.hash == hash && *r.raw == *raw);
-        let index = *self.by_raw.find(hash, same)?;
-        let position = self.rows[index as usize].as_ref().map_or(0, |r| r.position as usize);
-        if self.order.get(position) == Some(&index) {
-            self.cursor = position + 1;
-        }
-        self.touch(index)
-    }
-
-    #[inline]
-    fn touch(&mut self, index: u32) -> Option<CacheTarget> {
-        let row = self.rows[index as usize].as_mut()?;
-        if row.seen != self.generation {
-            row.seen = self.generation;
-            self.next.push(index);
-        }
-        Some(row.place)
-    }
-
-    /// Adds a row; `None` as labels means that relabelling drops it.
-    pub(super) fn insert(&mut self, raw: &[u8], labels: Option<Labels>) -> CacheTarget {
-        let place = labels.map_or(CacheTarget::Dropped, |l| CacheTarget::Slot(self.slot_of(l)));
-        let hash = xxh3_64(raw);
-        let row = CachedLine { raw: raw.into(), hash, place, position: 0, seen: self.generation };
-        let index = put(&mut self.rows, &mut self.free_rows, row);
-        let rows = &self.rows;
-        self.by_raw.insert_unique(hash, index, |i| rows[*i as usize].as_ref().map_or(0, |r| r.hash));
-        self.next.push(index);
-        place
     }
 
     /// The slot of a label set; creates it if it is new.
     fn slot_of(&mut self, labels: Labels) -> CacheIndex {
-        let hash = labels.hash64();
-        let slots = &self.slots;
-        let same = |i: &u32| slots[*i as usize].as_ref().is_some_and(|s| s.labels == labels);
-        if let Some(index) = self.by_labels.find(hash, same) {
+        let hash = self.hasher.hash_one(&labels) as u32 & HASH_MASK;
+        let is_same = |i: &u32| self.slots[*i].hash == hash && self.labels_of(CacheIndex(*i)) == labels;
+        if let Some(index) = self.slots_by_labels.find(widen(hash), is_same) {
             return CacheIndex(*index);
         }
-        let slot = CachedSeries {
-            labels,
-            reference: None,
-            seen: self.generation.wrapping_sub(1),
-            tracked: false,
-            live: false,
-            pinned: false,
-        };
-        let index = put(&mut self.slots, &mut self.free_slots, slot);
-        let slots = &self.slots;
-        self.by_labels
-            .insert_unique(hash, index, |i| slots[*i as usize].as_ref().map_or(0, |s| s.labels.hash64()));
+        let index = self.slots.insert(Slot { hash, row: NONE, ..Slot::default() });
+        self.slots_by_labels.insert_unique(widen(hash), index, |i| widen(self.slots[*i].hash));
+        self.held.insert(index, labels);
         CacheIndex(index)
     }
 
     /// The slot of a label set, which is then kept as long as the cache exists.
-    pub(super) fn pinned_slot(&mut self, labels: Labels) -> CacheIndex {
-        let index = self.slot_of(labels);
-        if let Some(slot) = &mut self.slots[index.0 as usize] {
-            slot.pinned = true;
+    pub fn pinned_slot(&mut self, labels: Labels) -> CacheIndex {
+        let series = self.slot_of(labels.clone());
+        self.held.insert(series.0, labels);
+        let slot = &mut self.slots[series.0];
+        slot.pinned = true;
+        slot.row = NONE;
+        series
+    }
+
+    /// Drops the labels of a slot that no longer needs them.
+    fn release_labels(&mut self, index: u32) {
+        let slot = &self.slots[index];
+        if slot.has_reference && slot.row != NONE {
+            self.held.remove(&index);
+            self.trim_held();
         }
-        index
+    }
+
+    fn trim_held(&mut self) {
+        if self.held.len() < self.held.capacity() / 8 {
+            self.held.shrink_to_fit();
+        }
     }
 
     /// Marks a slot as present in this body. Returns true the first time.
     #[inline]
-    pub(super) fn visit(&mut self, index: CacheIndex, tracked: bool) -> bool {
-        let Some(slot) = &mut self.slots[index.0 as usize] else {
-            unreachable!("BUG: a row leads to a slot that is gone")
-        };
-        let first = slot.seen != self.generation;
-        slot.seen = self.generation;
+    pub fn visit(&mut self, series: CacheIndex, tracked: bool) -> bool {
+        let slot = &mut self.slots[series.0];
         slot.tracked = tracked;
-        if first {
-            self.visited.push(index.0);
-        }
-        first
+        !std::mem::replace(&mut slot.seen, true)
     }
 
-    /// Undoes all `visit` calls of this body, because it was invalid.
-    pub(super) fn undo(&mut self) {
-        let before = self.generation.wrapping_sub(1);
-        for index in self.visited.drain(..) {
-            if let Some(slot) = &mut self.slots[index as usize] {
-                slot.seen = before;
-            }
-        }
-    }
-
-    /// Ends a body and calls `stale` for each slot whose series has ended.
-    pub(super) fn end(&mut self, success: bool, mut stale: impl FnMut(CacheIndex)) {
-        for index in std::mem::take(&mut self.live) {
-            let Some(slot) = &mut self.slots[index as usize] else { continue };
-            slot.live = false;
-            if slot.seen != self.generation {
+    /// Ends a body and calls `stale` for each slot whose series has ended. Without `success` all have.
+    pub fn end(&mut self, success: bool, mut stale: impl FnMut(CacheIndex)) {
+        for (index, slot) in self.slots.iter_mut() {
+            let is_present = std::mem::take(&mut slot.seen) && success;
+            if slot.live && !is_present {
                 stale(CacheIndex(index));
             }
+            slot.live = is_present && slot.tracked;
         }
-        for index in self.visited.drain(..) {
-            let Some(slot) = &mut self.slots[index as usize] else { continue };
-            if slot.tracked {
-                slot.live = true;
-                self.live.push(index);
-            }
-        }
-        if success {
-            // The order usually stays the same, so the positions are already correct.
-            let same = self.order == self.next;
-            std::mem::swap(&mut self.order, &mut self.next);
-            for (position, index) in self.order.iter().enumerate().skip_while(|_| same) {
-                if let Some(row) = &mut self.rows[*index as usize] {
-                    row.position = position as u32;
-                }
-            }
-            self.sweep = self.order.len() < self.len() || std::mem::take(&mut self.orphans);
+        self.slots.trim();
+        let kept = self.rows.end(success);
+        self.sweep = if success {
+            std::mem::take(&mut self.orphans) || kept < self.rows.len()
         } else {
-            // Keep the rows of the last successful body, so that a target that recovers needs little work.
-            self.sweep = self.len() > self.order.len() * GARBAGE_FACTOR + GARBAGE_FLOOR;
-        }
+            // The rows of the last successful body stay, so that a target that recovers needs little work.
+            self.rows.len() > kept * GARBAGE_FACTOR + GARBAGE_FLOOR
+        };
     }
 
     /// Removes rows that the last successful body did not contain, and slots without rows.
     fn sweep(&mut self) {
-        let mut keep_rows = vec![false; self.rows.len()];
-        for index in &self.order {
-            keep_rows[*index as usize] = true;
-        }
-        let mut keep_slots: Vec<bool> =
-            self.slots.iter().map(|s| s.as_ref().is_some_and(|s| s.pinned || s.live)).collect();
-        for (index, keep) in keep_rows.iter().enumerate() {
-            match &self.rows[index] {
-                Some(CachedLine { place: CacheTarget::Slot(slot), .. }) if *keep => {
-                    keep_slots[slot.0 as usize] = true
-                }
-                Some(_) if !keep => {
-                    self.rows[index] = None;
-                    self.free_rows.push(index as u32);
-                }
-                _ => {}
-            }
-        }
-        self.by_raw.retain(|i| keep_rows[*i as usize]);
-        for (index, keep) in keep_slots.iter().enumerate() {
-            if !keep && self.slots[index].is_some() {
-                self.slots[index] = None;
-                self.free_slots.push(index as u32);
-            }
-        }
-        self.by_labels.retain(|i| keep_slots[*i as usize]);
+        let mut row_of = vec![NONE; self.slots.bound()];
+        self.rows.sweep(|row, series| row_of[series.0 as usize] = row);
+        self.slots.retain(|index, slot| {
+            // A live slot lacks a row only after `set_labeller`, and its labels are held then.
+            slot.row = if slot.pinned { NONE } else { row_of[index as usize] };
+            slot.pinned || slot.live || slot.row != NONE
+        });
+        self.slots_by_labels.retain(|index| self.slots.get(*index).is_some());
+        self.held.retain(|index, _| self.slots.get(*index).is_some());
+        self.trim_held();
     }
 
-    /// Removes all rows; slots stay.
-    pub(super) fn forget_rows(&mut self) {
-        self.orphans = true;
-        self.rows.clear();
-        self.free_rows.clear();
-        self.by_raw.clear();
-        self.order.clear();
-        self.next.clear();
-    }
-
-    pub(super) fn labels_of(&self, index: CacheIndex) -> &Labels {
-        match self.slots.get(index.0 as usize) {
-            Some(Some(slot)) => &slot.labels,
-            _ => panic!("BUG: cache index {} is not in use", index.0),
+    pub fn labels_of(&self, series: CacheIndex) -> Labels {
+        if let Some(labels) = self.held.get(&series.0) {
+            return labels.clone();
         }
+        // A caller may do this for every series of a large target.
+        cooperative::yield_now();
+        let (raw, kind) = self.rows.text(self.slots[series.0].row);
+        self.labeller.labels(&raw, kind).ok().flatten().expect("BUG: a cached row no longer has labels")
     }
 
-    pub(super) fn reference(&self, index: CacheIndex) -> Option<u64> {
-        self.slots.get(index.0 as usize)?.as_ref()?.reference
+    #[inline]
+    pub fn reference(&self, series: CacheIndex) -> Option<u64> {
+        let slot = &self.slots[series.0];
+        slot.has_reference.then_some(slot.reference)
     }
 
-    pub(super) fn set_reference(&mut self, index: CacheIndex, reference: Option<u64>) {
-        if let Some(Some(slot)) = self.slots.get_mut(index.0 as usize) {
-            slot.reference = reference;
+    pub fn set_reference(&mut self, series: CacheIndex, reference: Option<u64>) {
+        if reference == self.reference(series) {
+            return;
         }
+        if reference.is_none() {
+            self.held.insert(series.0, self.labels_of(series));
+        }
+        let slot = &mut self.slots[series.0];
+        slot.has_reference = reference.is_some();
+        slot.reference = reference.unwrap_or(0);
+        self.release_labels(series.0);
     }
-}
 
-fn put<T>(all: &mut Vec<Option<T>>, free: &mut Vec<u32>, value: T) -> u32 {
-    if let Some(index) = free.pop() {
-        all[index as usize] = Some(value);
-        return index;
+    /// Number of slots, and of those whose labels are held.
+    #[cfg(test)]
+    pub fn slot_counts(&self) -> (usize, usize) {
+        (self.slots.len(), self.held.len())
     }
-    all.push(Some(value));
-    (all.len() - 1) as u32
 }

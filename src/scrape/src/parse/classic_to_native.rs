@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use koios_chunk::{IntHistogram, pack_buckets};
+use koios_model::METRIC_NAME;
 use koios_model::histogram::{Buckets, CUSTOM_SCHEMA, FloatHistogram};
-use koios_model::{LabelsBuilder, METRIC_NAME};
 
 use super::number::parse_value;
 use super::protobuf::push_quoted;
@@ -119,9 +119,8 @@ impl<S: SampleSink> SampleSink for ClassicHistogramConverter<'_, S> {
 
 /// For a classic line: the series of its histogram, and the kind of the line.
 fn classify_line(sample: &ParsedSample<'_>) -> Option<(Vec<u8>, ClassicLine)> {
-    let mut labels = LabelsBuilder::new();
-    labels_of_series(sample.series, sample.kind, &mut labels).ok()?;
-    let name = labels.get(METRIC_NAME).to_owned();
+    let labels = labels_of_series(sample.series, sample.kind).ok()?;
+    let name = labels.get(METRIC_NAME);
     let (base, part) = if let Some(base) = name.strip_suffix("_bucket") {
         (base, ClassicLine::Bucket(parse_value(labels.get("le").as_bytes())?))
     } else if let Some(base) = name.strip_suffix("_count") {

@@ -96,8 +96,8 @@ struct StartTimestampSink<'s, S> {
 }
 
 impl<S: SampleSink> SampleSink for StartTimestampSink<'_, S> {
-    fn expected(&self) -> &[u8] {
-        self.sink.expected()
+    fn predict(&self, text: &[u8]) -> Option<usize> {
+        self.sink.predict(text)
     }
 
     fn sample(&mut self, sample: ParsedSample<'_>) {

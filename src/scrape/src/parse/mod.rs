@@ -22,8 +22,7 @@ mod tests;
 use koios_config::ScrapeProtocol;
 
 use crate::native_histogram::NativeHistogram;
-pub(crate) use series_text::empty_labels;
-pub use series_text::labels_of_series;
+pub use series_text::{ExposedLabels, labels_of_series};
 
 /// Format of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +111,7 @@ pub struct ParsedSample<'a> {
     pub start_ms: Option<i64>,
     /// Only a native histogram has more than one.
     pub exemplars: &'a [ExposedExemplar],
-    /// Whether `series` equals the series that the sink expected.
+    /// Whether `series` is what `SampleSink::predict` has just found.
     pub guessed: bool,
 }
 
@@ -129,10 +128,9 @@ pub enum MetadataLine<'a> {
 
 /// Receives what a lexer finds, in order. Every closure that takes a sample is a sink.
 pub trait SampleSink {
-    /// The raw series that the next sample line probably has; empty when unknown. A correct prediction saves scanning
-    /// the line.
-    fn expected(&self) -> &[u8] {
-        &[]
+    /// The length of the raw series that the sink expects next, if `text` starts with it. That saves scanning the line.
+    fn predict(&self, _text: &[u8]) -> Option<usize> {
+        None
     }
 
     /// Takes a sample.

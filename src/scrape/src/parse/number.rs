@@ -77,9 +77,12 @@ fn exponent(text: &[u8]) -> Option<i32> {
     Some(if negative { -n } else { n })
 }
 
-#[cold]
 fn long(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
+    // Go writes up to 17 digits. After a first digit, the standard library accepts only decimals.
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        return text.parse().ok().filter(|v: &f64| v.is_finite());
+    }
     if text.contains(['x', 'X', 'p', 'P', '_']) {
         return None;
     }

@@ -43,14 +43,14 @@ fn timestamp(line: &[u8], at: usize) -> Result<(Option<i64>, usize), SeriesTextE
 }
 
 fn sample(line: &[u8], kind: Kind, sink: &mut impl SampleSink) -> Result<(), SeriesTextError> {
-    let guess = sink.expected();
-    let guessed = !guess.is_empty() && line.get(guess.len()) == Some(&b' ') && line.starts_with(guess);
-    let end = if guessed { guess.len() } else { scan(line, 0, false)? };
+    let predicted = sink.predict(line).filter(|end| line.get(*end) == Some(&b' '));
+    let end = predicted.map_or_else(|| scan(line, 0, false), Ok)?;
     if line.get(end) != Some(&b' ') {
         let got = excerpt(&line[end..]);
         return Err((end, format!("expected one space and a value after the series, got {got}")));
     }
-    let mut sample = ParsedSample { series: &line[..end], kind, guessed, ..Default::default() };
+    let mut sample =
+        ParsedSample { series: &line[..end], kind, guessed: predicted.is_some(), ..Default::default() };
     let mut i;
     (sample.value, i) = value(line, end + 1)?;
     if line.get(i) == Some(&b' ') && line.get(i + 1) != Some(&b'#') {

@@ -5,11 +5,14 @@
 
 use std::borrow::Cow;
 
-use koios_model::{LabelsBuilder, METRIC_NAME};
+use koios_model::{Labels, METRIC_NAME};
 
 use super::number::{open_metrics_float, parse_value};
 use super::{Kind, excerpt};
 use crate::ScrapeFailure;
+
+/// Number of labels that most series do not exceed, with those of their target.
+const USUAL_LABELS: usize = 20;
 
 /// A syntax error: byte position and message.
 pub(super) type SeriesTextError = (usize, String);
@@ -175,27 +178,42 @@ pub(super) fn unescape(raw: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Names of the labels that a raw series has with an empty value.
-pub(crate) fn empty_labels(raw: &[u8]) -> Vec<String> {
-    let mut names = Vec::new();
-    if memchr::memmem::find(raw, b"\"\"").is_some() {
-        let _ = walk(raw, 0, true, &mut |name, value| {
-            if value.is_some_and(|(a, b)| a == b) {
-                let name = String::from_utf8_lossy(&raw[name.0..name.1]);
-                names.push(unescape(name.trim_matches('"')).into_owned());
-            }
-        });
+/// Labels that borrow their text, sorted by name. Unlike `LabelsBuilder` it keeps labels with an empty value.
+#[derive(Debug)]
+pub struct ExposedLabels<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
+
+impl<'a> ExposedLabels<'a> {
+    /// The value of a label, empty when absent.
+    pub fn get(&self, name: &str) -> &str {
+        self.0.binary_search_by(|(n, _)| (**n).cmp(name)).map_or("", |at| &self.0[at].1)
     }
-    names
+
+    /// Sets a label and returns its previous value.
+    pub fn replace(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Option<Cow<'a, str>> {
+        // Most targets expose labels in order.
+        let is_last = self.0.last().is_none_or(|(last, _)| *last < name);
+        match if is_last { Err(self.0.len()) } else { self.0.binary_search_by(|(n, _)| n.cmp(&name)) } {
+            Ok(at) => return Some(std::mem::replace(&mut self.0[at].1, value)),
+            Err(at) => self.0.insert(at, (name, value)),
+        }
+        None
+    }
+
+    /// The labels that have a value.
+    pub fn build(&self) -> Labels {
+        Labels::from_sorted(self.0.iter().filter(|(_, v)| !v.is_empty()).map(|(n, v)| (&**n, &**v)))
+    }
 }
 
-/// Adds the labels of a raw series to `out`, which must be empty. Bucket bounds of histograms and quantiles of
-/// summaries are written in their canonical form.
+/// The labels of a raw series. Bucket bounds of histograms and quantiles of summaries get their canonical form.
 ///
 /// # Errors
 /// Invalid UTF-8, a repeated label name, or a syntax error.
-pub fn labels_of_series(raw: &[u8], kind: Kind, out: &mut LabelsBuilder) -> Result<(), ScrapeFailure> {
+pub fn labels_of_series(raw: &[u8], kind: Kind) -> Result<ExposedLabels<'_>, ScrapeFailure> {
     let text = std::str::from_utf8(raw).map_err(|_| format!("invalid UTF-8 in series {}", excerpt(raw)))?;
+    let has_escapes = memchr::memchr(b'\\', raw).is_some();
+    let unescape = |text| if has_escapes { unescape(text) } else { Cow::Borrowed(text) };
+    let mut labels = ExposedLabels(Vec::with_capacity(USUAL_LABELS));
     let mut twice = None;
     let end = walk(raw, 0, true, &mut |name, value| {
         let written = &text[name.0..name.1];
@@ -213,10 +231,9 @@ pub fn labels_of_series(raw: &[u8], kind: Kind, out: &mut LabelsBuilder) -> Resu
             Some(v) => Cow::Owned(open_metrics_float(v)),
             None => value,
         };
-        if !out.get(&name).is_empty() {
-            twice = Some(name.to_string());
+        if labels.replace(name.clone(), value).is_some_and(|previous| !previous.is_empty()) {
+            twice = Some(name);
         }
-        out.set(&name, &value);
     })
     .map_err(|(_, cause)| cause)?;
     match twice {
@@ -224,6 +241,6 @@ pub fn labels_of_series(raw: &[u8], kind: Kind, out: &mut LabelsBuilder) -> Resu
         None if run(raw, end, is_blank) != raw.len() => {
             Err(format!("text after the series {}", excerpt(raw)).into())
         }
-        None => Ok(()),
+        None => Ok(labels),
     }
 }

@@ -3,7 +3,6 @@
 
 use super::*;
 use koios_chunk::varint::put_uvarint;
-use koios_model::LabelsBuilder;
 use koios_model::format::float_f;
 use proptest::prelude::*;
 
@@ -11,8 +10,7 @@ use proptest::prelude::*;
 fn read(format: ExpositionFormat, body: &[u8]) -> Result<Vec<String>, ExpositionError> {
     let mut out = Vec::new();
     let mut sink = |s: ParsedSample<'_>| {
-        let mut b = LabelsBuilder::new();
-        let labels = labels_of_series(s.series, s.kind, &mut b).map(|()| b.build().to_string());
+        let labels = labels_of_series(s.series, s.kind).map(|labels| labels.build().to_string());
         let mut line = format!("{} {}", labels.unwrap_or_else(|e| format!("!{e}")), float_f(s.value));
         if let Some(t) = s.timestamp_ms {
             line.push_str(&format!(" @{t}"));
@@ -307,8 +305,8 @@ fn content_types() {
 struct Expecting<'a>(&'a [u8], Vec<(Vec<u8>, u64)>);
 
 impl SampleSink for Expecting<'_> {
-    fn expected(&self) -> &[u8] {
-        self.0
+    fn predict(&self, text: &[u8]) -> Option<usize> {
+        (!self.0.is_empty() && text.starts_with(self.0)).then_some(self.0.len())
     }
     fn sample(&mut self, s: ParsedSample<'_>) {
         assert_eq!(s.guessed, s.series == self.0 && s.guessed);

@@ -32,17 +32,28 @@ fn token(rest: &[u8], at: usize) -> (&[u8], usize) {
 
 /// Parses the sample line at the start of `rest` and returns the position of its line end.
 fn sample(rest: &[u8], kind: Kind, sink: &mut impl SampleSink) -> Result<usize, SeriesTextError> {
-    let guess = sink.expected();
-    let guessed = !guess.is_empty()
-        && matches!(rest.get(guess.len()..), Some([b' ', next, ..]) if !matches!(next, b'{' | b' ' | b'\t'))
-        && rest.starts_with(guess);
-    let end = if guessed { guess.len() } else { scan(rest, 0, true)? };
+    let ends_series =
+        |end: &usize| matches!(rest[*end..], [b' ', next, ..] if !matches!(next, b'{' | b' ' | b'\t'));
+    let predicted = sink.predict(rest).filter(ends_series);
+    let end = predicted.map_or_else(|| scan(rest, 0, true), Ok)?;
+    let mut sample =
+        ParsedSample { series: &rest[..end], kind, guessed: predicted.is_some(), ..Default::default() };
     let (text, at) = token(rest, end);
     if text.is_empty() {
         return Err((at, format!("expected a value after the series, got {}", excerpt(&rest[at..]))));
     }
-    let value = parse_value(text).ok_or_else(|| (at, format!("{} is not a number", excerpt(text))))?;
-    let (text, at) = token(rest, at + text.len());
+    sample.value = parse_value(text).ok_or_else(|| (at, format!("{} is not a number", excerpt(text))))?;
+    let mut line_end = at + text.len();
+    if rest.get(line_end) != Some(&b'\n') {
+        (sample.timestamp_ms, line_end) = timestamp(rest, line_end)?;
+    }
+    sink.sample(sample);
+    Ok(line_end)
+}
+
+/// Parses what follows the value: the timestamp, if there is one. Also returns the position of the line end.
+fn timestamp(rest: &[u8], at: usize) -> Result<(Option<i64>, usize), SeriesTextError> {
+    let (text, at) = token(rest, at);
     let timestamp_ms = parse_millis(text);
     if timestamp_ms.is_none() && !text.is_empty() {
         return Err((at, format!("{} is not a timestamp in whole milliseconds", excerpt(text))));
@@ -51,15 +62,7 @@ fn sample(rest: &[u8], kind: Kind, sink: &mut impl SampleSink) -> Result<usize, 
     if !text.is_empty() {
         return Err((at, format!("expected the end of the line, got {}", excerpt(&rest[at..]))));
     }
-    sink.sample(ParsedSample {
-        series: &rest[..end],
-        value,
-        timestamp_ms,
-        kind,
-        guessed,
-        ..Default::default()
-    });
-    Ok(at)
+    Ok((timestamp_ms, at))
 }
 
 fn comment(line: &[u8], kind: &mut Kind, sink: &mut impl SampleSink) -> Result<(), SeriesTextError> {

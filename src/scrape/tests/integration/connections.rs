@@ -26,10 +26,7 @@ async fn targets_with_one_url_are_read_from_their_own_sockets() {
         });
         let labels = Labels::from_pairs([("__unix_socket__", path.to_str().unwrap())]);
         let target = populate_labels(&labels, &Labels::empty(), &job).unwrap().unwrap();
-        assert_eq!(
-            fetcher.fetch(&target, target.timeout_ms, Vec::new()).await.body.unwrap().0,
-            name.as_bytes()
-        );
+        assert_eq!(fetcher.fetch(&target, target.timeout_ms).await.body.unwrap().bytes, name.as_bytes());
         keys.push(target.key);
     }
     assert_ne!(keys[0], keys[1]);

@@ -11,7 +11,7 @@ use koios_config::ScrapeConfig;
 use koios_model::{Labels, SystemClock};
 use koios_scrape::parse::ExpositionFormat;
 use koios_scrape::{
-    Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState, ScrapeReport, Target, TargetHealth, TargetStatus,
+    Fetcher, IngestSettings, Page, ScrapeLoopState, ScrapeReport, Target, TargetHealth, TargetStatus,
     populate_labels,
 };
 use parking_lot::Mutex;
@@ -92,15 +92,11 @@ pub fn target(job: &ScrapeConfig, address: &str) -> Target {
 /// Fetches and processes a scrape, as the scraper actor does.
 pub async fn scrape(job: &ScrapeConfig, address: &str) -> ScrapeReport {
     let target = target(job, address);
-    let fetched =
-        Fetcher::new(job, SystemClock::shared()).fetch(&target, target.timeout_ms, Vec::new()).await;
+    let fetched = Fetcher::new(job, SystemClock::shared()).fetch(&target, target.timeout_ms).await;
     let mut status = TargetStatus::new(&target, "");
     let mut state = ScrapeLoopState::new(target.labels, IngestSettings::from_job(job));
     let mut out = Vec::new();
-    let outcome = match &fetched.body {
-        Ok((bytes, format)) => Ok(ScrapeBody { bytes, format: *format }),
-        Err(failed) => Err(failed.clone()),
-    };
+    let outcome = fetched.body.as_ref().map(Page::body).map_err(Clone::clone);
     let report = state.ingest(1000, outcome, fetched.seconds, &mut out);
     status.update(1000, fetched.seconds, &report);
     assert_eq!(
@@ -294,29 +290,29 @@ async fn endless_and_slow_bodies_end_at_the_bound_or_the_deadline() {
 
 #[tokio::test]
 async fn connections_and_buffers_are_reused() {
-    let body = "a 1\n".repeat(2);
-    let address = serve(move |mut stream, _| {
-        let body = body.clone();
+    let connections = Arc::new(Mutex::new(0));
+    let counted = connections.clone();
+    let address = serve(move |mut stream, mut request| {
+        *counted.lock() += 1;
         async move {
-            loop {
-                let answer = format!("HTTP/1.1 200 OK\r\n{TEXT}Content-Length: {}\r\n\r\n{body}", body.len());
-                if stream.write_all(answer.as_bytes()).await.is_err() || head(&mut stream).await.is_empty() {
-                    break;
-                }
+            // The page is the path, so it gets shorter from scrape to scrape.
+            while let Some(path) = request.split(' ').nth(1) {
+                let answer = format!("HTTP/1.1 200 OK\r\n{TEXT}Content-Length: {}\r\n\r\n{path}", path.len());
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                request = head(&mut stream).await;
             }
         }
     })
     .await;
     let job = job("");
-    let target = target(&job, &address);
     let fetcher = Fetcher::new(&job, SystemClock::shared());
-    let mut buffer = Vec::with_capacity(1 << 16);
-    for _ in 0..3 {
-        let (bytes, format) = fetcher.fetch(&target, target.timeout_ms, buffer).await.body.unwrap();
-        assert_eq!((bytes.as_slice(), format), (&b"a 1\na 1\n"[..], ExpositionFormat::Text));
-        assert!(bytes.capacity() >= 1 << 16);
-        buffer = bytes;
+    for length in (1..=20).rev() {
+        let path = "/".repeat(length);
+        let target = Target { url: format!("http://{address}{path}"), ..target(&job, &address) };
+        let page = fetcher.fetch(&target, target.timeout_ms).await.body.unwrap();
+        assert_eq!((page.bytes.as_slice(), page.format), (path.as_bytes(), ExpositionFormat::Text));
     }
+    assert!(*connections.lock() <= 2);
 }
 
 #[tokio::test]
@@ -397,7 +393,7 @@ async fn fetch_with_token(only_form: bool, requests: usize) {
     let target = target(&job, &address);
     let fetcher = Fetcher::new(&job, SystemClock::shared());
     for _ in 0..3 {
-        fetcher.fetch(&target, target.timeout_ms, Vec::new()).await.body.unwrap();
+        fetcher.fetch(&target, target.timeout_ms).await.body.unwrap();
     }
     assert_eq!(tokens.load(std::sync::atomic::Ordering::SeqCst), requests);
 }

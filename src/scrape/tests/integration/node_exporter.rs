@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use koios_model::format::parse_go_float;
-use koios_model::{LabelsBuilder, SystemClock, is_stale};
+use koios_model::{SystemClock, is_stale};
 use koios_scrape::parse::{ExpositionFormat, ParsedSample, labels_of_series, parse};
 use koios_scrape::{Fetcher, IngestSettings, ScrapeBody, ScrapeLoopState};
 
@@ -46,8 +46,8 @@ async fn fetch(protocol: &str, address: &str) -> (Vec<u8>, ExpositionFormat) {
     let target = target(&job, address);
     let mut last = None;
     for _ in 0..200 {
-        match fetcher.fetch(&target, target.timeout_ms, Vec::new()).await.body {
-            Ok(body) => return body,
+        match fetcher.fetch(&target, target.timeout_ms).await.body {
+            Ok(page) => return (page.bytes.clone(), page.format),
             Err(e) => last = Some(e),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -59,9 +59,8 @@ async fn fetch(protocol: &str, address: &str) -> (Vec<u8>, ExpositionFormat) {
 fn read(body: &[u8], format: ExpositionFormat) -> BTreeMap<String, u64> {
     let mut out = BTreeMap::new();
     let mut sink = |s: ParsedSample<'_>| {
-        let mut b = LabelsBuilder::new();
-        labels_of_series(s.series, s.kind, &mut b).unwrap();
-        assert!(out.insert(b.build().to_string(), s.value.to_bits()).is_none());
+        let labels = labels_of_series(s.series, s.kind).unwrap();
+        assert!(out.insert(labels.build().to_string(), s.value.to_bits()).is_none());
     };
     parse(format, body, Default::default(), &mut sink).unwrap();
     out
