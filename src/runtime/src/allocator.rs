@@ -23,12 +23,14 @@ const RESERVE: Layout = match Layout::from_size_align(32 << 20, 4096) {
     Ok(layout) => layout,
     Err(_) => panic!("invalid layout"),
 };
-/// Larger allocations are returned to the system as soon as they are freed, bytes.
+/// Larger allocations are returned to the system as soon as they are freed, bytes. The HTTP client replaces its
+/// read buffer of up to 408 KiB for many responses, and would get fresh pages each time.
 #[cfg(target_env = "gnu")]
-const MAPPED_MIN: i32 = 256 << 10;
-/// Free memory that the end of a heap may have before it is returned at once, bytes.
+const MAPPED_MIN: i32 = 512 << 10;
+/// Free memory that the end of a heap may have before it is returned at once, bytes. The scrapes that are written
+/// together free several megabytes, which the next ones need again.
 #[cfg(target_env = "gnu")]
-const KEPT_MAX: i32 = 1 << 20;
+const KEPT_MAX: i32 = 8 << 20;
 /// How often an allocation that the system refuses is tried again, and the pause before.
 const RETRIES: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(20);
