@@ -136,16 +136,9 @@ impl Chunk {
 
     fn retain_counter(counter: &Self, keep: impl Fn(i64) -> bool) -> Result<Option<Self>, ChunkError> {
         let all = XorIter::repeating(&counter.data)?.collect::<Result<Vec<_>, _>>()?;
-        let (mut out, mut last) = (crate::XorAppender::new(), None);
-        for s in all.iter().filter(|s| keep(s.t)) {
-            out.append(s.t, s.v);
-            last = Some((s.t, s.v));
-        }
-        let Some((t, v)) = last else { return Ok(None) };
-        if all.last().is_some_and(|end| end.t != t) {
-            out.append(t, v);
-        }
-        Ok(Some(Self { data: out.into_bytes().into(), ..counter.clone() }))
+        let mut kept = Vec::from_iter(all.iter().filter(|s| keep(s.t)).map(|s| (s.t, s.v)));
+        kept.extend(kept.last().copied().filter(|(t, _)| all.last().is_some_and(|end| end.t != *t)));
+        Ok(crate::encode_floats(kept, usize::MAX).pop())
     }
 
     fn part(&self, encoding: u8, data: Bytes) -> Result<Self, ChunkError> {
@@ -164,42 +157,21 @@ fn damaged(what: &'static str) -> ChunkError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::XorAppender;
     use proptest::prelude::*;
 
-    fn xor(samples: &[(i64, f64)]) -> Vec<u8> {
-        let mut a = XorAppender::new();
-        samples.iter().for_each(|(t, v)| a.append(*t, *v));
-        a.into_bytes()
-    }
-
-    fn packed(parts: [Option<Vec<u8>>; 5]) -> Chunk {
-        let chunk = |data: Vec<u8>| Chunk {
-            min_time: 299,
-            max_time: 599,
-            encoding: Encoding::Xor,
-            data: data.into(),
-        };
-        Chunk::of_aggregates((299, 599), &parts.map(|p| p.map(chunk)))
+    fn packed(parts: [&[(i64, f64)]; 5]) -> Chunk {
+        Chunk::of_aggregates((299, 599), &parts.map(|part| crate::encode_floats(part.to_vec(), 120).pop()))
     }
 
     #[test]
     fn each_aggregate_is_a_chunk() {
-        let count = xor(&[(299, 5.0), (599, 2.0)]);
-        let counter = xor(&[(10, 1.0), (299, 9.0), (599, 12.0), (599, 3.0)]);
-        let chunk = packed([Some(count), Some(xor(&[(299, 7.0)])), None, None, Some(counter)]);
-        let column = |samples: &[(i64, f64)]| {
-            let mut c = SampleColumns::default();
-            samples.iter().for_each(|(t, v)| c.push(*t, *v));
-            c
-        };
-        let columns = [
-            column(&[(299, 5.0), (599, 2.0)]),
-            column(&[(299, 7.0)]),
-            column(&[]),
-            column(&[]),
-            column(&[(10, 1.0), (299, 9.0), (599, 12.0), (599, 3.0)]),
-        ];
+        let counter = [(10, 1.0), (299, 9.0), (599, 12.0), (599, 3.0)];
+        let parts = [&[(299, 5.0), (599, 2.0)][..], &[(299, 7.0)], &[], &[], &counter];
+        let chunk = packed(parts);
+        let columns = parts.map(|samples| {
+            let (times, values) = samples.iter().copied().unzip();
+            SampleColumns { times, values, ..SampleColumns::default() }
+        });
         assert_eq!(Chunk::of_columns((299, 599), &columns, &mut XorEncoder::default()), chunk);
         let read = |which| {
             let mut out = SampleColumns::default();
@@ -212,16 +184,15 @@ mod tests {
         assert_eq!((read(Aggregate::Min), read(Aggregate::Max)), (None, None));
         let mut out = SampleColumns::default();
         chunk.read_counter(&mut out).unwrap();
-        let counter: Vec<_> = out.times.into_iter().zip(out.values).collect();
-        assert_eq!(counter, [(10, 1.0), (299, 9.0), (599, 12.0), (599, 3.0)]);
+        assert_eq!(Vec::from_iter(out.times.into_iter().zip(out.values)), counter);
         assert_eq!(chunk.sample_count(), Some(2));
     }
 
     #[test]
     fn windows_can_be_taken_out() {
-        let count = xor(&[(299, 5.0), (599, 2.0), (899, 3.0)]);
-        let counter = xor(&[(10, 1.0), (299, 9.0), (599, 12.0), (899, 14.0), (899, 3.0)]);
-        let chunk = packed([Some(count.clone()), Some(count), None, None, Some(counter)]);
+        let count = [(299, 5.0), (599, 2.0), (899, 3.0)];
+        let counter = [(10, 1.0), (299, 9.0), (599, 12.0), (899, 14.0), (899, 3.0)];
+        let chunk = packed([&count, &count, &[], &[], &counter]);
         let left = chunk.retain(|t| t != 899).unwrap().pop().unwrap();
         assert_eq!((left.min_time, left.max_time, left.sample_count()), (299, 599, Some(2)));
         let mut out = SampleColumns::default();

@@ -1,8 +1,24 @@
 //! A bit stream over bytes, most significant bit first.
 //!
-//! `BitWriter` appends to a byte vector and stores how many bits of the last byte are free. `BitReader` gets at
+//! `BitWriter` appends to the bytes of an open chunk, and `WordWriter` writes a whole chunk. `BitReader` gets at
 //! least 57 bits with one unaligned load. Reads after the end return zero bits, and `overrun` reports them, so that
 //! the decoding loop checks once per sample and not once per bit.
+
+/// Takes bits.
+pub(crate) trait BitSink {
+    /// Appends the low `n` bits of `value`, `n` in 1..=64. The bits above must be zero.
+    fn put(&mut self, value: u64, n: u32);
+
+    /// Appends a varint at the current bit position, which need not be the start of a byte.
+    #[inline(always)]
+    fn put_uvarint(&mut self, mut v: u64) {
+        while v >= 0x80 {
+            self.put(v & 0x7f | 0x80, 8);
+            v >>= 7;
+        }
+        self.put(v, 8);
+    }
+}
 
 /// Appends bits to bytes.
 #[derive(Clone, Debug, Default)]
@@ -16,39 +32,57 @@ impl BitWriter {
     pub(crate) fn from_bytes(bytes: Vec<u8>, free: u8) -> Self {
         Self { bytes, free }
     }
+}
 
-    /// Appends the low `n` bits of `value`, `n` in 1..=64. The bits above must be zero.
-    ///
-    /// Writes eight bytes and removes the unused ones. If the capacity suffices, the compiler makes this a single
-    /// store.
+impl BitSink for BitWriter {
+    /// Fills the last byte, writes eight more and removes the unused ones. This needs no branch on the position.
     #[inline]
-    pub(crate) fn put(&mut self, value: u64, n: u32) {
+    fn put(&mut self, value: u64, n: u32) {
         debug_assert!(n > 0 && (n == 64 || value >> n == 0), "BUG: stray bits above the width");
-        let used = u32::from((8 - self.free) & 7);
-        if used + n > 64 {
-            let high = n / 2;
-            self.put(value >> (n - high), high);
-            return self.put(value & ((1 << (n - high)) - 1), n - high);
+        let (word, free) = (value << (64 - n), u32::from(self.free));
+        if let Some(last) = self.bytes.last_mut() {
+            *last |= (word >> 56 << free >> 8) as u8;
         }
-        let (mut word, mut end) = (value << (64 - n) >> used, self.bytes.len());
-        if used > 0
-            && let Some(last) = self.bytes.pop()
-        {
-            word |= u64::from(last) << 56;
-            end -= 1;
-        }
-        self.bytes.extend_from_slice(&word.to_be_bytes());
-        self.bytes.truncate(end + (used + n).div_ceil(8) as usize);
-        self.free = ((8 - (used + n) % 8) % 8) as u8;
+        let end = self.bytes.len() + ((n + 7 - free) / 8) as usize;
+        self.bytes.extend_from_slice(&(word << free).to_be_bytes());
+        self.bytes.truncate(end);
+        self.free = (free.wrapping_sub(n) % 8) as u8;
+    }
+}
+
+/// Writes bits into a buffer of sufficient size. Faster than `BitWriter`, because it stores only whole words.
+pub(crate) struct WordWriter<'a> {
+    bytes: &'a mut [u8],
+    /// Offset of `word`.
+    at: usize,
+    /// The bits that are not stored yet, left-aligned.
+    word: u64,
+    /// Their number, 0..64.
+    used: u32,
+}
+
+impl<'a> WordWriter<'a> {
+    /// `bytes` must have room for a word after the last bit.
+    pub(crate) fn new(bytes: &'a mut [u8]) -> Self {
+        Self { bytes, at: 0, word: 0, used: 0 }
     }
 
-    /// Appends a varint at the current bit position, which need not be the start of a byte.
-    pub(crate) fn put_uvarint(&mut self, mut v: u64) {
-        while v >= 0x80 {
-            self.put(v & 0x7f | 0x80, 8);
-            v >>= 7;
-        }
-        self.put(v, 8);
+    /// Stores the last bits and returns the number of bytes.
+    pub(crate) fn finish(self) -> usize {
+        self.bytes[self.at..][..8].copy_from_slice(&self.word.to_be_bytes());
+        self.at + self.used.div_ceil(8) as usize
+    }
+}
+
+impl BitSink for WordWriter<'_> {
+    #[inline(always)]
+    fn put(&mut self, value: u64, n: u32) {
+        let aligned = value << (64 - n);
+        let (word, is_full) = (self.word | aligned >> self.used, self.used + n >= 64);
+        self.bytes[self.at..self.at + 8].copy_from_slice(&word.to_be_bytes());
+        self.word = std::hint::select_unpredictable(is_full, aligned << 1 << (63 - self.used), word);
+        self.at += 8 * usize::from(is_full);
+        self.used = (self.used + n) % 64;
     }
 }
 

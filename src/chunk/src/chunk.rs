@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use koios_model::{ErrorCode, HasErrorCode, Labels, ReplicaSlot, SampleColumns};
 
-use crate::xor_iter::XorIter;
+use crate::{FloatCoder, IntCoder, decode_xor, histogram, xor2};
 
 /// Encoding of a chunk. The numbers are those of the block format (Prometheus `tsdb/docs/format/chunks.md`; 255 is
 /// Thanos' `AggrChunk`).
@@ -164,45 +164,40 @@ pub fn read_samples(
     encoding: Encoding,
     data: &[u8],
     bounds: (i64, i64),
-    (mint, maxt): (i64, i64),
+    range: (i64, i64),
     out: &mut SampleColumns,
 ) -> Result<(), ChunkError> {
-    if encoding == Encoding::Xor2 {
-        return crate::xor2::for_each(data, |s, start| {
+    let (mint, maxt) = range;
+    match encoding {
+        Encoding::Xor if mint <= bounds.0 && bounds.1 <= maxt => decode_xor(data, out),
+        Encoding::Xor => {
+            // Decoding everything and then cutting is faster than comparing the time of each sample.
+            let start = out.len();
+            let decoded = decode_xor(data, out);
+            let to = start + out.times[start..].partition_point(|t| *t <= maxt);
+            let from = start + out.times[start..to].partition_point(|t| *t < mint);
+            out.times.truncate(to);
+            out.values.truncate(to);
+            out.times.drain(start..from);
+            out.values.drain(start..from);
+            out.histograms.iter_mut().for_each(|histograms| histograms.truncate(out.times.len()));
+            out.starts.iter_mut().for_each(|starts| starts.truncate(out.times.len()));
+            decoded
+        }
+        Encoding::Xor2 => xor2::for_each(data, |s, start| {
             if (mint..=maxt).contains(&s.t) {
                 out.push(s.t, s.v);
                 out.set_start(start);
             }
-        });
-    }
-    if encoding != Encoding::Xor {
-        return crate::histogram::read(encoding, data, mint, maxt, out);
-    }
-    if mint <= bounds.0 && bounds.1 <= maxt {
-        return crate::decode_xor(data, out);
-    }
-    if out.histograms.is_none() && out.starts.is_none() {
-        // Decoding everything and then cutting is faster than comparing the time of each sample.
-        let start = out.len();
-        let decoded = crate::decode_xor(data, out);
-        let to = start + out.times[start..].partition_point(|t| *t <= maxt);
-        let from = start + out.times[start..to].partition_point(|t| *t < mint);
-        out.times.truncate(to);
-        out.values.truncate(to);
-        out.times.drain(start..from);
-        out.values.drain(start..from);
-        return decoded;
-    }
-    for sample in XorIter::new(data)? {
-        let sample = sample?;
-        if sample.t > maxt {
-            break;
+        }),
+        Encoding::Histogram | Encoding::HistogramSt => {
+            histogram::read::<IntCoder>(encoding, data, mint, maxt, out)
         }
-        if sample.t >= mint {
-            out.push(sample.t, sample.v);
+        Encoding::FloatHistogram | Encoding::FloatHistogramSt => {
+            histogram::read::<FloatCoder>(encoding, data, mint, maxt, out)
         }
+        Encoding::Aggregate => Err(ChunkError::Unsupported(encoding)),
     }
-    Ok(())
 }
 
 /// One series in the result of a select, with the chunks that overlap the requested range, in time order.

@@ -5,7 +5,7 @@
 
 use koios_model::SampleColumns;
 
-use crate::{Chunk, ChunkError, ChunkPacker, Encoding, StoredSample, encode_xor};
+use crate::{Chunk, ChunkError, ChunkPacker, Encoding, StoredSample, XorEncoder};
 
 /// Encodes columns into chunks of at most `per_chunk` samples. A new chunk also begins at every change between
 /// floats and histograms, and where histograms cannot be in the same chunk. Only start timestamps lead to the
@@ -24,6 +24,24 @@ pub fn encode(samples: &SampleColumns, per_chunk: usize) -> Vec<Chunk> {
     packer.finish()
 }
 
+/// Encodes the times and values of columns into XOR chunks of at most `per_chunk` samples.
+pub fn encode_xor(samples: &SampleColumns, per_chunk: usize) -> Vec<Chunk> {
+    let (per_chunk, mut encoder) = (per_chunk.clamp(1, usize::from(u16::MAX)), XorEncoder::default());
+    let chunk = |(times, values): (&[i64], &[f64])| Chunk {
+        min_time: times[0],
+        max_time: times[times.len() - 1],
+        encoding: Encoding::Xor,
+        data: encoder.encode(times, values).to_vec().into(),
+    };
+    samples.times.chunks(per_chunk).zip(samples.values.chunks(per_chunk)).map(chunk).collect()
+}
+
+/// Like `encode_xor`, for pairs of time and value.
+pub fn encode_floats(samples: impl IntoIterator<Item = (i64, f64)>, per_chunk: usize) -> Vec<Chunk> {
+    let (times, values) = samples.into_iter().unzip();
+    encode_xor(&SampleColumns { times, values, ..SampleColumns::default() }, per_chunk)
+}
+
 impl Chunk {
     /// Removes the samples for which `keep` is false. The encoding stays. Returns one chunk as a rule, and none
     /// when no sample is left.
@@ -34,10 +52,9 @@ impl Chunk {
         match self.encoding {
             Encoding::Aggregate => self.retain_aggregates(&keep),
             Encoding::Xor => {
-                let (mut all, mut kept) = (SampleColumns::default(), SampleColumns::default());
+                let mut all = SampleColumns::default();
                 self.read(i64::MIN, i64::MAX, &mut all)?;
-                (0..all.len()).filter(|&i| keep(all.times[i])).for_each(|i| kept.push_from(&all, i));
-                Ok(encode(&kept, usize::from(u16::MAX)))
+                Ok(encode_floats(all.iter().map(|s| (s.t, s.v)).filter(|(t, _)| keep(*t)), usize::MAX))
             }
             encoding => {
                 let mut packer = ChunkPacker::keeping(encoding);

@@ -24,21 +24,19 @@ pub mod varint;
 mod xor;
 mod xor2;
 mod xor_decode;
-mod xor_encode;
 mod xor_float;
 mod xor_iter;
 
 pub use aggregate::Aggregate;
 pub use chunk::{Chunk, ChunkError, Encoding, SeriesChunks, first_time, read_samples, sample_count};
 pub use copies::{SeriesCopy, Times, Window};
-pub use encode_columns::encode;
+pub use encode_columns::{encode, encode_floats, encode_xor};
 pub use histogram::{
     Coder, FloatCoder, HistogramAppender, HistogramIter, IntCoder, IntHistogram, REDUCIBLE_SCHEMAS,
     pack_buckets,
 };
 pub use typed_samples::{ChunkPacker, StoredSample, StoredValue};
-pub use xor::{XOR_HEADER_BYTES, XorAppender};
+pub use xor::{XorAppender, XorEncoder};
 pub use xor_decode::decode_xor;
-pub use xor_encode::{XorEncoder, encode_xor};
 pub use xor_iter::XorIter;
 pub use xor2::{Xor2Appender, Xor2Iter};

@@ -3,7 +3,7 @@
 //! The layout is in `docs/internals/formats/chunk.md`. A start timestamp of 0 is unknown. Invariant: after the same samples,
 //! the state of a coder that wrote them equals that of one that read them.
 
-use crate::bits::{BitReader, BitWriter};
+use crate::bits::{BitReader, BitSink, BitWriter};
 use crate::histogram::{FloatCoder, HistogramAppender, IntCoder};
 use crate::varbit::{put_int, take_int};
 use crate::varint::{unzigzag, zigzag};
@@ -31,7 +31,7 @@ impl StartCoder {
     }
 
     /// Writes the field of sample `index`, if it needs one. `previous` and `t` are the times of the last two samples.
-    pub(crate) fn put(&mut self, w: &mut BitWriter, index: u16, (previous, t): (i64, i64), start: i64) {
+    pub(crate) fn put(&mut self, w: &mut BitWriter, index: u16, previous: i64, t: i64, start: i64) {
         let changed = std::mem::replace(&mut self.start, start) != start;
         if index == 0 {
             if changed {
@@ -57,7 +57,8 @@ impl StartCoder {
         &mut self,
         r: &mut BitReader<'_>,
         index: usize,
-        (previous, t): (i64, i64),
+        previous: i64,
+        t: i64,
     ) -> Result<(), &'static str> {
         if index == 0 && self.header & FIRST_KNOWN != 0 {
             let distance = r.take_uvarint().ok_or("start timestamp does not fit 64 bits")?;

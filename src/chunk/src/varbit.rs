@@ -5,7 +5,7 @@
 //! 25, 56 bits; eight ones have 64. The range of signed classes is shifted by one against two's complement: the bit
 //! pattern 10…0 is positive. Invariant: values are written in the shortest class that they fit in.
 
-use crate::bits::{BitReader, BitWriter};
+use crate::bits::{BitReader, BitSink, BitWriter};
 
 /// Number of value bits in each class after the zero class.
 const WIDTHS: [u32; 8] = [3, 6, 9, 12, 18, 25, 56, 64];
@@ -44,8 +44,12 @@ fn put_class(w: &mut BitWriter, v: u64, fits: impl Fn(u32) -> bool) {
 
 /// Reads a signed value. After the end of the input, zero bits are read, which `BitReader::overrun` reports.
 pub(crate) fn take_int(r: &mut BitReader<'_>) -> i64 {
-    let Some(width) = take_class(r) else { return 0 };
-    let raw = r.take(width);
+    take_class(r).map_or(0, |width| signed(r.take(width), width))
+}
+
+/// The value of `width` bits in a signed class.
+#[inline(always)]
+pub(crate) fn signed(raw: u64, width: u32) -> i64 {
     if width < 64 && raw > 1 << (width - 1) { raw as i64 - (1 << width) } else { raw as i64 }
 }
 

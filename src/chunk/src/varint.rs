@@ -35,11 +35,6 @@ pub fn unzigzag(u: u64) -> i64 {
     (u >> 1) as i64 ^ -((u & 1) as i64)
 }
 
-/// Number of bytes that `put_uvarint` writes for a value.
-pub fn uvarint_len(v: u64) -> usize {
-    (64 - (v | 1).leading_zeros() as usize).div_ceil(7)
-}
-
 /// Reads an unsigned value from the start of `input` and moves past it. `None` when the input ends early or the
 /// value does not fit in 64 bits.
 #[inline]
@@ -128,7 +123,6 @@ mod tests {
             let mut out = Vec::new();
             put_varint(&mut out, v);
             put_uvarint(&mut out, v as u64);
-            prop_assert_eq!(uvarint_len(v as u64) + uvarint_len(zigzag(v)), out.len());
             let mut rest = &out[..];
             prop_assert_eq!(get_varint(&mut rest), Some(v));
             prop_assert_eq!(get_uvarint(&mut rest), Some(v as u64));

@@ -5,28 +5,70 @@
 //! `into_bytes` return a valid chunk. Only they write the sample count into the first two bytes, so that an append
 //! changes only the end of the bytes.
 
-use crate::bits::BitWriter;
-use crate::varint;
+use crate::bits::{BitSink, BitWriter, WordWriter};
+use crate::varint::zigzag;
+use crate::xor_float::{Prefix, XorFloat};
 use crate::{ChunkError, XorIter};
 
 /// Size of the header: the big-endian sample count.
-pub const XOR_HEADER_BYTES: usize = 2;
+pub(crate) const XOR_HEADER_BYTES: usize = 2;
+/// Maximum size of a sample: ten bytes of time, 13 + 64 bits of value.
+const SAMPLE_BYTES_MAX: usize = 20;
+/// Bits of a delta of deltas after a prefix of one, two, three and four ones.
+pub(crate) const DOD_WIDTHS: [u32; 4] = [14, 17, 20, 64];
 
-/// Value of `leading` before the first value difference was written.
-pub(crate) const NO_WINDOW: u8 = 0xff;
-/// Maximum number of leading zeros: it is stored in five bits.
-pub(crate) const LEADING_MAX: u8 = 31;
+/// What writer and reader know after a sample.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct XorState {
+    pub(crate) t: i64,
+    pub(crate) delta: i64,
+    pub(crate) value: XorFloat,
+    pub(crate) count: u16,
+}
+
+impl XorState {
+    /// Writes the next sample.
+    #[inline(always)]
+    fn put(&mut self, w: &mut impl BitSink, t: i64, v: f64) {
+        let delta = t.wrapping_sub(self.t);
+        if self.count == 0 {
+            w.put_uvarint(zigzag(t));
+            self.value.put_raw(w, v);
+        } else {
+            let is_regular = delta == self.delta && self.count > 1;
+            let time = if is_regular { (0, 1) } else { put_delta(w, self.count, self.delta, delta) };
+            self.value.put_after(w, time, v);
+        }
+        (self.t, self.delta) = (t, delta);
+        self.count = self.count.checked_add(1).expect("BUG: more than 65,535 samples in one chunk");
+    }
+}
+
+/// Encodes the interval before sample `index`. Returns the bits that are still to be written before the value.
+#[inline(always)]
+fn put_delta(w: &mut impl BitSink, index: u16, previous: i64, delta: i64) -> Prefix {
+    if index == 1 {
+        w.put_uvarint(delta as u64);
+        return (0, 0);
+    }
+    let dod = delta.wrapping_sub(previous);
+    for (ones, width) in (1..4).zip(DOD_WIDTHS) {
+        // The range of the classes is shifted by one against two's complement: the bit pattern 10…0 is positive.
+        let high = 1i64 << (width - 1);
+        if -high < dod && dod <= high {
+            return (((2 << ones) - 2) << width | dod as u64 & ((1 << width) - 1), ones + 1 + width);
+        }
+    }
+    w.put(0b1111, 4);
+    w.put(dod as u64, 64);
+    (0, 0)
+}
 
 /// An open XOR chunk.
 #[derive(Clone, Debug)]
 pub struct XorAppender {
     bits: BitWriter,
-    t: i64,
-    v: u64,
-    delta: u64,
-    count: u16,
-    leading: u8,
-    trailing: u8,
+    state: XorState,
 }
 
 impl Default for XorAppender {
@@ -45,15 +87,7 @@ impl XorAppender {
     pub fn with_capacity(bytes: usize) -> Self {
         let mut bytes = Vec::with_capacity(bytes.max(XOR_HEADER_BYTES));
         bytes.extend_from_slice(&[0, 0]);
-        Self {
-            bits: BitWriter::from_bytes(bytes, 0),
-            t: 0,
-            v: 0,
-            delta: 0,
-            count: 0,
-            leading: NO_WINDOW,
-            trailing: 0,
-        }
+        Self { bits: BitWriter::from_bytes(bytes, 0), state: XorState::default() }
     }
 
     /// Opens an encoded chunk again to append to it. Bytes after the last sample are removed.
@@ -62,27 +96,16 @@ impl XorAppender {
     /// `ChunkError` when the bytes are not a valid XOR chunk.
     pub fn resume(bytes: &[u8]) -> Result<Self, ChunkError> {
         let mut it = XorIter::new(bytes)?;
-        for sample in it.by_ref() {
-            sample?;
-        }
-        let state = it.state();
+        it.try_for_each(|sample| sample.map(drop))?;
         let mut own = Vec::with_capacity(bytes.len() + 16);
-        own.extend_from_slice(&bytes[..state.bytes_used]);
-        Ok(Self {
-            bits: BitWriter::from_bytes(own, state.free_bits),
-            t: state.t,
-            v: state.v,
-            delta: state.delta,
-            count: state.count,
-            leading: if state.window { state.leading } else { NO_WINDOW },
-            trailing: state.trailing,
-        })
+        own.extend_from_slice(&bytes[..XOR_HEADER_BYTES + it.r.bytes_used()]);
+        Ok(Self { bits: BitWriter::from_bytes(own, it.r.free_bits()), state: it.state })
     }
 
     /// Number of samples, at most 65,535.
     #[inline]
     pub fn count(&self) -> u16 {
-        self.count
+        self.state.count
     }
 
     /// Size of the encoded chunk if it were written now, bytes.
@@ -93,15 +116,13 @@ impl XorAppender {
 
     /// The encoded chunk as it is now.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = self.bits.bytes.clone();
-        bytes[..XOR_HEADER_BYTES].copy_from_slice(&self.count.to_be_bytes());
-        bytes
+        self.clone().into_bytes()
     }
 
     /// Returns the encoded chunk without spare capacity.
     pub fn into_bytes(self) -> Vec<u8> {
         let mut bytes = self.bits.bytes;
-        bytes[..XOR_HEADER_BYTES].copy_from_slice(&self.count.to_be_bytes());
+        bytes[..XOR_HEADER_BYTES].copy_from_slice(&self.state.count.to_be_bytes());
         bytes.shrink_to_fit();
         bytes
     }
@@ -113,90 +134,47 @@ impl XorAppender {
 
     /// Time of the last sample; 0 when there is none.
     pub fn last_time(&self) -> i64 {
-        self.t
+        self.state.t
     }
 
     /// Value of the last sample; 0 when there is none.
     pub fn last_value(&self) -> f64 {
-        f64::from_bits(self.v)
+        self.state.value.get()
     }
 
     /// Appends one sample. Times must ascend, and the caller must start a new chunk before 65,535 samples.
     #[inline]
     pub fn append(&mut self, t: i64, v: f64) {
-        let bits = v.to_bits();
-        self.make_room();
-        match self.count {
-            0 => self.append_first(t, bits),
-            1 => {
-                let delta = t.wrapping_sub(self.t) as u64;
-                self.bits.put_uvarint(delta);
-                self.put_value(bits);
-                self.delta = delta;
-            }
-            _ => {
-                let delta = t.wrapping_sub(self.t) as u64;
-                self.put_dod(delta.wrapping_sub(self.delta) as i64);
-                self.put_value(bits);
-                self.delta = delta;
-            }
-        }
-        self.t = t;
-        self.v = bits;
-        self.count = self.count.checked_add(1).expect("BUG: more than 65,535 samples in one chunk");
-    }
-
-    /// Increases the capacity in small steps, because a million open chunks must not each use twice the memory they
-    /// need.
-    #[inline]
-    fn make_room(&mut self) {
+        // The capacity grows in small steps, because a million open chunks must not each use twice the memory that
+        // they need. `BitWriter` writes up to 8 bytes after those of the sample.
         let bytes = &mut self.bits.bytes;
-        // A sample has at most 20 bytes, and `BitWriter::put` writes up to 8 more.
-        if bytes.capacity() - bytes.len() < 28 {
+        if bytes.capacity() - bytes.len() < SAMPLE_BYTES_MAX + 8 {
             bytes.reserve_exact(if bytes.len() < 192 { 32 } else { 64 });
         }
+        self.state.put(&mut self.bits, t, v);
     }
+}
 
-    fn append_first(&mut self, t: i64, bits: u64) {
-        self.bits.put_uvarint(varint::zigzag(t));
-        self.bits.put(bits, 64);
-    }
+/// Encodes whole chunks, one after the other in the same buffer.
+#[derive(Debug, Default)]
+pub struct XorEncoder {
+    bytes: Vec<u8>,
+}
 
-    #[inline]
-    fn put_dod(&mut self, dod: i64) {
-        if dod == 0 {
-            return self.bits.put(0, 1);
+impl XorEncoder {
+    /// Encodes these samples, at most 65,535, into one chunk. The bytes are valid until the next call.
+    pub fn encode(&mut self, times: &[i64], values: &[f64]) -> &[u8] {
+        let room = XOR_HEADER_BYTES + times.len() * SAMPLE_BYTES_MAX + 8;
+        if self.bytes.len() < room {
+            self.bytes.resize(room, 0);
         }
-        for (width, prefix, prefix_len) in [(14u32, 0b10u64, 2u32), (17, 0b110, 3), (20, 0b1110, 4)] {
-            let high = 1i64 << (width - 1);
-            if -(high - 1) <= dod && dod <= high {
-                let low = dod as u64 & ((1 << width) - 1);
-                return self.bits.put((prefix << width) | low, prefix_len + width);
-            }
+        let (header, body) = self.bytes.split_at_mut(XOR_HEADER_BYTES);
+        let (mut bits, mut state) = (WordWriter::new(body), XorState::default());
+        for (&t, &v) in times.iter().zip(values) {
+            state.put(&mut bits, t, v);
         }
-        self.bits.put(0b1111, 4);
-        self.bits.put(dod as u64, 64);
-    }
-
-    #[inline]
-    fn put_value(&mut self, bits: u64) {
-        let diff = bits ^ self.v;
-        if diff == 0 {
-            return self.bits.put(0, 1);
-        }
-        let leading = (diff.leading_zeros() as u8).min(LEADING_MAX);
-        let trailing = diff.trailing_zeros() as u8;
-        if self.leading != NO_WINDOW && leading >= self.leading && trailing >= self.trailing {
-            let width = 64 - u32::from(self.leading) - u32::from(self.trailing);
-            self.bits.put(0b10, 2);
-            return self.bits.put(diff >> self.trailing, width);
-        }
-        self.leading = leading;
-        self.trailing = trailing;
-        let width = 64 - u32::from(leading) - u32::from(trailing);
-        // 64 does not fit in six bits and is written as 0, which is free because a difference has at least one bit.
-        let head = (0b11 << 11) | (u64::from(leading) << 6) | u64::from(width & 0x3f);
-        self.bits.put(head, 13);
-        self.bits.put(diff >> trailing, width);
+        header.copy_from_slice(&state.count.to_be_bytes());
+        let len = XOR_HEADER_BYTES + bits.finish();
+        &self.bytes[..len]
     }
 }

@@ -6,7 +6,7 @@
 use koios_model::{Sample, is_stale, stale_nan};
 
 use crate::ChunkError;
-use crate::bits::{BitReader, BitWriter};
+use crate::bits::{BitReader, BitSink, BitWriter};
 use crate::start_timestamps::StartCoder;
 use crate::varint::{unzigzag, zigzag};
 use crate::xor_float::XorFloat;
@@ -116,7 +116,7 @@ impl Xor2Appender {
             }
         }
         let s = &mut self.state;
-        s.starts.put(&mut self.bits, s.count, (s.t, t), start);
+        s.starts.put(&mut self.bits, s.count, s.t, t, start);
         (s.t, s.delta, s.stale) = (t, delta, is_stale(v));
         s.count = s.count.checked_add(1).expect("BUG: more than 65,535 samples in one chunk");
     }
@@ -206,7 +206,7 @@ impl<'a> Xor2Iter<'a> {
         let s = &mut self.state;
         let previous = s.t;
         s.t = previous.wrapping_add(s.delta);
-        s.starts.take(&mut self.r, usize::from(s.count), (previous, s.t))
+        s.starts.take(&mut self.r, usize::from(s.count), previous, s.t)
     }
 
     #[inline]

@@ -257,7 +257,7 @@ impl<C: Coder> HistogramAppender<C> {
         }
         self.coder.put(&mut self.bits, v, self.count == 0);
         if let Some(starts) = &mut self.starts {
-            starts.put(&mut self.bits, self.count, (self.t, t), start);
+            starts.put(&mut self.bits, self.count, self.t, t, start);
         }
         self.t = t;
         self.count = self.count.checked_add(1).expect("BUG: more than 65,535 samples in one chunk");

@@ -129,15 +129,7 @@ impl Coder for IntCoder {
     }
 
     fn counts(&self) -> [Vec<i64>; 2] {
-        self.buckets.each_ref().map(|side| {
-            let mut sum = 0i64;
-            side.iter()
-                .map(|(d, _)| {
-                    sum = sum.wrapping_add(*d);
-                    sum
-                })
-                .collect()
-        })
+        self.buckets.each_ref().map(|side| absolute(side.iter().map(|(delta, _)| delta)).collect())
     }
 
     fn put(&mut self, w: &mut BitWriter, v: &IntHistogram, first: bool) {

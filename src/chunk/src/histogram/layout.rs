@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use koios_model::histogram::{BucketSpan, CUSTOM_SCHEMA};
 
-use crate::bits::{BitReader, BitWriter};
+use crate::bits::{BitReader, BitSink, BitWriter};
 use crate::varbit::{put_int, put_uint, take_int, take_uint};
 
 /// Bounds that are multiples of 0.001 up to this many thousandths are stored as integers, plus one. 0 means that

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use koios_model::SampleColumns;
 use koios_model::histogram::{CounterReset, SCHEMA_MAX};
 
-use super::coder::{Coder, FloatCoder, IntCoder};
+use super::coder::{Coder, FloatCoder};
 use super::layout::Layout;
 use crate::bits::BitReader;
 use crate::start_timestamps::StartCoder;
@@ -57,7 +57,6 @@ pub struct HistogramIter<'a, C> {
     pub(crate) starts: Option<StartCoder>,
     bytes: usize,
     buckets: [usize; 2],
-    failed: bool,
     /// Whether a time may occur twice, as in counter aggregates.
     repeats: bool,
 }
@@ -91,31 +90,27 @@ impl<'a, C: Coder> HistogramIter<'a, C> {
             done: 0,
             bytes: bytes.len(),
             buckets: [0, 0],
-            failed: false,
             repeats: false,
         })
     }
 
     /// Decodes a sample without creating the histogram.
     pub(crate) fn step(&mut self) -> Option<Result<(), ChunkError>> {
-        if self.failed || self.done == self.count {
+        if self.done == self.count {
             return None;
         }
         let previous = self.t;
         let read = self.take().and_then(|()| match &mut self.starts {
-            Some(starts) => starts.take(&mut self.r, self.done, (previous, self.t)),
+            Some(starts) => starts.take(&mut self.r, self.done, previous, self.t),
             None => Ok(()),
         });
-        if self.r.overrun() {
-            self.failed = true;
-            return Some(Err(ChunkError::Short { sample: self.done, count: self.count, bytes: self.bytes }));
-        }
-        if let Err(what) = read {
-            self.failed = true;
-            return Some(Err(ChunkError::Damaged { sample: self.done, what }));
-        }
-        self.done += 1;
-        Some(Ok(()))
+        let (sample, count) = (self.done, self.count);
+        let read = match read {
+            _ if self.r.overrun() => Err(ChunkError::Short { sample, count, bytes: self.bytes }),
+            read => read.map_err(|what| ChunkError::Damaged { sample, what }),
+        };
+        self.done = if read.is_ok() { sample + 1 } else { count };
+        Some(read)
     }
 
     fn take(&mut self) -> Result<(), &'static str> {
@@ -143,11 +138,6 @@ impl<'a, C: Coder> HistogramIter<'a, C> {
         self.starts.map_or(0, |s| s.start)
     }
 
-    /// Whether the last decoded sample is a staleness marker.
-    pub(crate) fn is_stale(&self) -> bool {
-        koios_model::is_stale(self.coder.sum())
-    }
-
     /// The last decoded sample. Only the first sample of a chunk has an unknown counter reset hint.
     pub(crate) fn value(&self) -> C::Value {
         let reset_hint = match self.header {
@@ -155,7 +145,7 @@ impl<'a, C: Coder> HistogramIter<'a, C> {
             _ if self.done > 1 => CounterReset::NotReset,
             _ => CounterReset::Unknown,
         };
-        if self.is_stale() {
+        if koios_model::is_stale(self.coder.sum()) {
             return stale::<C>(self.coder.sum());
         }
         self.coder.value(&self.layout, reset_hint)
@@ -190,23 +180,7 @@ pub(crate) fn read_repeating(bytes: &[u8], out: &mut SampleColumns) -> Result<()
 ///
 /// # Errors
 /// `ChunkError`. The samples before the damage may already be in `out`.
-pub(crate) fn read(
-    encoding: Encoding,
-    bytes: &[u8],
-    mint: i64,
-    maxt: i64,
-    out: &mut SampleColumns,
-) -> Result<(), ChunkError> {
-    match encoding {
-        Encoding::Histogram | Encoding::HistogramSt => read_as::<IntCoder>(encoding, bytes, mint, maxt, out),
-        Encoding::FloatHistogram | Encoding::FloatHistogramSt => {
-            read_as::<FloatCoder>(encoding, bytes, mint, maxt, out)
-        }
-        other => Err(ChunkError::Unsupported(other)),
-    }
-}
-
-fn read_as<C: Coder>(
+pub(crate) fn read<C: Coder>(
     encoding: Encoding,
     bytes: &[u8],
     mint: i64,

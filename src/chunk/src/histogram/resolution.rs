@@ -5,6 +5,8 @@ use std::ops::RangeInclusive;
 use koios_model::histogram::{BucketSpan, SCHEMA_MAX};
 
 use super::IntHistogram;
+use super::spans::indexes;
+use super::value::absolute;
 
 /// Schemas that are too fine to be stored. Prometheus accepts them and reduces them to `SCHEMA_MAX`.
 pub const REDUCIBLE_SCHEMAS: RangeInclusive<i32> = SCHEMA_MAX + 1..=52;
@@ -26,17 +28,11 @@ impl IntHistogram {
 /// one that ends at the next multiple.
 fn coarser(spans: &[BucketSpan], deltas: &[i64], steps: i32) -> Vec<(i32, i64)> {
     let mut out: Vec<(i32, i64)> = Vec::new();
-    let (mut index, mut count, mut deltas) = (0i32, 0i64, deltas.iter());
-    for span in spans {
-        index = index.wrapping_add(span.offset);
-        for delta in deltas.by_ref().take(span.length as usize) {
-            count = count.wrapping_add(*delta);
-            let coarse = (((i64::from(index) - 1) >> steps) + 1) as i32;
-            match out.last_mut() {
-                Some((last, sum)) if *last == coarse => *sum = sum.wrapping_add(count),
-                _ => out.push((coarse, count)),
-            }
-            index = index.wrapping_add(1);
+    for (index, count) in indexes(spans).zip(absolute(deltas)) {
+        let coarse = (((i64::from(index) - 1) >> steps) + 1) as i32;
+        match out.last_mut() {
+            Some((last, sum)) if *last == coarse => *sum = sum.wrapping_add(count),
+            _ => out.push((coarse, count)),
         }
     }
     out

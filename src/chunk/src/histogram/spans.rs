@@ -62,16 +62,7 @@ pub(crate) fn union(a: &[BucketSpan], b: &[BucketSpan]) -> Vec<BucketSpan> {
     let mut all: Vec<i32> = indexes(a).chain(indexes(b)).collect();
     all.sort_unstable();
     all.dedup();
-    let mut spans: Vec<BucketSpan> = Vec::new();
-    let mut next: Option<i32> = None;
-    for i in all {
-        match (next, spans.last_mut()) {
-            (Some(n), Some(span)) if n == i => span.length += 1,
-            (n, _) => spans.push(BucketSpan { offset: i.wrapping_sub(n.unwrap_or(0)), length: 1 }),
-        }
-        next = Some(i.wrapping_add(1));
-    }
-    spans
+    super::pack_buckets(all.into_iter().map(|index| (index, 1))).0
 }
 
 /// Moves counts from the spans `from` to the spans `to`, which must contain all buckets of `from`.

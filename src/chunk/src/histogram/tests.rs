@@ -203,7 +203,7 @@ proptest! {
         bytes.truncate(usize::from(cut) % (bytes.len() + 1));
         for encoding in [Encoding::Histogram, Encoding::FloatHistogram] {
             let mut out = SampleColumns::default();
-            let _ = read(encoding, &bytes, i64::MIN, i64::MAX, &mut out);
+            let _ = crate::read_samples(encoding, &bytes, (0, 0), (i64::MIN, i64::MAX), &mut out);
             prop_assert!(out.times.windows(2).all(|w| w[0] < w[1]));
         }
     }

@@ -104,8 +104,8 @@ impl IntHistogram {
 }
 
 /// Absolute bucket counts from their differences.
-pub(crate) fn absolute(deltas: &[i64]) -> impl Iterator<Item = i64> + '_ {
-    deltas.iter().scan(0i64, |sum, d| {
+pub(crate) fn absolute<'a>(deltas: impl IntoIterator<Item = &'a i64>) -> impl Iterator<Item = i64> {
+    deltas.into_iter().scan(0i64, |sum, d| {
         *sum = sum.wrapping_add(*d);
         Some(*sum)
     })

@@ -135,17 +135,11 @@ impl CounterTotals {
 
     /// The last raw value, if it is a float.
     pub fn last_float(&self) -> Option<f64> {
-        match self.last_raw()? {
-            Value::Float(v) => Some(v),
-            Value::Histogram(_) => None,
-        }
+        if let Value::Float(v) = self.last_raw()? { Some(v) } else { None }
     }
 
     /// The last raw value, if it is a histogram and known.
     pub fn last_histogram(&self) -> Option<Arc<FloatHistogram>> {
-        match self.last_raw()? {
-            Value::Float(_) => None,
-            Value::Histogram(h) => Some(h),
-        }
+        if let Value::Histogram(h) = self.last_raw()? { Some(h) } else { None }
     }
 }

@@ -19,7 +19,7 @@ mod downsampled;
 mod exact;
 mod finest;
 mod follow;
-mod overlap;
+pub mod overlap;
 pub mod penalty;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ pub(super) fn sort(chunks: &mut Vec<Chunk>) {
 
 /// Divides items that are sorted by their start into groups: no item overlaps one of another group. `span` returns the
 /// inclusive times of an item.
-pub(super) fn groups<T>(mut items: &[T], span: impl Fn(&T) -> (i64, i64)) -> impl Iterator<Item = &[T]> {
+pub fn groups<T>(mut items: &[T], span: impl Fn(&T) -> (i64, i64)) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let mut end = span(items.first()?).1;
         let overlaps = |item: &&T| {
@@ -31,7 +31,7 @@ pub(super) fn groups<T>(mut items: &[T], span: impl Fn(&T) -> (i64, i64)) -> imp
 
 /// Divides chunks in time order into as few lanes without overlap as possible: each goes to the first lane that it can
 /// follow. Thanos divides them in the same way.
-pub(super) fn lanes<'a>(chunks: impl IntoIterator<Item = &'a Chunk>) -> Vec<Vec<&'a Chunk>> {
+pub fn lanes<'a>(chunks: impl IntoIterator<Item = &'a Chunk>) -> Vec<Vec<&'a Chunk>> {
     let mut lanes: Vec<Vec<&Chunk>> = Vec::new();
     for chunk in chunks {
         let follows = |lane: &&mut Vec<&Chunk>| lane.last().is_none_or(|c| c.max_time < chunk.min_time);

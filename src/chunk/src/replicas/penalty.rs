@@ -12,6 +12,11 @@
 /// The penalty before there were two samples, milliseconds.
 const FIRST_PENALTY_MS: i64 = 5000;
 
+/// The penalty of the other replica after a sample at `t` that follows one at `last`.
+fn penalty_after(last: Option<i64>, t: i64) -> i64 {
+    last.map_or(FIRST_PENALTY_MS, |last| t.saturating_sub(last).saturating_mul(2))
+}
+
 /// A position in the samples of one replica. Their times must ascend.
 pub trait ReplicaIterator {
     /// Moves to the first sample. Returns false when there is none.
@@ -32,6 +37,24 @@ pub trait ReplicaIterator {
 
     /// Called when this replica may continue after the other one, whose current value was `last`.
     fn lift(&mut self, _last: f64) {}
+}
+
+/// A position in the times of a replica with this number.
+struct TimeCursor<'a> {
+    replica: usize,
+    times: &'a [i64],
+    at: usize,
+}
+
+impl ReplicaIterator for TimeCursor<'_> {
+    fn seek(&mut self, t: i64) -> bool {
+        self.at += self.times[self.at..].iter().take_while(|at| **at < t).count();
+        self.at < self.times.len()
+    }
+
+    fn time(&self) -> i64 {
+        self.times[self.at]
+    }
 }
 
 /// Merges all replicas. Earlier ones are preferred.
@@ -97,7 +120,7 @@ pub fn dedup_two(a: &[i64], b: &[i64], mut pick: impl FnMut(bool, usize)) {
             }
             (Some(&ta), Some(&tb)) => {
                 let (first, t) = (ta <= tb, ta.min(tb));
-                let penalty = last.map_or(FIRST_PENALTY_MS, |last| t.saturating_sub(last).saturating_mul(2));
+                let penalty = penalty_after(last, t);
                 (penalty_a, penalty_b) = if first { (0, penalty) } else { (penalty, 0) };
                 pick(first, if first { i } else { j });
                 t
@@ -107,54 +130,38 @@ pub fn dedup_two(a: &[i64], b: &[i64], mut pick: impl FnMut(bool, usize)) {
     }
 }
 
-/// Merges many parts of replicas, each treated like a replica of its own. The result is that of `DedupIterator`
-/// without adjusted values. But the time depends on how many parts overlap, not on their total number.
-pub struct ChunkDedupIterator<R> {
-    pieces: std::iter::Peekable<std::vec::IntoIter<R>>,
-    now: Option<DedupSource<R>>,
-    /// Time of the last sample. `before` is the one before it.
-    last: Option<i64>,
-    before: Option<i64>,
-}
-
-impl<R: ReplicaIterator> ChunkDedupIterator<R> {
-    /// Starts before the first sample. The parts must be sorted by their first samples.
-    pub fn new(pieces: Vec<R>) -> Self {
-        let mut begun = pieces;
-        begun.retain_mut(R::begin);
-        Self { pieces: begun.into_iter().peekable(), now: None, last: None, before: None }
-    }
-
-    /// Moves to the next sample. Returns the part that provides it.
-    pub fn advance(&mut self) -> Option<&R> {
-        let after = self.last.map_or(i64::MIN, |t| t.saturating_add(1));
+/// Merges many parts of replicas, each treated like a replica of its own. `parts` are their times, sorted by their first
+/// samples. Calls `pick` with the number of the part and the position there of each sample of the result.
+///
+/// The result is that of `DedupIterator` without adjusted values. But the time depends on how many parts overlap, not on
+/// their total number.
+pub fn dedup_parts<'a>(parts: impl Iterator<Item = &'a [i64]>, mut pick: impl FnMut(usize, usize)) {
+    let cursors = parts.enumerate().map(|(replica, times)| TimeCursor { replica, times, at: 0 });
+    let mut parts = cursors.filter(|part| !part.times.is_empty()).peekable();
+    let Some(mut now) = parts.next().map(DedupSource::One) else { return };
+    // Times of the last sample and of the one before it.
+    let (mut last, mut before): (Option<i64>, Option<i64>) = (None, None);
+    loop {
         // A part that has ended leaves no penalty for the next one.
-        while self.now.as_mut().is_none_or(|s| !s.seek(after)) {
-            self.now = Some(DedupSource::One(self.pieces.next()?));
+        while !now.seek(last.map_or(i64::MIN, |t| t.saturating_add(1))) {
+            let Some(next) = parts.next() else { return };
+            now = DedupSource::One(next);
         }
-        loop {
-            let t = self.now.as_ref()?.current().time();
-            // The penalty of the next part once this sample was returned.
-            let penalty = self.last.map_or(FIRST_PENALTY_MS, |last| t.saturating_sub(last).saturating_mul(2));
-            let reach = t.saturating_add(1).saturating_add(penalty);
-            let Some(piece) = self.pieces.next_if(|p| p.time() < reach) else { break };
-            let (a, b) = (self.now.take()?, DedupSource::One(piece));
-            let penalty_b = match (self.last, self.before) {
-                (None, _) => 0,
-                (Some(_), None) => FIRST_PENALTY_MS,
-                (Some(last), Some(before)) => last.saturating_sub(before).saturating_mul(2),
-            };
-            let (last, on_a) = (self.last, true);
-            let mut fold = DedupPair { a, b, a_on: true, b_on: true, penalty_a: 0, penalty_b, last, on_a };
-            if !fold.next() {
-                return None;
+        // Parts join when they begin within the penalty that they get once the current sample is picked.
+        let reach = |t: i64| t.saturating_add(1).saturating_add(penalty_after(last, t));
+        while let Some(part) = parts.next_if(|part| part.time() < reach(now.current().time())) {
+            let penalty_b = last.map_or(0, |last| penalty_after(before, last));
+            let (a, b) = (now, DedupSource::One(part));
+            let mut pair =
+                DedupPair { a, b, a_on: true, b_on: true, penalty_a: 0, penalty_b, last, on_a: true };
+            if !pair.next() {
+                return;
             }
-            self.now = Some(DedupSource::Two(Box::new(fold)).collapsed());
+            now = DedupSource::Two(Box::new(pair)).collapsed();
         }
-        let t = self.now.as_ref()?.current().time();
-        self.before = self.last.replace(t);
-        self.now = self.now.take().map(DedupSource::collapsed);
-        self.now.as_ref().map(DedupSource::current)
+        before = last.replace(now.current().time());
+        now = now.collapsed();
+        pick(now.current().replica, now.current().at);
     }
 }
 
@@ -263,7 +270,7 @@ impl<R: ReplicaIterator> DedupPair<R> {
         };
         self.on_a = ta <= tb;
         let t = ta.min(tb);
-        let penalty = self.last.map_or(FIRST_PENALTY_MS, |last| t.saturating_sub(last).saturating_mul(2));
+        let penalty = penalty_after(self.last, t);
         (self.penalty_a, self.penalty_b) = if self.on_a { (0, penalty) } else { (penalty, 0) };
         self.last = Some(t);
         true
@@ -283,22 +290,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    struct Times<'a>(u8, &'a [i64]);
-
-    impl ReplicaIterator for Times<'_> {
-        fn seek(&mut self, t: i64) -> bool {
-            self.1 = &self.1[self.1.partition_point(|at| *at < t)..];
-            !self.1.is_empty()
-        }
-
-        fn time(&self) -> i64 {
-            self.1[0]
-        }
-    }
-
-    fn folded(runs: &[&[i64]]) -> Vec<(u8, i64)> {
-        let mut all = DedupIterator::new(runs.iter().enumerate().map(|(n, r)| Times(n as u8, r)));
-        std::iter::from_fn(|| all.advance().map(|r| (r.0, r.time()))).collect()
+    fn folded(runs: &[&[i64]]) -> Vec<(usize, i64)> {
+        let cursors = runs.iter().enumerate().map(|(replica, times)| TimeCursor { replica, times, at: 0 });
+        let mut all = DedupIterator::new(cursors);
+        std::iter::from_fn(|| all.advance().map(|r| (r.replica, r.time()))).collect()
     }
 
     proptest! {
@@ -312,13 +307,12 @@ mod tests {
                 .collect();
             pieces.sort();
             let all: Vec<&[i64]> = pieces.iter().map(Vec::as_slice).collect();
-            let runs = all.iter().enumerate().map(|(n, r)| Times(n as u8, r)).collect();
-            let mut chained = ChunkDedupIterator::new(runs);
-            let got: Vec<_> = std::iter::from_fn(|| chained.advance().map(|r| (r.0, r.time()))).collect();
+            let mut got = Vec::new();
+            dedup_parts(all.iter().copied(), |part, i| got.push((part, all[part][i])));
             prop_assert_eq!(got, folded(&all));
             if let [a, b, ..] = all[..] {
                 let mut picked = Vec::new();
-                dedup_two(a, b, |first, i| picked.push((u8::from(!first), if first { a[i] } else { b[i] })));
+                dedup_two(a, b, |first, i| picked.push((usize::from(!first), if first { a[i] } else { b[i] })));
                 prop_assert_eq!(picked, folded(&[a, b]));
             }
         }
@@ -336,7 +330,7 @@ mod tests {
         // the gap.
         let want =
             [(0, 0), (1, 17), (0, 60), (0, 120), (0, 180), (1, 317), (1, 377), (1, 437), (1, 497), (1, 557)];
-        let seconds: Vec<(u8, i64)> = got.iter().map(|(n, t)| (*n, t / 1000)).collect();
+        let seconds: Vec<(usize, i64)> = got.iter().map(|(n, t)| (*n, t / 1000)).collect();
         assert_eq!(seconds, want);
     }
 }

@@ -7,30 +7,18 @@ use koios_model::stale_nan;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{XorAppender, encode};
+use crate::{encode, encode_floats};
 
 type Samples = Vec<(i64, f64)>;
 
 const FOREIGN: ReplicaSlot = ReplicaSlot::FOREIGN;
 
 fn raw(samples: &[(i64, f64)], per_chunk: usize) -> Vec<Chunk> {
-    let mut columns = SampleColumns::default();
-    samples.iter().for_each(|(t, v)| columns.push(*t, *v));
-    encode(&columns, per_chunk)
+    encode_floats(samples.iter().copied(), per_chunk)
 }
 
 fn downsampled(bounds: (i64, i64), aggregates: [&[(i64, f64)]; 5]) -> Chunk {
-    let part = |samples: &[(i64, f64)]| {
-        let mut appender = XorAppender::new();
-        samples.iter().for_each(|(t, v)| appender.append(*t, *v));
-        Some(Chunk {
-            min_time: bounds.0,
-            max_time: bounds.1,
-            encoding: Encoding::Xor,
-            data: appender.into_bytes().into(),
-        })
-    };
-    Chunk::of_aggregates(bounds, &aggregates.map(part))
+    Chunk::of_aggregates(bounds, &aggregates.map(|samples| raw(samples, 120).pop()))
 }
 
 /// Copies, each with the hash of its replica labels and its slot.
@@ -247,10 +235,10 @@ fn a_coarser_copy_counts_only_where_the_raw_one_lacks_samples() {
     let counter = [(0, 1.0), (299_999, 1.0), (540_000, 1.0), (540_000, 1.0)];
     let (five, one) = (windows(5.0), windows(1.0));
     let coarse = downsampled((299_999, 540_000), [&five, &five, &one, &one, &counter]);
-    let left = |samples: &[(i64, f64)], asked, range| {
+    let left = |samples: &[(i64, f64)], resolution, range| {
         let mut copies =
             series([(0, ReplicaSlot(0), raw(samples, 4)), (0, ReplicaSlot(1), vec![coarse.clone()])]);
-        copies.keep_finest(asked, range).unwrap();
+        copies.keep_finest(resolution, range).unwrap();
         copies.resolution().unwrap()
     };
     let with_hole = [&all[..6], &all[7..]].concat();

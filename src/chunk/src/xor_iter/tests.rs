@@ -3,7 +3,7 @@
 use koios_model::{STALE_NAN_BITS, SampleColumns};
 use proptest::prelude::*;
 
-use crate::{Chunk, Encoding, XorAppender, XorIter, decode_xor, encode_xor};
+use crate::{Chunk, Encoding, XorAppender, XorEncoder, XorIter, decode_xor, encode_floats};
 
 fn encode(samples: &[(i64, f64)]) -> Vec<u8> {
     let mut a = XorAppender::new();
@@ -64,18 +64,32 @@ fn every_prefix_of_a_chunk_is_an_error_and_extra_bytes_are_not() {
 
 #[test]
 fn reads_only_the_asked_range() {
-    let columns = SampleColumns {
-        times: (0..100).map(|i| i * 10).collect(),
-        values: vec![1.0; 100],
-        ..SampleColumns::default()
-    };
-    let chunks = encode_xor(&columns, 100);
+    let chunks = encode_floats((0..100).map(|i| (i * 10, 1.0)), 100);
     assert_eq!(chunks.len(), 1);
     let mut out = SampleColumns::default();
     chunks[0].read(95, 120, &mut out).unwrap();
     assert_eq!(out.times, [100, 110, 120]);
     let other = Chunk { encoding: Encoding::Aggregate, ..chunks[0].clone() };
     assert!(other.read(0, 1, &mut out).unwrap_err().to_string().contains("Aggregate"));
+}
+
+#[test]
+fn no_samples_and_the_most() {
+    assert_eq!(XorEncoder::default().encode(&[], &[]), [0, 0]);
+    let noise = |n: i64| f64::from_bits((n as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let samples = Vec::from_iter((0..65_535).map(|n| (n * n * n, noise(n))));
+    assert_eq!(encode_floats(samples.clone(), usize::MAX)[0].data, encode(&samples));
+    same_both_ways(&encode(&samples));
+}
+
+#[test]
+fn extreme_times_are_decoded_or_refused_alike() {
+    for first in [i64::MIN, -(1 << 62) + 1, 0, (1 << 62) - 1, i64::MAX - 1000] {
+        for step in [0, 1, (1 << 45) - 1, 1 << 45, 1 << 60, -1] {
+            let samples = (0..200i64).map(|n| (first.wrapping_add(n.wrapping_mul(step)), (n / 70) as f64));
+            same_both_ways(&encode(&Vec::from_iter(samples)));
+        }
+    }
 }
 
 /// Decodes with both decoders and compares samples and errors.
@@ -97,7 +111,7 @@ fn samples() -> impl Strategy<Value = Vec<(i64, u64)>> {
         3 => (0i64..1000).prop_map(|i| (i as f64).to_bits()),
         1 => any::<u64>(),
         1 => Just(STALE_NAN_BITS),
-        1 => Just(0u64),
+        4 => Just(0u64),
     ];
     (any::<i32>(), proptest::collection::vec((step, value), 0..150)).prop_map(|(start, steps)| {
         let mut t = i64::from(start) * 1000;
@@ -111,7 +125,31 @@ fn samples() -> impl Strategy<Value = Vec<(i64, u64)>> {
     })
 }
 
+fn any_step() -> impl Strategy<Value = i64> {
+    prop_oneof![4 => Just(15_000i64), 2 => 14_990..15_010i64, 1 => 0..9_000_000i64, 1 => any::<i64>()]
+}
+
+fn any_value() -> impl Strategy<Value = f64> {
+    prop_oneof![4 => Just(1.5), 3 => (0..900u32).prop_map(f64::from), 2 => any::<u64>().prop_map(f64::from_bits)]
+}
+
 proptest! {
+    /// Times may repeat, as in counter aggregates, and even go back.
+    #[test]
+    fn whole_chunks_have_the_bytes_of_the_appender(
+        steps in prop::collection::vec((any_step(), any_value()), 0..300),
+        mut t in prop_oneof![0..2_000_000_000_000i64, any::<i64>()],
+        per_chunk in 1usize..200,
+    ) {
+        let samples = Vec::from_iter(steps.into_iter().map(|(step, v)| { t = t.wrapping_add(step); (t, v) }));
+        let chunks = encode_floats(samples.clone(), per_chunk);
+        prop_assert_eq!(chunks.len(), samples.len().div_ceil(per_chunk));
+        for (chunk, samples) in chunks.iter().zip(samples.chunks(per_chunk)) {
+            prop_assert_eq!(&chunk.data, &encode(samples));
+            same_both_ways(&chunk.data);
+        }
+    }
+
     #[test]
     fn round_trips_and_resumes_anywhere(samples in samples(), cut in any::<prop::sample::Index>()) {
         let floats: Vec<_> = samples.iter().map(|&(t, v)| (t, f64::from_bits(v))).collect();
