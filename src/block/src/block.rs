@@ -14,16 +14,18 @@ use crate::byte_ranges::PresentRanges;
 use crate::byte_source::ByteSource;
 use crate::decoder::damaged;
 use crate::error::BlockError;
-use crate::index::{ChunkRef, INDEX_FILE, IndexReader, LastLabels};
+use crate::index::{ChunkRef, INDEX_FILE, IndexReader};
 use crate::meta::BlockMeta;
-use crate::mmap::FileRegion;
+use crate::mmap::{FileBytes, FileRegion};
 use crate::postings::PostingsCache;
 use crate::segment::{RawChunk, SegmentReader};
-use crate::tombstones::{Interval, Tombstones};
+use crate::tombstones::{Tombstones, is_covered};
 
 /// A file of a block, of which only some ranges were fetched.
 #[derive(Clone, Debug)]
 pub struct FetchedFile<'a> {
+    /// Its path in the block.
+    pub name: &'a str,
     /// Where it is.
     pub region: FileRegion<'a>,
     /// The fetched ranges.
@@ -82,8 +84,12 @@ impl Block {
         let Some((index, segments)) = files.split_first() else {
             return Err(damaged(INDEX_FILE, 0, "is missing"));
         };
-        let read = IndexReader::open_region(&index.region)?.with_present(index.present.clone());
-        let (dir, slot, segments) = (PathBuf::new(), meta.slot(), SegmentReader::open_regions(segments)?);
+        let read =
+            IndexReader::over(FileBytes::map_region(&index.region)?)?.with_present(index.present.clone());
+        let mapped = segments.iter().map(|file| (file.name, FileBytes::map_region(&file.region)));
+        let segments =
+            SegmentReader::new(mapped, segments.iter().map(|file| file.present.clone()).collect())?;
+        let (dir, slot) = (PathBuf::new(), meta.slot());
         Ok(Self { dir, meta, index: read, segments, tombstones, slot, byte_source: None })
     }
 
@@ -107,8 +113,8 @@ impl Block {
 
     /// Sets the source that a `SequentialReader` fetches bytes from before it reads them.
     #[must_use]
-    pub fn with_byte_source(mut self, feed: Arc<dyn ByteSource>) -> Self {
-        self.byte_source = Some(feed);
+    pub fn with_byte_source(mut self, source: Arc<dyn ByteSource>) -> Self {
+        self.byte_source = Some(source);
         self
     }
 
@@ -118,8 +124,8 @@ impl Block {
 
     /// Sets the cache that is asked first for the series that matchers select.
     #[must_use]
-    pub fn with_postings_cache(mut self, known: Arc<dyn PostingsCache>) -> Self {
-        self.index = self.index.with_postings_cache(known);
+    pub fn with_postings_cache(mut self, cache: Arc<dyn PostingsCache>) -> Self {
+        self.index = self.index.with_postings_cache(cache);
         self
     }
 
@@ -150,17 +156,13 @@ impl Block {
         maxt: i64,
     ) -> Result<Vec<SeriesChunks>, BlockError> {
         let mut out = Vec::new();
-        if !self.meta.overlaps(mint, maxt) {
-            return Ok(out);
-        }
-        let (mut refs, mut last) = (Vec::new(), LastLabels::default());
-        for number in self.index.select(matchers)? {
-            let found = self.index.series_in_range(number, mint, maxt, &mut refs, &mut last)?;
-            let Some(labels) = found else { continue };
-            let chunks = self.read_chunks(number, &refs)?;
-            let chunks: Vec<Chunk> = chunks.into_iter().filter(|c| c.overlaps(mint, maxt)).collect();
+        let mut cursor = self.cursor(None);
+        for number in self.select_series(matchers, mint, maxt)? {
+            cursor.seek(number, mint, maxt)?;
+            let mut chunks = cursor.chunks()?;
+            chunks.retain(|chunk| chunk.overlaps(mint, maxt));
             if !chunks.is_empty() {
-                out.push(SeriesChunks { labels, slot: self.slot, chunks });
+                out.push(SeriesChunks { labels: cursor.labels()?, slot: self.slot, chunks });
             }
         }
         Ok(out)
@@ -212,8 +214,7 @@ impl Block {
         let deleted = self.tombstones.get(u64::from(number));
         let mut chunks = Vec::with_capacity(refs.len());
         for at in refs {
-            let covering = |i: &Interval| i.mint <= at.min_time && at.max_time <= i.maxt;
-            if deleted.iter().any(covering) {
+            if is_covered(at, deleted) {
                 continue;
             }
             let chunk = self.segments.chunk(at)?;

@@ -29,8 +29,7 @@ pub struct BlockEntry {
 /// `BlockError::Io` when the directory cannot be read.
 pub fn list_blocks(dir: &Path) -> Result<Vec<BlockEntry>, BlockError> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(dir).map_err(BlockError::io("list", dir))? {
-        let entry = entry.map_err(BlockError::io("list", dir))?;
+    for entry in list(dir)? {
         let Some(id) = entry.file_name().to_str().and_then(|n| n.parse().ok()) else { continue };
         if entry.path().is_dir() {
             found.push(BlockEntry { id, path: entry.path() });
@@ -46,8 +45,7 @@ pub fn list_blocks(dir: &Path) -> Result<Vec<BlockEntry>, BlockError> {
 /// `BlockError::Io` when listing or removing fails.
 pub fn remove_leftovers(dir: &Path) -> Result<usize, BlockError> {
     let mut removed = 0;
-    for entry in fs::read_dir(dir).map_err(BlockError::io("list", dir))? {
-        let entry = entry.map_err(BlockError::io("list", dir))?;
+    for entry in list(dir)? {
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
         let stem = name.strip_suffix(CREATION_SUFFIX).or_else(|| name.strip_suffix(DELETION_SUFFIX));
@@ -66,9 +64,7 @@ pub fn remove_leftovers(dir: &Path) -> Result<usize, BlockError> {
 /// `BlockError::Io`. `remove_leftovers` removes what remains under the other name.
 pub fn remove_block(dir: &Path, id: BlockId) -> Result<(), BlockError> {
     let (path, dying) = (dir.join(id.to_string()), dir.join(format!("{id}{DELETION_SUFFIX}")));
-    if dying.exists() {
-        fs::remove_dir_all(&dying).map_err(BlockError::io("remove", &dying))?;
-    }
+    remove_if_present(&dying)?;
     koios_model::failpoint::crash_point("block removal");
     match fs::rename(&path, &dying) {
         Ok(()) => sync_dir(dir)?,
@@ -90,14 +86,11 @@ pub fn link_block(block: &BlockEntry, into: &Path) -> Result<PathBuf, BlockError
     if target.exists() {
         return Ok(target);
     }
-    if tmp.exists() {
-        fs::remove_dir_all(&tmp).map_err(BlockError::io("remove", &tmp))?;
-    }
+    remove_if_present(&tmp)?;
     let chunks = tmp.join("chunks");
     fs::create_dir_all(&chunks).map_err(BlockError::io("create", &chunks))?;
     let segments = block.path.join("chunks");
-    for entry in fs::read_dir(&segments).map_err(BlockError::io("list", &segments))? {
-        let entry = entry.map_err(BlockError::io("list", &segments))?;
+    for entry in list(&segments)? {
         link_file(&entry.path(), &chunks.join(entry.file_name()))?;
     }
     for name in ["index", "tombstones", crate::meta::META_FILE] {
@@ -112,6 +105,16 @@ pub fn link_block(block: &BlockEntry, into: &Path) -> Result<PathBuf, BlockError
     fs::rename(&tmp, &target).map_err(BlockError::io("rename", &tmp))?;
     sync_dir(into)?;
     Ok(target)
+}
+
+/// The entries of a directory.
+pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, BlockError> {
+    fs::read_dir(dir).and_then(Iterator::collect).map_err(BlockError::io("list", dir))
+}
+
+/// Removes a directory that an earlier attempt may have left.
+pub(crate) fn remove_if_present(dir: &Path) -> Result<(), BlockError> {
+    if dir.exists() { fs::remove_dir_all(dir).map_err(BlockError::io("remove", dir)) } else { Ok(()) }
 }
 
 fn link_file(from: &Path, to: &Path) -> Result<(), BlockError> {

@@ -83,11 +83,6 @@ impl ByteRanges {
 pub struct PresentRanges(RwLock<ByteRanges>);
 
 impl PresentRanges {
-    /// Starts with these ranges.
-    pub fn new(extents: ByteRanges) -> Self {
-        Self(RwLock::new(extents))
-    }
-
     /// Records that a range was fetched and written to the file.
     pub fn add(&self, range: Range<u64>) {
         self.0.write().add(range);
@@ -124,7 +119,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_a_set_of_bytes(steps in proptest::collection::vec((any::<bool>(), 0u64..60, 0u64..20), 0..30),
-                                asked in (0u64..70, 0u64..20)) {
+                                wanted in (0u64..70, 0u64..20)) {
             let (mut extents, mut bytes) = (ByteRanges::default(), BTreeSet::new());
             for (adds, start, len) in steps {
                 let range = start..start + len;
@@ -139,10 +134,10 @@ mod tests {
             prop_assert_eq!(extents.iter().flatten().collect::<BTreeSet<_>>(), bytes.clone());
             let ranges: Vec<_> = extents.iter().collect();
             prop_assert!(ranges.windows(2).all(|w| w[0].end < w[1].start), "{:?}", ranges);
-            let asked = asked.0..asked.0 + asked.1;
-            let missing: Vec<u64> = extents.missing(asked.clone()).into_iter().flatten().collect();
-            let want: Vec<u64> = asked.clone().filter(|b| !bytes.contains(b)).collect();
-            prop_assert_eq!(extents.covers(asked), want.is_empty());
+            let wanted = wanted.0..wanted.0 + wanted.1;
+            let missing: Vec<u64> = extents.missing(wanted.clone()).into_iter().flatten().collect();
+            let want: Vec<u64> = wanted.clone().filter(|b| !bytes.contains(b)).collect();
+            prop_assert_eq!(extents.covers(wanted), want.is_empty());
             prop_assert_eq!(missing, want);
         }
     }

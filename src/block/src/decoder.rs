@@ -20,11 +20,9 @@ pub(crate) struct BlockDecoder<'a> {
 impl<'a> BlockDecoder<'a> {
     /// Starts at byte `offset` of `bytes`.
     pub(crate) fn new(bytes: &'a [u8], file: &'a str, offset: u64) -> Result<Self, BlockError> {
-        let start = usize::try_from(offset).ok().filter(|&o| o <= bytes.len());
-        match start {
-            Some(start) => Ok(Self { rest: &bytes[start..], file, end: bytes.len() as u64 }),
-            None => Err(damaged(file, offset, "points past the end of the file")),
-        }
+        let rest = usize::try_from(offset).ok().and_then(|start| bytes.get(start..));
+        let rest = rest.ok_or_else(|| damaged(file, offset, "points past the end of the file"))?;
+        Ok(Self { rest, file, end: bytes.len() as u64 })
     }
 
     /// Opens a section with the layout `u32 length, content, u32 crc of the content`.
@@ -86,13 +84,7 @@ impl<'a> BlockDecoder<'a> {
     }
 
     pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], BlockError> {
-        match self.rest.split_at_checked(n) {
-            Some((head, tail)) => {
-                self.rest = tail;
-                Ok(head)
-            }
-            None => Err(self.damaged("ends too early")),
-        }
+        self.rest.split_off(..n).ok_or_else(|| self.damaged("ends too early"))
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, BlockError> {
@@ -122,12 +114,18 @@ impl<'a> BlockDecoder<'a> {
         self.uvarint().map(varint::unzigzag)
     }
 
+    /// Length-prefixed bytes.
+    #[inline]
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], BlockError> {
+        let len = usize::try_from(self.uvarint()?).map_err(|_| self.damaged("length does not fit"))?;
+        self.take(len)
+    }
+
     /// A length-prefixed UTF-8 text.
     #[inline]
     pub(crate) fn text(&mut self) -> Result<&'a str, BlockError> {
         let at = self.offset();
-        let len = usize::try_from(self.uvarint()?).map_err(|_| self.damaged("length does not fit"))?;
-        std::str::from_utf8(self.take(len)?).map_err(|_| damaged(self.file, at, "text is not UTF-8"))
+        std::str::from_utf8(self.bytes()?).map_err(|_| damaged(self.file, at, "text is not UTF-8"))
     }
 }
 

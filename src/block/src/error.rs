@@ -80,12 +80,6 @@ pub enum MetaError {
     TimeRange(i64, i64),
 }
 
-impl From<MetaError> for String {
-    fn from(error: MetaError) -> Self {
-        error.to_string()
-    }
-}
-
 impl From<AtomicWriteError> for BlockError {
     fn from(error: AtomicWriteError) -> Self {
         Self::Io { what: error.step, path: error.step_path, source: error.source }

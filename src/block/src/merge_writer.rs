@@ -40,28 +40,27 @@ impl WriterCheckpoint {
 pub struct MergeBlockWriter {
     draft: UnfinishedBlock,
     index: MergeIndexWriter,
-    outlet: Option<Arc<dyn SegmentSink>>,
+    sink: Option<Arc<dyn SegmentSink>>,
     /// End of the index entries that belong to the last checkpoint.
-    paused: u64,
+    saved_until: u64,
 }
 
 impl MergeBlockWriter {
-    /// Starts block `id` below `parent`, which must exist. `texts` are all label names and values of the series, in
+    /// Starts block `id` below `parent`, which must exist. `symbols` are all label names and values of the series, in
     /// strictly ascending order. They are numbered in this order, and 0 is the empty string, which is added if it
-    /// is missing. Full segments are passed to `outlet` if there is one.
+    /// is missing. Full segments are passed to `sink` if there is one.
     ///
     /// # Errors
-    /// `BlockError::Io`, `Write` when the symbols are not in order, and errors from `texts`.
+    /// `BlockError::Io`, `Write` when the symbols are not in order, and errors from `symbols`.
     pub fn create<'a>(
         parent: &Path,
         id: BlockId,
-        texts: impl Iterator<Item = Result<&'a str, BlockError>>,
-        outlet: Option<Arc<dyn SegmentSink>>,
+        symbols: impl Iterator<Item = Result<&'a str, BlockError>>,
+        sink: Option<Arc<dyn SegmentSink>>,
     ) -> Result<Self, BlockError> {
-        let draft = UnfinishedBlock::create(parent, id, None)?.with_verification(outlet.clone());
-        let index = MergeIndexWriter::create(draft.dir(), texts)?;
-        let paused = index.series_start();
-        Ok(Self { draft, index, outlet, paused })
+        let draft = UnfinishedBlock::create(parent, id, None)?.with_verification(sink.clone());
+        let index = MergeIndexWriter::create(draft.dir(), symbols)?;
+        Ok(Self { saved_until: index.series_start, draft, index, sink })
     }
 
     /// Starts another block with the same symbols.
@@ -69,10 +68,9 @@ impl MergeBlockWriter {
     /// # Errors
     /// `BlockError::Io`.
     pub fn new_with_same_symbols(&self, parent: &Path, id: BlockId) -> Result<Self, BlockError> {
-        let draft = UnfinishedBlock::create(parent, id, None)?.with_verification(self.outlet.clone());
+        let draft = UnfinishedBlock::create(parent, id, None)?.with_verification(self.sink.clone());
         let index = self.index.new_with_same_symbols(draft.dir())?;
-        let paused = index.series_start();
-        Ok(Self { draft, index, outlet: self.outlet.clone(), paused })
+        Ok(Self { saved_until: index.series_start, draft, index, sink: self.sink.clone() })
     }
 
     /// Ends the current segment between two series. Returns the state of the writer, and the index entries since
@@ -81,11 +79,12 @@ impl MergeBlockWriter {
     /// # Errors
     /// `BlockError::Io`.
     pub fn checkpoint(&mut self) -> Result<(WriterCheckpoint, File, Range<u64>), BlockError> {
-        let pause = WriterCheckpoint { draft: self.draft.checkpoint()?, index: self.index.checkpoint()? };
+        let checkpoint =
+            WriterCheckpoint { draft: self.draft.checkpoint()?, index: self.index.checkpoint()? };
         let path = self.draft.dir().join(INDEX_FILE);
         let file = File::open(&path).map_err(BlockError::io("open", &path))?;
-        let range = std::mem::replace(&mut self.paused, pause.index.bytes)..pause.index.bytes;
-        Ok((pause, file, range))
+        let range = std::mem::replace(&mut self.saved_until, checkpoint.index.bytes)..checkpoint.index.bytes;
+        Ok((checkpoint, file, range))
     }
 
     /// Continues from the checkpoint of another writer. This one must be new and have the same symbols. `entries`
@@ -93,16 +92,16 @@ impl MergeBlockWriter {
     ///
     /// # Errors
     /// `BlockError::Damaged` when the entries do not match the checkpoint, `Io`.
-    pub fn resume(&mut self, pause: WriterCheckpoint, entries: &[PathBuf]) -> Result<(), BlockError> {
-        self.paused = pause.index.bytes;
-        self.index.resume(pause.index, entries)?;
-        self.draft.resume(pause.draft);
+    pub fn resume(&mut self, checkpoint: WriterCheckpoint, entries: &[PathBuf]) -> Result<(), BlockError> {
+        self.saved_until = checkpoint.index.bytes;
+        self.index.resume(checkpoint.index, entries)?;
+        self.draft.resume(checkpoint.draft);
         Ok(())
     }
 
     /// Size of the current segment, bytes.
     pub fn segment_bytes(&self) -> u64 {
-        self.draft.segment_bytes()
+        self.draft.segments.open_bytes()
     }
 
     /// Adds a chunk to the current series. Chunks must be in time order and must not overlap.
@@ -139,7 +138,7 @@ impl MergeBlockWriter {
 
     /// Whether there are no series yet.
     pub fn is_empty(&self) -> bool {
-        self.index.series_max() == 0
+        self.index.series_max == 0
     }
 
     /// Completes all files except `meta.json`, which may depend on later blocks, and reads them back.
@@ -148,7 +147,7 @@ impl MergeBlockWriter {
     /// `BlockError::Io`, `Write`, `Damaged` when the bytes read differ from those written. The temporary directory
     /// is then removed.
     pub fn close(self) -> Result<UnpublishedBlock, BlockError> {
-        let series_max = self.index.series_max();
+        let series_max = self.index.series_max;
         let index_bytes = self.index.finish()?;
         let found = read_index(&self.draft.dir().join(INDEX_FILE))?;
         self.draft.close(index_bytes, Some((series_max, found)))
@@ -166,16 +165,16 @@ mod tests {
 
     /// Stores the segments in a directory.
     #[derive(Debug)]
-    struct Kept(PathBuf, Mutex<Vec<String>>);
+    struct DirectorySink(PathBuf, Mutex<Vec<String>>);
 
-    impl SegmentSink for Kept {
+    impl SegmentSink for DirectorySink {
         fn accept(&self, _: BlockId, name: &str, mut file: File) -> std::io::Result<()> {
             self.1.lock().push(name.to_owned());
             std::io::copy(&mut file, &mut File::create(self.0.join(name))?).map(drop)
         }
     }
 
-    const TEXTS: [&str; 6] = ["a", "b", "c", "d", "e", "name"];
+    const SYMBOLS: [&str; 6] = ["a", "b", "c", "d", "e", "name"];
 
     fn add(writer: &mut MergeBlockWriter, series: std::ops::RangeInclusive<u32>) {
         for n in series {
@@ -190,39 +189,43 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (one, two, kept) = (dir.path().join("one"), dir.path().join("two"), dir.path().join("kept"));
         [&one, &two, &kept.join("chunks")].iter().for_each(|d| std::fs::create_dir_all(d).unwrap());
-        let outlet = Arc::new(Kept(kept.clone(), Mutex::default()));
-        let create = |dir: &Path, outlet: Option<Arc<dyn SegmentSink>>| {
-            MergeBlockWriter::create(dir, BlockId::from_parts(1, 1), TEXTS.into_iter().map(Ok), outlet)
+        let sink = Arc::new(DirectorySink(kept.clone(), Mutex::default()));
+        let create = |dir: &Path, sink: Option<Arc<dyn SegmentSink>>| {
+            MergeBlockWriter::create(dir, BlockId::from_parts(1, 1), SYMBOLS.into_iter().map(Ok), sink)
         };
-        let mut writer = create(&one, Some(outlet.clone())).unwrap();
+        let mut writer = create(&one, Some(sink.clone())).unwrap();
         let (mut entries, mut last) = (Vec::new(), None);
         for series in [1..=2, 3..=3] {
             add(&mut writer, series);
-            let (pause, mut file, range) = writer.checkpoint().unwrap();
+            let (checkpoint, mut file, range) = writer.checkpoint().unwrap();
             let path = dir.path().join(format!("entries.{}", entries.len()));
             std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(range.start)).unwrap();
             let mut part = std::io::Read::take(file, range.end - range.start);
             std::io::copy(&mut part, &mut File::create(&path).unwrap()).unwrap();
             entries.push(path);
             last = Some(
-                serde_json::from_slice::<WriterCheckpoint>(&serde_json::to_vec(&pause).unwrap()).unwrap(),
+                serde_json::from_slice::<WriterCheckpoint>(&serde_json::to_vec(&checkpoint).unwrap())
+                    .unwrap(),
             );
         }
         // Series after the checkpoint are lost with the writer.
         add(&mut writer, 4..=5);
         drop(writer);
-        let pause = last.unwrap();
-        assert_eq!(pause.segments().map(|s| s.0).collect::<Vec<_>>(), ["chunks/000001", "chunks/000002"]);
+        let checkpoint = last.unwrap();
+        assert_eq!(
+            checkpoint.segments().map(|s| s.0).collect::<Vec<_>>(),
+            ["chunks/000001", "chunks/000002"]
+        );
         let mut short = create(&two, None).unwrap();
-        assert!(short.resume(pause.clone(), &entries[..1]).unwrap_err().to_string().contains("missing"));
+        assert!(short.resume(checkpoint.clone(), &entries[..1]).unwrap_err().to_string().contains("missing"));
         drop(short);
-        let mut writer = create(&two, Some(outlet.clone())).unwrap();
-        writer.resume(pause, &entries).unwrap();
+        let mut writer = create(&two, Some(sink.clone())).unwrap();
+        writer.resume(checkpoint, &entries).unwrap();
         let again = writer.end_series(&[(6, 3)]).unwrap_err().to_string();
         assert!(again.contains("does not sort after"), "{again}");
         add(&mut writer, 4..=4);
         let meta = writer.close().unwrap().publish(5, 10, BlockMetaExtras::default()).unwrap();
-        assert_eq!(outlet.1.lock()[..], ["chunks/000001", "chunks/000002", "chunks/000003"]);
+        assert_eq!(sink.1.lock()[..], ["chunks/000001", "chunks/000002", "chunks/000003"]);
         assert_eq!((meta.stats.num_series, meta.stats.num_chunks), (4, 4));
 
         let done = two.join(meta.ulid.to_string());
@@ -231,7 +234,7 @@ mod tests {
         let block = Block::open(&done).unwrap();
         for (n, number) in block.index().all_series().unwrap().enumerate() {
             let (labels, chunks) = block.series_chunks(number).unwrap();
-            assert_eq!(labels.get("name"), Some(TEXTS[n]));
+            assert_eq!(labels.get("name"), Some(SYMBOLS[n]));
             assert_eq!(chunks[0].data[..], [n as u8 + 1; 100]);
         }
         let named = block.index().select(&[Matcher::equal("name", "c")]).unwrap();

@@ -109,10 +109,10 @@ pub struct Compaction {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parents: Vec<BlockDesc>,
     /// The result of a compaction without samples, which can be deleted.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub deletable: bool,
     /// A compaction of this block failed.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
     /// Free texts such as `from-out-of-order`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -202,6 +202,12 @@ pub struct BlockMetaExtras {
 }
 
 impl ThanosMeta {
+    /// A section with these external labels for a block that `source` wrote.
+    pub fn new<S: Into<String>>(source: &str, labels: impl IntoIterator<Item = (S, S)>) -> Self {
+        let labels = labels.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        Self { labels, source: source.to_owned(), ..Self::default() }
+    }
+
     /// See `BlockMeta::cluster`.
     pub fn cluster(&self) -> Option<&str> {
         self.extensions.as_ref()?.get(CLUSTER)?.as_str()
@@ -250,6 +256,18 @@ impl ThanosMeta {
 }
 
 impl BlockMeta {
+    /// The description of a block for the range `[min_time, max_time)`, without statistics and files.
+    pub fn new(ulid: BlockId, min_time: i64, max_time: i64, extras: BlockMetaExtras) -> Self {
+        let BlockMetaExtras { level, sources, parents, hints, thanos, part } = extras;
+        let sources = if sources.is_empty() { vec![ulid] } else { sources };
+        let compaction = Compaction { level: level.max(1), sources, parents, hints, ..Compaction::default() };
+        let (compaction, stats) = (compaction.with_revisions_apart(), BlockStats::default());
+        let mut meta =
+            Self { ulid, min_time, max_time, stats, compaction, version: 1, thanos, other: Map::new() };
+        part.into_iter().for_each(|(number, count)| meta.set_part(number, count));
+        meta
+    }
+
     /// Reads `meta.json` in a block directory.
     ///
     /// # Errors
@@ -417,10 +435,6 @@ fn is_zero(n: &u64) -> bool {
     *n == 0
 }
 
-fn is_false(b: &bool) -> bool {
-    !*b
-}
-
 mod ulid_text {
     use super::*;
 
@@ -476,9 +490,7 @@ mod tests {
     fn what_others_made_has_no_slot_of_ours() {
         let slot = |source: &str, labels: &[(&str, &str)]| {
             let mut meta = BlockMeta::parse(SAMPLE.as_bytes()).unwrap();
-            let thanos = meta.thanos.as_mut().unwrap();
-            thanos.source = source.to_owned();
-            thanos.labels = labels.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
+            meta.thanos = Some(ThanosMeta::new(source, labels.iter().copied()));
             meta.slot()
         };
         assert_eq!(slot(KOIOS_SOURCE, &[("replica", "1")]), ReplicaSlot(1));

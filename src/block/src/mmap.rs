@@ -62,18 +62,16 @@ impl FileBytes {
     /// Maps a file, see `map_file`.
     pub(crate) fn map(path: &Path) -> Result<Self, BlockError> {
         let file = File::open(path).map_err(BlockError::io("open", path))?;
-        let len = file.metadata().map_err(BlockError::io("stat", path))?.len();
-        if len == 0 {
-            return Ok(Bytes::new().into());
-        }
-        // SAFETY: see the module's documentation. Such files are immutable once they have their final name.
-        let map = unsafe { Mmap::map(&file) }.map_err(BlockError::io("map", path))?;
-        let map = SharedMmap(Arc::new(map));
-        Ok(Self { bytes: Bytes::from_owner(map.clone()), map: Some(map) })
+        let bytes = file.metadata().map_err(BlockError::io("stat", path))?.len();
+        Self::map_part(&FileRegion { file: &file, offset: 0, bytes }, path)
     }
 
-    /// Maps a part of an open file. It must exist and keep its length.
+    /// Maps a part of an open file in memory. It must exist and keep its length.
     pub(crate) fn map_region(region: &FileRegion<'_>) -> Result<Self, BlockError> {
+        Self::map_part(region, Path::new("memory"))
+    }
+
+    fn map_part(region: &FileRegion<'_>, path: &Path) -> Result<Self, BlockError> {
         if region.bytes == 0 {
             return Ok(Bytes::new().into());
         }
@@ -81,7 +79,7 @@ impl FileBytes {
         options.offset(region.offset).len(region.bytes as usize);
         // SAFETY: see the module's documentation. Nobody truncates the file, and bytes are only read after they were
         // written.
-        let map = unsafe { options.map(region.file) }.map_err(BlockError::io("map", Path::new("memory")))?;
+        let map = unsafe { options.map(region.file) }.map_err(BlockError::io("map", path))?;
         let map = SharedMmap(Arc::new(map));
         Ok(Self { bytes: Bytes::from_owner(map.clone()), map: Some(map) })
     }

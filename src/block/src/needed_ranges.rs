@@ -46,12 +46,6 @@ impl FilePart {
             Self::List(range) | Self::Series(_, range) | Self::Chunk(_, range) => range,
         }
     }
-
-    fn range_mut(&mut self) -> &mut Range<u64> {
-        match self {
-            Self::List(range) | Self::Series(_, range) | Self::Chunk(_, range) => range,
-        }
-    }
 }
 
 /// The parts of an index of `file_bytes` bytes that are needed to open it: header and symbols, and postings table
@@ -85,11 +79,11 @@ impl Block {
         let usual = (section.end - section.start).div_ceil(self.meta().stats.num_series.max(1));
         let guess = usual + usual / 4;
         let start = |n: u32| self.index().offset(n);
-        let piece = |(i, &n): (usize, &u32)| {
+        let part = |(i, &n): (usize, &u32)| {
             let next = numbers.get(i + 1).map_or(section.end, |&n| start(n));
             FilePart::Series(n, start(n)..likely_end(start(n), next, guess))
         };
-        numbers.iter().enumerate().map(piece).collect()
+        numbers.iter().enumerate().map(part).collect()
     }
 
     /// The chunks of some series that overlap the inclusive range. Only series count for whose labels `keep` is
@@ -107,16 +101,21 @@ impl Block {
     ) -> Result<(u64, u64), BlockError> {
         let chunks = self.meta().stats.num_chunks.max(1);
         let usual = self.segments().total_bytes().div_ceil(chunks);
-        let mut last = LastLabels::default();
+        let (mut refs, mut last) = (Vec::new(), LastLabels::default());
         let from = out.len();
         let mut series = 0;
         for &number in numbers {
             let before = out.len();
-            let labels = self.index().chunk_refs(number, range, |reference, next| {
-                let start = reference & 0xffff_ffff;
-                let next = next.filter(|n| n >> 32 == reference >> 32 && *n > reference);
-                out.push(FilePart::Chunk(reference, start..next.map_or(start, |n| n & 0xffff_ffff)));
-            })?;
+            refs.clear();
+            let labels = self.index().chunk_refs(number, |at| refs.push(at))?;
+            for (i, at) in
+                refs.iter().enumerate().filter(|(_, at)| at.min_time <= range.1 && range.0 <= at.max_time)
+            {
+                let (reference, start) = (at.reference, at.reference & 0xffff_ffff);
+                let next = refs.get(i + 1).map(|next| next.reference);
+                let next = next.filter(|next| next >> 32 == reference >> 32 && *next > reference);
+                out.push(FilePart::Chunk(reference, start..next.map_or(start, |next| next & 0xffff_ffff)));
+            }
             if out.len() > before
                 && let Some(keep) = keep
                 && !keep(&self.index().labels_at(labels, &mut last)?)
@@ -130,11 +129,12 @@ impl Block {
         let sure = new.iter().map(|p| p.range()).map(|r| (r.end - r.start).saturating_sub(CHUNK_FRAME_BYTES));
         let bytes = sure.sum();
         for i in 0..new.len() {
-            if new[i].range().is_empty() {
-                let segment = new[i].segment();
-                let end = self.segments().segment_bytes(segment.unwrap_or(0));
-                let next = new.get(i + 1).filter(|n| n.segment() == segment).map_or(end, |n| n.range().start);
-                let range = new[i].range_mut();
+            let segment = new[i].segment();
+            let next = new.get(i + 1).filter(|next| next.segment() == segment).map(|next| next.range().start);
+            if let FilePart::Chunk(_, range) = &mut new[i]
+                && range.is_empty()
+            {
+                let next = next.unwrap_or_else(|| self.segments().segment_bytes(segment.unwrap_or(0)));
                 range.end = likely_end(range.start, next, usual + usual / 4);
             }
         }
@@ -145,8 +145,8 @@ impl Block {
     ///
     /// # Errors
     /// `BlockError::Damaged` when it would end after the end of the file.
-    pub fn exact_range(&self, piece: &FilePart) -> Result<Range<u64>, BlockError> {
-        match piece {
+    pub fn exact_range(&self, part: &FilePart) -> Result<Range<u64>, BlockError> {
+        match part {
             FilePart::List(range) => self.index().list_range(range.start),
             FilePart::Series(number, _) => self.index().entry_range(*number),
             FilePart::Chunk(reference, _) => self.segments().range(*reference),
@@ -157,11 +157,11 @@ impl Block {
     ///
     /// # Errors
     /// `BlockError::Damaged` when they are invalid, `Absent` when they were not fetched.
-    pub fn verify_part(&self, piece: &FilePart) -> Result<(), BlockError> {
-        match piece {
+    pub fn verify_part(&self, part: &FilePart) -> Result<(), BlockError> {
+        match part {
             FilePart::List(range) => self.index().check_list(range.start),
             FilePart::Series(number, _) => self.index().check_entry(*number),
-            FilePart::Chunk(reference, _) => self.segments().check(*reference),
+            FilePart::Chunk(reference, _) => self.segments().locate(*reference).map(drop),
         }
     }
 }

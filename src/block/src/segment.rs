@@ -16,7 +16,7 @@ use koios_chunk::{Chunk, ChunkError, Encoding, varint};
 use koios_model::BlockId;
 use koios_model::failpoint::{self, FailpointWriter};
 
-use crate::block::FetchedFile;
+use crate::block_dir::{list, sync_dir};
 use crate::byte_ranges::PresentRanges;
 use crate::crc::{Crc, crc32c};
 use crate::decoder::{BlockDecoder, damaged};
@@ -36,6 +36,17 @@ pub(crate) const HEADER_BYTES: usize = 8;
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 512 << 20;
 /// Maximum number of segments of a block that can be opened.
 const SEGMENTS_MAX: usize = 100_000;
+
+/// Path in its block of the segment with this number from 0.
+pub(crate) fn segment_name(number: usize) -> String {
+    format!("chunks/{:06}", number + 1)
+}
+
+/// Whether a path in a block is that of a segment.
+pub fn is_segment(path: &str) -> bool {
+    path.strip_prefix("chunks/")
+        .is_some_and(|name| !name.is_empty() && name.bytes().all(|b| b.is_ascii_digit()))
+}
 
 /// An entry of a segment.
 #[derive(Clone, Copy, Debug)]
@@ -62,58 +73,46 @@ impl SegmentReader {
     /// # Errors
     /// `BlockError::Io`, `Damaged` when a header is invalid or a segment is missing.
     pub fn open(block: &Path) -> Result<Self, BlockError> {
-        let found = Self::map(block)?;
-        found.segments.iter().try_for_each(|(file, bytes)| check_header(bytes, file))?;
-        Ok(found)
+        Self::open_sparse(block, Vec::new())?.with_checked_headers()
     }
 
     /// Like `open`, for segments of which only `present` was fetched. Headers may be missing.
     pub(crate) fn open_sparse(block: &Path, present: Vec<Arc<PresentRanges>>) -> Result<Self, BlockError> {
-        Ok(Self { present, ..Self::map(block)? })
-    }
-
-    /// Like `open_sparse`, for segments that are parts of open files.
-    pub(crate) fn open_regions(files: &[FetchedFile<'_>]) -> Result<Self, BlockError> {
-        let segment = |(i, f): (usize, &FetchedFile<'_>)| {
-            Ok((format!("chunks/{:06}", i + 1), FileBytes::map_region(&f.region)?))
-        };
-        let segments = files.iter().enumerate().map(segment).collect::<Result<_, BlockError>>()?;
-        Ok(Self { segments, present: files.iter().map(|f| f.present.clone()).collect() })
-    }
-
-    fn map(block: &Path) -> Result<Self, BlockError> {
-        let dir = block.join("chunks");
-        let mut names: Vec<String> = Vec::new();
-        for entry in fs::read_dir(&dir).map_err(BlockError::io("list", &dir))? {
-            let entry = entry.map_err(BlockError::io("list", &dir))?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if !name.is_empty() && name.bytes().all(|b| b.is_ascii_digit()) {
-                names.push(name);
-            }
-        }
+        let entries = list(&block.join("chunks"))?.into_iter();
+        let mut names =
+            Vec::from_iter(entries.map(|entry| format!("chunks/{}", entry.file_name().display())));
+        names.retain(|name| is_segment(name));
         names.sort();
         names.truncate(SEGMENTS_MAX);
-        let mut segments = Vec::with_capacity(names.len());
-        for (i, name) in names.into_iter().enumerate() {
-            let file = format!("chunks/{name}");
-            if name.parse() != Ok(i + 1) {
-                return Err(damaged(&file, 0, "a segment before this one is missing"));
-            }
-            segments.push((file, FileBytes::map(&dir.join(&name))?));
-        }
-        Ok(Self { segments, present: Vec::new() })
+        Self::new(names.iter().map(|name| (&**name, FileBytes::map(&block.join(name)))), present)
     }
 
-    /// Opens segments whose bytes are in memory.
+    /// Opens segments, each with its path in the block. They must be numbered from 1 without a gap.
+    pub(crate) fn new<'a>(
+        files: impl Iterator<Item = (&'a str, Result<FileBytes, BlockError>)>,
+        present: Vec<Arc<PresentRanges>>,
+    ) -> Result<Self, BlockError> {
+        let mut segments = Vec::new();
+        for (name, bytes) in files {
+            if name.trim_start_matches("chunks/").parse() != Ok(segments.len() + 1) {
+                return Err(damaged(name, 0, "a segment before this one is missing"));
+            }
+            segments.push((name.to_owned(), bytes?));
+        }
+        Ok(Self { segments, present })
+    }
+
+    /// Opens a single segment whose bytes are in memory.
     ///
     /// # Errors
-    /// `BlockError::Damaged`, `Version` when a header is invalid.
-    pub fn from_bytes(segments: Vec<Bytes>) -> Result<Self, BlockError> {
-        let named = segments.into_iter().enumerate();
-        let segments: Vec<_> =
-            named.map(|(i, b)| (format!("chunks/{:06}", i + 1), FileBytes::from(b))).collect();
-        segments.iter().try_for_each(|(file, bytes)| check_header(bytes, file))?;
-        Ok(Self { segments, present: Vec::new() })
+    /// `BlockError::Damaged`, `Version` when the header is invalid.
+    pub fn from_bytes(segment: Bytes) -> Result<Self, BlockError> {
+        Self { segments: vec![(segment_name(0), segment.into())], present: Vec::new() }.with_checked_headers()
+    }
+
+    fn with_checked_headers(self) -> Result<Self, BlockError> {
+        self.segments.iter().try_for_each(|(file, bytes)| check_header(bytes, file))?;
+        Ok(self)
     }
 
     /// Reads one chunk. Its data is a slice of the mapping, not a copy.
@@ -155,11 +154,6 @@ impl SegmentReader {
         Ok(offset..end)
     }
 
-    /// Checks a chunk like reading it does.
-    pub(crate) fn check(&self, reference: u64) -> Result<(), BlockError> {
-        self.locate(reference).map(drop)
-    }
-
     /// Size of a segment by its number from 0. 0 when it does not exist.
     pub(crate) fn segment_bytes(&self, segment: usize) -> u64 {
         self.segments.get(segment).map_or(0, |(_, b)| b.len() as u64)
@@ -186,7 +180,7 @@ impl SegmentReader {
     }
 
     /// Verifies a chunk's checksum. Returns its encoding, its segment, and the range of its data there.
-    fn locate(&self, reference: u64) -> Result<(Encoding, &FileBytes, Range<usize>), BlockError> {
+    pub(crate) fn locate(&self, reference: u64) -> Result<(Encoding, &FileBytes, Range<usize>), BlockError> {
         let found = self.checked(reference);
         match found {
             Err(e) if !self.present.is_empty() => {
@@ -207,12 +201,9 @@ impl SegmentReader {
 
     /// Releases the pages of some segments, by number from 0, from memory.
     pub(crate) fn release_pages(&self, segments: RangeInclusive<usize>) {
-        let end = segments.end().saturating_add(1).min(self.segments.len());
-        self.segments
-            .get(*segments.start()..end)
-            .into_iter()
-            .flatten()
-            .for_each(|(_, b)| b.release_all_pages());
+        segments
+            .map_while(|number| self.segments.get(number))
+            .for_each(|(_, bytes)| bytes.release_all_pages());
     }
 
     /// Size of all segments, bytes.
@@ -260,46 +251,38 @@ pub(crate) fn check_header(bytes: &[u8], file: &str) -> Result<(), BlockError> {
 
 /// Writes segments in order.
 pub struct SegmentWriter {
-    dir: PathBuf,
+    block: PathBuf,
     limit: u64,
     current: Option<BufWriter<FailpointWriter<File>>>,
     at: u64,
-    finished: Vec<FileEntry>,
+    /// The finished segments.
+    pub(crate) finished: Vec<FileEntry>,
     head: Vec<u8>,
     /// Checksum of the positions and checksums of the current segment's chunks, if it is read back.
-    sum: Option<OrderedChecksum>,
+    pub(crate) sum: Option<OrderedChecksum>,
     /// Receives the full segments.
-    outlet: Option<(BlockId, Arc<dyn SegmentSink>)>,
+    pub(crate) sink: Option<(BlockId, Arc<dyn SegmentSink>)>,
 }
 
 impl SegmentWriter {
     /// Writes to `<block>/chunks`, which must exist. Segments stay below `limit` bytes (512 MiB in Prometheus).
     pub fn new(block: &Path, limit: Option<u64>) -> Self {
         let limit = limit.unwrap_or(SEGMENT_BYTES_MAX).min(u64::from(u32::MAX));
-        let dir = block.join("chunks");
         let (finished, head) = (Vec::new(), Vec::new());
-        Self { dir, limit, current: None, at: 0, finished, head, sum: None, outlet: None }
-    }
-
-    /// Reads each full segment back and then passes it to the outlet, if there is one.
-    #[must_use]
-    pub(crate) fn with_verification(mut self, outlet: Option<(BlockId, Arc<dyn SegmentSink>)>) -> Self {
-        (self.sum, self.outlet) = (Some(OrderedChecksum::default()), outlet);
-        self
-    }
-
-    /// The finished segments.
-    pub(crate) fn finished(&self) -> &[FileEntry] {
-        &self.finished
-    }
-
-    /// Continues after the segments of another writer.
-    pub(crate) fn resume_after(&mut self, finished: Vec<FileEntry>) {
-        self.finished = finished;
+        Self {
+            block: block.to_path_buf(),
+            limit,
+            current: None,
+            at: 0,
+            finished,
+            head,
+            sum: None,
+            sink: None,
+        }
     }
 
     /// Size of the current segment, bytes.
-    pub(crate) fn segment_bytes(&self) -> u64 {
+    pub(crate) fn open_bytes(&self) -> u64 {
         if self.current.is_some() { self.at } else { 0 }
     }
 
@@ -320,16 +303,8 @@ impl SegmentWriter {
         Ok(ChunkRef { min_time: chunk.min_time, max_time: chunk.max_time, reference })
     }
 
-    /// Appends a chunk of another segment with its existing checksum. `at` has its times.
-    ///
-    /// # Errors
-    /// `BlockError::Io`.
-    pub fn copy(&mut self, at: &ChunkRef, frame: &RawChunk<'_>) -> Result<ChunkRef, BlockError> {
-        Ok(ChunkRef { reference: self.append(&[frame.bytes])?, ..*at })
-    }
-
     /// Appends an entry that is given in parts. Returns its reference.
-    fn append(&mut self, parts: &[&[u8]]) -> Result<u64, BlockError> {
+    pub(crate) fn append(&mut self, parts: &[&[u8]]) -> Result<u64, BlockError> {
         let size = parts.iter().map(|p| p.len() as u64).sum::<u64>();
         if self.current.is_none() || self.at + size > self.limit && self.at > HEADER_BYTES as u64 {
             self.next_segment()?;
@@ -353,12 +328,12 @@ impl SegmentWriter {
     /// `BlockError::Io`.
     pub fn finish(mut self) -> Result<Vec<FileEntry>, BlockError> {
         self.close()?;
-        crate::block_dir::sync_dir(&self.dir)?;
+        sync_dir(&self.block.join("chunks"))?;
         Ok(self.finished)
     }
 
     fn path(&self, index: usize) -> PathBuf {
-        self.dir.join(format!("{:06}", index + 1))
+        self.block.join(segment_name(index))
     }
 
     fn next_segment(&mut self) -> Result<(), BlockError> {
@@ -382,14 +357,14 @@ impl SegmentWriter {
             file.into_inner().map_err(|e| BlockError::io("write", &path)(e.into_error()))?.into_inner();
         failpoint::crash_point("chunks sync");
         file.sync_all().map_err(BlockError::io("sync", &path))?;
-        let rel_path = format!("chunks/{:06}", self.finished.len() + 1);
+        let rel_path = segment_name(self.finished.len());
         if let Some(sum) = &mut self.sum {
             read_segment(&path, &rel_path, std::mem::take(sum))?;
         }
-        if let Some((id, outlet)) = &self.outlet {
+        if let Some((id, sink)) = &self.sink {
             let file = File::open(&path).map_err(BlockError::io("open", &path))?;
             fs::remove_file(&path).map_err(BlockError::io("remove", &path))?;
-            outlet.accept(*id, &rel_path, file).map_err(BlockError::io("upload", &path))?;
+            sink.accept(*id, &rel_path, file).map_err(BlockError::io("upload", &path))?;
         }
         self.finished.push(FileEntry { rel_path, size_bytes: self.at, ..FileEntry::default() });
         Ok(())
@@ -439,7 +414,7 @@ mod tests {
         for i in 0..good.len() {
             let mut bad = good.clone();
             bad[i] ^= 1;
-            let read = SegmentReader::from_bytes(vec![bad.into()]).and_then(|r| r.chunk(&at));
+            let read = SegmentReader::from_bytes(bad.into()).and_then(|r| r.chunk(&at));
             let padding = (5..8).contains(&i);
             assert_eq!(read.is_ok(), padding, "flip at {i}");
         }

@@ -15,7 +15,7 @@ use crate::byte_source::ByteSource;
 use crate::decoder::damaged;
 use crate::error::BlockError;
 use crate::index::ChunkRef;
-use crate::segment::RawChunk;
+use crate::segment::{RawChunk, segment_name};
 
 /// Bytes that the kernel maps around an accessed page (`fault_around_bytes`).
 const CHECK_INTERVAL_BYTES: u64 = 64 << 10;
@@ -31,7 +31,7 @@ pub struct SequentialReader<'a> {
     last: Cell<u64>,
     /// The first segment that may have pages in memory.
     first_segment: Cell<usize>,
-    fed: FetchedRanges,
+    fetched: FetchedRanges,
 }
 
 /// The ranges that were fetched around the current position.
@@ -50,7 +50,7 @@ impl<'a> SequentialReader<'a> {
     pub fn new(block: &'a Block, bytes_max: u64) -> Self {
         let first_segment = Cell::new(0);
         let (touched, last) = (Cell::new(0), Cell::new(0));
-        Self { block, bytes_max, touched, last, first_segment, fed: FetchedRanges::default() }
+        Self { block, bytes_max, touched, last, first_segment, fetched: FetchedRanges::default() }
     }
 
     /// The block that is read.
@@ -69,14 +69,14 @@ impl<'a> SequentialReader<'a> {
         chunks: &mut Vec<ChunkRef>,
     ) -> Result<(), BlockError> {
         let index = self.block.index();
-        if let Some(feed) = self.block.byte_source() {
+        if let Some(source) = self.block.byte_source() {
             let start = index.offset(number);
-            self.fed.fetch_entry(feed, start..start + LENGTH_BYTES)?;
-            self.fed.fetch_entry(feed, index.entry_range(number)?)?;
+            self.fetched.fetch_entry(source, start..start + LENGTH_BYTES)?;
+            self.fetched.fetch_entry(source, index.entry_range(number)?)?;
         }
         index.numbered_series(number, labels, chunks)?;
         let first = chunks.iter().map(|at| at.reference).min();
-        self.fed.done.set(first.map_or(self.last.get(), |first| first.min(self.last.get())));
+        self.fetched.done.set(first.map_or(self.last.get(), |first| first.min(self.last.get())));
         // An estimate: two or three bytes per symbol number, and four for each entry in the postings.
         self.touch((20 + labels.len() * 6 + chunks.len() * 8) as u64);
         Ok(())
@@ -110,10 +110,10 @@ impl<'a> SequentialReader<'a> {
     }
 
     fn fetch_chunk(&self, reference: u64) -> Result<(), BlockError> {
-        let Some(feed) = self.block.byte_source() else { return Ok(()) };
-        self.fed.fetch_chunk(feed, reference, LENGTH_BYTES)?;
+        let Some(source) = self.block.byte_source() else { return Ok(()) };
+        self.fetched.fetch_chunk(source, reference, LENGTH_BYTES)?;
         let range = self.block.segments().range(reference)?;
-        self.fed.fetch_chunk(feed, reference, range.end - range.start)
+        self.fetched.fetch_chunk(source, reference, range.end - range.start)
     }
 
     fn touch_chunk(&self, at: &ChunkRef, bytes: u64) {
@@ -139,24 +139,24 @@ impl<'a> SequentialReader<'a> {
 }
 
 impl FetchedRanges {
-    fn fetch_entry(&self, feed: &dyn ByteSource, wanted: Range<u64>) -> Result<(), BlockError> {
+    fn fetch_entry(&self, source: &dyn ByteSource, wanted: Range<u64>) -> Result<(), BlockError> {
         let (start, end) = self.index.get();
         if start <= wanted.start && wanted.end <= end {
             return Ok(());
         }
         let done = wanted.start;
-        let here = feed.fetch(None, wanted, done)?;
+        let here = source.fetch(None, wanted, done)?;
         self.index.set((here.start, here.end));
         Ok(())
     }
 
-    fn fetch_chunk(&self, feed: &dyn ByteSource, reference: u64, bytes: u64) -> Result<(), BlockError> {
+    fn fetch_chunk(&self, source: &dyn ByteSource, reference: u64, bytes: u64) -> Result<(), BlockError> {
         let (start, end) = self.chunks.get();
         if start <= reference && reference + bytes <= end {
             return Ok(());
         }
         let (segment, offset) = (reference >> 32, reference & 0xffff_ffff);
-        let here = feed.fetch(Some(segment as usize), offset..offset + bytes, self.done.get())?;
+        let here = source.fetch(Some(segment as usize), offset..offset + bytes, self.done.get())?;
         self.chunks.set((segment << 32 | here.start, segment << 32 | here.end));
         Ok(())
     }
@@ -168,7 +168,7 @@ fn check_begin(at: &ChunkRef, encoding: Encoding, data: &[u8]) -> Result<(), Blo
     if !encoding.holds_floats() || first_time(encoding, data) == Some(at.min_time) {
         return Ok(());
     }
-    let file = format!("chunks/{:06}", (at.reference >> 32) + 1);
+    let file = segment_name((at.reference >> 32) as usize);
     Err(damaged(&file, at.reference & 0xffff_ffff, "a chunk begins at another time than the index says"))
 }
 

@@ -10,7 +10,7 @@ use koios_model::{Labels, Matcher, SampleColumns};
 use crate::block::Block;
 use crate::error::BlockError;
 use crate::index::{ChunkRef, LabelsPosition, LastLabels};
-use crate::tombstones::Interval;
+use crate::tombstones::is_covered;
 
 impl Block {
     /// Numbers of the series that satisfy all matchers, in label order. Empty when the block has no samples in
@@ -30,18 +30,12 @@ impl Block {
     /// # Errors
     /// `BlockError` for the first damaged part.
     pub fn retain_in_range(&self, numbers: &mut Vec<u32>, mint: i64, maxt: i64) -> Result<(), BlockError> {
-        let mut refs = Vec::new();
-        let mut kept = 0;
-        for i in 0..numbers.len() {
-            let number = numbers[i];
-            self.index().chunks_in_range(number, (mint, maxt), &mut refs)?;
-            let deleted = self.tombstones().get(u64::from(number));
-            if refs.iter().any(|at| !is_covered(at, deleted)) {
-                numbers[kept] = number;
-                kept += 1;
-            }
+        let (mut cursor, mut kept) = (self.cursor(None), Vec::new());
+        for &number in &*numbers {
+            cursor.seek(number, mint, maxt)?;
+            kept.extend((!cursor.is_deleted()).then_some(number));
         }
-        numbers.truncate(kept);
+        *numbers = kept;
         Ok(())
     }
 
@@ -52,7 +46,7 @@ impl Block {
     pub fn chunk_bytes(&self, numbers: &[u32], mint: i64, maxt: i64) -> Result<u64, BlockError> {
         let (mut refs, mut sum) = (Vec::new(), 0u64);
         for &number in numbers {
-            self.index().chunks_in_range(number, (mint, maxt), &mut refs)?;
+            self.index().chunks_in_range(number, mint, maxt, &mut refs)?;
             for at in &refs {
                 sum = sum.saturating_add(self.segments().data_len(at)?);
             }
@@ -72,10 +66,6 @@ impl Block {
     }
 }
 
-fn is_covered(at: &ChunkRef, deleted: &[Interval]) -> bool {
-    deleted.iter().any(|i| i.mint <= at.min_time && at.max_time <= i.maxt)
-}
-
 /// Reads the series of a block, one after the other.
 pub struct SeriesCursor<'a> {
     block: &'a Block,
@@ -92,7 +82,7 @@ impl SeriesCursor<'_> {
     /// `BlockError` when its entry is damaged.
     pub fn seek(&mut self, number: u32, mint: i64, maxt: i64) -> Result<(), BlockError> {
         self.labels = None;
-        let labels = self.block.index().chunks_in_range(number, (mint, maxt), &mut self.refs)?;
+        let labels = self.block.index().chunks_in_range(number, mint, maxt, &mut self.refs)?;
         (self.number, self.labels) = (number, Some(labels));
         Ok(())
     }

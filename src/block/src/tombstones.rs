@@ -15,6 +15,7 @@ use crate::block_dir::DIRECTORY_SYNC;
 use crate::crc::crc32c;
 use crate::decoder::{BlockDecoder, damaged};
 use crate::error::BlockError;
+use crate::index::ChunkRef;
 
 const MAGIC: u32 = 0x0130_ba30;
 const VERSION: u8 = 1;
@@ -36,6 +37,11 @@ impl Interval {
     }
 }
 
+/// Whether one of the deleted ranges contains a whole chunk.
+pub(crate) fn is_covered(at: &ChunkRef, deleted: &[Interval]) -> bool {
+    deleted.iter().any(|i| i.mint <= at.min_time && at.max_time <= i.maxt)
+}
+
 /// All tombstones of a block by series reference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tombstones {
@@ -48,12 +54,11 @@ impl Tombstones {
         let list = self.by_series.entry(series).or_default();
         let mut merged = interval;
         list.retain(|i| {
-            let keep_replicas =
-                i.maxt.saturating_add(1) < merged.mint || merged.maxt.saturating_add(1) < i.mint;
-            if !keep_replicas {
+            let is_apart = i.maxt.saturating_add(1) < merged.mint || merged.maxt.saturating_add(1) < i.mint;
+            if !is_apart {
                 merged = Interval { mint: merged.mint.min(i.mint), maxt: merged.maxt.max(i.maxt) };
             }
-            keep_replicas
+            is_apart
         });
         let at = list.partition_point(|i| i.mint < merged.mint);
         list.insert(at, merged);

@@ -128,7 +128,7 @@ impl Block {
 
 #[cfg(test)]
 mod tests {
-    use koios_chunk::encode_xor;
+    use koios_chunk::encode_floats;
     use koios_model::BlockId;
 
     use super::*;
@@ -138,13 +138,9 @@ mod tests {
         let id = BlockId::from_parts(from as u64, 1);
         let mut w = BlockWriter::create(dir, id).unwrap();
         for i in 0..3 {
-            let samples = SampleColumns {
-                times: (0..300).map(|t| from + t * 1000 + i).collect(),
-                values: (0..300).map(f64::from).collect(),
-                ..SampleColumns::default()
-            };
+            let samples = (0..300).map(|t| (from + t * 1000 + i, t as f64));
             let labels = Labels::from_pairs([("__name__", "m"), ("i", &format!("{i}"))]);
-            w.add_series(&labels, &encode_xor(&samples, 120)).unwrap();
+            w.add_series(&labels, &encode_floats(samples, 120)).unwrap();
         }
         w.finish(0, 400_000, BlockMetaExtras::default()).unwrap();
         Block::open(&dir.join(id.to_string())).unwrap()

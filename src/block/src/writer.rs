@@ -13,11 +13,11 @@ use koios_model::{BlockId, Labels, failpoint};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::block_dir::{CREATION_SUFFIX, sync_dir};
+use crate::block_dir::{CREATION_SUFFIX, remove_if_present, sync_dir};
 use crate::decoder::damaged;
 use crate::error::BlockError;
 use crate::index::{ChunkRef, INDEX_FILE, IndexWriter};
-use crate::meta::{BlockMeta, BlockMetaExtras, BlockStats, Compaction, FileEntry, META_FILE};
+use crate::meta::{BlockMeta, BlockMetaExtras, BlockStats, FileEntry, META_FILE};
 use crate::readback::{IndexSummary, OrderedChecksum};
 use crate::segment::{RawChunk, SegmentWriter};
 use crate::segment_sink::SegmentSink;
@@ -64,7 +64,7 @@ impl BlockWriter {
 
     /// Number of series so far.
     pub fn series(&self) -> u64 {
-        self.draft.stats.num_series
+        self.draft.written.stats.num_series
     }
 
     /// Completes the block for the range `[min_time, max_time)` and renames it to its final name.
@@ -84,71 +84,50 @@ impl BlockWriter {
 
 /// The files of an unfinished block, except its index.
 pub(crate) struct UnfinishedBlock {
-    id: BlockId,
-    parent: PathBuf,
     tmp: TmpDir,
-    segments: SegmentWriter,
-    chunk_max: u64,
-    stats: BlockStats,
+    pub(crate) segments: SegmentWriter,
+    /// What was written. `files` is filled in only for a checkpoint.
+    written: UnfinishedBlockCheckpoint,
     /// Chunks of the current series.
     pub(crate) refs: Vec<ChunkRef>,
-    /// Checksum of all chunk references.
-    sum: OrderedChecksum,
 }
 
 /// State of an unfinished block between two series. Its last segment is closed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct UnfinishedBlockCheckpoint {
     /// The finished segments.
     pub(crate) files: Vec<FileEntry>,
     chunk_max: u64,
     stats: BlockStats,
+    /// Checksum of all chunk references.
     sum: OrderedChecksum,
 }
 
 impl UnfinishedBlock {
     pub(crate) fn create(parent: &Path, id: BlockId, limit: Option<u64>) -> Result<Self, BlockError> {
         let tmp = TmpDir::create(parent, id)?;
-        Ok(Self {
-            id,
-            parent: parent.to_path_buf(),
-            segments: SegmentWriter::new(&tmp.path, limit),
-            chunk_max: 0,
-            tmp,
-            stats: BlockStats::default(),
-            refs: Vec::new(),
-            sum: OrderedChecksum::default(),
-        })
+        let segments = SegmentWriter::new(&tmp.path, limit);
+        Ok(Self { tmp, segments, written: UnfinishedBlockCheckpoint::default(), refs: Vec::new() })
     }
 
-    /// Reads each full segment back and then passes it to the outlet, if there is one.
+    /// Reads each full segment back and then passes it to the sink, if there is one.
     #[must_use]
-    pub(crate) fn with_verification(self, outlet: Option<Arc<dyn SegmentSink>>) -> Self {
-        let outlet = outlet.map(|o| (self.id, o));
-        Self { segments: self.segments.with_verification(outlet), ..self }
-    }
-
-    /// Size of the current segment, bytes.
-    pub(crate) fn segment_bytes(&self) -> u64 {
-        self.segments.segment_bytes()
+    pub(crate) fn with_verification(mut self, sink: Option<Arc<dyn SegmentSink>>) -> Self {
+        self.segments.sum = Some(OrderedChecksum::default());
+        self.segments.sink = sink.map(|sink| (self.tmp.id, sink));
+        self
     }
 
     /// Ends the current segment between two series and returns the state.
     pub(crate) fn checkpoint(&mut self) -> Result<UnfinishedBlockCheckpoint, BlockError> {
         self.segments.close()?;
-        let files = self.segments.finished().to_vec();
-        Ok(UnfinishedBlockCheckpoint {
-            files,
-            chunk_max: self.chunk_max,
-            stats: self.stats.clone(),
-            sum: self.sum,
-        })
+        Ok(UnfinishedBlockCheckpoint { files: self.segments.finished.clone(), ..self.written.clone() })
     }
 
     /// Continues from the checkpoint of another writer, whose segments must be at the same destination.
-    pub(crate) fn resume(&mut self, pause: UnfinishedBlockCheckpoint) {
-        self.segments.resume_after(pause.files);
-        (self.chunk_max, self.stats, self.sum) = (pause.chunk_max, pause.stats, pause.sum);
+    pub(crate) fn resume(&mut self, checkpoint: UnfinishedBlockCheckpoint) {
+        self.written = checkpoint;
+        self.segments.finished = std::mem::take(&mut self.written.files);
     }
 
     /// The temporary directory.
@@ -158,39 +137,35 @@ impl UnfinishedBlock {
 
     pub(crate) fn add(&mut self, chunk: &Chunk) -> Result<(), BlockError> {
         let at = self.segments.add(chunk)?;
-        self.record_chunk(at);
-        self.count(chunk.encoding, &chunk.data);
+        self.record(at, chunk.encoding, &chunk.data);
         Ok(())
     }
 
     pub(crate) fn copy(&mut self, at: &ChunkRef, frame: &RawChunk<'_>) -> Result<(), BlockError> {
-        let at = self.segments.copy(at, frame)?;
-        self.record_chunk(at);
-        self.count(frame.encoding, frame.data);
+        let reference = self.segments.append(&[frame.bytes])?;
+        self.record(ChunkRef { reference, ..*at }, frame.encoding, frame.data);
         Ok(())
     }
 
-    fn record_chunk(&mut self, at: ChunkRef) {
-        self.sum.add_chunk(&at);
+    fn record(&mut self, at: ChunkRef, encoding: Encoding, data: &[u8]) {
+        let UnfinishedBlockCheckpoint { chunk_max, stats, sum, .. } = &mut self.written;
+        sum.add_chunk(&at);
         self.refs.push(at);
-    }
-
-    fn count(&mut self, encoding: Encoding, data: &[u8]) {
         let samples = sample_count(encoding, data).unwrap_or(0) as u64;
-        self.chunk_max = self.chunk_max.max(data.len() as u64 + CHUNK_FRAME_BYTES);
-        self.stats.num_chunks += 1;
-        self.stats.num_samples += samples;
+        *chunk_max = (*chunk_max).max(data.len() as u64 + CHUNK_FRAME_BYTES);
+        stats.num_chunks += 1;
+        stats.num_samples += samples;
         match encoding {
-            Encoding::Xor | Encoding::Xor2 => self.stats.num_float_samples += samples,
+            Encoding::Xor | Encoding::Xor2 => stats.num_float_samples += samples,
             Encoding::Aggregate => {}
-            _ => self.stats.num_histogram_samples += samples,
+            _ => stats.num_histogram_samples += samples,
         }
     }
 
     /// Finishes a series after it was added to the index.
     pub(crate) fn end_series(&mut self) {
         self.refs.clear();
-        self.stats.num_series += 1;
+        self.written.stats.num_series += 1;
     }
 
     /// Completes and syncs all files except `meta.json`. For a merge, `index` has the size of the largest series
@@ -200,7 +175,8 @@ impl UnfinishedBlock {
         index_bytes: u64,
         index: Option<(u64, IndexSummary)>,
     ) -> Result<UnpublishedBlock, BlockError> {
-        let Self { id, parent, tmp, segments, chunk_max, stats, sum, .. } = self;
+        let Self { tmp, segments, written: UnfinishedBlockCheckpoint { chunk_max, stats, sum, .. }, .. } =
+            self;
         let files = segments.finish()?;
         if let Some((_, found)) = &index
             && (found.series, found.chunks, found.sum) != (stats.num_series, stats.num_chunks, sum)
@@ -210,15 +186,13 @@ impl UnfinishedBlock {
         write_synced(&tmp.path.join("tombstones"), &Tombstones::default().encode())?;
         let sizes = index.as_ref().map(|(s, _)| json!({"series_max_size": s, "chunk_max_size": chunk_max}));
         let times = index.map(|(_, found)| found.times);
-        Ok(UnpublishedBlock { id, parent, tmp, stats, files, index_bytes, sizes, times })
+        Ok(UnpublishedBlock { tmp, stats, files, index_bytes, sizes, times })
     }
 }
 
 /// A block whose files are complete and synced, without `meta.json` and under a temporary name. It is removed when
 /// this value is dropped.
 pub struct UnpublishedBlock {
-    id: BlockId,
-    parent: PathBuf,
     tmp: TmpDir,
     stats: BlockStats,
     files: Vec<FileEntry>,
@@ -245,11 +219,10 @@ impl UnpublishedBlock {
                 "chunks lie in {times:?}, outside of the range {min_time}..{max_time}"
             )));
         }
-        let tmp = self.tmp.path.clone();
+        let mut meta =
+            BlockMeta { stats: self.stats, ..BlockMeta::new(self.tmp.id, min_time, max_time, extras) };
         let mut files = self.files;
-        let sources = if extras.sources.is_empty() { vec![self.id] } else { extras.sources };
-        let mut thanos = extras.thanos;
-        if let Some(t) = &mut thanos {
+        if let Some(t) = &mut meta.thanos {
             t.segment_files =
                 files.iter().filter_map(|f| f.rel_path.strip_prefix("chunks/").map(str::to_owned)).collect();
             let size_bytes = self.index_bytes;
@@ -258,38 +231,20 @@ impl UnpublishedBlock {
             t.files = files;
             t.other.extend(self.sizes.map(|s| ("index_stats".to_owned(), s)));
         }
-        let mut meta = BlockMeta {
-            ulid: self.id,
-            min_time,
-            max_time,
-            stats: self.stats,
-            compaction: Compaction {
-                level: extras.level.max(1),
-                sources,
-                parents: extras.parents,
-                hints: extras.hints,
-                ..Compaction::default()
-            }
-            .with_revisions_apart(),
-            version: 1,
-            thanos,
-            other: Default::default(),
-        };
-        if let Some((number, count)) = extras.part {
-            meta.set_part(number, count);
-        }
-        meta.write(&tmp)?;
-        let path = self.parent.join(self.id.to_string());
+        let TmpDir { id, parent, path, finished } = &mut self.tmp;
+        meta.write(path)?;
         failpoint::crash_point("block rename");
-        fs::rename(&tmp, &path).map_err(BlockError::io("rename", &tmp))?;
-        self.tmp.finished = true;
-        sync_dir(&self.parent)?;
+        fs::rename(&path, parent.join(id.to_string())).map_err(BlockError::io("rename", path))?;
+        *finished = true;
+        sync_dir(parent)?;
         Ok(meta)
     }
 }
 
-/// The directory with its temporary name. Removed when dropped.
+/// The directory of block `id` below `parent`, with its temporary name. Removed when dropped.
 struct TmpDir {
+    id: BlockId,
+    parent: PathBuf,
     path: PathBuf,
     /// The directory was renamed, so there is nothing to remove.
     finished: bool,
@@ -299,10 +254,8 @@ impl TmpDir {
     /// Creates the directory with one for chunks. Removes an existing one from an earlier attempt.
     fn create(parent: &Path, id: BlockId) -> Result<Self, BlockError> {
         let path = parent.join(format!("{id}{CREATION_SUFFIX}"));
-        if path.exists() {
-            fs::remove_dir_all(&path).map_err(BlockError::io("remove", &path))?;
-        }
-        let tmp = Self { path, finished: false };
+        remove_if_present(&path)?;
+        let tmp = Self { id, parent: parent.to_path_buf(), path, finished: false };
         let chunks = tmp.path.join("chunks");
         fs::create_dir_all(&chunks).map_err(BlockError::io("create", &chunks))?;
         Ok(tmp)

@@ -2,16 +2,11 @@
 //!
 //! A merge knows all symbols before it starts, because its sources have them in sorted order. So series get their
 //! final symbol numbers at once and are written directly into the file. The symbols are in a mapped spool file,
-//! with one byte and a bit in memory for each. The postings entries (which series has which label) are sorted in
-//! runs of `RUN_BYTES`, written to spool files, and merged at the end.
+//! with one byte and a bit in memory for each. The postings are collected in runs of `RUN_BYTES` (`spool`).
 //!
-//! Memory: one run, the postings of one label, and a byte per symbol. Additional disk space: the symbols, twelve
-//! bytes for each label of each series, and the postings table. Symbols that no series has do no harm.
+//! Memory: one run, and a byte per symbol. Additional disk space: the symbols, the postings, and the postings table.
+//! Symbols that no series has do no harm.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::fs::{self, File};
-use std::io::{BufReader, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,24 +14,23 @@ use koios_chunk::varint::put_uvarint;
 use koios_model::Labels;
 use serde::{Deserialize, Serialize};
 
-use super::writer::{IndexFile, in_order, out_of_order, put_chunks};
+use super::spool::{ALL_SERIES, Label, PostingsSpool, Spool};
+use super::tables::Symbols;
+use super::writer::{IndexFile, encode_chunks, in_order, out_of_order, put_bytes};
 use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, Toc, VERSION};
 use crate::crc::crc32c;
 use crate::decoder::{BlockDecoder, damaged};
 use crate::error::BlockError;
 use crate::mmap::FileBytes;
 
-/// Size of a run that is sorted in memory, bytes.
+/// Memory for the postings of one run, bytes.
 const RUN_BYTES: usize = 24 << 20;
-/// One of this many symbol positions is kept in memory.
-const STRIDE: usize = 8;
 /// Number of postings lists after which the pages of the symbols are released from memory.
 const CHECKS_MAX: u32 = 1 << 10;
 /// Size of a postings list and its table entry without series numbers and symbols: lengths, checksum, padding,
 /// offset.
 const LIST_BYTES: u64 = 22;
-/// Buffer size of each spool file.
-const SPOOL_BUFFER: usize = 1 << 16;
+const SYMBOLS_SPOOL: &str = "symbols.spool";
 
 /// State of a writer between two series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,16 +44,18 @@ pub(crate) struct IndexCheckpoint {
 /// Writes the index file of a merge. Series must come in order.
 pub struct MergeIndexWriter {
     out: IndexFile,
-    toc: Toc,
-    texts: Arc<SymbolFile>,
-    pairs: PostingsSorter,
+    /// Offset of the first series.
+    pub(crate) series_start: u64,
+    symbols: Arc<Symbols>,
+    postings: PostingsSpool,
     values: SymbolSet,
-    /// Symbol numbers of the last series' labels. `None` before the first series.
-    last: Option<Vec<(u32, u32)>>,
+    /// Labels of the last series. `None` before the first series.
+    last: Option<Vec<Label>>,
     entry: Vec<u8>,
-    head: Vec<u8>,
+    scratch: Vec<u8>,
     dir: PathBuf,
-    series_max: u64,
+    /// Size of the largest series entry, bytes. 0 without series.
+    pub(crate) series_max: u64,
 }
 
 impl MergeIndexWriter {
@@ -73,7 +69,7 @@ impl MergeIndexWriter {
         dir: &Path,
         texts: impl Iterator<Item = Result<&'a str, BlockError>>,
     ) -> Result<Self, BlockError> {
-        Self::over(dir, Arc::new(SymbolFile::spool(dir, texts)?))
+        Self::over(dir, Arc::new(spool_symbols(dir, texts)?))
     }
 
     /// Starts another index with the same symbols.
@@ -81,26 +77,23 @@ impl MergeIndexWriter {
     /// # Errors
     /// `BlockError::Io`.
     pub fn new_with_same_symbols(&self, dir: &Path) -> Result<Self, BlockError> {
-        Self::over(dir, self.texts.clone())
+        Self::over(dir, self.symbols.clone())
     }
 
-    fn over(dir: &Path, texts: Arc<SymbolFile>) -> Result<Self, BlockError> {
+    fn over(dir: &Path, symbols: Arc<Symbols>) -> Result<Self, BlockError> {
         let mut out = IndexFile::create(&dir.join(INDEX_FILE))?;
         out.write(&MAGIC.to_be_bytes())?;
         out.write(&[VERSION])?;
-        let mut toc = Toc { symbols: HEADER_BYTES, ..Toc::default() };
-        out.framed_file(texts.count, &texts.bytes)?;
-        toc.series = out.at;
-        let pairs = PostingsSorter::new(dir, RUN_BYTES);
+        out.framed_file(symbols.count, &symbols.bytes)?;
         Ok(Self {
+            series_start: out.at,
             out,
-            toc,
-            texts,
-            pairs,
+            symbols,
+            postings: PostingsSpool::new(dir, RUN_BYTES),
             values: SymbolSet::default(),
             last: None,
             entry: Vec::new(),
-            head: Vec::new(),
+            scratch: Vec::new(),
             dir: dir.to_path_buf(),
             series_max: 0,
         })
@@ -113,34 +106,41 @@ impl MergeIndexWriter {
     /// chunks overlap, or a symbol does not exist; `Io`.
     pub fn add_series(&mut self, labels: &[(u32, u32)], chunks: &[ChunkRef]) -> Result<(), BlockError> {
         self.check(labels, chunks)?;
+        labels.clone_into(self.last.get_or_insert_default());
+        let mut encoded = std::mem::take(&mut self.scratch);
+        encode_chunks(&mut encoded, chunks);
+        self.append(labels, &encoded)?;
+        self.scratch = encoded;
+        Ok(())
+    }
+
+    /// Writes the entry of a series that was checked. `chunks` are its encoded chunk references.
+    pub(super) fn append(&mut self, labels: &[Label], chunks: &[u8]) -> Result<(), BlockError> {
         self.out.pad_to(SERIES_ALIGN)?;
         let start = self.out.at;
         let number = u32::try_from(start / SERIES_ALIGN)
             .map_err(|_| BlockError::Write("the index would exceed 64 GiB".to_owned()))?;
         self.entry.clear();
         put_uvarint(&mut self.entry, labels.len() as u64);
-        self.pairs.push([0, 0, number])?;
+        self.postings.push(ALL_SERIES, number)?;
         for &(name, value) in labels {
             put_uvarint(&mut self.entry, u64::from(name));
             put_uvarint(&mut self.entry, u64::from(value));
-            self.pairs.push([name, value, number])?;
+            self.postings.push((name, value), number)?;
             self.values.add(value);
         }
-        put_chunks(&mut self.entry, chunks);
-        self.head.clear();
-        put_uvarint(&mut self.head, self.entry.len() as u64);
-        self.out.write(&self.head)?;
-        self.entry.extend(crc32c(&self.entry).to_be_bytes());
-        self.out.write(&self.entry)?;
+        self.entry.extend_from_slice(chunks);
+        // The length precedes the entry in the file, but is known only now.
+        let len = self.entry.len();
+        put_uvarint(&mut self.entry, len as u64);
+        let (entry, length) = self.entry.split_at(len);
+        [length, entry, &crc32c(entry).to_be_bytes()].iter().try_for_each(|part| self.out.write(part))?;
         self.series_max = self.series_max.max(self.out.at - start);
-        let last = self.last.get_or_insert_default();
-        last.clear();
-        last.extend_from_slice(labels);
         Ok(())
     }
 
     fn check(&self, labels: &[(u32, u32)], chunks: &[ChunkRef]) -> Result<(), BlockError> {
-        let known = |n: u32| (1..self.texts.count).contains(&n);
+        let known = |n: u32| (1..self.symbols.count).contains(&n);
         let sorted = labels.windows(2).all(|w| w[0].0 < w[1].0);
         if !sorted || !labels.iter().all(|(name, value)| known(*name) && known(*value)) {
             return Err(BlockError::Write(format!(
@@ -151,7 +151,7 @@ impl MergeIndexWriter {
         if !after || !in_order(chunks) {
             let mut named = Vec::with_capacity(labels.len());
             for (name, value) in labels {
-                named.push((self.texts.get(*name)?, self.texts.get(*value)?));
+                named.push((self.symbols.get((*name).into())?, self.symbols.get((*value).into())?));
             }
             return Err(out_of_order(&Labels::from_sorted(named), after));
         }
@@ -169,52 +169,43 @@ impl MergeIndexWriter {
         Ok(IndexCheckpoint { bytes: self.out.at, series_max: self.series_max, last })
     }
 
-    /// Offset of the first series.
-    pub(crate) fn series_start(&self) -> u64 {
-        self.toc.series
-    }
-
     /// Continues from the checkpoint of another writer. `entries` are files that together contain its series
     /// entries, in order. This writer must be new.
     ///
     /// # Errors
     /// `BlockError::Damaged` when the entries do not match the checkpoint, `Io`.
-    pub(crate) fn resume(&mut self, pause: IndexCheckpoint, entries: &[PathBuf]) -> Result<(), BlockError> {
+    pub(crate) fn resume(
+        &mut self,
+        checkpoint: IndexCheckpoint,
+        entries: &[PathBuf],
+    ) -> Result<(), BlockError> {
         for path in entries {
             self.replay(&FileBytes::map(path)?)?;
         }
-        if self.out.at != pause.bytes {
+        if self.out.at != checkpoint.bytes {
             return Err(damaged(INDEX_FILE, self.out.at, "series of an interrupted merge are missing"));
         }
-        self.series_max = pause.series_max;
-        self.last = (pause.series_max > 0).then_some(pause.last);
+        self.series_max = checkpoint.series_max;
+        self.last = (checkpoint.series_max > 0).then_some(checkpoint.last);
         Ok(())
     }
 
     /// Adds series entries from the file of another index, each with the padding before it.
     fn replay(&mut self, bytes: &FileBytes) -> Result<(), BlockError> {
-        let (start, mut at) = (self.out.at, 0);
-        let mut behind = bytes.page_releaser(0);
-        while at < bytes.len() as u64 {
-            let offset = (start + at).next_multiple_of(SERIES_ALIGN);
-            let number = (offset / SERIES_ALIGN) as u32;
-            let mut head = BlockDecoder::new(bytes, INDEX_FILE, offset - start)?;
-            let len = head.uvarint()?;
-            let end = head.offset() + len + 4;
-            let mut entry = BlockDecoder::framed_uvarint(bytes, INDEX_FILE, offset - start)?;
-            self.pairs.push([0, 0, number])?;
+        let (start, mut labels, mut behind) = (self.out.at, Vec::new(), bytes.page_releaser(0));
+        while self.out.at - start < bytes.len() as u64 {
+            let offset = self.out.at.next_multiple_of(SERIES_ALIGN) - start;
+            let mut entry = BlockDecoder::framed_uvarint(bytes, INDEX_FILE, offset)?;
+            labels.clear();
             for _ in 0..entry.uvarint()? {
-                let label =
-                    [entry.uvarint()?, entry.uvarint()?].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-                if label.iter().any(|n| *n >= self.texts.count) {
+                let (name, value) = (entry.uvarint()?, entry.uvarint()?);
+                if name.max(value) >= u64::from(self.symbols.count) {
                     return Err(entry.damaged("a series names a symbol that does not exist"));
                 }
-                self.pairs.push([label[0], label[1], number])?;
-                self.values.add(label[1]);
+                labels.push((name as u32, value as u32));
             }
-            self.out.write(&bytes[at as usize..end as usize])?;
-            at = end;
-            behind.passed(at);
+            self.append(&labels, entry.rest())?;
+            behind.passed(offset);
         }
         Ok(())
     }
@@ -222,13 +213,8 @@ impl MergeIndexWriter {
     /// Approximate size of the file if it were finished now: the bytes written so far, a number in a postings list
     /// for each label of each series, and for each value a list and a table entry.
     pub fn bytes(&self) -> u64 {
-        let text = self.texts.bytes.len() as u64 / u64::from(self.texts.count);
-        self.out.at + self.pairs.count * 4 + self.values.count * (LIST_BYTES + text * 2)
-    }
-
-    /// Size of the largest series entry, bytes. 0 without series.
-    pub fn series_max(&self) -> u64 {
-        self.series_max
+        let text = self.symbols.bytes.len() as u64 / u64::from(self.symbols.count);
+        self.out.at + self.postings.entries * 4 + self.values.count * (LIST_BYTES + text * 2)
     }
 
     /// Writes the rest of the file, syncs it, and returns its size.
@@ -236,69 +222,43 @@ impl MergeIndexWriter {
     /// # Errors
     /// `BlockError::Io`, or `Write` when a section gets too large for the format.
     pub fn finish(self) -> Result<u64, BlockError> {
-        let Self { mut out, mut toc, texts, pairs, dir, .. } = self;
-        // Old versions had label indices here; now they are empty sections.
-        toc.label_indices = out.at;
-        toc.postings = out.at;
-        let table = write_postings(&mut out, &texts, pairs, &dir)?;
-        toc.postings_table = out.at;
-        toc.label_indices_table = out.at;
-        out.framed_file(table.0, &table.1)?;
+        let Self { mut out, series_start, symbols, postings, dir, .. } = self;
+        let lists_start = out.at;
+        let (lists, table) = write_postings(&mut out, &symbols, postings, &dir)?;
+        // Old versions had label indices; now they are empty sections.
+        let toc = Toc {
+            symbols: HEADER_BYTES,
+            series: series_start,
+            label_indices: lists_start,
+            label_indices_table: out.at,
+            postings: lists_start,
+            postings_table: out.at,
+        };
+        out.framed_file(lists, &table)?;
         out.write(&toc.encode())?;
         out.finish()
     }
 }
 
-/// All symbols by number, in a mapped file.
-struct SymbolFile {
-    /// The symbols as in the index: length, bytes.
-    bytes: FileBytes,
-    count: u32,
-    /// Offsets of symbols 0, 8, 16, …
-    samples: Vec<u64>,
-}
-
-impl SymbolFile {
-    fn spool<'a>(
-        dir: &Path,
-        texts: impl Iterator<Item = Result<&'a str, BlockError>>,
-    ) -> Result<Self, BlockError> {
-        let path = dir.join("texts.spool");
-        let mut file = spool(&path)?;
-        let (mut count, mut at, mut samples, mut head) = (0u32, 0u64, Vec::new(), Vec::new());
-        let mut last: Option<String> = None;
-        let empty = std::iter::once(Ok(""));
-        for text in empty.chain(texts.filter(|t| !matches!(t, Ok("")))) {
-            let text = text?;
-            if last.as_deref().is_some_and(|l| l >= text) {
-                return Err(BlockError::Write(format!(
-                    "text {text:?} does not sort after the one before it"
-                )));
-            }
-            if (count as usize).is_multiple_of(STRIDE) {
-                samples.push(at);
-            }
-            head.clear();
-            put_uvarint(&mut head, text.len() as u64);
-            head.extend_from_slice(text.as_bytes());
-            file.write_all(&head).map_err(BlockError::io("write", &path))?;
-            at += head.len() as u64;
-            count =
-                count.checked_add(1).ok_or_else(|| BlockError::Write("more than 2^32 texts".to_owned()))?;
-            let kept = last.get_or_insert_default();
-            kept.clear();
-            kept.push_str(text);
+/// Writes the symbols as the index has them to a spool file.
+fn spool_symbols<'a>(
+    dir: &Path,
+    texts: impl Iterator<Item = Result<&'a str, BlockError>>,
+) -> Result<Symbols, BlockError> {
+    let (mut spool, mut encoded) = (Spool::create(dir, SYMBOLS_SPOOL)?, Vec::new());
+    let (mut count, mut last) = (0u32, None);
+    for text in std::iter::once(Ok("")).chain(texts.filter(|t| !matches!(t, Ok("")))) {
+        let text = text?;
+        if last.replace(text) >= Some(text) {
+            return Err(BlockError::Write(format!("text {text:?} does not sort after the one before it")));
         }
-        Ok(Self { bytes: mapped_away(file, &path)?, count, samples })
+        encoded.clear();
+        put_bytes(&mut encoded, text.as_bytes());
+        spool.write(&encoded)?;
+        count = count.checked_add(1).ok_or_else(|| BlockError::Write("more than 2^32 texts".to_owned()))?;
     }
-
-    fn get(&self, number: u32) -> Result<&str, BlockError> {
-        let mut d = BlockDecoder::new(&self.bytes, "texts.spool", self.samples[number as usize / STRIDE])?;
-        for _ in 0..number as usize % STRIDE {
-            d.text()?;
-        }
-        d.text()
-    }
+    let bytes = spool.finish()?;
+    Symbols::scan(&bytes, BlockDecoder::new(&bytes, SYMBOLS_SPOOL, 0)?, count)
 }
 
 /// The set of symbols that are label values. A value of several labels counts once.
@@ -319,158 +279,38 @@ impl SymbolSet {
     }
 }
 
-/// Name, value, series.
-type PostingEntry = [u32; 3];
-
-/// Collects postings entries and sorts them.
-struct PostingsSorter {
-    run: Vec<PostingEntry>,
-    run_bytes: usize,
-    dir: PathBuf,
-    spooled: usize,
-    count: u64,
-}
-
-impl PostingsSorter {
-    fn new(dir: &Path, run_bytes: usize) -> Self {
-        Self { run: Vec::new(), run_bytes, dir: dir.to_path_buf(), spooled: 0, count: 0 }
-    }
-
-    fn path(&self, n: usize) -> PathBuf {
-        self.dir.join(format!("postings.{n}.spool"))
-    }
-
-    fn push(&mut self, pair: PostingEntry) -> Result<(), BlockError> {
-        self.run.push(pair);
-        self.count += 1;
-        if self.run.len() * size_of::<PostingEntry>() < self.run_bytes {
-            return Ok(());
-        }
-        self.run.sort_unstable();
-        let path = self.path(self.spooled);
-        let mut file = spool(&path)?;
-        for pair in &self.run {
-            pair.iter()
-                .try_for_each(|n| file.write_all(&n.to_le_bytes()))
-                .map_err(BlockError::io("write", &path))?;
-        }
-        file.flush().map_err(BlockError::io("write", &path))?;
-        self.spooled += 1;
-        self.run.clear();
-        Ok(())
-    }
-
-    /// Calls `each` with all entries in order. Removes the spool files.
-    fn sorted(
-        mut self,
-        mut each: impl FnMut(PostingEntry) -> Result<(), BlockError>,
-    ) -> Result<(), BlockError> {
-        self.run.sort_unstable();
-        let mut files = Vec::with_capacity(self.spooled);
-        for n in 0..self.spooled {
-            let path = self.path(n);
-            let file = File::open(&path).map_err(BlockError::io("open", &path))?;
-            files.push((path, BufReader::with_capacity(SPOOL_BUFFER, file)));
-        }
-        let mut heads = BinaryHeap::new();
-        for (n, file) in files.iter_mut().enumerate() {
-            heads.extend(next_pair(file)?.map(|p| Reverse((p, n))));
-        }
-        let mut rest = self.run.iter().peekable();
-        loop {
-            let spooled = heads.peek().map(|Reverse((p, _))| *p);
-            match (spooled, rest.peek().copied()) {
-                (None, None) => break,
-                (Some(a), Some(b)) if a > *b => {
-                    rest.next();
-                    each(*b)?;
-                }
-                (None, Some(b)) => {
-                    rest.next();
-                    each(*b)?;
-                }
-                (Some(a), _) => {
-                    let Some(Reverse((_, n))) = heads.pop() else { break };
-                    heads.extend(next_pair(&mut files[n])?.map(|p| Reverse((p, n))));
-                    each(a)?;
-                }
-            }
-        }
-        files.iter().try_for_each(|(path, _)| fs::remove_file(path).map_err(BlockError::io("remove", path)))
-    }
-}
-
-fn next_pair((path, file): &mut (PathBuf, BufReader<File>)) -> Result<Option<PostingEntry>, BlockError> {
-    let mut bytes = [0; size_of::<PostingEntry>()];
-    match file.read_exact(&mut bytes) {
-        Ok(()) => {
-            let n = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-            Ok(Some([n(0), n(4), n(8)]))
-        }
-        // A run has only whole entries, so the file ends between two of them.
-        Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => Ok(None),
-        Err(e) => Err(BlockError::io("read", path)(e)),
-    }
-}
-
-/// Writes all postings lists. Returns the entries of the postings table and their number.
+/// Writes all postings lists. Returns their number and the entries of the postings table.
 fn write_postings(
     out: &mut IndexFile,
-    texts: &SymbolFile,
-    pairs: PostingsSorter,
+    symbols: &Symbols,
+    postings: PostingsSpool,
     dir: &Path,
 ) -> Result<(u32, FileBytes), BlockError> {
-    let path = dir.join("table.spool");
-    let mut table = spool(&path)?;
-    let (mut entries, mut entry, mut list) = (0u32, Vec::new(), Vec::<u8>::new());
-    let mut label = (0, 0);
-    let mut close =
-        |out: &mut IndexFile, (name, value): (u32, u32), list: &mut Vec<u8>| -> Result<(), BlockError> {
-            out.pad_to(4)?;
-            if entries.is_multiple_of(CHECKS_MAX) {
-                texts.bytes.release_all_pages();
-            }
-            entry.clear();
-            entry.push(2);
-            for text in [texts.get(name)?, texts.get(value)?] {
-                put_uvarint(&mut entry, text.len() as u64);
-                entry.extend_from_slice(text.as_bytes());
-            }
-            put_uvarint(&mut entry, out.at);
-            entries += 1;
-            table.write_all(&entry).map_err(BlockError::io("write", &path))?;
-            let count = ((list.len() / 4) as u32).to_be_bytes();
-            out.framed_parts(4 + list.len(), [&count[..], list].into_iter())?;
-            list.clear();
-            Ok(())
-        };
-    pairs.sorted(|[name, value, number]| {
-        if (name, value) != label {
-            close(out, std::mem::replace(&mut label, (name, value)), &mut list)?;
+    let mut table = Spool::create(dir, "table.spool")?;
+    let (mut lists, mut entry) = (0u32, Vec::new());
+    postings.for_each(|(name, value), parts| {
+        out.pad_to(4)?;
+        if lists.is_multiple_of(CHECKS_MAX) {
+            symbols.bytes.release_all_pages();
         }
-        list.extend(number.to_be_bytes());
-        Ok(())
+        entry.clear();
+        entry.push(2);
+        put_bytes(&mut entry, symbols.get(name.into())?.as_bytes());
+        put_bytes(&mut entry, symbols.get(value.into())?.as_bytes());
+        put_uvarint(&mut entry, out.at);
+        lists += 1;
+        table.write(&entry)?;
+        let bytes = parts.iter().map(|part| part.len()).sum::<usize>();
+        let count = ((bytes / 4) as u32).to_be_bytes();
+        out.framed_parts(4 + bytes, std::iter::once(&count[..]).chain(parts.iter().copied()))
     })?;
-    // An index without series still has the list of all series, which is empty.
-    close(out, label, &mut list)?;
-    Ok((entries, mapped_away(table, &path)?))
-}
-
-/// Maps a finished spool file and removes its name.
-fn mapped_away(mut spool: BufWriter<File>, path: &Path) -> Result<FileBytes, BlockError> {
-    spool.flush().map_err(BlockError::io("write", path))?;
-    let bytes = FileBytes::map(path)?;
-    fs::remove_file(path).map_err(BlockError::io("remove", path))?;
-    Ok(bytes)
-}
-
-fn spool(path: &Path) -> Result<BufWriter<File>, BlockError> {
-    let file = File::create(path).map_err(BlockError::io("create", path))?;
-    Ok(BufWriter::with_capacity(SPOOL_BUFFER, file))
+    Ok((lists, table.finish()?))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::index::{IndexReader, IndexWriter};
     use crate::mmap::map_file;
@@ -499,7 +339,7 @@ mod tests {
             let labels: Vec<_> = labels.iter().map(|&(n, v)| (n as u32, v as u32)).collect();
             w.add_series(&labels, &chunks).unwrap();
         }
-        assert!(w.series_max() > 16);
+        assert!(w.series_max > 16);
         let size = w.finish().unwrap();
         let (a, b) = (fs::read(one.join(INDEX_FILE)).unwrap(), fs::read(two.join(INDEX_FILE)).unwrap());
         assert_eq!(a.len() as u64, size);
@@ -508,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_announced_and_runs_are_merged() {
+    fn symbols_must_be_announced() {
         let dir = tempfile::tempdir().unwrap();
         let texts = || ["__name__", "m"].into_iter().map(Ok);
         let mut w = MergeIndexWriter::create(dir.path(), texts()).unwrap();
@@ -524,19 +364,5 @@ mod tests {
         assert!(e.contains("series m does not sort after"), "{e}");
         fs::remove_file(dir.path().join(INDEX_FILE)).unwrap();
         assert!(MergeIndexWriter::create(dir.path(), ["b", "a"].into_iter().map(Ok)).is_err());
-
-        let mut pairs = PostingsSorter::new(dir.path(), 1200);
-        let many = 100 * 2 + 10;
-        (0..many as u32).for_each(|n| pairs.push([n.wrapping_mul(2_654_435_761) % 10, n % 3, n]).unwrap());
-        assert_eq!(pairs.spooled, 2);
-        let (mut last, mut count) = ([0; 3], 0);
-        pairs
-            .sorted(|p| {
-                assert!(last <= p);
-                (last, count) = (p, count + 1);
-                Ok(())
-            })
-            .unwrap();
-        assert_eq!(count, many);
     }
 }

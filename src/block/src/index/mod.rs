@@ -7,13 +7,13 @@
 
 mod merge_writer;
 mod reader;
+mod spool;
 mod tables;
 mod writer;
 
 pub(crate) use merge_writer::IndexCheckpoint;
 pub use merge_writer::MergeIndexWriter;
-pub(crate) use reader::LabelsPosition;
-pub use reader::{IndexReader, LastLabels, SeriesEntry};
+pub use reader::{IndexReader, LabelsPosition, LastLabels, SeriesEntry};
 pub use writer::IndexWriter;
 
 use crate::crc::crc32c;

@@ -16,7 +16,7 @@ use super::{ChunkRef, HEADER_BYTES, INDEX_FILE, MAGIC, SERIES_ALIGN, TOC_BYTES, 
 use crate::byte_ranges::PresentRanges;
 use crate::decoder::{BlockDecoder, damaged};
 use crate::error::BlockError;
-use crate::mmap::{FileBytes, FileRegion};
+use crate::mmap::FileBytes;
 use crate::postings::{PostingsCache, PostingsSource, ValueTest, record_postings, select_postings, union};
 
 /// The index entry of a series.
@@ -58,7 +58,7 @@ impl<'a> LastLabels<'a> {
 
 /// Position of a series' labels in the index.
 #[derive(Clone, Copy)]
-pub(crate) struct LabelsPosition<'a>(BlockDecoder<'a>);
+pub struct LabelsPosition<'a>(BlockDecoder<'a>);
 
 /// An open index.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub struct IndexReader {
     /// The fetched parts of the file; `None` means that all of it is present.
     present: Option<Arc<PresentRanges>>,
     /// Caches the postings of matchers.
-    known: Option<Arc<dyn PostingsCache>>,
+    cache: Option<Arc<dyn PostingsCache>>,
 }
 
 impl IndexReader {
@@ -92,12 +92,7 @@ impl IndexReader {
         Self::over(FileBytes::map(path)?)
     }
 
-    /// Opens an index that is a part of an open file.
-    pub(crate) fn open_region(region: &FileRegion<'_>) -> Result<Self, BlockError> {
-        Self::over(FileBytes::map_region(region)?)
-    }
-
-    fn over(bytes: FileBytes) -> Result<Self, BlockError> {
+    pub(crate) fn over(bytes: FileBytes) -> Result<Self, BlockError> {
         let mut d = BlockDecoder::new(&bytes, INDEX_FILE, 0)?;
         if d.be32()? != MAGIC {
             return Err(damaged(INDEX_FILE, 0, "magic number is not that of an index"));
@@ -118,7 +113,7 @@ impl IndexReader {
         let lists_end = toc.section_end(toc.postings, bytes.len() as u64);
         let table = PostingsTable::open(&bytes, toc.postings_table, lists_end, version)?;
         let align = if version == 1 { 1 } else { SERIES_ALIGN };
-        Ok(Self { bytes, toc, align, symbols, table, present: None, known: None })
+        Ok(Self { bytes, toc, align, symbols, table, present: None, cache: None })
     }
 
     /// Declares that only `present` of the file was fetched, with at least the parts that `open` reads.
@@ -130,8 +125,8 @@ impl IndexReader {
 
     /// Sets the cache that is asked first for the series that matchers select.
     #[must_use]
-    pub(crate) fn with_postings_cache(mut self, known: Arc<dyn PostingsCache>) -> Self {
-        self.known = Some(known);
+    pub(crate) fn with_postings_cache(mut self, cache: Arc<dyn PostingsCache>) -> Self {
+        self.cache = Some(cache);
         self
     }
 
@@ -193,28 +188,18 @@ impl IndexReader {
         self.entry(number).map(drop)
     }
 
-    /// Calls `visit` with the chunks of a series that overlap the inclusive range, each with the reference of the
-    /// next chunk. Returns the position of the labels.
+    /// Calls `visit` with all chunks of a series. Returns the position of its labels.
+    #[inline]
     pub(crate) fn chunk_refs(
         &self,
         number: u32,
-        (mint, maxt): (i64, i64),
-        mut visit: impl FnMut(u64, Option<u64>),
+        visit: impl FnMut(ChunkRef),
     ) -> Result<LabelsPosition<'_>, BlockError> {
         let entry = self.entry(number)?;
         let mut d = entry;
         let pairs = d.uvarint()?;
         d.skip_uvarints(pairs.saturating_mul(2))?;
-        let mut before = None;
-        read_chunks(&mut d, |c| {
-            if let Some(reference) = before {
-                visit(reference, Some(c.reference));
-            }
-            before = (c.min_time <= maxt && mint <= c.max_time).then_some(c.reference);
-        })?;
-        if let Some(reference) = before {
-            visit(reference, None);
-        }
+        read_chunks(&mut d, visit)?;
         Ok(LabelsPosition(entry))
     }
 
@@ -225,7 +210,7 @@ impl IndexReader {
 
     /// Whether series refer to symbols by their number in sorted order. True for all versions but 1.
     pub fn has_numbered_symbols(&self) -> bool {
-        self.symbols.are_numbered()
+        self.symbols.by_position.is_none()
     }
 
     /// Returns a symbol by the number that series entries have.
@@ -306,49 +291,26 @@ impl IndexReader {
         Ok(SeriesEntry { labels, chunks })
     }
 
-    /// Reads the chunks of a series into `out`. Reads its labels only when a chunk overlaps the inclusive range.
-    /// Pass the same `last` to every call for this index.
+    /// Reads the chunks of a series that overlap `mint..=maxt` into `out`. Returns the position of its labels.
     ///
     /// # Errors
     /// `BlockError::Damaged`.
-    pub fn series_in_range<'a>(
-        &'a self,
+    pub fn chunks_in_range(
+        &self,
         number: u32,
         mint: i64,
         maxt: i64,
         out: &mut Vec<ChunkRef>,
-        last: &mut LastLabels<'a>,
-    ) -> Result<Option<Labels>, BlockError> {
-        let labels = self.chunks_in_range(number, (mint, maxt), out)?;
-        if out.is_empty() {
-            return Ok(None);
-        }
-        self.labels_at(labels, last).map(Some)
-    }
-
-    /// Reads the chunks of a series that overlap the inclusive range into `out`. Returns the position of its
-    /// labels.
-    pub(crate) fn chunks_in_range(
-        &self,
-        number: u32,
-        (mint, maxt): (i64, i64),
-        out: &mut Vec<ChunkRef>,
     ) -> Result<LabelsPosition<'_>, BlockError> {
         out.clear();
-        let entry = self.entry(number)?;
-        let mut d = entry;
-        let pairs = d.uvarint()?;
-        d.skip_uvarints(pairs.saturating_mul(2))?;
-        read_chunks(&mut d, |c| {
-            if c.min_time <= maxt && mint <= c.max_time {
-                out.push(c);
-            }
-        })?;
-        Ok(LabelsPosition(entry))
+        self.chunk_refs(number, |c| out.extend((c.min_time <= maxt && mint <= c.max_time).then_some(c)))
     }
 
-    /// Reads those labels of a series that `last` wants.
-    pub(crate) fn labels_at<'a>(
+    /// Reads those labels of a series that `last` wants. Pass the same `last` to every call for this index.
+    ///
+    /// # Errors
+    /// `BlockError::Damaged`.
+    pub fn labels_at<'a>(
         &'a self,
         at: LabelsPosition<'_>,
         last: &mut LastLabels<'a>,
@@ -428,10 +390,10 @@ impl IndexReader {
     /// # Errors
     /// `BlockError::Damaged`.
     pub fn select(&self, matchers: &[Matcher]) -> Result<Vec<u32>, BlockError> {
-        match &self.known {
+        match &self.cache {
             // Reading a single list is as fast as a cache look-up.
-            Some(known) if !matches!(matchers, [] | [Matcher { kind: MatchType::Equal, .. }]) => {
-                known.select(matchers, &mut || select_postings(self, matchers))
+            Some(cache) if !matches!(matchers, [] | [Matcher { kind: MatchType::Equal, .. }]) => {
+                cache.select(matchers, &mut || select_postings(self, matchers))
             }
             _ => select_postings(self, matchers),
         }
@@ -467,7 +429,7 @@ impl IndexReader {
 
     /// Number of symbols.
     pub fn symbol_count(&self) -> u32 {
-        self.symbols.len()
+        self.symbols.count
     }
 
     fn list(&self, offset: u64) -> Result<Vec<u32>, BlockError> {
@@ -496,26 +458,18 @@ impl IndexReader {
     /// Byte ranges of the postings lists of the values that pass the test.
     fn lists(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<Range<u64>>, BlockError> {
         let mut lists = Vec::new();
-        match test {
+        let (prefix, fits) = match test {
             ValueTest::Set(values) => {
-                for value in *values {
-                    lists.extend(self.table.find(name, value)?);
-                }
+                return values.iter().filter_map(|value| self.table.find(name, value).transpose()).collect();
             }
-            ValueTest::Prefix(prefix, fits) => self.table.scan(name, prefix, |v, list| {
-                let inside = v.starts_with(prefix);
-                if inside && fits(v) {
-                    lists.push(list);
-                }
-                inside
-            })?,
-            ValueTest::Any(fits) => self.table.scan(name, "", |v, list| {
-                if fits(v) {
-                    lists.push(list);
-                }
-                true
-            })?,
-        }
+            ValueTest::Prefix(prefix, fits) => (*prefix, fits),
+            ValueTest::Any(fits) => ("", fits),
+        };
+        self.table.scan(name, prefix, |value, list| {
+            let is_inside = value.starts_with(prefix);
+            lists.extend((is_inside && fits(value)).then_some(list));
+            is_inside
+        })?;
         Ok(lists)
     }
 }
@@ -573,20 +527,13 @@ fn read_chunks(d: &mut BlockDecoder<'_>, mut visit: impl FnMut(ChunkRef)) -> Res
     let count = d.uvarint()?;
     let mut before: Option<ChunkRef> = None;
     for _ in 0..count {
-        let (min_time, reference);
-        let length;
-        match before {
-            None => {
-                min_time = d.varint()?;
-                length = d.uvarint()?;
-                reference = d.uvarint()?;
-            }
+        let (min_time, length, reference) = match before {
+            None => (d.varint()?, d.uvarint()?, d.uvarint()?),
             Some(b) => {
-                min_time = b.max_time.wrapping_add(d.uvarint()? as i64);
-                length = d.uvarint()?;
-                reference = b.reference.wrapping_add(d.varint()? as u64);
+                let min_time = b.max_time.wrapping_add(d.uvarint()? as i64);
+                (min_time, d.uvarint()?, b.reference.wrapping_add(d.varint()? as u64))
             }
-        }
+        };
         let chunk = ChunkRef { min_time, max_time: min_time.wrapping_add(length as i64), reference };
         if chunk.max_time < chunk.min_time {
             return Err(d.damaged("chunk ends before it starts"));

@@ -23,22 +23,25 @@ const LIST_BYTES_MIN: u64 = 12;
 /// The symbols by number.
 #[derive(Debug)]
 pub(crate) struct Symbols {
-    bytes: FileBytes,
-    count: u32,
+    pub(super) bytes: FileBytes,
+    pub(super) count: u32,
     /// Offsets of symbols 0, 8, 16, … in the file.
     samples: Vec<u64>,
     /// Byte range of the symbols, if series refer to symbols by their offset in the file (version 1).
-    by_position: Option<std::ops::Range<u64>>,
+    pub(super) by_position: Option<Range<u64>>,
 }
 
 impl Symbols {
     pub(crate) fn open(bytes: &FileBytes, offset: u64, version: u8) -> Result<Self, BlockError> {
         let mut d = BlockDecoder::section(bytes, INDEX_FILE, offset)?;
-        let mut behind = bytes.page_releaser(offset);
         let count = d.be32()?;
-        let texts = d.offset()..d.offset() + d.remaining() as u64;
-        let by_position = (version == 1).then_some(texts);
-        let mut samples = Vec::new();
+        let by_position = (version == 1).then_some(d.offset()..d.offset() + d.remaining() as u64);
+        Ok(Self { by_position, ..Self::scan(bytes, d, count)? })
+    }
+
+    /// The `count` symbols that `d` reads from `bytes`.
+    pub(crate) fn scan(bytes: &FileBytes, mut d: BlockDecoder<'_>, count: u32) -> Result<Self, BlockError> {
+        let (mut samples, mut behind) = (Vec::new(), bytes.page_releaser(d.offset()));
         for i in 0..count {
             if (i as usize).is_multiple_of(SYMBOL_STRIDE) {
                 samples.push(d.offset());
@@ -46,11 +49,7 @@ impl Symbols {
             }
             d.text()?;
         }
-        Ok(Self { bytes: bytes.clone(), count, samples, by_position })
-    }
-
-    pub(crate) fn len(&self) -> u32 {
-        self.count
+        Ok(Self { bytes: bytes.clone(), count, samples, by_position: None })
     }
 
     /// All symbols in the order of the file.
@@ -58,11 +57,6 @@ impl Symbols {
         let first = self.samples.first().copied().unwrap_or_default();
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, first).ok();
         (0..self.count).map_while(move |_| Some(d.as_mut()?.text()))
-    }
-
-    /// Whether series refer to symbols by number and not by file offset.
-    pub(crate) fn are_numbered(&self) -> bool {
-        self.by_position.is_none()
     }
 
     /// Returns a symbol by its number.
@@ -79,8 +73,7 @@ impl Symbols {
         };
         let mut d = BlockDecoder::new(&self.bytes, INDEX_FILE, self.samples[n / SYMBOL_STRIDE])?;
         for _ in 0..n % SYMBOL_STRIDE {
-            let len = d.uvarint()?;
-            d.take(len as usize)?;
+            d.bytes()?;
         }
         d.text()
     }

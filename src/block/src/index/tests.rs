@@ -60,13 +60,14 @@ fn reads_what_it_wrote() {
     assert_eq!(r.label_values("a").unwrap(), ["1", "2"]);
     assert_eq!(r.symbol_count(), 5);
     let (mut refs, mut last) = (Vec::new(), LastLabels::default());
-    assert_eq!(r.series_in_range(numbers[0], 21, 24, &mut refs, &mut last).unwrap(), None);
-    assert!(r.series_in_range(numbers[0], 21, 25, &mut refs, &mut last).unwrap().is_some());
+    r.chunks_in_range(numbers[0], 21, 24, &mut refs).unwrap();
+    assert_eq!(refs, []);
+    r.chunks_in_range(numbers[0], 21, 25, &mut refs).unwrap();
     assert_eq!(refs, [series[0].1[1]]);
     // Labels do not depend on the series read before, also when that one had more labels.
     for at in [1, 0, 0, 1, 1] {
-        let labels = r.series_in_range(numbers[at], -5, 30, &mut refs, &mut last).unwrap();
-        assert_eq!(labels.as_ref(), Some(&series[at].0));
+        let labels = r.chunks_in_range(numbers[at], -5, 30, &mut refs).unwrap();
+        assert_eq!(r.labels_at(labels, &mut last).unwrap(), series[at].0);
     }
     assert!(r.series(1).is_err() && r.series(u32::MAX).is_err());
 }

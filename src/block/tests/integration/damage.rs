@@ -7,6 +7,8 @@ use koios_block::{Block, BlockError, BlockMetaExtras, BlockWriter, Interval, Tom
 use koios_chunk::{ChunkPacker, IntHistogram, SeriesChunks, StoredValue};
 use koios_model::{BlockId, Labels};
 
+use crate::fuzzing::Random;
+
 /// Files in which a checksum covers every byte except padding.
 const CHECKED: [&str; 4] = ["index", "chunks/000001", "chunks/000002", "tombstones"];
 
@@ -52,15 +54,9 @@ fn read(path: &Path) -> Result<Vec<SeriesChunks>, BlockError> {
 }
 
 /// Replaces a file by a new one of the same name. Writing to it would change a mapped file.
-fn put(path: &Path, bytes: &[u8]) {
+pub fn put(path: &Path, bytes: &[u8]) {
     std::fs::remove_file(path).unwrap();
     std::fs::write(path, bytes).unwrap();
-}
-
-fn splitmix(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let z = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb)
 }
 
 /// Up to 200 lengths, with all of the first and last bytes.
@@ -98,15 +94,15 @@ fn flipped_bits_are_found_or_without_effect() {
     let dir = tempfile::tempdir().unwrap();
     let path = write(dir.path());
     let whole = read(&path).unwrap();
-    let mut seed = 7;
+    let mut random = Random(7);
     for file in CHECKED {
         let at = path.join(file);
         let good = std::fs::read(&at).unwrap();
         let mut found = 0;
         for _ in 0..250 {
             let mut bad = good.clone();
-            for _ in 0..=splitmix(&mut seed) % 3 {
-                let bit = splitmix(&mut seed) as usize % (8 * bad.len());
+            for _ in 0..=random.below(3) {
+                let bit = random.below(8 * bad.len());
                 bad[bit / 8] ^= 1 << (bit % 8);
             }
             put(&at, &bad);
@@ -122,7 +118,7 @@ fn flipped_bits_are_found_or_without_effect() {
     let good = std::fs::read(&at).unwrap();
     for _ in 0..300 {
         let mut bad = good.clone();
-        let bit = splitmix(&mut seed) as usize % (8 * bad.len());
+        let bit = random.below(8 * bad.len());
         bad[bit / 8] ^= 1 << (bit % 8);
         put(&at, &bad);
         // Without a checksum a digit may change into another. Then there are fewer series, but never other samples.

@@ -7,12 +7,7 @@ use koios_chunk::{Coder, Encoding, HistogramAppender, HistogramIter, IntCoder, X
 use koios_model::{MatchType, Matcher, SampleColumns};
 use koios_testing::{data, shared};
 
-/// The block that Prometheus cut from its head.
-fn snapshot() -> PathBuf {
-    let snapshots = std::fs::read_dir(data("prometheus-data/data/snapshots")).unwrap();
-    let dir = snapshots.map(|e| e.unwrap().path()).next().unwrap();
-    list_blocks(&dir).unwrap().remove(0).path
-}
+use crate::fuzzing::snapshot;
 
 /// Every block of a Thanos bucket, and Prometheus' own snapshot.
 fn with_snapshot(bucket: &Path) -> Vec<PathBuf> {

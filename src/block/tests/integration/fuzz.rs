@@ -54,7 +54,7 @@ fn fuzz_chunk_segment() {
         refs.iter().for_each(|at| seal_varint_framed(bytes, at.reference as usize, 1));
     };
     fuzz_sealed("chunk segment", &[whole], seal, |bytes| {
-        let Ok(reader) = SegmentReader::from_bytes(vec![Bytes::copy_from_slice(bytes)]) else { return };
+        let Ok(reader) = SegmentReader::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
         for at in &refs {
             if let Ok(chunk) = reader.chunk(at) {
                 let _ = chunk.stored_values();
@@ -118,8 +118,8 @@ fn read_index(bytes: &[u8]) {
         let mut last = LastLabels::default();
         for number in all.into_iter().take(50) {
             let alone = index.series(number).ok();
-            let after = index.series_in_range(number, i64::MIN, i64::MAX, &mut Vec::new(), &mut last);
-            if let (Some(alone), Ok(Some(labels))) = (alone, after) {
+            let after = index.chunks_in_range(number, i64::MIN, i64::MAX, &mut Vec::new());
+            if let (Some(alone), Ok(labels)) = (alone, after.and_then(|at| index.labels_at(at, &mut last))) {
                 assert_eq!(alone.labels, labels, "labels do not depend on what was read before");
             }
         }
@@ -183,11 +183,7 @@ fn fuzz_tombstones() {
 fn fuzz_meta() {
     let plain = std::fs::read(snapshot().join("meta.json")).unwrap();
     let mut rich = BlockMeta::parse(&plain).unwrap();
-    rich.thanos = Some(koios_block::meta::ThanosMeta {
-        labels: [("cluster".to_owned(), "x".to_owned())].into(),
-        source: "test".to_owned(),
-        ..Default::default()
-    });
+    rich.thanos = Some(koios_block::meta::ThanosMeta::new("test", [("cluster", "x")]));
     fuzz("meta", &[plain, rich.to_json()], |bytes| {
         if let Ok(meta) = BlockMeta::parse(bytes) {
             assert_eq!(BlockMeta::parse(&meta.to_json()).unwrap(), meta);

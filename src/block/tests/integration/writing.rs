@@ -5,23 +5,15 @@ use std::path::Path;
 use std::process::Command;
 
 use koios_block::{Block, BlockMetaExtras, BlockWriter, Interval, Tombstones, list_blocks, remove_leftovers};
-use koios_chunk::encode_xor;
+use koios_chunk::encode_floats;
 use koios_model::{BlockId, Labels, Matcher, ReplicaSlot, SampleColumns};
-
-fn samples(from: i64, n: i64) -> SampleColumns {
-    SampleColumns {
-        times: (from..from + n).map(|i| i * 1000).collect(),
-        values: (0..n).map(|i| i as f64).collect(),
-        ..SampleColumns::default()
-    }
-}
 
 fn write(dir: &Path, series: i64) -> Block {
     let id = BlockId::from_parts(1, 1);
     let mut w = BlockWriter::with_segment_limit(dir, id, Some(4096)).unwrap();
     for i in 0..series {
         let labels = Labels::from_pairs([("__name__", "m"), ("i", format!("{i:03}").as_str())]);
-        w.add_series(&labels, &encode_xor(&samples(0, 300), 120)).unwrap();
+        w.add_series(&labels, &encode_floats((0..300).map(|i| (i * 1000, i as f64)), 120)).unwrap();
     }
     let meta = w.finish(0, 300_000, BlockMetaExtras::default()).unwrap();
     Block::open(&dir.join(meta.ulid.to_string())).unwrap()
@@ -77,9 +69,7 @@ fn damage_is_said_with_its_place() {
     let path = block.dir().join("chunks/000001");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[40] ^= 1;
-    // A new file of the same name: the mapped one does not change.
-    std::fs::remove_file(&path).unwrap();
-    std::fs::write(&path, bytes).unwrap();
+    crate::damage::put(&path, &bytes);
     let err = Block::open(block.dir()).unwrap().verify().unwrap_err().to_string();
     assert!(err.contains("chunks/000001 is damaged at byte 8"), "{err}");
     std::fs::write(block.dir().join("meta.json"), "{").unwrap();
