@@ -25,7 +25,7 @@ use self::block_opening::OpeningBlocks;
 use self::tombstone_tokens::TombstoneTokens;
 use crate::block_visibility::TOMBSTONES;
 use crate::catalogue::CatalogueView;
-use crate::disk_cache::{BlockFileCache, CacheOwner};
+use crate::disk_cache::BlockFileCache;
 use crate::disk_room::{DiskRoom, RoomProbe};
 use crate::error::StoreError;
 use crate::fetch_stats::FetchStats;
@@ -37,7 +37,7 @@ use crate::silent_blocks::SilentBlocks;
 use crate::sparse_block;
 
 /// Maximum number of open blocks.
-pub const OPEN_MAX: usize = 4096;
+const OPEN_MAX: usize = 4096;
 /// Default limit for the bytes of fetched blocks on disk.
 pub const CACHE_BYTES: u64 = 20 << 30;
 /// Maximum number of recorded damaged blocks.
@@ -59,7 +59,7 @@ struct DamageRecord {
 /// The open blocks of one bucket. Clones share them.
 #[derive(Clone)]
 pub struct BlockPool {
-    way: RangeFetcher,
+    fetcher: RangeFetcher,
     cache: Arc<BlockFileCache>,
     index_cache: Arc<IndexCache>,
     own: Arc<OwnBlocks>,
@@ -71,7 +71,7 @@ pub struct BlockPool {
     deletions: Arc<Mutex<BTreeMap<BlockId, i64>>>,
     tombstone_tokens: Arc<Mutex<TombstoneTokens>>,
     /// Locks for blocks that are being opened or changed.
-    turns: Arc<Mutex<HashMap<BlockId, Weak<tokio::sync::Mutex<()>>>>>,
+    change_locks: Arc<Mutex<HashMap<BlockId, Weak<tokio::sync::Mutex<()>>>>>,
     tick: Arc<AtomicU64>,
     clock: Arc<dyn Clock>,
 }
@@ -80,7 +80,7 @@ impl BlockPool {
     /// An empty pool without a cluster; results hide external labels that equal `own_labels`.
     pub fn new(bucket: Bucket, cache_dir: PathBuf, own_labels: Labels) -> Self {
         Self {
-            way: RangeFetcher::new(bucket, DiskRoom::below(cache_dir.clone())),
+            fetcher: RangeFetcher::new(bucket, DiskRoom::below(cache_dir.clone())),
             cache: Arc::new(BlockFileCache::new(cache_dir, CACHE_BYTES)),
             index_cache: IndexCache::new(INDEX_CACHE_BYTES),
             own: Arc::new(OwnBlocks::none(own_labels)),
@@ -90,7 +90,7 @@ impl BlockPool {
             silent: Arc::default(),
             deletions: Arc::default(),
             tombstone_tokens: Arc::default(),
-            turns: Arc::default(),
+            change_locks: Arc::default(),
             tick: Arc::default(),
             clock: SystemClock::shared(),
         }
@@ -106,8 +106,8 @@ impl BlockPool {
     /// The same pool with another source for the room on the disk of the cache.
     #[must_use]
     pub fn with_room_probe(self, probe: RoomProbe) -> Self {
-        let way = RangeFetcher::new(self.way.bucket.clone(), DiskRoom::new(probe));
-        Self { way, ..self }
+        let fetcher = RangeFetcher::new(self.fetcher.bucket.clone(), DiskRoom::new(probe));
+        Self { fetcher, ..self }
     }
 
     /// The same pool with another limit for the bytes of the index cache.
@@ -142,7 +142,7 @@ impl BlockPool {
 
     /// Counters of requests to the bucket.
     pub fn fetch_stats(&self) -> &FetchStats {
-        &self.way.counts
+        &self.fetcher.counts
     }
 
     /// Expanded postings and prefetch results of open blocks.
@@ -151,23 +151,24 @@ impl BlockPool {
     }
 
     fn opening_lock(&self, id: BlockId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        if let Some(change_lock) = turns.get(&id).and_then(Weak::upgrade) {
+        let mut change_locks = self.change_locks.lock();
+        if let Some(change_lock) = change_locks.get(&id).and_then(Weak::upgrade) {
             return change_lock;
         }
-        turns.retain(|_, change_lock| change_lock.strong_count() > 0);
+        change_locks.retain(|_, change_lock| change_lock.strong_count() > 0);
         let change_lock = Arc::default();
-        turns.insert(id, Arc::downgrade(&change_lock));
+        change_locks.insert(id, Arc::downgrade(&change_lock));
         change_lock
     }
 
     /// Records damage in the files of a block. Errors of the operating system (no such file, too many open files) are
     /// not recorded.
-    fn record_failure(&self, id: BlockId, e: BlockError, until_ns: u64) -> StoreError {
-        if matches!(e, BlockError::Io { .. } | BlockError::Absent { .. }) {
-            return StoreError::Block(e);
-        }
-        let detail = e.to_string();
+    fn record_failure(&self, id: BlockId, error: StoreError, until_ns: u64) -> StoreError {
+        let detail = match &error {
+            StoreError::Block(BlockError::Io { .. } | BlockError::Absent { .. }) => return error,
+            StoreError::Block(damage) => damage.to_string(),
+            _ => return error,
+        };
         self.record_damage(id, detail.clone(), until_ns);
         StoreError::Damaged { id, detail }
     }
@@ -183,7 +184,7 @@ impl BlockPool {
     /// Records that a block is damaged, as a reader found out, until it can be opened again. A fetched copy is removed.
     pub fn mark_damaged(&self, id: BlockId, detail: String) {
         self.record_damage(id, detail, 0);
-        if self.way.bucket.local_root().is_none() {
+        if self.fetcher.bucket.local_root().is_none() {
             self.cache.remove(id);
         }
     }
@@ -216,14 +217,11 @@ impl BlockPool {
     /// Errors of the bucket or the disk; the block is then unchanged.
     pub async fn reload_tombstones(&self, id: BlockId) -> Result<(), StoreError> {
         let change_lock = self.opening_lock(id);
-        let _mine = change_lock.lock().await;
-        let tick = self.tick.fetch_add(1, Ordering::Relaxed);
-        let cached = match self.way.bucket.local_root() {
-            Some(_) => None,
-            None => self.cache.get(id, tick),
-        };
-        if let Some(dir) = cached {
-            match self.way.bucket.get(&format!("{id}/{TOMBSTONES}")).await {
+        let _guard = change_lock.lock().await;
+        if self.fetcher.bucket.local_root().is_none()
+            && let Some(dir) = self.cache.get(id, self.next_tick())
+        {
+            match self.fetcher.bucket.get(&format!("{id}/{TOMBSTONES}")).await {
                 Ok(bytes) => sparse_block::put_tombstones(&dir, &bytes)?,
                 Err(ObjstoreError::NotFound(_)) => {}
                 Err(e) => return Err(e.into()),
@@ -246,10 +244,25 @@ impl BlockPool {
         }
     }
 
-    /// Closes a block that other nodes serve now, unless a query reads it. Returns whether it is closed. Its fetched
-    /// data stays on disk while there is space.
+    /// Closes a block unless a query reads it or it is being opened. Returns whether it is closed. Its fetched data
+    /// stays on disk while there is space.
     pub fn close_if_unused(&self, id: BlockId) -> bool {
-        self.try_close(id)
+        let mut open = self.open.lock();
+        let is_read = open.get(&id).is_some_and(|s| Arc::strong_count(&s.block) > 1);
+        if is_read || self.is_opening(id) {
+            return false;
+        }
+        self.dropped(usize::from(open.remove(&id).is_some()));
+        true
+    }
+
+    /// When a block that stayed open was last used.
+    pub(crate) fn last_use(&self, id: BlockId) -> Option<u64> {
+        self.open.lock().get(&id).map(|s| s.used)
+    }
+
+    fn next_tick(&self) -> u64 {
+        self.tick.fetch_add(1, Ordering::Relaxed)
     }
 
     fn dropped(&self, blocks: usize) {
@@ -270,7 +283,7 @@ impl BlockPool {
     pub fn get_if_open(&self, id: BlockId) -> Option<SharedBlock> {
         let mut open = self.open.lock();
         let slot = open.get_mut(&id)?;
-        slot.used = self.tick.fetch_add(1, Ordering::Relaxed);
+        slot.used = self.next_tick();
         Some(slot.block.clone())
     }
 
@@ -284,7 +297,7 @@ impl BlockPool {
         self.damaged.lock().retain(|id, _| keep(*id));
         self.silent.retain(&keep);
         self.deletions.lock().retain(|id, _| keep(*id));
-        if self.way.bucket.local_root().is_none() {
+        if self.fetcher.bucket.local_root().is_none() {
             self.cache.retain(|id| keep(id) || self.is_opening(id));
         }
     }
@@ -310,75 +323,33 @@ impl BlockPool {
             let oldest = open.iter().min_by_key(|(_, s)| s.used).map(|(id, _)| *id);
             self.dropped(usize::from(oldest.and_then(|id| open.remove(&id)).is_some()));
         }
-        open.insert(id, PooledBlock { block, used: self.tick.fetch_add(1, Ordering::Relaxed) });
+        open.insert(id, PooledBlock { block, used: self.next_tick() });
     }
 
     fn is_opening(&self, id: BlockId) -> bool {
-        self.turns.lock().get(&id).is_some_and(|change_lock| change_lock.strong_count() > 0)
+        self.change_locks.lock().get(&id).is_some_and(|change_lock| change_lock.strong_count() > 0)
     }
-
-    /// Closes a block unless a query reads it or it is being opened. Returns whether it is closed.
-    fn try_close(&self, id: BlockId) -> bool {
-        let mut open = self.open.lock();
-        let is_read = open.get(&id).is_some_and(|s| Arc::strong_count(&s.block) > 1);
-        if is_read || self.is_opening(id) {
-            return false;
-        }
-        self.dropped(usize::from(open.remove(&id).is_some()));
-        true
-    }
-}
-
-impl CacheOwner for BlockPool {
-    fn last_use(&self, id: BlockId) -> Option<u64> {
-        self.open.lock().get(&id).map(|s| s.used)
-    }
-
-    fn close_if_unused(&self, id: BlockId) -> bool {
-        self.try_close(id)
-    }
-}
-
-/// Runs blocking file access on a thread for it.
-async fn work<T: Send + 'static>(
-    id: BlockId,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, StoreError> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| StoreError::Damaged { id, detail: e.to_string() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::served_block::ExternalLabelMode;
+    use crate::testing::id;
     use koios_block::{BlockMetaExtras, BlockWriter};
-    use koios_chunk::encode_xor;
-    use koios_model::{MatchType, Matcher, SampleColumns};
+    use koios_chunk::encode_floats;
+    use koios_model::Matcher;
     use koios_objstore::{BucketConfig, block_transfer};
-
-    fn id(n: u64) -> BlockId {
-        BlockId::from_parts(n, 0)
-    }
 
     async fn bucket_with_block(dir: &std::path::Path, labels: &[(&str, &str)]) -> Bucket {
         let bucket = Bucket::open(&BucketConfig::directory(dir.join("bucket")), id(99)).await.unwrap();
-        let mut samples = SampleColumns::default();
-        (0..10).for_each(|i| samples.push(i * 1000, i as f64));
         let mut w = BlockWriter::create(&dir.join("out"), id(1)).unwrap();
-        w.add_series(&Labels::from_pairs([("__name__", "m"), ("x", "1")]), &encode_xor(&samples, 120))
-            .unwrap();
-        let thanos = koios_block::meta::ThanosMeta {
-            labels: labels.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect(),
-            ..koios_block::meta::ThanosMeta::default()
-        };
-        let extras = BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() };
-        w.finish(0, 10_000, extras).unwrap();
+        let chunks = encode_floats((0..10).map(|i| (i * 1000, i as f64)), 120);
+        w.add_series(&Labels::from_pairs([("__name__", "m"), ("x", "1")]), &chunks).unwrap();
+        let thanos = Some(koios_block::meta::ThanosMeta::new("", labels.iter().copied()));
+        w.finish(0, 10_000, BlockMetaExtras { thanos, ..BlockMetaExtras::default() }).unwrap();
         block_transfer::upload_block(&bucket, &dir.join("out").join(id(1).to_string()), id(1)).await.unwrap();
         bucket
-    }
-
-    fn matcher(name: &str, value: &str) -> Matcher {
-        Matcher::new(MatchType::Equal, name, value).unwrap()
     }
 
     #[tokio::test]
@@ -389,23 +360,17 @@ mod tests {
         let own = Labels::from_pairs([("cluster", "eu1")]);
         let block_pool = BlockPool::new(bucket, dir.path().join("cache"), own);
         let block = block_pool.get(id(1)).await.unwrap();
-        let found = block.select(&[matcher("__name__", "m"), matcher("region", "r")], 0, 9999).unwrap();
+        let found =
+            block.select(&[Matcher::equal("__name__", "m"), Matcher::equal("region", "r")], 0, 9999).unwrap();
         assert_eq!(found[0].labels.to_string(), "m{region=\"r\", x=\"1\"}");
         assert_eq!(found[0].slot.0, 1);
-        assert!(block.select(&[matcher("region", "other")], 0, 9999).unwrap().is_empty());
-        assert_eq!(
-            block.label_values("region", &[], ExternalLabelMode::WithoutClusterLabels).unwrap(),
-            ["r"]
-        );
-        assert!(
-            block
-                .label_names(&[], (0, 9999), ExternalLabelMode::WithoutClusterLabels)
-                .unwrap()
-                .contains(&"region".to_owned())
-        );
+        assert!(block.select(&[Matcher::equal("region", "other")], 0, 9999).unwrap().is_empty());
+        let mode = ExternalLabelMode::WithoutClusterLabels;
+        assert_eq!(block.label_values("region", &[], mode).unwrap(), ["r"]);
+        assert!(block.label_names(&[], (0, 9999), mode).unwrap().contains(&"region".to_owned()));
         assert_eq!(
             block.external_labels(ExternalLabelMode::All).to_string(),
-            "{cluster=\"eu1\", region=\"r\"}"
+            r#"{cluster="eu1", region="r"}"#
         );
         assert_eq!(block_pool.len(), 1);
         block_pool.retain(|_| false);
@@ -451,11 +416,11 @@ mod tests {
         std::fs::write(&path, bytes).unwrap();
         let block_pool = BlockPool::new(bucket, dir.path().join("cache"), Labels::empty());
         let damaged = block_pool.get(id(2)).await.unwrap();
-        let why = damaged.select(&[matcher("__name__", "m")], 0, 9999).unwrap_err().to_string();
+        let why = damaged.select(&[Matcher::equal("__name__", "m")], 0, 9999).unwrap_err().to_string();
         assert!(why.contains("chunks/000001 is damaged at byte 8: checksum"), "{why}");
         assert_eq!(block_pool.get(id(1)).await.unwrap().select(&[], 0, 9999).unwrap().len(), 1);
         assert!(
-            damaged.select(&[matcher("__name__", "other")], 0, 9999).unwrap().is_empty(),
+            damaged.select(&[Matcher::equal("__name__", "other")], 0, 9999).unwrap().is_empty(),
             "not read, not met"
         );
     }

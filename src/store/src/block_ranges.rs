@@ -83,19 +83,11 @@ pub fn subtract(open: &mut Vec<(i64, i64)>, covered: (i64, i64)) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use koios_block::meta::ThanosMeta;
+    use crate::testing::{derived, meta};
     use proptest::prelude::*;
 
-    fn block(n: u64, (from, until): (i64, i64), resolution: i64, replica: &str) -> Arc<BlockMeta> {
-        let text = format!(
-            r#"{{"ulid":"{}","minTime":{from},"maxTime":{until},"stats":{{}},"compaction":{{"level":1}},"version":1}}"#,
-            BlockId::from_parts(n, 0)
-        );
-        let mut thanos = ThanosMeta::default();
-        thanos.labels.insert("replica".to_owned(), replica.to_owned());
-        thanos.downsample.resolution = resolution;
-        let meta = BlockMeta::parse(text.as_bytes()).unwrap();
-        Arc::new(BlockMeta { thanos: Some(thanos), ..meta })
+    fn block(n: u64, range: (i64, i64), resolution: i64, replica: &str) -> Arc<BlockMeta> {
+        derived(meta(n, range, "", &[("replica", replica)]), &[], resolution)
     }
 
     fn covered(blocks: &[Arc<BlockMeta>], range: (i64, i64), max: i64) -> Vec<(u64, Vec<(i64, i64)>)> {
@@ -139,9 +131,7 @@ mod tests {
     #[test]
     fn a_block_hides_only_blocks_with_its_history() {
         let of = |n, resolution, replica, sources: &[u64]| {
-            let mut meta = (*block(n, (0, 100), resolution, replica)).clone();
-            meta.compaction.sources = sources.iter().map(|n| BlockId::from_parts(*n, 0)).collect();
-            Arc::new(meta)
+            derived(meta(n, (0, 100), "", &[("replica", replica)]), sources, resolution)
         };
         let ids =
             |blocks: &[_], max| Vec::from_iter(covered(blocks, (0, 99), max).into_iter().map(|(id, _)| id));

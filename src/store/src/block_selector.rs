@@ -108,14 +108,10 @@ impl BlockSelector {
 
 #[cfg(test)]
 mod tests {
-    use koios_model::BlockId;
-
     use super::*;
 
     fn meta(n: u64, source: &str) -> BlockMeta {
-        let json = serde_json::json!({"ulid": BlockId::from_parts(n, 0).to_string(), "minTime": 1000, "maxTime": 2000,
-            "version": 1, "thanos": {"labels": {"site": "a"}, "source": source}});
-        BlockMeta::parse(json.to_string().as_bytes()).unwrap()
+        crate::testing::meta(n, (1000, 2000), source, &[("site", "a")])
     }
 
     fn of_rules(yaml: &str) -> Result<BlockSelector, String> {

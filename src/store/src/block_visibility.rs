@@ -113,41 +113,27 @@ mod tests {
     use super::*;
 
     fn meta(source: &str, uploaded: &str) -> BlockMeta {
-        let text = format!(
-            r#"{{"ulid":"01M81QHP9VF6A7YYX6M33ADK4B","minTime":0,"maxTime":1,"stats":{{}},"compaction":{{"level":1}},
-                "version":1,"thanos":{{"labels":{{"a":"b"}},"source":"{source}"{uploaded}}}}}"#
-        );
-        BlockMeta::parse(text.as_bytes()).unwrap()
+        let mut meta = crate::testing::meta(1_000_000, (0, 1), source, &[("a", "b")]);
+        meta.thanos.as_mut().unwrap().other.insert("upload_time".to_owned(), uploaded.into());
+        meta
     }
 
     #[test]
     fn marked_blocks_are_read_for_a_day() {
         let v = VisibilityDelays::default();
         let m = meta("compactor", "");
-        assert!(
-            v.is_visible(&m, None, 0)
-                && v.is_visible(&m, Some(0), 86_400_000)
-                && !v.is_visible(&m, Some(0), 86_400_001)
-        );
+        assert!(v.is_visible(&m, None, 0));
+        assert_eq!([86_400_000, 86_400_001].map(|now| v.is_visible(&m, Some(0), now)), [true, false]);
     }
 
     #[test]
     fn only_what_others_uploaded_waits() {
         let v = VisibilityDelays { consistency_delay_ms: 60_000, ..VisibilityDelays::default() };
-        let at = r#","upload_time":"1970-01-01T00:01:00Z""#;
-        assert!(
-            !v.is_visible(&meta("sidecar", at), None, 119_999)
-                && v.is_visible(&meta("sidecar", at), None, 120_000)
-        );
-        assert!(
-            v.is_visible(&meta("compactor", at), None, 60_000)
-                && v.is_visible(&meta("koios", at), None, 60_000)
-        );
-        let made = meta("sidecar", "").ulid.timestamp_ms() as i64;
-        assert!(
-            !v.is_visible(&meta("sidecar", ""), None, made)
-                && v.is_visible(&meta("sidecar", ""), None, made + 60_000)
-        );
+        let at = "1970-01-01T00:01:00Z";
+        let is_visible = |source, uploaded, now| v.is_visible(&meta(source, uploaded), None, now);
+        assert!(!is_visible("sidecar", at, 119_999) && is_visible("sidecar", at, 120_000));
+        assert!(is_visible("compactor", at, 60_000) && is_visible("koios", at, 60_000));
+        assert!(!is_visible("sidecar", "", 1_000_000) && is_visible("sidecar", "", 1_060_000), "by its id");
     }
 
     #[test]

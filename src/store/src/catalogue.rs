@@ -58,19 +58,7 @@ impl CatalogueView {
     /// A view of these blocks. `damaged` gives the reason for each damaged block.
     pub fn new(blocks: BTreeMap<BlockId, Arc<BlockMeta>>, damaged: BTreeMap<BlockId, String>) -> Self {
         let superseded = superseded(&blocks, &damaged);
-        let (archives, marks) = Default::default();
-        Self {
-            blocks,
-            damaged_blocks: damaged,
-            superseded,
-            archives,
-            marks,
-            silent: BTreeMap::new(),
-            read: true,
-            remembered: false,
-            read_ms: 0,
-            status: Arc::default(),
-        }
+        Self { blocks, damaged_blocks: damaged, superseded, read: true, ..Self::default() }
     }
 
     /// The blocks that an earlier process saw, until this one has read the bucket.
@@ -87,12 +75,6 @@ impl CatalogueView {
     /// Problems of the bucket, and blocks in former buckets. It changes while the view does not.
     pub fn status(&self) -> &Arc<BucketStatus> {
         &self.status
-    }
-
-    /// The same view with the marks of its blocks, read at `read_ms`.
-    #[must_use]
-    pub fn with_marks(self, marks: Arc<BTreeMap<BlockId, BlockMarks>>, read_ms: i64) -> Self {
-        Self { marks, read_ms, ..self }
     }
 
     /// Marks of a block.
@@ -283,7 +265,11 @@ impl Catalogue {
         let now_ms = self.clock.now_ms();
         let deleted_ms = |id: &BlockId| self.marks.get(id).and_then(|m| m.deletion_ms);
         blocks.retain(|id, m| self.visibility.is_visible(m, deleted_ms(id), now_ms));
-        let view = CatalogueView::new(blocks, damaged).with_marks(self.marks.clone(), now_ms);
+        let view = CatalogueView {
+            marks: self.marks.clone(),
+            read_ms: now_ms,
+            ..CatalogueView::new(blocks, damaged)
+        };
         self.view = Arc::new(view);
         Ok(self.view.clone())
     }
@@ -310,13 +296,29 @@ impl Catalogue {
             if files.is_empty() {
                 continue;
             }
-            let before = self.marks.get(&id).cloned().unwrap_or_default();
+            let mut before = self.marks.get(&id).cloned().unwrap_or_default();
             let mut now = BlockMarks::default();
             for (file, bytes, changed_ms) in files {
-                if file == TOMBSTONES {
-                    now.deletions_ms = has_tombstones(bytes).then_some(changed_ms);
-                } else {
-                    self.read_mark(id, file, &before, &mut now).await?;
+                // A mark that was read before is not read again.
+                match file {
+                    TOMBSTONES => now.deletions_ms = has_tombstones(bytes).then_some(changed_ms),
+                    DELETION_MARK if before.deletion_ms.is_some() => now.deletion_ms = before.deletion_ms,
+                    DELETION_MARK => {
+                        match self.read_mark(id, file).await?.map(|mark| deletion_mark_time(&mark)) {
+                            Some(Err(why)) => {
+                                tracing::warn!(block = %id, err = %why, "invalid mark file ignored")
+                            }
+                            time => now.deletion_ms = time.and_then(Result::ok),
+                        }
+                    }
+                    NO_COMPACT_MARK if before.no_compact.is_some() => {
+                        now.no_compact = before.no_compact.take()
+                    }
+                    NO_COMPACT_MARK => {
+                        now.no_compact = self.read_mark(id, file).await?.as_deref().map(mark_reason)
+                    }
+                    _ if before.no_downsample.is_some() => now.no_downsample = before.no_downsample.take(),
+                    _ => now.no_downsample = self.read_mark(id, file).await?.as_deref().map(mark_reason),
                 }
             }
             marks.insert(id, now);
@@ -326,65 +328,24 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Reads a mark unless it was read before.
-    async fn read_mark(
-        &self,
-        id: BlockId,
-        file: &str,
-        before: &BlockMarks,
-        now: &mut BlockMarks,
-    ) -> Result<(), StoreError> {
-        let (known, place) = match file {
-            DELETION_MARK => {
-                now.deletion_ms = before.deletion_ms;
-                (now.deletion_ms.is_some(), None)
-            }
-            NO_COMPACT_MARK => {
-                now.no_compact.clone_from(&before.no_compact);
-                (now.no_compact.is_some(), Some(&mut now.no_compact))
-            }
-            _ => {
-                now.no_downsample.clone_from(&before.no_downsample);
-                (now.no_downsample.is_some(), Some(&mut now.no_downsample))
-            }
-        };
-        if known {
-            return Ok(());
+    /// The content of a mark; `None` if it was removed meanwhile.
+    async fn read_mark(&self, id: BlockId, file: &str) -> Result<Option<bytes::Bytes>, ObjstoreError> {
+        match self.bucket.get(&format!("{id}/{file}")).await {
+            Err(ObjstoreError::NotFound(_)) => Ok(None),
+            read => read.map(Some),
         }
-        match (self.bucket.get(&format!("{id}/{file}")).await, place) {
-            (Ok(bytes), Some(place)) => *place = Some(mark_reason(&bytes)),
-            (Ok(bytes), None) => match deletion_mark_time(&bytes) {
-                Ok(t) => now.deletion_ms = Some(t),
-                Err(why) => tracing::warn!(block = %id, err = %why, "invalid mark file ignored"),
-            },
-            (Err(ObjstoreError::NotFound(_)), _) => {}
-            (Err(e), _) => return Err(e.into()),
-        }
-        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{self, derived, id};
     use koios_model::ManualClock;
     use koios_objstore::BucketConfig;
 
-    fn id(n: u64) -> BlockId {
-        BlockId::from_parts(n, 0)
-    }
-
     fn meta(n: u64, range: (i64, i64), sources: &[u64], resolution: i64) -> Arc<BlockMeta> {
-        let sources: Vec<String> = sources.iter().map(|s| format!("\"{}\"", id(*s))).collect();
-        let json = format!(
-            r#"{{"ulid":"{}","minTime":{},"maxTime":{},"stats":{{}},"compaction":{{"level":1,"sources":[{}]}},"version":1,
-                "thanos":{{"labels":{{"replica":"0"}},"downsample":{{"resolution":{resolution}}},"source":"test"}}}}"#,
-            id(n),
-            range.0,
-            range.1,
-            sources.join(",")
-        );
-        Arc::new(BlockMeta::parse(json.as_bytes()).unwrap())
+        derived(testing::meta(n, range, "test", &[("replica", "0")]), sources, resolution)
     }
 
     fn view(metas: Vec<Arc<BlockMeta>>) -> CatalogueView {

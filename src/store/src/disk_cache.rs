@@ -11,23 +11,15 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use koios_model::BlockId;
-use koios_objstore::{ObjstoreError, block_transfer};
+use koios_objstore::block_transfer;
 use parking_lot::Mutex;
 
+use crate::block_pool::BlockPool;
 use crate::disk_room::FileSystemRoom;
 
 struct CachedBlock {
     bytes: u64,
     used: u64,
-}
-
-/// Knows which cached blocks are in use.
-pub(crate) trait CacheOwner {
-    /// When a block that stayed open was last used, if that is known.
-    fn last_use(&self, id: BlockId) -> Option<u64>;
-
-    /// Closes a block, unless it is being read. Returns whether its files may be removed.
-    fn close_if_unused(&self, id: BlockId) -> bool;
 }
 
 /// The cache directory of one bucket.
@@ -47,14 +39,6 @@ impl BlockFileCache {
         &self.dir
     }
 
-    pub(crate) fn make_dir(&self) -> Result<(), ObjstoreError> {
-        std::fs::create_dir_all(&self.dir).map_err(|e| ObjstoreError::Local {
-            op: "create",
-            path: self.dir.display().to_string(),
-            detail: e.to_string(),
-        })
-    }
-
     /// Path of a cached block. This counts as a use.
     pub(crate) fn get(&self, id: BlockId, tick: u64) -> Option<PathBuf> {
         self.with(|held| {
@@ -69,7 +53,7 @@ impl BlockFileCache {
     }
 
     /// Adds a block, or updates its size. Then removes others if there are too many bytes.
-    pub(crate) fn add(&self, id: BlockId, tick: u64, owner: &dyn CacheOwner) {
+    pub(crate) fn add(&self, id: BlockId, tick: u64, owner: &BlockPool) {
         let bytes = size(&self.dir.join(id.to_string()));
         self.with(|held| held.insert(id, CachedBlock { bytes, used: tick }));
         self.shrink(owner, Some(id), |sum| sum <= self.bytes_max);
@@ -79,7 +63,7 @@ impl BlockFileCache {
     /// were removed.
     pub(crate) fn shrink(
         &self,
-        owner: &dyn CacheOwner,
+        owner: &BlockPool,
         newest: Option<BlockId>,
         is_enough: impl Fn(u64) -> bool,
     ) -> usize {
@@ -174,14 +158,10 @@ pub fn make_room_before_start(dir: &Path) -> usize {
     removed
 }
 
-/// Disk space of the files in a block directory and one level below, in bytes.
+/// Disk space of the files below a directory, in bytes. Holes in sparse files take none.
 fn size(dir: &Path) -> u64 {
-    let files = |d: &Path| std::fs::read_dir(d).into_iter().flatten().flatten().collect::<Vec<_>>();
-    // Count the allocated space, not the length: holes in sparse files take none.
-    let bytes =
-        |e: &std::fs::DirEntry| e.metadata().map_or(0, |m| if m.is_file() { m.blocks() * 512 } else { 0 });
-    let inner = |e: &std::fs::DirEntry| {
-        if e.path().is_dir() { files(&e.path()).iter().map(bytes).sum() } else { bytes(e) }
+    let bytes = |e: std::fs::DirEntry| {
+        e.metadata().map_or(0, |m| if m.is_dir() { size(&e.path()) } else { m.blocks() * 512 })
     };
-    files(dir).iter().map(inner).sum()
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).sum()
 }

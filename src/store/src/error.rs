@@ -47,6 +47,19 @@ impl StoreError {
     }
 }
 
+/// Runs work on the files of a block, which may block, on a thread for it.
+pub(crate) async fn blocking<T: Send + 'static, E: Into<StoreError> + Send + 'static>(
+    id: BlockId,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, StoreError> {
+    joined(id, tokio::task::spawn_blocking(work).await)?.map_err(Into::into)
+}
+
+/// The result of a task. A panic counts as damage of the block that it read.
+pub(crate) fn joined<T>(id: BlockId, result: Result<T, tokio::task::JoinError>) -> Result<T, StoreError> {
+    result.map_err(|e| StoreError::Damaged { id, detail: e.to_string() })
+}
+
 impl HasErrorCode for StoreError {
     fn code(&self) -> ErrorCode {
         match self {

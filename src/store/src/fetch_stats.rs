@@ -72,8 +72,8 @@ pub struct FetchStats {
 
 impl FetchStats {
     /// Counters of one part.
-    pub fn part(&self, data: BlockPart) -> &PartStats {
-        &self.parts[data as usize]
+    pub fn part(&self, kind: BlockPart) -> &PartStats {
+        &self.parts[kind as usize]
     }
 
     /// Bytes fetched, and bytes that queries read, in all parts.
@@ -83,14 +83,14 @@ impl FetchStats {
         (sum(|c| &c.fetched_bytes), sum(|c| &c.touched_bytes))
     }
 
-    pub(crate) fn fetched(&self, data: BlockPart, bytes: u64) {
-        let counts = self.part(data);
+    pub(crate) fn fetched(&self, kind: BlockPart, bytes: u64) {
+        let counts = self.part(kind);
         counts.requests.fetch_add(1, Ordering::Relaxed);
         counts.fetched_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn touched(&self, data: BlockPart, items: u64, bytes: u64) {
-        let counts = self.part(data);
+    pub(crate) fn touched(&self, kind: BlockPart, items: u64, bytes: u64) {
+        let counts = self.part(kind);
         counts.touched.fetch_add(items, Ordering::Relaxed);
         counts.touched_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -6,7 +6,6 @@
 //! used when the block is opened again. Bound: the bytes of all entries, including keys. Rarely used entries are
 //! removed first (S3-FIFO, see the crate `quick_cache`).
 
-use std::mem::size_of;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -36,19 +35,10 @@ type CacheKey = (u64, Box<str>);
 #[derive(Clone)]
 struct EntryWeighter;
 
-impl EntryWeighter {
-    fn of(key: &str, matter: &CacheEntry) -> u64 {
-        let own = match matter {
-            CacheEntry::Prefetch(_) => 0,
-            CacheEntry::Postings(numbers) => size_of_val(&**numbers),
-        };
-        (own + key.len() + size_of::<CacheKey>() + size_of::<CacheEntry>() + OVERHEAD) as u64
-    }
-}
-
 impl Weighter<CacheKey, CacheEntry> for EntryWeighter {
-    fn weight(&self, (_, key): &CacheKey, matter: &CacheEntry) -> u64 {
-        Self::of(key, matter)
+    fn weight(&self, key: &CacheKey, entry: &CacheEntry) -> u64 {
+        let postings = if let CacheEntry::Postings(numbers) = entry { size_of_val(&**numbers) } else { 0 };
+        (postings + key.1.len() + size_of::<CacheKey>() + size_of::<CacheEntry>() + OVERHEAD) as u64
     }
 }
 
@@ -70,8 +60,9 @@ impl CacheHitStats {
 }
 
 /// The index cache of one block pool.
+#[derive(Debug)]
 pub struct IndexCache {
-    matters: Cache<CacheKey, CacheEntry, EntryWeighter>,
+    entries: Cache<CacheKey, CacheEntry, EntryWeighter>,
     bytes_max: u64,
     openings: AtomicU64,
     /// Hits for prefetch results.
@@ -80,18 +71,12 @@ pub struct IndexCache {
     pub postings: CacheHitStats,
 }
 
-impl std::fmt::Debug for IndexCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Remembered").field("items", &self.len()).field("bytes", &self.bytes()).finish()
-    }
-}
-
 impl IndexCache {
     /// An empty cache of at most `bytes_max` bytes; 0 disables it.
     pub fn new(bytes_max: u64) -> Arc<Self> {
         let likely_items = usize::try_from(bytes_max / 4096).unwrap_or(usize::MAX).clamp(16, 1 << 16);
         Arc::new(Self {
-            matters: Cache::with_weighter(likely_items, bytes_max, EntryWeighter),
+            entries: Cache::with_weighter(likely_items, bytes_max, EntryWeighter),
             bytes_max,
             openings: AtomicU64::new(0),
             walked: CacheHitStats::default(),
@@ -106,22 +91,22 @@ impl IndexCache {
 
     /// Number of entries.
     pub fn len(&self) -> usize {
-        self.matters.len()
+        self.entries.len()
     }
 
     /// Whether the cache is empty.
     pub fn is_empty(&self) -> bool {
-        self.matters.is_empty()
+        self.entries.is_empty()
     }
 
     /// Bytes of all entries.
     pub fn bytes(&self) -> u64 {
-        self.matters.weight()
+        self.entries.weight()
     }
 
-    fn insert(&self, opening: u64, key: &str, matter: impl FnOnce() -> CacheEntry, own_bytes: usize) {
+    fn insert(&self, opening: u64, key: &str, entry: impl FnOnce() -> CacheEntry, own_bytes: usize) {
         if (own_bytes + key.len()) as u64 <= self.bytes_max / SHARE {
-            self.matters.insert((opening, key.into()), matter());
+            self.entries.insert((opening, key.into()), entry());
         }
     }
 }
@@ -135,7 +120,7 @@ pub(crate) struct BlockIndexCache {
 
 impl BlockIndexCache {
     fn get(&self, key: &str) -> Option<CacheEntry> {
-        self.all.matters.get(&(self.number, key.into()))
+        self.all.entries.get(&(self.number, key.into()))
     }
 
     /// Returns the cached result of a prefetch.
@@ -183,7 +168,7 @@ mod tests {
         vec![Matcher::new(MatchType::Regex, "x", format!("{n}.*")).unwrap(), Matcher::equal("job", "a")]
     }
 
-    fn ask(of: &BlockIndexCache, n: u32, answer: &[u32]) -> (Vec<u32>, bool) {
+    fn select(of: &BlockIndexCache, n: u32, answer: &[u32]) -> (Vec<u32>, bool) {
         let mut worked = false;
         let found = of.select(&matchers(n), &mut || {
             worked = true;
@@ -196,11 +181,11 @@ mod tests {
     fn what_was_worked_out_is_not_again_and_openings_are_told_apart() {
         let all = IndexCache::new(1 << 20);
         let (one, other) = (all.for_block(), all.for_block());
-        assert_eq!(ask(&one, 1, &[1, 2]), (vec![1, 2], true));
-        assert_eq!(ask(&one, 1, &[9]), (vec![1, 2], false));
-        assert_eq!(ask(&other, 1, &[3]), (vec![3], true));
-        assert_eq!(ask(&one, 2, &[]), (vec![], true));
-        assert_eq!(ask(&one, 2, &[7]), (vec![], false), "nothing is an answer too");
+        assert_eq!(select(&one, 1, &[1, 2]), (vec![1, 2], true));
+        assert_eq!(select(&one, 1, &[9]), (vec![1, 2], false));
+        assert_eq!(select(&other, 1, &[3]), (vec![3], true));
+        assert_eq!(select(&one, 2, &[]), (vec![], true));
+        assert_eq!(select(&one, 2, &[7]), (vec![], false), "nothing is an answer too");
         let count = |c: &AtomicU64| c.load(Ordering::Relaxed);
         assert_eq!((count(&all.postings.requests), count(&all.postings.hits)), (5, 2));
         assert_eq!(one.get_prefetch("q"), None);
@@ -214,7 +199,7 @@ mod tests {
         let of = IndexCache::new(1 << 20).for_block();
         let mut fail = || Err(BlockError::Absent { file: "index".to_owned(), offset: 1 });
         assert!(of.select(&matchers(1), &mut fail).is_err());
-        assert_eq!(ask(&of, 1, &[4]), (vec![4], true));
+        assert_eq!(select(&of, 1, &[4]), (vec![4], true));
     }
 
     #[test]
@@ -222,7 +207,7 @@ mod tests {
         let all = IndexCache::new(0);
         let of = all.for_block();
         for _ in 0..2 {
-            assert_eq!(ask(&of, 1, &[1]), (vec![1], true));
+            assert_eq!(select(&of, 1, &[1]), (vec![1], true));
         }
         assert_eq!((all.len(), all.bytes()), (0, 0));
     }
@@ -230,14 +215,14 @@ mod tests {
     proptest! {
         #[test]
         fn answers_are_those_without_a_memory_and_the_bound_holds(
-            asked in prop::collection::vec((0_u32..40, 0_u64..3), 1..300),
+            requests in prop::collection::vec((0_u32..40, 0_u64..3), 1..300),
             bytes_max in 0_u64..20_000,
         ) {
             let all = IndexCache::new(bytes_max);
             let of: Vec<BlockIndexCache> = (0..3).map(|_| all.for_block()).collect();
-            for (n, block) in asked {
+            for (n, block) in requests {
                 let answer: Vec<u32> = (0..n * 10).map(|i| i * (block as u32 + 1)).collect();
-                prop_assert_eq!(ask(&of[block as usize], n, &answer).0, answer);
+                prop_assert_eq!(select(&of[block as usize], n, &answer).0, answer);
                 prop_assert!(all.bytes() <= bytes_max, "{} of {}", all.bytes(), bytes_max);
             }
         }

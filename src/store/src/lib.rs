@@ -14,6 +14,7 @@ pub mod block_ranges;
 pub mod block_selector;
 pub mod block_visibility;
 pub mod bucket_status;
+mod cache_file;
 pub mod catalogue;
 pub mod disk_cache;
 pub mod disk_room;
@@ -32,6 +33,8 @@ pub mod slot_naming;
 mod sparse_block;
 pub mod storeapi;
 mod streaming_block_reader;
+#[cfg(test)]
+mod testing;
 pub mod write_marks;
 
 pub use block_pool::BlockPool;

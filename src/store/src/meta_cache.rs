@@ -18,6 +18,7 @@ use koios_objstore::block_transfer::META;
 use koios_objstore::{Bucket, ObjstoreError};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
 use crate::catalogue::BLOCKS_MAX;
 use crate::error::StoreError;
 
@@ -167,24 +168,18 @@ impl MetaCache {
         let is_changed = self.unsaved > 0 || !self.from_file;
         let Some(file) = self.file.clone().filter(|_| is_changed && is_due) else { return };
         let mut bytes = MAGIC.to_vec();
-        push(&mut bytes, bucket.id().as_bytes());
+        put_bytes(&mut bytes, bucket.id().as_bytes());
         for entry in self.entries.values() {
             bytes.extend(entry.stamp.to_le_bytes());
-            push(&mut bytes, &entry.meta.to_json());
+            put_bytes(&mut bytes, &entry.meta.to_json());
         }
-        bytes.extend(xxh3_64(&bytes).to_le_bytes());
-        let write = move || koios_model::atomic_file::write_unsynced(&file, &bytes).map_err(|e| e.source);
+        let write = move || cache_file::write(&file, bytes).map_err(|e| e.source);
         match tokio::task::spawn_blocking(write).await {
             Ok(Ok(())) => (self.unsaved, self.saved_ns, self.from_file) = (0, now_ns, true),
             Ok(Err(e)) => tracing::warn!(err = %e, "could not save the list of known blocks to disk"),
             Err(e) => tracing::error!(err = %e, "could not save the list of known blocks to disk"),
         }
     }
-}
-
-fn push(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.extend((bytes.len() as u32).to_le_bytes());
-    out.extend(bytes);
 }
 
 async fn read(bucket: &Bucket, id: BlockId) -> Result<MetaReadResult, ObjstoreError> {
@@ -217,16 +212,9 @@ fn stamp(dir: &Path) -> u64 {
 
 /// Reads the file, and returns the identity of its bucket and the entries; `None` when it is missing or damaged.
 fn read_file(file: &Path) -> Option<(String, Vec<u8>)> {
-    if std::fs::metadata(file).ok()?.len() > FILE_BYTES_MAX {
-        return None;
-    }
-    let bytes = std::fs::read(file).ok()?;
-    let (body, sum) = bytes.split_last_chunk::<8>()?;
-    if xxh3_64(body) != u64::from_le_bytes(*sum) {
-        return None;
-    }
-    let mut rest = body.strip_prefix(MAGIC)?;
-    let id = String::from_utf8(pull(&mut rest)?.to_vec()).ok()?;
+    let content = cache_file::read(file, MAGIC, FILE_BYTES_MAX)?;
+    let mut rest = &content[..];
+    let id = String::from_utf8(take_bytes(&mut rest)?.to_vec()).ok()?;
     Some((id, rest.to_vec()))
 }
 
@@ -240,13 +228,9 @@ pub fn bucket_of_cache_file(file: &Path) -> Option<String> {
 pub fn recall_blocks(file: &Path, bucket: &Bucket) {
     let Some((_, entries)) = read_file(file).filter(|(id, _)| id == bucket.id()) else { return };
     let mut rest = &entries[..];
-    let next = || {
-        rest = rest.split_first_chunk::<8>()?.1;
-        pull(&mut rest)
-    };
-    let metas: Vec<&[u8]> = std::iter::from_fn(next).collect();
-    bucket
-        .set_known_blocks(metas.into_iter().rev().filter_map(|json| Some(BlockMeta::parse(json).ok()?.ulid)));
+    let metas =
+        Vec::from_iter(std::iter::from_fn(|| take_u64(&mut rest).and_then(|_| take_bytes(&mut rest))));
+    bucket.set_known_blocks(metas.iter().rev().filter_map(|json| Some(BlockMeta::parse(json).ok()?.ulid)));
 }
 
 /// Reads the entries of the file; `None` when it is missing, damaged or from another bucket.
@@ -254,9 +238,8 @@ fn load(file: &Path, bucket: &Bucket) -> Option<BTreeMap<BlockId, CachedMeta>> {
     let (_, entries) = read_file(file).filter(|(id, _)| id == bucket.id())?;
     let mut rest = &entries[..];
     let mut entries = BTreeMap::new();
-    while let Some((read, after)) = rest.split_first_chunk::<8>() {
-        rest = after;
-        let (stamp_then, meta) = (u64::from_le_bytes(*read), BlockMeta::parse(pull(&mut rest)?).ok()?);
+    while let Some(stamp_then) = take_u64(&mut rest) {
+        let meta = BlockMeta::parse(take_bytes(&mut rest)?).ok()?;
         // While the directory is not mounted nothing can be compared.
         let is_same = |dir: std::path::PathBuf| !dir.exists() || stamp(&dir) == stamp_then;
         if bucket.local_block_dir(meta.ulid).is_none_or(is_same) {
@@ -264,11 +247,4 @@ fn load(file: &Path, bucket: &Bucket) -> Option<BTreeMap<BlockId, CachedMeta>> {
         }
     }
     Some(entries)
-}
-
-fn pull<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (len, after) = rest.split_first_chunk::<4>()?;
-    let (bytes, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-    *rest = after;
-    Some(bytes)
 }

@@ -121,12 +121,8 @@ pub(crate) fn different_labels(of_block: &Labels, own: &Labels) -> Labels {
 mod tests {
     use super::*;
 
-    fn meta(source: &str, labels: &str, cluster: &str) -> BlockMeta {
-        let text = format!(
-            r#"{{"ulid":"01M81QHP9VF6A7YYX6M33ADK4B","minTime":0,"maxTime":1,"version":1,
-                "thanos":{{"labels":{{{labels}}},"source":"{source}"}}}}"#
-        );
-        let mut meta = BlockMeta::parse(text.as_bytes()).unwrap();
+    fn meta(source: &str, labels: &[(&str, &str)], cluster: &str) -> BlockMeta {
+        let mut meta = crate::testing::meta(1, (0, 1), source, labels);
         if !cluster.is_empty() {
             meta.thanos.as_mut().unwrap().set_cluster(cluster);
         }
@@ -140,8 +136,8 @@ mod tests {
 
     #[test]
     fn own_data_shows_no_earlier_labels_and_other_data_shows_what_differs() {
-        let earlier = r#""cluster":"old","region":"r","replica":"1""#;
-        let visible = |own: &OwnBlocks, source, labels, cluster| {
+        let earlier = &[("cluster", "old"), ("region", "r"), ("replica", "1")];
+        let visible = |own: &OwnBlocks, source, labels: &[_], cluster| {
             own.visible_labels(&meta(source, labels, cluster)).to_string()
         };
         let c1 = own("c1");
@@ -150,9 +146,9 @@ mod tests {
         assert_eq!(visible(&own(""), "koios", earlier, "c2"), "{}", "the bucket of one node");
         let shown = r#"{cluster="old", region="r"}"#;
         assert_eq!(visible(&c1, "koios", earlier, "c2"), shown, "another cluster in the same bucket");
-        assert_eq!(visible(&c1, "koios", r#""cluster":"new","replica":"0""#, "c2"), "{}");
-        assert_eq!(visible(&c1, "sidecar", r#""cluster":"old","zone":"1""#, ""), r#"{cluster="old"}"#);
-        assert_eq!(visible(&c1, "compactor", r#""cluster":"old""#, "c1"), r#"{cluster="old"}"#);
+        assert_eq!(visible(&c1, "koios", &[("cluster", "new"), ("replica", "0")], "c2"), "{}");
+        assert_eq!(visible(&c1, "sidecar", &[("cluster", "old"), ("zone", "1")], ""), r#"{cluster="old"}"#);
+        assert_eq!(visible(&c1, "compactor", &[("cluster", "old")], "c1"), r#"{cluster="old"}"#);
         assert_eq!(visible(&OwnBlocks::none(Labels::empty()), "koios", earlier, ""), shown, "a tool");
     }
 }

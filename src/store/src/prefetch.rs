@@ -10,10 +10,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use koios_block::{BlockError, FilePart};
+use koios_block::{Block, BlockError, FilePart};
 use koios_model::{Labels, Matcher};
 
-use crate::error::StoreError;
+use crate::error::{StoreError, blocking};
 use crate::fetch_stats::BlockPart;
 use crate::served_block::{
     ExternalLabelMode, ServedBlock, SharedBlock, match_external_labels, override_external_labels,
@@ -74,57 +74,75 @@ pub struct PrefetchResult {
     pub bytes: u64,
 }
 
-/// What is still to do for a prefetch.
-pub(crate) enum PrefetchPlan {
-    /// Nothing: this is the result.
-    Done(PrefetchResult),
-    /// The matchers for the block itself, and the key of the result in the index cache.
-    Todo(Arc<[Matcher]>, String),
+/// What a request reads of one block.
+pub(crate) struct PrefetchPlan {
+    request: PrefetchRequest,
+    /// The inclusive time range.
+    range: (i64, i64),
+    external: Labels,
+    /// The matchers that do not concern external labels.
+    matchers: Vec<Matcher>,
+    /// Key of the result in the index cache.
+    key: String,
 }
 
 impl PrefetchPlan {
-    /// The plan for a block and the inclusive `range`.
-    pub(crate) fn new(block: &ServedBlock, question: &PrefetchRequest, range: (i64, i64)) -> Self {
-        let external = &block.external_labels(question.label_mode);
-        let Some(inner) = match_external_labels(external, &question.matchers) else {
-            return Self::Done(PrefetchResult::default());
-        };
-        if question.depth == PrefetchDepth::Labels && inner.is_empty() {
-            return Self::Done(PrefetchResult::default());
+    /// `None` when the block is complete, or when the request reads nothing but its header.
+    pub(crate) fn new(block: &ServedBlock, request: &PrefetchRequest, range: (i64, i64)) -> Option<Self> {
+        block.sparse()?;
+        let PrefetchRequest { label_mode, depth, picked_max, series_max, bytes_max, .. } = *request;
+        let external = block.external_labels(label_mode);
+        let matchers = match_external_labels(&external, &request.matchers)?;
+        if depth == PrefetchDepth::Labels && matchers.is_empty() {
+            return None;
         }
-        let shard = question.keep.as_ref().map_or("", |(_, name)| name);
-        let bounds = (question.picked_max, question.series_max, question.bytes_max);
-        let key = format!(
-            "{inner:?} {range:?} {:?} {:?} {external} {shard} {bounds:?}",
-            question.depth, question.label_mode
-        );
-        match block.index_cache().get_prefetch(&key) {
-            Some(known) => Self::Done(known),
-            None => Self::Todo(inner.into(), key),
-        }
+        let shard = request.keep.as_ref().map_or("", |(_, name)| name);
+        let bounds = (picked_max, series_max, bytes_max);
+        let key = format!("{matchers:?} {range:?} {depth:?} {label_mode:?} {external} {shard} {bounds:?}");
+        Some(Self { request: request.clone(), range, external, matchers, key })
     }
-}
 
-/// Fetches all parts of `block` that a query reads. `inner` and `key` are those of the plan. Also returns whether
-/// anything had to be fetched. Stops after the current requests when `is_needed` is false.
-///
-/// # Errors
-/// `Block` for damage, `Abandoned`, or errors of the bucket.
-pub(crate) async fn prefetch(
-    (block, sparse): (&SharedBlock, &SparseBlock),
-    question: &PrefetchRequest,
-    (inner, key): (&Arc<[Matcher]>, &str),
-    range: (i64, i64),
-    is_needed: &(dyn Fn() -> bool + Sync),
-) -> Result<(PrefetchResult, bool), StoreError> {
-    let mut walk = Prefetcher { block, sparse, is_needed, fetched: false };
-    let prepared = walk.run(question, inner.clone(), range).await?;
-    block.index_cache().insert_prefetch(key, prepared);
-    Ok((prepared, walk.fetched))
+    /// The result of an earlier run.
+    pub(crate) fn cached(&self, block: &ServedBlock) -> Option<PrefetchResult> {
+        block.index_cache().get_prefetch(&self.key)
+    }
+
+    /// Fetches all parts of `block` that the request reads. Also returns whether anything had to be fetched. Stops after
+    /// the current requests when `is_needed` is false.
+    ///
+    /// # Errors
+    /// `Block` for damage, `Abandoned`, or errors of the bucket.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        block: &SharedBlock,
+        sparse: &SparseBlock,
+        is_needed: &(dyn Fn() -> bool + Sync),
+    ) -> Result<(PrefetchResult, bool), StoreError> {
+        let mut prefetcher = Prefetcher { plan: self, block, sparse, is_needed, fetched: false };
+        let result = prefetcher.run().await?;
+        block.index_cache().insert_prefetch(&self.key, result);
+        Ok((result, prefetcher.fetched))
+    }
+
+    /// See `Block::needed_chunks`.
+    fn needed_chunks(
+        &self,
+        block: &Block,
+        numbers: &[u32],
+    ) -> Result<(Vec<FilePart>, (u64, u64)), BlockError> {
+        let keep = self.request.keep.as_ref();
+        let keep =
+            keep.map(|(keep, _)| |l: &Labels| keep(&override_external_labels(&self.external, l.clone())));
+        let mut parts = Vec::new();
+        let counts =
+            block.needed_chunks(numbers, self.range, keep.as_ref().map(|keep| keep as _), &mut parts)?;
+        Ok((parts, counts))
+    }
 }
 
 /// One prefetch for one block.
 struct Prefetcher<'a> {
+    plan: &'a Arc<PrefetchPlan>,
     block: &'a SharedBlock,
     sparse: &'a SparseBlock,
     is_needed: &'a (dyn Fn() -> bool + Sync),
@@ -132,43 +150,26 @@ struct Prefetcher<'a> {
 }
 
 impl Prefetcher<'_> {
-    async fn run(
-        &mut self,
-        question: &PrefetchRequest,
-        matchers: Arc<[Matcher]>,
-        range: (i64, i64),
-    ) -> Result<PrefetchResult, StoreError> {
-        let wanted = matchers.clone();
-        let lists = self.work(move |b| b.block().needed_postings(&wanted)).await??;
+    async fn run(&mut self) -> Result<PrefetchResult, StoreError> {
+        let request = &self.plan.request;
+        let lists = self.work(|b, plan| b.block().needed_postings(&plan.matchers)).await?;
         self.ensure_present(lists, BlockPart::Postings).await?;
-        let numbers = self.work(move |b| b.block().index().select(&matchers)).await??;
+        let numbers = self.work(|b, plan| b.block().index().select(&plan.matchers)).await?;
         let mut found = PrefetchResult { picked: numbers.len() as u64, ..PrefetchResult::default() };
-        if found.picked > question.picked_max {
+        if found.picked > request.picked_max {
             return Ok(found);
         }
-        for some in numbers.chunks(SERIES_AT_ONCE) {
-            let numbers: Arc<[u32]> = some.into();
-            let requested = numbers.clone();
-            let entries = self.work(move |b| Ok(b.block().needed_series(&requested))).await??;
-            self.ensure_present(entries, BlockPart::Series).await?;
-            if question.depth != PrefetchDepth::Chunks {
+        for numbers in numbers.chunks(SERIES_AT_ONCE) {
+            self.ensure_present(self.block.block().needed_series(numbers), BlockPart::Series).await?;
+            if request.depth != PrefetchDepth::Chunks {
                 continue;
             }
-            let (keep, label_mode) = (question.keep.clone(), question.label_mode);
-            let plan = move |b: &ServedBlock| {
-                let mut pieces = Vec::new();
-                let external = &b.external_labels(label_mode);
-                let keep = keep
-                    .as_ref()
-                    .map(|(keep, _)| |l: &Labels| keep(&override_external_labels(external, l.clone())));
-                let keep = keep.as_ref().map(|k| k as &dyn Fn(&Labels) -> bool);
-                let counted = b.block().needed_chunks(&numbers, range, keep, &mut pieces)?;
-                Ok((pieces, counted))
-            };
-            let (chunks, (series, bytes)) = self.work(plan).await??;
+            let numbers = numbers.to_vec();
+            let (chunks, (series, bytes)) =
+                self.work(move |b, plan| plan.needed_chunks(b.block(), &numbers)).await?;
             found.series += series;
             found.bytes += bytes;
-            if found.series > question.series_max || found.bytes > question.bytes_max {
+            if found.series > request.series_max || found.bytes > request.bytes_max {
                 return Ok(found);
             }
             self.ensure_present(chunks, BlockPart::Chunks).await?;
@@ -179,48 +180,46 @@ impl Prefetcher<'_> {
     /// Runs work that may block on files on a thread for it.
     async fn work<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&ServedBlock) -> Result<T, BlockError> + Send + 'static,
-    ) -> Result<Result<T, BlockError>, StoreError> {
-        let block = self.block.clone();
-        let id = block.id();
-        let done = tokio::task::spawn_blocking(move || work(&block)).await;
-        done.map_err(|e| StoreError::Damaged { id, detail: e.to_string() })
+        work: impl FnOnce(&ServedBlock, &PrefetchPlan) -> Result<T, BlockError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (block, plan) = (self.block.clone(), self.plan.clone());
+        blocking(block.id(), move || work(&block, &plan)).await
     }
 
     /// Fetches the missing parts until all of them pass their checks.
-    async fn ensure_present(&mut self, pieces: Vec<FilePart>, data: BlockPart) -> Result<(), StoreError> {
-        let count = pieces.len() as u64;
-        let mut look = self.check_pieces(pieces).await?;
-        let mut bytes = look.bytes;
-        if !look.open.is_empty() {
-            let _mine = self.sparse.filling.lock().await;
+    async fn ensure_present(&mut self, parts: Vec<FilePart>, kind: BlockPart) -> Result<(), StoreError> {
+        let count = parts.len() as u64;
+        let mut check = self.check_parts(parts).await?;
+        let mut bytes = check.bytes;
+        if !check.open.is_empty() {
+            let _guard = self.sparse.filling.lock().await;
             let mut wrong = 0;
             for _ in 0..CHECKS_MAX {
-                look = self.check_pieces(std::mem::take(&mut look.open)).await?;
-                bytes += look.bytes;
-                wrong += usize::from(look.wrong.is_some());
-                if let Some(e) = look.wrong.take().filter(|_| wrong == WRONG_MAX) {
+                check = self.check_parts(std::mem::take(&mut check.open)).await?;
+                bytes += check.bytes;
+                wrong += usize::from(check.wrong.is_some());
+                if let Some(e) = check.wrong.take().filter(|_| wrong == WRONG_MAX) {
                     return Err(e.into());
                 }
-                if look.open.is_empty() {
+                if check.open.is_empty() {
                     break;
                 }
                 self.fetched = true;
-                for (segment, ranges) in std::mem::take(&mut look.missing) {
-                    self.sparse.fetch_while(segment, ranges, data, self.is_needed).await?;
+                for (segment, ranges) in std::mem::take(&mut check.missing) {
+                    self.sparse.fetch_while(segment, ranges, kind, self.is_needed).await?;
                 }
             }
-            if let Some(piece) = look.open.first() {
-                let detail = format!("{piece:?} is longer than expected");
+            if let Some(part) = check.open.first() {
+                let detail = format!("{part:?} is longer than expected");
                 return Err(StoreError::Damaged { id: self.block.id(), detail });
             }
         }
-        self.sparse.fetch_stats().touched(data, count, bytes);
+        self.sparse.fetch_stats().touched(kind, count, bytes);
         Ok(())
     }
 
-    async fn check_pieces(&self, pieces: Vec<FilePart>) -> Result<PieceCheck, StoreError> {
-        Ok(self.work(move |b| Ok(PieceCheck::at(b, pieces))).await??)
+    async fn check_parts(&self, parts: Vec<FilePart>) -> Result<PartCheck, StoreError> {
+        self.work(move |b, _| Ok(PartCheck::at(b, parts))).await
     }
 }
 
@@ -229,7 +228,7 @@ type FileRanges = (Option<usize>, Vec<Range<u64>>);
 
 /// Result of checking parts of a block.
 #[derive(Default)]
-struct PieceCheck {
+struct PartCheck {
     /// Parts that are not complete on disk.
     open: Vec<FilePart>,
     /// Byte ranges to fetch for them.
@@ -240,48 +239,48 @@ struct PieceCheck {
     bytes: u64,
 }
 
-impl PieceCheck {
-    fn at(block: &ServedBlock, pieces: Vec<FilePart>) -> Self {
-        let mut look = Self::default();
-        let Some(sparse) = block.sparse() else { return look };
-        for piece in pieces {
-            let Some(present) = sparse.present_ranges(piece.segment()) else {
-                look.wrong = block.block().verify_part(&piece).err();
-                look.open.push(piece);
+impl PartCheck {
+    fn at(block: &ServedBlock, parts: Vec<FilePart>) -> Self {
+        let mut check = Self::default();
+        let Some(sparse) = block.sparse() else { return check };
+        for part in parts {
+            let Some(present) = sparse.present_ranges(part.segment()) else {
+                check.wrong = block.block().verify_part(&part).err();
+                check.open.push(part);
                 continue;
             };
-            let likely = piece.range().clone();
+            let likely = part.range().clone();
             let prefix = likely.start..likely.end.min(likely.start + PREFIX_BYTES);
             if !present.covers(prefix) {
-                look.miss(piece, likely);
+                check.miss(part, likely);
                 continue;
             }
-            let checked = block.block().exact_range(&piece).and_then(|exact| {
+            let checked = block.block().exact_range(&part).and_then(|exact| {
                 if present.covers(exact.clone()) {
-                    block.block().verify_part(&piece).map(|()| (exact, true))
+                    block.block().verify_part(&part).map(|()| (exact, true))
                 } else {
                     Ok((exact, false))
                 }
             });
             match checked {
-                Ok((exact, true)) => look.bytes += exact.end - exact.start,
-                Ok((exact, false)) => look.miss(piece, exact),
+                Ok((exact, true)) => check.bytes += exact.end - exact.start,
+                Ok((exact, false)) => check.miss(part, exact),
                 Err(e) => {
-                    let bad = block.block().exact_range(&piece).unwrap_or_else(|_| likely.clone());
+                    let bad = block.block().exact_range(&part).unwrap_or_else(|_| likely.clone());
                     present.remove(bad);
-                    look.wrong = Some(e);
-                    look.miss(piece, likely);
+                    check.wrong = Some(e);
+                    check.miss(part, likely);
                 }
             }
         }
-        look
+        check
     }
 
-    fn miss(&mut self, piece: FilePart, range: Range<u64>) {
-        match self.missing.last_mut().filter(|(segment, _)| *segment == piece.segment()) {
+    fn miss(&mut self, part: FilePart, range: Range<u64>) {
+        match self.missing.last_mut().filter(|(segment, _)| *segment == part.segment()) {
             Some((_, ranges)) => ranges.push(range),
-            None => self.missing.push((piece.segment(), vec![range])),
+            None => self.missing.push((part.segment(), vec![range])),
         }
-        self.open.push(piece);
+        self.open.push(part);
     }
 }

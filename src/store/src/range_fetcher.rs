@@ -20,7 +20,7 @@ pub(crate) const REQUESTS_MAX: usize = 16;
 /// Maximum number of late requests in addition.
 const LATE_MAX: usize = 48;
 /// Time after which a request is late.
-const LATE: Duration = Duration::from_secs(1);
+const LATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts per request.
 const TRIES: usize = 2;
 
@@ -52,7 +52,7 @@ impl RangeFetcher {
     pub(crate) async fn run<T>(&self, request: impl Future<Output = T>) -> T {
         let room = self.requests.acquire().await.expect("BUG: nobody closes it");
         let mut request = std::pin::pin!(request);
-        if let Ok(done) = tokio::time::timeout(LATE, &mut request).await {
+        if let Ok(done) = tokio::time::timeout(LATE_TIMEOUT, &mut request).await {
             return done;
         }
         let _held = match self.late.try_acquire() {
@@ -70,14 +70,14 @@ impl RangeFetcher {
         &self,
         path: &str,
         range: Range<u64>,
-        data: BlockPart,
+        kind: BlockPart,
     ) -> Result<Bytes, ObjstoreError> {
         let mut tries = 1;
         loop {
             match self.run(self.bucket.get_range(path, range.clone())).await {
                 Err(ObjstoreError::Store { .. }) if tries < TRIES => tries += 1,
                 got => {
-                    self.counts.fetched(data, got.as_ref().map_or(0, |b| b.len() as u64));
+                    self.counts.fetched(kind, got.as_ref().map_or(0, |b| b.len() as u64));
                     return got;
                 }
             }

@@ -35,28 +35,22 @@ pub struct ServedBlock {
     own: Arc<OwnBlocks>,
     /// External labels if this is not own data.
     full: Labels,
-    none: Labels,
     /// The parts that are on disk, if the block is not complete.
     sparse: Option<SparseBlock>,
     index_cache: BlockIndexCache,
 }
 
 impl ServedBlock {
-    /// Wraps an open block. `own` says whether it has own data; `memory` caches its postings and prefetch results.
-    pub fn new(block: Block, own: &Arc<OwnBlocks>, memory: &Arc<IndexCache>) -> Self {
-        let remembered = memory.for_block();
-        let block = block.with_postings_cache(Arc::new(remembered.clone()));
-        let meta = block.meta();
-        let full = labels_without_slot(meta);
-        let (own, none) = (own.clone(), Labels::empty());
-        Self { block, own, full, none, sparse: None, index_cache: remembered }
-    }
-
-    /// The same block when only parts of it are on disk.
-    #[must_use]
-    pub(crate) fn with_sparse(mut self, sparse: Option<SparseBlock>) -> Self {
-        self.sparse = sparse;
-        self
+    /// Wraps an open block. `own` says whether it has own data; `cache` keeps its postings and prefetch results.
+    pub(crate) fn new(
+        block: Block,
+        sparse: Option<SparseBlock>,
+        own: &Arc<OwnBlocks>,
+        cache: &Arc<IndexCache>,
+    ) -> Self {
+        let (index_cache, full) = (cache.for_block(), labels_without_slot(block.meta()));
+        let block = block.with_postings_cache(Arc::new(index_cache.clone()));
+        Self { block, own: own.clone(), full, sparse, index_cache }
     }
 
     pub(crate) fn sparse(&self) -> Option<&SparseBlock> {
@@ -81,7 +75,7 @@ impl ServedBlock {
     pub fn external_labels(&self, label_mode: ExternalLabelMode) -> Labels {
         // Not decided when the block is opened: the node may join its cluster later, or reload its labels.
         match (label_mode, self.own.contains(self.block.meta())) {
-            (ExternalLabelMode::WithoutClusterLabels, true) => self.none.clone(),
+            (ExternalLabelMode::WithoutClusterLabels, true) => Labels::empty(),
             (ExternalLabelMode::WithoutClusterLabels, false) => {
                 different_labels(&self.full, &self.own.labels())
             }
@@ -131,12 +125,12 @@ impl ServedBlock {
     pub fn label_names(
         &self,
         matchers: &[Matcher],
-        (mint, maxt): (i64, i64),
+        range: (i64, i64),
         label_mode: ExternalLabelMode,
     ) -> Result<Vec<String>, BlockError> {
         let external = &self.external_labels(label_mode);
         let Some(inner) = match_external_labels(external, matchers) else { return Ok(Vec::new()) };
-        let mut names = self.block.label_names(&inner, mint, maxt)?;
+        let mut names = self.block.label_names(&inner, range.0, range.1)?;
         if !names.is_empty() {
             names.extend(external.iter().map(|(n, _)| n.to_owned()));
         }

@@ -4,7 +4,6 @@
 //! for it only briefly, and the status page names the store. Bound: 10,000 blocks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use koios_model::BlockId;
 use koios_objstore::ObjstoreError;
@@ -18,7 +17,7 @@ const SILENT_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct SilentBlocks {
     /// The error of the last read of each.
-    reads: Mutex<Arc<BTreeMap<BlockId, ObjstoreError>>>,
+    reads: Mutex<BTreeMap<BlockId, ObjstoreError>>,
 }
 
 impl SilentBlocks {
@@ -29,7 +28,7 @@ impl SilentBlocks {
             Err(StoreError::Bucket(e @ ObjstoreError::NoAnswer { .. })) => {
                 let mut reads = self.reads.lock();
                 if reads.len() < SILENT_MAX || reads.contains_key(&id) {
-                    Arc::make_mut(&mut reads).insert(id, e.clone());
+                    reads.insert(id, e.clone());
                 }
             }
             Err(_) => {}
@@ -38,18 +37,12 @@ impl SilentBlocks {
 
     /// Forgets a block.
     pub fn remove(&self, id: BlockId) {
-        let mut reads = self.reads.lock();
-        if reads.contains_key(&id) {
-            Arc::make_mut(&mut reads).remove(&id);
-        }
+        self.reads.lock().remove(&id);
     }
 
     /// Forgets all blocks for which `keep` is false.
     pub fn retain(&self, keep: impl Fn(BlockId) -> bool) {
-        let mut reads = self.reads.lock();
-        if reads.keys().any(|id| !keep(*id)) {
-            Arc::make_mut(&mut reads).retain(|id, _| keep(*id));
-        }
+        self.reads.lock().retain(|id, _| keep(*id));
     }
 
     /// The error of the last read of a block, if the store did not answer.
@@ -59,17 +52,15 @@ impl SilentBlocks {
 
     /// All of them, each with the reason.
     pub fn reasons(&self) -> BTreeMap<BlockId, String> {
-        let reads = self.reads.lock().clone();
-        reads.iter().map(|(id, e)| (*id, e.to_string())).collect()
+        self.reads.lock().iter().map(|(id, e)| (*id, e.to_string())).collect()
     }
 
     /// Some blocks, each with the object that was read last.
     pub fn some(&self, count: usize) -> Vec<(BlockId, String)> {
-        let reads = self.reads.lock().clone();
         let path = |(id, e): (&BlockId, &ObjstoreError)| match e {
             ObjstoreError::NoAnswer { path, .. } => Some((*id, path.clone())),
             _ => None,
         };
-        reads.iter().filter_map(path).take(count).collect()
+        self.reads.lock().iter().filter_map(path).take(count).collect()
     }
 }

@@ -72,12 +72,7 @@ mod tests {
     use koios_model::ReplicaSlot;
 
     fn add(bucket: &mut Vec<BlockMeta>, naming: &SlotNaming, writer: &str, range: (i64, i64)) -> String {
-        let (id, (from, until)) = (koios_model::BlockId::from_parts(bucket.len() as u64, 0), range);
-        let thanos = r#"{"labels": {"replica": "1"}, "source": "koios"}"#;
-        let text = format!(
-            r#"{{"ulid": "{id}", "minTime": {from}, "maxTime": {until}, "version": 1, "thanos": {thanos}}}"#
-        );
-        let mut meta = BlockMeta::parse(text.as_bytes()).unwrap();
+        let mut meta = crate::testing::meta(bucket.len() as u64, range, "koios", &[("replica", "1")]);
         naming.apply(meta.thanos.as_mut().unwrap(), range, writer, bucket.iter());
         let stored = BlockMeta::parse(&meta.to_json()).unwrap();
         assert!(stored.is_from_koios() && stored.slot() == ReplicaSlot(1), "{stored:?}");

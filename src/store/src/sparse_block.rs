@@ -17,16 +17,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use koios_block::{
-    Block, BlockError, BlockMeta, ByteRanges, FetchedFile, PresentRanges, Tombstones, index_parts,
+    Block, BlockError, BlockMeta, FetchedFile, PresentRanges, Tombstones, index_parts, is_segment,
 };
 use koios_model::{BlockId, atomic_file};
 use koios_objstore::{ObjstoreError, block_transfer, coalesce_ranges};
 use rustix::fs::{FallocateFlags, fallocate};
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::block_memory::MemoryFiles;
 use crate::block_visibility::{TOMBSTONES, has_tombstones};
-use crate::error::StoreError;
+use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
+use crate::error::{StoreError, blocking};
 use crate::fetch_stats::{BlockPart, FetchStats};
 use crate::range_fetcher::{REQUESTS_MAX, RangeFetcher};
 
@@ -54,43 +54,39 @@ pub(crate) struct BlockListing {
     id: BlockId,
     meta: Bytes,
     tombstones: Option<Bytes>,
-    /// The index, then the segments in order, with their lengths.
-    files: Vec<(String, u64)>,
+    /// The index, then the segments in order.
+    files: Vec<SparseFile>,
 }
 
 impl BlockListing {
     /// Fetches `meta.json`, the list of files and the tombstones.
-    pub(crate) async fn fetch(way: &RangeFetcher, id: BlockId) -> Result<Self, StoreError> {
-        let (path, bucket) = (format!("{id}/{}", block_transfer::META), &way.bucket);
+    pub(crate) async fn fetch(fetcher: &RangeFetcher, id: BlockId) -> Result<Self, StoreError> {
+        let (path, bucket) = (format!("{id}/{}", block_transfer::META), &fetcher.bucket);
         let folder = id.to_string();
-        let (meta, listed) = tokio::join!(way.run(bucket.get(&path)), way.run(bucket.list(&folder)));
+        let (meta, listed) = tokio::join!(fetcher.run(bucket.get(&path)), fetcher.run(bucket.list(&folder)));
         let (meta, mut files, mut tombstones) = (meta?, vec![], None);
         for (path, bytes) in listed? {
             match path.strip_prefix(&format!("{id}/")) {
                 Some(TOMBSTONES) if has_tombstones(bytes) => {
-                    tombstones = Some(way.run(bucket.get(&path)).await?);
+                    tombstones = Some(fetcher.run(bucket.get(&path)).await?);
                 }
-                Some(name) if name == INDEX || name.starts_with("chunks/") => {
-                    files.push((name.to_owned(), bytes));
+                Some(name) if name == INDEX || is_segment(name) => {
+                    files.push(SparseFile { name: name.to_owned(), bytes, present: Arc::default() });
                 }
                 _ => {}
             }
         }
-        files.sort_by(|(a, _), (b, _)| (a != INDEX, a).cmp(&(b != INDEX, b)));
-        if files.first().is_none_or(|(name, _)| name != INDEX) {
+        files.sort_by(|a, b| (a.name != INDEX, &a.name).cmp(&(b.name != INDEX, &b.name)));
+        if files.first().is_none_or(|file| file.name != INDEX) {
             return Err(ObjstoreError::NotFound(format!("{id}/{INDEX}")).into());
         }
         Ok(Self { id, meta, tombstones, files })
     }
+}
 
-    fn files(&self) -> Vec<SparseFile> {
-        let file = |(name, bytes): &(String, u64)| SparseFile {
-            name: name.clone(),
-            bytes: *bytes,
-            present: Arc::default(),
-        };
-        self.files.iter().map(file).collect()
-    }
+/// The same files with nothing present.
+fn emptied(files: &[SparseFile]) -> Vec<SparseFile> {
+    files.iter().map(|file| SparseFile { present: Arc::default(), ..file.clone() }).collect()
 }
 
 /// Where the fetched parts of a block are.
@@ -105,7 +101,7 @@ enum FetchedData {
 /// The parts of a block that are here.
 #[derive(Debug)]
 pub(crate) struct SparseBlock {
-    way: RangeFetcher,
+    fetcher: RangeFetcher,
     id: BlockId,
     data: FetchedData,
     /// The index, then the segments in order.
@@ -117,49 +113,42 @@ pub(crate) struct SparseBlock {
 impl SparseBlock {
     /// Fetches what is needed to open the block into `cache/<id>` and replaces anything that was there.
     pub(crate) async fn create(
-        way: RangeFetcher,
+        fetcher: RangeFetcher,
         cache: &Path,
         listing: &BlockListing,
-    ) -> Result<Result<Self, BlockError>, StoreError> {
+    ) -> Result<Self, StoreError> {
         let id = listing.id;
         let (tmp, dir) = (cache.join(format!("{id}.fetch.tmp")), cache.join(id.to_string()));
-        let mut sparse = Self::new(way, id, FetchedData::Disk(tmp.clone()), listing.files());
-        let done = sparse.fill_directory(&tmp, &dir, listing).await;
-        if !matches!(done, Ok(Ok(()))) {
-            let _ = std::fs::remove_dir_all(&tmp);
-        }
+        let mut sparse = Self::new(fetcher, id, FetchedData::Disk(tmp.clone()), emptied(&listing.files));
+        std::fs::create_dir_all(cache).map_err(|e| local("create", cache, e))?;
+        sparse
+            .fill_directory(&tmp, &dir, listing)
+            .await
+            .inspect_err(|_| _ = std::fs::remove_dir_all(&tmp))?;
         sparse.data = FetchedData::Disk(dir);
-        Ok(done?.map(|()| sparse))
+        Ok(sparse)
     }
 
-    async fn fill_directory(
-        &self,
-        tmp: &Path,
-        dir: &Path,
-        listing: &BlockListing,
-    ) -> Result<Result<(), BlockError>, StoreError> {
+    async fn fill_directory(&self, tmp: &Path, dir: &Path, listing: &BlockListing) -> Result<(), StoreError> {
         let small = listing.meta.len() + listing.tombstones.as_ref().map_or(0, Bytes::len);
         let create = || self.create_files(tmp, listing);
-        self.way.disk.write(small as u64, create).map_err(|e| local("create", tmp, e))?;
-        if let Err(e) = self.fetch_header().await? {
-            return Ok(Err(e));
-        }
+        self.fetcher.disk.write(small as u64, create).map_err(|e| local("create", tmp, e))?;
+        self.fetch_header().await?;
         self.save_present_ranges().map_err(|e| local("write", tmp, e))?;
         let _ = std::fs::remove_dir_all(dir);
-        std::fs::rename(tmp, dir).map_err(|e| local("rename", tmp, e))?;
-        Ok(Ok(()))
+        std::fs::rename(tmp, dir).map_err(|e| local("rename", tmp, e))
     }
 
     /// Fetches what is needed to open the block into memory.
     pub(crate) async fn create_in_memory(
-        way: RangeFetcher,
+        fetcher: RangeFetcher,
         listing: &BlockListing,
-    ) -> Result<Result<Self, BlockError>, StoreError> {
-        let files = listing.files();
-        let memory = memory_files(&way, &files)?;
+    ) -> Result<Self, StoreError> {
+        let files = emptied(&listing.files);
+        let memory = memory_files(&fetcher, &files)?;
         let data = FetchedData::Memory(memory, listing.meta.clone(), listing.tombstones.clone());
-        let sparse = Self::new(way, listing.id, data, files);
-        Ok(sparse.fetch_header().await?.map(|()| sparse))
+        let sparse = Self::new(fetcher, listing.id, data, files);
+        sparse.fetch_header().await.map(|()| sparse)
     }
 
     /// Copies a block from the disk into memory, with everything that was fetched of it. Reads files, so it can block.
@@ -168,9 +157,8 @@ impl SparseBlock {
             return Err(local("copy", Path::new("memory"), std::io::ErrorKind::OutOfMemory.into()));
         };
         let fail = |e| local("read", dir, e);
-        let files: Vec<SparseFile> =
-            self.files.iter().map(|f| SparseFile { present: Arc::default(), ..f.clone() }).collect();
-        let memory = memory_files(&self.way, &files)?;
+        let files = emptied(&self.files);
+        let memory = memory_files(&self.fetcher, &files)?;
         for (number, (from, to)) in self.files.iter().zip(&files).enumerate() {
             let source = File::open(dir.join(&from.name)).map_err(fail)?;
             for range in from.present.extents().iter() {
@@ -189,45 +177,43 @@ impl SparseBlock {
             Err(e) => return Err(fail(e)),
         };
         let data = FetchedData::Memory(memory, meta.into(), tombstones);
-        Ok(Self::new(self.way.clone(), self.id, data, files))
+        Ok(Self::new(self.fetcher.clone(), self.id, data, files))
     }
 
-    fn new(way: RangeFetcher, id: BlockId, data: FetchedData, files: Vec<SparseFile>) -> Self {
-        Self { way, id, data, files, filling: tokio::sync::Mutex::default() }
+    fn new(fetcher: RangeFetcher, id: BlockId, data: FetchedData, files: Vec<SparseFile>) -> Self {
+        Self { fetcher, id, data, files, filling: tokio::sync::Mutex::default() }
     }
 
     /// Opens what an earlier process left in `dir`; `None` when its present ranges cannot be read.
-    pub(crate) fn open_existing(way: RangeFetcher, dir: &Path, id: BlockId) -> Option<Self> {
-        let path = dir.join(EXTENTS);
-        if std::fs::metadata(&path).ok()?.len() > EXTENTS_BYTES_MAX {
-            return None;
-        }
-        let files = decode(&std::fs::read(&path).ok()?)?;
+    pub(crate) fn open_existing(fetcher: RangeFetcher, dir: &Path, id: BlockId) -> Option<Self> {
+        let files = decode(&cache_file::read(&dir.join(EXTENTS), MAGIC, EXTENTS_BYTES_MAX)?)?;
         let complete =
             |f: &SparseFile| std::fs::metadata(dir.join(&f.name)).is_ok_and(|m| m.len() == f.bytes);
         if files.first().is_none_or(|f| f.name != INDEX) || !files.iter().all(complete) {
             return None;
         }
-        Some(Self::new(way, id, FetchedData::Disk(dir.to_path_buf()), files))
+        Some(Self::new(fetcher, id, FetchedData::Disk(dir.to_path_buf()), files))
     }
 
     /// Opens the block. Reads files, so it can block.
     pub(crate) fn open(&self) -> Result<Block, BlockError> {
-        let present = self.files.iter().map(|f| f.present.clone());
         let (memory, meta, tombstones) = match &self.data {
             FetchedData::Disk(dir) => {
-                let mut present = present;
-                let index = present.next().unwrap_or_default();
-                return Block::open_sparse(dir, index, present.collect());
+                let segments = self.files[1..].iter().map(|file| file.present.clone()).collect();
+                return Block::open_sparse(dir, self.files[0].present.clone(), segments);
             }
             FetchedData::Memory(memory, meta, tombstones) => (memory, meta, tombstones),
         };
         let bad = |detail| BlockError::Meta { path: self.id.to_string().into(), detail };
         let meta = BlockMeta::parse(meta).map_err(|e| bad(e.to_string()))?;
         let tombstones = tombstones.as_ref().map_or(Ok(Tombstones::default()), |t| Tombstones::decode(t))?;
-        let files: Vec<FetchedFile<'_>> =
-            memory.regions().zip(present).map(|(region, present)| FetchedFile { region, present }).collect();
-        Block::open_fetched(meta, tombstones, &files)
+        let files = memory.regions().zip(&self.files);
+        let files = files.map(|(region, file)| FetchedFile {
+            name: &file.name,
+            region,
+            present: file.present.clone(),
+        });
+        Block::open_fetched(meta, tombstones, &Vec::from_iter(files))
     }
 
     /// Whether the disk has the fetched parts.
@@ -245,20 +231,17 @@ impl SparseBlock {
         self.files.iter().try_for_each(|f| File::create(dir.join(&f.name))?.set_len(f.bytes))
     }
 
-    async fn fetch_header(&self) -> Result<Result<(), BlockError>, StoreError> {
+    async fn fetch_header(&self) -> Result<(), StoreError> {
         let index = &self.files[0];
         let from = index.bytes.saturating_sub(TAIL_BYTES);
         let path = format!("{}/{INDEX}", self.id);
-        let tail = self.way.range(&path, from..index.bytes, BlockPart::Header).await?;
-        let parts = match index_parts(&tail, index.bytes) {
-            Ok(parts) => parts,
-            Err(e) => return Ok(Err(e)),
-        };
+        let tail = self.fetcher.range(&path, from..index.bytes, BlockPart::Header).await?;
+        let parts = index_parts(&tail, index.bytes)?;
         self.write(0, from, tail).await?;
         let needed = parts.iter().map(|p| p.end - p.start).sum();
         self.fetch_ranges(None, parts.to_vec(), BlockPart::Header).await?;
-        self.way.counts.touched(BlockPart::Header, parts.len() as u64, needed);
-        Ok(Ok(()))
+        self.fetcher.counts.touched(BlockPart::Header, parts.len() as u64, needed);
+        Ok(())
     }
 
     fn file(&self, segment: Option<usize>) -> Option<&SparseFile> {
@@ -282,7 +265,7 @@ impl SparseBlock {
 
     /// Counters of requests to the bucket.
     pub(crate) fn fetch_stats(&self) -> &FetchStats {
-        &self.way.counts
+        &self.fetcher.counts
     }
 
     /// Fetches the missing parts of some ranges of the index (`None`) or of a segment.
@@ -319,7 +302,7 @@ impl SparseBlock {
                 if !is_needed() {
                     return Err(StoreError::Abandoned);
                 }
-                let bytes = self.way.range(path, part.clone(), data).await?;
+                let bytes = self.fetcher.range(path, part.clone(), data).await?;
                 self.write(number, part.start, bytes).await
             }
         };
@@ -344,7 +327,7 @@ impl SparseBlock {
 
     /// Writes fetched bytes into the file with this number.
     async fn write(&self, number: usize, at: u64, bytes: Bytes) -> Result<(), StoreError> {
-        let (file, data, disk) = (&self.files[number], self.data.clone(), self.way.disk.clone());
+        let (file, data, disk) = (&self.files[number], self.data.clone(), self.fetcher.disk.clone());
         let (end, name) = (at + bytes.len() as u64, file.name.clone());
         let work = move || match data {
             FetchedData::Memory(memory, ..) => memory.write(number, at, &bytes).map_err(in_memory),
@@ -354,13 +337,9 @@ impl SparseBlock {
                 disk.write(bytes.len() as u64, write).map_err(|e| local("write", &path, e))
             }
         };
-        tokio::task::spawn_blocking(work).await.map_err(|e| self.task_error(&e))??;
+        blocking(self.id, work).await?;
         file.present.add(at..end);
         Ok(())
-    }
-
-    fn task_error(&self, e: &tokio::task::JoinError) -> StoreError {
-        StoreError::Damaged { id: self.id, detail: e.to_string() }
     }
 
     /// Saves the list of present ranges. Call it after the data was written: a crash in between only means that some
@@ -370,8 +349,7 @@ impl SparseBlock {
         let mut out = MAGIC.to_vec();
         for file in &self.files {
             let extents: Vec<Range<u64>> = file.present.extents().iter().collect();
-            out.extend((file.name.len() as u32).to_le_bytes());
-            out.extend(file.name.as_bytes());
+            put_bytes(&mut out, file.name.as_bytes());
             out.extend(file.bytes.to_le_bytes());
             out.extend((extents.len() as u64).to_le_bytes());
             for r in extents {
@@ -379,8 +357,7 @@ impl SparseBlock {
                 out.extend(r.end.to_le_bytes());
             }
         }
-        out.extend(xxh3_64(&out).to_le_bytes());
-        Ok(atomic_file::write_unsynced(&dir.join(EXTENTS), &out)?)
+        Ok(cache_file::write(&dir.join(EXTENTS), out)?)
     }
 }
 
@@ -390,8 +367,8 @@ pub(crate) fn put_tombstones(dir: &Path, bytes: &[u8]) -> Result<(), StoreError>
 }
 
 /// Files in memory for the files of a block.
-fn memory_files(way: &RangeFetcher, files: &[SparseFile]) -> Result<Arc<MemoryFiles>, StoreError> {
-    let files = MemoryFiles::create(files.iter().map(|f| f.bytes), &way.memory);
+fn memory_files(fetcher: &RangeFetcher, files: &[SparseFile]) -> Result<Arc<MemoryFiles>, StoreError> {
+    let files = MemoryFiles::create(files.iter().map(|f| f.bytes), &fetcher.memory);
     files.map(Arc::new).map_err(in_memory)
 }
 
@@ -405,30 +382,15 @@ fn local(op: &'static str, path: &Path, e: std::io::Error) -> StoreError {
     ObjstoreError::Local { op, path: path.display().to_string(), detail: e.to_string() }.into()
 }
 
-fn decode(bytes: &[u8]) -> Option<Vec<SparseFile>> {
-    let (body, sum) = bytes.split_last_chunk::<8>()?;
-    if xxh3_64(body) != u64::from_le_bytes(*sum) {
-        return None;
-    }
-    let mut rest = body.strip_prefix(MAGIC)?;
+fn decode(mut rest: &[u8]) -> Option<Vec<SparseFile>> {
     let mut files = Vec::new();
-    while let Some((len, after)) = rest.split_first_chunk::<4>() {
-        let (name, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-        rest = after;
-        let bytes = number(&mut rest)?;
-        let mut extents = ByteRanges::default();
-        for _ in 0..number(&mut rest)? {
-            let (start, end) = (number(&mut rest)?, number(&mut rest)?);
-            extents.add(start..end);
+    while !rest.is_empty() {
+        let name = String::from_utf8(take_bytes(&mut rest)?.to_vec()).ok()?;
+        let (bytes, present) = (take_u64(&mut rest)?, PresentRanges::default());
+        for _ in 0..take_u64(&mut rest)? {
+            present.add(take_u64(&mut rest)?..take_u64(&mut rest)?);
         }
-        let name = String::from_utf8(name.to_vec()).ok()?;
-        files.push(SparseFile { name, bytes, present: Arc::new(PresentRanges::new(extents)) });
+        files.push(SparseFile { name, bytes, present: Arc::new(present) });
     }
     Some(files)
-}
-
-fn number(rest: &mut &[u8]) -> Option<u64> {
-    let (read, after) = rest.split_first_chunk::<8>()?;
-    *rest = after;
-    Some(u64::from_le_bytes(*read))
 }

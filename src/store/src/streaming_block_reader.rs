@@ -39,7 +39,7 @@ const JUMPS_MAX: u32 = 64;
 /// Opens blocks of a bucket for reading them once.
 #[derive(Debug)]
 pub struct StreamingBlockReader {
-    way: RangeFetcher,
+    fetcher: RangeFetcher,
     net: Handle,
     window: u64,
 }
@@ -50,7 +50,7 @@ impl StreamingBlockReader {
         let window = READ_WINDOWS_BYTES / HELD / blocks.max(1) as u64;
         let window = window.clamp(WINDOW_BYTES_MIN, REQUEST_BYTES_MAX);
         // The caller has reserved the room for the windows.
-        Self { way: RangeFetcher::new(bucket, DiskRoom::unlimited()), net, window }
+        Self { fetcher: RangeFetcher::new(bucket, DiskRoom::unlimited()), net, window }
     }
 
     /// Opens a block. Its files appear in `dir/<id>` while a `SequentialReader` reads them. The caller must remove
@@ -59,8 +59,8 @@ impl StreamingBlockReader {
     /// # Errors
     /// `Block` for a damaged index, else errors of the bucket or the disk.
     pub async fn open(&self, dir: &Path, id: BlockId) -> Result<Block, StoreError> {
-        let listing = BlockListing::fetch(&self.way, id).await?;
-        let sparse = Arc::new(SparseBlock::create(self.way.clone(), dir, &listing).await??);
+        let listing = BlockListing::fetch(&self.fetcher, id).await?;
+        let sparse = Arc::new(SparseBlock::create(self.fetcher.clone(), dir, &listing).await?);
         let block = sparse.open()?;
         // Fetch twice: the table may not contain the end of a list, but the first bytes of the list do.
         for list in block.needed_postings(&[])? {
@@ -76,12 +76,12 @@ impl StreamingBlockReader {
 
     /// Bytes received from the bucket.
     pub fn fetched_bytes(&self) -> u64 {
-        self.way.counts.bytes().0
+        self.fetcher.counts.bytes().0
     }
 
     /// Counters of requests to the bucket.
     pub fn counts(&self) -> &FetchStats {
-        &self.way.counts
+        &self.fetcher.counts
     }
 }
 
@@ -164,13 +164,8 @@ impl ByteSource for BlockStream {
             None => done,
             Some(segment) => {
                 let (of, offset) = ((done >> 32) as usize, done & 0xffff_ffff);
-                let behind: Vec<_> = files.open.range(Some(0)..Some(of)).map(|(s, _)| *s).collect();
-                for segment in behind.into_iter().filter(|_| !keeps) {
-                    files
-                        .open
-                        .remove(&segment)
-                        .into_iter()
-                        .for_each(|front| self.discard_behind(segment, front));
+                for (segment, front) in files.open.extract_if(Some(0)..Some(of), |_, _| !keeps) {
+                    self.discard_behind(segment, front);
                 }
                 files.jumps += u32::from(segment < of);
                 if of == segment { offset } else { 0 }

@@ -54,13 +54,13 @@ impl BlockMark {
     }
 
     /// Content of the file; `seconds` is the time of the mark since the epoch.
-    pub fn encode(self, id: BlockId, words: &MarkDetails<'_>, seconds: i64) -> Vec<u8> {
-        let mut mark = json!({"id": id.to_string(), "version": 1, "details": words.details});
+    pub fn encode(self, id: BlockId, details: &MarkDetails<'_>, seconds: i64) -> Vec<u8> {
+        let mut mark = json!({"id": id.to_string(), "version": 1, "details": details.details});
         match self {
             BlockMark::Deletion => {
                 mark["deletion_time"] = seconds.into();
-                if !words.replaced_by.is_empty() {
-                    mark[REPLACED_BY] = words.replaced_by.iter().map(ToString::to_string).collect();
+                if !details.replaced_by.is_empty() {
+                    mark[REPLACED_BY] = details.replaced_by.iter().map(ToString::to_string).collect();
                 }
             }
             BlockMark::NoCompact => mark["no_compact_time"] = seconds.into(),
@@ -68,7 +68,7 @@ impl BlockMark {
             BlockMark::Hold => mark["hold_time"] = seconds.into(),
         }
         if self != BlockMark::Deletion {
-            mark["reason"] = words.reason.into();
+            mark["reason"] = details.reason.into();
         }
         mark.to_string().into_bytes()
     }
@@ -89,10 +89,10 @@ pub async fn put_mark(
     bucket: &Bucket,
     mark: BlockMark,
     id: BlockId,
-    words: &MarkDetails<'_>,
+    details: &MarkDetails<'_>,
     now_ms: i64,
 ) -> Result<(), ObjstoreError> {
-    bucket.put(&mark.path(id), mark.encode(id, words, now_ms / 1000)).await
+    bucket.put(&mark.path(id), mark.encode(id, details, now_ms / 1000)).await
 }
 
 #[cfg(test)]
@@ -104,25 +104,25 @@ mod tests {
     fn marks_are_as_thanos_writes_them() {
         let id = BlockId::from_parts(7, 7);
         let text = |m: BlockMark, w: &MarkDetails<'_>| String::from_utf8(m.encode(id, w, 5)).unwrap();
-        let words = MarkDetails { details: "by hand", reason: "manual", replaced_by: &[] };
+        let details = MarkDetails { details: "by hand", reason: "manual", replaced_by: &[] };
         assert_eq!(
-            text(BlockMark::Deletion, &words),
+            text(BlockMark::Deletion, &details),
             format!(r#"{{"id":"{id}","version":1,"details":"by hand","deletion_time":5}}"#)
         );
         assert_eq!(
-            text(BlockMark::NoCompact, &words),
+            text(BlockMark::NoCompact, &details),
             format!(
                 r#"{{"id":"{id}","version":1,"details":"by hand","no_compact_time":5,"reason":"manual"}}"#
             )
         );
         assert!(
-            text(BlockMark::NoDownsample, &words).contains(r#""no_downsample_time":5,"reason":"manual""#)
+            text(BlockMark::NoDownsample, &details).contains(r#""no_downsample_time":5,"reason":"manual""#)
         );
-        let replaced = BlockMark::Deletion.encode(id, &MarkDetails { replaced_by: &[id], ..words }, 5);
+        let replaced = BlockMark::Deletion.encode(id, &MarkDetails { replaced_by: &[id], ..details }, 5);
         assert_eq!(deletion_mark_time(&replaced).unwrap(), 5000);
         assert!(
             !requests_data_removal(&replaced)
-                && requests_data_removal(text(BlockMark::Deletion, &words).as_bytes())
+                && requests_data_removal(text(BlockMark::Deletion, &details).as_bytes())
                 && requests_data_removal(b"{half")
         );
     }

@@ -9,23 +9,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use koios_model::{BlockId, Matcher};
+use koios_model::BlockId;
 use koios_objstore::ObjstoreError;
 use tokio::time::Instant;
 
 use super::block_opening::opened;
-use super::{BlockPool, PooledBlock, QUARANTINE_NS, work};
+use super::{BlockPool, PooledBlock, QUARANTINE_NS};
 use crate::disk_room::{FileSystemRoom, NoRoom};
-use crate::error::StoreError;
-use crate::prefetch::{self, PrefetchPlan, PrefetchRequest, PrefetchResult};
+use crate::error::{StoreError, blocking, joined};
+use crate::prefetch::{PrefetchPlan, PrefetchRequest, PrefetchResult};
 use crate::served_block::SharedBlock;
 use crate::sparse_block::SparseBlock;
 
 /// Silent blocks that are checked at the same time.
 const CHECKS: usize = 16;
 /// Time between two looks at the room on the disk.
-const ROUND: Duration = Duration::from_millis(250);
-const ROUNDS_PER_MINUTE: u32 = 240;
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const ROOM_CHECKS_PER_MINUTE: u32 = 240;
 
 impl BlockPool {
     /// Fetches everything that a query reads of a block for times in the inclusive `range`. Does nothing for a block of
@@ -36,26 +36,23 @@ impl BlockPool {
     pub async fn prefetch(
         &self,
         block: &SharedBlock,
-        question: &PrefetchRequest,
+        request: &PrefetchRequest,
         range: (i64, i64),
     ) -> Result<(SharedBlock, PrefetchResult), StoreError> {
-        if block.sparse().is_none() {
+        let Some(plan) = PrefetchPlan::new(block, request, range) else {
             return Ok((block.clone(), PrefetchResult::default()));
-        }
-        let plan = match PrefetchPlan::new(block, question, range) {
-            PrefetchPlan::Done(known) => return Ok((block.clone(), known)),
-            PrefetchPlan::Todo(inner, key) => (inner, key),
         };
+        if let Some(known) = plan.cached(block) {
+            return Ok((block.clone(), known));
+        }
         let caller = Arc::new(());
-        let (pool, needed, id) = (self.clone(), Arc::downgrade(&caller), block.id());
-        let (block, question) = (block.clone(), question.clone());
+        let (pool, needed, id, block) = (self.clone(), Arc::downgrade(&caller), block.id(), block.clone());
         let task = tokio::spawn(async move {
-            let is_needed = || needed.strong_count() > 0;
-            let fetched = pool.fetch_parts(block, &question, plan, range, &is_needed).await;
+            let fetched = pool.fetch_parts(block, &Arc::new(plan), &|| needed.strong_count() > 0).await;
             pool.silent.record(id, &fetched);
             fetched
         });
-        task.await.unwrap_or_else(|e| Err(StoreError::Damaged { id, detail: e.to_string() }))
+        joined(id, task.await)?
     }
 
     /// Like `prefetch`, but waits at most until this time.
@@ -65,32 +62,29 @@ impl BlockPool {
     pub async fn prefetch_until(
         &self,
         block: &SharedBlock,
-        question: &PrefetchRequest,
+        request: &PrefetchRequest,
         range: (i64, i64),
         until: Instant,
     ) -> Result<(SharedBlock, PrefetchResult), StoreError> {
-        self.wait_until(block.id(), until, self.prefetch(block, question, range)).await
+        self.wait_until(block.id(), until, self.prefetch(block, request, range)).await
     }
 
     async fn fetch_parts(
         &self,
         mut block: SharedBlock,
-        question: &PrefetchRequest,
-        (inner, key): (Arc<[Matcher]>, String),
-        range: (i64, i64),
+        plan: &Arc<PrefetchPlan>,
         is_needed: &(dyn Fn() -> bool + Sync),
     ) -> Result<(SharedBlock, PrefetchResult), StoreError> {
         let (id, mut may_make_room) = (block.id(), true);
         loop {
             let Some(sparse) = block.sparse() else { return Ok((block, PrefetchResult::default())) };
-            let plan = (&inner, key.as_str());
-            let done = prefetch::prefetch((&block, sparse), question, plan, range, is_needed).await;
+            let done = plan.run(&block, sparse, is_needed).await;
             if matches!(done, Ok((_, true)) | Err(_)) {
                 self.save_fetched(&block).await;
             }
             match done {
                 Ok((prepared, _)) => return Ok((block, prepared)),
-                Err(StoreError::Block(e)) => {
+                Err(e @ StoreError::Block(_)) => {
                     let refused = self.record_failure(id, e, self.clock.mono_ns() + QUARANTINE_NS);
                     if matches!(refused, StoreError::Damaged { .. }) {
                         self.cache.remove(id);
@@ -118,30 +112,22 @@ impl BlockPool {
             tracing::debug!(block = %block.id(), err = %e, "could not save which parts of the block are in the \
                  disk cache; they will be downloaded again after a restart");
         }
-        self.record_growth(block.id());
-    }
-
-    /// Updates the size of a block on disk after more of it was fetched.
-    pub(super) fn record_growth(&self, id: BlockId) {
-        let tick = self.tick.fetch_add(1, Ordering::Relaxed);
-        self.cache.add(id, tick, self);
+        self.cache.add(block.id(), self.next_tick(), self);
     }
 
     /// Replaces a block on disk by a copy in memory, which can take more.
     async fn move_to_memory(&self, block: &SharedBlock) -> Result<SharedBlock, StoreError> {
         let id = block.id();
         let change_lock = self.opening_lock(id);
-        let _mine = change_lock.lock().await;
+        let _guard = change_lock.lock().await;
         let in_memory = |b: &SharedBlock| b.sparse().is_some_and(|s| !s.is_on_disk());
         if let Some(moved) = self.get_if_open(id).filter(in_memory) {
             return Ok(moved);
         }
         let source = block.clone();
-        let copy = move || {
-            let Some(sparse) = source.sparse() else { return Err(StoreError::Abandoned) };
-            Ok(opened(sparse.copy_to_memory()?)?)
-        };
-        let (copied, sparse) = work(id, copy).await??;
+        let copied =
+            blocking(id, move || source.sparse().ok_or(StoreError::Abandoned)?.copy_to_memory()).await?;
+        let (copied, sparse) = blocking(id, move || opened(copied)).await?;
         let moved = self.serve(id, copied, Some(sparse));
         self.cache.remove(id);
         Ok(moved)
@@ -151,12 +137,12 @@ impl BlockPool {
     /// and in the memory that replaces it. Returns whether anything was removed.
     pub(super) fn make_room(&self) -> bool {
         let closed = self.close_in_memory(u64::MAX);
-        self.cache.shrink(self, None, |_| self.way.disk.now().has_step()) > 0 || closed > 0
+        self.cache.shrink(self, None, |_| self.fetcher.disk.now().has_step()) > 0 || closed > 0
     }
 
     /// Closes blocks in memory that no query reads and that were last used before `tick`. Returns their number.
     fn close_in_memory(&self, tick: u64) -> usize {
-        if self.way.memory.used() == 0 {
+        if self.fetcher.memory.used() == 0 {
             return 0;
         }
         let is_old = |s: &PooledBlock| {
@@ -175,7 +161,7 @@ impl BlockPool {
     /// # Errors
     /// How much room there is, when it is not enough.
     pub fn make_room_for(&self, bytes: u64) -> Result<(), NoRoom> {
-        let room = || self.way.disk.now();
+        let room = || self.fetcher.disk.now();
         self.cache.shrink(self, None, |_| room().spare_bytes() >= bytes);
         let FileSystemRoom { free_bytes, reserve_bytes } = room();
         if free_bytes.saturating_sub(reserve_bytes) >= bytes {
@@ -189,8 +175,8 @@ impl BlockPool {
     pub async fn give_way(self) {
         let mut last = 0;
         loop {
-            for _ in 0..ROUNDS_PER_MINUTE {
-                tokio::time::sleep(ROUND).await;
+            for _ in 0..ROOM_CHECKS_PER_MINUTE {
+                tokio::time::sleep(ROOM_CHECK_INTERVAL).await;
                 let pool = self.clone();
                 // A disk may hang.
                 let _ = tokio::task::spawn_blocking(move || pool.give_way_once()).await;
@@ -202,7 +188,7 @@ impl BlockPool {
 
     /// One round of `give_way`.
     pub fn give_way_once(&self) {
-        let disk = &self.way.disk;
+        let disk = &self.fetcher.disk;
         if disk.now().is_short() {
             self.cache.shrink(self, None, |_| disk.now().has_step());
         }
@@ -211,7 +197,7 @@ impl BlockPool {
     /// Asks the store again for blocks for which it did not answer.
     pub async fn check_silent(&self) {
         let check = |(id, path): (BlockId, String)| async move {
-            let read = self.way.bucket.get_range(&path, 0..1).await;
+            let read = self.fetcher.bucket.get_range(&path, 0..1).await;
             if !matches!(read, Err(ObjstoreError::NoAnswer { .. })) {
                 self.silent.remove(id);
             }

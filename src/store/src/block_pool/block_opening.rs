@@ -16,13 +16,11 @@ use koios_objstore::ObjstoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{BlockPool, QUARANTINE_NS, work};
-use crate::error::StoreError;
+use super::{BlockPool, QUARANTINE_NS};
+use crate::error::{StoreError, blocking, joined};
 use crate::served_block::{ServedBlock, SharedBlock};
 use crate::sparse_block::{BlockListing, SparseBlock};
 
-/// Attempts to open a block: a truncated or corrupted response may be correct the next time.
-const FETCH_TRIES: usize = 2;
 /// How long a query waits for a block for which the store was silent before.
 const SILENT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,8 +49,7 @@ impl BlockPool {
         if let Some(block) = self.get_if_open(id) {
             return Ok(block);
         }
-        let opening = self.opening(id);
-        opening.await.map_err(|e| e.duplicate())
+        self.opening(id).await.map_err(|e| e.duplicate())
     }
 
     /// Like `get`, but waits at most until this time, and only briefly if the store did not answer for the block
@@ -87,7 +84,7 @@ impl BlockPool {
 
     /// Why a block is not here: the store does not answer, or needs more time.
     fn late(&self, id: BlockId) -> StoreError {
-        let late = || ObjstoreError::Late { store: self.way.bucket.name().clone() };
+        let late = || ObjstoreError::Late { store: self.fetcher.bucket.name().clone() };
         self.silent.get(id).unwrap_or_else(late).into()
     }
 
@@ -103,16 +100,14 @@ impl BlockPool {
             let _guard = OpeningGuard(pool.opening.clone(), id);
             pool.open_once(id).await.map_err(Arc::new)
         });
-        let failed = move |e: tokio::task::JoinError| StoreError::Damaged { id, detail: e.to_string() };
-        let opening = task.map(move |done| done.unwrap_or_else(|e| Err(Arc::new(failed(e)))));
-        let opening = opening.boxed().shared();
+        let opening = task.map(move |done| joined(id, done)?).boxed().shared();
         openings.insert(id, opening.clone());
         opening
     }
 
     async fn open_once(&self, id: BlockId) -> Result<SharedBlock, StoreError> {
         let change_lock = self.opening_lock(id);
-        let _mine = change_lock.lock().await;
+        let _guard = change_lock.lock().await;
         if let Some(block) = self.get_if_open(id) {
             return Ok(block);
         }
@@ -127,11 +122,11 @@ impl BlockPool {
     }
 
     async fn load(&self, id: BlockId) -> Result<SharedBlock, StoreError> {
-        let (block, sparse) = match self.way.bucket.local_block_dir(id) {
-            Some(dir) => {
-                let block = work(id, move || Block::open(&dir)).await?;
-                (block.map_err(|e| self.record_failure(id, e, 0))?, None)
-            }
+        let (block, sparse) = match self.fetcher.bucket.local_block_dir(id) {
+            Some(dir) => (
+                blocking(id, move || Block::open(&dir)).await.map_err(|e| self.record_failure(id, e, 0))?,
+                None,
+            ),
             None => self.open_cached(id).await.map(|(block, sparse)| (block, Some(sparse)))?,
         };
         self.damaged.lock().remove(&id);
@@ -140,9 +135,7 @@ impl BlockPool {
 
     /// Adds an open block to the pool, in place of an earlier instance.
     pub(super) fn serve(&self, id: BlockId, block: Block, sparse: Option<SparseBlock>) -> SharedBlock {
-        let slot = block.meta().slot();
-        let served = ServedBlock::new(block.with_slot(slot), &self.own, &self.index_cache);
-        let served = Arc::new(served.with_sparse(sparse));
+        let served = Arc::new(ServedBlock::new(block, sparse, &self.own, &self.index_cache));
         self.insert(id, served.clone());
         served
     }
@@ -152,50 +145,41 @@ impl BlockPool {
         if let Some(d) = self.damaged.lock().get(&id).filter(|d| self.clock.mono_ns() < d.until_ns) {
             return Err(StoreError::Damaged { id, detail: d.why.clone() });
         }
-        if let Some(dir) = self.cache.get(id, self.tick.fetch_add(1, Ordering::Relaxed)) {
-            let way = self.way.clone();
-            let found = work(id, move || SparseBlock::open_existing(way, &dir, id).map(opened)).await?;
-            match found {
-                Some(Ok(found)) => return Ok(found),
-                Some(Err(e)) => {
-                    tracing::warn!(block = %id, err = %e, "cached block cannot be opened; downloading it again");
-                }
-                None => {
+        if let Some(dir) = self.cache.get(id, self.next_tick()) {
+            let fetcher = self.fetcher.clone();
+            match blocking(id, move || SparseBlock::open_existing(fetcher, &dir, id).map(opened).transpose())
+                .await
+            {
+                Ok(Some(found)) => return Ok(found),
+                Ok(None) => {
                     tracing::debug!(block = %id, "no record of the cached parts of the block; downloading it again")
+                }
+                Err(e) => {
+                    tracing::warn!(block = %id, err = %e, "cached block cannot be opened; downloading it again")
                 }
             }
             self.cache.remove(id);
         }
-        let mut tries = 1;
-        loop {
-            match self.open_sparse(id).await {
-                Ok(Ok(found)) => return Ok(found),
-                Ok(Err(e)) if tries == FETCH_TRIES => {
-                    return Err(self.record_failure(id, e, self.clock.mono_ns() + QUARANTINE_NS));
-                }
-                Err(e)
-                    if tries == FETCH_TRIES
-                        || !matches!(e, StoreError::Bucket(ObjstoreError::Store { .. })) =>
-                {
-                    return Err(e);
-                }
-                Ok(Err(e)) => {
-                    tracing::warn!(block = %id, err = %e, "downloaded block data is invalid, will retry")
-                }
-                Err(e) => tracing::debug!(block = %id, err = %e, "download failed"),
+        // A truncated or corrupted response may be correct the next time.
+        match self.open_sparse(id).await {
+            Err(StoreError::Block(e)) => {
+                tracing::warn!(block = %id, err = %e, "downloaded block data is invalid, will retry")
             }
-            tries += 1;
+            Err(StoreError::Bucket(e @ ObjstoreError::Store { .. })) => {
+                tracing::debug!(block = %id, err = %e, "download failed")
+            }
+            done => return done,
         }
+        self.open_sparse(id)
+            .await
+            .map_err(|e| self.record_failure(id, e, self.clock.mono_ns() + QUARANTINE_NS))
     }
 
     /// Fetches the parts that are needed to open a block, and opens it: on disk or, if that does not take them, in
     /// memory. Data that fails verification is removed.
-    async fn open_sparse(&self, id: BlockId) -> Result<Result<(Block, SparseBlock), BlockError>, StoreError> {
-        let listing = BlockListing::fetch(&self.way, id).await?;
-        let on_disk = || async {
-            self.cache.make_dir()?;
-            SparseBlock::create(self.way.clone(), self.cache.dir(), &listing).await
-        };
+    async fn open_sparse(&self, id: BlockId) -> Result<(Block, SparseBlock), StoreError> {
+        let listing = BlockListing::fetch(&self.fetcher, id).await?;
+        let on_disk = || SparseBlock::create(self.fetcher.clone(), self.cache.dir(), &listing);
         let mut created = on_disk().await;
         if created.as_ref().is_err_and(StoreError::is_local) && self.make_room() {
             created = on_disk().await;
@@ -204,20 +188,15 @@ impl BlockPool {
             && e.is_local()
         {
             tracing::debug!(block = %id, err = %e, "the disk does not take it; keeping it in memory");
-            created = SparseBlock::create_in_memory(self.way.clone(), &listing).await;
+            created = SparseBlock::create_in_memory(self.fetcher.clone(), &listing).await;
         }
-        let sparse = match created? {
-            Ok(sparse) => sparse,
-            Err(e) => return Ok(Err(e)),
-        };
-        let is_on_disk = sparse.is_on_disk();
-        let found = work(id, move || opened(sparse)).await?;
-        match found.is_ok() {
-            true if is_on_disk => self.record_growth(id),
-            true => {}
-            false => self.cache.remove(id),
+        let sparse = created?;
+        let (block, sparse) =
+            blocking(id, move || opened(sparse)).await.inspect_err(|_| self.cache.remove(id))?;
+        if sparse.is_on_disk() {
+            self.cache.add(id, self.next_tick(), self);
         }
-        Ok(found)
+        Ok((block, sparse))
     }
 }
 

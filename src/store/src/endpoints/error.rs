@@ -35,10 +35,3 @@ impl EndpointError {
         Self::Unusable { name: name.to_string(), source: source.into() }
     }
 }
-
-/// For callers that only show the error.
-impl From<EndpointError> for String {
-    fn from(error: EndpointError) -> Self {
-        error.to_string()
-    }
-}

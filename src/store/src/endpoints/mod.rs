@@ -34,7 +34,7 @@ use crate::storeapi::{PeerAccess, SidecarSource};
 /// How often an endpoint is asked for its description, and how long it may take to answer.
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often names are resolved again, milliseconds.
-const LOOKUP_MS: i64 = 30_000;
+const LOOKUP_INTERVAL_MS: i64 = 30_000;
 /// How long an endpoint that does not answer is reported as missing, milliseconds.
 pub const REMEMBER_MISSING_MS: i64 = 300_000;
 /// Maximum number of endpoints.
@@ -103,16 +103,14 @@ impl EndpointSet {
         files: Vec<PathBuf>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (names, sidecars, change_lock) =
-            (Mutex::default(), SidecarRegistry::default(), tokio::sync::Mutex::default());
         Self {
             cluster,
             fixed,
             files,
             default_tls: None,
-            names,
-            sidecars,
-            change_lock,
+            names: Mutex::default(),
+            sidecars: SidecarRegistry::default(),
+            change_lock: tokio::sync::Mutex::default(),
             view: watch::Sender::default(),
             clock,
         }
@@ -191,7 +189,7 @@ impl EndpointSet {
 
     /// Resolves names if that is due, asks every endpoint for its description, and publishes the new view.
     pub async fn refresh(&self) {
-        let _turn = self.change_lock.lock().await;
+        let _guard = self.change_lock.lock().await;
         self.resolve_names().await;
         let mut wanted: BTreeMap<String, EndpointOrigin> = {
             let names = self.names.lock();
@@ -220,13 +218,13 @@ impl EndpointSet {
 
     async fn resolve_names(&self) {
         let now = self.clock.now_ms();
-        if self.names.lock().looked_up_ms.is_some_and(|at| now.saturating_sub(at) < LOOKUP_MS) {
+        if self.names.lock().looked_up_ms.is_some_and(|at| now.saturating_sub(at) < LOOKUP_INTERVAL_MS) {
             return;
         }
         let mut specs = self.fixed.clone();
         for file in &self.files {
-            match std::fs::read_to_string(file).map_err(|e| e.to_string()).and_then(|t| Ok(read_targets(&t)?))
-            {
+            let text = std::fs::read_to_string(file).map_err(|e| e.to_string());
+            match text.and_then(|text| read_targets(&text).map_err(|e| e.to_string())) {
                 Ok(found) => specs.extend(found),
                 Err(e) => {
                     tracing::warn!(file = %file.display(), err = %e, "cannot read the file of endpoints; keeping the last list");
@@ -272,8 +270,8 @@ impl EndpointSet {
             Ok(info) => (Some(info), None, Some(now)),
             Err(e) => {
                 let last = last.as_ref();
-                let words = format!("{}: {}", e.code(), e.message());
-                (last.and_then(|l| l.info.clone()), Some(words), last.and_then(|l| l.well_ms))
+                let error = format!("{}: {}", e.code(), e.message());
+                (last.and_then(|l| l.info.clone()), Some(error), last.and_then(|l| l.well_ms))
             }
         };
         let (sidecar, strict) = match origin {

@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn addresses_say_how_they_are_found() {
         let lookup = |text: &str| {
-            EndpointSpec::parse(text, false).map(|s| (s.address, s.lookup)).map_err(String::from)
+            EndpointSpec::parse(text, false).map(|s| (s.address, s.lookup)).map_err(|e| e.to_string())
         };
         assert_eq!(lookup("h:1"), Ok(("h:1".into(), DnsLookup::NoLookup)));
         assert_eq!(lookup("dns+h:1"), Ok(("h:1".into(), DnsLookup::Dns)));

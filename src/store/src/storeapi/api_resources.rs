@@ -79,6 +79,16 @@ impl ApiResourceRequest {
             Self::Status(_) => ApiResource::Status,
         }
     }
+
+    fn strategy(&self) -> pb::PartialResponseStrategy {
+        match self {
+            Self::Rules(r) => r.partial_response_strategy(),
+            Self::Targets(r) => r.partial_response_strategy(),
+            Self::Metadata(r) => r.partial_response_strategy(),
+            Self::Exemplars(r) => r.partial_response_strategy(),
+            Self::Status(r) => r.partial_response_strategy(),
+        }
+    }
 }
 
 /// A source of API resources.
@@ -89,7 +99,11 @@ pub trait ApiResourceSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// Only errors that fail the whole request.
-    async fn fetch(&self, ask: ApiResourceRequest, via: Vec<String>) -> Result<WithWarnings<Value>, Status>;
+    async fn fetch(
+        &self,
+        request: ApiResourceRequest,
+        via: Vec<String>,
+    ) -> Result<WithWarnings<Value>, Status>;
 
     /// The resources that this source offers.
     fn available(&self) -> Vec<ApiResource>;
@@ -134,23 +148,22 @@ impl ApiResourceService {
         StatusServer::new(self.clone())
     }
 
-    async fn respond<T, M: Send + 'static>(
+    /// Fetches a resource. `encode` converts the JSON of one source to the parts of the response, and `message` wraps each.
+    async fn respond<T, P, M: Send + 'static>(
         &self,
         request: Request<T>,
-        strategy: impl Fn(&T) -> pb::PartialResponseStrategy,
-        ask: impl Fn(T) -> ApiResourceRequest,
-        found: impl Fn(&Value) -> Vec<M>,
-        warning: impl Fn(String) -> M,
+        resource: fn(T) -> ApiResourceRequest,
+        encode: fn(&Value) -> Vec<P>,
+        warning: fn(String) -> P,
+        message: fn(Option<P>) -> M,
     ) -> Result<Response<ResourceStream<M>>, Status> {
-        let side = self.sources.of(&request)?;
-        let via = visited_clusters(request.metadata());
-        let question = request.into_inner();
-        let abort = is_abort_strategy(false, strategy(&question));
-        let fetched = side.facts().fetch(ask(question), via).await?;
+        let (source, via) = (self.sources.of(&request)?, visited_clusters(request.metadata()));
+        let request = resource(request.into_inner());
+        let abort = is_abort_strategy(false, request.strategy());
+        let fetched = source.resources().fetch(request, via).await?;
         check_warnings(&fetched.warnings, abort)?;
-        let mut parts: Vec<M> = fetched.found.iter().flat_map(found).collect();
-        parts.extend(fetched.warnings.into_iter().map(warning));
-        Ok(Response::new(Box::pin(stream::iter(parts.into_iter().map(Ok)))))
+        let parts = fetched.found.iter().flat_map(encode).chain(fetched.warnings.into_iter().map(warning));
+        Ok(Response::new(Box::pin(stream::iter(Vec::from_iter(parts.map(|part| Ok(message(Some(part)))))))))
     }
 }
 
@@ -159,17 +172,10 @@ impl Rules for ApiResourceService {
     type RulesStream = ResourceStream<pb::RulesResponse>;
 
     async fn rules(&self, r: Request<pb::RulesRequest>) -> Result<Response<Self::RulesStream>, Status> {
-        use pb::rules_response::Result as Part;
-        let part = |p| pb::RulesResponse { result: Some(p) };
-        let groups = |v: &Value| wire::groups(v).into_iter().map(|g| part(Part::Group(g))).collect();
-        self.respond(
-            r,
-            |r| r.partial_response_strategy(),
-            ApiResourceRequest::Rules,
-            groups,
-            |w| part(Part::Warning(w)),
-        )
-        .await
+        use pb::rules_response::Result::{Group, Warning};
+        let encode = |v: &Value| wire::groups(v).into_iter().map(Group).collect();
+        self.respond(r, ApiResourceRequest::Rules, encode, Warning, |result| pb::RulesResponse { result })
+            .await
     }
 }
 
@@ -178,17 +184,10 @@ impl Targets for ApiResourceService {
     type TargetsStream = ResourceStream<pb::TargetsResponse>;
 
     async fn targets(&self, r: Request<pb::TargetsRequest>) -> Result<Response<Self::TargetsStream>, Status> {
-        use pb::targets_response::Result as Part;
-        let part = |p| pb::TargetsResponse { result: Some(p) };
-        let targets = |v: &Value| vec![part(Part::Targets(wire::targets(v)))];
-        self.respond(
-            r,
-            |r| r.partial_response_strategy(),
-            ApiResourceRequest::Targets,
-            targets,
-            |w| part(Part::Warning(w)),
-        )
-        .await
+        use pb::targets_response::Result::{Targets, Warning};
+        let encode = |v: &Value| vec![Targets(wire::targets(v))];
+        self.respond(r, ApiResourceRequest::Targets, encode, Warning, |result| pb::TargetsResponse { result })
+            .await
     }
 }
 
@@ -200,17 +199,10 @@ impl Metadata for ApiResourceService {
         &self,
         r: Request<pb::MetricMetadataRequest>,
     ) -> Result<Response<Self::MetricMetadataStream>, Status> {
-        use pb::metric_metadata_response::Result as Part;
-        let part = |p| pb::MetricMetadataResponse { result: Some(p) };
-        let metadata = |v: &Value| vec![part(Part::Metadata(wire::metadata(v)))];
-        self.respond(
-            r,
-            |r| r.partial_response_strategy(),
-            ApiResourceRequest::Metadata,
-            metadata,
-            |w| part(Part::Warning(w)),
-        )
-        .await
+        use pb::metric_metadata_response::Result::{Metadata, Warning};
+        let encode = |v: &Value| vec![Metadata(wire::metadata(v))];
+        let message = |result| pb::MetricMetadataResponse { result };
+        self.respond(r, ApiResourceRequest::Metadata, encode, Warning, message).await
     }
 }
 
@@ -222,17 +214,10 @@ impl Exemplars for ApiResourceService {
         &self,
         r: Request<pb::ExemplarsRequest>,
     ) -> Result<Response<Self::ExemplarsStream>, Status> {
-        use pb::exemplars_response::Result as Part;
-        let part = |p| pb::ExemplarsResponse { result: Some(p) };
-        let data = |v: &Value| wire::exemplars(v).into_iter().map(|d| part(Part::Data(d))).collect();
-        self.respond(
-            r,
-            |r| r.partial_response_strategy(),
-            ApiResourceRequest::Exemplars,
-            data,
-            |w| part(Part::Warning(w)),
-        )
-        .await
+        use pb::exemplars_response::Result::{Data, Warning};
+        let encode = |v: &Value| wire::exemplars(v).into_iter().map(Data).collect();
+        let message = |result| pb::ExemplarsResponse { result };
+        self.respond(r, ApiResourceRequest::Exemplars, encode, Warning, message).await
     }
 }
 
@@ -244,16 +229,9 @@ impl StatusRpc for ApiResourceService {
         &self,
         r: Request<pb::TsdbStatisticsRequest>,
     ) -> Result<Response<Self::TSDBStatisticsStream>, Status> {
-        use pb::tsdb_statistics_response::Result as Part;
-        let part = |p| pb::TsdbStatisticsResponse { result: Some(p) };
-        let all = |v: &Value| vec![part(Part::Statistics(wire::statistics(v)))];
-        self.respond(
-            r,
-            |r| r.partial_response_strategy(),
-            ApiResourceRequest::Status,
-            all,
-            |w| part(Part::Warning(w)),
-        )
-        .await
+        use pb::tsdb_statistics_response::Result::{Statistics, Warning};
+        let encode = |v: &Value| vec![Statistics(wire::statistics(v))];
+        let message = |result| pb::TsdbStatisticsResponse { result };
+        self.respond(r, ApiResourceRequest::Status, encode, Warning, message).await
     }
 }

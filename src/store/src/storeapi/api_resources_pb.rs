@@ -300,8 +300,8 @@ mod tests {
             "lastScrape": "2026-11-23T20:00:00.123Z", "lastScrapeDuration": 0.5, "health": "up"});
         let all = json!({"active": [target], "dropped": [{"discoveredLabels": labels}]});
         assert_eq!(targets_json(&targets(&all)), all);
-        let said = json!({"up": [{"type": "gauge", "help": "h", "unit": ""}]});
-        assert_eq!(metadata_json(&metadata(&said)), said);
+        let families = json!({"up": [{"type": "gauge", "help": "h", "unit": ""}]});
+        assert_eq!(metadata_json(&metadata(&families)), families);
         let one = json!({"seriesLabels": labels, "exemplars": [
             {"labels": {"trace": "t"}, "value": "0.5", "timestamp": 1_700_000_000.25}]});
         let back: Vec<Value> = exemplars(&json!([one])).iter().map(exemplars_json).collect();

@@ -3,7 +3,7 @@
 //! Owns the connection, the endpoint's description (`EndpointInfo`), the check whether a request concerns it, its
 //! series as chunks, and its API resources. The sidecar of a peer is reached through that peer in the same way, and
 //! this node's own sidecar by direct calls. `endpoints` decides which endpoints exist, and the querier when they are
-//! asked. Responses are checked, not trusted. Bounds: the caller's timeout and limits for series and bytes; `CONNECT`
+//! asked. Responses are checked, not trusted. Bounds: the caller's timeout and limits for series and bytes; `CONNECT_TIMEOUT`
 //! to connect.
 
 use std::sync::Arc;
@@ -31,13 +31,13 @@ use crate::storeapi::{
 use koios_peer::cancelled_calls::may_cancel;
 use koios_peer::peer_connector::Dialer;
 
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keepalive interval, and how long its answer may take before the connection is closed.
-const ALIVE: Duration = Duration::from_secs(20);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Requested maximum number of series per response message.
 const BATCH: i64 = 64;
 /// Maximum number of messages in a response with API resources.
-const FACTS_MAX: usize = 100_000;
+const RESOURCE_MESSAGES_MAX: usize = 100_000;
 /// Metadata key that marks a Koios endpoint.
 pub const KOIOS_HEADER: &str = "x-koios";
 
@@ -91,21 +91,21 @@ impl EndpointInfo {
 
     /// Whether the endpoint may have matching data: the time ranges overlap, and at least one of its label sets
     /// contradicts no matcher.
-    pub fn may_match(&self, ask: &SeriesRequest) -> bool {
+    pub fn may_match(&self, request: &SeriesRequest) -> bool {
         // Another Koios cluster matches only stored labels for us, and its series may have the name of its slot label.
         let is_slot = |name: &str| self.slot_label == Some(STORED_SLOT_LABEL) && name == REPLICA_LABEL;
         let fits = |set: &Labels| {
-            ask.matchers.iter().all(|m| is_slot(&m.name) || set.get(&m.name).is_none_or(|v| m.matches(v)))
+            request.matchers.iter().all(|m| is_slot(&m.name) || set.get(&m.name).is_none_or(|v| m.matches(v)))
         };
         let labels = self.label_sets.is_empty() || self.label_sets.iter().any(fits);
-        self.has_store && self.mint <= ask.maxt && ask.mint <= self.maxt && labels
+        self.has_store && self.mint <= request.maxt && request.mint <= self.maxt && labels
     }
 
     /// The matchers to send. Stores refuse a request whose matchers all concern external labels.
-    fn matchers_to_send(&self, ask: &SeriesRequest) -> Vec<pb::LabelMatcher> {
-        let mut out = matchers_to_pb(&ask.matchers);
+    fn matchers_to_send(&self, request: &SeriesRequest) -> Vec<pb::LabelMatcher> {
+        let mut out = matchers_to_pb(&request.matchers);
         let external = |name: &str| self.label_sets.iter().any(|set| set.get(name).is_some());
-        if ask.matchers.iter().all(|m| external(&m.name)) {
+        if request.matchers.iter().all(|m| external(&m.name)) {
             let any = Matcher::new(MatchType::NotEqual, "__name__", "").expect("BUG: no regexp to be wrong");
             out.extend(matchers_to_pb(&[any]));
         }
@@ -154,9 +154,9 @@ enum EndpointTransport {
 #[derive(Clone)]
 pub struct EndpointClient {
     address: String,
-    way: EndpointTransport,
+    transport: EndpointTransport,
     /// Signs requests to peers.
-    seal: Option<RequestSigner>,
+    signer: Option<RequestSigner>,
 }
 
 impl std::fmt::Debug for EndpointClient {
@@ -168,7 +168,9 @@ impl std::fmt::Debug for EndpointClient {
 fn endpoint(scheme: &str, address: &str) -> Result<Endpoint, EndpointError> {
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(|e| EndpointError::unusable(address, e))?;
-    Ok(may_cancel(endpoint).http2_keep_alive_interval(ALIVE).keep_alive_timeout(ALIVE))
+    Ok(may_cancel(endpoint)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_INTERVAL))
 }
 
 impl EndpointClient {
@@ -178,14 +180,14 @@ impl EndpointClient {
     /// When the address is invalid, or the TLS settings cannot be used.
     pub fn new(address: &str, tls: Option<ClientTlsConfig>) -> Result<Self, EndpointError> {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let mut endpoint = endpoint(scheme, address)?.connect_timeout(CONNECT);
+        let mut endpoint = endpoint(scheme, address)?.connect_timeout(CONNECT_TIMEOUT);
         if let Some(tls) = tls {
             endpoint = endpoint.tls_config(tls).map_err(|e| EndpointError::unusable(address, e))?;
         }
         Ok(Self {
             address: address.to_owned(),
-            way: EndpointTransport::Grpc(endpoint.connect_lazy()),
-            seal: None,
+            transport: EndpointTransport::Grpc(endpoint.connect_lazy()),
+            signer: None,
         })
     }
 
@@ -196,16 +198,17 @@ impl EndpointClient {
     pub fn to_sidecar_of(address: &str, access: Option<PeerAccess>) -> Result<Self, EndpointError> {
         let dialer = Dialer::new(
             address.parse::<std::net::SocketAddr>().map_err(|e| EndpointError::unusable(address, e))?,
-            CONNECT,
+            CONNECT_TIMEOUT,
         );
-        let (seal, connector) = access.map(|access| (access.signer, access.connector)).unzip();
-        let way = EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint("http", address)?, connector));
-        Ok(Self { address: address.to_owned(), way, seal })
+        let (signer, connector) = access.map(|access| (access.signer, access.connector)).unzip();
+        let transport =
+            EndpointTransport::SidecarOfPeer(dialer.channel(&endpoint("http", address)?, connector));
+        Ok(Self { address: address.to_owned(), transport, signer })
     }
 
     /// A client for this node's own sidecar; `address` is the address of this node.
     pub fn local_sidecar(address: &str, source: Arc<dyn SidecarSource>) -> Self {
-        Self { address: address.to_owned(), way: EndpointTransport::LocalSidecar(source), seal: None }
+        Self { address: address.to_owned(), transport: EndpointTransport::LocalSidecar(source), signer: None }
     }
 
     /// Address of the endpoint.
@@ -218,40 +221,40 @@ impl EndpointClient {
     /// # Errors
     /// When it does not answer in time. `FailedPrecondition` when the peer that was asked for its sidecar has none.
     pub async fn info(&self, timeout: Duration) -> Result<EndpointInfo, Status> {
-        let (channel, beside) = match &self.way {
+        let (channel, is_sidecar) = match &self.transport {
             EndpointTransport::Grpc(channel) => (channel, false),
             EndpointTransport::SidecarOfPeer(channel) => (channel, true),
             EndpointTransport::LocalSidecar(source) => return with_timeout(timeout, source.info()).await,
         };
         let mut client = InfoClient::new(channel.clone());
-        let answer = with_timeout(timeout, client.info(self.sign(InfoRequest {}, &[], timeout))).await?;
+        let response = with_timeout(timeout, client.info(self.sign(InfoRequest {}, &[], timeout))).await?;
         // A node that does not know the header answered for the whole cluster.
-        if beside && !answer.metadata().contains_key(SIDECAR_HEADER) {
+        if is_sidecar && !response.metadata().contains_key(SIDECAR_HEADER) {
             return Err(Status::failed_precondition(
                 "that node runs an older version without sidecar support",
             ));
         }
         let marks = [(SLOTS_HEADER, STORED_SLOT_LABEL), (KOIOS_HEADER, REPLICA_LABEL)];
         let slot_label =
-            marks.into_iter().find(|(key, _)| answer.metadata().contains_key(*key)).map(|mark| mark.1);
-        let since = answer.metadata().get(SINCE_HEADER).and_then(|v| v.to_str().ok()?.parse().ok());
-        Ok(EndpointInfo::from_pb(answer.into_inner(), slot_label, since))
+            marks.into_iter().find(|(key, _)| response.metadata().contains_key(*key)).map(|mark| mark.1);
+        let since = response.metadata().get(SINCE_HEADER).and_then(|v| v.to_str().ok()?.parse().ok());
+        Ok(EndpointInfo::from_pb(response.into_inner(), slot_label, since))
     }
 
     fn sign<T>(&self, message: T, via: &[String], timeout: Duration) -> Request<T> {
-        let mut request = Request::new(message);
-        request.set_timeout(timeout);
+        let mut call = Request::new(message);
+        call.set_timeout(timeout);
         if let Ok(via) = MetadataValue::try_from(via.join(",")) {
-            request.metadata_mut().insert(VIA_HEADER, via);
+            call.metadata_mut().insert(VIA_HEADER, via);
         }
-        request.metadata_mut().insert(SLOTS_HEADER, MetadataValue::from_static("1"));
-        if matches!(self.way, EndpointTransport::SidecarOfPeer(_)) {
-            request.metadata_mut().insert(SIDECAR_HEADER, MetadataValue::from_static("1"));
+        call.metadata_mut().insert(SLOTS_HEADER, MetadataValue::from_static("1"));
+        if matches!(self.transport, EndpointTransport::SidecarOfPeer(_)) {
+            call.metadata_mut().insert(SIDECAR_HEADER, MetadataValue::from_static("1"));
         }
-        if let Some(seal) = &self.seal {
-            seal(request.metadata_mut());
+        if let Some(signer) = &self.signer {
+            signer(call.metadata_mut());
         }
-        request
+        call
     }
 
     /// Requests series. Of downsampled chunks only the aggregates `wanted` are returned.
@@ -261,34 +264,36 @@ impl EndpointClient {
     pub async fn series(
         &self,
         info: &EndpointInfo,
-        ask: &SeriesRequest,
+        request: &SeriesRequest,
         wanted: &[Aggregate],
-        cost: &ResponseLimits<'_>,
+        limits: &ResponseLimits<'_>,
     ) -> Result<WithWarnings<SeriesChunks>, Status> {
-        let channel = match &self.way {
+        let channel = match &self.transport {
             EndpointTransport::Grpc(channel) | EndpointTransport::SidecarOfPeer(channel) => channel,
-            EndpointTransport::LocalSidecar(source) => return read_local_sidecar(&**source, ask, cost).await,
+            EndpointTransport::LocalSidecar(source) => {
+                return read_local_sidecar(&**source, request, limits).await;
+            }
         };
-        let request = pb::SeriesRequest {
-            min_time: ask.mint,
-            max_time: ask.maxt,
-            matchers: info.matchers_to_send(ask),
-            max_resolution_window: ask.max_resolution_ms,
-            aggregates: match ask.max_resolution_ms {
+        let call = pb::SeriesRequest {
+            min_time: request.mint,
+            max_time: request.maxt,
+            matchers: info.matchers_to_send(request),
+            max_resolution_window: request.max_resolution_ms,
+            aggregates: match request.max_resolution_ms {
                 0 => vec![pb::Aggr::Raw.into()],
                 _ => aggregates_to_pb(wanted),
             },
             partial_response_strategy: pb::PartialResponseStrategy::Warn.into(),
-            skip_chunks: ask.labels_only,
+            skip_chunks: request.labels_only,
             response_batch_size: BATCH,
             ..pb::SeriesRequest::default()
         };
-        with_timeout(cost.timeout, async {
+        with_timeout(limits.timeout, async {
             let mut client = StoreClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-            let mut stream = client.series(self.sign(request, &ask.via, cost.timeout)).await?.into_inner();
+            let mut stream = client.series(self.sign(call, &request.via, limits.timeout)).await?.into_inner();
             let mut fetched = WithWarnings { found: Vec::new(), warnings: Vec::new() };
             while let Some(response) = stream.message().await? {
-                self.merge_response(response, info, &mut fetched, cost)?;
+                self.merge_response(response, info, &mut fetched, limits)?;
             }
             fetched.found.iter_mut().for_each(|s| sort_dedup_chunks(&mut s.chunks));
             Ok(fetched)
@@ -301,14 +306,14 @@ impl EndpointClient {
         response: pb::SeriesResponse,
         info: &EndpointInfo,
         fetched: &mut WithWarnings<SeriesChunks>,
-        cost: &ResponseLimits<'_>,
+        limits: &ResponseLimits<'_>,
     ) -> Result<(), Status> {
         use pb::series_response::Result as Part;
         let frames = match response.result {
             Some(Part::Series(one)) => vec![one],
             Some(Part::Batch(batch)) => batch.series,
-            Some(Part::Warning(words)) => {
-                fetched.warnings.push(words);
+            Some(Part::Warning(warning)) => {
+                fetched.warnings.push(warning);
                 return Ok(());
             }
             Some(Part::Hints(_)) | None => return Ok(()),
@@ -320,12 +325,12 @@ impl EndpointClient {
                 let read = chunk_from_pb(chunk).map_err(|e| Status::data_loss(format!("{labels}: {e}")))?;
                 chunks.extend(read);
             }
-            cost.charge_bytes(&chunks)?;
+            limits.charge_bytes(&chunks)?;
             match fetched.found.last_mut() {
                 Some(last) if last.labels == labels && last.slot == slot => last.chunks.extend(chunks),
                 _ => fetched.found.push(SeriesChunks { labels, slot, chunks }),
             }
-            cost.check_series(fetched.found.len())?;
+            limits.check_series(fetched.found.len())?;
         }
         Ok(())
     }
@@ -336,55 +341,55 @@ impl EndpointClient {
     /// When the endpoint does not answer in time.
     pub async fn label_values(
         &self,
-        ask: &SeriesRequest,
+        request: &SeriesRequest,
         name: &str,
         timeout: Duration,
     ) -> Result<WithWarnings<String>, Status> {
-        let channel = match &self.way {
+        let channel = match &self.transport {
             EndpointTransport::Grpc(channel) | EndpointTransport::SidecarOfPeer(channel) => channel,
             EndpointTransport::LocalSidecar(source) => {
-                return with_timeout(timeout, source.label_values(ask.clone(), name)).await;
+                return with_timeout(timeout, source.label_values(request.clone(), name)).await;
             }
         };
         let mut client = StoreClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-        let matchers = matchers_to_pb(&ask.matchers);
-        let (start, end) = (ask.mint, ask.maxt);
+        let matchers = matchers_to_pb(&request.matchers);
+        let (start, end) = (request.mint, request.maxt);
         if name.is_empty() {
-            let request = pb::LabelNamesRequest { start, end, matchers, ..Default::default() };
-            let call = client.label_names(self.sign(request, &ask.via, timeout));
-            let answer = with_timeout(timeout, call).await?.into_inner();
-            return Ok(WithWarnings { found: answer.names, warnings: answer.warnings });
+            let call = pb::LabelNamesRequest { start, end, matchers, ..Default::default() };
+            let response = client.label_names(self.sign(call, &request.via, timeout));
+            let response = with_timeout(timeout, response).await?.into_inner();
+            return Ok(WithWarnings { found: response.names, warnings: response.warnings });
         }
         let label = name.to_owned();
-        let request = pb::LabelValuesRequest { label, start, end, matchers, ..Default::default() };
-        let call = client.label_values(self.sign(request, &ask.via, timeout));
-        let answer = with_timeout(timeout, call).await?.into_inner();
-        Ok(WithWarnings { found: answer.values, warnings: answer.warnings })
+        let call = pb::LabelValuesRequest { label, start, end, matchers, ..Default::default() };
+        let response = client.label_values(self.sign(call, &request.via, timeout));
+        let response = with_timeout(timeout, response).await?.into_inner();
+        Ok(WithWarnings { found: response.values, warnings: response.warnings })
     }
 
     /// Requests an API resource, in the JSON format that `ApiResourceRequest` documents.
     ///
     /// # Errors
-    /// When the endpoint does not answer in time, or sends more than `FACTS_MAX` messages.
+    /// When the endpoint does not answer in time, or sends more than `RESOURCE_MESSAGES_MAX` messages.
     pub async fn api_resource(
         &self,
-        ask: ApiResourceRequest,
+        request: ApiResourceRequest,
         via: &[String],
         timeout: Duration,
     ) -> Result<WithWarnings<Value>, Status> {
-        let channel = match &self.way {
+        let channel = match &self.transport {
             EndpointTransport::Grpc(channel) | EndpointTransport::SidecarOfPeer(channel) => channel.clone(),
             EndpointTransport::LocalSidecar(source) => {
-                return with_timeout(timeout, source.fetch(ask, via.to_vec())).await;
+                return with_timeout(timeout, source.fetch(request, via.to_vec())).await;
             }
         };
-        with_timeout(timeout, self.fetch_resource(channel, ask, via, timeout)).await
+        with_timeout(timeout, self.fetch_resource(channel, request, via, timeout)).await
     }
 
     async fn fetch_resource(
         &self,
         channel: Channel,
-        ask: ApiResourceRequest,
+        request: ApiResourceRequest,
         via: &[String],
         timeout: Duration,
     ) -> Result<WithWarnings<Value>, Status> {
@@ -393,7 +398,7 @@ impl EndpointClient {
         use pb::rules_response::Result as Rules;
         use pb::targets_response::Result as Targets;
         use pb::tsdb_statistics_response::Result as Statistics;
-        match ask {
+        match request {
             ApiResourceRequest::Rules(r) => {
                 let mut client = pb::rules_client::RulesClient::new(channel);
                 let stream = client.rules(self.sign(r, via, timeout)).await?.into_inner();
@@ -453,12 +458,14 @@ async fn collect_stream<M>(
     let mut fetched = WithWarnings { found: Vec::new(), warnings: Vec::new() };
     while let Some(message) = stream.message().await? {
         match read(message) {
-            Some(Ok(fact)) => fetched.found.push(fact),
-            Some(Err(words)) => fetched.warnings.push(words),
+            Some(Ok(value)) => fetched.found.push(value),
+            Some(Err(warning)) => fetched.warnings.push(warning),
             None => {}
         }
-        if fetched.found.len() + fetched.warnings.len() > FACTS_MAX {
-            return Err(Status::resource_exhausted(format!("the answer has more than {FACTS_MAX} parts")));
+        if fetched.found.len() + fetched.warnings.len() > RESOURCE_MESSAGES_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "the answer has more than {RESOURCE_MESSAGES_MAX} parts"
+            )));
         }
     }
     Ok(fetched)
@@ -467,12 +474,12 @@ async fn collect_stream<M>(
 /// Reads series from this node's own sidecar.
 async fn read_local_sidecar(
     source: &dyn SidecarSource,
-    ask: &SeriesRequest,
-    cost: &ResponseLimits<'_>,
+    request: &SeriesRequest,
+    limits: &ResponseLimits<'_>,
 ) -> Result<WithWarnings<SeriesChunks>, Status> {
-    let fetched = with_timeout(cost.timeout, source.series(ask.clone())).await?;
-    cost.check_series(fetched.found.len())?;
-    fetched.found.iter().try_for_each(|s| cost.charge_bytes(&s.chunks))?;
+    let fetched = with_timeout(limits.timeout, source.series(request.clone())).await?;
+    limits.check_series(fetched.found.len())?;
+    fetched.found.iter().try_for_each(|s| limits.charge_bytes(&s.chunks))?;
     Ok(fetched)
 }
 
@@ -516,7 +523,7 @@ mod tests {
         }
     }
 
-    fn ask(mint: i64, maxt: i64, name: &str, value: &str) -> SeriesRequest {
+    fn request(mint: i64, maxt: i64, name: &str, value: &str) -> SeriesRequest {
         let matchers = vec![Matcher::new(MatchType::Equal, name, value).unwrap()];
         SeriesRequest { mint, maxt, matchers, ..SeriesRequest::default() }
     }
@@ -524,17 +531,20 @@ mod tests {
     #[test]
     fn who_is_concerned() {
         let eu = info(&[&[("cluster", "eu"), ("replica", "a")], &[("cluster", "us")]]);
-        assert!(eu.may_match(&ask(0, 100, "job", "x")) && eu.may_match(&ask(200, 300, "job", "x")));
-        assert!(!eu.may_match(&ask(0, 99, "job", "x")) && !eu.may_match(&ask(201, 300, "job", "x")));
-        assert!(eu.may_match(&ask(0, 300, "cluster", "us")) && !eu.may_match(&ask(0, 300, "cluster", "ap")));
+        assert!(eu.may_match(&request(0, 100, "job", "x")) && eu.may_match(&request(200, 300, "job", "x")));
+        assert!(!eu.may_match(&request(0, 99, "job", "x")) && !eu.may_match(&request(201, 300, "job", "x")));
         assert!(
-            eu.may_match(&ask(0, 300, "replica", "zz")),
+            eu.may_match(&request(0, 300, "cluster", "us"))
+                && !eu.may_match(&request(0, 300, "cluster", "ap"))
+        );
+        assert!(
+            eu.may_match(&request(0, 300, "replica", "zz")),
             "a label that one set does not have excludes nothing"
         );
-        assert!(info(&[]).may_match(&ask(0, 300, "cluster", "ap")), "it may have anything");
-        assert_eq!(eu.matchers_to_send(&ask(0, 1, "job", "x")).len(), 1);
+        assert!(info(&[]).may_match(&request(0, 300, "cluster", "ap")), "it may have anything");
+        assert_eq!(eu.matchers_to_send(&request(0, 1, "job", "x")).len(), 1);
         assert_eq!(
-            eu.matchers_to_send(&ask(0, 1, "cluster", "eu")).len(),
+            eu.matchers_to_send(&request(0, 1, "cluster", "eu")).len(),
             2,
             "stores want one on their own labels"
         );

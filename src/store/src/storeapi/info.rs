@@ -88,8 +88,8 @@ fn sidecar_info(known: EndpointInfo) -> ipb::InfoResponse {
 #[tonic::async_trait]
 impl Info for InfoService {
     async fn info(&self, request: Request<ipb::InfoRequest>) -> Result<Response<ipb::InfoResponse>, Status> {
-        let (cluster, facts) = match self.sources.of(&request)? {
-            ApiSource::Cluster(cluster, facts) => (cluster, facts),
+        let (cluster, resources) = match self.sources.of(&request)? {
+            ApiSource::Cluster(cluster, resources) => (cluster, resources),
             ApiSource::Sidecar(source) => {
                 let marked = |metadata: &mut tonic::metadata::MetadataMap| {
                     metadata.insert(SIDECAR_HEADER, MetadataValue::from_static("1"));
@@ -125,7 +125,7 @@ impl Info for InfoService {
             ..ipb::InfoResponse::default()
         };
         let range = (0, i64::MAX);
-        let offers = if super::is_for_tenant(&request) { Vec::new() } else { facts.available() };
+        let offers = if super::is_for_tenant(&request) { Vec::new() } else { resources.available() };
         let mut response = Response::new(with_offers(info, &offers, range));
         for key in [KOIOS_HEADER, SLOTS_HEADER] {
             response.metadata_mut().insert(key, MetadataValue::from_static("1"));

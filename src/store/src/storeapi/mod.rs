@@ -26,7 +26,6 @@ use koios_model::{Labels, MatchType, Matcher};
 use koios_proto::thanos as pb;
 use koios_tenant::{TenantAccess, TenantScope};
 use tonic::Request;
-/// Error type of all requests, also for sources that answer without gRPC.
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -109,13 +108,13 @@ pub trait ClusterSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// Only errors that fail the whole request.
-    async fn series(&self, ask: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status>;
+    async fn series(&self, request: SeriesRequest) -> Result<WithWarnings<SeriesChunks>, Status>;
 
     /// Label names (`name` empty) or values of label `name`, without the slot label.
     ///
     /// # Errors
     /// As `series`.
-    async fn label_values(&self, ask: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status>;
+    async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status>;
 
     /// External labels and time range of each producer.
     fn tsdb_infos(&self) -> Vec<TsdbInfo>;
@@ -167,7 +166,7 @@ impl ApiSource {
         }
     }
 
-    fn facts(&self) -> &dyn ApiResourceSource {
+    fn resources(&self) -> &dyn ApiResourceSource {
         match self {
             ApiSource::Cluster(_, facts) => &**facts,
             ApiSource::Sidecar(b) => &**b,

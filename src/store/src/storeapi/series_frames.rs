@@ -14,7 +14,7 @@ use xxhash_rust::xxh64::xxh64;
 pub const FRAME_BYTES: usize = 1 << 20;
 
 /// The aggregates that can be requested of a downsampled chunk.
-const ASKABLE: [(pb::Aggr, Aggregate); 5] = [
+const AGGREGATES: [(pb::Aggr, Aggregate); 5] = [
     (pb::Aggr::Count, Aggregate::Count),
     (pb::Aggr::Sum, Aggregate::Sum),
     (pb::Aggr::Min, Aggregate::Min),
@@ -24,14 +24,14 @@ const ASKABLE: [(pb::Aggr, Aggregate); 5] = [
 
 /// Converts aggregates to protobuf.
 pub fn aggregates_to_pb(wanted: &[Aggregate]) -> Vec<i32> {
-    ASKABLE.iter().filter(|(_, a)| wanted.contains(a)).map(|(p, _)| *p as i32).collect()
+    AGGREGATES.iter().filter(|(_, a)| wanted.contains(a)).map(|(p, _)| *p as i32).collect()
 }
 
 /// Converts aggregates from protobuf. Requests for none, or for raw samples, get all aggregates.
 pub fn aggregates_from_pb(requested: &[i32]) -> Vec<Aggregate> {
     let found = |p: &pb::Aggr| requested.contains(&(*p as i32));
-    let some: Vec<Aggregate> = ASKABLE.iter().filter(|(p, _)| found(p)).map(|(_, a)| *a).collect();
-    if some.is_empty() { ASKABLE.iter().map(|(_, a)| *a).collect() } else { some }
+    let some: Vec<Aggregate> = AGGREGATES.iter().filter(|(p, _)| found(p)).map(|(_, a)| *a).collect();
+    if some.is_empty() { AGGREGATES.iter().map(|(_, a)| *a).collect() } else { some }
 }
 
 /// Converts a chunk to protobuf.

@@ -21,7 +21,7 @@ use crate::block_ranges::PREFER_RAW;
 use crate::series_shard::SeriesShard;
 use crate::storeapi::series_frames::{aggregates_from_pb, chunk_to_pb, frames};
 use crate::storeapi::{
-    ApiSources, ClusterSource, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest, WithWarnings,
+    ApiSource, ApiSources, ClusterSource, SLOTS_HEADER, STORED_SLOT_LABEL, SeriesRequest, WithWarnings,
     matchers_from_pb, visited_clusters,
 };
 
@@ -30,7 +30,7 @@ pub const REQUESTS_MAX: usize = 64;
 /// Maximum number of matchers in a request.
 const MATCHERS_MAX: usize = 1000;
 /// Maximum size of a request, in bytes.
-const QUESTION_BYTES_MAX: usize = 4 << 20;
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of series in a batch.
 const BATCH_MAX: usize = 1000;
 
@@ -51,31 +51,34 @@ impl StoreService {
     /// The service for a gRPC server.
     pub fn into_server(self) -> StoreServer<Self> {
         StoreServer::new(self)
-            .max_decoding_message_size(QUESTION_BYTES_MAX)
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
             .max_encoding_message_size(usize::MAX)
     }
 
-    fn admit(&self) -> Result<OwnedSemaphorePermit, Status> {
+    /// Admits a request, selects its source, and reads the parts that all calls have in common.
+    fn admit<T>(
+        &self,
+        call: &Request<T>,
+        matchers: &[pb::LabelMatcher],
+    ) -> Result<(OwnedSemaphorePermit, ApiSource, SeriesRequest), Status> {
         let full =
             |_| Status::resource_exhausted(format!("overloaded: {REQUESTS_MAX} requests are in progress"));
-        self.permits.clone().try_acquire_owned().map_err(full)
+        let (permit, source) =
+            (self.permits.clone().try_acquire_owned().map_err(full)?, self.sources.of(call)?);
+        if matchers.len() > MATCHERS_MAX {
+            return Err(Status::invalid_argument(format!("more than {MATCHERS_MAX} matchers")));
+        }
+        let request = SeriesRequest {
+            matchers: matchers_from_pb(matchers)?,
+            // Any resolution will do for labels.
+            max_resolution_ms: i64::MAX,
+            labels_only: true,
+            keeps_slots: call.metadata().contains_key(SLOTS_HEADER),
+            via: visited_clusters(call.metadata()),
+            ..SeriesRequest::default()
+        };
+        Ok((permit, source, request))
     }
-}
-
-/// The parts of a request that all calls have in common.
-fn series_request<T>(request: &Request<T>, matchers: &[pb::LabelMatcher]) -> Result<SeriesRequest, Status> {
-    if matchers.len() > MATCHERS_MAX {
-        return Err(Status::invalid_argument(format!("more than {MATCHERS_MAX} matchers")));
-    }
-    Ok(SeriesRequest {
-        matchers: matchers_from_pb(matchers)?,
-        // Any resolution will do for labels.
-        max_resolution_ms: i64::MAX,
-        labels_only: true,
-        keeps_slots: request.metadata().contains_key(SLOTS_HEADER),
-        via: visited_clusters(request.metadata()),
-        ..SeriesRequest::default()
-    })
 }
 
 /// Checks that a request for series has a matcher on more than external labels, as every Thanos store requires.
@@ -96,21 +99,21 @@ fn has_inner(source: &dyn ClusterSource, matchers: &[Matcher]) -> Result<(), Sta
 /// Label names (`name` empty) or the values of label `name`.
 async fn label_values(
     source: &dyn ClusterSource,
-    ask: SeriesRequest,
+    request: SeriesRequest,
     name: &str,
 ) -> Result<WithWarnings<String>, Status> {
-    let Some(slot_label) = source.slot_label().filter(|_| !ask.keeps_slots) else {
-        return source.label_values(ask, name).await;
+    let Some(slot_label) = source.slot_label().filter(|_| !request.keeps_slots) else {
+        return source.label_values(request, name).await;
     };
-    if name == slot_label || ask.matchers.iter().any(|m| m.name == slot_label || name.is_empty()) {
-        let WithWarnings { found, warnings } = source.series(ask).await?;
+    if name == slot_label || request.matchers.iter().any(|m| m.name == slot_label || name.is_empty()) {
+        let WithWarnings { found, warnings } = source.series(request).await?;
         let pairs = found.iter().flat_map(|series| series.labels.iter());
-        let words =
+        let texts =
             pairs.filter_map(|(n, v)| if name.is_empty() { Some(n) } else { (n == name).then_some(v) });
-        let found = BTreeSet::from_iter(words).into_iter().map(str::to_owned).collect();
+        let found = BTreeSet::from_iter(texts).into_iter().map(str::to_owned).collect();
         return Ok(WithWarnings { found, warnings });
     }
-    let mut fetched = source.label_values(ask, name).await?;
+    let mut fetched = source.label_values(request, name).await?;
     let has_slots = || source.tsdb_infos().iter().any(|s| s.labels.get(slot_label).is_some());
     if name.is_empty() && !fetched.found.is_empty() && has_slots() {
         fetched.found.push(slot_label.to_owned());
@@ -186,19 +189,19 @@ impl SeriesResponseOptions {
 /// The frames of the series, in batches if the client supports them, then the warnings.
 fn responses(
     series: Vec<SeriesChunks>,
-    shape: SeriesResponseOptions,
+    options: SeriesResponseOptions,
     warnings: Vec<String>,
     permit: OwnedSemaphorePermit,
 ) -> SeriesResponseStream {
     use pb::series_response::Result as Part;
     let mut series = series.into_iter();
     let mut ready = std::collections::VecDeque::new();
-    let size = shape.batch.clamp(1, BATCH_MAX);
+    let size = options.batch.clamp(1, BATCH_MAX);
     let frames = std::iter::from_fn(move || {
         let _held = &permit;
         while ready.len() < size {
             let Some(one) = series.next() else { break };
-            match shape.encode_series(one) {
+            match options.encode_series(one) {
                 Ok(frames) => ready.extend(frames),
                 Err(e) => return Some(Err(e)),
             }
@@ -209,8 +212,8 @@ fn responses(
         }
         ready.pop_front().map(|one| Ok(Part::Series(one)))
     });
-    let words = warnings.into_iter().map(|w| Ok(Part::Warning(w)));
-    let parts = frames.chain(words).map(|r| r.map(|part| pb::SeriesResponse { result: Some(part) }));
+    let texts = warnings.into_iter().map(|w| Ok(Part::Warning(w)));
+    let parts = frames.chain(texts).map(|r| r.map(|part| pb::SeriesResponse { result: Some(part) }));
     Box::pin(futures::stream::iter(parts))
 }
 
@@ -220,49 +223,45 @@ impl Store for StoreService {
 
     async fn series(
         &self,
-        request: Request<pb::SeriesRequest>,
+        call: Request<pb::SeriesRequest>,
     ) -> Result<Response<SeriesResponseStream>, Status> {
-        let permit = self.admit()?;
-        let (side, ask) =
-            (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
-        let (source, r) = (side.source(), request.into_inner());
+        let (permit, source, request) = self.admit(&call, &call.get_ref().matchers)?;
+        let (source, r) = (source.source(), call.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
-        has_inner(source, &ask.matchers)?;
-        let shape = SeriesResponseOptions {
+        has_inner(source, &request.matchers)?;
+        let options = SeriesResponseOptions {
             shard: shard_from_pb(r.shard_info)?,
             wanted: aggregates_from_pb(&r.aggregates),
             replica_labels: r.without_replica_labels.clone(),
-            keeps_slots: ask.keeps_slots,
+            keeps_slots: request.keeps_slots,
             limit: r.limit.max(0) as usize,
             batch: r.response_batch_size.max(1) as usize,
         };
         // A client that names no aggregate may be unable to read downsampled chunks.
         let reads_aggregates = r.skip_chunks || r.aggregates.iter().any(|a| *a != pb::Aggr::Raw as i32);
-        let ask = SeriesRequest {
+        let request = SeriesRequest {
             mint: r.min_time,
             maxt: r.max_time,
             max_resolution_ms: r.max_resolution_window.max(if reads_aggregates { PREFER_RAW } else { 0 }),
             labels_only: r.skip_chunks,
             without_labels: r.without_replica_labels,
-            ..ask
+            ..request
         };
-        let fetched = source.series(ask).await?;
+        let fetched = source.series(request).await?;
         check_warnings(&fetched.warnings, abort)?;
-        let series = shape.sorted(fetched.found);
-        Ok(Response::new(responses(series, shape, fetched.warnings, permit)))
+        let series = options.sorted(fetched.found);
+        Ok(Response::new(responses(series, options, fetched.warnings, permit)))
     }
 
     async fn label_names(
         &self,
-        request: Request<pb::LabelNamesRequest>,
+        call: Request<pb::LabelNamesRequest>,
     ) -> Result<Response<pb::LabelNamesResponse>, Status> {
-        let _permit = self.admit()?;
-        let (side, ask) =
-            (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
-        let (source, r) = (side.source(), request.into_inner());
+        let (_permit, source, request) = self.admit(&call, &call.get_ref().matchers)?;
+        let (source, r) = (source.source(), call.into_inner());
         let abort = is_abort_strategy(r.partial_response_disabled, r.partial_response_strategy());
         let mut fetched =
-            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, "").await?;
+            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..request }, "").await?;
         check_warnings(&fetched.warnings, abort)?;
         fetched.found.retain(|n| !r.without_replica_labels.contains(n));
         let names = sort_dedup_limit(fetched.found, r.limit);
@@ -271,12 +270,10 @@ impl Store for StoreService {
 
     async fn label_values(
         &self,
-        request: Request<pb::LabelValuesRequest>,
+        call: Request<pb::LabelValuesRequest>,
     ) -> Result<Response<pb::LabelValuesResponse>, Status> {
-        let _permit = self.admit()?;
-        let (side, ask) =
-            (self.sources.of(&request)?, series_request(&request, &request.get_ref().matchers)?);
-        let (source, r) = (side.source(), request.into_inner());
+        let (_permit, source, request) = self.admit(&call, &call.get_ref().matchers)?;
+        let (source, r) = (source.source(), call.into_inner());
         if r.label.is_empty() {
             return Err(Status::invalid_argument("label name parameter cannot be empty"));
         }
@@ -285,7 +282,7 @@ impl Store for StoreService {
             return Ok(Response::new(pb::LabelValuesResponse::default()));
         }
         let fetched =
-            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..ask }, &r.label).await?;
+            label_values(source, SeriesRequest { mint: r.start, maxt: r.end, ..request }, &r.label).await?;
         check_warnings(&fetched.warnings, abort)?;
         let values = sort_dedup_limit(fetched.found, r.limit);
         Ok(Response::new(pb::LabelValuesResponse { values, warnings: fetched.warnings, hints: None }))
@@ -293,11 +290,11 @@ impl Store for StoreService {
 }
 
 /// Sorts, removes duplicates and applies the limit.
-fn sort_dedup_limit(mut words: Vec<String>, limit: i64) -> Vec<String> {
-    words.sort_unstable();
-    words.dedup();
+fn sort_dedup_limit(mut texts: Vec<String>, limit: i64) -> Vec<String> {
+    texts.sort_unstable();
+    texts.dedup();
     if limit > 0 {
-        words.truncate(limit as usize);
+        texts.truncate(limit as usize);
     }
-    words
+    texts
 }
