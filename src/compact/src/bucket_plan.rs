@@ -17,6 +17,7 @@ use koios_tenant::{BLOCK_LABEL, TenantRetention};
 
 use crate::compaction_plan::{CompactionReason, hint_class, plan_group};
 use crate::coordination::cleanup::find_replacement;
+use crate::coordination::plan_claim::GroupLabels;
 use crate::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use crate::merge::DedupMode;
 
@@ -191,8 +192,8 @@ impl CompactionStep {
                 blocks.insert(id, BlockState::unmarked(meta.into()));
             }
             Self::Downsample { block, to } => {
-                let Some(seen) = blocks.get(block) else { return };
-                let mut meta = (*seen.meta).clone();
+                let Some(state) = blocks.get(block) else { return };
+                let mut meta = (*state.meta).clone();
                 meta.ulid = id;
                 meta.thanos.get_or_insert_default().downsample.resolution = *to;
                 blocks.insert(id, BlockState::unmarked(meta.into()));
@@ -215,8 +216,13 @@ impl BlockState {
     }
 }
 
-/// Resolution and labels of blocks that may be merged.
-type GroupKey = (i64, BTreeMap<String, String>, bool, Vec<bool>);
+/// What blocks that may be merged have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    resolution: i64,
+    group: GroupLabels,
+    hints: Vec<bool>,
+}
 
 /// The retention of a resolution ends before its blocks are downsampled.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -229,12 +235,6 @@ pub struct RetentionTooShort {
     resolution: &'static str,
     next_resolution: &'static str,
     span_ms: i64,
-}
-
-impl From<RetentionTooShort> for String {
-    fn from(error: RetentionTooShort) -> Self {
-        error.to_string()
-    }
 }
 
 impl CompactionPolicy {
@@ -270,7 +270,7 @@ impl CompactionPolicy {
     }
 
     fn key(&self, meta: &BlockMeta) -> GroupKey {
-        (meta.resolution(), self.group_labels(meta), meta.is_foreign(), hint_class(meta))
+        GroupKey { resolution: meta.resolution(), group: self.group_of(meta), hints: hint_class(meta) }
     }
 
     /// The next step, or `None` when nothing is left to do. `failed` are the blocks on which a step has failed.
@@ -281,8 +281,8 @@ impl CompactionPolicy {
         now_ms: i64,
     ) -> Option<CompactionStep> {
         let mut groups: BTreeMap<GroupKey, Vec<&BlockState>> = BTreeMap::new();
-        for seen in blocks.values().filter(|s| s.deletion_ms.is_none()) {
-            groups.entry(self.key(&seen.meta)).or_default().push(seen);
+        for state in blocks.values().filter(|s| s.deletion_ms.is_none()) {
+            groups.entry(self.key(&state.meta)).or_default().push(state);
         }
         groups.values_mut().for_each(|g| g.sort_by_key(|s| (s.meta.min_time, s.meta.ulid)));
         groups
@@ -302,7 +302,7 @@ impl CompactionPolicy {
 
     fn next_merge(
         &self,
-        (resolution, labels, foreign, _): &GroupKey,
+        key: &GroupKey,
         group: &[&BlockState],
         failed: &BTreeSet<BlockId>,
     ) -> Option<CompactionStep> {
@@ -310,8 +310,8 @@ impl CompactionPolicy {
             let has_deletions = |s: &&&BlockState| {
                 s.meta.stats.num_tombstones > 0 && !s.held && !failed.contains(&s.meta.ulid)
             };
-            if let Some(seen) = group.iter().find(has_deletions) {
-                let (blocks, labels) = (vec![seen.meta.ulid], seen.meta.external_labels());
+            if let Some(state) = group.iter().find(has_deletions) {
+                let (blocks, labels) = (vec![state.meta.ulid], state.meta.external_labels());
                 return Some(CompactionStep::Merge {
                     blocks,
                     labels,
@@ -330,12 +330,17 @@ impl CompactionPolicy {
             .collect();
         let metas: Vec<&BlockMeta> = group.iter().map(|s| &*s.meta).collect();
         let plan = plan_group(&metas, &self.ranges_ms, &|m| left.contains(&m.ulid) || m.compaction.failed)?;
-        if *resolution > 0 && plan.reason == CompactionReason::Overlap {
+        if key.resolution > 0 && plan.reason == CompactionReason::Overlap {
             // Two aggregates of one window may include the same samples, which a merge would count twice.
             return Some(CompactionStep::ExcludeFromMerge { block: plan.blocks[0] });
         }
-        let how = if *foreign { self.how } else { DedupMode::Exact };
-        Some(CompactionStep::Merge { blocks: plan.blocks, labels: labels.clone(), how, reason: plan.reason })
+        let how = if key.group.foreign { self.how } else { DedupMode::Exact };
+        Some(CompactionStep::Merge {
+            blocks: plan.blocks,
+            labels: key.group.labels.clone(),
+            how,
+            reason: plan.reason,
+        })
     }
 
     fn next_downsample(
@@ -344,10 +349,9 @@ impl CompactionPolicy {
         failed: &BTreeSet<BlockId>,
     ) -> Option<CompactionStep> {
         for (to, span) in COARSE.into_iter().zip(self.spans_ms).filter(|_| self.downsample) {
-            for ((_, labels, foreign, _), group) in
-                groups.iter().filter(|(key, _)| key.0 == source_resolution(to))
-            {
-                let coarse = groups.iter().filter(|(k, _)| k.0 == to && k.1 == *labels && k.2 == *foreign);
+            for (key, group) in groups.iter().filter(|(key, _)| key.resolution == source_resolution(to)) {
+                let coarse =
+                    groups.iter().filter(|(other, _)| other.resolution == to && other.group == key.group);
                 let of = |m: &BlockMeta| {
                     let part = m.part();
                     m.compaction.sources.iter().map(move |s| (part, *s)).collect::<Vec<_>>()
@@ -359,44 +363,44 @@ impl CompactionPolicy {
                         && !failed.contains(&s.meta.ulid)
                         && of(&s.meta).iter().any(|source| !covered.contains(source))
                 };
-                if let Some(seen) = group.iter().find(wanted) {
-                    return Some(CompactionStep::Downsample { block: seen.meta.ulid, to });
+                if let Some(state) = group.iter().find(wanted) {
+                    return Some(CompactionStep::Downsample { block: state.meta.ulid, to });
                 }
             }
         }
         None
     }
 
-    fn next_expired(&self, seen: &BlockState, now_ms: i64) -> Option<CompactionStep> {
-        let labels = seen.meta.external_labels();
+    fn next_expired(&self, state: &BlockState, now_ms: i64) -> Option<CompactionStep> {
+        let labels = state.meta.external_labels();
         let all = |(set, _): &&(Vec<Matcher>, _)| {
             set.iter().all(|m| m.matches(labels.get(&m.name).map_or("", String::as_str)))
         };
         let kept = self.retention_of.iter().find(all).map_or(&self.retention_ms, |(_, kept)| kept);
-        let keep = match seen.meta.resolution() {
+        let keep = match state.meta.resolution() {
             0 => kept[0],
             FIVE_MINUTES => kept[1],
             _ => kept[2],
         };
         let (age_ms, tenant) =
-            (now_ms.saturating_sub(seen.meta.max_time), labels.get(BLOCK_LABEL).map(String::as_str));
+            (now_ms.saturating_sub(state.meta.max_time), labels.get(BLOCK_LABEL).map(String::as_str));
         let over =
-            !seen.held && ((keep > 0 && age_ms > keep) || self.tenant_retention.has_expired(tenant, age_ms));
-        over.then_some(CompactionStep::Mark { block: seen.meta.ulid, why: MarkReason::Expired })
+            !state.held && ((keep > 0 && age_ms > keep) || self.tenant_retention.has_expired(tenant, age_ms));
+        over.then_some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Expired })
     }
 }
 
 /// A block that others of its group supersede. A block on which a step has failed supersedes none.
 fn next_superseded(group: &[&BlockState], failed: &BTreeSet<BlockId>) -> Option<CompactionStep> {
     let mut holders: BTreeMap<BlockId, Vec<&BlockMeta>> = BTreeMap::new();
-    for seen in group.iter().filter(|s| !failed.contains(&s.meta.ulid)) {
-        seen.meta.compaction.sources.iter().for_each(|s| holders.entry(*s).or_default().push(&seen.meta));
+    for state in group.iter().filter(|s| !failed.contains(&s.meta.ulid)) {
+        state.meta.compaction.sources.iter().for_each(|s| holders.entry(*s).or_default().push(&state.meta));
     }
-    group.iter().find_map(|seen| {
+    group.iter().find_map(|state| {
         // A block that has all sources of another one has its first source.
-        let holders = holders.get(seen.meta.compaction.sources.first()?)?;
-        let by = find_replacement(&seen.meta, holders.iter().copied())?;
-        Some(CompactionStep::Mark { block: seen.meta.ulid, why: MarkReason::Superseded(by) })
+        let holders = holders.get(state.meta.compaction.sources.first()?)?;
+        let by = find_replacement(&state.meta, holders.iter().copied())?;
+        Some(CompactionStep::Mark { block: state.meta.ulid, why: MarkReason::Superseded(by) })
     })
 }
 

@@ -6,6 +6,7 @@
 //! blocks on each side of it are merged separately. `bucket_plan` forms the groups.
 
 use koios_block::BlockMeta;
+use koios_chunk::replicas::overlap;
 use koios_model::BlockId;
 
 /// Ratio between the block lengths of two levels.
@@ -72,21 +73,13 @@ fn siblings(a: &BlockMeta, b: &BlockMeta) -> bool {
 
 fn plan_overlap(group: &[&BlockMeta], bad: IsBad<'_>) -> Option<MergePlan> {
     let sound: Vec<&BlockMeta> = group.iter().filter(|m| !bad(m)).copied().collect();
-    let mut from = 0;
-    while from < sound.len() {
-        let mut end = sound[from].max_time;
-        let mut to = from + 1;
-        while let Some(next) = sound.get(to).filter(|m| m.min_time < end) {
-            end = end.max(next.max_time);
-            to += 1;
-        }
-        let run = &sound[from..to];
-        if run.len() > 1 && !run.iter().all(|m| siblings(m, run[0])) {
-            return Some(MergePlan { blocks: ids(run), reason: CompactionReason::Overlap });
-        }
-        from = to;
-    }
-    None
+    let run = overlap::groups(&sound, |m| (m.min_time, m.max_time.saturating_sub(1))).find(is_several)?;
+    Some(MergePlan { blocks: ids(run), reason: CompactionReason::Overlap })
+}
+
+/// Whether blocks are more than one block or its parts.
+fn is_several(run: &&[&BlockMeta]) -> bool {
+    run.len() > 1 && !run.iter().all(|m| siblings(m, run[0]))
 }
 
 fn plan_level(settled: &[&BlockMeta], ranges: &[i64], bad: IsBad<'_>) -> Option<MergePlan> {
@@ -100,8 +93,7 @@ fn plan_level(settled: &[&BlockMeta], ranges: &[i64], bad: IsBad<'_>) -> Option<
                 continue;
             }
             // Blocks on both sides of a skipped one are not merged: the result would overlap it.
-            let of_many = |run: &&[&BlockMeta]| run.len() > 1 && !run.iter().all(|m| siblings(m, run[0]));
-            if let Some(run) = part.split(|m| bad(m)).find(of_many) {
+            if let Some(run) = part.split(|m| bad(m)).find(is_several) {
                 return Some(MergePlan { blocks: ids(run), reason: CompactionReason::Level });
             }
         }

@@ -14,17 +14,12 @@ pub fn dir_bytes(dir: &Path) -> u64 {
 }
 
 fn walk(dir: &Path, depth: usize) -> u64 {
-    let Ok(entries) = fs::read_dir(dir) else { return 0 };
-    let mut total = 0u64;
-    for entry in entries.flatten() {
-        let Ok(kind) = entry.file_type() else { continue };
-        total = total.saturating_add(match kind.is_dir() {
-            true if depth < DEPTH_MAX => walk(&entry.path(), depth + 1),
-            true => 0,
-            false => entry.metadata().map_or(0, |m| m.len()),
-        });
-    }
-    total
+    let bytes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(file) if !file.is_dir() => file.len(),
+        Ok(_) if depth < DEPTH_MAX => walk(&entry.path(), depth + 1),
+        _ => 0,
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).fold(0, u64::saturating_add)
 }
 
 /// Size of the file system that holds `path`, bytes.

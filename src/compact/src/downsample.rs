@@ -6,14 +6,11 @@
 //! only at their ends. Histograms have count, sum and counter; integer buckets become floats, and custom bounds are
 //! reduced to those that a batch shares. NaN and staleness markers are ignored. Memory: the samples of one series.
 
-use std::sync::Arc;
-
 use koios_chunk::replicas::{CounterTotals, window_end};
-use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding, XorAppender, XorEncoder};
-use koios_model::histogram::FloatHistogram;
-use koios_model::{STALE_NAN_BITS, SampleColumns};
+use koios_chunk::{Aggregate, Chunk, ChunkError, Encoding, XorEncoder};
+use koios_model::{SampleColumns, is_stale};
 
-use crate::downsample_histograms::{self, HistogramSamples};
+use crate::downsample_histograms;
 
 pub use koios_chunk::replicas::{FIVE_MINUTES, HOUR};
 
@@ -87,14 +84,14 @@ impl Downsampler {
                 chunk.read(i64::MIN, i64::MAX, all)?;
             }
             if !of_floats(&run[0]) {
-                downsample_histograms::downsample_raw(&HistogramSamples::of(all), to, out);
+                downsample_histograms::downsample_raw(all, to, out);
                 continue;
             }
             // No early exit, so that the loop is vectorized.
-            if all.values.iter().fold(false, |any, v| any | (v.to_bits() == STALE_NAN_BITS)) {
-                retain(all, |v| v.to_bits() != STALE_NAN_BITS);
+            if all.values.iter().fold(false, |any, v| any | is_stale(*v)) {
+                (all.times, all.values) = all.iter().filter(|s| !is_stale(s.v)).map(|s| (s.t, s.v)).unzip();
             }
-            for batch in batches(&all.times, RAW_RESOLUTION, to) {
+            for batch in batches(&all.times, to) {
                 let (times, values) = (&all.times[batch.clone()], &all.values[batch]);
                 if !values.iter().fold(false, |any, v| any | v.is_nan()) {
                     out.push(building.of_batch(times, values, to));
@@ -118,11 +115,7 @@ impl Downsampler {
         b.clear();
         for which in [Aggregate::Count, Aggregate::Sum, Aggregate::Min, Aggregate::Max] {
             all.clear();
-            for chunk in chunks {
-                if let Some(part) = chunk.aggregate(which)? {
-                    part.read(i64::MIN, i64::MAX, all)?;
-                }
-            }
+            read_aggregate(chunks, which, all)?;
             windows(&all.times, &all.values, to, |t, w| {
                 let value = match which {
                     Aggregate::Min => w.min,
@@ -145,6 +138,17 @@ impl Downsampler {
     }
 }
 
+/// Appends the windows of one aggregate of downsampled chunks to `out`.
+pub(crate) fn read_aggregate(
+    chunks: &[Chunk],
+    which: Aggregate,
+    out: &mut SampleColumns,
+) -> Result<(), ChunkError> {
+    chunks
+        .iter()
+        .try_for_each(|c| c.aggregate(which)?.map_or(Ok(()), |part| part.read(i64::MIN, i64::MAX, out)))
+}
+
 fn is_coarse(chunk: &Chunk) -> bool {
     chunk.encoding == Encoding::Aggregate
 }
@@ -163,10 +167,10 @@ pub(crate) fn chunk_count(mint: i64, maxt: i64, from: i64, to: i64, samples: usi
     (windows / (WINDOWS_MAX + 1) + 1) as usize
 }
 
-/// Lengths of the batches that samples at `times` are cut into: no window is in two.
-pub(crate) fn batches(times: &[i64], from: i64, to: i64) -> Vec<std::ops::Range<usize>> {
+/// The batches that raw samples at `times` are cut into: no window is in two.
+pub(crate) fn batches(times: &[i64], to: i64) -> Vec<std::ops::Range<usize>> {
     let Some((first, last)) = times.first().zip(times.last()) else { return Vec::new() };
-    let size = times.len() / chunk_count(*first, *last, from, to, times.len()) + 1;
+    let size = times.len() / chunk_count(*first, *last, RAW_RESOLUTION, to, times.len()) + 1;
     let (mut out, mut at) = (Vec::new(), 0);
     while at < times.len() {
         let mut end = (at + size).min(times.len());
@@ -176,19 +180,6 @@ pub(crate) fn batches(times: &[i64], from: i64, to: i64) -> Vec<std::ops::Range<
         at = end;
     }
     out
-}
-
-/// Keeps the floats for which `keep` is true.
-fn retain(all: &mut SampleColumns, keep: impl Fn(f64) -> bool) {
-    let mut to = 0;
-    for i in 0..all.times.len() {
-        if keep(all.values[i]) {
-            (all.times[to], all.values[to]) = (all.times[i], all.values[i]);
-            to += 1;
-        }
-    }
-    all.times.truncate(to);
-    all.values.truncate(to);
 }
 
 /// The aggregates of a window.
@@ -283,17 +274,6 @@ impl AggregateChunkBuilder {
         chunk
     }
 }
-
-/// Encodes samples as an XOR chunk.
-pub(crate) fn xor_of(samples: &[(i64, f64)]) -> Option<Chunk> {
-    let (first, last) = (samples.first()?.0, samples.last()?.0);
-    let mut a = XorAppender::new();
-    samples.iter().for_each(|(t, v)| a.append(*t, *v));
-    Some(Chunk { min_time: first, max_time: last, encoding: Encoding::Xor, data: a.into_bytes().into() })
-}
-
-/// A histogram as `SampleColumns` holds it.
-pub(crate) type SharedHistogram = Arc<FloatHistogram>;
 
 #[cfg(test)]
 mod tests;

@@ -4,51 +4,36 @@
 //! custom bounds), so that each aggregate is one chunk. Sums are gauges. Exponential and custom buckets never share a
 //! batch. Thanos does not define the result for custom bounds.
 
+use std::sync::Arc;
+
 use koios_chunk::replicas::{CounterTotals, window_end};
-use koios_chunk::{Aggregate, Chunk, ChunkError, Coder, FloatCoder, HistogramAppender};
+use koios_chunk::{Aggregate, Chunk, ChunkError, Coder, FloatCoder, HistogramAppender, encode_floats};
 use koios_model::SampleColumns;
 use koios_model::histogram::{Buckets, CounterReset, FloatHistogram};
 
-use crate::downsample::{SharedHistogram, batches, xor_of};
+use crate::downsample::{batches, read_aggregate};
 
-/// Assumed interval of raw samples, as for floats.
-const RAW_RESOLUTION: i64 = 60_000;
-
-/// Histograms in time order, without stale ones.
-#[derive(Default)]
-pub(crate) struct HistogramSamples {
-    times: Vec<i64>,
-    values: Vec<SharedHistogram>,
-}
-
-impl HistogramSamples {
-    /// Collects the histograms of decoded chunks.
-    pub(crate) fn of(columns: &SampleColumns) -> Self {
-        let mut out = Self::default();
-        for (i, &t) in columns.times.iter().enumerate() {
-            if let Some(h) = columns.histogram(i).filter(|h| !h.is_stale()) {
-                out.push(t, h.clone());
-            }
-        }
-        out
-    }
-
-    fn push(&mut self, t: i64, h: SharedHistogram) {
-        self.times.push(t);
-        self.values.push(h);
-    }
+/// Times and histograms of decoded chunks, without staleness markers.
+fn histograms(columns: &SampleColumns) -> (Vec<i64>, Vec<Arc<FloatHistogram>>) {
+    let sample = |(i, t): (usize, &i64)| Some((*t, columns.histogram(i).filter(|h| !h.is_stale())?.clone()));
+    columns.times.iter().enumerate().filter_map(sample).unzip()
 }
 
 /// Chunks of raw histograms.
-pub(crate) fn downsample_raw(all: &HistogramSamples, to: i64, out: &mut Vec<Chunk>) {
-    let mut at = 0;
-    for run in all.values.chunk_by(|a, b| a.uses_custom_buckets() == b.uses_custom_buckets()) {
-        let times = &all.times[at..at + run.len()];
+pub(crate) fn downsample_raw(all: &SampleColumns, to: i64, out: &mut Vec<Chunk>) {
+    let ((times, values), mut at) = (histograms(all), 0);
+    for run in values.chunk_by(|a, b| a.uses_custom_buckets() == b.uses_custom_buckets()) {
+        let times = &times[at..at + run.len()];
         at += run.len();
-        for batch in batches(times, RAW_RESOLUTION, to) {
-            let samples = to_common_layout(&run[batch.clone()]);
-            let counts = vec![1.0; samples.len()];
-            out.extend(of_batch(&times[batch], &samples, &counts, to));
+        for batch in batches(times, to) {
+            let (times, values) = (&times[batch.clone()], to_common_layout(&run[batch]));
+            let windows = Windows { to, maxt: times[times.len() - 1] };
+            let mut totals = vec![values[0].clone()];
+            for pair in values.windows(2) {
+                totals.push(grown(&totals[totals.len() - 1], &pair[0], &pair[1]));
+            }
+            let counter = windows.counter(times, totals, values.last().cloned());
+            out.push(windows.chunk(times.iter().map(|t| (*t, 1.0)), times, values, counter));
         }
     }
 }
@@ -56,129 +41,98 @@ pub(crate) fn downsample_raw(all: &HistogramSamples, to: i64, out: &mut Vec<Chun
 /// One chunk out of several finer ones; more where the kind of buckets changes.
 pub(crate) fn downsample_further(chunks: &[Chunk], to: i64, out: &mut Vec<Chunk>) -> Result<(), ChunkError> {
     let (mut counts, mut sums) = (SampleColumns::default(), SampleColumns::default());
-    for chunk in chunks {
-        for (which, into) in [(Aggregate::Count, &mut counts), (Aggregate::Sum, &mut sums)] {
-            if let Some(part) = chunk.aggregate(which)? {
-                part.read(i64::MIN, i64::MAX, into)?;
-            }
-        }
+    read_aggregate(chunks, Aggregate::Count, &mut counts)?;
+    read_aggregate(chunks, Aggregate::Sum, &mut sums)?;
+    let counter = CounterTotals::of(&Vec::from_iter(chunks))?;
+    let ((times, sums), (total_times, mut totals)) = (histograms(&sums), histograms(&counter.samples));
+    let Some(&maxt) = times.last() else { return Ok(()) };
+    let is_custom = sums[0].uses_custom_buckets();
+    if sums.iter().chain(&totals).any(|h| h.uses_custom_buckets() != is_custom) && chunks.len() > 1 {
+        return chunks.chunks(1).try_for_each(|chunk| downsample_further(chunk, to, out));
     }
-    let totals = CounterTotals::of(&Vec::from_iter(chunks))?;
-    let counter = HistogramSamples::of(&totals.samples);
-    let sums = HistogramSamples::of(&sums);
-    let (Some(first), Some(last)) = (sums.times.first(), sums.times.last()) else { return Ok(()) };
-    let mixed = sums.values.iter().chain(&counter.values);
-    let custom = sums.values[0].uses_custom_buckets();
-    if mixed.into_iter().any(|h| h.uses_custom_buckets() != custom) && chunks.len() > 1 {
-        return chunks.iter().try_for_each(|c| downsample_further(std::slice::from_ref(c), to, out));
-    }
-    let bounds = (*first, *last);
-    let values = to_common_layout(&sums.values);
-    let (mut sum, mut count) = (HistogramWindows::default(), Vec::<(i64, f64)>::new());
-    for (t, h) in sums.times.iter().zip(&values) {
-        let end = window_end(*t, to).min(bounds.1);
-        sum.add(end, h, false);
-    }
-    for (&t, &n) in counts.times.iter().zip(&counts.values) {
-        let end = window_end(t, to).min(bounds.1);
-        match count.last_mut().filter(|(e, _)| *e == end) {
-            Some((_, total)) => *total += n,
-            None => count.push((end, n)),
-        }
-    }
-    let counter = coarser_counter(counter, totals.last_histogram(), bounds.1, to);
-    let ends = (count.first().map_or(bounds.0, |c| c.0), bounds.1);
-    out.push(Chunk::of_aggregates(ends, &[xor_of(&count), packed(&sum.gauges()), None, None, counter]));
+    totals.extend(counter.last_histogram());
+    let mut totals = to_common_layout(&totals);
+    let (windows, last_raw) = (Windows { to, maxt }, totals.split_off(total_times.len()).pop());
+    let counter = windows.counter(&total_times, totals, last_raw);
+    out.push(windows.chunk(counts.iter().map(|s| (s.t, s.v)), &times, to_common_layout(&sums), counter));
     Ok(())
 }
 
-/// The first of these totals, the last one of each window, and the last raw value if it is known.
-fn coarser_counter(
-    mut totals: HistogramSamples,
-    last_raw: Option<SharedHistogram>,
-    maxt: i64,
-    to: i64,
-) -> Option<Chunk> {
-    totals.values.extend(last_raw);
-    let mut values = to_common_layout(&totals.values);
-    let last_raw = values.split_off(totals.times.len()).pop();
-    let mut samples = vec![(*totals.times.first()?, values.first()?.clone())];
-    let mut windows = HistogramWindows::default();
-    totals.times.iter().zip(values).for_each(|(t, h)| windows.set(window_end(*t, to).min(maxt), h));
-    samples.extend(windows.values);
-    packed_counter(samples, last_raw)
-}
-
 /// The counter's total after `h`, which follows `last`.
-fn grown(total: Option<FloatHistogram>, last: Option<&FloatHistogram>, h: &FloatHistogram) -> FloatHistogram {
-    let (Some(mut total), Some(last)) = (total, last) else { return h.clone() };
-    let reset_hint = h.reset_hint;
-    let mut step = h.clone();
-    if reset_hint == CounterReset::Gauge || !h.detect_reset(last) {
+fn grown(total: &FloatHistogram, last: &FloatHistogram, h: &FloatHistogram) -> FloatHistogram {
+    let (mut total, mut step) = (total.clone(), h.clone());
+    if h.reset_hint == CounterReset::Gauge || !h.detect_reset(last) {
         // Of one layout, so neither can fail.
         let _ = step.sub(last);
     }
     let _ = total.add(&step);
-    total.reset_hint = reset_hint;
-    total
+    FloatHistogram { reset_hint: h.reset_hint, ..total }
 }
 
-/// Histograms by the end of their window.
-#[derive(Default)]
-struct HistogramWindows {
-    values: Vec<(i64, FloatHistogram)>,
+/// The windows of one chunk, with a length of `to`. The last one ends at `maxt`.
+struct Windows {
+    to: i64,
+    maxt: i64,
 }
 
-impl HistogramWindows {
-    /// Adds to the window's sum; `fresh` for the first of a batch.
-    fn add(&mut self, end: i64, h: &FloatHistogram, fresh: bool) {
-        match self.values.last_mut().filter(|(e, _)| *e == end && !fresh) {
-            Some((_, sum)) => {
-                let _ = sum.add(h);
+impl Windows {
+    /// One value for each window, by its end. `add` takes the later samples of a window into the first.
+    fn fold<T>(&self, samples: impl Iterator<Item = (i64, T)>, add: impl Fn(&mut T, T)) -> Vec<(i64, T)> {
+        let mut windows: Vec<(i64, T)> = Vec::new();
+        for (t, value) in samples {
+            let end = window_end(t, self.to).min(self.maxt);
+            match windows.last_mut().filter(|(last, _)| *last == end) {
+                Some((_, window)) => add(window, value),
+                None => windows.push((end, value)),
             }
-            None => self.values.push((end, h.clone())),
         }
+        windows
     }
 
-    fn set(&mut self, end: i64, h: FloatHistogram) {
-        match self.values.last_mut().filter(|(e, _)| *e == end) {
-            Some((_, last)) => *last = h,
-            None => self.values.push((end, h)),
+    /// The counter aggregate: the first of the totals, and the last one of each window. The last raw value follows at
+    /// the last time again, where a chunk can hold it.
+    fn counter(
+        &self,
+        times: &[i64],
+        totals: Vec<FloatHistogram>,
+        last_raw: Option<FloatHistogram>,
+    ) -> Option<Chunk> {
+        let mut samples = vec![(*times.first()?, totals.first()?.clone())];
+        samples.extend(self.fold(times.iter().copied().zip(totals), |window, total| *window = total));
+        let mut a = appended(&samples).or_else(|| appended(&as_gauges(samples)))?;
+        if let Some(raw) = last_raw {
+            let mut with = a.clone();
+            let raw = FloatHistogram { reset_hint: a.last_value().reset_hint, ..raw };
+            if with.append(a.last_time(), &raw).is_none() {
+                a = with;
+            }
         }
+        Some(closed(times[0], &a))
     }
 
-    fn gauges(self) -> Vec<(i64, FloatHistogram)> {
-        let gauge =
-            |(t, h): (i64, FloatHistogram)| (t, FloatHistogram { reset_hint: CounterReset::Gauge, ..h });
-        self.values.into_iter().map(gauge).collect()
+    /// The downsampled chunk of these counts, and of these sums at `times`.
+    fn chunk(
+        &self,
+        counts: impl Iterator<Item = (i64, f64)>,
+        times: &[i64],
+        sums: Vec<FloatHistogram>,
+        counter: Option<Chunk>,
+    ) -> Chunk {
+        let counts = self.fold(counts, |window, count| *window += count);
+        let sums = as_gauges(self.fold(times.iter().copied().zip(sums), |window, sum| _ = window.add(&sum)));
+        let bounds = (counts.first().map_or(times[0], |(t, _)| *t), self.maxt);
+        let sum = appended(&sums).map(|a| closed(sums[0].0, &a));
+        Chunk::of_aggregates(bounds, &[encode_floats(counts, usize::MAX).pop(), sum, None, None, counter])
     }
 }
 
-fn of_batch(times: &[i64], values: &[FloatHistogram], counts: &[f64], to: i64) -> Option<Chunk> {
-    let maxt = *times.last()?;
-    let (mut sum, mut counter, mut count) =
-        (HistogramWindows::default(), HistogramWindows::default(), Vec::<(i64, f64)>::new());
-    let (mut total, mut last) = (None, None);
-    for ((&t, h), &n) in times.iter().zip(values).zip(counts) {
-        let end = window_end(t, to).min(maxt);
-        sum.add(end, h, false);
-        match count.last_mut().filter(|(e, _)| *e == end) {
-            Some((_, total)) => *total += n,
-            None => count.push((end, n)),
-        }
-        total = Some(grown(total.take(), last, h));
-        counter.set(end, total.clone()?);
-        last = Some(h);
-    }
-    let mut samples = vec![(times[0], values.first()?.clone())];
-    samples.extend(counter.values);
-    let counter = packed_counter(samples, last.cloned());
-    let bounds = (count.first()?.0, maxt);
-    Some(Chunk::of_aggregates(bounds, &[xor_of(&count), packed(&sum.gauges()), None, None, counter]))
+fn as_gauges(mut samples: Vec<(i64, FloatHistogram)>) -> Vec<(i64, FloatHistogram)> {
+    samples.iter_mut().for_each(|(_, h)| h.reset_hint = CounterReset::Gauge);
+    samples
 }
 
 /// The same histograms in one layout.
-fn to_common_layout(all: &[SharedHistogram]) -> Vec<FloatHistogram> {
+fn to_common_layout(all: &[Arc<FloatHistogram>]) -> Vec<FloatHistogram> {
     let Some(first) = all.first() else { return Vec::new() };
     let mut layout = (**first).clone();
     for h in &all[1..] {
@@ -201,28 +155,6 @@ fn to_common_layout(all: &[SharedHistogram]) -> Vec<FloatHistogram> {
             same
         })
         .collect()
-}
-
-/// The counter with its last raw value, at the last time again, where a chunk can hold it.
-fn packed_counter(samples: Vec<(i64, FloatHistogram)>, last_raw: Option<FloatHistogram>) -> Option<Chunk> {
-    let mut a = appended(&samples).or_else(|| {
-        let gauge = |(t, h): &(i64, FloatHistogram)| {
-            (*t, FloatHistogram { reset_hint: CounterReset::Gauge, ..h.clone() })
-        };
-        appended(&samples.iter().map(gauge).collect::<Vec<_>>())
-    })?;
-    if let Some(raw) = last_raw {
-        let mut with = a.clone();
-        let raw = FloatHistogram { reset_hint: a.last_value().reset_hint, ..raw };
-        if with.append(a.last_time(), &raw).is_none() {
-            a = with;
-        }
-    }
-    Some(closed(samples[0].0, &a))
-}
-
-fn packed(samples: &[(i64, FloatHistogram)]) -> Option<Chunk> {
-    appended(samples).map(|a| closed(samples[0].0, &a))
 }
 
 /// All samples in one chunk, if they fit one.

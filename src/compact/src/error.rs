@@ -26,7 +26,8 @@ pub enum CompactError {
 }
 
 impl CompactError {
-    pub(crate) fn source_error(id: BlockId) -> impl Fn(BlockError) -> Self {
+    /// For `map_err`: names the block that an error is about.
+    pub fn source_error(id: BlockId) -> impl Fn(BlockError) -> Self {
         move |source| Self::Source { id, source }
     }
 

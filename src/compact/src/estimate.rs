@@ -83,12 +83,6 @@ pub struct MergeEstimate {
 }
 
 impl MergeEstimate {
-    /// How many outputs it takes when none may have a larger index.
-    pub fn outputs(&self, index_bytes_max: u64) -> RangeInclusive<u64> {
-        let of = |bytes: u64| bytes.div_ceil(index_bytes_max.max(1)).max(1);
-        of(*self.index_bytes.start())..=of(*self.index_bytes.end())
-    }
-
     /// Maximum disk space when the output is uploaded in segments of `segment_bytes` while it is written, and
     /// `windows_bytes` of the sources are on disk at a time.
     pub fn streamed(&self, segment_bytes: u64, windows_bytes: u64) -> u64 {
@@ -102,7 +96,7 @@ impl MergeEstimate {
         let least =
             sources.iter().map(|s| s.index_bytes.saturating_sub(s.chunks * INDEX_BYTES_A_CHUNK)).max();
         let most = sources.iter().map(|s| s.index_bytes).sum::<u64>() / 10 * 11;
-        // The sort takes twelve bytes per label of a series, the index at least six. Symbols and offset table are
+        // The sort takes at most twelve bytes per label of a series, the index at least six. Symbols and offset table are
         // written twice.
         let spools = most.saturating_mul(2);
         let series: u64 = sources.iter().map(|s| s.series).sum();

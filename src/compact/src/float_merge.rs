@@ -4,12 +4,11 @@
 //! verifying the block need not decode them. A source chunk that has exactly the resulting samples is reused. Memory:
 //! the samples of one group of overlapping chunks, for each run and for the result.
 
-use koios_chunk::replicas::is_preferred;
-use koios_chunk::replicas::penalty::{self, ChunkDedupIterator, ReplicaIterator};
+use koios_chunk::replicas::{is_preferred, penalty};
 use koios_chunk::{Chunk, ChunkError, Encoding, XorEncoder, decode_xor};
 use koios_model::SampleColumns;
 
-use crate::series_merge::SAMPLES_PER_CHUNK;
+use crate::series_merge::{PartError, Piece, SAMPLES_PER_CHUNK};
 
 /// Merges runs, and reuses its buffers.
 #[derive(Default)]
@@ -37,40 +36,30 @@ impl FloatMerger {
         self.used = 0;
     }
 
-    /// Starts a new run.
-    pub(crate) fn begin_run(&mut self) {
+    /// Decodes chunks that do not overlap as the next run.
+    pub(crate) fn add_run(&mut self, pieces: &[Piece<'_>]) -> Result<(), PartError> {
         if self.used == self.lanes.len() {
             self.lanes.push(FloatRun::default());
         }
         let lane = &mut self.lanes[self.used];
+        self.used += 1;
         lane.samples.clear();
         lane.chunks.clear();
+        lane.chunks.extend(pieces.iter().map(|piece| piece.chunk.clone()));
         lane.next = (0, 0);
-        self.used += 1;
-    }
-
-    /// Decodes the next chunk of the current run.
-    ///
-    /// # Errors
-    /// `ChunkError`.
-    pub(crate) fn read(&mut self, chunk: &Chunk) -> Result<(), ChunkError> {
-        let Some(lane) = self.lanes[..self.used].last_mut() else { unreachable!("BUG: no lane was begun") };
-        chunk.read(i64::MIN, i64::MAX, &mut lane.samples)?;
-        lane.chunks.push(chunk.clone());
-        Ok(())
+        pieces.iter().try_for_each(|piece| {
+            decode_xor(&piece.chunk.data, &mut lane.samples).map_err(|e| piece.error(e))
+        })
     }
 
     /// Keeps each timestamp once, with the preferred value; of equal values, that of the earlier run.
     pub(crate) fn merge_runs(&mut self, up: bool) {
         let Some((first, others)) = self.lanes[..self.used].split_first() else { return self.kept.clear() };
-        let mut begun = false;
-        for lane in others {
-            let so_far = if begun { &self.kept } else { &first.samples };
-            merge_two(so_far, &lane.samples, up, &mut self.spare);
+        for (i, lane) in others.iter().enumerate() {
+            merge_two(if i == 0 { &first.samples } else { &self.kept }, &lane.samples, up, &mut self.spare);
             std::mem::swap(&mut self.kept, &mut self.spare);
-            begun = true;
         }
-        if !begun {
+        if others.is_empty() {
             self.kept.clone_from(&first.samples);
         }
     }
@@ -97,12 +86,9 @@ impl FloatMerger {
             });
             return take(of_first, &run);
         }
-        let mut all = ChunkDedupIterator::new(
-            lanes.iter().map(|l| FloatCursor { samples: &l.samples, at: 0 }).collect(),
-        );
-        while let Some(piece) = all.advance() {
-            kept.push(piece.samples.times[piece.at], piece.samples.values[piece.at]);
-        }
+        penalty::dedup_parts(lanes.iter().map(|lane| &lane.samples.times[..]), |lane, at| {
+            kept.push(lanes[lane].samples.times[at], lanes[lane].samples.values[at]);
+        });
     }
 
     /// Encodes the result and appends its chunks.
@@ -201,23 +187,4 @@ fn merge_two(a: &SampleColumns, b: &SampleColumns, up: bool, out: &mut SampleCol
     }
     out.times.truncate(n);
     out.values.truncate(n);
-}
-
-/// A position in the samples of a run.
-struct FloatCursor<'a> {
-    samples: &'a SampleColumns,
-    at: usize,
-}
-
-impl ReplicaIterator for FloatCursor<'_> {
-    fn seek(&mut self, t: i64) -> bool {
-        while self.samples.times.get(self.at).is_some_and(|at| *at < t) {
-            self.at += 1;
-        }
-        self.at < self.samples.len()
-    }
-
-    fn time(&self) -> i64 {
-        self.samples.times[self.at]
-    }
 }

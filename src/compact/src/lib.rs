@@ -1,8 +1,8 @@
 //! Compaction: merging, downsampling and deleting finished blocks.
 //!
-//! Owns the planner, the coordination of several compactors, the streaming merge, retention, tombstones, and the output
-//! of `koios tsdb`. Knows no schedule, object store, clock or catalogue: the caller decides when and where, and removes
-//! the sources after the output is served.
+//! Owns the planner, the coordination of several compactors, the streaming merge, retention and tombstones. Knows no
+//! schedule, object store, clock or catalogue: the caller decides when and where, and removes the sources after the
+//! output is served.
 //!
 //! Invariants: a merge keeps every sample that is not deleted, each timestamp once, chosen by the same rule as in
 //! queries; blocks with different external labels are never merged; memory is bounded by the chunks of one series and
@@ -20,7 +20,6 @@ mod downsample_histograms;
 mod error;
 pub mod estimate;
 mod float_merge;
-pub mod inspect;
 mod merge;
 pub mod merge_budget;
 pub mod resumable_merge;
@@ -34,4 +33,4 @@ pub use compaction_plan::{CompactionReason, level_ranges};
 pub use delete::{add_deletions, delete_from_block};
 pub use deletion_scope::DeletionScope;
 pub use error::CompactError;
-pub use merge::{DedupMode, MergeOptions, downsample_block, merge_blocks};
+pub use merge::{DedupMode, MergeOptions, downsample_block, for_each_series, merge_blocks};

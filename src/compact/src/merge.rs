@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_block::meta::{BlockDesc, BlockStats, Compaction, Downsample, KOIOS_SOURCE, ThanosMeta};
+use koios_block::meta::{BlockDesc, Downsample, KOIOS_SOURCE, ThanosMeta};
 use koios_block::revisions::revision_id;
 use koios_block::{
     Block, BlockError, BlockMeta, BlockMetaExtras, MergeBlockWriter, SegmentSink, UnpublishedBlock,
 };
-use koios_chunk::{Chunk, ChunkError};
-use koios_model::{BlockId, cooperative};
+use koios_chunk::Chunk;
+use koios_model::{BlockId, Labels, Matcher, cooperative};
 
 use crate::dedup::dedup_series;
 use crate::downsample::{Downsampler, source_resolution};
@@ -22,7 +22,7 @@ use crate::error::CompactError;
 use crate::float_merge::FloatMerger;
 use crate::resumable_merge::StreamedOutput;
 use crate::series_iterator::{BlockCursor, SeriesIterator};
-use crate::series_merge::merge_series;
+use crate::series_merge::{PartError, merge_series};
 use crate::symbol_merge::SymbolMerger;
 
 /// `thanos.source` of a compacted block of another producer, as Thanos writes it.
@@ -82,18 +82,11 @@ pub fn merge_blocks(sources: &[Block], merge: &MergeOptions<'_>) -> Result<Vec<B
     let mut ordered: Vec<&Block> = sources.iter().collect();
     ordered.sort_by_key(|b| (b.meta().min_time, b.meta().ulid));
     check_same_labels(&ordered, merge.labels.is_some())?;
-    let (mut writer, mut walk) = begin(&ordered, merge)?;
+    let (mut writer, mut series) = begin(&ordered, merge)?;
     let (mut done, mut floats) = (Vec::<UnpublishedBlock>::new(), FloatMerger::default());
-    while walk.advance()? {
-        cooperative::yield_now();
-        if (merge.stop)() {
-            return Err(CompactError::Stopped);
-        }
-        if let Some(streamed) = merge.streamed.filter(|_| done.is_empty()) {
-            streamed.save_if_segment_full(merge.id, &mut writer, &walk)?;
-        }
+    while advance(&mut series, &mut writer, merge, done.is_empty())? {
         let merged =
-            if is_disjoint(&walk) { None } else { Some(merged_chunks(&walk, merge.how, &mut floats)?) };
+            if is_disjoint(&series) { None } else { Some(merged_chunks(&series, merge.how, &mut floats)?) };
         if merged.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
@@ -103,9 +96,9 @@ pub fn merge_blocks(sources: &[Block], merge: &MergeOptions<'_>) -> Result<Vec<B
         }
         match merged {
             Some(chunks) => chunks.iter().try_for_each(|c| writer.add(c))?,
-            None => copy_chunks(&walk, merge.how, &mut writer)?,
+            None => copy_chunks(&series, merge.how, &mut writer)?,
         }
-        writer.end_series(walk.labels())?;
+        writer.end_series(series.labels())?;
     }
     if writer.is_empty() {
         return Ok(Vec::new());
@@ -126,32 +119,46 @@ fn begin<'a>(
     blocks: &[&'a Block],
     merge: &MergeOptions<'_>,
 ) -> Result<(MergeBlockWriter, SeriesIterator<'a>), CompactError> {
-    let mut texts = SymbolMerger::new(blocks)?;
+    let mut symbols = SymbolMerger::new(blocks)?;
     let mut failed = None;
-    let announced = std::iter::from_fn(|| match texts.next() {
-        Ok(text) => text.map(Ok),
-        Err(e) => {
-            failed = Some(e);
-            None
-        }
-    });
-    let outlet = merge.streamed.map(|s| s.to.clone() as Arc<dyn SegmentSink>);
-    let writer = MergeBlockWriter::create(merge.parent, merge.id, announced, outlet);
+    let announced = std::iter::from_fn(|| symbols.next().map_err(|e| failed = Some(e)).ok()?.map(Ok));
+    let sink = merge.streamed.map(|s| s.to.clone() as Arc<dyn SegmentSink>);
+    let writer = MergeBlockWriter::create(merge.parent, merge.id, announced, sink);
     if let Some(e) = failed {
         return Err(e);
     }
-    let (mut writer, texts) = (writer?, texts.into_maps()?);
+    let (mut writer, symbols) = (writer?, symbols.into_maps()?);
     let from = merge.streamed.and_then(|s| s.from.as_ref());
     if let Some((at, entries)) = from {
         writer.resume(at.writer().clone(), entries)?;
     }
-    Ok((writer, SeriesIterator::new(blocks, texts, &[], from.map(|(at, _)| at.next()))?))
+    Ok((writer, SeriesIterator::new(blocks, symbols, &[], from.map(|(at, _)| at.next()))?))
+}
+
+/// Goes to the next series, unless the merge is stopped. Only the first output of a merge has checkpoints.
+fn advance(
+    series: &mut SeriesIterator<'_>,
+    writer: &mut MergeBlockWriter,
+    merge: &MergeOptions<'_>,
+    is_first_output: bool,
+) -> Result<bool, CompactError> {
+    if !series.advance()? {
+        return Ok(false);
+    }
+    cooperative::yield_now();
+    if (merge.stop)() {
+        return Err(CompactError::Stopped);
+    }
+    if let Some(streamed) = merge.streamed.filter(|_| is_first_output) {
+        streamed.save_if_segment_full(merge.id, writer, series)?;
+    }
+    Ok(true)
 }
 
 /// Whether the chunks of all blocks, one block after the other, ascend without overlap and nothing of them is deleted.
-fn is_disjoint(walk: &SeriesIterator<'_>) -> bool {
+fn is_disjoint(series: &SeriesIterator<'_>) -> bool {
     let mut end = None;
-    walk.blocks_with_series().all(|head| {
+    series.blocks_with_series().all(|head| {
         let mut chunks = head.chunk_refs().iter();
         !head.has_tombstones() && chunks.all(|c| end.replace(c.max_time).is_none_or(|end| end < c.min_time))
     })
@@ -159,11 +166,11 @@ fn is_disjoint(walk: &SeriesIterator<'_>) -> bool {
 
 /// Copies the chunks of all blocks, one block after the other.
 fn copy_chunks(
-    walk: &SeriesIterator<'_>,
+    series: &SeriesIterator<'_>,
     how: DedupMode,
     writer: &mut MergeBlockWriter,
 ) -> Result<(), CompactError> {
-    for (n, head) in walk.blocks_with_series().enumerate() {
+    for (n, head) in series.blocks_with_series().enumerate() {
         for (i, at) in head.chunk_refs().iter().enumerate() {
             let frame = head.raw_chunk(at)?;
             let of_another = how == DedupMode::Penalty && n > 0 && i == 0;
@@ -180,7 +187,7 @@ fn copy_chunks(
 }
 
 /// The id of an output: those of parts follow the first.
-pub(crate) fn output_id(first: BlockId, number: usize) -> BlockId {
+fn output_id(first: BlockId, number: usize) -> BlockId {
     let bits = first.to_u128();
     BlockId::from_parts(first.timestamp_ms(), (bits & ((1 << 80) - 1)).wrapping_add(number as u128))
 }
@@ -197,32 +204,46 @@ pub(crate) fn merged_meta(
     id: BlockId,
     labels: Option<&BTreeMap<String, String>>,
 ) -> BlockMeta {
-    let (extras, (min_time, max_time)) = (lineage(metas, labels, None), time_range(metas));
-    let compaction = Compaction {
-        level: extras.level,
-        sources: extras.sources,
-        parents: extras.parents,
-        hints: extras.hints,
-        ..Compaction::default()
+    let (min_time, max_time) = time_range(metas);
+    BlockMeta::new(id, min_time, max_time, lineage(metas, labels, None))
+}
+
+/// Calls `each` with every series of the blocks that satisfies all matchers, in label order. Its chunks have each
+/// timestamp once, as after a merge. The id is that of the first block with the series.
+///
+/// # Errors
+/// `CompactError::Source`, and those of `each`.
+pub fn for_each_series<E: From<CompactError>>(
+    blocks: &[&Block],
+    matchers: &[Matcher],
+    mut each: impl FnMut(BlockId, Labels, Vec<Chunk>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut series = SeriesIterator::new(blocks, SymbolMerger::new(blocks)?.into_maps()?, matchers, None)?;
+    let mut floats = FloatMerger::default();
+    while series.advance()?
+        && let Some(first) = series.blocks_with_series().next()
+    {
+        let labels = first.label_set().map_err(first.source_error())?;
+        each(first.block().meta().ulid, labels, merged_chunks(&series, DedupMode::Exact, &mut floats)?)?;
     }
-    .with_revisions_apart();
-    let (stats, thanos, other) = (BlockStats::default(), extras.thanos, Default::default());
-    BlockMeta { ulid: id, min_time, max_time, stats, compaction, version: 1, thanos, other }
+    Ok(())
 }
 
 /// Merges the chunks of the iterator's current series.
-pub(crate) fn merged_chunks(
-    walk: &SeriesIterator<'_>,
+fn merged_chunks(
+    series: &SeriesIterator<'_>,
     how: DedupMode,
     floats: &mut FloatMerger,
 ) -> Result<Vec<Chunk>, CompactError> {
-    let parts = walk.blocks_with_series().map(BlockCursor::chunks).collect::<Result<Vec<_>, _>>()?;
+    let parts = series.blocks_with_series().map(BlockCursor::chunks).collect::<Result<Vec<_>, _>>()?;
     let merged = match how {
-        DedupMode::Exact => merge_series(parts, walk.is_up(), floats),
-        DedupMode::Penalty => unite_copies(walk, parts, floats).and_then(|parts| dedup_series(parts, floats)),
+        DedupMode::Exact => merge_series(parts, series.is_up(), floats),
+        DedupMode::Penalty => {
+            unite_copies(series, parts, floats).and_then(|parts| dedup_series(parts, floats))
+        }
     };
     merged.map_err(|(part, source)| {
-        let Some(head) = walk.blocks_with_series().nth(part) else {
+        let Some(head) = series.blocks_with_series().nth(part) else {
             unreachable!("BUG: a part is a block's")
         };
         // The reference is lost in the merge; the block is what matters.
@@ -233,18 +254,18 @@ pub(crate) fn merged_chunks(
 /// Moves the chunks of all blocks with equal external labels into the first of them, each timestamp once. They are
 /// copies of one replica, so a hole in one is filled by another before a replica is chosen.
 fn unite_copies(
-    walk: &SeriesIterator<'_>,
+    series: &SeriesIterator<'_>,
     mut parts: Vec<Vec<Chunk>>,
     floats: &mut FloatMerger,
-) -> Result<Vec<Vec<Chunk>>, (usize, ChunkError)> {
+) -> Result<Vec<Vec<Chunk>>, PartError> {
     let labels = Vec::from_iter(
-        walk.blocks_with_series().map(|b| b.block().meta().thanos.as_ref().map(|t| &t.labels)),
+        series.blocks_with_series().map(|b| b.block().meta().thanos.as_ref().map(|t| &t.labels)),
     );
     for first in (0..parts.len()).filter(|at| !labels[..*at].contains(&labels[*at])) {
         let same = Vec::from_iter((first..parts.len()).filter(|at| labels[*at] == labels[first]));
         if same.len() > 1 {
             let copies = same.iter().map(|at| std::mem::take(&mut parts[*at])).collect();
-            parts[first] = merge_series(copies, walk.is_up(), floats).map_err(|(at, e)| (same[at], e))?;
+            parts[first] = merge_series(copies, series.is_up(), floats).map_err(|(at, e)| (same[at], e))?;
         }
     }
     Ok(parts)
@@ -282,48 +303,43 @@ pub fn downsample_block(
             meta.resolution()
         )));
     }
-    let (mut writer, mut walk) = begin(&[source], merge)?;
+    let (mut writer, mut series) = begin(&[source], merge)?;
     let (mut floats, mut downsampler) = (FloatMerger::default(), Downsampler::default());
-    while walk.advance()? {
-        cooperative::yield_now();
-        if (merge.stop)() {
-            return Err(CompactError::Stopped);
-        }
-        if let Some(streamed) = merge.streamed {
-            streamed.save_if_segment_full(merge.id, &mut writer, &walk)?;
-        }
-        let chunks = match walk.blocks_with_series().next() {
-            Some(only) if is_disjoint(&walk) => only.chunks()?,
-            _ => merged_chunks(&walk, merge.how, &mut floats)?,
+    while advance(&mut series, &mut writer, merge, true)? {
+        let chunks = match series.blocks_with_series().next() {
+            Some(only) if is_disjoint(&series) => only.chunks()?,
+            _ => merged_chunks(&series, merge.how, &mut floats)?,
         };
         let chunks = downsampler.downsample(&chunks, to).map_err(|source| {
             CompactError::source_error(meta.ulid)(BlockError::Chunk { reference: 0, source })
         })?;
         if !chunks.is_empty() {
             chunks.iter().try_for_each(|c| writer.add(c))?;
-            writer.end_series(walk.labels())?;
+            writer.end_series(series.labels())?;
         }
     }
     if writer.is_empty() {
         return Ok(None);
     }
-    let of = |t: &ThanosMeta| ThanosMeta {
+    let thanos = ThanosMeta {
         version: 1,
-        labels: t.labels.clone(),
         downsample: Downsample { resolution: to },
-        source: if meta.is_foreign() { COMPACTOR } else { KOIOS_SOURCE }.to_owned(),
-        extensions: t.extensions.clone(),
-        ..ThanosMeta::default()
+        extensions: extensions(meta).cloned(),
+        ..ThanosMeta::new(if meta.is_foreign() { COMPACTOR } else { KOIOS_SOURCE }, meta.external_labels())
     };
     let extras = BlockMetaExtras {
         level: meta.compaction.level,
         sources: meta.compaction.stored_sources(),
         parents: meta.compaction.parents.clone(),
         hints: meta.compaction.hints.clone(),
-        thanos: Some(meta.thanos.as_ref().map(of).unwrap_or_else(|| of(&ThanosMeta::default()))),
+        thanos: Some(thanos),
         part: None,
     };
     Ok(Some(writer.close()?.publish(meta.min_time, meta.max_time, extras)?))
+}
+
+fn extensions(meta: &BlockMeta) -> Option<&serde_json::Value> {
+    meta.thanos.as_ref()?.extensions.as_ref()
 }
 
 /// Level, sources, parents, hints and Thanos section of a block made from these.
@@ -357,11 +373,10 @@ fn lineage(
         labels: labels.unwrap_or(&t.labels).clone(),
         downsample: t.downsample,
         source: if metas.iter().any(|m| m.is_foreign()) { COMPACTOR } else { KOIOS_SOURCE }.to_owned(),
-        extensions: if metas.iter().all(|m| m.thanos.as_ref().is_some_and(|o| o.extensions == t.extensions)) {
-            t.extensions.clone()
-        } else {
-            None
-        },
+        extensions: t
+            .extensions
+            .clone()
+            .filter(|_| metas.iter().all(|m| extensions(m) == t.extensions.as_ref())),
         ..ThanosMeta::default()
     });
     // Older versions do not name the cluster.

@@ -72,13 +72,13 @@ impl StreamedOutput {
         &self,
         id: BlockId,
         writer: &mut MergeBlockWriter,
-        walk: &SeriesIterator<'_>,
+        series: &SeriesIterator<'_>,
     ) -> Result<(), CompactError> {
         if writer.segment_bytes() < self.segment_bytes {
             return Ok(());
         }
         let (writer, index, range) = writer.checkpoint()?;
-        let at = MergePosition { writer, next: walk.positions() };
+        let at = MergePosition { writer, next: series.positions() };
         let kept = self.to.save(id, at, index, range);
         kept.map_err(|source| BlockError::Io { what: "upload", path: id.to_string().into(), source }.into())
     }

@@ -159,32 +159,27 @@ pub fn write_series(block: &Block, numbers: &[u32], parent: &Path, id: BlockId) 
         }
     }
     let meta = block.meta();
-    let thanos = meta.thanos.as_ref().map(|t| ThanosMeta {
-        labels: t.labels.clone(),
-        source: t.source.clone(),
+    let copy = |t: &ThanosMeta| ThanosMeta {
         extensions: t.extensions.clone(),
-        ..ThanosMeta::default()
-    });
+        ..ThanosMeta::new(&t.source, t.labels.clone())
+    };
+    let thanos = meta.thanos.as_ref().map(copy);
     writer.finish(meta.min_time, meta.max_time, BlockMetaExtras { thanos, ..Default::default() }).map(drop)
 }
 
 #[cfg(test)]
 mod tests {
-    use koios_model::SampleColumns;
-
     use super::*;
 
     fn block(dir: &Path, n: u64, slot: u8, series: &[(&str, &[i64])]) -> Block {
         let id = BlockId::from_parts(n, 0);
         let mut writer = BlockWriter::create(dir, id).unwrap();
         for (name, times) in series {
-            let mut samples = SampleColumns::default();
-            times.iter().for_each(|t| samples.push(*t, n as f64));
+            let samples = times.iter().map(|t| (*t, n as f64));
             let labels = Labels::from_pairs([("__name__", *name)]);
-            writer.add_series(&labels, &koios_chunk::encode_xor(&samples, 120)).unwrap();
+            writer.add_series(&labels, &koios_chunk::encode_floats(samples, 120)).unwrap();
         }
-        let labels = [("replica".to_owned(), slot.to_string())].into();
-        let thanos = Some(ThanosMeta { labels, source: "koios".into(), ..ThanosMeta::default() });
+        let thanos = Some(ThanosMeta::new("koios", [("replica", &*slot.to_string())]));
         writer.finish(0, 10, BlockMetaExtras { thanos, ..Default::default() }).unwrap();
         Block::open(&dir.join(id.to_string())).unwrap()
     }

@@ -12,7 +12,7 @@ use koios_model::{Labels, Matcher};
 
 use crate::error::CompactError;
 use crate::float_merge::verify_encoded;
-use crate::symbol_merge::{SymbolMap, SymbolMaps, SymbolMerger};
+use crate::symbol_merge::{SymbolMap, SymbolMaps};
 
 /// Bytes of all blocks' files that are in memory at a time.
 pub(crate) const READ_BYTES_MAX: u64 = 32 << 20;
@@ -27,8 +27,8 @@ pub(crate) struct SeriesIterator<'a> {
 
 /// A block and its current series.
 pub(crate) struct BlockCursor<'a> {
-    sweep: SequentialReader<'a>,
-    label_set: SymbolMap<'a>,
+    reader: SequentialReader<'a>,
+    symbols: SymbolMap<'a>,
     rest: Box<dyn Iterator<Item = u32> + 'a>,
     /// The series' number; `None` behind the last one.
     series: Option<u32>,
@@ -43,19 +43,19 @@ pub(crate) struct BlockCursor<'a> {
 }
 
 impl<'a> SeriesIterator<'a> {
-    /// Begins before the first series that satisfies all matchers; `texts` are those of the same blocks. With `from`, each block
+    /// Begins before the first series that satisfies all matchers; `symbols` are those of the same blocks. With `from`, each block
     /// begins at the series of that number, or has none.
     ///
     /// # Errors
     /// `CompactError::Source`.
     pub(crate) fn new(
         blocks: &[&'a Block],
-        texts: SymbolMaps<'a>,
+        symbols: SymbolMaps<'a>,
         matchers: &[Matcher],
         from: Option<&[Option<u32>]>,
     ) -> Result<Self, CompactError> {
         let mut heads = Vec::with_capacity(blocks.len());
-        for (n, (&block, texts)) in blocks.iter().zip(texts.numbers).enumerate() {
+        for (n, (&block, map)) in blocks.iter().zip(symbols.numbers).enumerate() {
             let rest: Result<Box<dyn Iterator<Item = u32>>, _> = match matchers {
                 [] => block.index().all_series().map(|all| Box::new(all) as _),
                 some => block.index().select(some).map(|found| Box::new(found.into_iter()) as _),
@@ -66,8 +66,8 @@ impl<'a> SeriesIterator<'a> {
                 rest = Box::new(rest.skip_while(move |number| first.is_none_or(|first| *number < first)));
             }
             let mut head = BlockCursor {
-                sweep: SequentialReader::new(block, READ_BYTES_MAX / blocks.len() as u64),
-                label_set: texts,
+                reader: SequentialReader::new(block, READ_BYTES_MAX / blocks.len() as u64),
+                symbols: map,
                 rest,
                 series: None,
                 own: Vec::new(),
@@ -79,15 +79,7 @@ impl<'a> SeriesIterator<'a> {
             head.load()?;
             heads.push(head);
         }
-        Ok(Self { heads, up: texts.up, blocks_with_series: Vec::new() })
-    }
-
-    /// Like `new`, but builds the common symbol table first.
-    ///
-    /// # Errors
-    /// `CompactError::Source`.
-    pub(crate) fn new_unmapped(blocks: &[&'a Block], matchers: &[Matcher]) -> Result<Self, CompactError> {
-        Self::new(blocks, SymbolMerger::new(blocks)?.into_maps()?, matchers, None)
+        Ok(Self { heads, up: symbols.up, blocks_with_series: Vec::new() })
     }
 
     /// Goes to the next series; false behind the last one.
@@ -127,17 +119,6 @@ impl<'a> SeriesIterator<'a> {
         self.labels().contains(&self.up)
     }
 
-    /// Its labels as texts.
-    ///
-    /// # Errors
-    /// `CompactError::Source`.
-    pub(crate) fn label_set(&self) -> Result<Labels, CompactError> {
-        match self.blocks_with_series().next() {
-            Some(head) => head.label_set().map_err(head.source_error()),
-            None => Ok(Labels::empty()),
-        }
-    }
-
     /// The blocks that have it, in their order.
     pub(crate) fn blocks_with_series(&self) -> impl Iterator<Item = &BlockCursor<'a>> {
         self.blocks_with_series.iter().map(|at| &self.heads[*at])
@@ -146,7 +127,7 @@ impl<'a> SeriesIterator<'a> {
 
 impl<'a> BlockCursor<'a> {
     pub(crate) fn block(&self) -> &'a Block {
-        self.sweep.block()
+        self.reader.block()
     }
 
     /// Converts an error into one that names this block.
@@ -159,7 +140,7 @@ impl<'a> BlockCursor<'a> {
     /// # Errors
     /// `CompactError::Source`.
     pub(crate) fn raw_chunk(&self, at: &ChunkRef) -> Result<RawChunk<'a>, CompactError> {
-        self.sweep.raw_chunk(at).map_err(self.source_error())
+        self.reader.raw_chunk(at).map_err(self.source_error())
     }
 
     /// References to the chunks of the series, deleted ones included.
@@ -179,7 +160,7 @@ impl<'a> BlockCursor<'a> {
     pub(crate) fn chunks(&self) -> Result<Vec<Chunk>, CompactError> {
         let Some(series) = self.series else { return Ok(Vec::new()) };
         let of = self.source_error();
-        let chunks = self.sweep.chunks(series, &self.chunks).map_err(&of)?;
+        let chunks = self.reader.chunks(series, &self.chunks).map_err(&of)?;
         if self.has_tombstones() {
             // Some of them are new.
             verify_encoded(&chunks).map_err(|source| of(BlockError::Chunk { reference: 0, source }))?;
@@ -187,7 +168,8 @@ impl<'a> BlockCursor<'a> {
         Ok(chunks)
     }
 
-    fn label_set(&self) -> Result<Labels, BlockError> {
+    /// Labels of the series as strings.
+    pub(crate) fn label_set(&self) -> Result<Labels, BlockError> {
         let mut pairs = Vec::with_capacity(self.own.len());
         for &(name, value) in &self.own {
             pairs.push((self.block().index().symbol(name)?, self.block().index().symbol(value)?));
@@ -202,7 +184,7 @@ impl<'a> BlockCursor<'a> {
         std::mem::swap(&mut self.labels, &mut self.before);
         let is_first = self.series.take().is_none();
         for series in self.rest.by_ref() {
-            self.sweep.series(series, &mut self.own, &mut self.chunks).map_err(&of)?;
+            self.reader.series(series, &mut self.own, &mut self.chunks).map_err(&of)?;
             if !self.chunks.is_empty() {
                 self.series = Some(series);
                 break;
@@ -229,11 +211,11 @@ impl<'a> BlockCursor<'a> {
             let before = self.own_before.get(i).zip(self.before.get(i));
             let name = match before {
                 Some((own, common)) if own.0 == own_name => common.0,
-                _ => self.label_set.get(own_name)?,
+                _ => self.symbols.get(own_name)?,
             };
             let value = match before {
                 Some((own, common)) if own.1 == own_value => common.1,
-                _ => self.label_set.get(own_value)?,
+                _ => self.symbols.get(own_value)?,
             };
             if name <= last || value == 0 {
                 let what = "labels of a series are not sorted or have an empty value";

@@ -5,9 +5,10 @@
 //! as columns (`float_merge`), histograms sample by sample. Memory: the chunk references of the series, one group of
 //! overlapping chunks, and the output.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::iter::repeat;
 
-use koios_chunk::replicas::is_preferred;
+use koios_chunk::replicas::{is_preferred, overlap};
 use koios_chunk::{Chunk, ChunkError, ChunkPacker, Encoding, StoredSample};
 
 use crate::float_merge::{FloatMerger, verify_encoded};
@@ -15,172 +16,144 @@ use crate::float_merge::{FloatMerger, verify_encoded};
 /// Samples of a chunk that is encoded again, as in the head.
 pub(crate) const SAMPLES_PER_CHUNK: u16 = 120;
 
-/// A run of chunks that do not overlap each other.
-#[derive(Debug)]
-struct ChunkRun {
-    /// Which part it came from.
-    part: usize,
-    chunks: Vec<Chunk>,
+/// The number of the part (block) whose chunk cannot be decoded, and why.
+pub(crate) type PartError = (usize, ChunkError);
+
+/// A chunk of the series with its origin.
+#[derive(Clone, Copy)]
+pub(crate) struct Piece<'a> {
+    pub(crate) chunk: &'a Chunk,
+    pub(crate) part: usize,
+    /// Number of its run of chunks that do not overlap each other. A valid block has one run.
+    lane: usize,
+    /// Its position in that run.
+    position: usize,
 }
 
-/// Merges the chunks that each part (block) has of one series, with parts in block order. `up`: the metric is `up`,
-/// whose greater value wins. `floats` is scratch space.
-///
-/// # Errors
-/// The number of the part whose chunk cannot be decoded, and why. Chunks that overlap nothing are never decoded.
+impl Piece<'_> {
+    /// Names the part in an error.
+    pub(crate) fn error(&self, error: ChunkError) -> PartError {
+        (self.part, error)
+    }
+
+    pub(crate) fn samples(&self) -> Result<Vec<StoredSample>, PartError> {
+        StoredSample::decode(self.chunk.encoding, &self.chunk.data).map_err(|e| self.error(e))
+    }
+
+    pub(crate) fn span(&self) -> (i64, i64) {
+        (self.chunk.min_time, self.chunk.max_time)
+    }
+}
+
+/// The chunks of all parts by time; at equal times, by part.
+pub(crate) fn pieces(parts: &mut [Vec<Chunk>]) -> Vec<Piece<'_>> {
+    parts.iter_mut().for_each(|chunks| chunks.sort_by_key(|c| (c.min_time, c.max_time)));
+    let lanes =
+        parts.iter().zip(0..).flat_map(|(chunks, part)| overlap::lanes(chunks).into_iter().zip(repeat(part)));
+    let mut all = Vec::new();
+    for (lane, (chunks, part)) in lanes.enumerate() {
+        all.extend(chunks.into_iter().zip(0..).map(|(chunk, position)| Piece {
+            chunk,
+            part,
+            lane,
+            position,
+        }));
+    }
+    all.sort_by_key(Piece::span);
+    all
+}
+
+/// Merges the chunks that each part has of one series, with parts in block order. `up`: the metric is `up`, whose
+/// greater value wins. `floats` is scratch space. Chunks that overlap nothing are never decoded.
 pub(crate) fn merge_series(
-    parts: Vec<Vec<Chunk>>,
+    mut parts: Vec<Vec<Chunk>>,
     up: bool,
     floats: &mut FloatMerger,
-) -> Result<Vec<Chunk>, (usize, ChunkError)> {
-    let lanes = lanes(parts);
-    let mut order: Vec<(usize, usize)> = Vec::new();
-    for (l, lane) in lanes.iter().enumerate() {
-        order.extend((0..lane.chunks.len()).map(|c| (l, c)));
-    }
-    let at = |&(l, c): &(usize, usize)| &lanes[l].chunks[c];
-    order.sort_by_key(|p| (at(p).min_time, at(p).max_time, *p));
-    let mut out = Vec::with_capacity(order.len());
-    let mut before: Option<(usize, usize)> = None;
-    let mut rest = &order[..];
-    while let Some(&first) = rest.first() {
-        let mut end = at(&first).max_time;
-        let mut len = 1;
-        while let Some(next) = rest.get(len).filter(|p| at(p).min_time <= end) {
-            end = end.max(at(next).max_time);
-            len += 1;
-        }
-        let (group, later) = rest.split_at(len);
-        rest = later;
-        if group.iter().all(|p| at(p) == at(&first)) {
-            let follows = first.1 == 0 || before == Some((first.0, first.1 - 1));
-            let chunk = at(&first).clone();
-            out.push(if follows { chunk } else { chunk.with_unknown_reset() });
-            before = Some(first);
+) -> Result<Vec<Chunk>, PartError> {
+    let (all, mut out) = (pieces(&mut parts), Vec::new());
+    // Lane and position of the chunk that would continue the last one.
+    let mut successor = None;
+    for group in overlap::groups(&all, Piece::span) {
+        let Piece { chunk, lane, position, .. } = group[0];
+        let is_alone = group.iter().all(|piece| piece.chunk == chunk);
+        if is_alone {
+            let follows = position == 0 || successor == Some((lane, position));
+            out.push(if follows { chunk.clone() } else { chunk.clone().with_unknown_reset() });
+        } else if group.iter().all(|piece| piece.chunk.encoding == Encoding::Xor) {
+            interleave_floats(group, up, floats, &mut out)?;
         } else {
-            if group.iter().all(|p| at(p).encoding == Encoding::Xor) {
-                interleave_floats(&lanes, group, up, floats, &mut out)?
-            } else {
-                merge_samples(&lanes, group, up, &mut out)?
-            }
-            before = None;
+            merge_samples(group, up, &mut out)?;
         }
+        successor = is_alone.then_some((lane, position + 1));
     }
     Ok(out)
 }
 
-/// Divides the chunks of each part into as few runs without overlap as possible. A valid block has one.
-fn lanes(parts: Vec<Vec<Chunk>>) -> Vec<ChunkRun> {
-    let mut lanes: Vec<ChunkRun> = Vec::with_capacity(parts.len());
-    for (part, mut chunks) in parts.into_iter().enumerate() {
-        chunks.sort_by_key(|c| (c.min_time, c.max_time));
-        let own = lanes.len();
-        for chunk in chunks {
-            let fits = |l: &&mut ChunkRun| l.chunks.last().is_none_or(|last| last.max_time < chunk.min_time);
-            match lanes[own..].iter_mut().find(fits) {
-                Some(lane) => lane.chunks.push(chunk),
-                None => lanes.push(ChunkRun { part, chunks: vec![chunk] }),
-            }
-        }
-    }
-    lanes
-}
-
-/// The chunks of a group by lane, those of each in time order, and the part that the run came from.
-fn by_lane<'a>(
-    lanes: &'a [ChunkRun],
-    group: &[(usize, usize)],
-) -> impl Iterator<Item = (usize, impl Iterator<Item = &'a Chunk>)> {
-    let of = move |l: usize| group.iter().filter(move |p| p.0 == l).map(move |&(_, c)| &lanes[l].chunks[c]);
-    (0..lanes.len()).filter(move |l| of(*l).next().is_some()).map(move |l| (lanes[l].part, of(l)))
+/// The pieces of a group by lane, those of each in time order.
+fn by_lane<'a>(group: &[Piece<'a>]) -> impl Iterator<Item = Vec<Piece<'a>>> {
+    let mut lanes: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+    group.iter().for_each(|piece| lanes.entry(piece.lane).or_default().push(*piece));
+    lanes.into_values()
 }
 
 fn interleave_floats(
-    lanes: &[ChunkRun],
-    group: &[(usize, usize)],
+    group: &[Piece<'_>],
     up: bool,
     floats: &mut FloatMerger,
     out: &mut Vec<Chunk>,
-) -> Result<(), (usize, ChunkError)> {
+) -> Result<(), PartError> {
     floats.clear();
-    for (part, mut chunks) in by_lane(lanes, group) {
-        floats.begin_run();
-        chunks.try_for_each(|chunk| floats.read(chunk)).map_err(|e| (part, e))?;
-    }
+    by_lane(group).try_for_each(|lane| floats.add_run(&lane))?;
     floats.merge_runs(up);
-    floats.encode(out).map_err(|e| (lanes[group[0].0].part, e))
+    floats.encode(out).map_err(|e| group[0].error(e))
 }
 
-/// The samples of a run that are still to come, of any kind.
-struct RunCursor<C> {
-    part: usize,
-    chunks: C,
+/// The samples of a lane that are still to come. One chunk is decoded at a time.
+struct LaneCursor<'a> {
+    pieces: std::vec::IntoIter<Piece<'a>>,
     samples: VecDeque<StoredSample>,
 }
 
-impl<'a, C: Iterator<Item = &'a Chunk>> RunCursor<C> {
-    /// The time of the next sample, of the next chunk where this one is over.
-    fn time(&mut self) -> Result<Option<i64>, (usize, ChunkError)> {
-        loop {
-            if let Some(s) = self.samples.front() {
-                return Ok(Some(s.t));
+fn merge_samples(group: &[Piece<'_>], up: bool, out: &mut Vec<Chunk>) -> Result<(), PartError> {
+    let lanes = by_lane(group).map(|lane| LaneCursor { pieces: lane.into_iter(), samples: VecDeque::new() });
+    let (mut lanes, mut kept) = (Vec::from_iter(lanes), ChunkPacker::new(SAMPLES_PER_CHUNK));
+    loop {
+        for lane in &mut lanes {
+            while lane.samples.is_empty()
+                && let Some(piece) = lane.pieces.next()
+            {
+                lane.samples = piece.samples()?.into();
             }
-            let Some(chunk) = self.chunks.next() else { return Ok(None) };
-            self.samples =
-                StoredSample::decode(chunk.encoding, &chunk.data).map_err(|e| (self.part, e))?.into();
         }
+        let first = lanes.iter().filter_map(|lane| Some(lane.samples.front()?.t)).min();
+        let candidates =
+            lanes.iter_mut().filter_map(|lane| lane.samples.pop_front_if(|s| Some(s.t) == first));
+        let best =
+            candidates.reduce(|best, s| if is_preferred(s.v.value(), best.v.value(), up) { s } else { best });
+        let Some(best) = best else { return finish_verified(kept, out).map_err(|e| group[0].error(e)) };
+        kept.push_with_start(best.t, &best.v, best.start);
     }
 }
 
-fn merge_samples(
-    lanes: &[ChunkRun],
-    group: &[(usize, usize)],
-    up: bool,
-    out: &mut Vec<Chunk>,
-) -> Result<(), (usize, ChunkError)> {
-    let mut cursors = Vec::new();
-    for (part, chunks) in by_lane(lanes, group) {
-        let mut cursor = RunCursor { part, chunks, samples: VecDeque::new() };
-        let first = cursor.time()?;
-        cursors.push((cursor, first));
-    }
-    let mut kept = ChunkPacker::new(SAMPLES_PER_CHUNK);
-    while let Some(t) = cursors.iter().filter_map(|(_, next)| *next).min() {
-        let mut best: Option<StoredSample> = None;
-        for (cursor, next) in cursors.iter_mut().filter(|(_, next)| *next == Some(t)) {
-            if let Some(s) = cursor.samples.pop_front()
-                && best.as_ref().is_none_or(|b| is_preferred(s.v.value(), b.v.value(), up))
-            {
-                best = Some(s);
-            }
-            *next = cursor.time()?;
-        }
-        if let Some(best) = best {
-            kept.push_with_start(t, &best.v, best.start);
-        }
-    }
-    let made = kept.finish();
-    verify_encoded(&made).map_err(|e| (lanes[group[0].0].part, e))?;
-    out.extend(made);
-    Ok(())
+/// Appends the chunks of a packer to `out` after checking them.
+pub(crate) fn finish_verified(packer: ChunkPacker, out: &mut Vec<Chunk>) -> Result<(), ChunkError> {
+    let chunks = packer.finish();
+    verify_encoded(&chunks).map(|()| out.extend(chunks))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use koios_chunk::StoredValue;
-    use koios_chunk::{IntHistogram, encode_xor};
-    use koios_model::{SampleColumns, stale_nan};
+    use koios_chunk::{IntHistogram, StoredValue, encode_floats};
+    use koios_model::stale_nan;
     use proptest::prelude::*;
 
-    fn merge_series(parts: Vec<Vec<Chunk>>, up: bool) -> Result<Vec<Chunk>, (usize, ChunkError)> {
+    fn merge_series(parts: Vec<Vec<Chunk>>, up: bool) -> Result<Vec<Chunk>, PartError> {
         super::merge_series(parts, up, &mut FloatMerger::default())
     }
 
     fn floats(samples: &[(i64, f64)]) -> Vec<Chunk> {
-        let mut c = SampleColumns::default();
-        samples.iter().for_each(|&(t, v)| c.push(t, v));
-        encode_xor(&c, 120)
+        encode_floats(samples.to_vec(), 120)
     }
 
     fn read(chunks: &[Chunk]) -> Vec<(i64, f64)> {
@@ -222,24 +195,12 @@ mod tests {
             up in any::<bool>(),
         ) {
             let values = [0.0, -0.0, 1.5, f64::NAN, stale_nan()];
-            let parts: Vec<Vec<Chunk>> = parts
-                .into_iter()
-                .map(|(from, steps, per_chunk)| {
-                    let mut c = SampleColumns::default();
-                    steps.iter().fold(from, |t, (step, v)| {
-                        c.push(t, values[*v]);
-                        t + step
-                    });
-                    encode_xor(&c, per_chunk)
-                })
-                .collect();
-            let lanes = lanes(parts);
-            let mut group: Vec<(usize, usize)> =
-                lanes.iter().enumerate().flat_map(|(l, lane)| (0..lane.chunks.len()).map(move |c| (l, c))).collect();
-            group.sort_by_key(|(l, c)| lanes[*l].chunks[*c].min_time);
-            let (mut columns, mut samples) = (Vec::new(), Vec::new());
-            interleave_floats(&lanes, &group, up, &mut FloatMerger::default(), &mut columns).unwrap();
-            merge_samples(&lanes, &group, up, &mut samples).unwrap();
+            let mut parts = Vec::from_iter(parts.into_iter().map(|(mut t, steps, per_chunk)| {
+                encode_floats(steps.into_iter().map(|(step, v)| { t += step; (t, values[v]) }), per_chunk)
+            }));
+            let (group, mut columns, mut samples) = (pieces(&mut parts), Vec::new(), Vec::new());
+            interleave_floats(&group, up, &mut FloatMerger::default(), &mut columns).unwrap();
+            merge_samples(&group, up, &mut samples).unwrap();
             prop_assert_eq!(columns, samples);
         }
     }

@@ -54,7 +54,7 @@ pub(crate) struct SymbolMerger<'a> {
 
 struct SymbolSource<'a> {
     block: &'a Block,
-    sweep: SequentialReader<'a>,
+    reader: SequentialReader<'a>,
     numbers: SymbolMap<'a>,
     rest: Box<dyn Iterator<Item = Result<&'a str, BlockError>> + 'a>,
     head: Option<&'a str>,
@@ -93,8 +93,8 @@ impl<'a> SymbolMerger<'a> {
                 None => Box::new(index.symbols()),
             };
             let numbers = SymbolMap { index, places: RankBitmap::default(), sorted };
-            let sweep = SequentialReader::new(block, READ_MAX as u64);
-            let mut source = SymbolSource { block, sweep, numbers, rest, head: None };
+            let reader = SequentialReader::new(block, READ_MAX as u64);
+            let mut source = SymbolSource { block, reader, numbers, rest, head: None };
             source.load()?;
             if source.head == Some("") {
                 source.numbers.places.push(0);
@@ -121,7 +121,7 @@ impl<'a> SymbolMerger<'a> {
         }
         self.read += text.len();
         if self.read > READ_MAX {
-            self.sources.iter().for_each(|s| s.sweep.release_pages());
+            self.sources.iter().for_each(|s| s.reader.release_pages());
             self.read = 0;
         }
         Ok(Some(text))

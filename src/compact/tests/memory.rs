@@ -8,14 +8,13 @@ mod common;
 use std::path::Path;
 use std::process::Command;
 
-use common::{id, labels};
-use koios_block::{Block, BlockMetaExtras, BlockWriter, list_blocks};
-use koios_chunk::{Chunk, encode_xor};
+use common::{id, labels, open_all};
+use koios_block::{BlockMetaExtras, BlockWriter, list_blocks};
+use koios_chunk::{Chunk, encode_floats};
 use koios_compact::disk_usage::dir_bytes;
 use koios_compact::estimate::{SourceStats, estimate_merge};
 use koios_compact::merge_budget::MergeBudget;
 use koios_compact::{MergeOptions, merge_blocks};
-use koios_model::SampleColumns;
 
 const MIB: u64 = 1 << 20;
 const SOURCES: &str = "KOIOS_TEST_MERGE_SOURCES";
@@ -23,10 +22,8 @@ const CHUNKS: i64 = 20;
 
 /// A run of chunks of about a kilobyte.
 fn chunks(from: i64, count: i64) -> Vec<Chunk> {
-    let mut c = SampleColumns::default();
     let noise = |n: i64| f64::from_bits((n as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2);
-    (0..count * 120).for_each(|n| c.push(from + n * 1000, noise(n)));
-    encode_xor(&c, 120)
+    encode_floats((0..count * 120).map(|n| (from + n * 1000, noise(n))), 120)
 }
 
 fn write(dir: &Path, n: u64, series: usize, chunks: &[Chunk]) {
@@ -55,8 +52,7 @@ fn measured(name: &str, series: usize) -> (u64, u64) {
 
 /// Merges all blocks of a directory into one, `out` of another.
 fn merge(dir: &Path, into: &Path, out: u64) {
-    let sources = list_blocks(dir).unwrap();
-    let sources: Vec<Block> = sources.iter().map(|b| Block::open(&b.path).unwrap()).collect();
+    let sources = open_all(dir);
     let made = merge_blocks(&sources, &MergeOptions::new(into, id(out), &|| false)).unwrap();
     assert_eq!(made[0].stats.num_series, sources[0].meta().stats.num_series);
 }
@@ -90,9 +86,7 @@ fn twenty_groups_in_parallel_stay_within_one_budget() {
         return;
     };
     let (dir, into) = (Path::new(&dir), tempfile::tempdir().unwrap());
-    let metas = list_blocks(dir).unwrap();
-    let sources: Vec<SourceStats> =
-        metas.iter().map(|b| SourceStats::from_block(&Block::open(&b.path).unwrap())).collect();
+    let sources = Vec::from_iter(open_all(dir).iter().map(SourceStats::from_block));
     let needed = estimate_merge(&sources).memory_bytes;
     assert!((BUDGET / 8..BUDGET / 2).contains(&needed), "several at a time, not all: {needed}");
     let budget = MergeBudget::new(BUDGET, 20);
@@ -100,7 +94,8 @@ fn twenty_groups_in_parallel_stay_within_one_budget() {
         for n in 0..20 {
             let (budget, into) = (&budget, into.path());
             scope.spawn(move || {
-                let _share = budget.acquire(needed).wait();
+                let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+                let _permit = runtime.block_on(budget.acquire(needed));
                 merge(dir, into, 100 + n);
             });
         }

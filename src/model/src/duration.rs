@@ -88,9 +88,35 @@ pub fn format_duration(ms: i64) -> String {
     out
 }
 
+/// Formats nanoseconds like Go, e.g. `1h0m30.001s`.
+pub fn format_go_duration(nanoseconds: i128) -> String {
+    const MINUTE: u128 = 60_000_000_000;
+    let (sign, total) = (if nanoseconds < 0 { "-" } else { "" }, nanoseconds.unsigned_abs());
+    let (unit, size) = match total {
+        1..1000 => ("ns", 1.0),
+        1000..1_000_000 => ("µs", 1e3),
+        1_000_000..1_000_000_000 => ("ms", 1e6),
+        _ => ("s", 1e9),
+    };
+    // At most 11 digits, which a float prints exactly.
+    let rest = (total % MINUTE) as f64 / size;
+    match total / MINUTE {
+        0 => format!("{sign}{rest}{unit}"),
+        minutes @ 1..60 => format!("{sign}{minutes}m{rest}s"),
+        minutes => format!("{sign}{}h{}m{rest}s", minutes / 60, minutes % 60),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_as_go_prints_them() {
+        let texts = [0, 5, 1500, 60_000, 3_630_001, 1_814_400_000, -1500]
+            .map(|ms| format_go_duration(ms * 1_000_000));
+        assert_eq!(texts, ["0s", "5ms", "1.5s", "1m0s", "1h0m30.001s", "504h0m0s", "-1.5s"]);
+    }
 
     #[test]
     fn reads_and_writes() {

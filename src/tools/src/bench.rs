@@ -20,6 +20,8 @@ use clap::Args;
 use koios_model::SystemClock;
 use serde_json::{Value, json};
 
+use crate::ToolResult;
+
 /// Minimum and maximum number of series. They limit duration and memory of a run.
 const SERIES: std::ops::RangeInclusive<usize> = 1000..=1_000_000;
 /// Maximum samples per series in the in-process benchmark: one block.
@@ -106,7 +108,7 @@ pub fn run(args: &BenchArgs, version: &str) -> ExitCode {
     }
 }
 
-fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDuration) -> Result<(), String> {
+fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDuration) -> ToolResult {
     let clock = SystemClock::shared();
     let profile = if cfg!(debug_assertions) { " (debug build: slow, do not compare)" } else { "" };
     println!("koios {version}{profile}, {series} series of 10 labels: 30 % constant, 40 % counters,");

@@ -109,13 +109,6 @@ pub struct BucketArgs {
     storage_path: PathBuf,
 }
 
-impl BucketArgs {
-    /// Data directory of the node.
-    pub(crate) fn storage_path(&self) -> &std::path::Path {
-        &self.storage_path
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
     Wide,

@@ -14,6 +14,8 @@ mod commands;
 mod rule_backfill;
 mod rule_files;
 mod safe_to_stop;
+#[cfg(test)]
+mod testing;
 mod tsdb;
 mod unsupported_config;
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use koios_compact::inspect::go_duration;
 use koios_config::ScrapeConfig;
+use koios_model::duration::format_go_duration;
 use koios_scrape::ScrapeReport;
 use koios_telemetry::{Counter, MetricWriter, Summary};
 use koios_tsdb::RejectReason;
@@ -130,7 +130,8 @@ impl ScrapeMetrics {
 
     pub fn export(&self, e: &mut MetricWriter, targets: &BTreeMap<String, JobTargets>) {
         for (ms, summary) in self.intervals.lock().iter() {
-            let (help, labels) = ("Measured time between scrapes.", [("interval", &*go_duration(*ms))]);
+            let interval = format_go_duration(i128::from(*ms) * 1_000_000);
+            let (help, labels) = ("Measured time between scrapes.", [("interval", &*interval)]);
             e.summary("prometheus_target_interval_length_seconds", help, &labels, QUANTILES, summary);
         }
         for ((_, name), counter) in LIMITS.iter().zip(&self.limits_exceeded) {

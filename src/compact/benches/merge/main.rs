@@ -56,7 +56,7 @@ fn write(dir: &Path, n: u64, series: usize, (from, to): (i64, i64), (offset, ste
 }
 
 /// A number of a file of a process below `/proc`, by the beginning of its line.
-fn said(process: &str, file: &str, name: &str) -> u64 {
+fn proc_field(process: &str, file: &str, name: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default();
     let line = text.lines().find_map(|l| l.strip_prefix(name)).map(str::to_owned);
     line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0)
@@ -124,7 +124,7 @@ fn measured(
         let took = Took {
             cpu_ns: worked - cpu,
             wall_ns: clock.mono_ns() - start,
-            peak: said("self", "status", "VmHWM:") << 10,
+            peak: proc_field("self", "status", "VmHWM:") << 10,
             read: sources.iter().map(Block::bytes).sum(),
             wrote: block.bytes(),
         };

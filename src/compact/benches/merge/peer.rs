@@ -14,7 +14,7 @@ use koios_block::{Block, BlockEntry, BlockMetaExtras, BlockWriter, link_block, l
 use koios_chunk::encode_xor;
 use koios_model::{Labels, SampleColumns, SystemClock};
 
-use crate::{Took, id, open, said, samples, wanted};
+use crate::{Took, id, open, proc_field, samples, wanted};
 
 /// It looks for work once a minute.
 const TIMEOUT_NS: u64 = 600_000_000_000;
@@ -112,7 +112,7 @@ pub fn compacted(name: &str, dir: &Path, ids: &[u64]) {
     let took = Took {
         cpu_ns: cpu_ns(&pid) - before,
         wall_ns: clock.mono_ns() - start,
-        peak: said(&pid, "status", "VmHWM:") << 10,
+        peak: proc_field(&pid, "status", "VmHWM:") << 10,
         read: blocks.iter().map(Block::bytes).sum(),
         wrote: Block::open(&data.path().join(new)).expect("opens").bytes(),
     };

@@ -1,38 +1,31 @@
 //! Plans of whole buckets, carried out on metas alone.
 
 use super::*;
+use koios_block::BlockMetaExtras;
 use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 
 const HOUR_MS: i64 = 3_600_000;
 
-struct Made(BTreeMap<BlockId, BlockState>, u64);
+#[derive(Default)]
+struct TestBucket(BTreeMap<BlockId, BlockState>, u64);
 
-impl Made {
-    fn new() -> Self {
-        Self(BTreeMap::new(), 0)
+impl TestBucket {
+    /// So many blocks of replica `A`, one after the other.
+    fn two_hour_blocks(count: i64) -> Self {
+        let mut bucket = Self::default();
+        (0..count).for_each(|n| _ = bucket.add((n * 2, n * 2 + 2), 0, &A, "sidecar"));
+        bucket
     }
 
     fn add(&mut self, hours: (i64, i64), resolution: i64, labels: &[(&str, &str)], source: &str) -> BlockId {
         self.1 += 1;
         let id = BlockId::from_parts(self.1, 0);
-        let text = format!(
-            r#"{{"ulid":"{id}","minTime":{},"maxTime":{},"stats":{{"numSamples":1,"numSeries":1}},
-                "compaction":{{"level":1,"sources":["{id}"]}},"version":1}}"#,
-            hours.0 * HOUR_MS,
-            hours.1 * HOUR_MS
-        );
-        let mut meta = BlockMeta::parse(text.as_bytes()).unwrap();
-        let labels = labels.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
-        let mut thanos = ThanosMeta { labels, source: source.to_owned(), ..ThanosMeta::default() };
+        let mut thanos = ThanosMeta::new(source, labels.iter().copied());
         thanos.downsample.resolution = resolution;
-        meta.thanos = Some(thanos);
-        self.insert(meta);
+        let extras = BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() };
+        let meta = BlockMeta::new(id, hours.0 * HOUR_MS, hours.1 * HOUR_MS, extras);
+        self.0.insert(id, BlockState::unmarked(meta.into()));
         id
-    }
-
-    fn insert(&mut self, meta: BlockMeta) {
-        let seen = BlockState::unmarked(meta.into());
-        self.0.insert(seen.meta.ulid, seen);
     }
 
     fn get(&mut self, id: BlockId) -> &mut BlockState {
@@ -64,22 +57,23 @@ impl Made {
 const A: [(&str, &str); 2] = [("cluster", "c"), ("replica", "a")];
 const B: [(&str, &str); 2] = [("cluster", "c"), ("replica", "b")];
 
+fn deduplicating() -> CompactionPolicy {
+    CompactionPolicy { replica_labels: vec!["replica".into()], how: DedupMode::Penalty, ..Default::default() }
+}
+
 #[test]
 fn levels_fill_up_and_become_coarse() {
-    let mut made = Made::new();
-    for n in 0..12 * 23 {
-        made.add((n * 2, n * 2 + 2), 0, &A, "sidecar");
-    }
-    let steps = made.settle(&CompactionPolicy::default(), 1000 * HOUR_MS);
+    let mut bucket = TestBucket::two_hour_blocks(12 * 23);
+    let steps = bucket.settle(&CompactionPolicy::default(), 1000 * HOUR_MS);
     assert_eq!(
-        made.ranges(0),
+        bucket.ranges(0),
         [(0, 336), (336, 384), (384, 432), (432, 480), (480, 528), (528, 536), (536, 544)]
             .into_iter()
             .chain([(544, 546), (546, 548), (548, 550), (550, 552)])
             .collect::<Vec<_>>()
     );
-    assert_eq!(made.ranges(FIVE_MINUTES), [(0, 336), (336, 384), (384, 432), (432, 480), (480, 528)]);
-    assert_eq!(made.ranges(HOUR), [(0, 336)]);
+    assert_eq!(bucket.ranges(FIVE_MINUTES), [(0, 336), (336, 384), (384, 432), (432, 480), (480, 528)]);
+    assert_eq!(bucket.ranges(HOUR), [(0, 336)]);
     assert!(
         steps
             .iter()
@@ -89,14 +83,11 @@ fn levels_fill_up_and_become_coarse() {
 
 #[test]
 fn blocks_become_coarse_earlier_when_they_are_to() {
-    let mut made = Made::new();
-    for n in 0..28 {
-        made.add((n * 2, n * 2 + 2), 0, &A, "sidecar");
-    }
+    let mut bucket = TestBucket::two_hour_blocks(28);
     let policy = CompactionPolicy { spans_ms: [8 * HOUR_MS, 48 * HOUR_MS], ..CompactionPolicy::default() };
-    let steps = made.settle(&policy, 1000 * HOUR_MS);
-    assert_eq!(made.ranges(0), [(0, 48), (48, 50), (50, 52), (52, 54), (54, 56)]);
-    assert_eq!((made.ranges(FIVE_MINUTES), made.ranges(HOUR)), (vec![(0, 48)], vec![(0, 48)]));
+    let steps = bucket.settle(&policy, 1000 * HOUR_MS);
+    assert_eq!(bucket.ranges(0), [(0, 48), (48, 50), (50, 52), (52, 54), (54, 56)]);
+    assert_eq!((bucket.ranges(FIVE_MINUTES), bucket.ranges(HOUR)), (vec![(0, 48)], vec![(0, 48)]));
     assert!(steps.iter().all(|s| !matches!(s, CompactionStep::ExcludeFromMerge { .. })));
     let soon = CompactionPolicy { retention_ms: [9 * HOUR_MS, 0, 0], ..policy };
     assert!(soon.validate().is_ok());
@@ -104,87 +95,81 @@ fn blocks_become_coarse_earlier_when_they_are_to() {
 
 #[test]
 fn replicas_become_one_when_they_are_to() {
-    let policy = CompactionPolicy {
-        replica_labels: vec!["replica".into()],
-        how: DedupMode::Penalty,
-        ..CompactionPolicy::default()
-    };
-    let mut made = Made::new();
+    let policy = deduplicating();
+    let mut bucket = TestBucket::default();
     for n in 0..30 {
-        made.add((n * 2, n * 2 + 2), 0, &A, "sidecar");
-        made.add((n * 2, n * 2 + 2), 0, &B, "sidecar");
+        bucket.add((n * 2, n * 2 + 2), 0, &A, "sidecar");
+        bucket.add((n * 2, n * 2 + 2), 0, &B, "sidecar");
     }
-    let mut apart = Made(made.0.clone(), made.1);
-    made.settle(&policy, 0);
-    assert_eq!(made.ranges(0), [(0, 48), (48, 56), (56, 58), (58, 60)]);
-    assert_eq!(made.ranges(FIVE_MINUTES), [(0, 48)]);
-    let live: Vec<&BlockState> = made.0.values().filter(|s| s.deletion_ms.is_none()).collect();
+    let mut apart = TestBucket(bucket.0.clone(), bucket.1);
+    bucket.settle(&policy, 0);
+    assert_eq!(bucket.ranges(0), [(0, 48), (48, 56), (56, 58), (58, 60)]);
+    assert_eq!(bucket.ranges(FIVE_MINUTES), [(0, 48)]);
+    let live: Vec<&BlockState> = bucket.0.values().filter(|s| s.deletion_ms.is_none()).collect();
     assert!(live.iter().all(|s| s.meta.external_labels() == [("cluster".to_owned(), "c".to_owned())].into()));
     apart.settle(&CompactionPolicy::default(), 0);
     assert_eq!(apart.ranges(0).len(), 8);
 
     let only = |value: &str, source: &str| {
-        let mut made = Made::new();
-        let id = made.add((0, 2), 0, &[("replica", value)], source);
-        policy.group_labels(&made.0[&id].meta)["replica"].clone()
+        let mut bucket = TestBucket::default();
+        let id = bucket.add((0, 2), 0, &[("replica", value)], source);
+        policy.group_labels(&bucket.0[&id].meta)["replica"].clone()
     };
     assert_eq!((only("a", "sidecar"), only("1", KOIOS_SOURCE)), ("deduped".to_owned(), "0".to_owned()));
     // Own blocks are merged by timestamp, and never with those of another producer.
-    let mut made = Made::new();
-    made.add((0, 2), 0, &[("cluster", "c"), ("replica", "0")], KOIOS_SOURCE);
-    made.add((0, 2), 0, &[("cluster", "c"), ("replica", "1")], KOIOS_SOURCE);
-    made.add((0, 2), 0, &A, "sidecar");
-    let steps = made.settle(&policy, 0);
+    let mut bucket = TestBucket::default();
+    bucket.add((0, 2), 0, &[("cluster", "c"), ("replica", "0")], KOIOS_SOURCE);
+    bucket.add((0, 2), 0, &[("cluster", "c"), ("replica", "1")], KOIOS_SOURCE);
+    bucket.add((0, 2), 0, &A, "sidecar");
+    let steps = bucket.settle(&policy, 0);
     assert!(
         matches!(&steps[0], CompactionStep::Merge { how: DedupMode::Exact, blocks, .. } if blocks.len() == 2),
         "{steps:?}"
     );
-    assert_eq!(made.ranges(0), [(0, 2), (0, 2)]);
+    assert_eq!(bucket.ranges(0), [(0, 2), (0, 2)]);
 }
 
 #[test]
 fn marks_are_heeded_and_late_blocks_welcome() {
-    let mut made = Made::new();
-    let ids: Vec<BlockId> = (0..9).map(|n| made.add((n * 2, n * 2 + 2), 0, &A, "sidecar")).collect();
-    made.get(ids[1]).no_compact = true;
-    let late = made.add((7, 9), 0, &A, "sidecar");
-    let steps = made.settle(&CompactionPolicy::default(), 0);
+    let mut bucket = TestBucket::default();
+    let ids: Vec<BlockId> = (0..9).map(|n| bucket.add((n * 2, n * 2 + 2), 0, &A, "sidecar")).collect();
+    bucket.get(ids[1]).no_compact = true;
+    let late = bucket.add((7, 9), 0, &A, "sidecar");
+    let steps = bucket.settle(&CompactionPolicy::default(), 0);
     assert!(
         steps.iter().all(|s| !matches!(s, CompactionStep::Merge { blocks, .. } if blocks.contains(&ids[1])))
     );
     assert!(matches!(&steps[0], CompactionStep::Merge { blocks, .. } if blocks.contains(&late)), "{steps:?}");
-    assert!(made.ranges(0).contains(&(2, 4)), "{:?}", made.ranges(0));
+    assert!(bucket.ranges(0).contains(&(2, 4)), "{:?}", bucket.ranges(0));
 
-    let mut made = Made::new();
-    let long = made.add((0, 48), 0, &A, "compactor");
-    made.get(long).no_downsample = true;
-    let gone = made.add((48, 96), 0, &A, "compactor");
-    made.get(gone).deletion_ms = Some(0);
-    assert_eq!(made.settle(&CompactionPolicy::default(), HOUR_MS), []);
+    let mut bucket = TestBucket::default();
+    let long = bucket.add((0, 48), 0, &A, "compactor");
+    bucket.get(long).no_downsample = true;
+    let gone = bucket.add((48, 96), 0, &A, "compactor");
+    bucket.get(gone).deletion_ms = Some(0);
+    assert_eq!(bucket.settle(&CompactionPolicy::default(), HOUR_MS), []);
     assert_eq!(
-        made.settle(&CompactionPolicy::default(), 48 * HOUR_MS),
+        bucket.settle(&CompactionPolicy::default(), 48 * HOUR_MS),
         [CompactionStep::Delete { block: gone }]
     );
 }
 
 #[test]
 fn coarse_blocks_that_overlap_stay_and_old_ones_expire() {
-    let mut made = Made::new();
-    let (a, b) =
-        (made.add((0, 48), FIVE_MINUTES, &A, "compactor"), made.add((0, 48), FIVE_MINUTES, &B, "compactor"));
-    let policy = CompactionPolicy {
-        replica_labels: vec!["replica".into()],
-        how: DedupMode::Penalty,
-        ..CompactionPolicy::default()
-    };
-    assert_eq!(made.settle(&policy, 0), [CompactionStep::ExcludeFromMerge { block: a }]);
-    assert!(!made.get(b).no_compact, "alone it may be merged with what follows");
+    let mut bucket = TestBucket::default();
+    let (a, b) = (
+        bucket.add((0, 48), FIVE_MINUTES, &A, "compactor"),
+        bucket.add((0, 48), FIVE_MINUTES, &B, "compactor"),
+    );
+    let policy = deduplicating();
+    assert_eq!(bucket.settle(&policy, 0), [CompactionStep::ExcludeFromMerge { block: a }]);
+    assert!(!bucket.get(b).no_compact, "alone it may be merged with what follows");
 
     let policy = CompactionPolicy { retention_ms: [40 * HOUR_MS, 0, 0], ..CompactionPolicy::default() };
-    let mut made = Made::new();
-    let old = made.add((0, 2), 0, &A, "sidecar");
-    made.add((10, 12), 0, &A, "sidecar");
-    let steps = made.settle(&policy, 43 * HOUR_MS);
+    let mut bucket = TestBucket::default();
+    let old = bucket.add((0, 2), 0, &A, "sidecar");
+    bucket.add((10, 12), 0, &A, "sidecar");
+    let steps = bucket.settle(&policy, 43 * HOUR_MS);
     assert_eq!(steps, [CompactionStep::Mark { block: old, why: MarkReason::Expired }]);
     assert!(policy.validate().is_ok());
     let short = CompactionPolicy { retention_ms: [HOUR_MS, 0, 0], ..CompactionPolicy::default() };
@@ -194,17 +179,17 @@ fn coarse_blocks_that_overlap_stay_and_old_ones_expire() {
 
 #[test]
 fn parts_of_one_block_do_not_overlap() {
-    let mut made = Made::new();
-    let (a, b) = (made.add((0, 8), 0, &A, "compactor"), made.add((0, 8), 0, &A, "compactor"));
+    let mut bucket = TestBucket::default();
+    let (a, b) = (bucket.add((0, 8), 0, &A, "compactor"), bucket.add((0, 8), 0, &A, "compactor"));
     for (n, id) in [a, b].into_iter().enumerate() {
-        let mut meta = (*made.get(id).meta).clone();
+        let mut meta = (*bucket.get(id).meta).clone();
         meta.compaction.sources = vec![a];
         meta.set_part(n as u64, 2);
-        made.get(id).meta = meta.into();
+        bucket.get(id).meta = meta.into();
     }
-    assert_eq!(made.settle(&CompactionPolicy::default(), 0), []);
-    let late = made.add((4, 6), 0, &A, "sidecar");
-    let steps = made.settle(&CompactionPolicy::default(), 0);
+    assert_eq!(bucket.settle(&CompactionPolicy::default(), 0), []);
+    let late = bucket.add((4, 6), 0, &A, "sidecar");
+    let steps = bucket.settle(&CompactionPolicy::default(), 0);
     assert!(
         matches!(&steps[0], CompactionStep::Merge { blocks, .. } if *blocks == [a, b, late]),
         "{steps:?}"
@@ -214,22 +199,23 @@ fn parts_of_one_block_do_not_overlap() {
 #[test]
 fn tenants_have_retentions_of_their_own_and_held_blocks_stay() {
     let tenant = |name| [("tenant_id", name), ("replica", "a")];
-    let mut made = Made::new();
-    let (a, b) = (made.add((0, 2), 0, &tenant("a"), "sidecar"), made.add((0, 2), 0, &tenant("b"), "sidecar"));
-    let held = made.add((0, 2), 0, &tenant("c"), "sidecar");
-    made.get(held).held = true;
+    let mut bucket = TestBucket::default();
+    let (a, b) =
+        (bucket.add((0, 2), 0, &tenant("a"), "sidecar"), bucket.add((0, 2), 0, &tenant("b"), "sidecar"));
+    let held = bucket.add((0, 2), 0, &tenant("c"), "sidecar");
+    bucket.get(held).held = true;
     let policy = CompactionPolicy {
         retention_ms: [50 * HOUR_MS, 0, 0],
         retention_of: vec![(vec![Matcher::equal("tenant_id", "a")], [0; 3])],
         ..CompactionPolicy::default()
     };
     assert_eq!(
-        made.settle(&policy, 100 * HOUR_MS),
+        bucket.settle(&policy, 100 * HOUR_MS),
         [CompactionStep::Mark { block: b, why: MarkReason::Expired }]
     );
-    made.get(a).deletion_ms = Some(0);
-    made.get(held).deletion_ms = Some(0);
-    let steps = made.settle(&policy, 200 * HOUR_MS);
+    bucket.get(a).deletion_ms = Some(0);
+    bucket.get(held).deletion_ms = Some(0);
+    let steps = bucket.settle(&policy, 200 * HOUR_MS);
     assert_eq!(steps, [CompactionStep::Delete { block: a }, CompactionStep::Delete { block: b }]);
     let short = vec![(vec![Matcher::equal("tenant_id", "a")], [HOUR_MS, 0, 0])];
     assert!(CompactionPolicy { retention_of: short, ..CompactionPolicy::default() }.validate().is_err());
@@ -237,15 +223,15 @@ fn tenants_have_retentions_of_their_own_and_held_blocks_stay() {
 
 #[test]
 fn blocks_with_deletions_are_written_again_when_asked() {
-    let mut made = Made::new();
-    let ids: Vec<BlockId> = (0..2).map(|n| made.add((n * 2, n * 2 + 2), 0, &A, "sidecar")).collect();
-    let mut meta = (*made.get(ids[0]).meta).clone();
+    let mut bucket = TestBucket::default();
+    let ids: Vec<BlockId> = (0..2).map(|n| bucket.add((n * 2, n * 2 + 2), 0, &A, "sidecar")).collect();
+    let mut meta = (*bucket.get(ids[0]).meta).clone();
     // Too few tombstones for a rewrite.
     (meta.stats.num_tombstones, meta.stats.num_series) = (1, 100);
-    made.get(ids[0]).meta = meta.into();
-    assert_eq!(made.settle(&CompactionPolicy::default(), 0), []);
+    bucket.get(ids[0]).meta = meta.into();
+    assert_eq!(bucket.settle(&CompactionPolicy::default(), 0), []);
     let clean =
         CompactionPolicy { clean: true, merge: false, downsample: false, ..CompactionPolicy::default() };
-    let steps = made.settle(&clean, 0);
+    let steps = bucket.settle(&clean, 0);
     assert!(matches!(&steps[..], [CompactionStep::Merge { blocks, .. }] if *blocks == ids[..1]), "{steps:?}");
 }

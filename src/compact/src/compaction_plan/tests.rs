@@ -6,11 +6,9 @@ use super::*;
 use crate::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 
 fn block(n: u64, mint: i64, maxt: i64) -> BlockMeta {
-    let json = format!(
-        r#"{{"ulid":"{}","minTime":{mint},"maxTime":{maxt},"stats":{{"numSeries":10}},"compaction":{{"level":1}},"version":1}}"#,
-        BlockId::from_parts(n, 0)
-    );
-    BlockMeta::parse(json.as_bytes()).unwrap()
+    let mut meta = BlockMeta::new(BlockId::from_parts(n, 0), mint, maxt, Default::default());
+    meta.stats.num_series = 10;
+    meta
 }
 
 fn blocks(ranges: &[(i64, i64)]) -> Vec<BlockMeta> {

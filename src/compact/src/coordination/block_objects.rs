@@ -66,9 +66,10 @@ pub fn group_by_block(
     for (path, bytes, modified_ms) in objects {
         let Some((id, name)) = path.split_once('/') else { continue };
         let Ok(id) = id.parse() else { continue };
-        let lying = blocks.entry(id).or_default();
-        lying.newest_ms = if lying.sizes.is_empty() { modified_ms } else { lying.newest_ms.max(modified_ms) };
-        lying.sizes.insert(name.to_owned(), bytes);
+        let listed = blocks.entry(id).or_default();
+        listed.newest_ms =
+            if listed.sizes.is_empty() { modified_ms } else { listed.newest_ms.max(modified_ms) };
+        listed.sizes.insert(name.to_owned(), bytes);
     }
     blocks
 }
@@ -88,7 +89,7 @@ mod tests {
     #[test]
     fn a_block_is_whole_when_all_that_it_names_is_there() {
         let id = BlockId::from_parts(1, 1);
-        let lying = |objects: &[(&str, u64)]| {
+        let listed = |objects: &[(&str, u64)]| {
             let all =
                 objects.iter().enumerate().map(|(n, (name, b))| (format!("{id}/{name}"), *b, -(n as i64)));
             group_by_block(all).remove(&id).unwrap_or_default()
@@ -97,17 +98,18 @@ mod tests {
             r#"{"rel_path":"chunks/000001","size_bytes":5},{"rel_path":"index","size_bytes":9},{"rel_path":"meta.json"}"#,
         );
         let unnamed = meta("");
-        let all = lying(&[("chunks/000001", 5), ("index", 9), ("meta.json", 3), ("no-compact-mark.json", 1)]);
+        let all =
+            listed(&[("chunks/000001", 5), ("index", 9), ("meta.json", 3), ("no-compact-mark.json", 1)]);
         assert_eq!(all.newest_ms, 0);
         let sound = BlockFiles { meta: true, data: true, complete: true, marked: false };
         assert_eq!((all.check_files(Some(&named)), all.check_files(Some(&unnamed))), (sound, sound));
         assert_eq!(all.check_files(None), BlockFiles { complete: false, ..sound });
-        let short = lying(&[("chunks/000001", 4), ("index", 9), ("meta.json", 3)]);
+        let short = listed(&[("chunks/000001", 4), ("index", 9), ("meta.json", 3)]);
         assert!(!short.check_files(Some(&named)).complete && short.check_files(Some(&unnamed)).complete);
-        assert!(!lying(&[("index", 9), ("chunks/000002", 5)]).check_files(Some(&unnamed)).complete);
-        let marked = lying(&[("deletion-mark.json", 1)]).check_files(Some(&named));
+        assert!(!listed(&[("index", 9), ("chunks/000002", 5)]).check_files(Some(&unnamed)).complete);
+        let marked = listed(&[("deletion-mark.json", 1)]).check_files(Some(&named));
         assert_eq!(marked, BlockFiles { marked: true, ..BlockFiles::default() });
-        assert_eq!(lying(&[]).check_files(Some(&named)), BlockFiles::default());
+        assert_eq!(listed(&[]).check_files(Some(&named)), BlockFiles::default());
     }
 
     #[test]

@@ -129,17 +129,10 @@ mod tests {
     use super::*;
 
     fn meta(id: u64, sources: &[u64], part: Option<(u64, u64)>) -> BlockMeta {
-        let ids: Vec<String> =
-            sources.iter().map(|s| format!("\"{}\"", BlockId::from_parts(*s, 0))).collect();
-        let text = format!(
-            r#"{{"ulid":"{}","minTime":0,"maxTime":1,"stats":{{}},"compaction":{{"level":2,"sources":[{}]}},
-                "version":1,"thanos":{{"labels":{{"a":"b"}},"source":"koios"}}}}"#,
-            BlockId::from_parts(id, 0),
-            ids.join(",")
-        );
-        let mut meta = BlockMeta::parse(text.as_bytes()).unwrap();
-        part.into_iter().for_each(|(n, of)| meta.set_part(n, of));
-        meta
+        let sources = sources.iter().map(|n| BlockId::from_parts(*n, 0)).collect();
+        let thanos = Some(koios_block::meta::ThanosMeta::new("koios", [("a", "b")]));
+        let extras = koios_block::BlockMetaExtras { level: 2, sources, thanos, part, ..Default::default() };
+        BlockMeta::new(BlockId::from_parts(id, 0), 0, 1, extras)
     }
 
     #[test]
@@ -161,30 +154,25 @@ mod tests {
 
     #[test]
     fn an_upload_is_never_taken_for_a_deletion() {
+        use PartialBlockAction::{Abort, Finish, Keep, Remove};
         let part = BlockFiles { data: true, ..BlockFiles::default() };
         let whole = BlockFiles { complete: true, ..part };
         let (commit, abort) = (Some(BlockVerdict::Commit), Some(BlockVerdict::Abort));
-        assert_eq!(partial_block_action(part, None), PartialBlockAction::Abort);
-        assert_eq!(partial_block_action(whole, None), PartialBlockAction::Abort);
-        assert_eq!(
-            (partial_block_action(whole, commit), partial_block_action(part, commit)),
-            (PartialBlockAction::Finish, PartialBlockAction::Remove)
-        );
-        assert_eq!(partial_block_action(whole, abort), PartialBlockAction::Remove);
-        assert_eq!(
-            partial_block_action(BlockFiles { marked: true, ..whole }, commit),
-            PartialBlockAction::Remove
-        );
-        assert_eq!(
-            partial_block_action(BlockFiles { marked: true, ..BlockFiles::default() }, commit),
-            PartialBlockAction::Remove
-        );
-        assert_eq!(partial_block_action(BlockFiles { meta: true, ..whole }, abort), PartialBlockAction::Keep);
-        assert_eq!(
-            partial_block_action(BlockFiles { meta: true, ..BlockFiles::default() }, commit),
-            PartialBlockAction::Remove
-        );
-        assert_eq!(partial_block_action(BlockFiles::default(), commit), PartialBlockAction::Keep);
+        let none = BlockFiles::default();
+        for (files, decision, action) in [
+            (part, None, Abort),
+            (whole, None, Abort),
+            (whole, commit, Finish),
+            (part, commit, Remove),
+            (whole, abort, Remove),
+            (BlockFiles { marked: true, ..whole }, commit, Remove),
+            (BlockFiles { marked: true, ..none }, commit, Remove),
+            (BlockFiles { meta: true, ..whole }, abort, Keep),
+            (BlockFiles { meta: true, ..none }, commit, Remove),
+            (none, commit, Keep),
+        ] {
+            assert_eq!(partial_block_action(files, decision), action, "{files:?} {decision:?}");
+        }
         assert!(whole.can_write_meta() && !part.can_write_meta());
         assert!(!BlockFiles { marked: true, ..whole }.can_write_meta());
     }
@@ -192,19 +180,19 @@ mod tests {
     #[test]
     fn what_nothing_stands_for_is_not_deleted() {
         let sound = BlockFiles { meta: true, data: true, complete: true, marked: true };
-        assert_eq!(marked_block_action(sound, false, true), MarkedBlockAction::Delete);
-        assert_eq!(marked_block_action(sound, true, false), MarkedBlockAction::Delete);
-        assert_eq!(marked_block_action(sound, false, false), MarkedBlockAction::Unmark);
-        assert_eq!(
-            marked_block_action(BlockFiles { complete: false, ..sound }, false, false),
-            MarkedBlockAction::Keep
-        );
-        assert_eq!(
-            marked_block_action(BlockFiles { meta: false, ..sound }, false, false),
-            MarkedBlockAction::Delete,
-            "it has begun"
-        );
-        let bare = BlockFiles { data: false, complete: false, ..sound };
-        assert_eq!(marked_block_action(bare, false, false), MarkedBlockAction::Delete, "nothing is in it");
+        for (files, ordered, replaced, action) in [
+            (sound, false, true, MarkedBlockAction::Delete),
+            (sound, true, false, MarkedBlockAction::Delete),
+            (sound, false, false, MarkedBlockAction::Unmark),
+            (BlockFiles { complete: false, ..sound }, false, false, MarkedBlockAction::Keep),
+            (BlockFiles { meta: false, ..sound }, false, false, MarkedBlockAction::Delete),
+            (BlockFiles { data: false, complete: false, ..sound }, false, false, MarkedBlockAction::Delete),
+        ] {
+            assert_eq!(
+                marked_block_action(files, ordered, replaced),
+                action,
+                "{files:?} {ordered} {replaced}"
+            );
+        }
     }
 }

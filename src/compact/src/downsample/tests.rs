@@ -1,16 +1,14 @@
 //! Examples of downsampled windows.
 
 use super::*;
-use koios_chunk::{StoredValue, encode_xor};
+use koios_chunk::{StoredValue, encode_floats};
 
 fn downsample_series(chunks: &[Chunk], to: i64) -> Result<Vec<Chunk>, ChunkError> {
     Downsampler::default().downsample(chunks, to)
 }
 
 fn floats(samples: &[(i64, f64)]) -> Vec<Chunk> {
-    let mut c = SampleColumns::default();
-    samples.iter().for_each(|(t, v)| c.push(*t, *v));
-    encode_xor(&c, 120)
+    encode_floats(samples.to_vec(), 120)
 }
 
 fn read(chunk: &Chunk, which: Aggregate) -> Vec<(i64, f64)> {

@@ -3,23 +3,15 @@
 use crate::common;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use common::{Data, id};
+use common::{Data, id, open, open_all};
 use koios_block::{Block, BlockMeta};
 use koios_chunk::StoredValue;
 use koios_compact::disk_usage::dir_bytes;
 use koios_compact::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use koios_compact::estimate::{MergeEstimate, SourceStats, estimate_downsample, estimate_merge};
 use koios_compact::{CompactError, DedupMode, MergeOptions, downsample_block, merge_blocks};
-
-fn open(bucket: &Path) -> Vec<Block> {
-    let mut dirs: Vec<PathBuf> = std::fs::read_dir(bucket).unwrap().map(|e| e.unwrap().path()).collect();
-    dirs.retain(|d| d.join("meta.json").exists());
-    dirs.sort();
-    dirs.iter().map(|d| Block::open(d).unwrap()).collect()
-}
 
 /// Does the work in a directory of its own and compares.
 fn compare(
@@ -28,9 +20,9 @@ fn compare(
     work: impl FnOnce(&MergeOptions<'_>) -> Result<Vec<BlockMeta>, CompactError>,
 ) {
     let dir = tempfile::tempdir().unwrap();
-    let (asked, most) = (AtomicU64::new(0), AtomicU64::new(0));
+    let (calls, most) = (AtomicU64::new(0), AtomicU64::new(0));
     let look = || {
-        if asked.fetch_add(1, Ordering::Relaxed).is_multiple_of(100) {
+        if calls.fetch_add(1, Ordering::Relaxed).is_multiple_of(100) {
             most.fetch_max(dir_bytes(dir.path()), Ordering::Relaxed);
         }
         false
@@ -38,7 +30,7 @@ fn compare(
     let made =
         work(&MergeOptions { labels: Some(BTreeMap::new()), ..MergeOptions::new(dir.path(), id(1), &look) })
             .unwrap();
-    let got = SourceStats::from_block(&Block::open(&dir.path().join(made[0].ulid.to_string())).unwrap());
+    let got = SourceStats::from_block(&open(dir.path(), made[0].ulid));
     assert_eq!(made[0].thanos.is_some(), SourceStats::from_meta(&made[0]).is_some());
     if let Some(by_meta) = SourceStats::from_meta(&made[0]) {
         assert_eq!(by_meta, got);
@@ -64,14 +56,14 @@ fn merged(what: &str, blocks: &[Block]) {
 
 #[test]
 fn real_blocks_are_within_their_estimates() {
-    check_estimates(open(&koios_testing::data("thanos-sample/bucket")));
+    check_estimates(open_all(&koios_testing::data("thanos-sample/bucket")));
 }
 
 #[test]
 #[ignore = "needs ../shared"]
 fn blocks_of_whole_buckets_are_within_their_estimates() {
     for bucket in ["fixtures/thanos-raw/bucket", "fixtures/thanos-bucket/bucket"] {
-        check_estimates(open(&koios_testing::shared(bucket)));
+        check_estimates(open_all(&koios_testing::shared(bucket)));
     }
 }
 
@@ -107,11 +99,9 @@ fn blocks_without_a_series_in_common_and_with_all_in_common() {
 }
 
 #[test]
-fn outputs_are_counted_by_their_indices() {
+fn an_index_is_between_the_largest_source_and_all_together() {
     let block = |index_bytes| SourceStats { index_bytes, chunks: 10, ..SourceStats::default() };
     let estimate = estimate_merge(&[block(300), block(500), block(400)]);
     assert_eq!(estimate.index_bytes, 400..=1320);
-    assert_eq!(estimate.outputs(700), 1..=2);
-    assert_eq!(estimate.outputs(u64::MAX), 1..=1);
-    assert_eq!(estimate_merge(&[]).outputs(60), 1..=1);
+    assert_eq!(estimate_merge(&[]).index_bytes, 0..=0);
 }

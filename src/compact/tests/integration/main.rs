@@ -4,7 +4,6 @@ mod common;
 mod estimate;
 mod lead_model;
 mod merge;
-mod promtool;
 mod properties;
 mod streamed;
 mod thanos;

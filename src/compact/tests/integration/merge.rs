@@ -4,7 +4,7 @@ use crate::common;
 
 use std::collections::BTreeMap;
 
-use common::{Data, bury, float, id, int, labels, meaning, read, write};
+use common::{Data, bury, edit, float, id, int, labels, meaning, read, write};
 use koios_block::Block;
 use koios_chunk::{IntHistogram, StoredValue};
 use koios_compact::{CompactError, MergeOptions, delete_from_block, merge_blocks};
@@ -130,10 +130,7 @@ fn a_merged_block_names_the_cluster_of_its_sources() {
     let written_by = |n: u64, cluster: Option<&str>| {
         let range = ((n as i64 - 1) * 1000, n as i64 * 1000);
         let block = write(dir.path(), n, range, &floats("a", range.0 / 10..range.1 / 10), 120);
-        let mut meta = block.meta().clone();
-        cluster.into_iter().for_each(|c| meta.thanos.as_mut().unwrap().set_cluster(c));
-        meta.write(block.dir()).unwrap();
-        Block::open(block.dir()).unwrap()
+        edit(&block, |thanos| cluster.into_iter().for_each(|c| thanos.set_cluster(c)))
     };
     let blocks = [written_by(1, None), written_by(2, Some("c1")), written_by(3, Some("c2"))];
     let cluster =
@@ -163,10 +160,7 @@ fn unlike_and_damaged_blocks_are_refused_by_name() {
     let a = write(dir.path(), 1, (0, 1000), &floats("a", 0..100), 120);
     let b = write(dir.path(), 2, (0, 1000), &floats("a", 50..100), 120);
     let merge = MergeOptions::new(dir.path(), id(9), &|| false);
-    let mut other = a.meta().clone();
-    other.thanos.as_mut().unwrap().labels.insert("replica".into(), "1".into());
-    other.write(a.dir()).unwrap();
-    let stranger = Block::open(a.dir()).unwrap();
+    let stranger = edit(&a, |thanos| _ = thanos.labels.insert("replica".into(), "1".into()));
     assert!(matches!(merge_blocks(&[stranger, b], &merge), Err(CompactError::Unlike(_))));
     a.meta().write(a.dir()).unwrap();
     let path = dir.path().join(id(2).to_string()).join("chunks/000001");

@@ -5,8 +5,8 @@ use crate::common;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use common::{Data, float, id, int, meaning};
-use koios_block::{Block, Interval, Tombstones};
+use common::{Data, edit, float, id, int, meaning};
+use koios_block::Block;
 use koios_chunk::{Aggregate, StoredValue};
 use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::downsample::FIVE_MINUTES;
@@ -53,19 +53,11 @@ fn write(dir: &Path, specs: &[Spec]) -> (BTreeMap<BlockId, BlockState>, BTreeMap
             data.entry(["a", "b", "up"][*series].to_owned()).or_default().insert(t, sample(*kind, t));
         }
         let block = common::write(dir, n as u64 + 1, (from, from + 3 * HOUR), &data, 9);
-        let mut meta = block.meta().clone();
-        let thanos = meta.thanos.as_mut().unwrap();
-        (thanos.labels, thanos.source) = (labelled(*replica), "sidecar".to_owned());
-        meta.write(block.dir()).unwrap();
-        let numbers = block.index().select(&[]).unwrap();
-        let mut deleted = Tombstones::default();
-        for (series, a, len) in tombstones {
-            let number = numbers.get(*series).map(|n| u64::from(*n));
-            let (mint, maxt) = (from + a * MINUTE, from + (a + len) * MINUTE);
-            number.into_iter().for_each(|n| deleted.add(n, Interval { mint, maxt }));
-        }
-        deleted.write(block.dir()).unwrap();
-        let block = Block::open(block.dir()).unwrap();
+        let block =
+            edit(&block, |thanos| (thanos.labels, thanos.source) = (labelled(*replica), "sidecar".into()));
+        let deleted =
+            tombstones.iter().map(|(series, a, len)| (*series, from + a * MINUTE, from + (a + len) * MINUTE));
+        let block = common::bury(&block, &Vec::from_iter(deleted));
         all.entry(*replica).or_default().push(common::read(&block));
         seen.insert(block.meta().ulid, BlockState::unmarked(block.meta().clone().into()));
     }
@@ -86,42 +78,26 @@ fn settle(
         let Some(step) = policy.next_step(&blocks, &none, now_ms) else { break };
         assert!(n < 300, "no end: {step:?}");
         let fresh = id(base + n * 10);
-        let open = |b: &BlockId| Block::open(&dir.join(b.to_string())).unwrap();
+        let options = MergeOptions::new(dir, fresh, &|| false);
         let made = match &step {
-            CompactionStep::Merge { blocks, labels, how, .. } => {
-                let sources: Vec<Block> = blocks.iter().map(open).collect();
-                let index_bytes_max = policy.index_bytes_max;
-                let labels = Some(labels.clone());
-                merge_blocks(
-                    &sources,
-                    &MergeOptions {
-                        labels,
-                        how: *how,
-                        index_bytes_max,
-                        ..MergeOptions::new(dir, fresh, &|| false)
-                    },
-                )
-                .unwrap()
+            CompactionStep::Merge { blocks: ids, labels, how, .. } => {
+                ids.iter().for_each(|id| blocks.get_mut(id).unwrap().deletion_ms = Some(now_ms));
+                let sources = Vec::from_iter(ids.iter().map(|id| common::open(dir, *id)));
+                let (labels, index_bytes_max) = (Some(labels.clone()), policy.index_bytes_max);
+                merge_blocks(&sources, &MergeOptions { labels, how: *how, index_bytes_max, ..options })
+                    .unwrap()
             }
             CompactionStep::Downsample { block, to } => {
-                let merge = MergeOptions::new(dir, fresh, &|| false);
-                downsample_block(&open(block), *to, &merge).unwrap().into_iter().collect()
+                let made = downsample_block(&common::open(dir, *block), *to, &options).unwrap();
+                blocks.get_mut(block).unwrap().no_downsample |= made.is_none();
+                Vec::from_iter(made)
             }
             other => {
                 other.simulate(&mut blocks, fresh, now_ms);
                 continue;
             }
         };
-        match &step {
-            CompactionStep::Merge { blocks: gone, .. } => {
-                gone.iter().for_each(|b| blocks.get_mut(b).unwrap().deletion_ms = Some(now_ms));
-            }
-            CompactionStep::Downsample { block, .. } if made.is_empty() => {
-                blocks.get_mut(block).unwrap().no_downsample = true
-            }
-            _ => {}
-        }
-        made.into_iter().for_each(|m| drop(blocks.insert(m.ulid, BlockState::unmarked(m.into()))));
+        blocks.extend(made.into_iter().map(|meta| (meta.ulid, BlockState::unmarked(meta.into()))));
     }
     blocks.keys().map(|b| Block::open(&dir.join(b.to_string())).unwrap()).collect()
 }
@@ -206,11 +182,8 @@ proptest! {
         // The whole of the time is there, so that two days become one block.
         let long: Data = [("c".to_owned(), (0..49 * 60).map(|m| (m * MINUTE, StoredValue::Float(1.0))).collect())].into();
         let block = common::write(dir.path(), 500, (0, 49 * HOUR), &long, 120);
-        let mut meta = block.meta().clone();
-        meta.thanos.as_mut().unwrap().labels = labelled(true);
-        meta.thanos.as_mut().unwrap().source = "sidecar".to_owned();
-        meta.write(block.dir()).unwrap();
-        seen.insert(meta.ulid, BlockState::unmarked(meta.into()));
+        let block = edit(&block, |thanos| (thanos.labels, thanos.source) = (labelled(true), "sidecar".into()));
+        seen.insert(id(500), BlockState::unmarked(block.meta().clone().into()));
         let policy = CompactionPolicy { delete_delay_ms: 0, retention_ms: [keep_hours * HOUR, 0, 0], ..CompactionPolicy::default() };
         let all = settle(dir.path(), &CompactionPolicy { retention_ms: [0; 3], delete_delay_ms: i64::MAX, ..policy.clone() }, seen.clone(), 0);
         let mut coarse = 0;

@@ -20,15 +20,15 @@ use parking_lot::Mutex;
 
 /// Keeps the segments of each block in `<dir>/<ULID>/chunks`, and where the last merge was.
 #[derive(Debug)]
-struct Kept {
+struct DirectorySink {
     dir: PathBuf,
-    standing: Mutex<Option<(MergePosition, Vec<PathBuf>)>>,
+    checkpoint: Mutex<Option<(MergePosition, Vec<PathBuf>)>>,
 }
 
-impl Kept {
+impl DirectorySink {
     fn new(dir: &Path) -> Arc<Self> {
         std::fs::create_dir_all(dir).unwrap();
-        Arc::new(Self { dir: dir.to_path_buf(), standing: Mutex::default() })
+        Arc::new(Self { dir: dir.to_path_buf(), checkpoint: Mutex::default() })
     }
 
     /// Puts a block together again.
@@ -43,7 +43,7 @@ impl Kept {
     }
 }
 
-impl SegmentSink for Kept {
+impl SegmentSink for DirectorySink {
     fn accept(&self, id: BlockId, name: &str, mut file: File) -> std::io::Result<()> {
         let path = self.dir.join(id.to_string()).join(name);
         std::fs::create_dir_all(path.parent().unwrap())?;
@@ -51,7 +51,7 @@ impl SegmentSink for Kept {
     }
 }
 
-impl MergeCheckpointSink for Kept {
+impl MergeCheckpointSink for DirectorySink {
     fn save(
         &self,
         id: BlockId,
@@ -61,15 +61,15 @@ impl MergeCheckpointSink for Kept {
     ) -> std::io::Result<()> {
         let bytes = |name| std::fs::metadata(self.dir.join(id.to_string()).join(name)).unwrap().len();
         assert!(at.segments().all(|(name, wanted)| bytes(name) == wanted));
-        let mut standing = self.standing.lock();
-        let mut entries = standing.take().map_or(Vec::new(), |(_, entries)| entries);
+        let mut checkpoint = self.checkpoint.lock();
+        let mut entries = checkpoint.take().map_or(Vec::new(), |(_, entries)| entries);
         let path = self.dir.join(format!("entries.{}", entries.len()));
         index.seek(SeekFrom::Start(range.start))?;
         std::io::copy(&mut index.take(range.end - range.start), &mut File::create(&path)?)?;
         entries.push(path);
         // As it is written down.
         let at = serde_json::from_slice(&serde_json::to_vec(&at)?)?;
-        *standing = Some((at, entries));
+        *checkpoint = Some((at, entries));
         Ok(())
     }
 }
@@ -82,13 +82,13 @@ fn series(names: Range<usize>, from: i64) -> Data {
 
 type Work<'a> = &'a dyn Fn(&MergeOptions<'_>) -> Result<Option<koios_block::BlockMeta>, CompactError>;
 
-/// Does the work, interrupted after every `timeout` series, until it comes to an end. How often it was begun, and the output.
-fn insisted(dir: &Path, timeout: usize, work: Work<'_>) -> (u64, Block) {
-    let kept = Kept::new(&dir.join("kept"));
+/// Does the work, interrupted after every `series_max` series, until it comes to an end. How often it was begun, and the output.
+fn with_interruptions(dir: &Path, series_max: usize, work: Work<'_>) -> (u64, Block) {
+    let kept = DirectorySink::new(&dir.join("kept"));
     for attempt in 1.. {
         let series = AtomicUsize::new(0);
-        let stop = || series.fetch_add(1, Ordering::Relaxed) >= timeout;
-        let (to, from) = (kept.clone(), kept.standing.lock().clone());
+        let stop = || series.fetch_add(1, Ordering::Relaxed) >= series_max;
+        let (to, from) = (kept.clone(), kept.checkpoint.lock().clone());
         let segments = |attempt| kept.dir.join(id(1000 + attempt).to_string());
         if from.is_some() {
             std::fs::rename(segments(attempt - 1), segments(attempt)).unwrap();
@@ -117,19 +117,19 @@ fn an_interrupted_merge_goes_on_where_it_was() {
     let plain = merge_blocks(&blocks, &MergeOptions::new(dir.path(), id(9), &|| false)).unwrap().remove(0);
     let plain = Block::open(&dir.path().join(plain.ulid.to_string())).unwrap();
     let work = |merge: &MergeOptions<'_>| merge_blocks(&blocks, merge).map(|mut made| made.pop());
-    for timeout in [usize::MAX, 100, 37] {
+    for series_max in [usize::MAX, 100, 37] {
         let into = tempfile::tempdir().unwrap();
-        let (attempts, block) = insisted(into.path(), timeout, &work);
-        assert_eq!(attempts > 1, timeout < 300, "{timeout}");
-        assert_eq!(read(&block), read(&plain), "{timeout}");
+        let (attempts, block) = with_interruptions(into.path(), series_max, &work);
+        assert_eq!(attempts > 1, series_max < 300, "{series_max}");
+        assert_eq!(read(&block), read(&plain), "{series_max}");
         assert_eq!(block.meta().stats, plain.meta().stats);
         assert_eq!(block.meta().compaction, plain.meta().compaction);
     }
 
     let coarse = |merge: &MergeOptions<'_>| downsample_block(&plain, FIVE_MINUTES, merge);
-    let [(_, whole), (attempts, parts)] = [usize::MAX, 90].map(|timeout| {
+    let [(_, whole), (attempts, parts)] = [usize::MAX, 90].map(|series_max| {
         let into = tempfile::tempdir().unwrap();
-        insisted(into.path(), timeout, &coarse)
+        with_interruptions(into.path(), series_max, &coarse)
     });
     assert!(attempts > 1);
     assert_eq!(whole.meta().stats, parts.meta().stats);
@@ -139,7 +139,7 @@ fn an_interrupted_merge_goes_on_where_it_was() {
 fn an_output_that_outgrows_its_index_leaves_in_parts() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = [write(dir.path(), 1, (0, 3_600_000), &series(0..300, 0), 120)];
-    let kept = Kept::new(&dir.path().join("kept"));
+    let kept = DirectorySink::new(&dir.path().join("kept"));
     let streamed = StreamedOutput { to: kept.clone(), segment_bytes: 4000, from: None };
     let merge = MergeOptions {
         index_bytes_max: 14_000,

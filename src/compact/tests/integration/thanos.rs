@@ -6,12 +6,7 @@ use koios_compact::downsample::{FIVE_MINUTES, HOUR, source_resolution};
 use koios_compact::{MergeOptions, downsample_block};
 use koios_model::{BlockId, SampleColumns};
 
-fn blocks() -> Vec<Block> {
-    let entries =
-        std::fs::read_dir(koios_testing::shared("fixtures/thanos-bucket/bucket")).expect("the fixture");
-    let dirs = entries.map(|e| e.unwrap().path()).filter(|p| p.join("meta.json").exists());
-    dirs.map(|d| Block::open(&d).unwrap()).collect()
-}
+use crate::common::{open, open_all};
 
 fn samples(chunk: &Chunk, which: Aggregate) -> Vec<(i64, f64)> {
     let mut all = SampleColumns::default();
@@ -28,7 +23,7 @@ fn samples(chunk: &Chunk, which: Aggregate) -> Vec<(i64, f64)> {
 #[test]
 #[ignore = "needs ../shared"]
 fn the_same_chunks_as_thanos() {
-    let all = blocks();
+    let all = open_all(&koios_testing::shared("fixtures/thanos-bucket/bucket"));
     let scratch = tempfile::tempdir().unwrap();
     let mut compared = 0;
     for theirs in all.iter().filter(|b| b.meta().resolution() > 0) {
@@ -43,7 +38,7 @@ fn the_same_chunks_as_thanos() {
         let id = BlockId::from_parts(1, compared);
         let meta =
             downsample_block(source, to, &MergeOptions::new(scratch.path(), id, &|| false)).unwrap().unwrap();
-        let ours = Block::open(&scratch.path().join(id.to_string())).unwrap();
+        let ours = open(scratch.path(), id);
         let (a, b) = (&meta, theirs.meta());
         assert_eq!(
             (a.min_time, a.max_time, a.compaction.level),

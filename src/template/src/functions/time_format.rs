@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use koios_model::duration::format_go_duration;
+
 use super::Time;
 use crate::value::IntType;
 
@@ -95,27 +97,9 @@ impl fmt::Display for Time {
 /// The text of an integer whose Go type has a `String` method.
 pub(crate) fn named_integer(kind: IntType, value: i64) -> Option<String> {
     match kind {
-        IntType::Duration => Some(duration(value)),
+        IntType::Duration => Some(format_go_duration(value.into())),
         IntType::Month => Some(chrono::Month::try_from(value as u8).ok()?.name().to_owned()),
         IntType::Weekday => Some((*WEEKDAYS.get(value as usize)?).to_owned()),
         IntType::Int | IntType::Int64 | IntType::Byte => None,
-    }
-}
-
-fn duration(nanoseconds: i64) -> String {
-    const MINUTE: u64 = 60_000_000_000;
-    let (sign, total) = (if nanoseconds < 0 { "-" } else { "" }, nanoseconds.unsigned_abs());
-    let (unit, size) = match total {
-        1..1000 => ("ns", 1.0),
-        1000..1_000_000 => ("µs", 1e3),
-        1_000_000..1_000_000_000 => ("ms", 1e6),
-        _ => ("s", 1e9),
-    };
-    // At most 11 digits, which a float prints exactly.
-    let rest = (total % MINUTE) as f64 / size;
-    match total / MINUTE {
-        0 => format!("{sign}{rest}{unit}"),
-        minutes @ 1..60 => format!("{sign}{minutes}m{rest}s"),
-        minutes => format!("{sign}{}h{}m{rest}s", minutes / 60, minutes % 60),
     }
 }

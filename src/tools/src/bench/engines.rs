@@ -7,15 +7,18 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use koios_chunk::{XorAppender, decode_xor};
+use koios_compact::disk_usage::dir_bytes;
 use koios_config::ScrapeConfig;
 use koios_model::{Clock, Labels, ManualClock, ReplicaSlot, SampleColumns};
 use koios_scrape::parse::ExpositionFormat;
 use koios_scrape::{IngestSettings, ScrapeBody, ScrapeLoopState};
 use koios_tsdb::{AppendBatch, SampleEntry, SeriesKey, SeriesRef, Shard, ShardOptions};
+use tempfile::TempDir;
 
 use super::Row;
 use super::data::{TARGET, exposition, labels, value};
-use super::process::{TempDir, dir_bytes, resident_bytes};
+use super::process::resident_bytes;
+use crate::ToolResult;
 
 /// Start of a two-hour block.
 const START: i64 = 1_700_006_400_000;
@@ -27,7 +30,7 @@ const CHUNK: u64 = 120;
 ///
 /// # Errors
 /// If the head cannot be created in a temporary directory.
-pub(super) fn measure(clock: &dyn Clock, series: usize, samples: usize) -> Result<Vec<Row>, String> {
+pub(super) fn measure(clock: &dyn Clock, series: usize, samples: usize) -> ToolResult<Vec<Row>> {
     // The head comes first: memory that other benchmarks leave behind would distort its result.
     let mut rows = head(clock, series, samples)?;
     rows.insert(0, Row::new("parse and cache hit, per scraped sample", "ns", scrape(clock)?));
@@ -37,7 +40,7 @@ pub(super) fn measure(clock: &dyn Clock, series: usize, samples: usize) -> Resul
     Ok(rows)
 }
 
-fn scrape(clock: &dyn Clock) -> Result<f64, String> {
+fn scrape(clock: &dyn Clock) -> ToolResult<f64> {
     let bodies: Vec<String> = (0..8).map(|tick| exposition(0, tick)).collect();
     let global = koios_config::Config::default().global;
     let settings = IngestSettings::from_job(&ScrapeConfig::named("bench", &global));
@@ -51,7 +54,9 @@ fn scrape(clock: &dyn Clock) -> Result<f64, String> {
             let view = ScrapeBody { bytes: body.as_bytes(), format: ExpositionFormat::Text };
             let report = state.ingest(tick, Ok(view), 0.1, &mut out);
             if !report.up {
-                return Err(format!("the exposition of the benchmark cannot be parsed: {:?}", report.error));
+                return Err(
+                    format!("the exposition of the benchmark cannot be parsed: {:?}", report.error).into()
+                );
             }
             black_box(&out);
         }
@@ -60,11 +65,10 @@ fn scrape(clock: &dyn Clock) -> Result<f64, String> {
     Ok(best as f64 / (200 * TARGET) as f64)
 }
 
-fn head(clock: &dyn Clock, series: usize, samples: usize) -> Result<Vec<Row>, String> {
-    let scratch = TempDir::new("head").map_err(|e| e.to_string())?;
+fn head(clock: &dyn Clock, series: usize, samples: usize) -> ToolResult<Vec<Row>> {
+    let scratch = TempDir::with_prefix("koios-bench-")?;
     let time = ManualClock::at(START + samples as i64 * INTERVAL);
-    let fail = |e: koios_tsdb::TsdbError| e.to_string();
-    let (mut shard, _) = Shard::open(ShardOptions::new(scratch.path(), 0), time.clone()).map_err(fail)?;
+    let (mut shard, _) = Shard::open(ShardOptions::new(scratch.path(), 0), time.clone())?;
     let wal = scratch.path().join("wal");
 
     let before = resident_bytes(std::process::id());
@@ -103,27 +107,26 @@ fn restarts(
     scratch: &TempDir,
     time: &Arc<ManualClock>,
     series: usize,
-) -> Result<[f64; 2], String> {
-    let fail = |e: koios_tsdb::TsdbError| e.to_string();
-    let open = |held: Shard| {
+) -> ToolResult<[f64; 2]> {
+    let open = |held: Shard| -> ToolResult<(Shard, f64)> {
         drop(held);
         let start = clock.mono_ns();
-        let (shard, _) = Shard::open(ShardOptions::new(scratch.path(), 0), time.clone()).map_err(fail)?;
+        let (shard, _) = Shard::open(ShardOptions::new(scratch.path(), 0), time.clone())?;
         let took = (clock.mono_ns() - start) as f64 / 1e6;
         let found = shard.view().stats().series;
         if found == series as u64 {
             Ok((shard, took))
         } else {
-            Err(format!("{found} of {series} series were recovered"))
+            Err(format!("{found} of {series} series were recovered").into())
         }
     };
     let (mut shard, from_log) = open(shard)?;
-    shard.begin_checkpoint().map_err(fail)?.run().map_err(fail)?;
+    shard.begin_checkpoint()?.run()?;
     let (_, from_checkpoint) = open(shard)?;
     Ok([from_log, from_checkpoint])
 }
 
-fn create(clock: &dyn Clock, shard: &mut Shard, series: usize) -> Result<(Vec<SeriesRef>, u64), String> {
+fn create(clock: &dyn Clock, shard: &mut Shard, series: usize) -> ToolResult<(Vec<SeriesRef>, u64)> {
     let (mut refs, mut ns) = (Vec::with_capacity(series), 0);
     for from in (0..series).step_by(TARGET) {
         let entry = |n| SampleEntry {
@@ -133,14 +136,14 @@ fn create(clock: &dyn Clock, shard: &mut Shard, series: usize) -> Result<(Vec<Se
         };
         let batch = AppendBatch { entries: (from..from + TARGET).map(entry).collect() };
         let start = clock.mono_ns();
-        let appended = shard.append(&batch).map_err(|e| e.to_string())?;
+        let appended = shard.append(&batch)?;
         ns += clock.mono_ns() - start;
         refs.extend(appended.refs);
     }
     Ok((refs, ns))
 }
 
-fn append_all(clock: &dyn Clock, shard: &mut Shard, refs: &[SeriesRef], tick: usize) -> Result<u64, String> {
+fn append_all(clock: &dyn Clock, shard: &mut Shard, refs: &[SeriesRef], tick: usize) -> ToolResult<u64> {
     let mut ns = 0;
     for (part, refs) in refs.chunks(TARGET).enumerate() {
         let t = START + tick as i64 * INTERVAL;
@@ -151,17 +154,17 @@ fn append_all(clock: &dyn Clock, shard: &mut Shard, refs: &[SeriesRef], tick: us
         };
         let batch = AppendBatch { entries: refs.iter().enumerate().map(entry).collect() };
         let start = clock.mono_ns();
-        let appended = shard.append(&batch).map_err(|e| e.to_string())?;
+        let appended = shard.append(&batch)?;
         ns += clock.mono_ns() - start;
         if let Some((_, why)) = appended.rejected.first() {
-            return Err(format!("the head rejects the samples of the benchmark: {why}"));
+            return Err(format!("the head rejects the samples of the benchmark: {why}").into());
         }
     }
     Ok(ns)
 }
 
 /// Nanoseconds to decode a sample and bytes per sample, over chunks of all kinds of series.
-fn decode(clock: &dyn Clock) -> Result<(f64, f64), String> {
+fn decode(clock: &dyn Clock) -> ToolResult<(f64, f64)> {
     let chunk = |n: usize| {
         let mut a = XorAppender::new();
         (0..CHUNK).for_each(|i| a.append(START + i as i64 * INTERVAL, value(n, i)));
@@ -174,7 +177,7 @@ fn decode(clock: &dyn Clock) -> Result<(f64, f64), String> {
         let start = clock.mono_ns();
         for chunk in &chunks {
             columns.clear();
-            decode_xor(chunk, &mut columns).map_err(|e| e.to_string())?;
+            decode_xor(chunk, &mut columns)?;
         }
         best = best.min(clock.mono_ns() - start);
     }
@@ -194,16 +197,5 @@ mod tests {
             let fine = row.koios > 0.0 || row.what.starts_with("memory");
             assert!(fine && row.koios.is_finite(), "{}: {}", row.what, row.koios);
         }
-    }
-
-    #[test]
-    fn scratch_goes_away() {
-        let path = {
-            let scratch = TempDir::new("test").unwrap();
-            std::fs::write(scratch.path().join("x"), "12345").unwrap();
-            assert_eq!(dir_bytes(scratch.path()), 5);
-            scratch.path().to_owned()
-        };
-        assert!(!path.exists());
     }
 }

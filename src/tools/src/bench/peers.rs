@@ -12,12 +12,15 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_compact::disk_usage::dir_bytes;
 use koios_model::Clock;
+use tempfile::TempDir;
 
 use super::Row;
-use super::process::{ChildProcess, TempDir, dir_bytes, find, free_port};
+use super::process::{ChildProcess, find, free_port};
 use super::queries::{QUERIES, QueryRound, measure_query};
 use super::targets::BenchTargets;
+use crate::ToolResult;
 
 /// Timeout for a server to become ready, or to scrape all targets once.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -71,50 +74,42 @@ pub(super) fn run(
     clock: &Arc<dyn Clock>,
     series: usize,
     length: BenchDuration,
-) -> Result<PeerComparison, String> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .map_err(|e| e.to_string())?;
+) -> ToolResult<PeerComparison> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     runtime.block_on(compare(clock, series, length))
 }
 
-async fn compare(
-    clock: &Arc<dyn Clock>,
-    series: usize,
-    length: BenchDuration,
-) -> Result<PeerComparison, String> {
-    let scratch = TempDir::new("duel").map_err(|e| e.to_string())?;
+async fn compare(clock: &Arc<dyn Clock>, series: usize, length: BenchDuration) -> ToolResult<PeerComparison> {
+    let scratch = TempDir::with_prefix("koios-bench-")?;
     let targets = BenchTargets::start(clock, series).await?;
     let client = reqwest::Client::new();
-    let mut rivals = vec![koios(scratch.path(), &targets, length.interval)?];
-    let mut peers = Vec::new();
+    let start = |kind: &ServerKind, program| kind.start(program, scratch.path(), &targets, length.interval);
+    let (mut servers, mut peers) = (vec![start(&KOIOS, std::env::current_exe()?)?], Vec::new());
     if let Some(program) = find("prometheus") {
-        peers.push(version(&program, 2, "prometheus"));
-        rivals.push(prometheus(&program, scratch.path(), &targets, length.interval)?);
+        peers.push(prometheus_version(&program));
+        servers.push(start(&PROMETHEUS, program)?);
     }
     if let Some(program) = find("victoria-metrics") {
         peers.push("victoria-metrics".to_owned());
-        rivals.push(victoria(&program, scratch.path(), &targets, length.interval)?);
+        servers.push(start(&VICTORIA, program)?);
     }
-    for rival in &mut rivals {
-        rival.ready(&client, TIMEOUT).await?;
+    for server in &mut servers {
+        server.ready(&client, TIMEOUT).await?;
     }
     tokio::time::sleep(SETTLE).await;
-    let empty: Vec<ResourceUsage> = rivals.iter().map(|r| r.measure(&targets)).collect();
+    let empty: Vec<ResourceUsage> = servers.iter().map(|r| r.measure(&targets)).collect();
     targets.open();
-    wait_for_all(&rivals, &targets, series as u64, length.interval).await?;
+    wait_for_all(&servers, &targets, series as u64, length.interval).await?;
     tokio::time::sleep(SETTLE).await;
 
-    let (from, before) = (clock.now_ms(), rivals.iter().map(|r| r.measure(&targets)).collect::<Vec<_>>());
+    let (from, before) = (clock.now_ms(), servers.iter().map(|r| r.measure(&targets)).collect::<Vec<_>>());
     tokio::time::sleep(Duration::from_secs(length.seconds)).await;
-    let (until, after) = (clock.now_ms(), rivals.iter().map(|r| r.measure(&targets)).collect::<Vec<_>>());
+    let (until, after) = (clock.now_ms(), servers.iter().map(|r| r.measure(&targets)).collect::<Vec<_>>());
 
     let mut rows = resources(series, &empty, &before, &after);
-    let bases: Vec<String> = rivals.iter().map(|r| r.base.clone()).collect();
-    for question in &QUERIES {
-        let (expr, range) = (question.text(length.interval), question.range);
+    let bases: Vec<String> = servers.iter().map(|r| r.base.clone()).collect();
+    for query in &QUERIES {
+        let (expr, range) = (query.text(length.interval), query.range);
         let round = QueryRound { expr, range, span: (from, until) };
         let times = measure_query(&**clock, &client, &bases, &round).await?;
         let kind = if range { "range" } else { "instant" };
@@ -122,8 +117,8 @@ async fn compare(
         rows.push(Row::beside(what, "ms p50", &times));
     }
     let mut restarts = Vec::new();
-    for rival in &mut rivals {
-        restarts.push(rival.restart(clock, &client).await?);
+    for server in &mut servers {
+        restarts.push(server.restart(clock, &client).await?);
     }
     rows.push(Row::beside("restart after kill -9, until ready", "ms", &restarts));
     Ok(PeerComparison { peers, rows })
@@ -166,7 +161,7 @@ impl BenchServer {
 
     /// Kills and restarts the server. Returns the milliseconds until it is ready. Then stops it for good, so
     /// that the next server has the machine to itself.
-    async fn restart(&mut self, clock: &Arc<dyn Clock>, client: &reqwest::Client) -> Result<f64, String> {
+    async fn restart(&mut self, clock: &Arc<dyn Clock>, client: &reqwest::Client) -> ToolResult<f64> {
         self.process.kill();
         let start = clock.mono_ns();
         self.process = ChildProcess::start(&self.program, &self.args)?;
@@ -176,7 +171,7 @@ impl BenchServer {
         Ok(took as f64 / 1e6)
     }
 
-    async fn ready(&mut self, client: &reqwest::Client, timeout: Duration) -> Result<(), String> {
+    async fn ready(&mut self, client: &reqwest::Client, timeout: Duration) -> ToolResult {
         let url = format!("{}/-/ready", self.base);
         let waited = tokio::time::timeout(timeout, async {
             while self.process.runs() {
@@ -188,112 +183,105 @@ impl BenchServer {
             }
             false
         });
-        if waited.await.unwrap_or(false) { Ok(()) } else { Err(format!("{url} is not ready in time")) }
+        if waited.await.unwrap_or(false) { Ok(()) } else { Err(format!("{url} is not ready in time").into()) }
     }
 }
 
 async fn wait_for_all(
-    rivals: &[BenchServer],
+    servers: &[BenchServer],
     targets: &BenchTargets,
     series: u64,
     interval: u64,
-) -> Result<(), String> {
+) -> ToolResult {
     let timeout = TIMEOUT + 4 * Duration::from_secs(interval);
     let waited = tokio::time::timeout(timeout, async {
-        while rivals.iter().any(|r| targets.served(r.path) < 2 * series) {
+        while servers.iter().any(|r| targets.served(r.path) < 2 * series) {
             tokio::time::sleep(PAUSE).await;
         }
     });
-    waited.await.map_err(|_| format!("not all targets were scraped within {timeout:?}"))
+    waited.await.map_err(|_| format!("not all targets were scraped within {timeout:?}").into())
 }
 
-/// Configuration that scrapes the targets on a separate path for each server.
-fn config(dir: &Path, path: &str, targets: &BenchTargets, interval: u64) -> Result<PathBuf, String> {
-    let list: Vec<String> = targets.addrs.iter().map(|a| format!("'{a}'")).collect();
-    let text = format!(
-        "global: {{scrape_interval: {interval}s, scrape_timeout: {interval}s}}\n\
-         scrape_configs:\n- job_name: bench\n  metrics_path: {path}\n  static_configs: [{{targets: [{}]}}]\n",
-        list.join(", ")
-    );
-    let file = dir.join(format!("{}.yml", path.trim_start_matches('/')));
-    std::fs::write(&file, text).map_err(|e| format!("{}: {e}", file.display()))?;
-    Ok(file)
-}
-
-fn koios(dir: &Path, targets: &BenchTargets, interval: u64) -> Result<BenchServer, String> {
-    let (path, storage) = ("/koios", dir.join("koios"));
-    let file = config(dir, path, targets, interval)?;
-    let port = || free_port().map_err(|e| e.to_string());
-    let (web, grpc, cluster) = (port()?, port()?, port()?);
-    let args = vec![
-        format!("--web.listen-address=127.0.0.1:{web}"),
-        format!("--grpc.listen-address=127.0.0.1:{grpc}"),
-        format!("--cluster.listen-address=127.0.0.1:{cluster}"),
-        format!("--storage.path={}", storage.display()),
-        format!("--config.file={}", file.display()),
-    ];
-    let own = std::env::current_exe().map_err(|e| e.to_string())?;
-    start_peer(path, web, own, args, storage.join("head"))
-}
-
-fn start_peer(
+/// How a server is started.
+struct ServerKind {
+    /// The path that it scrapes, by which the targets tell the servers apart.
     path: &'static str,
-    web: u16,
-    program: PathBuf,
-    args: Vec<String>,
-    wal: PathBuf,
-) -> Result<BenchServer, String> {
-    let process = ChildProcess::start(&program, &args)?;
-    Ok(BenchServer { path, base: format!("http://127.0.0.1:{web}"), program, args, process, wal })
+    /// Flags for the HTTP address and for further addresses.
+    listen_flags: &'static [&'static str],
+    storage_flag: &'static str,
+    config_flag: &'static str,
+    other_flags: &'static [&'static str],
+    /// Directory of the WAL within the storage.
+    wal: &'static str,
 }
 
-fn prometheus(
-    program: &Path,
-    dir: &Path,
-    targets: &BenchTargets,
-    interval: u64,
-) -> Result<BenchServer, String> {
-    let (path, storage) = ("/prometheus", dir.join("prometheus"));
-    let file = config(dir, path, targets, interval)?;
-    let web = free_port().map_err(|e| e.to_string())?;
-    let args = vec![
-        format!("--web.listen-address=127.0.0.1:{web}"),
-        format!("--storage.tsdb.path={}", storage.display()),
-        format!("--config.file={}", file.display()),
-    ];
-    start_peer(path, web, program.to_path_buf(), args, storage.join("wal"))
-}
+const KOIOS: ServerKind = ServerKind {
+    path: "/koios",
+    listen_flags: &["--web.listen-address", "--grpc.listen-address", "--cluster.listen-address"],
+    storage_flag: "--storage.path",
+    config_flag: "--config.file",
+    other_flags: &[],
+    wal: "head",
+};
 
-fn victoria(
-    program: &Path,
-    dir: &Path,
-    targets: &BenchTargets,
-    interval: u64,
-) -> Result<BenchServer, String> {
-    let (path, storage) = ("/victoria", dir.join("victoria"));
-    let file = config(dir, path, targets, interval)?;
-    let web = free_port().map_err(|e| e.to_string())?;
-    let args = vec![
-        format!("-httpListenAddr=127.0.0.1:{web}"),
-        format!("-storageDataPath={}", storage.display()),
-        format!("-promscrape.config={}", file.display()),
+const PROMETHEUS: ServerKind = ServerKind {
+    path: "/prometheus",
+    listen_flags: &["--web.listen-address"],
+    storage_flag: "--storage.tsdb.path",
+    wal: "wal",
+    ..KOIOS
+};
+
+const VICTORIA: ServerKind = ServerKind {
+    path: "/victoria",
+    listen_flags: &["-httpListenAddr"],
+    storage_flag: "-storageDataPath",
+    config_flag: "-promscrape.config",
+    other_flags: &[
         // For a fair comparison: no cached results, and fresh samples are visible immediately.
-        "-search.disableCache".to_owned(),
-        "-search.latencyOffset=0s".to_owned(),
+        "-search.disableCache",
+        "-search.latencyOffset=0s",
         // By default, it rejects queries over more than 300,000 series.
-        "-search.maxUniqueTimeseries=10000000".to_owned(),
+        "-search.maxUniqueTimeseries=10000000",
         // By default, it aborts queries after 30 s.
-        "-search.maxQueryDuration=120s".to_owned(),
-    ];
-    start_peer(path, web, program.to_path_buf(), args, storage)
+        "-search.maxQueryDuration=120s",
+    ],
+    wal: "",
+};
+
+impl ServerKind {
+    fn start(
+        &self,
+        program: PathBuf,
+        dir: &Path,
+        targets: &BenchTargets,
+        interval: u64,
+    ) -> ToolResult<BenchServer> {
+        let (path, list) =
+            (self.path, Vec::from_iter(targets.addrs.iter().map(|a| format!("'{a}'"))).join(", "));
+        let text = format!(
+            "global: {{scrape_interval: {interval}s, scrape_timeout: {interval}s}}\n\
+             scrape_configs:\n- job_name: bench\n  metrics_path: {path}\n  static_configs: [{{targets: [{list}]}}]\n"
+        );
+        let storage = dir.join(path.trim_start_matches('/'));
+        let config = storage.with_extension("yml");
+        std::fs::write(&config, text).map_err(|e| format!("{}: {e}", config.display()))?;
+        let ports = self.listen_flags.iter().map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
+        let mut args = Vec::from_iter(self.other_flags.iter().map(|flag| (*flag).to_owned()));
+        args.extend(
+            self.listen_flags.iter().zip(&ports).map(|(flag, port)| format!("{flag}=127.0.0.1:{port}")),
+        );
+        args.push(format!("{}={}", self.storage_flag, storage.display()));
+        args.push(format!("{}={}", self.config_flag, config.display()));
+        let (base, process) =
+            (format!("http://127.0.0.1:{}", ports[0]), ChildProcess::start(&program, &args)?);
+        Ok(BenchServer { path, base, program, args, process, wal: storage.join(self.wal) })
+    }
 }
 
-/// The `word`th word of the program's version output, after a name.
-fn version(program: &Path, word: usize, name: &str) -> String {
-    let out = Command::new(program).arg("--version").output();
-    let text =
-        out.map(|o| String::from_utf8_lossy(&[o.stdout, o.stderr].concat()).into_owned()).unwrap_or_default();
-    // "prometheus, version 2.42.0+ds (branch: ...)"
-    let found = text.split_whitespace().nth(word).unwrap_or_default();
-    format!("{name} {found}").trim().to_owned()
+/// Name and version, from "prometheus, version 2.42.0+ds (branch: ...)".
+fn prometheus_version(program: &Path) -> String {
+    let output = Command::new(program).arg("--version").output().map(|o| [o.stdout, o.stderr].concat());
+    let text = String::from_utf8_lossy(&output.unwrap_or_default()).into_owned();
+    format!("prometheus {}", text.split_whitespace().nth(2).unwrap_or_default()).trim().to_owned()
 }

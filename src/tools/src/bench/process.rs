@@ -1,4 +1,4 @@
-//! Child processes and their resource usage, and temporary directories.
+//! Child processes and their resource usage.
 //!
 //! Reads `/proc` (proc(5)). On systems without it, the figures are 0.
 
@@ -8,34 +8,10 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::ToolResult;
+
 /// Linux reports CPU time to user space in hundredths of a second, whatever the kernel's internal tick is.
 const TICK_NS: u64 = 10_000_000;
-
-/// A temporary directory, removed when dropped.
-pub struct TempDir(PathBuf);
-
-impl TempDir {
-    /// Creates one.
-    ///
-    /// # Errors
-    /// If the directory cannot be created.
-    pub(super) fn new(what: &str) -> io::Result<Self> {
-        let path = std::env::temp_dir().join(format!("koios-bench-{what}-{}", std::process::id()));
-        fs::create_dir_all(&path)?;
-        Ok(Self(path))
-    }
-
-    /// Path of the directory.
-    pub(super) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// A child process that is killed when dropped.
 pub struct ChildProcess {
@@ -47,7 +23,7 @@ impl ChildProcess {
     ///
     /// # Errors
     /// If it does not start.
-    pub(super) fn start(program: &Path, args: &[String]) -> Result<Self, String> {
+    pub(super) fn start(program: &Path, args: &[String]) -> ToolResult<Self> {
         let child = Command::new(program)
             .args(args)
             .stdin(Stdio::null())
@@ -98,18 +74,6 @@ pub(super) fn resident_bytes(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap_or(0) * 1024
 }
 
-/// Bytes of all files below a directory.
-pub(super) fn dir_bytes(dir: &Path) -> u64 {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .map(|e| match e.metadata() {
-            Ok(m) if m.is_dir() => dir_bytes(&e.path()),
-            Ok(m) => m.len(),
-            Err(_) => 0,
-        })
-        .sum()
-}
-
 /// Finds a program in `PATH`.
 pub(super) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
@@ -133,8 +97,6 @@ mod tests {
         let shell = find("sh").unwrap();
         let mut p = ChildProcess::start(&shell, &["-c".into(), "while :; do :; done".into()]).unwrap();
         let pid = p.child.id();
-        let start = std::thread::spawn(|| ());
-        start.join().unwrap();
         while p.cpu_ns() == 0 {
             assert!(p.runs());
             std::thread::yield_now();

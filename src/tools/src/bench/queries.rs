@@ -9,6 +9,8 @@ use std::time::Duration;
 use koios_model::Clock;
 use serde_json::Value;
 
+use crate::ToolResult;
+
 /// Scrapes within a query window.
 const SCRAPES: u64 = 4;
 /// Rounds per query.
@@ -59,7 +61,7 @@ pub(super) async fn measure_query(
     client: &reqwest::Client,
     bases: &[String],
     round: &QueryRound,
-) -> Result<Vec<f64>, String> {
+) -> ToolResult<Vec<f64>> {
     let mut took: Vec<Vec<u64>> = vec![Vec::new(); bases.len()];
     let mut silent = vec![false; bases.len()];
     for (i, base) in bases.iter().enumerate() {
@@ -87,7 +89,7 @@ pub(super) async fn measure_query(
 }
 
 /// Checks that the result is complete and not empty.
-async fn whole(client: &reqwest::Client, base: &str, round: &QueryRound) -> Result<(), String> {
+async fn whole(client: &reqwest::Client, base: &str, round: &QueryRound) -> ToolResult {
     let body = fetch(client, base, round).await?;
     let json: Value = serde_json::from_slice(&body).map_err(|e| format!("{base}: {e}"))?;
     let answered = json["data"]["result"].as_array().is_some_and(|r| !r.is_empty());
@@ -95,10 +97,10 @@ async fn whole(client: &reqwest::Client, base: &str, round: &QueryRound) -> Resu
         return Ok(());
     }
     let start = String::from_utf8_lossy(&body).chars().take(300).collect::<String>();
-    Err(format!("{base} returned an incomplete result for {}: {start}", round.expr))
+    Err(format!("{base} returned an incomplete result for {}: {start}", round.expr).into())
 }
 
-async fn fetch(client: &reqwest::Client, base: &str, round: &QueryRound) -> Result<Vec<u8>, String> {
+async fn fetch(client: &reqwest::Client, base: &str, round: &QueryRound) -> ToolResult<Vec<u8>> {
     let (start, end) = round.span;
     let seconds = |ms: i64| format!("{}.{:03}", ms / 1000, ms % 1000);
     let (start, end) = (seconds(start), seconds(end));
@@ -110,8 +112,7 @@ async fn fetch(client: &reqwest::Client, base: &str, round: &QueryRound) -> Resu
         params.push(("time", end.as_str()));
         "query"
     };
-    let url = reqwest::Url::parse_with_params(&format!("{base}/api/v1/{path}"), &params)
-        .map_err(|e| e.to_string())?;
+    let url = reqwest::Url::parse_with_params(&format!("{base}/api/v1/{path}"), &params)?;
     let request = client.get(url).timeout(TIMEOUT).header("Accept-Encoding", "identity");
     // A repeat would measure the result cache.
     let request = request.header("Cache-Control", "no-store");

@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::data::{TARGET, exposition};
+use crate::ToolResult;
 
 /// Maximum size of a request head, bytes.
 const HEAD_MAX: usize = 64 << 10;
@@ -41,7 +42,7 @@ impl BenchTargets {
     ///
     /// # Errors
     /// If no port is free.
-    pub(super) async fn start(clock: &Arc<dyn Clock>, series: usize) -> Result<Self, String> {
+    pub(super) async fn start(clock: &Arc<dyn Clock>, series: usize) -> ToolResult<Self> {
         let count = series / TARGET;
         let shared = Arc::new(TargetState {
             clock: clock.clone(),
@@ -51,8 +52,8 @@ impl BenchTargets {
         });
         let (mut addrs, mut tasks) = (Vec::new(), Vec::new());
         for target in 0..count {
-            let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(|e| e.to_string())?;
-            addrs.push(listener.local_addr().map_err(|e| e.to_string())?);
+            let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
+            addrs.push(listener.local_addr()?);
             let shared = shared.clone();
             tasks.push(tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {

@@ -156,7 +156,7 @@ pub(crate) async fn run(args: CompactArgs, out: &mut dyn Write) -> ToolResult {
         policy: args.policy()?,
         consistency_ms: duration_ms("consistency-delay", &args.consistency_delay)?,
         dry_run: args.dry_run,
-        scratch: args.data_dir.clone().unwrap_or_else(|| args.bucket.storage_path().join("compact")),
+        scratch: args.data_dir.clone().unwrap_or_else(|| args.bucket.storage_path.join("compact")),
         removes_partial_uploads: true,
     };
     let bucket = bucket::open(&args.bucket, &*clock).await?;
@@ -182,6 +182,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
             stop_on_signal.store(true, Ordering::Relaxed);
         }
     });
+    let leases = lease_manager("compact", &bucket, &clock);
     let context = WorkerContext {
         bucket,
         clock: clock.clone(),
@@ -192,18 +193,9 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         make_room: Arc::new(|_| Ok(())),
         scratch: job.scratch,
         segment_bytes: SEGMENT_BYTES,
-        by: format!("koios bucket compact, process {}", std::process::id()),
+        by: leases.owner.clone(),
         stop,
     };
-    let leases = Arc::new(LeaseManager {
-        bucket: context.bucket.clone(),
-        owner: context.by.clone(),
-        generation: 0,
-        ttl_ms: TTL_MS,
-        clock: context.clock.clone(),
-        net: Handle::current(),
-        taken: AtomicU64::default(),
-    });
     let progress = Progress::new(steps.len());
     let before = snapshot.blocks.len();
     let done = run_groups(&policy, &context, &leases, snapshot, &progress).await;
@@ -225,6 +217,19 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         out,
         &format!("{before} blocks before, {left} after, in {seconds:.1}s; read {read}, wrote {written}"),
     )
+}
+
+/// The leases of this process, which runs `command`.
+fn lease_manager(command: &str, bucket: &Bucket, clock: &Arc<dyn Clock>) -> Arc<LeaseManager> {
+    Arc::new(LeaseManager {
+        bucket: bucket.clone(),
+        owner: format!("koios bucket {command}, process {}", std::process::id()),
+        generation: 0,
+        ttl_ms: TTL_MS,
+        clock: clock.clone(),
+        net: Handle::current(),
+        taken: AtomicU64::default(),
+    })
 }
 
 fn write_summary(out: &mut dyn Write, report: &WorkReport, cleaned: usize) -> ToolResult {

@@ -1,10 +1,11 @@
 //! Tests of the `koios bucket` commands on small buckets.
 
 use super::*;
+use crate::testing::{id, write_block};
 use clap::Parser as _;
+use koios_block::BlockMetaExtras;
 use koios_block::meta::ThanosMeta;
-use koios_block::{BlockMetaExtras, BlockWriter};
-use koios_model::{Labels, ManualClock, SampleColumns};
+use koios_model::{Labels, ManualClock};
 use serde_json::json;
 
 #[derive(clap::Parser)]
@@ -13,22 +14,12 @@ struct Line {
     what: BlocksCommand,
 }
 
-fn id(n: u64) -> BlockId {
-    BlockId::from_parts(n, n as u128)
-}
-
-fn made(data: &std::path::Path, n: u64, (mint, maxt): (i64, i64), sources: &[u64]) {
-    let bucket = data.join("bucket");
-    std::fs::create_dir_all(&bucket).unwrap();
-    let mut samples = SampleColumns::default();
-    (0..10).for_each(|i| samples.push(mint + i, i as f64));
-    let mut w = BlockWriter::create(&bucket, id(n)).unwrap();
-    w.add_series(&Labels::from_pairs([("__name__", "m")]), &koios_chunk::encode_xor(&samples, 120)).unwrap();
-    let labels = [("cluster".to_owned(), if n == 3 { "us" } else { "eu" }.to_owned())].into();
-    let thanos = ThanosMeta { labels, source: "sidecar".into(), ..ThanosMeta::default() };
-    let sources = sources.iter().map(|n| id(*n)).collect();
-    w.finish(mint, maxt, BlockMetaExtras { thanos: Some(thanos), sources, ..BlockMetaExtras::default() })
-        .unwrap();
+fn write(data: &std::path::Path, n: u64, range: std::ops::Range<i64>, sources: &[u64]) -> koios_block::Block {
+    let chunks = koios_chunk::encode_floats((0..10).map(|i| (range.start + i, i as f64)), 120);
+    let thanos = Some(ThanosMeta::new("sidecar", [("cluster", if n == 3 { "us" } else { "eu" })]));
+    let extras =
+        BlockMetaExtras { thanos, sources: sources.iter().map(|n| id(*n)).collect(), ..Default::default() };
+    write_block(&data.join("bucket"), n, range, extras, &[(Labels::from_pairs([("__name__", "m")]), chunks)])
 }
 
 async fn ran(data: &std::path::Path, words: &[&str]) -> (Result<(), String>, String) {
@@ -48,9 +39,9 @@ async fn blocks_are_listed_marked_and_chosen() {
         format!("--objstore.config={{type: FILESYSTEM, config: {{directory: {:?}}}}}", dir.path().join("no"));
     assert!(ran(dir.path(), &["ls", &missing]).await.0.unwrap_err().contains("no such bucket"));
     assert!(!dir.path().join("no").exists());
-    made(dir.path(), 1, (7_200_000, 14_400_000), &[]);
-    made(dir.path(), 2, (0, 7_200_000), &[]);
-    made(dir.path(), 3, (0, 7_200_000), &[]);
+    write(dir.path(), 1, 7_200_000..14_400_000, &[]);
+    write(dir.path(), 2, 0..7_200_000, &[]);
+    write(dir.path(), 3, 0..7_200_000, &[]);
     let one = format!("--id={}", id(1));
     let mark = ["mark", "--marker=deletion-mark.json", &one, "--details=too old"];
     ran(dir.path(), &mark).await.0.unwrap();
@@ -86,18 +77,18 @@ async fn blocks_are_listed_marked_and_chosen() {
 #[tokio::test]
 async fn what_is_wrong_is_named() {
     let dir = tempfile::tempdir().unwrap();
-    made(dir.path(), 1, (0, 7_200_000), &[]);
-    made(dir.path(), 2, (7_200_000, 14_400_000), &[]);
-    made(dir.path(), 3, (0, 14_400_000), &[]);
-    made(dir.path(), 4, (0, 14_400_000), &[1, 2]);
+    write(dir.path(), 1, 0..7_200_000, &[]);
+    write(dir.path(), 2, 7_200_000..14_400_000, &[]);
+    write(dir.path(), 3, 0..14_400_000, &[]);
+    write(dir.path(), 4, 0..14_400_000, &[1, 2]);
     let (done, output) = ran(dir.path(), &["verify"]).await;
     assert_eq!(
         (done, output.as_str()),
         (Ok(()), "4 blocks verified, no issues\n"),
         "a block and its sources"
     );
-    made(dir.path(), 5, (0, 14_400_000), &[1, 2]);
-    made(dir.path(), 6, (7_000_000, 7_200_000), &[]);
+    write(dir.path(), 5, 0..14_400_000, &[1, 2]);
+    write(dir.path(), 6, 7_000_000..7_200_000, &[]);
     let chunks = dir.path().join("bucket").join(id(2).to_string()).join("chunks/000001");
     let mut bytes = std::fs::read(&chunks).unwrap();
     let end = bytes.len();
@@ -117,12 +108,28 @@ async fn what_is_wrong_is_named() {
     assert_eq!((done, output.as_str()), (Ok(()), "1 blocks verified, no issues\n"));
 }
 
+#[tokio::test]
+async fn parts_of_a_split_block_are_no_duplicates() {
+    let dir = tempfile::tempdir().unwrap();
+    for (n, part) in [(4, 0), (5, 1), (6, 1)] {
+        let block = write(dir.path(), n, 0..7_200_000, &[1, 2]);
+        let mut meta = block.meta().clone();
+        meta.set_part(part, 2);
+        meta.write(block.dir()).unwrap();
+    }
+    let (_, output) = ran(dir.path(), &["verify"]).await;
+    assert_eq!(
+        output,
+        format!("duplicated-compaction {} {}: compacted from the same source blocks\n", id(5), id(6))
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_of_compaction_are_shown_before_they_are_done() {
     let dir = tempfile::tempdir().unwrap();
-    made(dir.path(), 1, (0, 7_200_000), &[]);
-    made(dir.path(), 2, (7_200_000, 14_400_000), &[]);
-    made(dir.path(), 4, (0, 14_400_000), &[1, 2]);
+    write(dir.path(), 1, 0..7_200_000, &[]);
+    write(dir.path(), 2, 7_200_000..14_400_000, &[]);
+    write(dir.path(), 4, 0..14_400_000, &[1, 2]);
     let there = |n| dir.path().join("bucket").join(id(n).to_string()).exists();
     let held = format!("--id={}", id(1));
     ran(dir.path(), &["protect", &held, "--details=for the auditors"]).await.0.unwrap();

@@ -77,7 +77,12 @@ fn overlaps<'a>(metas: impl Iterator<Item = &'a BlockMeta>) -> Vec<String> {
             open.retain(|o| o.max_time > m.min_time);
             for o in &open {
                 let (a, b) = (&o.compaction.sources, &m.compaction.sources);
-                if a.len() == b.len() && a.iter().all(|s| b.contains(s)) {
+                let has_same_sources = a.len() == b.len() && a.iter().all(|s| b.contains(s));
+                // The parts of a split block share their sources and their time, but no series.
+                if has_same_sources && o.part().zip(m.part()).is_some_and(|(x, y)| x.0 != y.0 && x.1 == y.1) {
+                    continue;
+                }
+                if has_same_sources {
                     issues.push(format!(
                         "duplicated-compaction {} {}: compacted from the same source blocks",
                         o.ulid, m.ulid

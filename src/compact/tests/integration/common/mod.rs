@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use koios_block::meta::ThanosMeta;
-use koios_block::{Block, BlockMetaExtras, BlockWriter, Interval, Tombstones};
+use koios_block::{Block, BlockMetaExtras, BlockWriter, Interval, Tombstones, list_blocks};
 use koios_chunk::{ChunkPacker, IntHistogram, StoredValue};
 use koios_model::histogram::{BucketSpan, Buckets, FloatHistogram};
 use koios_model::{BlockId, Labels};
@@ -31,11 +31,30 @@ pub fn write(dir: &Path, n: u64, range: (i64, i64), data: &Data, per_chunk: u16)
         samples.iter().for_each(|(t, v)| packer.push(*t, v));
         w.add_series(&labels(name), &packer.finish()).unwrap();
     }
-    let labels = [("cluster".to_owned(), "c".to_owned())].into();
-    let thanos = ThanosMeta { labels, source: "test".to_owned(), ..ThanosMeta::default() };
+    let thanos = ThanosMeta::new("test", [("cluster", "c")]);
     let extras = BlockMetaExtras { thanos: Some(thanos), ..BlockMetaExtras::default() };
     w.finish(range.0, range.1, extras).unwrap();
-    Block::open(&dir.join(id(n).to_string())).unwrap()
+    open(dir, id(n))
+}
+
+/// Opens a block below `dir`.
+pub fn open(dir: &Path, id: BlockId) -> Block {
+    Block::open(&dir.join(id.to_string())).unwrap()
+}
+
+/// Opens all blocks of a bucket, by id.
+pub fn open_all(bucket: &Path) -> Vec<Block> {
+    let blocks =
+        list_blocks(bucket).unwrap().into_iter().filter(|block| block.path.join("meta.json").exists());
+    blocks.map(|block| open(bucket, block.id)).collect()
+}
+
+/// Changes the `thanos` section of a block and opens it again.
+pub fn edit(block: &Block, change: impl FnOnce(&mut ThanosMeta)) -> Block {
+    let mut meta = block.meta().clone();
+    change(meta.thanos.as_mut().unwrap());
+    meta.write(block.dir()).unwrap();
+    Block::open(block.dir()).unwrap()
 }
 
 /// Everything in a block that is not deleted.
@@ -88,27 +107,18 @@ pub fn float(n: u64, at: i32) -> StoredValue {
 
 /// What a sample says, whatever empty buckets a chunk gave it.
 pub fn meaning(v: &StoredValue) -> String {
-    let full = |spans: &[BucketSpan], counts: &mut dyn Iterator<Item = f64>| {
-        let (mut at, mut out) = (0, Vec::new());
-        for s in spans {
-            at += s.offset;
-            for _ in 0..s.length {
-                out.extend(counts.next().filter(|c| *c != 0.0).map(|c| (at, c)));
-                at += 1;
-            }
-        }
-        out
+    let (kind, h) = match v {
+        StoredValue::Float(v) => return format!("{:x}", v.to_bits()),
+        StoredValue::Histogram(h) => ("int", h.to_float()),
+        StoredValue::FloatHistogram(h) => ("float", h.clone()),
     };
-    match v {
-        StoredValue::Float(v) => format!("{:x}", v.to_bits()),
-        StoredValue::Histogram(h) => {
-            let f = h.to_float();
-            let buckets = full(&h.positive_spans, &mut f.positive.counts.iter().copied());
-            format!("int {} {:x} {buckets:?}", h.count, h.sum.to_bits())
-        }
-        StoredValue::FloatHistogram(h) => {
-            let buckets = full(&h.positive.spans, &mut h.positive.counts.iter().copied());
-            format!("float {} {:x} {buckets:?}", h.count, h.sum.to_bits())
+    let (mut at, mut counts, mut buckets) = (0, h.positive.counts.iter(), Vec::new());
+    for span in &h.positive.spans {
+        at += span.offset;
+        for _ in 0..span.length {
+            buckets.extend(counts.next().filter(|c| **c != 0.0).map(|c| (at, c)));
+            at += 1;
         }
     }
+    format!("{kind} {} {:x} {buckets:?}", h.count, h.sum.to_bits())
 }

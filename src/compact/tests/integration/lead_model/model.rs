@@ -1,6 +1,7 @@
 //! The world of the search: a bucket of five blocks at most, five processes, and what each may do next.
 
-use koios_block::BlockMeta;
+use koios_block::meta::ThanosMeta;
+use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_compact::coordination::cleanup::{self, BlockFiles, MarkedBlockAction, PartialBlockAction};
 use koios_compact::coordination::decision::BlockVerdict;
 use koios_model::BlockId;
@@ -311,16 +312,14 @@ impl Table {
 }
 
 fn meta(n: u64, of: &[u8]) -> BlockMeta {
-    let id = |n| BlockId::from_parts(n, 0).to_string();
-    let sources: Vec<String> = of.iter().map(|s| format!("{:?}", id(u64::from(*s)))).collect();
-    let level = if of.len() > 1 { 2 } else { 1 };
-    let text = format!(
-        r#"{{"ulid":"{}","minTime":0,"maxTime":1,"compaction":{{"level":{level},"sources":[{}]}},"version":1,
-            "thanos":{{"labels":{{"a":"b"}},"source":"koios"}}}}"#,
-        id(n),
-        sources.join(",")
-    );
-    BlockMeta::parse(text.as_bytes()).expect("a description")
+    let sources = of.iter().map(|source| BlockId::from_parts((*source).into(), 0)).collect();
+    let (level, thanos) = (if of.len() > 1 { 2 } else { 1 }, Some(ThanosMeta::new("koios", [("a", "b")])));
+    BlockMeta::new(
+        BlockId::from_parts(n, 0),
+        0,
+        1,
+        BlockMetaExtras { level, sources, thanos, ..Default::default() },
+    )
 }
 
 fn block(s: State, b: usize) -> u64 {

@@ -7,23 +7,18 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use clap::Args;
-use koios_actors::compaction::shared_bucket::LeaseManager;
 use koios_actors::compaction::shared_bucket::delete_series;
 use koios_actors::compaction::shared_bucket::delete_series::SeriesDeletion;
 use koios_compact::bucket_plan::CompactionPolicy;
-use koios_compact::coordination::lease::TTL_MS;
 use koios_model::timestamp::parse_time;
 use koios_model::{BlockId, Clock, Labels, SystemClock};
 use koios_objstore::ObjstoreError;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use koios_store::{BlockPool, OwnBlocks};
-use tokio::runtime::Handle;
 
-use super::{CompactRun, duration_ms, run_job};
+use super::{CompactRun, duration_ms, lease_manager, run_job};
 use crate::ToolResult;
 use crate::bucket::{self, BucketArgs, matchers};
 use crate::write_line;
@@ -80,7 +75,7 @@ impl MaintenanceArgs {
             policy: CompactionPolicy { delete_delay_ms, ..policy },
             consistency_ms: 0,
             dry_run: !self.no_dry_run,
-            scratch: self.data_dir.clone().unwrap_or_else(|| self.bucket.storage_path().join("compact")),
+            scratch: self.data_dir.clone().unwrap_or_else(|| self.bucket.storage_path.join("compact")),
             removes_partial_uploads,
         })
     }
@@ -121,21 +116,18 @@ pub(crate) async fn cleanup(args: MaintenanceArgs, out: &mut dyn Write) -> ToolR
 pub(crate) async fn protect(args: ProtectArgs, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
     let bucket = bucket::open(&args.bucket, clock).await?;
     for id in args.id {
-        let done = if args.remove {
-            bucket.delete(&BlockMark::Hold.path(id)).await
-        } else {
-            match bucket.get(&format!("{id}/meta.json")).await {
-                Err(ObjstoreError::NotFound(_)) => return Err(format!("there is no block {id}").into()),
-                found => drop(found?),
-            }
-            let details = MarkDetails { details: &args.details, reason: "manual", replaced_by: &[] };
-            put_mark(&bucket, BlockMark::Hold, id, &details, clock.now_ms()).await
-        };
-        done?;
-        write_line(
-            out,
-            &format!("{id} is {}", if args.remove { "no longer protected" } else { "protected" }),
-        )?;
+        if args.remove {
+            bucket.delete(&BlockMark::Hold.path(id)).await?;
+            write_line(out, &format!("{id} is no longer protected"))?;
+            continue;
+        }
+        match bucket.get(&format!("{id}/meta.json")).await {
+            Err(ObjstoreError::NotFound(_)) => return Err(format!("there is no block {id}").into()),
+            found => drop(found?),
+        }
+        let details = MarkDetails { details: &args.details, reason: "manual", replaced_by: &[] };
+        put_mark(&bucket, BlockMark::Hold, id, &details, clock.now_ms()).await?;
+        write_line(out, &format!("{id} is protected"))?;
     }
     Ok(())
 }
@@ -152,18 +144,10 @@ pub(crate) async fn rewrite(args: RewriteArgs, out: &mut dyn Write) -> ToolResul
     let sets = args.selector.iter().map(|s| matchers(s)).collect::<Result<Vec<_>, _>>()?;
     let bucket = bucket::open(&args.maintenance.bucket, &*clock).await?;
     let deletion = SeriesDeletion::new(&sets, range, &OwnBlocks::none(Labels::empty()));
-    let cache = args.maintenance.bucket.storage_path().join("rewrite");
+    let cache = args.maintenance.bucket.storage_path.join("rewrite");
     let block_pool = BlockPool::new(bucket.clone(), cache.clone(), Labels::empty());
     let done = if args.maintenance.no_dry_run {
-        let leases = Arc::new(LeaseManager {
-            bucket: bucket.clone(),
-            owner: format!("koios bucket rewrite, process {}", std::process::id()),
-            generation: 0,
-            ttl_ms: TTL_MS,
-            clock: clock.clone(),
-            net: Handle::current(),
-            taken: AtomicU64::default(),
-        });
+        let leases = lease_manager("rewrite", &bucket, &clock);
         delete_series::delete_series(&bucket, &block_pool, &leases, &deletion).await
     } else {
         delete_series::count_matching_series(&bucket, &block_pool, &deletion).await

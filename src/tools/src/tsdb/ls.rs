@@ -1,11 +1,10 @@
-//! The table of blocks.
+//! `koios tsdb ls`: the table of blocks.
 
 use std::io::Write;
 
+use koios_block::Block;
+use koios_compact::disk_usage::dir_bytes;
 use koios_model::timestamp::civil_from_days;
-
-use super::{InspectError, InspectedBlocks, go_duration};
-use crate::disk_usage::dir_bytes;
 
 const HEAD: [&str; 8] =
     ["BLOCK ULID", "MIN TIME", "MAX TIME", "DURATION", "NUM SAMPLES", "NUM CHUNKS", "NUM SERIES", "SIZE"];
@@ -14,12 +13,9 @@ const WIDTH_MIN: usize = 13;
 const SPACE: usize = 2;
 
 /// Writes one line a block, oldest first; `human` makes times and sizes readable.
-///
-/// # Errors
-/// `InspectError::Output`.
-pub fn ls(shown: &InspectedBlocks, human: bool, out: &mut dyn Write) -> Result<(), InspectError> {
+pub(super) fn write(blocks: &[Block], human: bool, out: &mut dyn Write) -> std::io::Result<()> {
     let mut rows = vec![HEAD.map(str::to_owned)];
-    for block in &shown.blocks {
+    for block in blocks {
         let m = block.meta();
         let time = |ms: i64| if human { go_time(ms) } else { ms.to_string() };
         let bytes = dir_bytes(block.dir());
@@ -27,7 +23,7 @@ pub fn ls(shown: &InspectedBlocks, human: bool, out: &mut dyn Write) -> Result<(
             m.ulid.to_string(),
             time(m.min_time),
             time(m.max_time),
-            go_duration(m.max_time - m.min_time),
+            super::duration(m),
             m.stats.num_samples.to_string(),
             m.stats.num_chunks.to_string(),
             m.stats.num_series.to_string(),
