@@ -5,7 +5,7 @@
 //! Thanos. Deleted samples are ignored. Memory: one series of all blocks.
 
 use koios_block::{Block, BlockError};
-use koios_chunk::replicas::penalty::{ChunkDedupIterator, ReplicaIterator};
+use koios_chunk::replicas::penalty::dedup_parts;
 use koios_chunk::{Chunk, ChunkError};
 use koios_model::{Labels, SampleColumns, is_stale};
 
@@ -161,23 +161,6 @@ fn better(a: f64, b: f64, up: bool) -> bool {
     }
 }
 
-/// The samples of a chunk, with a reading position.
-struct Piece {
-    samples: Vec<CheckedSample>,
-    at: usize,
-}
-
-impl ReplicaIterator for Piece {
-    fn seek(&mut self, t: i64) -> bool {
-        self.at += self.samples[self.at..].partition_point(|s| s.t < t);
-        self.at < self.samples.len()
-    }
-
-    fn time(&self) -> i64 {
-        self.samples[self.at].t
-    }
-}
-
 /// Deduplicates each group of overlapping chunks separately. Identical chunks count once.
 fn by_penalty(parts: &[&[Chunk]]) -> Result<Vec<CheckedSample>, ChunkError> {
     let mut all: Vec<(usize, &Chunk)> =
@@ -195,12 +178,9 @@ fn by_penalty(parts: &[&[Chunk]]) -> Result<Vec<CheckedSample>, ChunkError> {
         rest = later;
         let mut run: Vec<&Chunk> = run.iter().map(|(_, c)| *c).collect();
         run.dedup();
-        let pieces: Result<Vec<Piece>, ChunkError> =
-            run.iter().map(|c| Ok(Piece { samples: read(std::slice::from_ref(*c))?, at: 0 })).collect();
-        let mut chained = ChunkDedupIterator::new(pieces?);
-        while let Some(piece) = chained.advance() {
-            out.push(piece.samples[piece.at]);
-        }
+        let pieces: Vec<_> = run.iter().map(|c| read(std::slice::from_ref(*c))).collect::<Result<_, _>>()?;
+        let times: Vec<Vec<i64>> = pieces.iter().map(|piece| piece.iter().map(|s| s.t).collect()).collect();
+        dedup_parts(times.iter().map(Vec::as_slice), |piece, at| out.push(pieces[piece][at]));
     }
     Ok(out)
 }
