@@ -111,7 +111,8 @@ fn flipped_bits_are_found_or_without_effect() {
                 Ok(read) => assert!(read == whole, "{file}: other samples"),
             }
         }
-        assert!(found > 200, "{file}: {found} of 250");
+        // Deleted chunks, up to two fifths of a segment, are not read. So about 200 are expected.
+        assert!(found > 170, "{file}: {found} of 250");
         put(&at, &good);
     }
     let at = path.join("meta.json");
