@@ -106,20 +106,12 @@ impl ShardActor {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use actix::Arbiter;
     use koios_model::{Labels, ManualClock, MatchType, Matcher, ReplicaSlot};
     use koios_tsdb::ShardOptions;
-    use parking_lot::Mutex;
 
-    use super::super::head_views::HeadViews;
-    use super::super::shard::{Append, BOUND};
+    use super::super::shard::Append;
+    use super::super::shard::tests::{TIMEOUT, start};
     use super::*;
-    use crate::actix_ext::{Mailbox, Supervisor};
-
-    const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn batch(name: &str, series: usize) -> AppendBatch {
         let entry = |i: usize| SampleEntry {
@@ -142,24 +134,9 @@ mod tests {
             let named = Matcher::new(MatchType::Equal, "__name__", name).unwrap();
             view.select(&[named], 0, 5_000).unwrap().len()
         };
-        let (heads, first) = (Arc::new(HeadViews::new(1)), Mutex::new(Some(shard)));
-        let (mailbox, arbiter) = (Mailbox::new("shard", BOUND), Arbiter::new());
-        let supervisor = Supervisor::start(
-            &koios_runtime::Tasks::current(),
-            mailbox.clone(),
-            arbiter.handle(),
-            move |exit_guard| {
-                ShardActor::new(
-                    0,
-                    || first.lock().take().ok_or_else(|| "died".to_owned()),
-                    &heads,
-                    koios_runtime::Tasks::current(),
-                    exit_guard,
-                )
-            },
-        );
+        let (mailbox, stop) = start(shard);
         let size = 40 * PART + 1;
-        let asks = ["large", "second"].map(|name| {
+        let appends = ["large", "second"].map(|name| {
             let (mailbox, large) = (mailbox.clone(), batch(name, size));
             actix::spawn(async move { mailbox.ask(Append(large), TIMEOUT).await })
         });
@@ -174,13 +151,12 @@ mod tests {
             passed += 1;
         }
         assert!(passed > 1, "the small batches waited for the large one");
-        for ask in asks {
-            let appended = ask.await.unwrap().unwrap().unwrap();
+        for append in appends {
+            let appended = append.await.unwrap().unwrap().unwrap();
             assert_eq!((appended.refs.len(), appended.rejected.len()), (size, 0));
         }
         assert_eq!((seen("large"), seen("second")), (size, size));
-        supervisor.stop();
-        arbiter.stop();
+        stop();
     }
 
     #[test]

@@ -17,7 +17,7 @@ use koios_runtime::Tasks;
 use koios_telemetry::Summary;
 use koios_tsdb::{
     AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, HeadDeletion, Shard,
-    SyncMode, TruncateReport, WalSyncer,
+    SyncMode, TruncateReport, TsdbError, WalSyncer,
 };
 
 use super::error::IngestError;
@@ -27,7 +27,7 @@ use super::large_append::{LargeAppends, part_len};
 use crate::actix_ext::{AskError, BoundedMessage, ExitGuard};
 
 /// Time between checks whether the WAL needs a repair.
-const HEAL_INTERVAL: Duration = Duration::from_secs(2);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 /// Bound of the mailbox of a shard.
 pub const BOUND: usize = 128;
 
@@ -47,17 +47,17 @@ impl ShardActor {
     /// reason.
     pub fn new(
         number: usize,
-        open: impl FnOnce() -> Result<Shard, String>,
+        open: impl FnOnce() -> Result<Shard, TsdbError>,
         heads: &Arc<HeadViews>,
         tasks: Tasks,
         exit_guard: ExitGuard,
     ) -> Self {
         let syncs = heads.wal_metrics.syncs.clone();
-        let shard = open().and_then(|shard| {
-            let journal = GroupCommitter::start(&tasks, shard.syncer(), syncs.clone())
+        let shard = open().map_err(|e| e.to_string()).and_then(|shard| {
+            let committer = GroupCommitter::start(&tasks, shard.syncer(), syncs.clone())
                 .map_err(|e| format!("cannot start the thread that syncs the WAL: {e}"))?;
             heads.publish(number, shard.view());
-            Ok((shard, journal))
+            Ok((shard, committer))
         });
         if let Err(why) = &shard {
             tracing::error!(shard = number, err = why, "cannot open a shard of the head; writes to it fail");
@@ -68,7 +68,7 @@ impl ShardActor {
     /// After a failed sync: writes the WAL again on a separate thread, and retries later if that fails. Reads
     /// continue meanwhile.
     fn repair_wal(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_later(HEAL_INTERVAL, |me, ctx| {
+        ctx.run_later(REPAIR_INTERVAL, |me, ctx| {
             let number = me.number;
             let Ok((shard, _)) = &mut me.shard else { return };
             if !shard.is_poisoned() {
@@ -108,19 +108,19 @@ impl ShardActor {
         let Ok((shard, _)) = &self.shard else { return };
         let SyncMode::Interval(every) = shard.sync_mode() else { return };
         ctx.run_later(every, |me, ctx| {
-            let Ok((shard, journal)) = &me.shard else { return };
-            let (lsn, journal) = (shard.lsn(), journal.clone());
-            let synced = async move { journal.wait_durable(lsn).await };
+            let Ok((shard, committer)) = &me.shard else { return };
+            let (lsn, committer) = (shard.lsn(), committer.clone());
+            let synced = async move { committer.wait_durable(lsn).await };
             ctx.spawn(synced.into_actor(me).map(|_, me, ctx| me.sync_at_intervals(ctx)));
         });
     }
 
     fn finish_repair(&mut self, series: u64) {
-        let Ok((shard, journal)) = &mut self.shard else { return };
+        let Ok((shard, committer)) = &mut self.shard else { return };
         // The WAL of the old sync thread stays closed.
         match GroupCommitter::start(&self.tasks, shard.syncer(), self.syncs.clone()) {
             Ok(new) => {
-                *journal = new;
+                *committer = new;
                 shard.end_repair();
                 tracing::info!(
                     shard = self.number,
@@ -137,7 +137,7 @@ impl ShardActor {
     pub(super) fn open_shard(&mut self) -> Result<(&mut Shard, &GroupCommitter), IngestError> {
         let number = self.number;
         match &mut self.shard {
-            Ok((shard, journal)) => Ok((shard, journal)),
+            Ok((shard, committer)) => Ok((shard, committer)),
             Err(why) => Err(IngestError::Storage(format!("shard {number} is closed: {why}"))),
         }
     }
@@ -153,11 +153,9 @@ impl Actor for ShardActor {
 }
 
 /// Appends a batch. Responds when it is durable.
+#[derive(Message)]
+#[rtype(result = "Result<AppendResult, IngestError>")]
 pub struct Append(pub AppendBatch);
-
-impl Message for Append {
-    type Result = Result<AppendResult, IngestError>;
-}
 
 impl Handler<BoundedMessage<Append>> for ShardActor {
     type Result = ResponseFuture<Result<AppendResult, IngestError>>;
@@ -166,7 +164,7 @@ impl Handler<BoundedMessage<Append>> for ShardActor {
         let permit = m.permit;
         let wait = self
             .open_shard()
-            .map(|(shard, journal)| (shard.sync_mode() == SyncMode::Batch).then(|| journal.clone()));
+            .map(|(shard, committer)| (shard.sync_mode() == SyncMode::Batch).then(|| committer.clone()));
         let appended = match m.body.0 {
             large if part_len(&large.entries) < large.entries.len() => Err(self.append_in_parts(large, ctx)),
             batch => Ok(self.open_shard().and_then(|(shard, _)| Ok(shard.append(&batch)?))),
@@ -176,8 +174,8 @@ impl Handler<BoundedMessage<Append>> for ShardActor {
                 Ok(appended) => (wait?, appended?),
                 Err(later) => (wait?, later.await.unwrap_or(Err(AskError::Down { actor: "shard" }.into()))?),
             };
-            if let Some(journal) = wait {
-                journal.wait_durable(appended.lsn).await?;
+            if let Some(committer) = wait {
+                committer.wait_durable(appended.lsn).await?;
             }
             drop(permit);
             Ok(appended)
@@ -186,11 +184,9 @@ impl Handler<BoundedMessage<Append>> for ShardActor {
 }
 
 /// Responds when everything that was to be appended before is in the head.
+#[derive(Message)]
+#[rtype(result = "Result<(), IngestError>")]
 pub struct AwaitAppends;
-
-impl Message for AwaitAppends {
-    type Result = Result<(), IngestError>;
-}
 
 impl Handler<BoundedMessage<AwaitAppends>> for ShardActor {
     type Result = ResponseFuture<Result<(), IngestError>>;
@@ -212,11 +208,9 @@ impl Handler<BoundedMessage<AwaitAppends>> for ShardActor {
 }
 
 /// Appends exemplars. Responds without waiting for a sync: exemplars may be lost in a crash.
+#[derive(Message)]
+#[rtype(result = "Result<ExemplarAppendResult, IngestError>")]
 pub struct AppendExemplars(pub Vec<ExemplarEntry>);
-
-impl Message for AppendExemplars {
-    type Result = Result<ExemplarAppendResult, IngestError>;
-}
 
 impl Handler<BoundedMessage<AppendExemplars>> for ShardActor {
     type Result = Result<ExemplarAppendResult, IngestError>;
@@ -228,11 +222,9 @@ impl Handler<BoundedMessage<AppendExemplars>> for ShardActor {
 }
 
 /// Stores metric metadata. Responds with the number of changed families, without waiting for a sync.
+#[derive(Message)]
+#[rtype(result = "Result<usize, IngestError>")]
 pub struct AppendMetadata(pub Vec<(String, MetricMetadata)>);
-
-impl Message for AppendMetadata {
-    type Result = Result<usize, IngestError>;
-}
 
 impl Handler<BoundedMessage<AppendMetadata>> for ShardActor {
     type Result = Result<usize, IngestError>;
@@ -244,40 +236,35 @@ impl Handler<BoundedMessage<AppendMetadata>> for ShardActor {
 }
 
 /// Deletes samples from the head. Responds with the number of affected series, once the deletion is durable.
+#[derive(Message)]
+#[rtype(result = "Result<u64, IngestError>")]
 pub struct DeleteSamples(pub Arc<HeadDeletion>);
-
-impl Message for DeleteSamples {
-    type Result = Result<u64, IngestError>;
-}
 
 impl Handler<BoundedMessage<DeleteSamples>> for ShardActor {
     type Result = ResponseFuture<Result<u64, IngestError>>;
 
     fn handle(&mut self, m: BoundedMessage<DeleteSamples>, _: &mut Context<Self>) -> Self::Result {
-        let deleted = self.open_shard().and_then(|(shard, journal)| {
+        let deleted = self.open_shard().and_then(|(shard, committer)| {
             let done = shard.apply_deletion(&m.body.0)?;
-            Ok((done, journal.clone()))
+            Ok((done, committer.clone()))
         });
         Box::pin(async move {
             let _held = m.permit;
-            let (done, journal) = deleted?;
-            journal.wait_durable(done.lsn).await?;
+            let (done, committer) = deleted?;
+            committer.wait_durable(done.lsn).await?;
             Ok(done.series)
         })
     }
 }
 
 /// Applies the settings of a shard that a reload can change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "Result<(), IngestError>")]
 pub struct SetHeadLimits {
     /// Out-of-order window, milliseconds.
     pub out_of_order_window_ms: i64,
     /// Number of exemplars in this shard.
     pub exemplars_max: u32,
-}
-
-impl Message for SetHeadLimits {
-    type Result = Result<(), IngestError>;
 }
 
 impl Handler<BoundedMessage<SetHeadLimits>> for ShardActor {
@@ -291,11 +278,9 @@ impl Handler<BoundedMessage<SetHeadLimits>> for ShardActor {
 
 /// Rejects samples older than this time from now on, because older samples are about to be written to a
 /// block.
+#[derive(Message)]
+#[rtype(result = "Result<(), IngestError>")]
 pub struct RefuseBefore(pub i64);
-
-impl Message for RefuseBefore {
-    type Result = Result<(), IngestError>;
-}
 
 impl Handler<BoundedMessage<RefuseBefore>> for ShardActor {
     type Result = Result<(), IngestError>;
@@ -309,6 +294,8 @@ impl Handler<BoundedMessage<RefuseBefore>> for ShardActor {
 
 /// Removes samples from the head, in small steps; a block that is served must contain them. Returns the job
 /// that truncates the WAL; run it on the compute pool.
+#[derive(Message)]
+#[rtype(result = "TruncateResult")]
 pub struct Truncate {
     /// Samples older than this are removed, milliseconds.
     pub before: i64,
@@ -317,11 +304,8 @@ pub struct Truncate {
     pub is_stopping: bool,
 }
 
-impl Message for Truncate {
-    type Result = Result<(TruncateReport, CheckpointJob), IngestError>;
-}
-
-type TruncateResult = Result<(TruncateReport, CheckpointJob), IngestError>;
+/// What was removed, and the job that truncates the WAL.
+pub type TruncateResult = Result<(TruncateReport, CheckpointJob), IngestError>;
 
 impl Handler<BoundedMessage<Truncate>> for ShardActor {
     type Result = ResponseFuture<TruncateResult>;
@@ -330,12 +314,7 @@ impl Handler<BoundedMessage<Truncate>> for ShardActor {
         let (reply, done) = tokio::sync::oneshot::channel();
         let Truncate { before, is_stopping } = m.body;
         let begun = self.open_shard().and_then(|(shard, _)| {
-            if is_stopping {
-                shard.begin_flush(before)?
-            } else {
-                shard.begin_truncate(before)?
-            }
-            Ok(())
+            Ok(if is_stopping { shard.begin_flush(before) } else { shard.begin_truncate(before) }?)
         });
         match begun {
             Ok(()) => self.truncate_on(reply, ctx),
@@ -363,11 +342,9 @@ impl ShardActor {
 
 /// Starts a new WAL segment and returns the job that replaces all others by a checkpoint; run it on the
 /// compute pool. Makes the start after a planned shutdown faster.
+#[derive(Message)]
+#[rtype(result = "Result<CheckpointJob, IngestError>")]
 pub struct Checkpoint;
-
-impl Message for Checkpoint {
-    type Result = Result<CheckpointJob, IngestError>;
-}
 
 impl Handler<BoundedMessage<Checkpoint>> for ShardActor {
     type Result = Result<CheckpointJob, IngestError>;
@@ -380,11 +357,9 @@ impl Handler<BoundedMessage<Checkpoint>> for ShardActor {
 
 /// Returns the handle to the WAL, for reading and archiving it. A repair after a failed sync replaces the
 /// handle.
+#[derive(Message)]
+#[rtype(result = "Result<WalSyncer, IngestError>")]
 pub struct GetWalSyncer;
-
-impl Message for GetWalSyncer {
-    type Result = Result<WalSyncer, IngestError>;
-}
 
 impl Handler<BoundedMessage<GetWalSyncer>> for ShardActor {
     type Result = Result<WalSyncer, IngestError>;
@@ -396,27 +371,25 @@ impl Handler<BoundedMessage<GetWalSyncer>> for ShardActor {
 }
 
 /// Syncs everything that was written. Used at shutdown.
+#[derive(Message)]
+#[rtype(result = "Result<(), IngestError>")]
 pub struct SyncWal;
-
-impl Message for SyncWal {
-    type Result = Result<(), IngestError>;
-}
 
 impl Handler<BoundedMessage<SyncWal>> for ShardActor {
     type Result = ResponseFuture<Result<(), IngestError>>;
 
     fn handle(&mut self, m: BoundedMessage<SyncWal>, _: &mut Context<Self>) -> Self::Result {
-        let wait = self.open_shard().map(|(shard, journal)| (shard.lsn(), journal.clone()));
+        let wait = self.open_shard().map(|(shard, committer)| (shard.lsn(), committer.clone()));
         Box::pin(async move {
             let _held = m.permit;
-            let (lsn, journal) = wait?;
-            journal.wait_durable(lsn).await
+            let (lsn, committer) = wait?;
+            committer.wait_durable(lsn).await
         })
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use actix::Arbiter;
     use koios_model::{Labels, ManualClock, ReplicaSlot};
     use koios_tsdb::{SampleEntry, SeriesKey, ShardOptions, WalOptions};
@@ -425,7 +398,22 @@ mod tests {
     use super::*;
     use crate::actix_ext::{Mailbox, Supervisor};
 
-    const TIMEOUT: Duration = Duration::from_secs(30);
+    pub(in crate::ingest) const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Starts the actor of a shard. Returns its mailbox, and what stops it.
+    pub(in crate::ingest) fn start(shard: Shard) -> (Mailbox<ShardActor>, impl FnOnce()) {
+        let (heads, first) = (Arc::new(HeadViews::new(1)), Mutex::new(Some(shard)));
+        let (mailbox, arbiter) = (Mailbox::new("shard", BOUND), Arbiter::new());
+        let actor = move |exit_guard| {
+            let open = || first.lock().take().ok_or_else(|| TsdbError::Poisoned("died".to_owned()));
+            ShardActor::new(0, open, &heads, Tasks::current(), exit_guard)
+        };
+        let supervisor = Supervisor::start(&Tasks::current(), mailbox.clone(), arbiter.handle(), actor);
+        (mailbox, move || {
+            supervisor.stop();
+            arbiter.stop();
+        })
+    }
 
     #[actix::test]
     async fn the_interval_mode_syncs_without_being_asked() {
@@ -434,18 +422,7 @@ mod tests {
         let options = ShardOptions { wal, ..ShardOptions::new(dir.path(), 0) };
         let (shard, _) = Shard::open(options, ManualClock::at(2_000)).unwrap();
         let syncer = shard.syncer();
-        let (heads, first) = (Arc::new(HeadViews::new(1)), Mutex::new(Some(shard)));
-        let (mailbox, arbiter) = (Mailbox::new("shard", BOUND), Arbiter::new());
-        let supervisor =
-            Supervisor::start(&Tasks::current(), mailbox.clone(), arbiter.handle(), move |exit_guard| {
-                ShardActor::new(
-                    0,
-                    || first.lock().take().ok_or_else(|| "died".to_owned()),
-                    &heads,
-                    Tasks::current(),
-                    exit_guard,
-                )
-            });
+        let (mailbox, stop) = start(shard);
         let series = SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "m")]));
         let batch = AppendBatch { entries: vec![SampleEntry { series, t: 1_000, v: 1.0.into() }] };
         let appended = mailbox.ask(Append(batch), TIMEOUT).await.unwrap().unwrap();
@@ -455,7 +432,6 @@ mod tests {
             }
         };
         tokio::time::timeout(TIMEOUT, synced).await.expect("a sync in time");
-        supervisor.stop();
-        arbiter.stop();
+        stop();
     }
 }

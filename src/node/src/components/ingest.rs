@@ -138,7 +138,7 @@ impl IngestComponents {
                         let SetHeadLimits { out_of_order_window_ms, exemplars_max } = limits.get();
                         let options =
                             ShardOptions { out_of_order_window_ms, exemplars_max, ..options.clone() };
-                        Shard::open(options, clock.clone()).map(|(s, _)| s).map_err(|e| e.to_string())
+                        Shard::open(options, clock.clone()).map(|(shard, _)| shard)
                     }
                 };
                 ShardActor::new(number, open, &heads, tasks.clone(), exit_guard)
