@@ -33,11 +33,13 @@ pub struct WalOptions {
     pub sync: SyncMode,
     /// Size of a segment in bytes after which a new one begins.
     pub segment_bytes: u64,
+    /// Fewest samples between two snapshots. Fewer are replayed in a moment.
+    pub snapshot_samples_min: u64,
 }
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { sync: SyncMode::Batch, segment_bytes: 64 << 20 }
+        Self { sync: SyncMode::Batch, segment_bytes: 64 << 20, snapshot_samples_min: 1 << 20 }
     }
 }
 

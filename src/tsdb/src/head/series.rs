@@ -61,7 +61,7 @@ pub(crate) struct SeriesState {
     /// The same for earlier batches, only while a reader runs that may not see them. Rare.
     #[allow(clippy::box_collection, reason = "two words less in every series")]
     older: Option<Box<OlderBatches>>,
-    closed: Vec<ClosedChunk>,
+    closed: Box<[ClosedChunk]>,
     open: Option<OpenChunk>,
     late: Option<Box<OutOfOrderSamples>>,
 }
@@ -95,7 +95,7 @@ impl SeriesState {
         let closed: usize = self.closed.iter().map(ClosedChunk::heap_bytes).sum();
         let open = self.open.as_ref().map_or(0, OpenChunk::heap_bytes);
         let late = self.late.as_ref().map_or(0, |l| l.heap_bytes());
-        closed + open + late + self.closed.capacity() * size_of::<ClosedChunk>()
+        closed + open + late + size_of_val(&*self.closed)
     }
 
     /// Prepares for samples of `batch`. `oldest_reader` is the oldest batch that a running reader sees as its
@@ -159,8 +159,10 @@ impl SeriesState {
         let Some(open) = self.open.take() else { return };
         let closed = ClosedChunk::new(open.to_chunk());
         // This happens about every half hour, so reallocating is better than spare capacity.
-        self.closed.reserve_exact(1);
-        self.closed.push(closed.expect("BUG: a head chunk spans more than a block range"));
+        let mut all = std::mem::take(&mut self.closed).into_vec();
+        all.reserve_exact(1);
+        all.push(closed.expect("BUG: a head chunk spans more than a block range"));
+        self.closed = all.into();
     }
 
     /// Appends the bytes of the closed chunks that are in memory to `out`.
@@ -235,7 +237,7 @@ impl SeriesState {
         let Some(last) = self.last_time() else { return Ok(()) };
         self.regular.end();
         if self.first_time().is_some_and(|first| mint <= first) && last <= maxt {
-            (self.closed, self.open, self.late) = (Vec::new(), None, None);
+            (self.closed, self.open, self.late) = Default::default();
             return Ok(());
         }
         let mut chunks = Vec::new();
@@ -388,7 +390,7 @@ impl SeriesState {
                 file.map_or_else(|| ClosedChunk::from_chunk(c), |f| ClosedChunk::in_mapped_file(c, f));
             closed.push(chunk.ok_or_else(|| damaged("chunk spans too much time"))?);
         }
-        (self.closed, self.open) = (closed, open);
+        (self.closed, self.open) = (closed.into(), open);
         self.regular.end();
         Ok(())
     }
@@ -411,13 +413,14 @@ impl SeriesState {
             let next_at = open.next_at;
             self.open = kept.pop().map(|c| OpenChunk::resume(&c, next_at, rule)).transpose()?;
         }
-        self.closed.drain(..gone);
+        if gone > 0 {
+            self.closed = std::mem::take(&mut self.closed).into_iter().skip(gone).collect();
+        }
         if let (Some(c), Some(first)) = (shortened, self.closed.first_mut())
             && let Some(chunk) = ClosedChunk::from_chunk(&c)
         {
             *first = chunk;
         }
-        self.closed.shrink_to_fit();
         if let Some(late) = &mut self.late
             && !late.remove(i64::MIN, before.saturating_sub(1), rule)?
         {

@@ -10,7 +10,7 @@ use koios_model::{Labels, ReplicaSlot};
 
 use super::Shard;
 use super::out_of_order::StagedOutOfOrder;
-use super::series_table::{SeriesAppendState, SeriesTable, series_hash};
+use super::series_table::{CellSample, SeriesAppendState, SeriesTable, series_hash};
 use crate::error::TsdbError;
 use crate::head::series::{ChunkRule, SeriesState};
 use crate::options::BATCH_ENTRIES_MAX;
@@ -46,7 +46,7 @@ struct StagedHistogram {
 /// Result of the first pass. Reused from batch to batch.
 #[derive(Default)]
 pub(super) struct StagedBatch {
-    samples: Vec<(u32, i64, f64)>,
+    samples: Vec<CellSample>,
     /// Start timestamps of `samples`, and of those among them that are not yet encoded.
     starts: StartColumn,
     unframed_starts: StartColumn,
@@ -129,6 +129,7 @@ impl Shard {
             }
         };
         self.register_pending();
+        self.samples_to_replay += (entries.len() - result.rejected.len()) as u64;
         let totals = &self.view.counters.totals;
         totals.count_appended(self.staged.samples.len() as u64, self.staged.histograms.len() as u64);
         totals.count_rejected(entries, &result.rejected);
@@ -162,9 +163,13 @@ impl Shard {
     /// Checks and stages one sample. Returns the series' reference, with the reason when the sample is refused.
     #[inline]
     fn stage_one(&mut self, entry: &SampleEntry, bounds: &AppendBounds) -> Result<u64, (u64, RejectReason)> {
+        let mut hash = 0;
         let known = match &entry.series {
             SeriesKey::Ref(r) => Some(self.table.cell_of(r.0).ok_or((0, RejectReason::UnknownRef))?),
-            SeriesKey::New(slot, labels) => self.find_labels(*slot, labels),
+            SeriesKey::New(slot, labels) => {
+                hash = series_hash(*slot, labels);
+                self.find_labels(*slot, labels, hash)
+            }
         };
         let id = known.map_or(0, |cell| self.table.hot[cell as usize].id);
         let t = entry.t;
@@ -182,7 +187,7 @@ impl Shard {
         };
         let cell = match (known, &entry.series) {
             (Some(cell), _) => cell,
-            (None, SeriesKey::New(slot, labels)) => self.create(*slot, labels).map_err(|r| (0, r))?,
+            (None, SeriesKey::New(slot, labels)) => self.create(*slot, labels, hash).map_err(|r| (0, r))?,
             (None, SeriesKey::Ref(_)) => unreachable!("BUG: an unknown reference was refused above"),
         };
         let hot = &mut self.table.hot[cell as usize];
@@ -278,27 +283,25 @@ impl Shard {
         self.staged.framed = self.staged.histograms.len();
     }
 
-    pub(super) fn find_labels(&self, slot: ReplicaSlot, labels: &Labels) -> Option<u32> {
-        let hash = series_hash(slot, labels);
-        // Pending series are not in the index yet, so they are compared by the cells that they were given.
-        self.table.find(hash, |cell, hot| {
+    /// The cell of a series whose `series_hash` is `hash`.
+    pub(super) fn find_labels(&self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Option<u32> {
+        self.table.find(hash, |_, hot| {
+            // Pending series are not in the index yet. They have the last references.
             if hot.ordinal == u32::MAX {
-                return self
-                    .staged
-                    .pending
-                    .iter()
-                    .any(|p| p.cell == cell && p.slot == slot && p.labels == *labels);
+                let pending =
+                    &self.staged.pending[self.staged.pending.len() - (self.next_id - hot.id) as usize];
+                return pending.slot == slot && pending.labels == *labels;
             }
             let index = self.view.index.read();
             index.has_labels(hot.ordinal, labels) && index.series[hot.ordinal as usize].slot == slot
         })
     }
 
-    fn create(&mut self, slot: ReplicaSlot, labels: &Labels) -> Result<u32, RejectReason> {
+    fn create(&mut self, slot: ReplicaSlot, labels: &Labels, hash: u64) -> Result<u32, RejectReason> {
         if !self.table.counted.try_add(labels) {
             return Err(RejectReason::SeriesLimit);
         }
-        let cell = self.table.allocate(self.next_id, series_hash(slot, labels));
+        let cell = self.table.allocate(self.next_id, hash);
         self.next_id += 1;
         self.staged.pending.push(PendingSeries { cell, slot, labels: labels.clone() });
         Ok(cell)
@@ -343,11 +346,22 @@ impl Shard {
     }
 
     fn register_pending(&mut self) {
+        // The labels of the last series, and their numbers. Series of one source have many in the same place.
+        let (mut previous, mut pairs) = (Vec::new(), Vec::new());
         for piece in self.staged.pending.chunks(REGISTER_PIECE) {
             let mut index = self.view.index.write();
             for p in piece {
-                let pairs = Vec::from_iter(p.labels.iter().map(|(name, value)| index.intern(name, value)));
-                self.table.register(&mut index, p.cell, p.slot, &pairs);
+                let mut count = 0;
+                for label in &p.labels {
+                    if count == previous.len() {
+                        previous.push(label);
+                        pairs.push(index.intern(label.0, label.1));
+                    } else if previous[count] != label {
+                        (previous[count], pairs[count]) = (label, index.intern(label.0, label.1));
+                    }
+                    count += 1;
+                }
+                self.table.register(&mut index, p.cell, p.slot, &pairs[..count]);
             }
         }
         self.staged.pending.clear();
@@ -368,7 +382,9 @@ impl Shard {
         for s in &self.staged.histograms {
             apply.floats(&self.table, &self.staged, from..s.after);
             let v = s.raw.v.clone().with_start(s.start);
-            apply.sample(&self.table, s.cell, s.raw.t, |series, rule| series.append_value(s.raw.t, &v, rule));
+            apply.sample(&mut self.table.series(s.cell), s.cell, s.raw.t, |series, rule| {
+                series.append_value(s.raw.t, &v, rule)
+            });
             from = s.after;
         }
         apply.floats(&self.table, &self.staged, from..self.staged.samples.len());
@@ -407,23 +423,24 @@ struct BatchApplier {
 
 impl BatchApplier {
     fn floats(&mut self, table: &SeriesTable, staged: &StagedBatch, range: Range<usize>) {
-        for (&(cell, t, v), at) in staged.samples[range.clone()].iter().zip(range) {
-            self.sample(table, cell, t, |series, rule| series.append(t, v, staged.starts.get(at), rule));
-        }
+        let samples = &staged.samples[range.clone()];
+        table.for_each_locked(samples, |at, series| {
+            let ((cell, t, v), start) = (samples[at], staged.starts.get(range.start + at));
+            self.sample(series, cell, t, |series, rule| series.append(t, v, start, rule));
+        });
     }
 
     /// `append` adds the sample at `t`, and returns the number of chunks that it opened.
     #[inline]
     fn sample(
         &mut self,
-        table: &SeriesTable,
+        series: &mut SeriesState,
         cell: u32,
         t: i64,
         append: impl FnOnce(&mut SeriesState, ChunkRule) -> usize,
     ) {
-        let mut series = table.series(cell);
         series.begin_batch(self.batch, self.oldest_reader);
-        if append(&mut series, self.rule) > 0 {
+        if append(series, self.rule) > 0 {
             self.closed.push(cell);
         }
         (self.min, self.max) = (self.min.min(t), self.max.max(t));

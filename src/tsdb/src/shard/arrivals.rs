@@ -40,6 +40,14 @@ impl LaterSamples {
     }
 }
 
+/// Appends the frame of an arrival record.
+pub(super) fn put_arrival(out: &mut Vec<u8>, ms: i64) {
+    put_frame(out, |out| {
+        out.push(record::ARRIVAL);
+        put_varint(out, ms);
+    });
+}
+
 /// Decodes an arrival record after its type byte.
 pub(super) fn decode_arrival(body: &[u8]) -> Result<i64, BadRecord> {
     Fields::new(body, "arrival record is cut short").varint()
@@ -52,10 +60,7 @@ impl Shard {
         if !self.opts.records_arrivals || now_ms.abs_diff(self.last_arrival) < ARRIVAL_INTERVAL_MS {
             return self.last_arrival;
         }
-        put_frame(&mut self.frames, |out| {
-            out.push(record::ARRIVAL);
-            put_varint(out, now_ms);
-        });
+        put_arrival(&mut self.frames, now_ms);
         now_ms
     }
 

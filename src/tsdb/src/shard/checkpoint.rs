@@ -13,7 +13,9 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use koios_model::atomic_file::AtomicFile;
 
-use super::series_table::series_hash;
+use super::arrivals::put_arrival;
+use super::series_table::spread;
+use super::snapshot::remove_snapshots;
 use crate::disk::{CHECKPOINT_STEPS, Disk, DiskFile};
 use crate::error::TsdbError;
 use crate::head::HeadView;
@@ -22,7 +24,9 @@ use crate::wal::checkpoint_series::{encode_checkpoint_series, encode_pairs};
 use crate::wal::record::{
     CHUNKS, ChunksRecord, HeadRecord, LATE_CHUNKS, encode_chunks, encode_end, encode_head,
 };
-use crate::wal::segment::{SegmentKind, checkpoint_path, header, list, put_frame, segment_path};
+use crate::wal::segment::{
+    SegmentKind, checkpoint_path, header, list, put_frame, segment_path, snapshot_path,
+};
 use crate::wal::{WalSyncer, exemplars, metadata};
 
 /// Bytes of frames that are collected before they are written.
@@ -32,7 +36,7 @@ const PIECE: usize = 1024;
 /// Suffix of a checkpoint that is being written.
 pub(super) const CHECKPOINT_TMP: &str = "checkpoint.tmp";
 
-/// Writes a checkpoint when run. It can be sent to another thread than the shard's.
+/// Writes a checkpoint or a snapshot when run. It can be sent to another thread than the shard's.
 pub struct CheckpointJob {
     pub(super) view: Arc<HeadView>,
     pub(super) syncer: WalSyncer,
@@ -47,6 +51,8 @@ pub struct CheckpointJob {
     pub(super) newest_samples: Vec<u8>,
     pub(super) deletions: u64,
     pub(super) series: u64,
+    /// For a snapshot, the time in the newest arrival record of the segments that it covers. `None` for a checkpoint.
+    pub(super) snapshot_arrival: Option<i64>,
 }
 
 /// Result of writing a checkpoint.
@@ -67,7 +73,8 @@ impl CheckpointJob {
     /// `TsdbError::Io`, `Poisoned`, or `Overtaken` when samples were deleted meanwhile. The old segments stay then.
     pub fn run(self) -> Result<CheckpointReport, TsdbError> {
         let _one_at_a_time = self.view.checkpointing.lock();
-        let path = checkpoint_path(&self.dir, self.segment);
+        let is_snapshot = self.snapshot_arrival.is_some();
+        let path = if is_snapshot { snapshot_path } else { checkpoint_path }(&self.dir, self.segment);
         let file = AtomicFile::new(&path).temporary(self.dir.join(CHECKPOINT_TMP));
         let mut report = file.crash_points(CHECKPOINT_STEPS).write_with(|tmp| {
             let report = self.write(tmp)?;
@@ -78,7 +85,10 @@ impl CheckpointJob {
             self.syncer.set_oldest(self.min_valid);
             self.syncer.sync().map(|_| report)
         })?;
-        report.segments_removed = remove_replaced(&self.dir, self.segment)?;
+        remove_snapshots(&self.dir, |newest| is_snapshot || newest > self.segment)?;
+        if !is_snapshot {
+            report.segments_removed = remove_replaced(&self.dir, self.segment)?;
+        }
         Ok(report)
     }
 
@@ -91,6 +101,7 @@ impl CheckpointJob {
         let head =
             HeadRecord { next_id: self.next_id, min_valid: self.min_valid, series: self.series, newest };
         put_frame(&mut bytes, |out| encode_head(out, head));
+        self.snapshot_arrival.into_iter().for_each(|ms| put_arrival(&mut bytes, ms));
         let frames = RefCell::new(CheckpointRecords { ready: bytes, ..CheckpointRecords::default() });
         let mut series_written = 0;
         self.view.for_each_series(
@@ -165,7 +176,7 @@ struct CheckpointRecords {
 impl CheckpointRecords {
     fn owner(&mut self, index: &HeadIndex, series: &IndexedSeries) {
         let pairs: Vec<u64> = index.pairs_of(series).iter().map(|&p| self.number(index, p)).collect();
-        let hash = series_hash(series.slot, &index.labels(series));
+        let hash = series.hash ^ spread(series.slot);
         put_frame(&mut self.series, |out| {
             encode_checkpoint_series(out, series.id, series.slot, hash, pairs.into_iter())
         });

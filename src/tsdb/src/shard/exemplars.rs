@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 use koios_model::Exemplar;
 
 use super::Shard;
+use super::series_table::series_hash;
 use crate::error::TsdbError;
 use crate::options::BATCH_ENTRIES_MAX;
 use crate::types::{ExemplarAppendResult, ExemplarEntry, ExemplarRejectReason, SeriesKey};
@@ -66,7 +67,7 @@ impl Shard {
     ) -> Result<Option<(u64, u32)>, ExemplarRejectReason> {
         let cell = match &entry.series {
             SeriesKey::Ref(r) => self.table.cell_of(r.0),
-            SeriesKey::New(slot, labels) => self.find_labels(*slot, labels),
+            SeriesKey::New(slot, labels) => self.find_labels(*slot, labels, series_hash(*slot, labels)),
         };
         let hot = &self.table.hot[cell.ok_or(ExemplarRejectReason::UnknownSeries)? as usize];
         let ring = self.view.exemplars.read();

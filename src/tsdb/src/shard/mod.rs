@@ -17,7 +17,9 @@ mod quarantine;
 mod replay;
 mod replay_checkpoint;
 mod replay_floats;
+mod replay_series;
 mod series_table;
+mod snapshot;
 mod spill_chunks;
 mod truncate;
 mod wal_damage;
@@ -68,6 +70,8 @@ pub struct Shard {
     knows_newest: bool,
     /// Time in the newest arrival record of the WAL, milliseconds; `i64::MIN` without one.
     last_arrival: i64,
+    /// Samples in the segments after the newest checkpoint or snapshot.
+    samples_to_replay: u64,
     columns: WalSampleColumns,
     staged: StagedBatch,
     frames: Vec<u8>,
@@ -114,6 +118,12 @@ impl Shard {
     /// The read-only side of the shard. Cheap to get, and may be kept for any time.
     pub fn view(&self) -> Arc<HeadView> {
         self.view.clone()
+    }
+
+    /// Uses no reference again that an earlier instance of this shard gave out, even if the WAL has lost it. Writers of
+    /// this process may still hold such references.
+    pub fn continue_after(&mut self, earlier: &HeadView) {
+        self.next_id = self.next_id.max(earlier.index.read().series.last().map_or(0, |series| series.id + 1));
     }
 
     /// The handle that makes the WAL durable.

@@ -1,4 +1,4 @@
-//! Opens a shard: reads the newest checkpoint, then every WAL segment after it.
+//! Opens a shard: reads the newest snapshot or checkpoint, then every WAL segment after it.
 //!
 //! No content of the files makes this fail. Damaged parts are counted and reported with the time range that
 //! may lack samples, and their files are copied to `quarantine/`. Everything readable before and after is
@@ -16,7 +16,8 @@ use super::arrivals::decode_arrival;
 use super::checkpoint::{CHECKPOINT_TMP, remove_replaced};
 use super::quarantine::move_to_quarantine;
 use super::replay_floats::ReplayFloats;
-use super::series_table::{SeriesTable, series_hash};
+use super::series_table::SeriesTable;
+use super::snapshot::remove_snapshots;
 use super::spill_chunks::PIECE;
 use super::wal_damage::{LostSamples, Times, WalDamage};
 use super::{Shard, WAL_DIR};
@@ -31,9 +32,11 @@ use crate::wal::Wal;
 use crate::wal::fields::BadRecord;
 use crate::wal::flipped_bit::corrected_record;
 use crate::wal::histograms::RawValue;
-use crate::wal::record::{self, SeriesRecord, Truncation};
+use crate::wal::record::{self, Truncation};
 use crate::wal::samples::{self, ZeroBaseValues};
-use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader, list, segment_path};
+use crate::wal::segment::{
+    SegmentItem, SegmentKind, WalFrameReader, checkpoint_path, list, segment_path, snapshot_path,
+};
 use crate::wal::start_timestamps::StartColumn;
 use crate::wal::synced_position::SyncedPosition;
 use crate::wal::{exemplars, histograms, tombstones};
@@ -41,7 +44,7 @@ use crate::wal::{exemplars, histograms, tombstones};
 /// Result of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
-    /// Series restored from a checkpoint.
+    /// Series restored from a checkpoint or snapshot.
     pub checkpoint_series: u64,
     /// Series in memory after the replay.
     pub series: u64,
@@ -91,7 +94,36 @@ pub(super) fn open(
     let last = segments.last().copied().max(synced.map(|s| s.segment));
     let next_segment = last.map_or(start.max(1), |last| last + 1);
     let wal = Wal::start(opts.shard, &dir, disk, next_segment, opts.wal.segment_bytes)?;
-    let shard = Shard {
+    let mut replay = WalReplay::new(empty_shard(opts, clock, wal), synced);
+    let mut snapshot = remove_snapshots(&dir, |number| number > start && segments.contains(&number))?;
+    if let Some(number) = snapshot
+        && (replay.checkpoint(&snapshot_path(&dir, number), number).is_err() || replay.report.lost_data())
+    {
+        tracing::warn!(shard = replay.shard.opts.shard, "the snapshot is damaged; replaying the WAL instead");
+        let Shard { opts, clock, wal, .. } = replay.shard;
+        replay = WalReplay::new(empty_shard(opts, clock, wal), synced);
+        snapshot = remove_snapshots(&dir, |_| false)?;
+    }
+    replay.report.torn_bytes += torn_bytes;
+    let mut next = snapshot.or(checkpoints.last().copied()).or(segments.first().copied()).unwrap_or(1);
+    if snapshot.is_some() {
+        segments.retain(|number| *number >= next);
+    } else if !checkpoints.is_empty() {
+        replay.checkpoint(&checkpoint_path(&dir, start), start)?;
+    } else if next > 1 {
+        replay.damage("checkpoint".to_owned(), 0, 0, "checkpoint is missing");
+    }
+    for (i, &number) in segments.iter().enumerate() {
+        replay.missing_segments(next, number);
+        replay.segment(&dir, number, i + 1 == segments.len())?;
+        next = number + 1;
+    }
+    replay.missing_segments(next, synced.map_or(0, |s| s.segment + 1));
+    replay.finish(&dir)
+}
+
+fn empty_shard(opts: ShardOptions, clock: Arc<dyn Clock>, wal: Wal) -> Shard {
+    Shard {
         view: Arc::new(HeadView::new(&opts)),
         wal,
         clock,
@@ -102,6 +134,7 @@ pub(super) fn open(
         max_time: i64::MIN,
         knows_newest: false,
         last_arrival: i64::MIN,
+        samples_to_replay: 0,
         columns: Default::default(),
         staged: Default::default(),
         frames: Vec::new(),
@@ -110,24 +143,7 @@ pub(super) fn open(
         sweep: None,
         spill: ChunkSpill::new(&opts.dir, opts.spill),
         opts,
-    };
-    let mut replay = WalReplay::new(shard, synced);
-    replay.report.torn_bytes += torn_bytes;
-    if checkpoints.is_empty() {
-        if segments.first().is_some_and(|first| *first > 1) {
-            replay.damage("checkpoint".to_owned(), 0, 0, "checkpoint is missing");
-        }
-    } else {
-        replay.checkpoint(&dir, start)?;
     }
-    let mut next = if checkpoints.is_empty() { segments.first().copied().unwrap_or(1) } else { start };
-    for (i, &number) in segments.iter().enumerate() {
-        replay.missing_segments(next, number);
-        replay.segment(&dir, number, i + 1 == segments.len())?;
-        next = number + 1;
-    }
-    replay.missing_segments(next, synced.map_or(0, |s| s.segment + 1));
-    replay.finish(&dir)
 }
 
 /// Removes the last segment if it is empty because of a crash during its creation. The number is used again,
@@ -155,8 +171,8 @@ fn segment_name(number: u64) -> String {
 pub(super) struct WalReplay {
     pub(super) shard: Shard,
     pub(super) report: ReplayReport,
-    /// A series occurs twice in the WAL. Its second reference leads to the cell of the first.
-    doubled: bool,
+    /// References that lead to the cell of another one, because their series occurs twice in the WAL or out of order.
+    pub(super) aliases: Vec<u64>,
     has_deletions: bool,
     /// The newest truncation in the WAL.
     before: Option<i64>,
@@ -167,11 +183,11 @@ pub(super) struct WalReplay {
     pub(super) lost: LostSamples,
     /// Damaged files to copy to the quarantine.
     pub(super) quarantine: Vec<String>,
-    floats: ReplayFloats,
+    pub(super) floats: ReplayFloats,
     /// Start timestamps for the next record, if nothing is missing before it.
     starts: StartColumn,
     /// Cells in which a chunk was closed.
-    closed: Vec<u32>,
+    pub(super) closed: Vec<u32>,
     /// Time range and number of chunks, for the counters.
     pub(super) bounds: Times,
     pub(super) chunks: u64,
@@ -186,7 +202,7 @@ impl WalReplay {
             gc_before: i64::MIN,
             shard,
             report: ReplayReport::default(),
-            doubled: false,
+            aliases: Vec::new(),
             has_deletions: false,
             before: None,
             quarantine: Vec::new(),
@@ -308,24 +324,13 @@ impl WalReplay {
         let starts = std::mem::take(&mut self.starts);
         match payload[0] {
             record::START_TIMESTAMPS => self.starts = StartColumn::decode(body)?,
-            record::SERIES => record::decode_series(body)?.into_iter().for_each(|s| self.series(s)),
+            record::SERIES => self.series(body)?,
             record::SAMPLES if after_damage => {
                 let mut samples = Vec::new();
                 samples::decode(body, &mut ZeroBaseValues::default(), &mut samples)?;
                 samples.iter().for_each(|s| self.lost.lose((s.t, s.t)));
             }
-            record::SAMPLES => {
-                let found = self.floats.add_record(body, &starts, &self.shard.table)?;
-                found.times.into_iter().for_each(|times| self.lost.read(times));
-                if let Some(times) = found.unknown_times.filter(|_| self.report.lost_data()) {
-                    self.lost.lose(times);
-                }
-                self.report.unknown_samples += found.unknown;
-                self.shard.next_id = self.shard.next_id.max(found.newest_id.saturating_add(1));
-                if self.floats.is_full() {
-                    self.apply_floats();
-                }
-            }
+            record::SAMPLES => self.float_record(body, &starts)?,
             kind @ (record::HISTOGRAMS | record::FLOAT_HISTOGRAMS) => {
                 for (at, RawValue { id, t, v }) in histograms::decode(kind, body)?.into_iter().enumerate() {
                     self.lost.read((t, t));
@@ -340,13 +345,11 @@ impl WalReplay {
             record::METADATA => self.metadata(body)?,
             record::TOMBSTONES => {
                 let stone = tombstones::decode(body)?;
-                self.apply_floats();
                 self.has_deletions = true;
                 self.shard.apply_tombstone(&stone).map_err(|_| BadRecord("chunk does not decode"))?;
             }
             record::TRUNCATE => match record::decode_truncate(body)? {
                 Truncation { before, accept_from } if accept_from < before => {
-                    self.apply_floats();
                     self.shard.replay_flush(before, accept_from);
                 }
                 Truncation { before, .. } => self.before = self.before.max(Some(before)),
@@ -365,7 +368,6 @@ impl WalReplay {
     }
 
     fn apply_out_of_order(&mut self, id: u64, t: i64, v: &HeadValue) {
-        self.apply_waiting(id);
         let shard = &mut self.shard;
         let known = shard.table.cell_of(id).map(|cell| (cell, shard.table.hot[cell as usize].last_t));
         let Some((cell, _)) = known.filter(|(_, last)| t < *last) else {
@@ -384,54 +386,7 @@ impl WalReplay {
         }
     }
 
-    pub(super) fn series(&mut self, s: SeriesRecord) {
-        let shard = &mut self.shard;
-        shard.next_id = shard.next_id.max(s.id.saturating_add(1));
-        if shard.table.cell_of(s.id).is_some() {
-            return;
-        }
-        let in_order = shard.view.index.read().series.last().is_none_or(|last| last.id < s.id);
-        if let Some(cell) = shard.find_labels(s.slot, &s.labels) {
-            // The series was removed and created again before a checkpoint was written without it.
-            shard.table.set_ref(s.id, cell);
-            self.doubled = true;
-            return;
-        }
-        // A record out of order gets a new reference, and the recorded one leads to the same cell.
-        let id = if in_order { s.id } else { shard.next_id };
-        shard.next_id = shard.next_id.max(id.saturating_add(1));
-        let cell = shard.table.restore(id, series_hash(s.slot, &s.labels));
-        if id != s.id {
-            shard.table.set_ref(s.id, cell);
-            self.doubled = true;
-        }
-        let mut index = shard.view.index.write();
-        let pairs = Vec::from_iter(s.labels.iter().map(|(name, value)| index.intern(name, value)));
-        shard.table.register(&mut index, cell, s.slot, &pairs);
-    }
-
-    fn apply_floats(&mut self) {
-        let rule = self.shard.rule();
-        let applied = self.floats.apply(&mut self.shard.table, rule);
-        self.report.samples += applied.samples;
-        self.report.known_samples += applied.known;
-        self.chunks = self.chunks.wrapping_add(applied.chunks);
-        self.closed.extend(applied.closed);
-        self.shard.spill_cells(&mut self.closed);
-        if let Some((min, max)) = applied.bounds {
-            self.bounds = (self.bounds.0.min(min), self.bounds.1.max(max));
-        }
-    }
-
-    /// Applies the pending float samples of a series. Must be called before anything else changes the series.
-    fn apply_waiting(&mut self, id: u64) {
-        if self.shard.table.cell_of(id).is_some_and(|cell| self.floats.has_pending(cell)) {
-            self.apply_floats();
-        }
-    }
-
     fn sample(&mut self, id: u64, t: i64, v: &HeadValue) {
-        self.apply_waiting(id);
         let shard = &mut self.shard;
         shard.next_id = shard.next_id.max(id.saturating_add(1));
         let Some(cell) = shard.table.cell_of(id) else {
@@ -455,14 +410,21 @@ impl WalReplay {
     /// Records that a chunk of this cell may have been closed.
     pub(super) fn closes(&mut self, cell: u32) {
         self.closed.push(cell);
+        self.spill_if_due();
+    }
+
+    pub(super) fn spill_if_due(&mut self) {
         if self.closed.len() >= PIECE {
             self.shard.spill_cells(&mut self.closed);
         }
     }
 
     fn finish(mut self, dir: &Path) -> Result<(Shard, ReplayReport), TsdbError> {
-        self.apply_floats();
-        let Self { mut shard, mut report, doubled, before, gc_before, quarantine, bounds, .. } = self;
+        self.shard.spill_cells(&mut self.closed);
+        let Self { mut shard, mut report, aliases, before, gc_before, quarantine, bounds, .. } = self;
+        // An alias would outlive its series, and then lead to the next one in that cell.
+        aliases.iter().for_each(|id| shard.table.clear_ref(*id));
+        shard.samples_to_replay = report.samples + report.known_samples;
         report.lost = self.lost.finish(shard.clock.now_ms());
         shard.note_samples(bounds.0, bounds.1, 0, self.chunks);
         if shard.knows_newest || self.has_deletions {
@@ -474,7 +436,7 @@ impl WalReplay {
         shard.syncer().set_oldest(shard.min_valid);
         report.series = shard.table.len() as u64;
         shard.view.counters.set_series(report.series);
-        if doubled || report.lost_data() {
+        if !aliases.is_empty() || report.lost_data() {
             match move_to_quarantine(dir, &quarantine).and_then(|()| shard.begin_checkpoint()?.run()) {
                 // The shard can be read, and the repair writes the checkpoint when there is room.
                 Err(e) if e.is_disk_full() => shard.sealed = true,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::arrivals::decode_arrival;
 use super::checkpoint_restore::CheckpointRestore;
 use super::metadata::FAMILIES_MAX;
 use super::replay::{WalReplay, decode_absolute};
@@ -13,17 +14,17 @@ use crate::error::TsdbError;
 use crate::head::closed_chunk::MappedFile;
 use crate::wal::fields::BadRecord;
 use crate::wal::record;
-use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader, checkpoint_path};
+use crate::wal::segment::{SegmentItem, SegmentKind, WalFrameReader};
 use crate::wal::{exemplars, metadata};
 
 /// Minimum size of a series in a checkpoint, bytes.
 const SERIES_BYTES_MIN: usize = 24;
 
 impl WalReplay {
-    pub(super) fn checkpoint(&mut self, dir: &Path, number: u64) -> Result<(), TsdbError> {
-        let path = checkpoint_path(dir, number);
-        let name = checkpoint_path(Path::new(""), number).to_string_lossy().into_owned();
-        let bytes = koios_block::map_file(&path)?;
+    /// Restores a checkpoint or a snapshot.
+    pub(super) fn checkpoint(&mut self, path: &Path, number: u64) -> Result<(), TsdbError> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let bytes = koios_block::map_file(path)?;
         let frames = match WalFrameReader::open(&bytes, SegmentKind::Checkpoint, number) {
             Ok(frames) => frames,
             Err(what) => {
@@ -87,7 +88,8 @@ impl WalReplay {
                     usize::try_from(head.series).unwrap_or(usize::MAX).min(file.len() / SERIES_BYTES_MIN);
                 self.shard.table.reserve(&mut self.shard.view.index.write(), room);
             }
-            record::SERIES => record::decode_series(body)?.into_iter().for_each(|s| self.series(s)),
+            record::SERIES => self.series(body)?,
+            record::ARRIVAL => self.shard.last_arrival = decode_arrival(body)?,
             record::CHUNKS => self.restore_chunks(record::decode_chunks(body, file)?, &restoring.file)?,
             record::PAIRS => restoring.pairs(&self.shard, body)?,
             record::OWNER => restoring.series(&mut self.shard, body)?,
@@ -133,7 +135,6 @@ impl WalReplay {
             self.shard.table.set_newest(cell, t, &v);
             self.bounds = (self.bounds.0.min(first), self.bounds.1.max(t));
         }
-        self.closes(cell);
         Ok(())
     }
 

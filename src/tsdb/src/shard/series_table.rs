@@ -17,6 +17,9 @@ use crate::head::series::{PAGE, SeriesPage, SeriesState};
 use crate::series_limit::{CountedSeries, SeriesLimit};
 use crate::types::HeadValue;
 
+/// Cell, time and value of a float sample.
+pub(super) type CellSample = (u32, i64, f64);
+
 /// State of one series.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SeriesAppendState {
@@ -65,6 +68,8 @@ impl SeriesAppendState {
 const GAPS_MAX: usize = 4096;
 /// Marks a reference without a cell.
 const NONE: u32 = u32::MAX;
+/// Series that `for_each_locked` locks at a time.
+const LOCKED_MAX: usize = 16;
 /// References per page of the map.
 const REFS: u64 = 256;
 
@@ -87,7 +92,8 @@ pub(super) fn series_hash(slot: ReplicaSlot, labels: &Labels) -> u64 {
     labels.hash64() ^ spread(slot)
 }
 
-fn spread(slot: ReplicaSlot) -> u64 {
+/// What the slot adds to the hash of the labels.
+pub(super) fn spread(slot: ReplicaSlot) -> u64 {
     u64::from(slot.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
@@ -107,6 +113,31 @@ impl SeriesTable {
         self.pages[cell as usize / PAGE].cell(cell as usize).lock()
     }
 
+    /// Calls `append` with the position of each sample and its series, in order.
+    ///
+    /// Locks several series at a time, because the processor finishes all memory accesses before it takes or releases
+    /// a lock. This way it waits for the chunks of several series at once.
+    #[inline]
+    pub(super) fn for_each_locked(
+        &self,
+        samples: &[CellSample],
+        mut append: impl FnMut(usize, &mut SeriesState),
+    ) {
+        let (mut at, mut locked) = (0, Vec::with_capacity(LOCKED_MAX));
+        while let Some(((first, ..), others)) = samples[at..].split_first() {
+            locked.push(self.series(*first));
+            // A reader may have the lock, or this group.
+            let try_lock =
+                |(cell, ..): &CellSample| self.pages[*cell as usize / PAGE].cell(*cell as usize).try_lock();
+            locked.extend(others.iter().take(LOCKED_MAX - 1).map_while(try_lock));
+            for series in &mut locked {
+                append(at, series);
+                at += 1;
+            }
+            locked.clear();
+        }
+    }
+
     /// The cells that are in use.
     pub(super) fn cells(&self) -> impl Iterator<Item = u32> {
         (0..).zip(&self.hot).filter(|(_, hot)| hot.id != 0).map(|(cell, _)| cell)
@@ -114,6 +145,7 @@ impl SeriesTable {
 
     /// Sets the newest sample of a cell to one that is in no current segment, so that no value is encoded relative to
     /// it.
+    #[inline]
     pub(super) fn set_newest(&mut self, cell: u32, t: i64, v: &HeadValue) {
         let hot = &mut self.hot[cell as usize];
         if let HeadValue::Float(v) = v {
@@ -152,7 +184,7 @@ impl SeriesTable {
         self.by_ref[page].get_or_insert_with(|| Box::new([NONE; REFS as usize]))[(id % REFS) as usize] = cell;
     }
 
-    fn clear_ref(&mut self, id: u64) {
+    pub(super) fn clear_ref(&mut self, id: u64) {
         let Some(page) = (id / REFS).checked_sub(self.first_page) else { return };
         if let Some(slot) = self.by_ref.get_mut(page as usize)
             && let Some(cells) = slot

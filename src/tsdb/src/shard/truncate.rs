@@ -99,7 +99,8 @@ impl Shard {
         Ok(self.checkpoint_job())
     }
 
-    pub(super) fn checkpoint_job(&self) -> CheckpointJob {
+    pub(super) fn checkpoint_job(&mut self) -> CheckpointJob {
+        self.samples_to_replay = 0;
         CheckpointJob {
             view: self.view.clone(),
             syncer: self.syncer(),
@@ -110,6 +111,7 @@ impl Shard {
             newest: self.max_time,
             newest_samples: self.encode_newest(),
             series: self.table.len() as u64,
+            snapshot_arrival: None,
             deletions: self.view.deletions.load(SeqCst),
         }
     }

@@ -10,6 +10,9 @@ pub struct BadRecord(pub &'static str);
 /// A record ends within a field.
 pub(crate) const CUT_SHORT: BadRecord = BadRecord("record is cut short");
 
+/// Most items of a list for which memory is reserved before they are read.
+const RESERVED_MAX: u64 = 16;
+
 /// Writes `uvarint length, bytes`.
 pub(crate) fn put_text(out: &mut Vec<u8>, text: &str) {
     put_uvarint(out, text.len() as u64);
@@ -79,7 +82,12 @@ impl<'a> Fields<'a> {
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, BadRecord>,
     ) -> Result<Vec<T>, BadRecord> {
-        (0..self.uvarint()?).map(|_| item(self)).collect()
+        let count = self.uvarint()?;
+        let mut items = Vec::with_capacity(count.min(RESERVED_MAX) as usize);
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
     }
 
     /// Returns `decoded` if the record ends here.

@@ -11,7 +11,7 @@
 //! | 7 | metadata of families (`metadata`) | WAL, checkpoint |
 //! | 9 | deletion (`tombstones`) | WAL |
 //! | 10 | start timestamps of the samples in the next record (`start_timestamps`) | WAL |
-//! | 11 | wall-clock time at which the next records were written, or earlier | WAL |
+//! | 11 | wall-clock time at which the next records were written, or earlier | WAL, snapshot |
 //! | 16 | head: next reference, oldest valid time, newest sample | checkpoint, first |
 //! | 17 | chunks of one series | checkpoint |
 //! | 18 | end: number of series before it | checkpoint, last |
@@ -21,6 +21,8 @@
 //! | 23 | newest samples that only a block has: a whole record of type 2, 4 or 5 | checkpoint |
 //!
 //! Invariant: decoding never allocates more than a small multiple of the record's length.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use koios_chunk::varint::{put_uvarint, put_varint};
@@ -67,47 +69,96 @@ pub(crate) fn encode_series<'a>(
     out.push(SERIES);
     put_uvarint(out, series.len() as u64);
     let mut texts = hashbrown::HashMap::<&str, u64>::new();
+    // The texts of the last series and of this one, with their numbers.
+    let (mut previous, mut current): (Vec<(&str, u64)>, Vec<_>) = Default::default();
     let mut last = 0;
     for (id, slot, labels) in series {
         put_uvarint(out, id - last);
         last = id;
         out.push(slot.0);
-        put_uvarint(out, labels.len() as u64);
-        for (name, value) in labels {
-            for text in [name, value] {
-                let next = texts.len() as u64 + 1;
-                match texts.entry(text) {
-                    hashbrown::hash_map::Entry::Occupied(known) => put_uvarint(out, *known.get()),
-                    hashbrown::hash_map::Entry::Vacant(free) => {
-                        free.insert(next);
-                        out.push(0);
-                        put_text(out, text);
-                    }
-                }
+        current.clear();
+        labels.iter().for_each(|(name, value)| current.extend([(name, 0), (value, 0)]));
+        put_uvarint(out, current.len() as u64 / 2);
+        for (at, (text, number)) in current.iter_mut().enumerate() {
+            let next = texts.len() as u64 + 1;
+            // Series of one source have most texts in the same place, and comparing is faster than hashing.
+            *number = match previous.get(at) {
+                Some((same, number)) if same == text => *number,
+                _ => *texts.entry(*text).or_insert(next),
+            };
+            if *number == next {
+                out.push(0);
+                put_text(out, text);
+            } else {
+                put_uvarint(out, *number);
             }
         }
+        std::mem::swap(&mut previous, &mut current);
+    }
+}
+
+/// A record of `encode_series`, with its labels as numbers of texts.
+#[derive(Default)]
+pub(crate) struct SeriesList<'a> {
+    pub(crate) texts: Vec<&'a str>,
+    /// Positions of name and value in `texts`.
+    pub(crate) pairs: Vec<(u32, u32)>,
+    /// Reference, slot, and the labels as a range of `pairs`.
+    pub(crate) series: Vec<(u64, ReplicaSlot, Range<usize>)>,
+}
+
+impl<'a> SeriesList<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, BadRecord> {
+        let (mut fields, mut list) = (Fields::new(body, "series record is cut short"), Self::default());
+        let (mut id, mut previous) = (0u64, 0..0);
+        for _ in 0..fields.uvarint()? {
+            let step = fields.uvarint()?;
+            id = id
+                .checked_add(step)
+                .filter(|_| step > 0)
+                .ok_or(BadRecord("series references do not ascend"))?;
+            let (slot, from) = (ReplicaSlot(fields.byte()?), list.pairs.len());
+            for _ in 0..fields.uvarint()? {
+                let pair = (get_text(&mut fields, &mut list.texts)?, get_text(&mut fields, &mut list.texts)?);
+                list.pairs.push(pair);
+            }
+            let own = from..list.pairs.len();
+            let names = |range: &Range<usize>| list.pairs[range.clone()].iter().map(|pair| pair.0);
+            let is_sorted =
+                names(&own).eq(names(&previous)) || list.labels(own.clone()).is_sorted_by(|a, b| a.0 < b.0);
+            if !is_sorted || list.labels(own.clone()).any(|(_, value)| value.is_empty()) {
+                return Err(BadRecord("labels of a series are not sorted or have an empty value"));
+            }
+            previous = own.clone();
+            list.series.push((id, slot, own));
+        }
+        Ok(list)
+    }
+
+    /// Names and values of a range of `pairs`.
+    pub(crate) fn labels(&self, pairs: Range<usize>) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.pairs[pairs].iter().map(|&(name, value)| (self.texts[name as usize], self.texts[value as usize]))
     }
 }
 
 /// Decodes a record of `encode_series`.
 pub(crate) fn decode_series(body: &[u8]) -> Result<Vec<SeriesRecord>, BadRecord> {
-    let (mut texts, mut id) = (Vec::new(), 0u64);
-    Fields::new(body, "series record is cut short").list(|f| {
-        let step = f.uvarint()?;
-        id = id.checked_add(step).filter(|_| step > 0).ok_or(BadRecord("series references do not ascend"))?;
-        let slot = ReplicaSlot(f.byte()?);
-        let pairs = f.list(|f| Ok((get_text(f, &mut texts)?, get_text(f, &mut texts)?)))?;
-        if pairs.iter().any(|(_, value)| value.is_empty()) || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
-            return Err(BadRecord("labels of a series are not sorted or have an empty value"));
-        }
-        Ok(SeriesRecord { id, slot, labels: Labels::from_sorted(pairs) })
-    })
+    let list = SeriesList::decode(body)?;
+    let record =
+        |(id, slot, pairs)| SeriesRecord { id, slot, labels: Labels::from_sorted(list.labels(pairs)) };
+    Ok(list.series.iter().cloned().map(record).collect())
 }
 
-fn get_text<'a>(fields: &mut Fields<'a>, texts: &mut Vec<&'a str>) -> Result<&'a str, BadRecord> {
+/// Reads a text or its number. Returns its position in `texts`.
+#[inline]
+fn get_text<'a>(fields: &mut Fields<'a>, texts: &mut Vec<&'a str>) -> Result<u32, BadRecord> {
     match fields.uvarint()? {
-        0 => fields.label_text().inspect(|text| texts.push(text)),
-        n => texts.get(n as usize - 1).copied().ok_or(BadRecord("label text has no such number")),
+        0 => {
+            texts.push(fields.label_text()?);
+            Ok(texts.len() as u32 - 1)
+        }
+        number if number <= texts.len() as u64 => Ok(number as u32 - 1),
+        _ => Err(BadRecord("label text has no such number")),
     }
 }
 

@@ -5,6 +5,7 @@
 //! the node, so a segment can be replayed anywhere. After a damaged frame, reading continues at the next
 //! valid one, wherever it begins. If only the length was damaged, the record is read nevertheless.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +20,7 @@ const VERSION: u8 = 1;
 /// File extension of a segment.
 const SUFFIX: &str = ".wal";
 const CHECKPOINT_PREFIX: &str = "checkpoint.";
+const SNAPSHOT_PREFIX: &str = "snapshot.";
 /// Up to this length the checksum of every possible frame is computed when the next valid one is searched,
 /// bytes.
 const SEARCHED_BYTES: usize = 1 << 20;
@@ -179,6 +181,10 @@ pub(crate) fn checkpoint_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{CHECKPOINT_PREFIX}{number:08}"))
 }
 
+pub(crate) fn snapshot_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{SNAPSHOT_PREFIX}{number:08}"))
+}
+
 /// First and last segment number in a shard's directory; `None` without segments.
 pub fn segment_numbers(dir: &Path) -> Option<(u64, u64)> {
     let (segments, _) = list(dir).ok()?;
@@ -187,19 +193,24 @@ pub fn segment_numbers(dir: &Path) -> Option<(u64, u64)> {
 
 /// Numbers of the segments and of the checkpoints in a directory, ascending.
 pub(crate) fn list(dir: &Path) -> std::io::Result<(Vec<u64>, Vec<u64>)> {
-    let (mut segments, mut checkpoints) = (Vec::new(), Vec::new());
-    for entry in fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        let Some(name) = name.to_str() else { continue };
-        if let Some(n) = name.strip_suffix(SUFFIX).and_then(|n| n.parse().ok()) {
-            segments.push(n);
-        } else if let Some(n) = name.strip_prefix(CHECKPOINT_PREFIX).and_then(|n| n.parse().ok()) {
-            checkpoints.push(n);
-        }
-    }
-    segments.sort_unstable();
-    checkpoints.sort_unstable();
-    Ok((segments, checkpoints))
+    let names = file_names(dir)?;
+    Ok((numbers(&names, "", SUFFIX), numbers(&names, CHECKPOINT_PREFIX, "")))
+}
+
+/// Numbers of the snapshots in a directory, ascending.
+pub(crate) fn list_snapshots(dir: &Path) -> std::io::Result<Vec<u64>> {
+    Ok(numbers(&file_names(dir)?, SNAPSHOT_PREFIX, ""))
+}
+
+fn file_names(dir: &Path) -> std::io::Result<Vec<OsString>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
+}
+
+fn numbers(names: &[OsString], prefix: &str, suffix: &str) -> Vec<u64> {
+    let number = |name: &OsString| name.to_str()?.strip_prefix(prefix)?.strip_suffix(suffix)?.parse().ok();
+    let mut numbers = Vec::from_iter(names.iter().filter_map(number));
+    numbers.sort_unstable();
+    numbers
 }
 
 #[cfg(test)]

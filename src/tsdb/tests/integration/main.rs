@@ -16,5 +16,6 @@ mod late;
 mod metadata;
 mod model;
 mod shipping;
+mod snapshots;
 mod start_timestamps;
 mod stop;
