@@ -68,10 +68,8 @@ pub fn protobuf(input: &[u8]) -> bool {
 
 pub fn write_seeds() -> Vec<Vec<u8>> {
     let values = [PushValue::Float(1.0), PushValue::FloatHistogram(histogram(3.0))];
-    let (series, samples) = (
-        vec![PushSeries { labels: labels("b"), samples: 0..2 }],
-        values.map(|v| PushSample { t: 9, v, start: 1 }).into(),
-    );
+    let (series, samples) =
+        (vec![PushSeries::new(labels("b"), 0..2)], values.map(|v| PushSample { t: 9, v, start: 1 }).into());
     let integers = field(4, &[b"\x08\x02", &field(11, &[b"\x10\x01"]), &field(12, &[b"\x04"])]);
     let v1 = field(
         1,

@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use koios_cluster::ownership::replica_placement::{
-    QuorumUnavailable, place_series, series_key, survives_zone_loss, write_ring,
+    QuorumUnavailable, place_series, series_key_of_hash, survives_zone_loss, write_ring,
 };
 use koios_cluster::{ClusterView, Member, ReplicaPlacement, UnreplicatedTracker};
 use koios_model::Clock;
@@ -274,7 +274,7 @@ impl Distributor {
         let (pair, one_zone) = (ring.len() == 2, !survives_zone_loss(&ring));
         let mut plan = WritePlan { placed, bare: ExemplarOnlySeries::new(), why: None, pair, one_zone };
         for (at, series) in batch.series.iter().enumerate() {
-            let place = place_series(&ring, series_key("", &series.labels), &usable);
+            let place = place_series(&ring, series_key_of_hash("", series.hash64()), &usable);
             plan.why = plan.why.or_else(|| place.as_ref().err().map(ToString::to_string));
             if let (true, Ok(replicas)) = (series.samples.is_empty(), &place) {
                 for m in &replicas.nodes {

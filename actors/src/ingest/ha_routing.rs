@@ -91,8 +91,9 @@ impl HaRouter {
 #[async_trait]
 impl WriteBackend for HaRouter {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let settings = batch.series.first().and_then(|first| (self.settings)(first.labels.get(STORED_LABEL)));
-        let Some(labels) = settings.filter(|ha| batch.series.iter().any(|s| ha.sender(&s.labels).is_some()))
+        let settings =
+            batch.series.first().and_then(|first| (self.settings)(first.labels().get(STORED_LABEL)));
+        let Some(labels) = settings.filter(|ha| batch.series.iter().any(|s| ha.sender(s.labels()).is_some()))
         else {
             return self.backend.push(batch).await;
         };

@@ -4,20 +4,28 @@
 //! copies on other nodes. Pushed series have replica slot 0, because the replicas of a sender differ in their
 //! labels. A batch is written in parts, so that one request does not occupy a shard for long. Exemplars and
 //! metadata are written after the samples, and their errors do not fail the request.
+//!
+//! Series that the `SeriesCache` knows are written by their ids, and the others enter it. When the head has removed a
+//! series, its samples are written again with its labels.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_model::ReplicaSlot;
-use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, PushValue, WriteBackend};
-use koios_tsdb::{HeadValue, RejectReason};
+use koios_remote::series_cache::{CachedSeries, Fingerprint};
+use koios_remote::{
+    PushBatch, PushError, PushOutcome, PushRejectReason, PushValue, SeriesCache, WriteBackend,
+};
+use koios_tsdb::{HeadValue, RejectReason, SeriesLimit};
 
 use super::error::IngestError;
-use super::shard_router::{ExemplarWrite, SampleWrite, ShardAffinity, ShardRouter, WriteKey};
+use super::shard_router::{ExemplarWrite, SampleWrite, SeriesId, ShardAffinity, ShardRouter, WriteKey};
 use crate::actix_ext::AskError;
 
 /// Most samples per write to the shards.
 const PIECE: usize = 1 << 14;
+/// Entries of the cache for each series of the head: one for the requests of senders, one for the copies from peers.
+const ENTRIES_PER_SERIES: usize = 2;
 /// `Retry-After` when a shard is overloaded.
 const BUSY: Duration = Duration::from_secs(1);
 /// `Retry-After` when recovery takes longer: a shard restarts, or the disk is full.
@@ -27,19 +35,68 @@ const DOWN: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct LocalPush {
     router: ShardRouter,
+    cache: Arc<SeriesCache>,
+    head_series: Arc<SeriesLimit>,
+}
+
+/// A batch that is being written.
+struct BatchWrite<'a> {
+    batch: &'a PushBatch,
+    /// For each sample, the position of its series.
+    owners: Vec<u32>,
+    /// For each series, its fingerprint, and its id if that is known.
+    identities: Vec<(Fingerprint, Option<u64>)>,
+    rejected: Vec<(u32, PushRejectReason)>,
 }
 
 impl LocalPush {
-    /// Writes through this node's router.
-    pub fn new(router: ShardRouter) -> Self {
-        Self { router }
+    /// Writes through this node's router, and fills `cache`. The number of series in the head bounds it.
+    pub fn new(router: ShardRouter, cache: Arc<SeriesCache>, head_series: Arc<SeriesLimit>) -> Self {
+        Self { router, cache, head_series }
+    }
+
+    /// Writes the samples with these ascending numbers. Returns those whose series' id is no longer valid.
+    async fn write_part(&self, write: &mut BatchWrite<'_>, numbers: &[u32]) -> Result<Vec<u32>, PushError> {
+        let BatchWrite { batch, owners, identities, rejected } = write;
+        let sample_write = |&number: &u32| {
+            let (sample, owner) = (&batch.samples[number as usize], owners[number as usize] as usize);
+            let series = match identities[owner].1 {
+                Some(id) => WriteKey::Id(SeriesId(id)),
+                None => WriteKey::Labels(ReplicaSlot::PUSHED, batch.series[owner].labels().clone()),
+            };
+            let start = if self.router.stores_start_timestamps() { sample.start } else { 0 };
+            SampleWrite { series, t: sample.t, v: value(&sample.v).with_start(start) }
+        };
+        let writes = Vec::from_iter(numbers.iter().map(sample_write));
+        let mut written = self.router.write(writes, ShardAffinity::BySeries).await.map_err(to_push_error)?;
+        let (mut changes, mut again) = (Vec::new(), Vec::new());
+        for (&number, id) in numbers.iter().zip(&written.ids) {
+            let owner = owners[number as usize] as usize;
+            if let ((fingerprint, unknown @ None), &Some(SeriesId(id))) = (&mut identities[owner], id) {
+                *unknown = Some(id);
+                changes.push((*fingerprint, Some(CachedSeries { id, hash: batch.series[owner].hash64() })));
+            }
+        }
+        written.rejected.sort_unstable_by_key(|(at, _)| *at);
+        for (at, why) in written.rejected {
+            let number = numbers[at];
+            if why == RejectReason::UnknownRef {
+                let (fingerprint, id) = &mut identities[owners[number as usize] as usize];
+                changes.extend(id.take().map(|_| (*fingerprint, None)));
+                again.push(number);
+            } else {
+                rejected.push((number, to_push_reason(why)));
+            }
+        }
+        self.cache.update(&changes, ENTRIES_PER_SERIES * self.head_series.taken() as usize);
+        Ok(again)
     }
 
     async fn exemplars(&self, batch: &PushBatch) -> u32 {
         let writes = batch.exemplars.iter().filter_map(|e| {
             let series = batch.series.get(e.series as usize)?;
             Some(ExemplarWrite {
-                series: WriteKey::Labels(ReplicaSlot::PUSHED, series.labels.clone()),
+                series: WriteKey::Labels(ReplicaSlot::PUSHED, series.labels().clone()),
                 exemplar: e.exemplar.clone(),
             })
         });
@@ -58,22 +115,20 @@ impl LocalPush {
 #[async_trait::async_trait]
 impl WriteBackend for LocalPush {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let mut outcome = PushOutcome::default();
-        let mut writes = Vec::with_capacity(batch.samples.len().min(PIECE));
-        let mut first = 0;
-        for series in &batch.series {
-            for number in series.samples.clone() {
-                let sample = &batch.samples[number as usize];
-                let key = WriteKey::Labels(ReplicaSlot::PUSHED, series.labels.clone());
-                let start = if self.router.stores_start_timestamps() { sample.start } else { 0 };
-                writes.push(SampleWrite { series: key, t: sample.t, v: value(&sample.v).with_start(start) });
-                if writes.len() == PIECE {
-                    self.write_part(std::mem::take(&mut writes), first, &mut outcome).await?;
-                    first = number + 1;
-                }
+        let mut owners = Vec::with_capacity(batch.samples.len());
+        (0..).zip(&batch.series).for_each(|(at, series)| owners.resize(series.samples.end as usize, at));
+        let (numbers, identities) =
+            (Vec::from_iter(0..owners.len() as u32), self.cache.identify(&batch.series));
+        let mut write = BatchWrite { batch: &batch, owners, identities, rejected: Vec::new() };
+        for part in numbers.chunks(PIECE) {
+            let again = self.write_part(&mut write, part).await?;
+            if !again.is_empty() {
+                // These go with their labels, so none is left.
+                self.write_part(&mut write, &again).await?;
             }
         }
-        self.write_part(writes, first, &mut outcome).await?;
+        write.rejected.sort_unstable();
+        let mut outcome = PushOutcome { rejected: write.rejected, exemplars_rejected: 0 };
         if !batch.exemplars.is_empty() {
             outcome.exemplars_rejected = self.exemplars(&batch).await;
         }
@@ -83,26 +138,6 @@ impl WriteBackend for LocalPush {
             tracing::debug!(err = %e, "pushed metadata not stored");
         }
         Ok(outcome)
-    }
-}
-
-impl LocalPush {
-    /// Writes a part of the batch; `first` is the number of its first sample.
-    async fn write_part(
-        &self,
-        writes: Vec<SampleWrite>,
-        first: u32,
-        outcome: &mut PushOutcome,
-    ) -> Result<(), PushError> {
-        if writes.is_empty() {
-            return Ok(());
-        }
-        let mut written = self.router.write(writes, ShardAffinity::BySeries).await.map_err(to_push_error)?;
-        written.rejected.sort_unstable_by_key(|(at, _)| *at);
-        outcome
-            .rejected
-            .extend(written.rejected.into_iter().map(|(at, why)| (first + at as u32, to_push_reason(why))));
-        Ok(())
     }
 }
 
@@ -123,7 +158,7 @@ pub fn to_push_reason(reject: RejectReason) -> PushRejectReason {
         RejectReason::TooFarInFuture => PushRejectReason::TooFarInFuture,
         RejectReason::BadHistogram => PushRejectReason::BadHistogram,
         RejectReason::SeriesLimit => PushRejectReason::SeriesLimit,
-        // Cannot happen here, because pushed series are identified by their labels.
+        // Never reported: such samples are written again with their labels.
         RejectReason::UnknownRef => PushRejectReason::OutOfBounds,
     }
 }

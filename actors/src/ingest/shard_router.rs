@@ -203,6 +203,10 @@ impl ShardRouter {
         let _running = self.epochs.begin(oldest);
         let mut written = WriteResult { ids: vec![None; writes.len()], rejected: Vec::new() };
         let mut parts: Vec<(AppendBatch, Vec<usize>)> = vec![Default::default(); self.shards.len()];
+        let expected = match affinity {
+            ShardAffinity::BySeries => (writes.len() + writes.len() / 8) / parts.len().max(1),
+            ShardAffinity::BySource(_) => writes.len(),
+        };
         for (at, w) in writes.into_iter().enumerate() {
             if at % ROUTED_UNYIELDING == ROUTED_UNYIELDING - 1 {
                 tokio::task::yield_now().await;
@@ -212,6 +216,10 @@ impl ShardRouter {
                 written.rejected.push((at, RejectReason::UnknownRef));
                 continue;
             };
+            if positions.is_empty() {
+                batch.entries.reserve(expected);
+                positions.reserve(expected);
+            }
             batch.entries.push(SampleEntry { series, t: w.t, v: w.v });
             positions.push(at);
         }

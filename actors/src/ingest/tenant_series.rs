@@ -10,7 +10,7 @@ use koios_chunk::Window;
 use koios_cluster::ClusterView;
 use koios_model::Matcher;
 use koios_remote::tenant_write::push_except;
-use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
+use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, PushSeries, WriteBackend};
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
 use tokio::sync::{Mutex, watch};
 
@@ -84,7 +84,7 @@ impl SeriesLimitedPush {
     async fn refusals(&self, batch: &PushBatch, mark: &str, limit: u64) -> Result<Vec<bool>, PushError> {
         let nodes = self.views.borrow().ready_members("receive").len() as u64;
         let share = limit.saturating_mul(COPIES).div_ceil(nodes.max(COPIES)) as usize;
-        let hashes: Vec<u64> = batch.series.iter().map(|series| series.labels.hash64()).collect();
+        let hashes: Vec<u64> = batch.series.iter().map(PushSeries::hash64).collect();
         let now_ns = self.tenancy.clock.mono_ns();
         let mut known = self.known(mark, now_ns).lock_owned().await;
         let new = hashes.iter().filter(|hash| !known.hashes.contains(hash)).count();
@@ -107,7 +107,7 @@ impl WriteBackend for SeriesLimitedPush {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let Some(first) = batch.series.first() else { return self.local.push(batch).await };
         let (mark, scope) =
-            (first.labels.value(STORED_LABEL), self.tenancy.scope(first.labels.get(STORED_LABEL)));
+            (first.labels().value(STORED_LABEL), self.tenancy.scope(first.labels().get(STORED_LABEL)));
         let Some(limit) = scope.limit(Resource::HeadSeries) else {
             self.known.lock().remove(mark);
             return self.local.push(batch).await;

@@ -116,7 +116,7 @@ fn to_batch(samples: &[VectorSample], stored: impl Fn(&Labels) -> Labels) -> Pus
             SampleValue::Float(v) => PushValue::Float(*v),
             SampleValue::Histogram(h) => PushValue::FloatHistogram(h.clone()),
         };
-        batch.series.push(PushSeries { labels: stored(&sample.labels), samples: at..at + 1 });
+        batch.series.push(PushSeries::new(stored(&sample.labels), at..at + 1));
         batch.samples.push(PushSample { t: sample.t_ms, v, start: 0 });
     }
     batch

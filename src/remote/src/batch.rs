@@ -6,11 +6,16 @@
 //! histograms are consistent.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use koios_chunk::IntHistogram;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, FloatHistogram, Labels};
+use koios_tenant::names::stored_labels;
+
+use crate::decode_v1;
+use crate::request_body::RequestBody;
+use crate::series_cache::{CachedSeries, Fingerprint};
 
 /// Value of a sample.
 #[derive(Clone, Debug)]
@@ -65,12 +70,75 @@ pub struct PushSample {
 }
 
 /// One series of a batch. A series can occur more than once.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct PushSeries {
-    /// Sorted labels, with a metric name.
-    pub labels: Labels,
     /// Range of its samples in the batch; append them in this order. Empty when the series has only exemplars.
     pub samples: Range<u32>,
+    /// Set, unless there is `encoded`.
+    labels: OnceLock<Labels>,
+    encoded: Option<EncodedLabels>,
+    /// The fingerprint of its labels in the request, and what the cache had for it.
+    pub(crate) identity: Option<(Fingerprint, Option<CachedSeries>)>,
+}
+
+/// The labels of a series that the cache knows. They are decoded only if somebody needs them.
+#[derive(Clone, Debug)]
+struct EncodedLabels {
+    body: Arc<RequestBody>,
+    range: Range<u32>,
+    /// Whether they get the mark of the request's tenant.
+    is_marked: bool,
+}
+
+impl PushSeries {
+    /// A series with sorted labels that include a metric name.
+    pub fn new(labels: Labels, samples: Range<u32>) -> Self {
+        Self { samples, labels: labels.into(), encoded: None, identity: None }
+    }
+
+    /// A series without samples whose labels are the `Label` fields in a range of the body, which were valid before.
+    pub(crate) fn encoded(body: Arc<RequestBody>, range: Range<u32>) -> Self {
+        let encoded = Some(EncodedLabels { body, range, is_marked: false });
+        Self { samples: 0..0, labels: OnceLock::new(), encoded, identity: None }
+    }
+
+    /// Its labels. The first call may have to decode them.
+    pub fn labels(&self) -> &Labels {
+        self.labels.get_or_init(|| {
+            let EncodedLabels { body, range, is_marked } =
+                self.encoded.as_ref().expect("BUG: a series has no labels");
+            let labels = decode_v1::valid_labels(&body.bytes[range.start as usize..range.end as usize]);
+            if *is_marked { stored_labels(labels, body.mark.as_deref()) } else { labels }
+        })
+    }
+
+    /// `Labels::hash64` of the labels with which it is stored.
+    pub fn hash64(&self) -> u64 {
+        self.cached().map_or_else(|| self.labels().hash64(), |cached| cached.hash)
+    }
+
+    pub(crate) fn cached(&self) -> Option<CachedSeries> {
+        self.identity?.1
+    }
+
+    /// Gives it the labels with which the tenant of its request stores it.
+    pub(crate) fn mark(&mut self, mark: Option<&str>) {
+        self.encoded.iter_mut().for_each(|encoded| encoded.is_marked = true);
+        if let Some(labels) = self.labels.take() {
+            self.labels = stored_labels(labels, mark).into();
+        }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.encoded.as_ref().map_or_else(|| self.labels().heap_bytes(), |encoded| encoded.range.len())
+    }
+}
+
+/// Compares labels and samples, however the labels are kept.
+impl PartialEq for PushSeries {
+    fn eq(&self, other: &Self) -> bool {
+        self.samples == other.samples && self.labels() == other.labels()
+    }
 }
 
 /// An exemplar of a remote write request.
@@ -103,7 +171,7 @@ impl PushBatch {
 
     /// Approximate memory use of the batch, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let series = |s: &PushSeries| size_of::<PushSeries>() + s.labels.heap_bytes();
+        let series = |s: &PushSeries| size_of::<PushSeries>() + s.heap_bytes();
         let sample = |s: &PushSample| size_of::<PushSample>() + s.v.heap_bytes();
         let exemplar = |e: &PushExemplar| size_of::<PushExemplar>() + e.exemplar.labels.heap_bytes();
         let family = |(name, m): &(String, MetricMetadata)| {
@@ -142,7 +210,7 @@ impl PushBatch {
                 let start = part.samples.len() as u32;
                 part.samples.extend(own.iter().map(|n| self.samples[*n as usize].clone()));
                 let samples = start..part.samples.len() as u32;
-                part.series.push(PushSeries { labels: series.labels.clone(), samples });
+                part.series.push(PushSeries { samples, ..series.clone() });
             }
         }
         part
@@ -161,10 +229,7 @@ mod tests {
                 b.samples.push(PushSample { t: i64::from(start + i), v: PushValue::Float(1.0), start: 0 });
             }
             let series = b.series.len() as u32;
-            b.series.push(PushSeries {
-                labels: Labels::from_pairs([("__name__", n)]),
-                samples: start..start + count,
-            });
+            b.series.push(PushSeries::new(Labels::from_pairs([("__name__", n)]), start..start + count));
             let exemplar = Exemplar { labels: Labels::empty(), t: i64::from(series), v: 1.0 };
             b.exemplars.push(PushExemplar { series, exemplar });
         }

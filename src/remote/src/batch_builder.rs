@@ -15,6 +15,7 @@ use crate::histogram::{self, HistogramReadResult};
 use crate::labels::{LabelFault, LabelReader};
 use crate::limits::WriteLimits;
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
+use crate::series_cache::{CachedSeries, Fingerprint};
 use koios_model::protobuf::{FieldIter, ProtobufError};
 
 /// Maximum length of a UTF-8 character, in bytes.
@@ -79,6 +80,8 @@ pub(crate) struct BatchBuilder<'a> {
     limits: WriteLimits,
     parts: usize,
     start: usize,
+    /// The `PushSeries::identity` of the current series.
+    pub(crate) identity: Option<(Fingerprint, Option<CachedSeries>)>,
     /// The messages of the current series.
     pub(crate) histograms: Vec<&'a [u8]>,
     pub(crate) exemplars: Vec<&'a [u8]>,
@@ -131,6 +134,7 @@ impl<'a> BatchBuilder<'a> {
             limits: *limits,
             parts: limits.histogram_parts,
             start: 0,
+            identity: None,
             histograms: Vec::new(),
             exemplars: Vec::new(),
             families: HashSet::new(),
@@ -211,16 +215,28 @@ impl<'a> BatchBuilder<'a> {
             self.reject_series(PushRejectReason::EmptySeries, display_labels(&labels));
             return Ok(());
         }
-        self.read_histograms(&labels)?;
-        let range = self.start as u32..self.out.batch.samples.len() as u32;
-        if range.is_empty() && self.exemplars.is_empty() {
-            return Ok(());
-        }
-        self.out.batch.series.push(PushSeries { labels, samples: range });
-        self.read_exemplars(labels_of)
+        self.add_series(PushSeries::new(labels, 0..0), labels_of)
     }
 
-    fn read_histograms(&mut self, labels: &koios_model::Labels) -> Result<(), DecodeStop> {
+    /// Like `finish_series`, for a series whose labels are valid.
+    #[inline]
+    pub(crate) fn add_series(
+        &mut self,
+        mut series: PushSeries,
+        labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<bool, DecodeStop>,
+    ) -> Result<(), DecodeStop> {
+        if !self.histograms.is_empty() {
+            self.read_histograms(&series)?;
+        }
+        (series.samples, series.identity) =
+            (self.start as u32..self.out.batch.samples.len() as u32, self.identity);
+        if !series.samples.is_empty() || !self.exemplars.is_empty() {
+            self.out.batch.series.push(series);
+        }
+        if self.exemplars.is_empty() { Ok(()) } else { self.read_exemplars(labels_of) }
+    }
+
+    fn read_histograms(&mut self, series: &PushSeries) -> Result<(), DecodeStop> {
         for message in std::mem::take(&mut self.histograms) {
             self.out.histograms += 1;
             let read = if message.len() > self.limits.histogram_bytes {
@@ -234,7 +250,7 @@ impl<'a> BatchBuilder<'a> {
             match read {
                 HistogramReadResult::Good(sample) => self.push(sample)?,
                 HistogramReadResult::Bad(t, why) => {
-                    let place = || format!("{why} ({} at {t})", display_labels(labels));
+                    let place = || format!("{why} ({} at {t})", display_labels(series.labels()));
                     self.out.faults.add(PushRejectReason::BadHistogram, 1, place);
                 }
                 HistogramReadResult::Budget => {
@@ -270,7 +286,7 @@ impl<'a> BatchBuilder<'a> {
             if !short || self.out.batch.exemplars.len() >= self.limits.exemplars {
                 continue;
             }
-            let Ok(labels) = self.labels.exemplar() else { continue };
+            let Ok(labels) = self.labels.any_labels() else { continue };
             let exemplar = Exemplar { labels, t, v };
             if exemplar.is_short() {
                 self.out.batch.exemplars.push(PushExemplar { series, exemplar });

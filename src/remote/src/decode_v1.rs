@@ -2,18 +2,55 @@
 //!
 //! Generated types would allocate a `String` for every label name and value, twenty for a typical series, only to
 //! discard them at once (`benches/decode.rs` measures both). Series with invalid labels are dropped without an error,
-//! as in Prometheus, and counted.
+//! as in Prometheus, and counted. The labels of a series that the cache knows are only hashed.
 
+use std::sync::Arc;
+
+use koios_model::Labels;
+
+use crate::batch::PushSeries;
 use crate::batch_builder::{BatchBuilder, DecodeError, DecodeStop, DecodedWrite, InvalidSeriesPolicy};
 use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
-use koios_model::protobuf::{FieldIter, ProtobufError};
+use crate::request_body::RequestBody;
+use crate::series_cache::CacheReader;
+use koios_model::protobuf::{FieldIter, ProtobufError, take, varint};
+
+/// The first byte of a label in a `TimeSeries`: field 1, with a length.
+const LABEL_KEY: u8 = 0x0a;
 
 /// Decodes a decompressed request.
 ///
 /// # Errors
 /// When the bytes are not such a message or exceed a limit. Then nothing of the request can be used.
 pub fn decode(body: &[u8], limits: &WriteLimits) -> Result<DecodedWrite, DecodeError> {
+    decode_with(body, limits, series)
+}
+
+/// Like `decode`. Series get their fingerprints, and those that the cache knows keep their labels in `body`.
+pub(crate) fn decode_cached(
+    body: &Arc<RequestBody>,
+    limits: &WriteLimits,
+    mut cache: CacheReader<'_>,
+) -> Result<DecodedWrite, DecodeError> {
+    decode_with(&body.bytes, limits, |builder, message| {
+        let parts = split_after_labels(message);
+        builder.identity = parts.map(|(labels, _)| cache.find(labels));
+        let (Some((labels, rest)), Some((_, Some(_)))) = (parts, builder.identity) else {
+            return series(builder, message);
+        };
+        read_fields(builder, rest)?;
+        // A body is far shorter than 4 GiB.
+        let start = (labels.as_ptr().addr() - body.bytes.as_ptr().addr()) as u32;
+        builder.add_series(PushSeries::encoded(body.clone(), start..start + labels.len() as u32), read_labels)
+    })
+}
+
+fn decode_with<'a>(
+    body: &'a [u8],
+    limits: &WriteLimits,
+    mut series: impl FnMut(&mut BatchBuilder<'a>, &'a [u8]) -> Result<(), DecodeStop>,
+) -> Result<DecodedWrite, DecodeError> {
     let mut builder = BatchBuilder::new(limits);
     let mut fields = FieldIter::of(body);
     let mut at = 0;
@@ -29,7 +66,31 @@ pub fn decode(body: &[u8], limits: &WriteLimits) -> Result<DecodedWrite, DecodeE
     Ok(builder.out)
 }
 
+/// The labels of a `TimeSeries`, and its other fields. `None` unless all labels come first, as encoders write them.
+#[inline]
+fn split_after_labels(message: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = message;
+    while let [LABEL_KEY, after_key @ ..] = rest {
+        rest = after_key;
+        varint(&mut rest).and_then(|length| take(&mut rest, length)).ok()?;
+    }
+    let mut others = FieldIter::of(rest);
+    while let Some((number, _)) = others.next().ok()? {
+        if number == 1 {
+            return None;
+        }
+    }
+    Some(message.split_at(message.len() - rest.len()))
+}
+
 fn series<'a>(builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
+    read_fields(builder, message)?;
+    builder.finish_series(InvalidSeriesPolicy::Drop, read_labels)
+}
+
+/// Begins a series with the fields of a `TimeSeries`.
+#[inline]
+fn read_fields<'a>(builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
     builder.begin_series();
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
@@ -41,15 +102,25 @@ fn series<'a>(builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), D
             _ => {}
         }
     }
-    builder.finish_series(InvalidSeriesPolicy::Drop, |labels, exemplar| {
-        let mut fields = FieldIter::of(exemplar);
-        while let Some((number, value)) = fields.next()? {
-            if number == 1 {
-                label(labels, value.bytes()?)?;
-            }
+    Ok(())
+}
+
+/// Reads the labels of a `TimeSeries` or an `Exemplar`.
+fn read_labels<'a>(labels: &mut LabelReader<'a>, message: &'a [u8]) -> Result<bool, DecodeStop> {
+    let mut fields = FieldIter::of(message);
+    while let Some((number, value)) = fields.next()? {
+        if number == 1 {
+            label(labels, value.bytes()?)?;
         }
-        Ok(true)
-    })
+    }
+    Ok(true)
+}
+
+/// Decodes labels whose bytes were valid before.
+pub(crate) fn valid_labels(bytes: &[u8]) -> Labels {
+    let mut reader = LabelReader::new(&WriteLimits::default());
+    let labels = read_labels(&mut reader, bytes).ok().and_then(|_| reader.any_labels().ok());
+    labels.expect("BUG: the labels of a cached series do not decode")
 }
 
 /// Name and value of a `Label`.

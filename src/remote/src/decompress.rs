@@ -10,6 +10,7 @@ use std::io::Read;
 use crate::inflight_memory::InflightReservation;
 use crate::limits::WriteLimits;
 use crate::negotiate::ContentEncoding;
+use crate::request_body::SpareBuffers;
 
 /// Upper bound for the bytes that snappy can produce from one byte.
 const SNAPPY_RATIO_MAX: usize = 22;
@@ -47,14 +48,16 @@ pub(crate) fn decompress(
     body: &[u8],
     limits: &WriteLimits,
     held: &mut InflightReservation,
+    spare: &SpareBuffers,
 ) -> Result<Vec<u8>, DecompressError> {
     if encoding == ContentEncoding::Zstd {
         return zstd(body, limits, held);
     }
-    if !held.reserve(snappy_length(body, limits.decoded_bytes)?) {
+    let length = snappy_length(body, limits.decoded_bytes)?;
+    if !held.reserve(length) {
         return Err(DecompressError::NoRoom(limits.bytes_in_flight));
     }
-    open_snappy(body)
+    open_snappy(body, spare.take(length))
 }
 
 /// Decompressed length that a snappy block claims, in bytes. An error if it exceeds `max` or is impossible for the
@@ -75,12 +78,13 @@ fn snappy_length(body: &[u8], max: usize) -> Result<usize, DecompressError> {
 
 /// Decompresses a snappy block to at most `max` bytes.
 pub(crate) fn decompress_snappy(body: &[u8], max: usize) -> Result<Vec<u8>, DecompressError> {
-    snappy_length(body, max)?;
-    open_snappy(body)
+    open_snappy(body, vec![0; snappy_length(body, max)?])
 }
 
-fn open_snappy(body: &[u8]) -> Result<Vec<u8>, DecompressError> {
-    snap::raw::Decoder::new().decompress_vec(body).map_err(|e| bad_snappy(&e.to_string()))
+/// Overwrites all of `out`, which has the claimed length.
+fn open_snappy(body: &[u8], mut out: Vec<u8>) -> Result<Vec<u8>, DecompressError> {
+    snap::raw::Decoder::new().decompress(body, &mut out).map_err(|e| bad_snappy(&e.to_string()))?;
+    Ok(out)
 }
 
 fn bad_snappy(why: &str) -> DecompressError {
@@ -117,7 +121,13 @@ mod tests {
 
     fn run(encoding: ContentEncoding, body: &[u8], limits: &WriteLimits) -> Result<Vec<u8>, DecompressError> {
         let inflight = InflightBytes::new(limits.bytes_in_flight, koios_model::RequestMemory::unlimited());
-        decompress(encoding, body, limits, &mut InflightReservation::empty(&inflight, None))
+        decompress(
+            encoding,
+            body,
+            limits,
+            &mut InflightReservation::empty(&inflight, None),
+            &SpareBuffers::default(),
+        )
     }
 
     fn pack(encoding: ContentEncoding, data: &[u8]) -> Vec<u8> {

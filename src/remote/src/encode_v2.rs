@@ -4,8 +4,7 @@
 //! series has both floats and histograms, floats come first. Metadata is left out. Allocates the output and a symbol
 //! table.
 
-use std::collections::HashMap;
-
+use hashbrown::HashMap;
 use koios_chunk::IntHistogram;
 use koios_chunk::varint::{put_uvarint, zigzag};
 use koios_model::histogram::{BucketSpan, Buckets, CUSTOM_SCHEMA, FloatHistogram};
@@ -48,7 +47,7 @@ pub fn encode(batch: &PushBatch, wanted: &[u32], bare: &[u32]) -> (Vec<u8>, Vec<
             continue;
         }
         series.clear();
-        labels(&mut symbols, 1, &s.labels, &mut series, &mut part);
+        labels(&mut symbols, 1, s.labels(), &mut series, &mut part);
         for float in [true, false] {
             for &n in own.iter().filter(|n| batch.samples[**n as usize].v.is_float() == float) {
                 put_sample(&batch.samples[n as usize], &mut series, &mut part);

@@ -99,8 +99,8 @@ impl<'a> LabelReader<'a> {
         self.build()
     }
 
-    /// The label set of an exemplar, which has no metric name.
-    pub(crate) fn exemplar(&mut self) -> Result<Labels, LabelFault> {
+    /// A label set that needs no metric name and has no limits, such as that of an exemplar.
+    pub(crate) fn any_labels(&mut self) -> Result<Labels, LabelFault> {
         self.order()?;
         self.build()
     }

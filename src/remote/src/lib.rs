@@ -3,7 +3,8 @@
 //! Owns everything that one process can decide about pushed data: the protocol version (`negotiate`), decompression
 //! within limits (`decompress`, `inflight_memory`), decoding protobuf in place (`protobuf`, `decode_v1`, `decode_v2`),
 //! checks of labels and histograms (`labels`, `histogram`), messages about rejected samples (`rejections`), and the
-//! status that makes each sender do the right thing (`write_response`). `receiver` does all of it in order. Nodes send
+//! status that makes each sender do the right thing (`write_response`). `receiver` does all of it in order, and
+//! spares the series in `series_cache` the work on their labels. Nodes send
 //! batches to each other with `encode_v2` and `replica_messages`.
 //!
 //! No sockets and no HTTP framework, no storage, and no distribution over nodes. The last two are behind
@@ -30,6 +31,8 @@ pub mod receiver;
 pub mod receiver_counters;
 pub mod rejections;
 pub mod replica_messages;
+mod request_body;
+pub mod series_cache;
 pub mod tenant_write;
 pub mod write_backend;
 pub mod write_response;
@@ -41,5 +44,6 @@ pub use negotiate::{ContentEncoding, WriteFormat, WriteProtocol};
 pub use receiver::{IncomingWrite, PendingWrite, Receiver};
 pub use receiver_counters::ReceiverCounters;
 pub use rejections::{PushRejectReason, Rejections};
+pub use series_cache::SeriesCache;
 pub use write_backend::{PushError, PushOutcome, WriteBackend};
 pub use write_response::WriteResponse;

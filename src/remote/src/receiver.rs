@@ -15,6 +15,8 @@ use crate::limits::WriteLimits;
 use crate::negotiate::{WriteFormat, WriteHeaders, WriteProtocol};
 use crate::receiver_counters::{ReceiverCounters, RequestOutcome, add};
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
+use crate::request_body::{RequestBody, SpareBuffers};
+use crate::series_cache::SeriesCache;
 use crate::tenant_write::TenantWrite;
 use crate::write_backend::{PushOutcome, WriteBackend};
 use crate::write_response::{WriteResponse, WrittenCounts};
@@ -27,6 +29,8 @@ pub struct Receiver {
     accepted: Vec<WriteProtocol>,
     inflight: Arc<InflightBytes>,
     counters: ReceiverCounters,
+    cache: Option<Arc<SeriesCache>>,
+    spare: Arc<SpareBuffers>,
 }
 
 /// A request whose body is still arriving.
@@ -64,7 +68,21 @@ impl Receiver {
         memory: Arc<RequestMemory>,
     ) -> Self {
         let inflight = InflightBytes::new(limits.bytes_in_flight, memory);
-        Self { backend, limits, accepted, inflight, counters: ReceiverCounters::default() }
+        Self {
+            backend,
+            limits,
+            accepted,
+            inflight,
+            counters: ReceiverCounters::default(),
+            cache: None,
+            spare: Arc::default(),
+        }
+    }
+
+    /// Looks series up in the cache that the backend fills. No receiver with other limits may use it.
+    #[must_use]
+    pub fn with_cache(self, cache: Arc<SeriesCache>) -> Self {
+        Self { cache: Some(cache), ..self }
     }
 
     /// Counters of the receiver.
@@ -139,13 +157,22 @@ impl Receiver {
     fn decode_body(&self, request: IncomingWrite) -> Result<PendingWrite, WriteResponse> {
         let IncomingWrite { head, body, mut held, tenant } = request;
         add(&self.counters.bytes, body.len() as u64);
-        let message = decompress::decompress(head.encoding, &body, &self.limits, &mut held)
+        let bytes = decompress::decompress(head.encoding, &body, &self.limits, &mut held, &self.spare)
             .map_err(|e| WriteResponse::from_decompress_error(&head, e))?;
-        let decoded = decode(head.message, &message, &self.limits)
-            .map_err(|e| WriteResponse::bad_request(&head, e.to_string()))?;
-        // From here on the batch takes the memory, and no longer the body.
+        let mark = tenant.as_ref().and_then(|tenant| tenant.scope.mark()).map(str::to_owned);
+        let body = Arc::new(RequestBody { bytes, mark, spare: self.spare.clone() });
+        let decoded = match (&self.cache, head.message) {
+            (Some(cache), WriteProtocol::V1) => {
+                let conditions = ("version 1", tenant.as_ref().map(TenantWrite::label_conditions));
+                decode_v1::decode_cached(&body, &self.limits, cache.reader(conditions))
+            }
+            _ => decode(head.message, &body.bytes, &self.limits),
+        };
+        let decoded = decoded.map_err(|e| WriteResponse::bad_request(&head, e.to_string()))?;
+        // From here on the batch takes the memory, and the body only if series refer to it.
         held.release();
-        let (bytes, max) = (decoded.batch.memory_bytes(), self.limits.bytes_in_flight);
+        let kept = if Arc::strong_count(&body) > 1 { body.bytes.len() } else { 0 };
+        let (bytes, max) = (decoded.batch.memory_bytes() + kept, self.limits.bytes_in_flight);
         if bytes as u64 > max {
             // The request can never fit.
             let why = format!(
@@ -156,7 +183,7 @@ impl Receiver {
         if !held.reserve(bytes) {
             return Err(WriteResponse::overloaded(&head, max));
         }
-        Ok(PendingWrite { head, decoded, bytes: message.len(), tenant, _held: held })
+        Ok(PendingWrite { head, decoded, bytes: body.bytes.len(), tenant, _held: held })
     }
 
     /// Stores a decoded request and returns the response.
@@ -254,7 +281,7 @@ fn count_stored(batch: &PushBatch, outcome: &PushOutcome, faults: &mut Rejection
         *of_kind = of_kind.saturating_sub(1);
         faults.add(reason, 1, || {
             let series = batch.series_index(number).map(|at| &batch.series[at]);
-            let labels = series.map(|series| display_labels(&series.labels)).unwrap_or_default();
+            let labels = series.map(|series| display_labels(series.labels())).unwrap_or_default();
             format!("{labels} at {}", koios_model::timestamp::rfc3339(sample.t))
         });
     }

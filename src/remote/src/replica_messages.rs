@@ -132,7 +132,7 @@ mod tests {
                     b.samples.push(PushSample { t, v, start: t / 2 });
                 }
                 let labels = Labels::from_pairs([("__name__", "m"), ("n", at.to_string().as_str())]);
-                b.series.push(PushSeries { labels, samples: start..b.samples.len() as u32 });
+                b.series.push(PushSeries::new(labels, start..b.samples.len() as u32));
                 for i in 0..exemplars {
                     let labels = Labels::from_pairs([("id", "7")]);
                     let exemplar = Exemplar { labels, t: i64::from(i), v: 1.5 };
@@ -158,7 +158,7 @@ mod tests {
             prop_assert_eq!(back.samples.len(), numbers.len());
             for (i, n) in numbers.iter().enumerate() {
                 prop_assert_eq!(&back.samples[i], &b.samples[*n as usize]);
-                let labels = |b: &PushBatch, n| b.series_index(n).map(|at| b.series[at].labels.clone());
+                let labels = |b: &PushBatch, n| b.series_index(n).map(|at| b.series[at].labels().clone());
                 prop_assert_eq!(labels(&back, i as u32), labels(&b, *n));
             }
             let sent = |at: u32| bare.contains(&at) || wanted.iter().any(|n| b.series_index(*n) == Some(at as usize));

@@ -4,10 +4,11 @@
 //! by one. The nodes that store the series limit their number.
 
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use koios_model::Labels;
-use koios_tenant::names::{stored_labels, stored_name};
+use koios_tenant::names::stored_name;
 use koios_tenant::{Limit, Resource, Tenancy, TenantScope};
 
 use crate::batch::PushBatch;
@@ -54,6 +55,12 @@ pub async fn push_except(
 impl TenantWrite {
     fn exceeded(&self, resource: Resource, amount: impl FnOnce() -> usize) -> Option<&Limit> {
         self.scope.limit(resource).filter(|limit| amount() as u64 > limit.value)
+    }
+
+    /// All that `label_limit` and the stored labels depend on. A series that is cached under the same has passed.
+    pub(crate) fn label_conditions(&self) -> impl Hash {
+        let limits = [Resource::Labels, Resource::LabelNameBytes, Resource::LabelValueBytes];
+        (self.scope.mark(), limits.map(|resource| self.scope.limit(resource).map(|limit| limit.value)))
     }
 
     fn label_limit(&self, labels: &Labels) -> Option<&Limit> {
@@ -109,11 +116,11 @@ impl TenantWrite {
         self.admit(tenant, batch, bytes)?;
         let (mut marked, mut refused, mut reached) = (batch.clone(), Vec::new(), BTreeMap::new());
         for series in &mut marked.series {
-            let limit = self.label_limit(&series.labels);
+            let limit = if series.cached().is_some() { None } else { self.label_limit(series.labels()) };
             refused.push(limit.is_some());
             match limit {
                 Some(limit) => reached.entry(limit.key).or_insert((limit, 0)).1 += series.samples.len(),
-                None => series.labels = stored_labels(series.labels.clone(), mark),
+                None => series.mark(mark),
             }
         }
         marked.metadata.iter_mut().for_each(|(name, _)| *name = stored_name(name, mark));

@@ -75,7 +75,7 @@ proptest! {
             prop_assert!(got.faults.is_empty() && got.dropped_series == 0);
             prop_assert_eq!(got.batch.series.len(), rows.len());
             for (series, row) in got.batch.series.iter().zip(&rows) {
-                prop_assert_eq!(&series.labels, &Labels::from_pairs(row.labels.iter().map(|(n, v)| (n, v))));
+                prop_assert_eq!(series.labels(), &Labels::from_pairs(row.labels.iter().map(|(n, v)| (n, v))));
                 let range = series.samples.start as usize..series.samples.end as usize;
                 let samples: Vec<(i64, PushValue)> =
                     got.batch.samples[range].iter().map(|s| (s.t, s.v.clone())).collect();

@@ -138,7 +138,7 @@ fn batch(series: u32) -> Arc<PushBatch> {
     let mut b = PushBatch::default();
     for n in 0..series {
         let labels = Labels::from_pairs([("__name__", "m"), ("n", n.to_string().as_str())]);
-        b.series.push(PushSeries { labels, samples: 2 * n..2 * n + 2 });
+        b.series.push(PushSeries::new(labels, 2 * n..2 * n + 2));
         b.samples.extend([100, 200].map(|t| PushSample { t, v: PushValue::Float(1.0), start: 0 }));
     }
     Arc::new(b)

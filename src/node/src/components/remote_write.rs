@@ -10,7 +10,7 @@ use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplic
 use koios_cluster::Gossip;
 use koios_peer::PeerClients;
 use koios_peer::ReplicaWriter;
-use koios_remote::{Receiver, WriteBackend, WriteProtocol};
+use koios_remote::{Receiver, SeriesCache, WriteBackend, WriteProtocol};
 use koios_telemetry::Registry;
 
 use super::NodeComponents;
@@ -38,7 +38,8 @@ impl WritePath {
         let receive = &settings.config.koios.receive;
         let (ranges, publisher) = (cluster.unreplicated.clone(), gossip.clone());
         let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
-        let shards = LocalPush::new(ingest.router.clone());
+        let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
+        let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
         let local: Arc<dyn WriteBackend> = match settings.tenancy.clone() {
             Some(tenancy) => {
                 Arc::new(SeriesLimitedPush::new(shards, ingest.heads.clone(), tenancy, gossip.subscribe()))
@@ -72,7 +73,10 @@ impl WritePath {
         });
         let receiver = is_receiver(settings).then(|| {
             let messages = settings.push_messages.clone();
-            Arc::new(Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone()))
+            Arc::new(
+                Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone())
+                    .with_cache(cache),
+            )
         });
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {

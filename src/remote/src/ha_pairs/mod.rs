@@ -56,11 +56,11 @@ impl HaLabels {
         let mut parts: BTreeMap<_, BatchPart> = BTreeMap::new();
         let mut exemplars = batch.exemplars.iter().peekable();
         for (at, series) in batch.series.iter().enumerate() {
-            let sender = self.sender(&series.labels);
-            let labels = if sender.is_some() {
-                series.labels.without(&[&self.replica])
-            } else {
-                series.labels.clone()
+            let sender = self.sender(series.labels());
+            // Without its replica label it is another series than the one that the cache may know.
+            let mut stored = match sender {
+                Some(_) => PushSeries::new(series.labels().without(&[&self.replica]), 0..0),
+                None => series.clone(),
             };
             let BatchPart { batch: part, numbers } = parts.entry(sender).or_default();
             while let Some(e) = exemplars.next_if(|e| e.series as usize <= at) {
@@ -70,7 +70,8 @@ impl HaLabels {
             let start = part.samples.len() as u32;
             numbers.extend(series.samples.clone());
             part.samples.extend(series.samples.clone().map(|n| batch.samples[n as usize].clone()));
-            part.series.push(PushSeries { labels, samples: start..part.samples.len() as u32 });
+            stored.samples = start..part.samples.len() as u32;
+            part.series.push(stored);
         }
         if !batch.metadata.is_empty() {
             parts.entry(None).or_default().batch.metadata.clone_from(&batch.metadata);

@@ -77,7 +77,7 @@ fn both_decode_to_the_same() {
     let b = decode_v2(&to_v2(&one()));
     a.batch = with_starts(a.batch);
     assert_eq!(a, b);
-    assert_eq!(a.batch.series[0].labels, Labels::from_pairs([("__name__", "up"), ("a", "1")]));
+    assert_eq!(*a.batch.series[0].labels(), Labels::from_pairs([("__name__", "up"), ("a", "1")]));
     assert_eq!((a.batch.samples[0].t, &a.batch.samples[0].v), (1000, &PushValue::Float(1.5)));
     assert_eq!((a.floats, a.faults.is_empty(), a.dropped_series), (1, true, 0));
 }
@@ -111,7 +111,7 @@ fn references_to_nowhere_cost_only_their_series() {
     request.timeseries[1].labels_refs.pop();
     let got = decode_v2(&request);
     assert_eq!((got.batch.series.len(), got.faults.count(PushRejectReason::InvalidLabels)), (1, 2));
-    assert_eq!(got.batch.series[0].labels.metric_name(), "c");
+    assert_eq!(got.batch.series[0].labels().metric_name(), "c");
 }
 
 #[test]
