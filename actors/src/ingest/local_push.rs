@@ -176,7 +176,42 @@ pub fn to_push_error(e: IngestError) -> PushError {
 
 #[cfg(test)]
 mod tests {
+    use koios_model::{Labels, ManualClock};
+    use koios_remote::{PushSample, PushSeries};
+    use koios_tsdb::{Shard, ShardOptions};
+
+    use super::super::shard::Truncate;
+    use super::super::shard::tests::{TIMEOUT, start};
     use super::*;
+
+    #[actix::test]
+    async fn a_cached_series_that_the_head_has_removed_is_created_again() {
+        let (dir, clock) = (tempfile::tempdir().unwrap(), ManualClock::at(9000));
+        let (shard, _) = Shard::open(ShardOptions::new(dir.path(), 0), clock.clone()).unwrap();
+        let (view, (mailbox, stop)) = (shard.view(), start(shard));
+        let cache = Arc::new(SeriesCache::new(clock));
+        let local = LocalPush::new(ShardRouter::new(vec![mailbox.clone()]), cache.clone(), Arc::default());
+        let batch = |times: [i64; 3]| {
+            let series = |name, samples| PushSeries::new(Labels::from_pairs([("__name__", name)]), samples);
+            let samples = times.map(|t| PushSample { t, v: PushValue::Float(1.0), start: 0 }).into();
+            Arc::new(PushBatch {
+                series: vec![series("a", 0..2), series("b", 2..3)],
+                samples,
+                ..PushBatch::default()
+            })
+        };
+        let ids = || Vec::from_iter(cache.identify(&batch([0; 3]).series).into_iter().map(|(_, id)| id));
+        assert_eq!(local.push(batch([10, 20, 3000])).await, Ok(PushOutcome::default()));
+        assert_eq!(ids(), [Some(1), Some(2)]);
+        drop(mailbox.ask(Truncate { before: 2000, is_stopping: false }, TIMEOUT).await.unwrap().unwrap());
+        let rejected = local.push(batch([30, 4000, 40])).await.unwrap().rejected;
+        assert_eq!(rejected, [0, 2].map(|number| (number, PushRejectReason::TooOld)));
+        assert_eq!(
+            (ids(), view.stats().series, view.time_range()),
+            (vec![Some(3), Some(2)], 2, (3000, 4000))
+        );
+        stop();
+    }
 
     #[test]
     fn a_fault_of_the_node_is_always_worth_another_try() {

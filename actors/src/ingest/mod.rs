@@ -25,6 +25,7 @@ pub mod scrape;
 mod send_permits;
 pub mod shard;
 pub mod shard_router;
+pub mod snapshots;
 pub mod tenant_series;
 
 pub use distributor::{Distributor, DistributorSetup, ReplicaClient};

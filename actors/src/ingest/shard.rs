@@ -1,9 +1,9 @@
 //! ShardActor: owns one part of the head and its WAL.
 //!
 //! Messages: `Append` (a batch), `AwaitAppends`, `AppendExemplars`, `AppendMetadata`, `DeleteSamples`, `RefuseBefore`,
-//! `SetHeadLimits`, `Truncate`, `Checkpoint`, `GetWalSyncer` and `SyncWal`. An append is acknowledged when it is as durable as
-//! the configured sync mode promises. Truncation and large appends (`large_append`) run in small steps, so that other
-//! messages are handled in between.
+//! `SetHeadLimits`, `Truncate`, `Checkpoint`, `GetWalSyncer`, `SyncWal`, and that of `snapshots`. An append is
+//! acknowledged when it is as durable as the configured sync mode promises. Truncation and large appends
+//! (`large_append`) run in small steps, so that other messages are handled in between.
 //! After a failed sync the actor repairs the WAL by itself. It publishes its `HeadView` in `HeadViews`;
 //! queries do not use the mailbox. Bound: 128 messages. After a panic the supervisor opens the shard again
 //! from its WAL, which has everything that was acknowledged.
@@ -53,7 +53,8 @@ impl ShardActor {
         exit_guard: ExitGuard,
     ) -> Self {
         let syncs = heads.wal_metrics.syncs.clone();
-        let shard = open().map_err(|e| e.to_string()).and_then(|shard| {
+        let shard = open().map_err(|e| e.to_string()).and_then(|mut shard| {
+            heads.all().iter().for_each(|earlier| shard.continue_after(&earlier[number]));
             let committer = GroupCommitter::start(&tasks, shard.syncer(), syncs.clone())
                 .map_err(|e| format!("cannot start the thread that syncs the WAL: {e}"))?;
             heads.publish(number, shard.view());

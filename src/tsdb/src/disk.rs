@@ -69,7 +69,7 @@ impl Disk for OsDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         failpoint::crash_point("log create");
         let file = OpenOptions::new().write(true).create_new(true).open(path)?;
-        let checkpoint = path.file_name().is_some_and(|n| n.to_string_lossy().starts_with("checkpoint"));
+        let checkpoint = path.extension().is_some_and(|extension| extension == "tmp");
         let (write, sync) = if checkpoint {
             (CHECKPOINT_STEPS.write, CHECKPOINT_STEPS.sync)
         } else {

@@ -15,7 +15,7 @@ use koios_actors::ingest::scrape::{
     HandoverNotices, PeerNotifier, ScrapeLoad, SharedSources, SourcesSetup, TargetKnowledge, TargetRegistry,
     job_reports,
 };
-use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter, head_reports};
+use koios_actors::ingest::{HeadViews, SetHeadLimits, ShardActor, ShardRouter, head_reports, snapshots};
 use koios_cluster::{Gossip, TimeRange};
 use koios_model::Reloadable;
 use koios_peer::PeerClients;
@@ -144,6 +144,7 @@ impl IngestComponents {
                 ShardActor::new(number, open, &heads, tasks.clone(), exit_guard)
             });
         }
+        snapshots::start(&self.runtime.tasks, &self.router, &self.runtime.pool);
         if !lost.is_empty() {
             // It is unknown which samples of this time the lost part contained. Other nodes have copies,
             // unless they are down too.

@@ -33,8 +33,8 @@ use crate::wal::{WalSyncer, exemplars, metadata};
 const WRITE_BYTES: usize = 1 << 18;
 /// Exemplars or metric families in one record.
 const PIECE: usize = 1024;
-/// Suffix of a checkpoint that is being written.
-pub(super) const CHECKPOINT_TMP: &str = "checkpoint.tmp";
+/// Names of a checkpoint and of a snapshot that are being written.
+pub(super) const TEMPORARY_NAMES: [&str; 2] = ["checkpoint.tmp", "snapshot.tmp"];
 
 /// Writes a checkpoint or a snapshot when run. It can be sent to another thread than the shard's.
 pub struct CheckpointJob {
@@ -75,7 +75,7 @@ impl CheckpointJob {
         let _one_at_a_time = self.view.checkpointing.lock();
         let is_snapshot = self.snapshot_arrival.is_some();
         let path = if is_snapshot { snapshot_path } else { checkpoint_path }(&self.dir, self.segment);
-        let file = AtomicFile::new(&path).temporary(self.dir.join(CHECKPOINT_TMP));
+        let file = AtomicFile::new(&path).temporary(self.dir.join(TEMPORARY_NAMES[usize::from(is_snapshot)]));
         let mut report = file.crash_points(CHECKPOINT_STEPS).write_with(|tmp| {
             let report = self.write(tmp)?;
             if self.view.deletions.load(SeqCst) != self.deletions {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use koios_model::{Clock, Exemplar};
 
 use super::arrivals::decode_arrival;
-use super::checkpoint::{CHECKPOINT_TMP, remove_replaced};
+use super::checkpoint::{TEMPORARY_NAMES, remove_replaced};
 use super::quarantine::move_to_quarantine;
 use super::replay_floats::ReplayFloats;
 use super::series_table::SeriesTable;
@@ -79,8 +79,7 @@ pub(super) fn open(
     opts.check()?;
     let dir = opts.dir.join(WAL_DIR);
     fs::create_dir_all(&dir).map_err(TsdbError::io("create", &dir))?;
-    let tmp = dir.join(CHECKPOINT_TMP);
-    if tmp.exists() {
+    for tmp in TEMPORARY_NAMES.map(|name| dir.join(name)).into_iter().filter(|tmp| tmp.exists()) {
         fs::remove_file(&tmp).map_err(TsdbError::io("remove", &tmp))?;
     }
     let (_, checkpoints) = list(&dir).map_err(TsdbError::io("list", &dir))?;
