@@ -108,20 +108,27 @@ impl GroupAccumulator {
 
     /// Adds a row without histograms. The common operators have their own loops, for speed.
     fn add_floats(&mut self, col: &Column) {
-        let values = present(col.raw());
         match self.op {
-            AggOp::Count | AggOp::Group => values.for_each(|(i, _)| self.counts[i] += 1.0),
-            AggOp::Sum => {
-                for (i, v) in values {
-                    self.counts[i] = 1.0;
-                    (self.values[i], self.comps[i]) = kahan_inc(*v, self.values[i], self.comps[i]);
-                }
+            AggOp::Count | AggOp::Group => {
+                let counts = self.counts.iter_mut().zip(col.raw());
+                counts.for_each(|(count, v)| *count += if Column::is_present(*v) { 1.0 } else { 0.0 });
             }
-            _ => {
-                for (i, v) in values {
-                    self.add_float(i, *v);
-                }
-            }
+            AggOp::Sum => self.add_sums(col.raw()),
+            _ => present(col.raw()).for_each(|(i, v)| self.add_float(i, *v)),
+        }
+    }
+
+    /// `kahan_inc` for all steps. It selects between results instead of branching, so that the compiler can use vector
+    /// instructions.
+    fn add_sums(&mut self, values: &[f64]) {
+        let steps = self.values.iter_mut().zip(&mut self.comps).zip(&mut self.counts).zip(values);
+        for (((sum, comp), count), &v) in steps {
+            let (next, is_present) = (*sum + v, Column::is_present(v));
+            let (large, small) = if sum.abs() >= v.abs() { (*sum, v) } else { (v, *sum) };
+            let next_comp = if next.is_infinite() { 0.0 } else { *comp + ((large - next) + small) };
+            *sum = if is_present { next } else { *sum };
+            *comp = if is_present { next_comp } else { *comp };
+            *count = if is_present { 1.0 } else { *count };
         }
     }
 
@@ -314,4 +321,30 @@ pub(crate) fn finish_sum(mut sum: HistogramSum, n: f64, incremental: bool, mean:
         sum.scale(|v| v / n);
     }
     sum.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn rows_add_up_as_their_values_do(
+            rows in proptest::collection::vec(proptest::collection::vec(proptest::option::of(proptest::num::f64::ANY), 5), 1..9),
+        ) {
+            let (mut by_rows, mut by_values) = (GroupAccumulator::new(AggOp::Sum, 5), GroupAccumulator::new(AggOp::Sum, 5));
+            for row in rows {
+                let mut col = Column::absent(5);
+                for (i, v) in row.into_iter().enumerate().filter_map(|(i, v)| Some((i, v?))) {
+                    col.set_float(i, v);
+                    by_values.add_float(i, v);
+                }
+                by_rows.add_floats(&col);
+            }
+            let sums = |of: &GroupAccumulator| format!("{:?}", Vec::from_iter((0..5).map(|i| of.float_result(i))));
+            prop_assert_eq!(sums(&by_rows), sums(&by_values));
+        }
+    }
 }

@@ -16,7 +16,7 @@ impl Ctx<'_> {
         let label = a.param.as_ref().map_or("", |p| self.text(p));
         check_label_name(label)?;
         let mut groups: Groups<Column> = Groups::new();
-        let mut charge = self.budget.reserve(0)?;
+        let mut charge = self.budget.charge();
         self.rows(&a.expr, tl, &mut |row| {
             for (i, c) in row.col.present() {
                 let text = match c {

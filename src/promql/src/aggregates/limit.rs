@@ -15,12 +15,6 @@ use super::Groups;
 const PICK_WORK: usize = 16;
 
 impl Ctx<'_> {
-    /// The parameter k of `topk` or `bottomk` at each step.
-    pub fn ranks(&self, a: &AggregateNode, tl: &Timeline) -> Res<Vec<usize>> {
-        let Some(param) = &a.param else { return Ok(vec![0; tl.n]) };
-        counts(&self.scalar(param, tl)?)
-    }
-
     pub(super) fn pick_rows(&self, a: &AggregateNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let Some(param) = &a.param else {
             return Ok(());
@@ -63,7 +57,7 @@ impl Ctx<'_> {
         }
         for i in order {
             if let Some(col) = picked[i].take() {
-                sink(Row { labels: rows[i].labels.clone(), drop_name: rows[i].drop_name, col })?;
+                sink(Row::new(rows[i].labels.clone(), rows[i].drop_name, col))?;
             }
         }
         Ok(())

@@ -19,9 +19,9 @@ use crate::syntax::ast::AggOp;
 
 pub(crate) use accumulator::{add_to_sum, finish_sum};
 pub(crate) use count_values::check_label_name;
-pub(crate) use partial::{PartialGroups, has_halves};
+pub(crate) use partial::has_halves;
 pub(crate) use quantile::{quantile, quantile_sorted};
-pub(crate) use topk::{PartialRanks, value_order};
+pub(crate) use topk::value_order;
 
 impl AggregateNode {
     /// Whether a label tells the groups apart.
@@ -36,13 +36,15 @@ pub(crate) struct Groups<T> {
     index: HashMap<Vec<u8>, usize>,
     /// Buffer for the key of a row, so that finding an existing group allocates nothing.
     key: Vec<u8>,
+    /// Labels and group of the last row. Neighbours often have the same labels when only some of them are read.
+    last: Option<(Labels, usize)>,
     /// Labels, whether the metric name must be dropped, and state of each group.
     pub list: Vec<(Labels, bool, T)>,
 }
 
 impl<T> Groups<T> {
     pub fn new() -> Self {
-        Self { index: HashMap::new(), key: Vec::new(), list: Vec::new() }
+        Self { index: HashMap::new(), key: Vec::new(), last: None, list: Vec::new() }
     }
 
     /// Finds or creates the group with exactly these labels. Returns its position.
@@ -52,7 +54,15 @@ impl<T> Groups<T> {
 
     /// Finds or creates the group of a row.
     pub fn find_group(&mut self, row: &Row, a: &AggregateNode, new: impl FnOnce() -> T) -> usize {
-        self.find_in(row.labels.iter().filter(|(name, _)| a.groups_by(name)), row.drop_name, new)
+        if let Some((labels, g)) = &self.last
+            && *labels == row.labels
+        {
+            self.list[*g].1 |= row.drop_name;
+            return *g;
+        }
+        let g = self.find_in(row.labels.iter().filter(|(name, _)| a.groups_by(name)), row.drop_name, new);
+        self.last = Some((row.labels.clone(), g));
+        g
     }
 
     /// Finds or creates a group. It drops its metric name if any of its rows does.
@@ -85,7 +95,7 @@ impl<T> Groups<T> {
 impl Groups<Column> {
     /// One row for each group.
     pub fn into_rows(self) -> impl Iterator<Item = Row> {
-        self.list.into_iter().map(|(labels, drop_name, col)| Row { labels, drop_name, col })
+        self.list.into_iter().map(|(labels, drop_name, col)| Row::new(labels, drop_name, col))
     }
 }
 
@@ -103,7 +113,7 @@ impl Ctx<'_> {
     fn fold_rows(&self, a: &AggregateNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let mut groups: Groups<accumulator::GroupAccumulator> = Groups::new();
         let partial = self.precomputed(&a.expr).is_some_and(|g| g.partial);
-        let mut charge = self.budget.reserve(0)?;
+        let mut charge = self.budget.charge();
         let (sorts, mut held) = (!partial && !a.expr.invariant && a.sorts_rows(), Vec::new());
         let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));
         let has_subquery = sorts && a.expr.find(&is_subquery).is_some();
@@ -135,7 +145,7 @@ impl Ctx<'_> {
             self.count_work(labels.heap_bytes() + tl.n)?;
             let col = fold.finish(&self.notes, a.expr.span);
             if !col.is_empty() {
-                sink(Row { labels, drop_name, col })?;
+                sink(Row::new(labels, drop_name, col))?;
             }
         }
         Ok(())

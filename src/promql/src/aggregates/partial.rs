@@ -4,71 +4,55 @@
 //! and its compensation, or the sum and the number of elements. `SumBounds` tells whether such sums can be added in
 //! any order. `topk` and `bottomk` return all rows that can be in the final result.
 
-use koios_model::Labels;
-
 use crate::api::SumBounds;
-use crate::engine::{Annotations, Column, Row};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
 use crate::plan::AggregateNode;
-use crate::syntax::ast::{AggOp, Span};
+use crate::syntax::ast::AggOp;
 
 use super::Groups;
 use super::accumulator::GroupAccumulator;
-
-/// The groups over some of the series.
-pub(crate) struct PartialGroups<'a> {
-    by: &'a AggregateNode,
-    groups: Groups<GroupAccumulator>,
-    /// Smallest series labels of each group, which order the groups.
-    first: Vec<Labels>,
-    sums: SumBounds,
-}
 
 /// Whether the partial result of an aggregation has two values per step.
 pub(crate) fn has_halves(op: AggOp) -> bool {
     matches!(op, AggOp::Sum | AggOp::Avg)
 }
 
-impl<'a> PartialGroups<'a> {
-    pub fn new(by: &'a AggregateNode) -> Self {
-        Self { by, groups: Groups::new(), first: Vec::new(), sums: SumBounds::default() }
-    }
-
-    /// Adds the row of a series; the order does not matter. Returns the samples and bytes of a new group.
-    pub fn add(&mut self, key: Labels, row: &Row, notes: &Annotations, span: Span) -> Option<(u64, usize)> {
-        let steps = row.col.len();
-        if has_halves(self.by.op) {
-            self.sums.add(row.col.raw().iter().copied().filter(|v| Column::is_present(*v)));
-        }
-        let g = self.groups.find_group(row, self.by, || GroupAccumulator::new(self.by.op, steps));
-        self.groups.list[g].2.add(row, notes, span);
-        if let Some(first) = self.first.get_mut(g) {
-            if key < *first {
-                *first = key;
+impl Ctx<'_> {
+    /// Passes on a row for every group, with the number of its first series, which orders the groups. Returns the bounds
+    /// of the sums, or `None` when the result could depend on the order of the series in other parts.
+    pub fn partial_rows(
+        &self,
+        a: &AggregateNode,
+        tl: &Timeline,
+        sink: RowSink<'_>,
+    ) -> Res<Option<SumBounds>> {
+        let (halves, counts) = (has_halves(a.op), matches!(a.op, AggOp::Count | AggOp::Group));
+        let (mut groups, mut sums, mut charge) = (Groups::new(), SumBounds::default(), self.budget.charge());
+        let mut is_exact = true;
+        self.rows(&a.expr, tl, &mut |row| {
+            self.count_row_work(&row)?;
+            is_exact &= counts || !row.col.has_hists();
+            if halves {
+                sums.add(row.col.raw().iter().copied().filter(|v| Column::is_present(*v)));
             }
-            return None;
-        }
-        let held = (2 * steps as u64, 2 * row.labels.heap_bytes() + key.heap_bytes());
-        self.first.push(key);
-        Some(held)
-    }
-
-    /// Passes series labels and row of every group to `give`, and returns the bounds of the sums. Returns `None`
-    /// when the result could depend on the order of the series in other parts.
-    pub fn finish(
-        self,
-        notes: &Annotations,
-        span: Span,
-        mut give: impl FnMut(Labels, Row),
-    ) -> Option<SumBounds> {
+            let known = groups.list.len();
+            let g = groups.find_group(&row, a, || (row.series, GroupAccumulator::new(a.op, tl.n)));
+            if g == known {
+                charge.add(2 * tl.n as u64)?;
+                charge.add_bytes(2 * row.labels.heap_bytes() as u64)?;
+            }
+            groups.list[g].2.1.add(&row, &self.notes, a.expr.span);
+            Ok(())
+        })?;
+        // The rows take the place of the accumulators.
+        drop(charge);
         let order_matters =
             |v: &f64| Column::is_present(*v) && (v.is_nan() || (*v == 0.0 && v.is_sign_negative()));
-        let halves = has_halves(self.by.op);
-        let mut exact = true;
-        for ((labels, drop_name, fold), key) in self.groups.list.into_iter().zip(self.first) {
-            let col = if halves { fold.into_halves() } else { fold.finish(notes, span) };
-            exact &= halves || !(col.has_hists() || col.raw().iter().any(order_matters));
-            give(key, Row { labels, drop_name, col });
+        for (labels, drop_name, (series, fold)) in groups.list {
+            let col = if halves { fold.into_halves() } else { fold.finish(&self.notes, a.expr.span) };
+            is_exact &= halves || !col.raw().iter().any(order_matters);
+            sink(Row { labels, drop_name, col, series })?;
         }
-        exact.then_some(self.sums)
+        Ok(is_exact.then_some(sums))
     }
 }

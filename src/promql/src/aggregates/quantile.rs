@@ -67,7 +67,7 @@ impl Ctx<'_> {
                 }
             }
             if !col.is_empty() {
-                sink(Row { labels, drop_name, col })?;
+                sink(Row::new(labels, drop_name, col))?;
             }
         }
         Ok(())

@@ -114,6 +114,12 @@ pub struct Select {
 }
 
 impl Select {
+    /// The grouping labels, if the series are only counted by them. Then their order within a group does not matter.
+    pub fn counted_by(&self) -> Option<&[String]> {
+        let SelectHints { func, grouping, by, .. } = &self.hints;
+        (*by && matches!(func.as_str(), "count" | "group")).then_some(grouping)
+    }
+
     /// Whether a series satisfies all matchers.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.matchers.iter().all(|m| m.matches(labels.value(&m.name)))

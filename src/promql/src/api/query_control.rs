@@ -98,9 +98,14 @@ impl QueryMemory {
     /// # Errors
     /// `TooManySamples`, `TooManyBytes` or `NoMemory`. Nothing is reserved then.
     pub fn reserve(self: &Arc<Self>, samples: u64) -> Result<MemoryCharge, EvalError> {
-        let mut charge = MemoryCharge { budget: self.clone(), samples: 0, bytes: 0 };
+        let mut charge = self.charge();
         charge.add(samples)?;
         Ok(charge)
+    }
+
+    /// An empty reservation.
+    pub fn charge(self: &Arc<Self>) -> MemoryCharge {
+        MemoryCharge { budget: self.clone(), samples: 0, bytes: 0 }
     }
 
     /// Maximum number of samples in memory at one time so far.
@@ -130,6 +135,22 @@ impl MemoryCharge {
             return Err(EvalError::TooManySamples);
         }
         self.check_limits(now, self.budget.bytes.load(Ordering::Relaxed))
+    }
+
+    /// Changes the reservation to this number of samples. Costs nothing if it stays the same.
+    ///
+    /// # Errors
+    /// Like `QueryMemory::reserve`.
+    #[inline]
+    pub fn set(&mut self, samples: u64) -> Result<(), EvalError> {
+        if samples > self.samples {
+            return self.add(samples - self.samples);
+        }
+        if samples < self.samples {
+            self.budget.samples.fetch_sub(self.samples - samples, Ordering::Relaxed);
+            self.samples = samples;
+        }
+        Ok(())
     }
 
     /// Reserves bytes for anything but samples.
@@ -179,6 +200,10 @@ mod tests {
         drop(a);
         assert!(budget.reserve(10).is_ok());
         assert_eq!(budget.peak(), 11);
+        let mut a = budget.charge();
+        assert!(
+            a.set(9).is_ok() && a.set(4).is_ok() && budget.reserve(6).is_ok() && budget.reserve(7).is_err()
+        );
     }
 
     #[test]

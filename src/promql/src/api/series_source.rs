@@ -16,7 +16,8 @@ pub trait SeriesSet: Send + Sync {
         self.len() == 0
     }
 
-    /// Whether the series are sorted by labels. If not, the engine sorts their positions.
+    /// Whether the series are sorted by labels. If not, the engine sorts their positions. Neighbours with the same values
+    /// of `Select::counted_by` may be in any order.
     fn is_sorted(&self) -> bool;
 
     /// A reader for one thread. Only the labels in `labels` are needed; `None` means all.

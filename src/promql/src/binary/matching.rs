@@ -113,7 +113,7 @@ impl Ctx<'_> {
                 rows: Vec::new(),
                 index: HashMap::new(),
                 makers: Vec::new(),
-                charge: self.budget.reserve(0)?,
+                charge: self.budget.charge(),
             },
             error: None,
         };
@@ -207,11 +207,16 @@ impl VectorMatcher<'_, '_> {
             }
         }
         self.groups[g].partner = Some(table);
-        let Some((step, a, b)) = clash else {
+        let is_first = |(step, ..): &(usize, usize, usize)| self.error.as_ref().is_none_or(|(s, _)| step < s);
+        let Some((step, a, b)) = clash.filter(is_first) else {
             return Ok(());
         };
-        let side = if self.m.card == MatchCardinality::OneToMany { "left" } else { "right" };
-        let mut pair = [go_labels(&self.one[a].labels), go_labels(&self.one[b].labels)];
+        let is_left = self.m.card == MatchCardinality::OneToMany;
+        let (side, operand) = if is_left { ("left", &self.b.lhs) } else { ("right", &self.b.rhs) };
+        let (mut rows, mut restore_labels) =
+            ([a, b].map(|row| self.one[row].clone()), self.ctx.label_restorer(operand));
+        rows.iter_mut().try_for_each(&mut restore_labels)?;
+        let mut pair = rows.map(|row| go_labels(&row.labels));
         pair.sort();
         let text = format!(
             "found duplicate series for the match group {} on the {side} hand-side of the operation: [{}, {}];many-to-many matching not allowed: matching labels must be unique on one side",
@@ -404,7 +409,7 @@ impl MatchOutput {
                 self.charge.add(steps as u64)?;
                 self.charge.add_bytes(labels.heap_bytes() as u64)?;
                 self.makers.push(group);
-                self.rows.push(Row { labels, drop_name, col: Column::absent(steps) });
+                self.rows.push(Row::new(labels, drop_name, Column::absent(steps)));
                 *v.insert(self.rows.len() - 1)
             }
         })

@@ -221,11 +221,19 @@ pub(crate) struct Row {
     /// Whether the metric name and its metadata labels must be removed at the end.
     pub drop_name: bool,
     pub col: Column,
+    /// The number of the series that a selector made the row from, in the order of its input. It holds as long as only
+    /// operators that make one row from one series follow.
+    pub series: Option<u32>,
 }
 
 impl Row {
+    /// A row that is not that of one selected series.
+    pub fn new(labels: Labels, drop_name: bool, col: Column) -> Self {
+        Self { labels, drop_name, col, series: None }
+    }
+
     /// The placeholder for a row that was moved away.
     pub fn empty() -> Self {
-        Self { labels: Labels::empty(), drop_name: false, col: Column::absent(0) }
+        Self::new(Labels::empty(), false, Column::absent(0))
     }
 }

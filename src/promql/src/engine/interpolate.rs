@@ -111,7 +111,7 @@ impl Ctx<'_> {
     /// its value stays.
     pub(super) fn smoothed_rows(&self, select: &SelectNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let lookback = self.plan.params.lookback_ms;
-        self.each_series(select, |labels, columns| {
+        self.each_series(select, |number, labels, columns| {
             let live = (0..columns.len()).filter(|&i| !is_stale(columns.values[i])).collect();
             let smoothed = SmoothedSamples { columns, live, lookback };
             let metric = labels.metric_name();
@@ -133,7 +133,7 @@ impl Ctx<'_> {
             if col.is_empty() {
                 return Ok(());
             }
-            sink(Row { labels: labels.clone(), drop_name: false, col })
+            sink(Row { labels, drop_name: false, col, series: Some(number) })
         })
     }
 }

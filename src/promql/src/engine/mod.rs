@@ -17,6 +17,7 @@ mod rows;
 mod scalar;
 mod select;
 mod sorted_input;
+mod step_windows;
 mod timeline;
 mod window;
 
@@ -40,8 +41,9 @@ pub(crate) use interpolate::{interpolate, interpolate_hist};
 pub(crate) use pushdown::{PrecomputedRows, evaluate_part, pushdown_parts, to_precomputed};
 pub(crate) use rows::{METADATA_LABELS, drop_metadata, same_labelset};
 pub(crate) use scalar::{go_max, go_min};
+pub(crate) use step_windows::{WindowBounds, WindowPiece};
 pub(crate) use timeline::Timeline;
-pub(crate) use window::{RangeSeries, SeriesSamples, Window, WindowBounds, WindowCursor};
+pub(crate) use window::{RangeSeries, SeriesSamples, Window};
 
 pub(crate) type Res<T> = Result<T, EvalError>;
 /// Receives rows.
@@ -165,7 +167,7 @@ impl<'a> Ctx<'a> {
     /// Evaluates a vector expression and collects all rows.
     pub fn collect(&self, node: &PlanNode, tl: &Timeline) -> Res<CollectedRows> {
         let mut rows = Vec::new();
-        let mut charge = self.budget.reserve(0)?;
+        let mut charge = self.budget.charge();
         self.rows(node, tl, &mut |row| {
             self.count_row_work(&row)?;
             charge.add(row.col.sample_count())?;

@@ -32,6 +32,9 @@ const AHEAD: usize = 2;
 /// With fewer blocks, helper threads are not worth their cost.
 const BLOCKS_MIN: usize = 4;
 
+/// Samples that a helper collects before it counts them, because all threads use the same counters.
+const UNCHARGED_MAX: u64 = 4096;
+
 /// State shared by all threads of an evaluation.
 pub(crate) struct SharedEvaluation {
     pub plan: Arc<QueryPlan>,
@@ -164,7 +167,7 @@ impl Ctx<'_> {
         Ok(true)
     }
 
-    pub(super) fn merge_stats(&self, notes: Annotations, read: u64, queryable: u64) {
+    fn merge_stats(&self, notes: Annotations, read: u64, queryable: u64) {
         self.notes.merge(notes);
         self.samples_read.set(self.samples_read.get() + read);
         self.samples_queryable.set(self.samples_queryable.get() + queryable);
@@ -216,7 +219,7 @@ impl Ctx<'_> {
     }
 
     /// A context that reads only some of the series.
-    pub(super) fn for_series_range(&self, part: SeriesRange) -> Ctx<'_> {
+    fn for_series_range(&self, part: SeriesRange) -> Ctx<'_> {
         let mut ctx = Ctx::new(self.plan, self.inputs.clone(), self.control, self.budget.clone());
         ctx.part = Some(part);
         ctx
@@ -289,12 +292,13 @@ impl ParallelStage {
         let mut ctx = Ctx::new(&s.plan, s.inputs.clone(), &s.control, s.budget.clone());
         ctx.part = Some(self.part(at));
         let mut rows = Vec::new();
-        let mut charge = s.budget.reserve(0)?;
+        let (mut charge, mut uncharged) = (s.budget.charge(), 0);
         ctx.raw_rows(node, &self.tl, &mut |row| {
-            charge.add(row.col.sample_count())?;
+            uncharged += row.col.sample_count();
             rows.push(row);
-            Ok(())
+            if uncharged < UNCHARGED_MAX { Ok(()) } else { charge.add(std::mem::take(&mut uncharged)) }
         })?;
+        charge.add(uncharged)?;
         let (read, queryable) = (ctx.samples_read.get(), ctx.samples_queryable.get());
         Ok(RowBlock { rows, _charge: charge, notes: ctx.notes, read, queryable })
     }

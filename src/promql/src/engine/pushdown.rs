@@ -11,25 +11,20 @@
 //! returned. If there are such values, or histograms or warnings, the part is not pushed down. For sums and means,
 //! `SumBounds` tells whether the order could matter. In that case the rows of all series are requested.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use koios_model::Labels;
 
-use crate::aggregates::{PartialGroups, PartialRanks, has_halves};
+use crate::aggregates::has_halves;
 use crate::api::{
     EvalError, MemorySet, PushdownPart, PushdownRow, PushdownRows, QueryControl, QueryMemory, SeriesSet,
     SumBounds,
 };
 use crate::plan::{AggregateNode, PlanNode, PlanNodeKind, QueryPlan};
-use crate::syntax::ast::{AggOp, Span, ValueType};
+use crate::syntax::ast::{AggOp, ValueType};
 
-use super::parallel::{LEVELS, SeriesRange, selects};
-use super::sorted_input::SortedSeriesSet;
-use super::{Column, Ctx, Res, Row, SelectInputs, SeriesSets, Timeline};
-
-/// Series that are evaluated together. Setting up an evaluation costs more than a series of an instant query.
-const BATCH_SERIES: usize = 32;
+use super::parallel::{LEVELS, selects};
+use super::{Column, Ctx, Res, Row, SeriesSets, Timeline};
 
 /// Rows of a part that other nodes evaluated.
 pub(crate) struct PrecomputedRows {
@@ -157,107 +152,46 @@ pub(crate) fn evaluate_part(
     let Some(spot) = find(plan, what) else { return Ok(None) };
     let mut sets: SeriesSets = (0..plan.selects.len()).map(|_| Box::<MemorySet>::default() as _).collect();
     sets[what.input] = set;
-    // Rows, groups and ranks have their own sort key.
-    let inputs = Arc::new(sets.into_iter().map(SortedSeriesSet::unsorted).collect::<SelectInputs>());
-    let ctx = Ctx::new(plan, inputs.clone(), control, QueryMemory::new(&plan.params.limits, control));
-    ctx.part_rows(&spot, &inputs)
+    Ctx::for_sets(plan, sets, control)?.part_rows(&spot)
 }
 
 impl Ctx<'_> {
-    /// The rows of some series, each with the number of its series. Rows do not say where they come from, so if only
-    /// some of the series have one, each series is evaluated by itself.
-    fn rows_by_series(
-        &self,
-        spot: &PushdownCandidate<'_>,
-        series: Range<usize>,
-        tl: &Timeline,
-    ) -> Res<Vec<(usize, Row)>> {
-        let ctx = self.for_series_range(SeriesRange { input: spot.what.input, series: series.clone() });
-        let mut rows = Vec::with_capacity(series.len());
-        ctx.raw_rows(spot.node, tl, &mut |row| {
-            rows.push((series.start + rows.len(), row));
-            Ok(())
-        })?;
-        if (1..series.len()).contains(&rows.len()) {
-            rows.clear();
-            for i in series {
-                rows.extend(self.rows_by_series(spot, i..i + 1, tl)?);
-            }
-        } else {
-            self.merge_stats(ctx.notes, ctx.samples_read.get(), ctx.samples_queryable.get());
-        }
-        Ok(rows)
-    }
-
-    fn part_rows(self, spot: &PushdownCandidate<'_>, inputs: &SelectInputs) -> Res<Option<PushdownRows>> {
-        let tl = self.timeline();
-        let input = &inputs[spot.what.input];
-        let mut charge = self.budget.reserve(0)?;
-        let (mut held, mut exact) = (ReceivedRows::new(&self, spot, &tl)?, true);
-        let counts_any = spot.around.is_some_and(|a| matches!(a.op, AggOp::Count | AggOp::Group));
-        let mut reader = input.set.reader(None);
-        for first in (0..input.len()).step_by(BATCH_SERIES) {
-            self.control.check()?;
-            for (i, row) in self.rows_by_series(spot, first..input.len().min(first + BATCH_SERIES), &tl)? {
-                exact &= counts_any || !row.col.has_hists();
-                let key = reader.labels(input.position(i))?;
-                if let Some((samples, bytes)) = held.add(key, row, &self, spot.node.span)? {
-                    charge.add(samples)?;
-                    charge.add_bytes(bytes as u64)?;
-                }
-            }
-        }
-        let done = held.finish(&self, spot.node.span);
+    fn part_rows(self, spot: &PushdownCandidate<'_>) -> Res<Option<PushdownRows>> {
+        let done = self.rows_with_keys(spot)?;
         let (samples_read, samples_queryable) = (self.samples_read.get(), self.samples_queryable.get());
         let (warnings, infos) = self.notes.finish();
-        let Some((rows, sums)) = done.filter(|_| exact && warnings.is_empty()) else { return Ok(None) };
-        Ok(Some(PushdownRows { rows, infos, samples_read, samples_queryable, sums }))
-    }
-}
-
-/// The collected result of a part.
-enum ReceivedRows<'p> {
-    Rows(Vec<PushdownRow>),
-    Groups(PartialGroups<'p>),
-    Ranks(PartialRanks<'p>),
-}
-
-impl<'p> ReceivedRows<'p> {
-    fn new(ctx: &Ctx<'_>, spot: &PushdownCandidate<'p>, tl: &Timeline) -> Res<Self> {
-        Ok(match spot.around {
-            None => Self::Rows(Vec::new()),
-            Some(a) if is_ranking(a) => Self::Ranks(PartialRanks::new(a, ctx.ranks(a, tl)?)),
-            Some(a) => Self::Groups(PartialGroups::new(a)),
-        })
+        let done = done.filter(|_| warnings.is_empty());
+        Ok(done.map(|(rows, sums)| PushdownRows { rows, infos, samples_read, samples_queryable, sums }))
     }
 
-    /// Adds a row. Returns the samples and bytes that it needs.
-    fn add(&mut self, key: Labels, row: Row, ctx: &Ctx<'_>, span: Span) -> Res<Option<(u64, usize)>> {
-        Ok(match self {
-            Self::Rows(rows) => {
-                let held = (row.col.sample_count(), key.heap_bytes() + row.labels.heap_bytes());
-                rows.push(pushed(key, row));
-                Some(held)
+    /// The rows of a part, and the bounds of their sums. `None` when the part cannot be pushed down for these series.
+    fn rows_with_keys(&self, spot: &PushdownCandidate<'_>) -> Res<Option<(Vec<PushdownRow>, SumBounds)>> {
+        let (tl, input) = (self.timeline(), &self.inputs[spot.what.input]);
+        let (mut rows, mut charge, mut reader) = (Vec::new(), self.budget.charge(), input.set.reader(None));
+        let mut has_hists = false;
+        let mut send = |row: Row| {
+            let number = row.series.expect("BUG: a row of a part without its series");
+            let key = reader.labels(input.position(number as usize))?;
+            charge.add(row.col.sample_count())?;
+            charge.add_bytes((key.heap_bytes() + row.labels.heap_bytes()) as u64)?;
+            has_hists |= row.col.has_hists();
+            rows.push(pushed(key, row));
+            Ok(())
+        };
+        let sums = match spot.around {
+            Some(a) if is_ranking(a) => {
+                self.aggregate_rows(a, &tl, &mut send).map(|()| Some(SumBounds::default()))?
             }
-            Self::Groups(groups) => groups.add(key, &row, &ctx.notes, span),
-            Self::Ranks(ranks) => Some((0, ranks.add(key, row, &ctx.budget)?)),
-        })
-    }
-
-    /// Returns the rows; `None` when the part cannot be pushed down for these series.
-    fn finish(self, ctx: &Ctx<'_>, span: Span) -> Option<(Vec<PushdownRow>, SumBounds)> {
-        let mut rows = Vec::new();
-        let sums = match self {
-            Self::Rows(all) => return Some((all, SumBounds::default())),
-            Self::Groups(groups) => {
-                groups.finish(&ctx.notes, span, |key, row| rows.push(pushed(key, row)))?
-            }
-            Self::Ranks(ranks) => {
-                ranks.finish(|key, row| rows.push(pushed(key, row)));
-                SumBounds::default()
+            Some(a) => self.partial_rows(a, &tl, &mut send)?,
+            None => {
+                let mut restore_labels = self.label_restorer(spot.node);
+                self.raw_rows(spot.node, &tl, &mut |mut row| {
+                    restore_labels(&mut row).and_then(|()| send(row))
+                })?;
+                Some(SumBounds::default())
             }
         };
-        Some((rows, sums))
+        Ok(sums.filter(|_| !has_hists).map(|sums| (rows, sums)))
     }
 }
 
@@ -289,7 +223,7 @@ pub(crate) fn to_precomputed(
         if r.values.len() != width {
             return Err(EvalError::exec(format!("a row of {} values instead of {width}", r.values.len())));
         }
-        Ok(Row { labels: r.labels, drop_name: r.drop_name, col: Column::of_raw(r.values) })
+        Ok(Row::new(r.labels, r.drop_name, Column::of_raw(r.values)))
     });
     let rows = rows.collect::<Res<Vec<Row>>>()?;
     Ok(PrecomputedRows { node, partial: spot.what.partial, rows, infos, read, queryable })

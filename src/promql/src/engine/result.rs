@@ -34,7 +34,7 @@ impl Ctx<'_> {
         }
         let mut series: Vec<MatrixSeries> = Vec::new();
         let mut seen: HashMap<Labels, usize> = HashMap::new();
-        let mut charge = self.budget.reserve(0)?;
+        let mut charge = self.budget.charge();
         self.rows(root, tl, &mut |row| {
             self.count_row_work(&row)?;
             let row = named(row);
@@ -65,7 +65,7 @@ impl Ctx<'_> {
     /// The raw samples of a range selector or subquery in an instant query.
     pub(super) fn matrix_result(&self, root: &PlanNode, tl: &Timeline) -> Res<QueryValue> {
         let mut all = Vec::new();
-        let mut charge = self.budget.reserve(0)?;
+        let mut charge = self.budget.charge();
         self.each_range(root, tl, |series, frame| {
             let labels = if series.drop_name { drop_metadata(series.labels) } else { series.labels.clone() };
             let mut out = MatrixSeries { labels, ..MatrixSeries::default() };

@@ -4,25 +4,23 @@ use std::sync::Arc;
 
 use koios_model::{CounterReset, FloatHistogram, Labels, SampleColumns, is_stale};
 
-use crate::plan::SelectNode;
+use crate::plan::{PlanNode, PlanNodeKind, SelectNode};
 use crate::syntax::ast::RangeEdges;
 
-use super::{CellValue, Column, Ctx, Res, Row, RowSink, Timeline};
+use super::{CellValue, Column, Ctx, METADATA_LABELS, Res, Row, RowSink, Timeline, WindowBounds};
 
 /// Work units for reading a series, without its samples.
 const SERIES_WORK: usize = 512;
 /// Work units for decoding one sample, and one histogram.
 const SAMPLE_WORK: usize = 8;
 const HISTOGRAM_WORK: usize = 512;
-/// Steps of one series between two checks of the work done. A power of two.
-const STEPS_UNCHECKED: usize = 1 << 14;
 
-impl Ctx<'_> {
-    /// Calls `f` with the samples of every series of a select.
+impl<'c> Ctx<'c> {
+    /// Calls `f` with the number, the needed labels and the samples of every series of a select.
     pub fn each_series(
         &self,
         select: &SelectNode,
-        mut f: impl FnMut(&Labels, &mut SampleColumns) -> Res<()>,
+        mut f: impl FnMut(u32, Labels, &mut SampleColumns) -> Res<()>,
     ) -> Res<()> {
         let mut columns = SampleColumns::default();
         let input = &self.inputs[select.input];
@@ -32,6 +30,7 @@ impl Ctx<'_> {
         };
         let (mint, maxt) = select.bounds;
         let mut reader = input.set.reader(select.labels.as_deref());
+        let mut charge = self.budget.charge();
         for i in series {
             columns.clear();
             let labels = reader.read(input.position(i), mint, maxt, &mut columns)?;
@@ -39,18 +38,41 @@ impl Ctx<'_> {
             if columns.is_empty() {
                 continue;
             }
-            let mut charge = self.budget.reserve(columns.len() as u64)?;
+            let mut held = columns.len();
             if let Some(hists) = &columns.histograms {
                 self.count_work(HISTOGRAM_WORK * columns.len())?;
-                charge.add(hists.iter().flatten().map(|h| h.size_in_samples() as u64).sum())?;
+                held += hists.iter().flatten().map(|h| h.size_in_samples()).sum::<usize>();
             }
+            charge.set(held as u64)?;
             self.samples_read.set(self.samples_read.get() + columns.len() as u64);
             if select.stats_only {
                 detect_resets(&mut columns);
             }
-            f(&labels, &mut columns)?;
+            f(i as u32, labels, &mut columns)?;
         }
         Ok(())
+    }
+
+    /// Returns a function that gives a row of `node` all its labels. Its selector may have read only some of them.
+    pub fn label_restorer<'s>(&'s self, node: &PlanNode) -> impl FnMut(&mut Row) -> Res<()> + use<'s, 'c> {
+        let select = match &node.unwrap_parens().kind {
+            PlanNodeKind::Call(c) => {
+                c.args.iter().find(|arg| arg.as_matrix().is_some()).and_then(PlanNode::as_select)
+            }
+            _ => node.as_select(),
+        };
+        let input = select.filter(|select| select.labels.is_some()).map(|select| &self.inputs[select.input]);
+        let mut source = input.map(|input| (input, input.set.reader(None)));
+        move |row| {
+            if let (Some((input, reader)), Some(number)) = (&mut source, row.series) {
+                // The labels that are read include those which a function drops.
+                let is_dropped =
+                    |name: &str| METADATA_LABELS.contains(&name) && row.labels.get(name).is_none();
+                row.labels =
+                    reader.labels(input.position(number as usize))?.filtered(|name| !is_dropped(name));
+            }
+            Ok(())
+        }
     }
 
     /// Evaluates an instant selector: the newest sample within the lookback at every step.
@@ -58,52 +80,55 @@ impl Ctx<'_> {
         if select.edges == RangeEdges::Smoothed {
             return self.smoothed_rows(select, tl, sink);
         }
-        self.each_series(select, |labels, columns| {
+        let frame = self.lookback_windows(select);
+        self.each_series(select, |number, labels, columns| {
             let mut col = Column::absent(tl.n);
-            let mut points = 0u64;
-            self.each_instant(select, tl, columns, |i, at| {
-                points += 1;
-                match columns.histogram(at) {
-                    Some(h) => col.set(i, CellValue::Hist(h.clone())),
-                    None => col.set_float(i, columns.values[at]),
-                }
-            })?;
+            let (mut points, values) = (0u64, &columns.values[..]);
+            if columns.histograms.is_none() {
+                self.each_instant(&frame, tl, columns, |i, at| {
+                    points += 1;
+                    col.set_float(i, values[at]);
+                })?;
+            } else {
+                self.each_instant(&frame, tl, columns, |i, at| {
+                    points += 1;
+                    col.set(
+                        i,
+                        columns.histogram(at).map_or(values[at].into(), |h| CellValue::Hist(h.clone())),
+                    );
+                })?;
+            }
             self.samples_queryable.set(self.samples_queryable.get() + points);
             if points == 0 {
                 return Ok(());
             }
-            sink(Row { labels: labels.clone(), drop_name: false, col })
+            sink(Row { labels, drop_name: false, col, series: Some(number) })
         })
     }
 
-    /// Calls `f(step, index of sample)` for every step at which an instant selector has a sample.
+    /// The windows in which an instant selector looks for samples.
+    pub fn lookback_windows(&self, select: &SelectNode) -> WindowBounds {
+        WindowBounds::new(select.at, select.offset, self.plan.params.lookback_ms)
+    }
+
+    /// Calls `f(step, index of sample)` for every step at which an instant selector with these windows has a sample.
+    #[inline]
     pub fn each_instant(
         &self,
-        select: &SelectNode,
+        frame: &WindowBounds,
         tl: &Timeline,
         columns: &SampleColumns,
         mut f: impl FnMut(usize, usize),
     ) -> Res<()> {
-        let lookback = self.plan.params.lookback_ms;
-        let times = &columns.times;
-        let mut next = 0;
-        for i in 0..tl.n {
-            if i & (STEPS_UNCHECKED - 1) == STEPS_UNCHECKED - 1 {
-                self.count_work(STEPS_UNCHECKED)?;
+        let values = &columns.values[..];
+        self.each_piece(&columns.times, tl, frame, |piece| {
+            for (i, &(from, to)) in (piece.first..).zip(piece.windows) {
+                if from < to && !is_stale(values[to - 1]) {
+                    f(i, to - 1);
+                }
             }
-            let reference = select.reference(tl.at(i));
-            while next < times.len() && times[next] <= reference {
-                next += 1;
-            }
-            if next == 0 {
-                continue;
-            }
-            let at = next - 1;
-            if times[at] > reference.saturating_sub(lookback) && !is_stale(columns.values[at]) {
-                f(i, at);
-            }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

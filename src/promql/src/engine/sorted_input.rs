@@ -31,11 +31,6 @@ impl SortedSeriesSet {
         Ok(Self { set, order: Some(pairs.into_iter().map(|(_, at)| at).collect()) })
     }
 
-    /// For a set whose order does not matter.
-    pub fn unsorted(set: Box<dyn SeriesSet>) -> Self {
-        Self { set, order: None }
-    }
-
     pub fn len(&self) -> usize {
         self.set.len()
     }

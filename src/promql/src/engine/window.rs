@@ -1,5 +1,6 @@
 //! Range vectors: the samples of one series, and the windows that functions evaluate.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use koios_model::{CounterReset, FloatHistogram, Labels, SampleColumns, is_stale};
@@ -8,7 +9,7 @@ use crate::api::EvalError;
 use crate::plan::{MatrixArg, PlanNode, SubqueryNode};
 use crate::syntax::ast::RangeEdges;
 
-use super::{CellRef, CellValue, Ctx, Res, Row, Timeline};
+use super::{CellRef, CellValue, Ctx, Res, Row, Timeline, WindowBounds, WindowPiece};
 
 /// Work units for one sample in a window. Histograms count more.
 const SAMPLE_WORK: usize = 4;
@@ -28,8 +29,7 @@ pub(crate) struct SeriesSamples {
     pub weights: Vec<f64>,
     /// Number of histograms before each position. Empty without histograms.
     hist_counts: Vec<u32>,
-    /// Positions of floats that are smaller than the previous one.
-    pub drops: Vec<u32>,
+    drops: OnceCell<Vec<u32>>,
 }
 
 impl SeriesSamples {
@@ -37,7 +37,8 @@ impl SeriesSamples {
         if !c.weights.is_empty() {
             c.weights.resize(c.len(), 1.0);
         }
-        if c.values.iter().any(|v| is_stale(*v)) {
+        // Without an early exit the search takes several values at a time.
+        if c.values.iter().fold(false, |found, v| found | is_stale(*v)) {
             let keep: Vec<bool> = c.values.iter().map(|v| !is_stale(*v)).collect();
             retain(&mut c.times, &keep);
             retain(&mut c.values, &keep);
@@ -100,15 +101,17 @@ impl SeriesSamples {
                 n += u32::from(h.is_some());
                 self.hist_counts.push(n);
             }
-        } else {
-            let pairs = self.values.windows(2).enumerate();
-            // Most series have none, and counting is faster than collecting them.
-            let drops = self.values.windows(2).filter(|w| w[1] < w[0]).count();
-            if drops > 0 {
-                self.drops.reserve_exact(drops);
-                self.drops.extend(pairs.filter(|(_, w)| w[1] < w[0]).map(|(i, _)| i as u32 + 1));
-            }
         }
+    }
+
+    /// Positions of floats that are smaller than the previous one. Only for series without histograms.
+    pub fn drops(&self) -> &[u32] {
+        self.drops.get_or_init(|| {
+            let pairs = || self.values.iter().zip(self.values.get(1..).unwrap_or_default());
+            // Most series have none, and counting is faster than collecting them.
+            let count = pairs().fold(0, |count, (a, b)| count + usize::from(b < a));
+            (1..).zip(pairs()).filter(|(_, (a, b))| b < a).map(|(at, _)| at).take(count).collect()
+        })
     }
 
     fn hists_in(&self, from: usize, to: usize) -> usize {
@@ -203,31 +206,20 @@ impl<'a> Window<'a> {
     }
 }
 
-/// Computes the time bounds of the windows.
-#[derive(Clone, Copy)]
-pub(crate) struct WindowBounds {
-    at: Option<i64>,
-    offset: i64,
-    range: i64,
-    /// Additional time before the start and after the end from which samples are used.
-    back: i64,
-    ahead: i64,
-}
-
-impl WindowBounds {
-    /// Bounds of the window of an evaluation at `t`. The start is exclusive.
-    #[inline]
-    pub fn bounds(&self, t: i64) -> (i64, i64) {
-        let end = self.at.unwrap_or(t).saturating_sub(self.offset);
-        (end.saturating_sub(self.range), end)
-    }
-}
-
 /// A series of a range vector, for functions that return one row per series.
 pub(crate) struct RangeSeries<'a> {
     pub labels: &'a Labels,
     pub drop_name: bool,
     pub samples: SeriesSamples,
+    /// See `Row::series`.
+    number: Option<u32>,
+}
+
+impl RangeSeries<'_> {
+    /// The row of this series with these values.
+    fn row(&self, col: super::Column) -> Row {
+        Row { labels: self.labels.clone(), drop_name: self.drop_name, col, series: self.number }
+    }
 }
 
 impl Ctx<'_> {
@@ -246,10 +238,11 @@ impl Ctx<'_> {
                     RangeEdges::Anchored => (lookback, 0),
                     RangeEdges::Smoothed => (lookback, lookback),
                 };
-                let frame = WindowBounds { at: select.at, offset: select.offset, range: *range, back, ahead };
-                self.each_series(select, |labels, columns| {
+                let frame = WindowBounds::new(select.at, select.offset, *range).widened(back, ahead);
+                self.each_series(select, |number, labels, columns| {
                     let samples = SeriesSamples::from_columns(columns);
-                    let series = RangeSeries { labels, drop_name: false, samples };
+                    let series =
+                        RangeSeries { labels: &labels, drop_name: false, samples, number: Some(number) };
                     f(&series, &frame)?;
                     series.samples.recycle(columns);
                     Ok(())
@@ -270,12 +263,12 @@ impl Ctx<'_> {
         if inner.n == 0 {
             return Ok(());
         }
-        let frame = WindowBounds { at: s.at, offset: s.offset, range: s.range, back: 0, ahead: 0 };
+        let frame = WindowBounds::new(s.at, s.offset, s.range);
         self.rows(&s.expr, &inner, &mut |row| {
             self.count_row_work(&row)?;
             let _charge = self.budget.reserve(row.col.sample_count())?;
             let samples = SeriesSamples::from_row(self, &row, &inner)?;
-            f(&RangeSeries { labels: &row.labels, drop_name: row.drop_name, samples }, &frame)
+            f(&RangeSeries { labels: &row.labels, drop_name: row.drop_name, samples, number: None }, &frame)
         })
     }
 
@@ -289,31 +282,19 @@ impl Ctx<'_> {
         mut f: impl FnMut(usize, Window<'_>) -> Res<()>,
     ) -> Res<()> {
         let samples = &series.samples;
-        let mut slide = WindowCursor::default();
-        let mut seen = 0u64;
-        let mut unseen = 0usize;
-        for i in 0..tl.n {
-            if unseen > WORK_UNSEEN {
-                self.count_work(std::mem::take(&mut unseen))?;
+        self.each_piece(&samples.times, tl, frame, |piece| {
+            let mut unseen = 0usize;
+            for (i, &(from, to)) in (piece.first..).zip(piece.windows).filter(|(_, (from, to))| from < to) {
+                if unseen > WORK_UNSEEN {
+                    self.count_work(std::mem::take(&mut unseen))?;
+                }
+                let ((start, end), hist_count) = (frame.bounds(tl.at(i)), samples.hists_in(from, to));
+                unseen += SAMPLE_WORK * (to - from) + hist_count * HISTOGRAM_WORK;
+                f(i, Window { samples, from, to, start, end, hist_count })?;
             }
-            let (start, end) = frame.bounds(tl.at(i));
-            let (from, to) = slide.bounds(
-                &samples.times,
-                start.saturating_sub(frame.back),
-                end.saturating_add(frame.ahead),
-            );
-            unseen += SAMPLE_WORK;
-            if from >= to {
-                continue;
-            }
-            let hist_count = samples.hists_in(from, to);
-            let window = Window { samples, from, to, start, end, hist_count };
-            seen += window.len() as u64;
-            unseen += SAMPLE_WORK * window.len() + hist_count * HISTOGRAM_WORK;
-            f(i, window)?;
-        }
-        self.samples_queryable.set(self.samples_queryable.get() + seen);
-        self.count_work(unseen)
+            self.samples_queryable.set(self.samples_queryable.get() + piece.samples as u64);
+            self.count_work(unseen)
+        })
     }
 
     /// Creates a row by applying a function to each window.
@@ -331,25 +312,23 @@ impl Ctx<'_> {
             }
             Ok(())
         })?;
-        Ok(Row { labels: series.labels.clone(), drop_name: series.drop_name, col })
+        Ok(series.row(col))
     }
 
-    /// Creates a row that `fill` computes some steps at a time. `fill` returns the number of samples in their
-    /// windows.
+    /// Creates a row that `fill` computes some steps at a time. `fill` counts the work that grows with the windows.
     pub fn stepwise_row(
         &self,
         series: &RangeSeries<'_>,
         tl: &Timeline,
-        mut fill: impl FnMut(std::ops::Range<usize>, &mut WindowCursor, &mut super::Column) -> usize,
+        frame: &WindowBounds,
+        mut fill: impl FnMut(&WindowPiece<'_>, &mut super::Column) -> Res<()>,
     ) -> Res<Row> {
-        let (mut col, mut slide) = (super::Column::absent(tl.n), WindowCursor::default());
-        for from in (0..tl.n).step_by(WORK_UNSEEN) {
-            let to = (from + WORK_UNSEEN).min(tl.n);
-            let seen = fill(from..to, &mut slide, &mut col);
-            self.samples_queryable.set(self.samples_queryable.get() + seen as u64);
-            self.count_work(SAMPLE_WORK * (to - from))?;
-        }
-        Ok(Row { labels: series.labels.clone(), drop_name: series.drop_name, col })
+        let mut col = super::Column::absent(tl.n);
+        self.each_piece(&series.samples.times, tl, frame, |piece| {
+            self.samples_queryable.set(self.samples_queryable.get() + piece.samples as u64);
+            fill(&piece, &mut col)
+        })?;
+        Ok(series.row(col))
     }
 
     /// Like `window_row`, for functions that return floats and cannot fail.
@@ -368,28 +347,6 @@ impl Ctx<'_> {
             }
             Ok(())
         })?;
-        Ok(Row { labels: series.labels.clone(), drop_name: series.drop_name, col })
-    }
-}
-
-/// The positions of a window. They only move forward.
-#[derive(Default)]
-pub(crate) struct WindowCursor {
-    from: usize,
-    to: usize,
-}
-
-impl WindowCursor {
-    /// Positions of the samples in `(start, end]`. Both times must not decrease between calls.
-    #[inline]
-    pub fn bounds(&mut self, times: &[i64], start: i64, end: i64) -> (usize, usize) {
-        while self.from < times.len() && times[self.from] <= start {
-            self.from += 1;
-        }
-        self.to = self.to.max(self.from);
-        while self.to < times.len() && times[self.to] <= end {
-            self.to += 1;
-        }
-        (self.from, self.to)
+        Ok(series.row(col))
     }
 }

@@ -54,5 +54,5 @@ fn emit(arg: &PlanNode, present: &[bool], sink: RowSink<'_>) -> Res<()> {
     if col.is_empty() {
         return Ok(());
     }
-    sink(Row { labels: labels_of(arg), drop_name: false, col })
+    sink(Row::new(labels_of(arg), false, col))
 }

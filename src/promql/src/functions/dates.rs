@@ -45,7 +45,7 @@ impl Ctx<'_> {
         let Some(arg) = c.args.first() else {
             let values = tl.times().map(|t| f(t.div_euclid(1000))).collect();
             let col = Column::floats(values);
-            return sink(Row { labels: Labels::empty(), drop_name: false, col });
+            return sink(Row::new(Labels::empty(), false, col));
         };
         self.mapped(arg, tl, true, sink, |_, cell| match cell {
             CellRef::Float(v) if v.abs() < SECONDS_MAX => Some(f(v as i64).into()),

@@ -75,11 +75,12 @@ impl Ctx<'_> {
 
     fn info_series(&self, select: &SelectNode, tl: &Timeline) -> Res<Vec<InfoRow>> {
         let mut infos = Vec::new();
-        let mut charge = self.budget.reserve(0)?;
-        self.each_series(select, |labels, columns| {
+        let mut charge = self.budget.charge();
+        let frame = self.lookback_windows(select);
+        self.each_series(select, |_, labels, columns| {
             let mut times = vec![None; tl.n];
             let mut histogram = false;
-            self.each_instant(select, tl, columns, |i, at| {
+            self.each_instant(&frame, tl, columns, |i, at| {
                 histogram |= columns.histogram(at).is_some();
                 times[i] = Some(columns.times[at]);
             })?;
@@ -89,7 +90,7 @@ impl Ctx<'_> {
             }
             if times.iter().any(Option::is_some) {
                 charge.add(tl.n as u64)?;
-                infos.push(InfoRow { labels: labels.clone(), times });
+                infos.push(InfoRow { labels, times });
             }
             Ok(())
         })?;

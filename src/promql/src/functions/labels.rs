@@ -36,7 +36,7 @@ impl Ctx<'_> {
             let message = format!("invalid destination label name in label_replace(): {dst}");
             return Err(EvalError::exec(message));
         }
-        let (program, mut memory) = (regexp.program_bytes(), self.budget.reserve(0)?);
+        let (program, mut memory) = (regexp.program_bytes(), self.budget.charge());
         memory.add_bytes(program as u64)?;
         self.count_work(program)?;
         let groups = replacement.bytes().filter(|b| *b == b'$').count();
@@ -88,7 +88,7 @@ impl Ctx<'_> {
         f: impl Fn(&Row) -> Res<Option<String>>,
     ) -> Res<()> {
         let mut collected = self.collect(&c.args[0], tl)?;
-        let mut charge = self.budget.reserve(0)?;
+        let mut charge = self.budget.charge();
         for row in &mut collected.rows {
             self.count_work(BUILD_WORK * row.labels.heap_bytes())?;
             let Some(value) = f(row)? else {

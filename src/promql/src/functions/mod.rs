@@ -47,7 +47,7 @@ impl Ctx<'_> {
         match c.func.name {
             "vector" => {
                 let col = Column::floats(self.scalar(&c.args[0], tl)?);
-                sink(Row { labels: Labels::empty(), drop_name: false, col })
+                sink(Row::new(Labels::empty(), false, col))
             }
             "clamp" | "clamp_min" | "clamp_max" => self.clamp_rows(c, tl, sink),
             "round" => self.round_rows(c, tl, sink),

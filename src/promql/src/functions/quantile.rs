@@ -187,9 +187,9 @@ impl Ctx<'_> {
                 }
             }
             for (row, col) in family.native.iter().zip(native) {
-                out.push(Row { labels: row.labels.clone(), drop_name: row.drop_name, col });
+                out.push(Row::new(row.labels.clone(), row.drop_name, col));
             }
-            out.push(Row { labels: labels.clone(), drop_name, col: classic });
+            out.push(Row::new(labels.clone(), drop_name, classic));
         }
         out.retain(|r| !r.col.is_empty());
         Ok(out)

@@ -22,16 +22,17 @@ impl Ctx<'_> {
         };
         let mut rows = Vec::new();
         let unique = self.stays_unique(arg);
-        self.each_series(select, |labels, columns| {
+        let frame = self.lookback_windows(select);
+        self.each_series(select, |_, labels, columns| {
             let mut col = Column::absent(tl.n);
-            self.each_instant(select, tl, columns, |i, at| {
+            self.each_instant(&frame, tl, columns, |i, at| {
                 let t = if start { columns.start(at) } else { columns.times[at] };
                 col.set_float(i, seconds(t));
             })?;
             if col.is_empty() {
                 return Ok(());
             }
-            let row = self.unnamed(Row { labels: labels.clone(), drop_name: false, col });
+            let row = self.unnamed(Row::new(labels, false, col));
             if unique {
                 return sink(row);
             }

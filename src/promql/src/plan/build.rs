@@ -11,8 +11,8 @@ use crate::api::{EvalError, QueryParams, Select, SelectHints};
 use crate::engine::{METADATA_LABELS, Timeline};
 use crate::functions::maps_windows;
 use crate::syntax::ast::{
-    AggregateExpr, AtModifier, BinaryExpr, CallExpr, Expr, ExprKind, MatrixSelector, RangeEdges, Span,
-    SubqueryExpr, ValueType, VectorSelector,
+    AggregateExpr, AtModifier, BinaryExpr, BinaryOp, CallExpr, Expr, ExprKind, MatchCardinality,
+    MatrixSelector, RangeEdges, Span, SubqueryExpr, ValueType, VectorSelector,
 };
 
 use super::TIME_MAX_MS;
@@ -27,7 +27,9 @@ const ANCHORED: [&str; 5] = ["changes", "delta", "increase", "rate", "resets"];
 const SMOOTHED: [&str; 3] = ["delta", "increase", "rate"];
 
 /// Aggregations whose result has no labels of the elements except the grouping labels.
-const NAMELESS: [&str; 5] = ["sum", "avg", "count", "min", "max"];
+const NAMELESS: [&str; 9] = ["sum", "avg", "count", "min", "max", "group", "stddev", "stdvar", "quantile"];
+/// Aggregations that choose elements by their values, and read the other labels of the chosen ones afterwards.
+const RANKING: [&str; 2] = ["topk", "bottomk"];
 
 /// Functions whose value may differ between steps even if their arguments do not.
 const STEP_DEPENDENT: [&str; 16] = [
@@ -64,7 +66,8 @@ enum EnclosingNode {
     Call(&'static str),
     Aggregate(String, Vec<String>, bool),
     Subquery,
-    Binary,
+    /// With the labels that the operator needs of this operand, if it does not need all.
+    Binary(Option<Vec<String>>),
     Unary,
 }
 
@@ -192,10 +195,13 @@ impl Builder<'_> {
     }
 
     fn binary(&mut self, b: &BinaryExpr, tl: &Timeline) -> Built<(PlanNodeKind, bool)> {
-        self.path.push(EnclosingNode::Binary);
-        let lhs = self.node(&b.lhs, tl)?;
-        let rhs = self.node(&b.rhs, tl)?;
-        self.path.pop();
+        let mut operand = |expr: &Expr, is_left: bool| {
+            self.path.push(EnclosingNode::Binary(labels_matched(b, is_left)));
+            let node = self.node(expr, tl);
+            self.path.pop();
+            node
+        };
+        let (lhs, rhs) = (operand(&b.lhs, true)?, operand(&b.rhs, false)?);
         let invariant = lhs.invariant && rhs.invariant;
         let node =
             BinaryNode { op: b.op, lhs, rhs, matching: b.matching.clone(), return_bool: b.return_bool };
@@ -301,7 +307,7 @@ impl Builder<'_> {
                 EnclosingNode::Aggregate(op, ..) => hints.func.clone_from(op),
                 // The elements of a subquery or after a sign still come from one selector.
                 EnclosingNode::Subquery | EnclosingNode::Unary => continue,
-                EnclosingNode::Binary => {}
+                EnclosingNode::Binary(_) => {}
             }
             break;
         }
@@ -309,25 +315,25 @@ impl Builder<'_> {
     }
 
     /// The labels of a selector's series that are needed; `None` means all. Only some are needed when an
-    /// aggregation with `by` uses the elements directly, or the result of a range function for each of them. These
-    /// are the grouping labels and the metadata labels. Without a fixed metric name all labels are needed, because
-    /// the function must detect series that become equal without their names.
+    /// aggregation with `by` or an operator with `on` uses the elements directly, or the result of a range function for
+    /// each of them. The metadata labels are always among them. Without a fixed metric name a range function needs all
+    /// labels, because it must detect series that become equal without their names.
     fn labels_seen(&self, matchers: &[Matcher]) -> Option<Arc<[String]>> {
-        if self.params.options.type_and_unit_labels || !has_one_name(matchers) {
-            return None;
-        }
+        let stays_unique = !self.params.options.type_and_unit_labels && has_one_name(matchers);
         let around = match self.path.as_slice() {
-            [.., around, EnclosingNode::Call(name)] if maps_windows(name) => around,
-            [.., around] => around,
-            [] => return None,
+            [.., around, EnclosingNode::Call(name)] if maps_windows(name) && stays_unique => around,
+            path => path.last()?,
         };
-        match around {
-            EnclosingNode::Aggregate(op, by, true) if NAMELESS.contains(&op.as_str()) => {
-                let all = by.iter().map(String::as_str).chain(METADATA_LABELS);
-                Some(all.map(str::to_owned).collect())
+        let named = match around {
+            EnclosingNode::Aggregate(op, by, true)
+                if NAMELESS.iter().chain(&RANKING).any(|name| name == op) =>
+            {
+                by
             }
-            _ => None,
-        }
+            EnclosingNode::Binary(matched) => matched.as_ref()?,
+            _ => return None,
+        };
+        Some(named.iter().map(String::as_str).chain(METADATA_LABELS).map(str::to_owned).collect())
     }
 
     /// Whether no function above uses the buckets of histograms.
@@ -336,7 +342,7 @@ impl Builder<'_> {
         for around in self.path.iter().rev() {
             match around {
                 EnclosingNode::Subquery => return false,
-                EnclosingNode::Binary => break,
+                EnclosingNode::Binary(_) => break,
                 EnclosingNode::Call("histogram_count" | "histogram_sum" | "histogram_avg") => stats = true,
                 EnclosingNode::Call("histogram_quantile" | "histogram_quantiles" | "histogram_fraction") => {
                     return false;
@@ -346,6 +352,19 @@ impl Builder<'_> {
         }
         stats
     }
+}
+
+/// The labels of one operand that decide which elements match and that reach the result; `None` means all.
+fn labels_matched(b: &BinaryExpr, is_left: bool) -> Option<Vec<String>> {
+    let are_vectors = || [&b.lhs, &b.rhs].iter().all(|side| side.value_type() == ValueType::Vector);
+    let m = b.matching.as_ref().filter(|m| m.on && are_vectors())?;
+    let gives_its_labels = match m.card {
+        _ if b.op.is_set() => is_left || b.op == BinaryOp::Or,
+        MatchCardinality::ManyToOne => is_left,
+        MatchCardinality::OneToMany => !is_left,
+        MatchCardinality::OneToOne | MatchCardinality::ManyToMany => false,
+    };
+    (!gives_its_labels).then(|| [&m.labels[..], &m.include].concat())
 }
 
 fn edges_allowed(edges: RangeEdges, func: &str) -> Built<()> {

@@ -5,14 +5,12 @@
 //! long as their sum needs at most 53 such digits, `c` is exact too, and `s + c` is the exact sum of the window. So
 //! it can be computed for any window from running sums in 128-bit integers.
 //!
-//! A mean is `s / n + c / n`, each part rounded, so it also needs the plain sum. The plain sums of eight windows
-//! are computed in parallel. The result equals that of the compensated loop to the last bit; a property test
+//! A mean is `s / n + c / n`, each part rounded, so it also needs the plain sum. Neighbouring windows share most of
+//! their samples, each of which is added to the plain sums of all of them at once. The result equals that of the compensated loop to the last bit; a property test
 //! compares them.
 
 /// Number of windows that are summed in parallel.
-const LANES: usize = 8;
-/// The same number for windows that each begin one sample after the other. It uses all registers for accumulators.
-const WIDE: usize = 16;
+pub(super) const LANES: usize = 16;
 /// Maximum number of binary digits of a running sum.
 const DIGITS_MAX: i32 = 120;
 /// Exponent of the finest supported digit. With this limit, scaling needs no special cases.
@@ -86,87 +84,37 @@ impl ExactSums {
         (self.before[to] - self.before[from]) as f64 * 2f64.powi(self.unit)
     }
 
-    /// Computes the means of the windows `(step, from, to)`, which must not be empty, and passes them to `put` with
-    /// their steps.
-    pub fn means(&self, values: &[f64], windows: &[(usize, usize, usize)], mut put: impl FnMut(usize, f64)) {
+    /// Computes the means of up to `LANES` windows `(from, to)`, whose bounds must not decrease. Passes the position and
+    /// the mean of each that is not empty to `put`.
+    pub fn means(&self, values: &[f64], windows: &[(usize, usize)], mut put: impl FnMut(usize, f64)) {
         let unit = 2f64.powi(self.unit);
-        let mut mean = |(step, from, to): &(usize, usize, usize), s: f64| {
-            let n = (to - from) as f64;
-            // Exact, because it has at most 53 digits (see above).
-            let errors = self.before[*to] - self.before[*from] - units(s, self.unit);
-            let c = errors as i64 as f64 * unit;
-            put(*step, s / n + c / n);
-        };
-        let mut rest = windows;
-        while let Some((_, from, _)) = rest.first() {
-            let growing = rest.iter().take_while(|w| w.1 == *from).count();
-            let wide = rest.get(..WIDE).filter(|group| in_a_row(group));
-            let group = if growing >= WIDE {
-                let (mut sum, mut at) = (values[*from], from + 1);
-                for window in &rest[..growing] {
-                    values[at..window.2].iter().for_each(|v| sum += v);
-                    at = window.2;
-                    mean(window, sum);
-                }
-                growing
-            } else if let Some(group) = wide {
-                group.iter().zip(wide_sums(values, group)).for_each(|(w, s)| mean(w, s));
-                WIDE
-            } else {
-                let group = &rest[..rest.len().min(LANES)];
-                group.iter().zip(plain_sums(values, group)).for_each(|(w, s)| mean(w, s));
-                group.len()
-            };
-            rest = &rest[group..];
+        for (i, (&(from, to), s)) in windows.iter().zip(plain_sums(values, windows)).enumerate() {
+            if from < to {
+                let n = (to - from) as f64;
+                // Exact, because it has at most 53 digits (see above).
+                let errors = self.before[to] - self.before[from] - units(s, self.unit);
+                put(i, s / n + errors as i64 as f64 * unit / n);
+            }
         }
     }
 }
 
-/// Whether each window begins one sample after the previous one, so that together they read consecutive values.
-fn in_a_row(windows: &[(usize, usize, usize)]) -> bool {
-    windows.windows(2).all(|w| w[1].1 == w[0].1 + 1)
-}
-
-/// Like `plain_sums`, for such windows.
-fn wide_sums(values: &[f64], windows: &[(usize, usize, usize)]) -> [f64; WIDE] {
-    let first = windows[0].1;
-    let shortest = windows.iter().map(|(_, from, to)| to - from).min().unwrap_or(0);
-    let mut sums = [0.0; WIDE];
-    let run = &values[first..first + shortest + WIDE - 1];
-    sums.copy_from_slice(&run[..WIDE]);
-    for at in run.windows(WIDE).skip(1) {
-        sums.iter_mut().zip(at).for_each(|(s, v)| *s += v);
+/// Sums of up to `LANES` windows in floats, in the order of the samples.
+fn plain_sums(values: &[f64], windows: &[(usize, usize)]) -> [f64; LANES] {
+    let add = |sum: f64, from: usize, to: usize| values[from..to].iter().fold(sum, |sum, v| sum + v);
+    // Adding any value to this zero gives that value.
+    let mut sums = [-0.0; LANES];
+    let (Some(&(_, shared_to)), Some(&(shared_from, _))) = (windows.first(), windows.last()) else {
+        return sums;
+    };
+    if shared_from >= shared_to {
+        sums.iter_mut().zip(windows).for_each(|(sum, (from, to))| *sum = add(*sum, *from, *to));
+        return sums;
     }
-    for (s, (_, from, to)) in sums.iter_mut().zip(windows) {
-        values[from + shortest..*to].iter().for_each(|v| *s += v);
-    }
-    sums
-}
-
-/// Sums of up to eight windows in floats, in the order of the samples.
-fn plain_sums(values: &[f64], windows: &[(usize, usize, usize)]) -> [f64; LANES] {
-    let mut sums = [0.0; LANES];
-    let shortest = windows.iter().map(|(_, from, to)| to - from).min().unwrap_or(0);
-    let mut lanes: [&[f64]; LANES] = [&[]; LANES];
-    for (lane, (_, from, to)) in lanes.iter_mut().zip(windows) {
-        *lane = &values[*from..*to];
-    }
-    if windows.len() == LANES {
-        let heads = lanes.map(|l| &l[..shortest]);
-        sums = heads.map(|h| h[0]);
-        for j in 1..shortest {
-            sums.iter_mut().zip(heads).for_each(|(s, h)| *s += h[j]);
-        }
-        lanes = lanes.map(|l| &l[shortest..]);
-    } else {
-        for (s, lane) in sums.iter_mut().zip(&mut lanes).take(windows.len()) {
-            *s = lane[0];
-            *lane = &lane[1..];
-        }
-    }
-    for (s, lane) in sums.iter_mut().zip(lanes) {
-        lane.iter().for_each(|v| *s += v);
-    }
+    sums.iter_mut().zip(windows).for_each(|(sum, (from, _))| *sum = add(*sum, *from, shared_from));
+    // Without indexes, so that the sums stay in vector registers.
+    let mut sums = values[shared_from..shared_to].iter().fold(sums, |sums, v| sums.map(|sum| sum + v));
+    sums.iter_mut().zip(windows).for_each(|(sum, (_, to))| *sum = add(*sum, shared_to, *to));
     sums
 }
 
@@ -176,19 +124,23 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn check(values: &[f64], length: usize, stride: usize) -> bool {
+    fn check_windows(values: &[f64], windows: &[(usize, usize)]) -> bool {
         let Some(fixed) = ExactSums::new(values) else { return false };
-        let starts = (0..values.len()).step_by(stride).enumerate();
-        let windows: Vec<(usize, usize, usize)> =
-            starts.map(|(step, from)| (step, from, (from + length).min(values.len()))).collect();
-        let mut means = vec![0.0; windows.len()];
-        fixed.means(values, &windows, |step, mean| means[step] = mean);
-        for (step, from, to) in windows {
-            let window = &values[from..to];
-            assert_eq!(fixed.sum(from, to).to_bits(), float_sum(window).to_bits(), "sum of {window:?}");
-            assert_eq!(means[step].to_bits(), float_mean(window).to_bits(), "mean of {window:?}");
+        for windows in windows.chunks(LANES) {
+            let mut means = vec![f64::NAN; windows.len()];
+            fixed.means(values, windows, |i, mean| means[i] = mean);
+            for (&(from, to), mean) in windows.iter().zip(means) {
+                let window = &values[from..to];
+                assert_eq!(fixed.sum(from, to).to_bits(), float_sum(window).to_bits(), "sum of {window:?}");
+                assert_eq!(mean.to_bits(), float_mean(window).to_bits(), "mean of {window:?}");
+            }
         }
         true
+    }
+
+    fn check(values: &[f64], length: usize, stride: usize) -> bool {
+        let starts = (0..values.len()).step_by(stride);
+        check_windows(values, &Vec::from_iter(starts.map(|from| (from, (from + length).min(values.len())))))
     }
 
     #[test]
@@ -212,11 +164,8 @@ mod tests {
             let by = [997.0, 10.0, 1.0, 300.0, 1e-2, -7.0];
             let values: Vec<f64> = values.into_iter().map(|(n, d)| n as f64 / by[d]).collect();
             prop_assert!(check(&values, length, stride));
-            let fixed = ExactSums::new(&values).unwrap();
-            let windows: Vec<_> = (0..growing).map(|step| (step, 0, (step + 1).min(values.len()))).collect();
-            fixed.means(&values, &windows, |step, mean| {
-                assert_eq!(mean.to_bits(), float_mean(&values[..windows[step].2]).to_bits());
-            });
+            let windows: Vec<_> = (0..growing).map(|step| (0, (step + 1).min(values.len()))).collect();
+            prop_assert!(check_windows(&values, &windows));
         }
 
         #[test]

@@ -39,8 +39,24 @@ pub(super) struct Extrapolation {
     per_second: f64,
 }
 
+/// The factor of a window in which no counter is near zero.
+#[derive(Clone, Copy)]
+pub(super) struct UsualFactor {
+    pub factor: f64,
+    sampled: f64,
+    to_start: f64,
+}
+
+impl UsualFactor {
+    /// The extrapolation to the left stops where a counter would be zero. In most cases that is far away, which a
+    /// multiplication can show without the slower division.
+    #[inline]
+    pub fn holds_for(&self, first: f64, change: f64) -> bool {
+        self.sampled * first > self.to_start * change * 1.000_001
+    }
+}
+
 impl Extrapolation {
-    #[cold]
     #[inline(never)]
     fn new(shape: WindowShape) -> Self {
         let mut r = Self { shape, ..Self::default() };
@@ -86,14 +102,20 @@ impl Extrapolation {
     /// the counter could reach zero.
     #[inline]
     pub fn factor(&self, level: Option<(f64, f64)>, per_second: bool) -> f64 {
-        // The extrapolation to the left stops where the counter would be zero. In most cases that is far away, which a
-        // multiplication can show without the slower division.
-        let is_far = |first: f64, change: f64| self.sampled * first > self.to_start * change * 1.000_001;
+        let usual = self.usual(per_second);
         match level {
-            Some((first, change)) if !is_far(first, change) => self.near_zero(first, change, per_second),
-            _ if per_second => self.per_second,
-            _ => self.plain,
+            Some((first, change)) if !usual.holds_for(first, change) => {
+                self.near_zero(first, change, per_second)
+            }
+            _ => usual.factor,
         }
+    }
+
+    /// The factor without the limit for counters.
+    #[inline]
+    pub fn usual(&self, per_second: bool) -> UsualFactor {
+        let factor = if per_second { self.per_second } else { self.plain };
+        UsualFactor { factor, sampled: self.sampled, to_start: self.to_start }
     }
 
     #[cold]

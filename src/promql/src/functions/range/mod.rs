@@ -21,7 +21,7 @@ use crate::engine::{
 };
 use crate::plan::{CallNode, MatrixArg};
 use crate::syntax::ast::{RangeEdges, Span};
-use exact_sums::ExactSums;
+use exact_sums::{ExactSums, LANES};
 use extrapolate::Extrapolation;
 use sliding_window::SlidingWindow;
 
@@ -191,7 +191,7 @@ impl Ctx<'_> {
         let param_span = param_at.first().map_or(arg.span, |i| c.args[*i].span);
         let (use_starts, drop) = (self.plan.params.options.start_timestamps, !kernel.keeps_name());
         let mut seen: Option<HashSet<Labels>> = (!self.stays_unique(arg)).then(HashSet::new);
-        let mut windows = Vec::new();
+        let mut rate = rate::FloatRate::default();
         self.each_range(arg, tl, |series, frame| {
             let mut rolling = SlidingWindow::new(kernel, &series.samples, tl.n);
             let mut cx = RangeContext {
@@ -210,22 +210,22 @@ impl Ctx<'_> {
                 (RangeFunction::Extrapolated { counter, per_second }, _)
                     if plain && !(counter && use_starts && series.samples.starts.is_some()) =>
                 {
-                    let mut rate = rate::FloatRate { counter, per_second, reach: Extrapolation::default() };
-                    self.stepwise_row(series, tl, |steps, slide, col| {
-                        rate.fill(&series.samples, tl, frame, steps, slide, col)
-                    })
+                    rate.row(self, series, tl, frame, counter, per_second)
                 }
                 (RangeFunction::Sum { mean: true }, Some(SlidingWindow::Fixed(fixed))) if plain => {
-                    self.mean_row(fixed, series, tl, frame, &mut windows)
+                    self.mean_row(fixed, series, tl, frame)
                 }
                 (_, Some(rolling)) if plain => self.float_row(series, tl, frame, |i, w| {
                     cx.at(i, tl, &params);
                     Some(rolling.eval(w, &cx))
                 }),
-                _ => self.window_row(series, tl, frame, |i, w| {
-                    cx.at(i, tl, &params);
-                    kernel.eval(&w, &cx)
-                }),
+                _ => {
+                    rate.forget();
+                    self.window_row(series, tl, frame, |i, w| {
+                        cx.at(i, tl, &params);
+                        kernel.eval(&w, &cx)
+                    })
+                }
             }?;
             if row.col.is_empty() {
                 return Ok(());
@@ -244,22 +244,21 @@ impl Ctx<'_> {
         })
     }
 
-    /// Computes the means of all windows of a series. `windows` is a reusable buffer.
+    /// Computes the means of all windows of a series.
     fn mean_row(
         &self,
         fixed: &ExactSums,
         series: &RangeSeries<'_>,
         tl: &Timeline,
         frame: &WindowBounds,
-        windows: &mut Vec<(usize, usize, usize)>,
     ) -> Res<Row> {
-        windows.clear();
-        let mut row = self.float_row(series, tl, frame, |i, w| {
-            windows.push((i, w.from, w.to));
-            None
-        })?;
-        fixed.means(&series.samples.values, windows, |i, mean| row.col.set_float(i, mean));
-        Ok(row)
+        self.stepwise_row(series, tl, frame, |piece, col| {
+            for (first, windows) in (piece.first..).step_by(LANES).zip(piece.windows.chunks(LANES)) {
+                self.count_work(windows.iter().map(|(from, to)| to - from).sum())?;
+                fixed.means(&series.samples.values, windows, |i, mean| col.set_float(first + i, mean));
+            }
+            Ok(())
+        })
     }
 
     /// Adds an info if a series with floats does not look like a counter by its name or type.

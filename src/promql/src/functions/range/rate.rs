@@ -8,12 +8,11 @@ use std::sync::Arc;
 use koios_model::{CounterReset, FloatHistogram};
 
 use crate::engine::{
-    CellRef, CellValue, Column, HistogramOperation, SeriesSamples, Timeline, Window, WindowBounds,
-    WindowCursor,
+    CellRef, CellValue, Ctx, HistogramOperation, RangeSeries, Res, Row, Timeline, Window, WindowBounds,
 };
 
 use super::RangeContext;
-use super::extrapolate::{Extrapolation, SeriesStart, factor};
+use super::extrapolate::{Extrapolation, SeriesStart, UsualFactor, factor};
 use super::start_timestamps::{check_overlap, reset_at, reset_by_start, zero_sample};
 
 /// The change over the range, per second if requested.
@@ -60,50 +59,67 @@ pub(super) fn extrapolated(
 }
 
 /// `extrapolated` for series of floats without start timestamps. Gives the same values, bit for bit.
+#[derive(Default)]
 pub(super) struct FloatRate {
-    pub counter: bool,
-    pub per_second: bool,
-    /// Extrapolation factors of the last window.
-    pub reach: Extrapolation,
+    /// The factors of the last piece, by step.
+    factors: Vec<UsualFactor>,
+    /// Those of the last window.
+    reach: Extrapolation,
 }
 
 impl FloatRate {
-    /// Writes the results of the steps `steps` into `col`. `slide` keeps its state between the calls. Returns the
-    /// number of samples in the windows. This is a separate loop for speed, because most queries spend their time
-    /// here.
-    pub fn fill(
+    /// Creates the row of a series. This is a separate loop for speed, because most queries spend their time here. All
+    /// calls must be for the same function, and there must be no other use of `frame` between them unless `forget` is
+    /// called.
+    pub fn row(
         &mut self,
-        samples: &SeriesSamples,
+        ctx: &Ctx<'_>,
+        series: &RangeSeries<'_>,
         tl: &Timeline,
         frame: &WindowBounds,
-        steps: std::ops::Range<usize>,
-        slide: &mut WindowCursor,
-        col: &mut Column,
-    ) -> usize {
-        let mut seen = 0;
-        for i in steps {
+        counter: bool,
+        per_second: bool,
+    ) -> Res<Row> {
+        let samples = &series.samples;
+        let (values, has_drops) = (&samples.values[..], counter && !samples.drops().is_empty());
+        let window = |i: usize, from: usize, to: usize| {
             let (start, end) = frame.bounds(tl.at(i));
-            let (from, to) = slide.bounds(&samples.times, start, end);
-            seen += to - from;
-            if to - from >= 2 {
-                let w = Window { samples, from, to, start, end, hist_count: 0 };
-                col.set_float(i, self.eval(&w));
+            Window { samples, from, to, start, end, hist_count: 0 }
+        };
+        ctx.stepwise_row(series, tl, frame, |piece, col| {
+            let steps = || (piece.first..).zip(piece.windows.iter().copied());
+            if !piece.is_repeated || self.factors.is_empty() {
+                self.factors.clear();
+                self.factors.extend(steps().map(|(i, (from, to))| {
+                    if to - from >= 2 {
+                        self.reach.set_window(&window(i, from, to), SeriesStart::Open);
+                    }
+                    self.reach.usual(per_second)
+                }));
             }
-        }
-        seen
+            for ((i, (from, to)), usual) in
+                steps().zip(&self.factors).filter(|((_, (from, to)), _)| to - from >= 2)
+            {
+                let first = values[from];
+                let change = if has_drops {
+                    float_change(&window(i, from, to), true, false)
+                } else {
+                    values[to - 1] - first
+                };
+                let mut factor = usual.factor;
+                if counter && !usual.holds_for(first, change) && change > 0.0 && first >= 0.0 {
+                    self.reach.set_window(&window(i, from, to), SeriesStart::Open);
+                    factor = self.reach.factor(Some((first, change)), per_second);
+                }
+                col.set_float(i, change * factor);
+            }
+            Ok(())
+        })
     }
 
-    #[inline(always)]
-    fn eval(&mut self, w: &Window<'_>) -> f64 {
-        let values = w.values();
-        let (first, last) = (values[0], values[values.len() - 1]);
-        let mut change = last - first;
-        if self.counter && !w.samples.drops.is_empty() {
-            change = float_change(w, true, false);
-        }
-        self.reach.set_window(w, SeriesStart::Open);
-        let level = (self.counter && change > 0.0 && first >= 0.0).then_some((first, change));
-        change * self.reach.factor(level, self.per_second)
+    /// Drops the factors, because another function has found the windows of a series.
+    pub fn forget(&mut self) {
+        self.factors.clear();
     }
 }
 
@@ -124,7 +140,7 @@ fn float_change(w: &Window<'_>, counter: bool, with_starts: bool) -> f64 {
         return change;
     }
     // Resets are rare, and their positions were collected when the series was read.
-    let drops = &w.samples.drops;
+    let drops = w.samples.drops();
     let from = drops.partition_point(|d| *d as usize <= w.from);
     for d in drops[from..].iter().take_while(|d| (**d as usize) < w.to) {
         change += values[*d as usize - 1];
