@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use koios_chunk::{SeriesChunks, Window};
+use koios_chunk::{Chunk, InternedList, SeriesChunks, Window};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher};
 use koios_query::traits::{FoundCopies, FoundSeries};
@@ -127,6 +127,19 @@ impl HeadViews {
     pub fn metadata(&self, family: Option<&str>) -> Result<Vec<(String, MetricMetadata)>, ShardNotOpen> {
         Ok(self.all()?.iter().flat_map(|v| v.metadata(family)).collect())
     }
+
+    /// The values of a label, or without one the label names, in the shards with samples in `[mint, maxt]`. Sorted.
+    fn names_or_values(
+        &self,
+        name: Option<&str>,
+        matchers: &[Matcher],
+        mint: i64,
+        maxt: i64,
+    ) -> Result<Vec<String>, HeadError> {
+        let in_range = |view: &Arc<HeadView>| view.time_range().0 <= maxt && view.time_range().1 >= mint;
+        let views = self.all()?.into_iter().filter(in_range);
+        Ok(views.fold(Vec::new(), |known, view| view.add_label_values(known, name, matchers)))
+    }
 }
 
 impl HeadReader for HeadViews {
@@ -135,25 +148,13 @@ impl HeadReader for HeadViews {
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError> {
-        self.select_while(matchers, (mint, maxt), keep, &|_| true)
-    }
-
-    fn select_while(
-        &self,
-        matchers: &[Matcher],
-        (mint, maxt): (i64, i64),
-        keep: &dyn Fn(&Labels) -> bool,
-        add: &dyn Fn(&SeriesChunks) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError> {
-        let mut series = Vec::new();
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<InternedList, HeadError> {
+        let mut list = InternedList::default();
         for view in self.all()? {
-            series.extend(
-                view.select_while(matchers, mint, maxt, keep, add).map_err(|e| HeadError::Read(e.into()))?,
-            );
+            view.select_into(matchers, mint, maxt, &mut list, add).map_err(|e| HeadError::Read(e.into()))?;
         }
-        Ok(series)
+        Ok(list)
     }
 
     fn series(
@@ -193,8 +194,7 @@ impl HeadReader for HeadViews {
     }
 
     fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError> {
-        let views = self.all()?;
-        Ok(views.iter().filter(|v| in_range(v, mint, maxt)).flat_map(|v| v.label_names(matchers)).collect())
+        self.names_or_values(None, matchers, mint, maxt)
     }
 
     fn label_values(
@@ -204,12 +204,7 @@ impl HeadReader for HeadViews {
         mint: i64,
         maxt: i64,
     ) -> Result<Vec<String>, HeadError> {
-        let views = self.all()?;
-        Ok(views
-            .iter()
-            .filter(|v| in_range(v, mint, maxt))
-            .flat_map(|v| v.label_values(name, matchers))
-            .collect())
+        self.names_or_values(Some(name), matchers, mint, maxt)
     }
 }
 
@@ -217,17 +212,12 @@ impl HeadReader for HeadViews {
 struct FoundInShards(Vec<tsdb::FoundSeries>);
 
 impl FoundSeries for FoundInShards {
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, HeadError> {
-        let (mut series, mut before) = (Vec::new(), 0);
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
+        let (mut list, mut before) = (InternedList::default(), 0);
         for shard in &self.0 {
-            series.extend(shard.read(&|at| wanted(before + at)).map_err(|e| HeadError::Read(e.into()))?);
+            shard.read(&|at| wanted(before + at), &mut list).map_err(|e| HeadError::Read(e.into()))?;
             before += shard.copies().len();
         }
-        Ok(series)
+        Ok(list)
     }
-}
-
-fn in_range(view: &HeadView, mint: i64, maxt: i64) -> bool {
-    let s = view.stats();
-    s.min_time <= maxt && s.max_time >= mint
 }

@@ -16,6 +16,7 @@ mod chunk;
 mod copies;
 mod encode_columns;
 mod histogram;
+mod interned;
 pub mod replicas;
 mod start_timestamps;
 mod typed_samples;
@@ -35,6 +36,7 @@ pub use histogram::{
     Coder, FloatCoder, HistogramAppender, HistogramIter, IntCoder, IntHistogram, REDUCIBLE_SCHEMAS,
     pack_buckets,
 };
+pub use interned::{InternedList, InternedSeries};
 pub use typed_samples::{ChunkPacker, StoredSample, StoredValue};
 pub use xor::{XorAppender, XorEncoder};
 pub use xor_decode::decode_xor;

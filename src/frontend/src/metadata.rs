@@ -34,7 +34,8 @@ impl Frontend {
     /// # Errors
     /// Those of the querier, and `Canceled` if somebody stopped it.
     pub async fn series(&self, request: MetadataRequest, caller: Caller) -> MetadataResult<Labels> {
-        self.metadata(request, None, caller).await
+        let read = |request| async move { self.querier.series(&request).await };
+        self.metadata(request, None, caller, read, |labels| labels).await
     }
 
     /// Label names (with an empty `name`) or the values of a label, sorted.
@@ -47,16 +48,19 @@ impl Frontend {
         name: &str,
         caller: Caller,
     ) -> MetadataResult<String> {
-        let (found, gaps) = self.metadata(request, Some(name), caller).await?;
-        Ok((found.iter().map(|labels| labels.value(WORD).to_owned()).collect(), gaps))
+        let read = |request| async move { self.querier.label_values(&request, name).await };
+        self.metadata(request, Some(name), caller, read, |labels| labels.value(WORD).to_owned()).await
     }
 
-    async fn metadata(
+    /// `read` answers the request without the cache. `from_cached` converts the form that the cache has.
+    async fn metadata<T, F: Future<Output = MetadataResult<T>>>(
         &self,
         mut request: MetadataRequest,
         name: Option<&str>,
         caller: Caller,
-    ) -> MetadataResult<Labels> {
+        read: impl FnOnce(MetadataRequest) -> F,
+        from_cached: fn(Labels) -> T,
+    ) -> MetadataResult<T> {
         request.partial = request.partial.or(self.settings.labels_partial);
         let mut arguments: Vec<String> = request.selectors.iter().map(|s| selector_text(s)).collect();
         arguments.extend(name.filter(|name| !name.is_empty()).map(|name| format!("{name:?}")));
@@ -84,9 +88,9 @@ impl Frontend {
             if let Some(middle) = &middle
                 && let Some(found) = self.read_split(&request, name, middle, &mut is_cached).await
             {
-                return found;
+                return found.map(|(found, gaps)| (found.into_iter().map(from_cached).collect(), gaps));
             }
-            self.read_range(&request, name, (request.mint, request.maxt)).await
+            read(request).await
         };
         let found = record.until_stopped(work).await;
         (record.work.cache.steps, record.work.cache.cached_steps) = (1, is_cached.into());

@@ -2,7 +2,7 @@
 //!
 //! Owns the identity of a series: sorted name/value pairs, packed into one shared string. Each text follows its
 //! length, which is stored in 6-bit groups. These bytes are below 0x80, so the whole string stays valid UTF-8 and
-//! can be sliced without `unsafe`. Cloning only increments a reference count. The head interns labels itself.
+//! can be sliced without `unsafe`. Cloning only increments a reference count. The head interns labels: see `label_table`.
 //!
 //! Invariants: names ascend strictly by bytes; there are no empty values. Label sets are ordered label by label,
 //! name before value, like `labels.Compare` orders series in Prometheus.
@@ -22,6 +22,7 @@ pub struct Labels(Arc<str>);
 
 impl Labels {
     /// The empty label set.
+    #[inline]
     pub fn empty() -> Self {
         Self::default()
     }
@@ -69,6 +70,7 @@ impl Labels {
     }
 
     /// Pairs in ascending name order.
+    #[inline]
     pub fn iter(&self) -> Iter<'_> {
         Iter { rest: &self.0 }
     }
@@ -101,6 +103,7 @@ impl Labels {
     }
 
     /// Whether there is no label.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -153,6 +156,7 @@ impl Labels {
     }
 
     /// Bytes on the heap, shared by all clones.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
         self.0.len() + 2 * size_of::<usize>()
     }

@@ -1,7 +1,7 @@
 //! The basic types of Koios: series labels, samples, matchers and timestamps.
 //!
 //! Owns:
-//! - labels in one compact allocation, matchers, samples, staleness markers, exemplars and metadata
+//! - labels in one compact allocation or interned, matchers, samples, staleness markers, exemplars and metadata
 //! - native histograms with their arithmetic, and compensated sums
 //! - millisecond timestamps (`i64`), Prometheus durations, the clock trait, the points where computations give way
 //! - protobuf fields read in place
@@ -25,6 +25,7 @@ pub mod format;
 pub mod histogram;
 pub mod ids;
 pub mod kahan;
+pub mod label_table;
 pub mod labels;
 pub mod matcher;
 pub mod metadata;

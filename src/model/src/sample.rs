@@ -13,6 +13,7 @@ pub const STALE_NAN_BITS: u64 = 0x7ff0_0000_0000_0002;
 pub const NORMAL_NAN_BITS: u64 = 0x7ff8_0000_0000_0001;
 
 /// The staleness marker as a float.
+#[inline]
 pub fn stale_nan() -> f64 {
     f64::from_bits(STALE_NAN_BITS)
 }
@@ -23,6 +24,7 @@ pub fn normal_nan() -> f64 {
 }
 
 /// Whether a value is the staleness marker. An ordinary NaN is not.
+#[inline]
 pub fn is_stale(v: f64) -> bool {
     v.to_bits() == STALE_NAN_BITS
 }
@@ -61,11 +63,13 @@ pub struct SampleColumns {
 
 impl SampleColumns {
     /// Number of samples.
+    #[inline]
     pub fn len(&self) -> usize {
         self.times.len()
     }
 
     /// Whether there are no samples.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.times.is_empty()
     }
@@ -95,6 +99,7 @@ impl SampleColumns {
     }
 
     /// Sets the start timestamp of the last sample. 0 means unknown.
+    #[inline]
     pub fn set_start(&mut self, start: i64) {
         if start == 0 && self.starts.is_none() {
             return;
@@ -116,11 +121,13 @@ impl SampleColumns {
     }
 
     /// The histogram at position `i`, `None` for a float sample.
+    #[inline]
     pub fn histogram(&self, i: usize) -> Option<&Arc<FloatHistogram>> {
         self.histograms.as_ref().and_then(|h| h.get(i)).and_then(Option::as_ref)
     }
 
     /// The start timestamp at position `i`, 0 when unknown.
+    #[inline]
     pub fn start(&self, i: usize) -> i64 {
         self.starts.as_ref().and_then(|s| s.get(i)).copied().unwrap_or(0)
     }
@@ -131,6 +138,7 @@ impl SampleColumns {
     }
 
     /// Removes all samples but keeps the memory.
+    #[inline]
     pub fn clear(&mut self) {
         self.times.clear();
         self.values.clear();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use koios_chunk::{SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{Chunk, InternedList, InternedSeries, SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::{Labels, Matcher, MemoryUse};
 use koios_promql::{HelperTask, HelperThreads, QueryControl};
 use koios_scheduler::{LightQuery, QueryClass};
@@ -28,8 +28,8 @@ pub enum HeadError {
 
 /// Samples of this node that are not in a block yet.
 pub trait HeadReader: Send + Sync + 'static {
-    /// Series with chunks that overlap `[mint, maxt]`, in any order, replica slots apart. Only series for which
-    /// `keep` is true are returned, and only their chunks are read.
+    /// Series with chunks that overlap `[mint, maxt]`, in any order, replica slots apart. `add` is called with the chunks of
+    /// each series that was read. After it has returned false, the result is incomplete.
     ///
     /// # Errors
     /// When the head cannot answer.
@@ -38,27 +38,10 @@ pub trait HeadReader: Send + Sync + 'static {
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError>;
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<InternedList, HeadError>;
 
-    /// As `select`. `add` is called with each series that was read. After it has returned false, the result
-    /// is not needed any more.
-    ///
-    /// # Errors
-    /// When the head cannot answer.
-    fn select_while(
-        &self,
-        matchers: &[Matcher],
-        (mint, maxt): (i64, i64),
-        keep: &dyn Fn(&Labels) -> bool,
-        add: &dyn Fn(&SeriesChunks) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError> {
-        let series = self.select(matchers, mint, maxt, keep)?;
-        let _ = series.iter().all(add);
-        Ok(series)
-    }
-
-    /// As `select`, without chunks.
+    /// Those series of `select` for which `keep` is true, without chunks.
     ///
     /// # Errors
     /// When the head cannot answer.
@@ -69,14 +52,13 @@ pub trait HeadReader: Send + Sync + 'static {
         maxt: i64,
         keep: &dyn Fn(&Labels) -> bool,
     ) -> Result<Vec<SeriesChunks>, HeadError> {
-        let mut series = self.select(matchers, mint, maxt, keep)?;
-        series.iter_mut().for_each(|s| s.chunks.clear());
-        Ok(series)
+        let series = self.select(matchers, mint, maxt, &mut |_| true)?.into_series();
+        Ok(series.filter(|s| keep(&s.labels)).map(|s| SeriesChunks { chunks: Vec::new(), ..s }).collect())
     }
 
     /// Approximate number of matching series, at any time.
     fn matching(&self, matchers: &[Matcher]) -> usize {
-        self.select(matchers, i64::MIN, i64::MAX, &|_| true).map_or(0, |found| found.len())
+        self.select(matchers, i64::MIN, i64::MAX, &mut |_| true).map_or(0, |found| found.series.len())
     }
 
     /// The most series that can match, as far as it is known without searching. Must be quick: it is called on
@@ -91,14 +73,14 @@ pub trait HeadReader: Send + Sync + 'static {
     /// # Errors
     /// When the head cannot answer.
     fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
-        let found = self.select(matchers, window.mint, window.maxt, &|_| true)?;
-        let copy = |s: &SeriesChunks| SeriesCopy {
-            hash: s.labels.hash64(),
+        let found = self.select(matchers, window.mint, window.maxt, &mut |_| true)?;
+        let copy = |s: &InternedSeries| SeriesCopy {
+            hash: s.hash,
             slot: s.slot,
             times: Times::Unknown,
             digest: None,
         };
-        let copies = found.iter().map(copy).collect();
+        let copies = found.series.iter().map(copy).collect();
         Ok((Arc::new(found), copies))
     }
 
@@ -113,13 +95,13 @@ pub trait HeadReader: Send + Sync + 'static {
         (i64::MIN, i64::MAX)
     }
 
-    /// Label names of matching series.
+    /// Label names of matching series, each once.
     ///
     /// # Errors
     /// When the head cannot answer.
     fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError>;
 
-    /// Values of one label among matching series.
+    /// Values of one label among matching series, each once.
     ///
     /// # Errors
     /// When the head cannot answer.
@@ -138,12 +120,13 @@ pub trait FoundSeries: Send + Sync {
     ///
     /// # Errors
     /// When the head cannot answer.
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, HeadError>;
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError>;
 }
 
-impl FoundSeries for Vec<SeriesChunks> {
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, HeadError> {
-        Ok(self.iter().enumerate().filter(|(at, _)| wanted(*at)).map(|(_, s)| s.clone()).collect())
+impl FoundSeries for InternedList {
+    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
+        let series = self.series.iter().enumerate().filter(|(at, _)| wanted(*at)).map(|(_, s)| *s).collect();
+        Ok(InternedList { series, ..self.clone() })
     }
 }
 

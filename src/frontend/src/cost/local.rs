@@ -4,14 +4,13 @@
 //! query needs these postings too, so they are fetched once. Samples and bytes of a series are the average of its block,
 //! or of a few series of the head. No chunk of a block is read.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use koios_block::BlockMeta;
-use koios_chunk::SeriesChunks;
+use koios_chunk::Chunk;
 use koios_model::Matcher;
 use koios_query::traits::run_cancellable;
 use koios_query::{HeadReader, LocalQuerier};
@@ -74,17 +73,21 @@ pub(super) fn share_of(whole: (i64, i64), range: (i64, i64)) -> f64 {
 }
 
 fn head_size(head: &dyn HeadReader, matchers: &[Matcher], range: (i64, i64)) -> Result<ReadSize, String> {
-    let read = Cell::new(0);
-    let add = |_: &SeriesChunks| read.replace(read.get() + 1) < SERIES_READ;
-    let some = head.select_while(matchers, range, &|_| true, &add).map_err(|e| e.to_string())?;
-    let series = if some.len() <= SERIES_READ { some.len() } else { head.matching(matchers) };
+    let mut read = 0;
+    let mut add = |_: &[Chunk]| {
+        read += 1;
+        read <= SERIES_READ
+    };
+    let some = head.select(matchers, range.0, range.1, &mut add).map_err(|e| e.to_string())?;
+    let read = some.series.len();
+    let series = if read <= SERIES_READ { read } else { head.matching(matchers) };
     let (mut samples, mut bytes) = (0.0, 0.0);
-    for chunk in some.iter().flat_map(|s| &s.chunks) {
+    for chunk in &some.chunks {
         samples +=
             chunk.sample_count().unwrap_or(0) as f64 * share_of((chunk.min_time, chunk.max_time), range);
         bytes += chunk.data.len() as f64;
     }
-    let factor = series as f64 / some.len().max(1) as f64;
+    let factor = series as f64 / read.max(1) as f64;
     Ok(ReadSize { series: series as u64, samples: (samples * factor) as u64, bytes: (bytes * factor) as u64 })
 }
 

@@ -2,14 +2,16 @@
 //! each group has the same rows in the same order as without shards.
 
 use futures::future::try_join_all;
-use koios_promql::{EvalError, HelperThreads, QueryControl, QueryOutput, QueryStats, QueryValue};
+use koios_model::{Labels, SampleColumns};
+use koios_promql::{
+    EvalError, HelperThreads, QueryControl, QueryOutput, QueryStats, QueryValue, SeriesReader, SeriesSet,
+};
 use koios_store::SeriesShard;
 use std::sync::Arc;
 
 use crate::coordinator::prepared_query::RunningQuery;
 use crate::coordinator::querier::Querier;
 use crate::request::error::QueryError;
-use crate::samples::merge::MergedList;
 use crate::stats::count;
 
 impl Querier {
@@ -17,13 +19,13 @@ impl Querier {
     pub(super) async fn evaluate_shards(
         &self,
         run: &RunningQuery,
-        list: MergedList,
+        series: Arc<dyn SeriesSet>,
         shard: SeriesShard,
         control: QueryControl,
         helpers: Arc<dyn HelperThreads>,
     ) -> Result<QueryOutput, QueryError> {
         count(&self.coordinator.stats.sharded);
-        let lists = self.run_on_pool(move || divide(list, &shard)).await?;
+        let lists = self.run_on_pool(move || divide(&series, &shard)).await??;
         let evaluations = lists.into_iter().map(|list| {
             let (plan, control, helpers) = (run.plan.clone(), control.clone(), helpers.clone());
             let work = self.run_on_pool(move || {
@@ -41,14 +43,57 @@ impl Querier {
     }
 }
 
-fn divide(list: MergedList, shard: &SeriesShard) -> Vec<MergedList> {
-    let empty = |_| MergedList { series: Vec::new(), reader: list.reader.clone() };
-    let mut lists: Vec<MergedList> = (0..shard.count).map(empty).collect();
-    for series in list.series {
-        koios_model::cooperative::yield_now();
-        lists[shard.index_of(&series.labels) as usize].series.push(series);
+/// The series of one shard.
+struct ShardSeries {
+    all: Arc<dyn SeriesSet>,
+    /// Positions in `all`, ascending.
+    positions: Vec<usize>,
+}
+
+struct ShardReader<'a> {
+    all: Box<dyn SeriesReader + 'a>,
+    positions: &'a [usize],
+}
+
+impl SeriesSet for ShardSeries {
+    fn len(&self) -> usize {
+        self.positions.len()
     }
-    lists
+
+    fn is_sorted(&self) -> bool {
+        self.all.is_sorted()
+    }
+
+    fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
+        Box::new(ShardReader { all: self.all.reader(labels), positions: &self.positions })
+    }
+}
+
+impl SeriesReader for ShardReader<'_> {
+    fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
+        self.all.labels(self.positions[at])
+    }
+
+    fn read(
+        &mut self,
+        at: usize,
+        mint: i64,
+        maxt: i64,
+        out: &mut SampleColumns,
+    ) -> Result<Labels, EvalError> {
+        self.all.read(self.positions[at], mint, maxt, out)
+    }
+}
+
+fn divide(all: &Arc<dyn SeriesSet>, shard: &SeriesShard) -> Result<Vec<ShardSeries>, EvalError> {
+    let empty = |_| ShardSeries { all: all.clone(), positions: Vec::new() };
+    let mut shards: Vec<ShardSeries> = (0..shard.count).map(empty).collect();
+    let mut reader = all.reader(shard.by.then_some(&shard.labels));
+    for at in 0..all.len() {
+        koios_model::cooperative::yield_now();
+        shards[shard.index_of(&reader.labels(at)?) as usize].positions.push(at);
+    }
+    Ok(shards)
 }
 
 fn join(outputs: Vec<QueryOutput>) -> QueryOutput {

@@ -321,11 +321,13 @@ impl Querier {
         });
         if run.setup.shards > 1
             && pushed.is_empty()
-            && let [SelectedSeries::List(list)] = &mut inputs[..]
+            && let [SelectedSeries::List(_) | SelectedSeries::Head(_)] = inputs[..]
             && let Some((by, labels)) = run.plan.shard_labels()
         {
             let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };
-            return self.evaluate_shards(run, std::mem::take(list), shard, control, helpers).await;
+            return self
+                .evaluate_shards(run, inputs.remove(0).into_series_set().into(), shard, control, helpers)
+                .await;
         }
         let (plan, inputs) =
             (run.plan.clone(), inputs.into_iter().map(SelectedSeries::into_series_set).collect());
@@ -354,6 +356,7 @@ impl Querier {
                     replica_labels: replica_labels.clone(),
                     keep_replicas: run.options.keep_replicas,
                     shard: run.options.shard.clone(),
+                    counted_by: s.counted_by().map(<[String]>::to_vec),
                     ..SampleReader::default()
                 },
                 exclude_local: run.exclude_local,

@@ -4,13 +4,13 @@
 //! `fragment_scheduler` decides which node is asked for what in each round. Here the requests are sent, within the
 //! timeout of the query.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use koios_chunk::SeriesChunks;
 use koios_cluster::{ClusterView, Member};
+use koios_model::MemoryUse;
 use koios_promql::{EvalError, SeriesSet};
 use koios_store::endpoints::EndpointSet;
 
@@ -26,6 +26,7 @@ use crate::request::fragment_limits::query_limit_text;
 use crate::request::missing_range::MissingRange;
 use crate::request::query_trace::SourceCost;
 use crate::request::select_params::SelectParams;
+use crate::samples::head_series::{HeadSeries, sorted_list};
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::samples::merge::{ListContent, MergedList, MergedSeries};
 use crate::samples::sample_reader::SampleReader;
@@ -36,6 +37,9 @@ use koios_peer::{CallError, PeerClients};
 /// take as long as the query: `channels` and `health_calls` detect when it is silent.
 pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Series of the head with at most this many chunks together are sorted within some dozen microseconds.
+const QUICK_CHUNKS_MAX: usize = 256;
+
 /// Series sorted by labels, with replicas merged.
 #[derive(Debug)]
 pub enum SelectedSeries {
@@ -43,6 +47,8 @@ pub enum SelectedSeries {
     List(MergedList),
     /// Still in their block.
     Lazy(LazyBlockSeries),
+    /// From the head, with interned labels.
+    Head(HeadSeries),
 }
 
 /// Series from the whole cluster.
@@ -133,9 +139,7 @@ impl Coordinator {
         }
         answers.extend(beside);
         gaps.extend(missing);
-        let reader = select.reader.clone();
-        let work = move || merge(answers, reader).map(|series| (series.content(), series));
-        let (content, series) = crate::traits::run_on_pool(&*self.local_querier.pool, work).await??;
+        let (content, series) = self.merge_responses(answers, select.reader.clone(), gaps.is_empty()).await?;
         if content.needs_choice {
             select.trace.record_replica_choice();
         }
@@ -143,6 +147,24 @@ impl Coordinator {
             return Err(QueryError::Limit(query_limit_text("series", select.series_max, "max_series")));
         }
         Ok(SelectResult { series, content, gaps })
+    }
+
+    /// Runs `merge`, on the compute pool unless the change of thread would cost more.
+    async fn merge_responses(
+        &self,
+        mut answers: Vec<FragmentResponse>,
+        reader: SampleReader,
+        is_complete: bool,
+    ) -> Result<(ListContent, SelectedSeries), QueryError> {
+        answers.retain(|a| !a.series.is_empty() || !a.head.series.is_empty() || a.picked.is_some());
+        let is_quick = match &answers[..] {
+            [a] => a.series.is_empty() && a.picked.is_none() && a.head.chunks.len() <= QUICK_CHUNKS_MAX,
+            all => all.is_empty(),
+        };
+        let memory = self.local_querier.memory.request();
+        let work =
+            move || merge(answers, reader, is_complete, &memory).map(|series| (series.content(), series));
+        if is_quick { work() } else { crate::traits::run_on_pool(&*self.local_querier.pool, work).await? }
     }
 
     /// All matching series with replicas unmerged and chunks as they are stored: one entry for each label set and
@@ -199,8 +221,10 @@ impl Coordinator {
             tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);
         let (answers, mut gaps) = inside?;
         gaps.extend(missing);
-        let all: BTreeSet<String> = answers.into_iter().flat_map(|w| w.values).chain(beside).collect();
-        Ok((all.into_iter().collect(), gaps))
+        let mut all: Vec<String> = answers.into_iter().flat_map(|w| w.values).chain(beside).collect();
+        all.sort();
+        all.dedup();
+        Ok((all, gaps))
     }
 
     pub(crate) fn micros_since(&self, begun_us: u64) -> u64 {
@@ -327,13 +351,14 @@ impl SelectedSeries {
         match self {
             Self::List(list) => list.series.len(),
             Self::Lazy(picked) => picked.len(),
+            Self::Head(series) => series.len(),
         }
     }
 
     fn content(&self) -> ListContent {
         match self {
             Self::List(list) => list.content(),
-            Self::Lazy(_) => ListContent::default(),
+            Self::Lazy(_) | Self::Head(_) => ListContent::default(),
         }
     }
 
@@ -344,6 +369,7 @@ impl SelectedSeries {
     pub fn into_list(self) -> Result<MergedList, QueryError> {
         match self {
             Self::List(list) => Ok(list),
+            Self::Head(series) => Ok(MergedList::new(vec![series.into_list()], SampleReader::default())),
             Self::Lazy(picked) => {
                 let series = picked.into_list().map_err(EvalError::unreadable)?;
                 Ok(MergedList::new(vec![series], SampleReader::default()))
@@ -356,22 +382,40 @@ impl SelectedSeries {
         match self {
             Self::List(list) => Box::new(list),
             Self::Lazy(picked) => Box::new(picked),
+            Self::Head(series) => Box::new(series),
         }
     }
 }
 
-/// Merges responses. Series that are still in their block stay there if they are all there is and none is a
-/// replica of another; otherwise they join the lists.
-fn merge(mut answers: Vec<FragmentResponse>, reader: SampleReader) -> Result<SelectedSeries, QueryError> {
-    answers.retain(|a| !a.series.is_empty() || a.picked.is_some());
+/// Merges responses that have series. Those of one block or of the head stay as they are if they are all there is and none
+/// is a replica of another; otherwise they join the lists. So do those of the head in a response that is not complete:
+/// `outdated_ranges` looks at lists.
+fn merge(
+    mut answers: Vec<FragmentResponse>,
+    reader: SampleReader,
+    is_complete: bool,
+    memory: &MemoryUse,
+) -> Result<SelectedSeries, QueryError> {
     if let [FragmentResponse { picked, .. }] = &mut answers[..]
         && let Some(picked) =
             picked.take_if(|lazy| !lazy.may_have_label(reader.replica_labels.of_own_series()))
     {
         return Ok(SelectedSeries::Lazy(picked));
     }
-    let mut lists = Vec::with_capacity(answers.len());
+    if let [FragmentResponse { head, series, picked: None, .. }] = &mut answers[..]
+        && series.is_empty()
+        && is_complete
+    {
+        match HeadSeries::new(std::mem::take(head), &reader) {
+            Ok(series) => return Ok(SelectedSeries::Head(series)),
+            Err(list) => *head = list,
+        }
+    }
+    let mut lists = Vec::with_capacity(answers.len() + 1);
     for mut answer in answers {
+        if !answer.head.series.is_empty() {
+            lists.push(sorted_list(answer.head, memory)?);
+        }
         if let Some(picked) = answer.picked.take() {
             answer.series.extend(picked.into_list().map_err(EvalError::unreadable)?);
         }

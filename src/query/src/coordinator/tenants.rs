@@ -101,7 +101,7 @@ impl Coordinator {
         if form != SeriesForm::Labels {
             check_select_length(scope, select.mint, select.maxt)?;
         }
-        // Series that stay in their block keep their stored labels.
+        // Series that are not made into a list keep their stored labels.
         let needs_list = !scope.is_default() || has_fetch_limits(scope);
         let form = if form == SeriesForm::Lazy && needs_list { SeriesForm::Chunks } else { form };
         let bytes = scope.limit(Resource::QueryBytes).filter(|limit| limit.value < select.bytes_max);

@@ -4,18 +4,19 @@
 //! response from blocks would be too large and should be requested in shards. A damaged block is reported as missing
 //! as a whole; the others are served.
 
-use std::cell::Cell;
-
 use koios_block::BlockError;
-use koios_chunk::SeriesChunks;
+use koios_chunk::{Chunk, InternedSeries, SeriesChunks};
 use koios_model::{Labels, Matcher, MemoryUse, cooperative};
 use koios_store::served_block::{match_external_labels, override_external_labels};
 
 use crate::leaf::local_querier::BlockRange;
 use crate::request::error::QueryError;
 use crate::request::fragment::SHARDS_MAX;
-use crate::request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart};
-use crate::request::fragment_limits::{FragmentLimits, FragmentSize, memory_bytes};
+use crate::request::fragment::{
+    DataPart, FragmentRequest, FragmentResponse, FragmentShard, MissingPart, SeriesForm,
+};
+use crate::request::fragment_limits::{FragmentLimits, FragmentSize, chunk_memory_bytes, memory_bytes};
+use crate::samples::head_series::sorted_list;
 use crate::traits::{CancelFlag, HeadReader};
 
 /// Why reading ended early.
@@ -50,8 +51,7 @@ pub(crate) struct FragmentReader<'a> {
     pub scope: &'a FragmentRequest,
     pub matchers: &'a [Matcher],
     pub limits: &'a FragmentLimits,
-    /// Series are returned without chunks.
-    pub labels_only: bool,
+    pub form: SeriesForm,
     pub stop: &'a CancelFlag,
     /// Memory that the response takes.
     pub memory: &'a MemoryUse,
@@ -73,36 +73,40 @@ impl FragmentReader<'_> {
             return Ok(());
         };
         let keep = |labels: &Labels| !self.stop.is_set() && scope.shard.contains(labels);
-        let refused = Cell::new(None);
-        let add = |series: &SeriesChunks| {
-            if refused.get().is_none() {
-                refused.set(self.memory.add(memory_bytes(series)).err());
-            }
-            refused.get().is_none()
+        let (mut size, mut refused) = (FragmentSize::default(), None);
+        let mut add = |chunks: &[Chunk]| {
+            size.add(chunks);
+            refused = self.memory.add(size_of::<InternedSeries>() as u64 + chunk_memory_bytes(chunks)).err();
+            refused.is_none() && !self.stop.is_set()
         };
-        let read = if self.labels_only {
-            head.series(&matchers, scope.mint, scope.maxt, &keep)
+        let read = if self.form == SeriesForm::Labels {
+            head.series(&matchers, scope.mint, scope.maxt, &keep).map(|series| answer.series = series)
         } else {
-            head.select_while(&matchers, (scope.mint, scope.maxt), &keep, &add)
+            head.select(&matchers, scope.mint, scope.maxt, &mut add).map(|list| answer.head = list)
         };
-        if let Some(e) = refused.get() {
+        if let Some(e) = refused {
             return Err(StopReason::LimitExceeded(e.into()));
         }
         if self.stop.is_set() {
             return Err(StopReason::Cancelled);
         }
         match read {
-            Ok(mut series) => {
-                if !external.is_empty() {
-                    series.iter_mut().for_each(|s| {
-                        s.labels = override_external_labels(external, std::mem::take(&mut s.labels))
-                    });
-                }
-                series.iter().for_each(|s| tally.add(s));
-                answer.series.extend(series);
-                answer.served.push(DataPart::NodeData);
+            Ok(()) => answer.served.push(DataPart::NodeData),
+            Err(error) => {
+                answer.missing.push(MissingPart::corrupt(DataPart::NodeData, error));
+                return Ok(());
             }
-            Err(error) => answer.missing.push(MissingPart::corrupt(DataPart::NodeData, error)),
+        }
+        if self.form == SeriesForm::Lazy && external.is_empty() && scope.shard == FragmentShard::WHOLE {
+            *tally = size;
+        } else {
+            let list = sorted_list(std::mem::take(&mut answer.head), self.memory);
+            let list = list.map_err(|e| StopReason::LimitExceeded(e.into()))?;
+            answer.series.extend(list.into_iter().filter(|series| scope.shard.contains(&series.labels)));
+            for series in &mut answer.series {
+                series.labels = override_external_labels(external, std::mem::take(&mut series.labels));
+                tally.add(&series.chunks);
+            }
         }
         tally.check(scope, self.limits).map_err(StopReason::LimitExceeded)
     }
@@ -149,6 +153,7 @@ impl FragmentReader<'_> {
             let all = *picked * of as u64 / (at as u64 + 1);
             return Err(StopReason::Split(parts_needed(all, self.limits.split_series)).into());
         }
+        let labels_only = self.form == SeriesForm::Labels;
         let (from, mut cursor) = (out.len(), inner.cursor(None));
         for (i, number) in numbers.iter().enumerate() {
             // For each series, because one of a long block has thousands of chunks.
@@ -157,19 +162,19 @@ impl FragmentReader<'_> {
                 return Err(StopReason::Cancelled.into());
             }
             cursor.seek(*number, *mint, *maxt)?;
-            if !cursor.has_chunks() || (self.labels_only && cursor.is_deleted()) {
+            if !cursor.has_chunks() || (labels_only && cursor.is_deleted()) {
                 continue;
             }
             let labels = override_external_labels(external, cursor.labels()?);
             if !scope.shard.contains(&labels) {
                 continue;
             }
-            let chunks = if self.labels_only { Vec::new() } else { cursor.chunks()? };
-            if chunks.is_empty() && !self.labels_only {
+            let chunks = if labels_only { Vec::new() } else { cursor.chunks()? };
+            if chunks.is_empty() && !labels_only {
                 continue;
             }
             let series = SeriesChunks { labels, slot: inner.slot(), chunks };
-            tally.add(&series);
+            tally.add(&series.chunks);
             self.memory.add(memory_bytes(&series)).map_err(|e| StopReason::LimitExceeded(e.into()))?;
             out.push(series);
             let done = (at as f64 + (i + 1) as f64 / numbers.len() as f64) / of as f64;

@@ -8,15 +8,16 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use koios_chunk::{SeriesChunks, SeriesCopy, Window};
-use koios_model::{Labels, SampleColumns};
-use koios_promql::{EvalError, PushdownPart, QueryControl, QueryPlan, Select, SeriesReader, SeriesSet};
+use koios_promql::{PushdownPart, QueryControl, QueryPlan, Select, SeriesSet};
 
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentRequest;
 use crate::request::fragment_limits::FragmentSize;
 use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
-use crate::samples::merge::{MergedSeries, show_to_tenants};
+use crate::samples::head_series::{HeadSeries, sorted_list};
+use crate::samples::merge::{MergedList, show_to_tenants};
+use crate::samples::sample_reader::SampleReader;
 use crate::stats::count;
 use crate::traits::{FoundSeries, run_cancellable};
 
@@ -91,19 +92,29 @@ impl LocalQuerier {
                     refused.set(memory.add(SERIES_BYTES).err());
                     true
                 };
-                let mut series = held.found.read(&wanted).map_err(|e| QueryError::Internal(e.to_string()))?;
-                show_to_tenants(&mut series, tenant.as_deref());
-                refused.get().map_or(Ok(series), |e| Err(QueryError::from(e)))
+                let list = held.found.read(&wanted).map_err(|e| QueryError::Internal(e.to_string()))?;
+                refused.get().map_or(Ok(list), |e| Err(QueryError::from(e)))
             };
-            let sent = read(&|at| choice.send.has(at))?;
-            let series = read(&|at| choice.evaluate.has(at))?;
+            let (sent, evaluated) = (read(&|at| choice.send.has(at))?, read(&|at| choice.evaluate.has(at))?);
             let mut tally = FragmentSize::default();
-            sent.iter().chain(&series).for_each(|s| tally.add(s));
+            for list in [&sent, &evaluated] {
+                list.series.iter().for_each(|series| tally.add(list.chunks_of(series)));
+            }
             tally.check(&held.scope, &limits)?;
+            let mut sent: Vec<SeriesChunks> = sent.into_series().collect();
+            show_to_tenants(&mut sent, tenant.as_deref());
+            let is_as_stored = tenant.as_ref().is_none_or(|scope| scope.is_default());
+            let reader = SampleReader { tenants: tenant, ..SampleReader::default() };
+            let series = if is_as_stored { HeadSeries::new(evaluated, &reader) } else { Err(evaluated) };
             let control = stop.control(memory.clone());
-            // Every series is there once, so there is nothing to merge.
-            let series = series.into_iter().map(MergedSeries::from).collect();
-            Ok::<_, QueryError>((rows(&held.plan, &held.what, UnsortedSeries(series), &control)?, sent))
+            let rows = match series {
+                Ok(series) => rows(&held.plan, &held.what, series, &control),
+                Err(list) => {
+                    let list = MergedList::new(vec![sorted_list(list, &memory)?], reader);
+                    rows(&held.plan, &held.what, list, &control)
+                }
+            };
+            Ok::<_, QueryError>((rows?, sent))
         });
         let (rows, sent) = answer.await??;
         // What the head dropped while it was read is in a block by now.
@@ -116,43 +127,6 @@ impl LocalQuerier {
         !catalogue.was_read()
             || !request.blocks_beside_heads(&catalogue, (scope.mint, scope.maxt)).is_empty()
             || !catalogue.status().former_ranges(scope.mint, scope.maxt, koios_store::PREFER_RAW).is_empty()
-    }
-}
-
-/// Series in no particular order.
-struct UnsortedSeries(Vec<MergedSeries>);
-
-impl SeriesSet for UnsortedSeries {
-    fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    fn is_sorted(&self) -> bool {
-        false
-    }
-
-    fn reader<'a>(&'a self, _: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
-        Box::new(self)
-    }
-}
-
-impl SeriesReader for &UnsortedSeries {
-    fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
-        Ok(self.0[at].labels.clone())
-    }
-
-    fn read(
-        &mut self,
-        at: usize,
-        mint: i64,
-        maxt: i64,
-        out: &mut SampleColumns,
-    ) -> Result<Labels, EvalError> {
-        let series = &self.0[at];
-        series
-            .read_deduplicated(mint, maxt, out)
-            .map_err(|e| EvalError::Source(format!("{}: {e}", series.labels)))?;
-        Ok(series.labels.clone())
     }
 }
 

@@ -95,9 +95,8 @@ impl LocalQuerier {
             let (limits, external, memory) = (self.limits.clone(), self.head_labels(&scope), memory.clone());
             let read = run_cancellable(&*self.pool, move |stop| {
                 let (scope, limits) = (&scope, &*limits);
-                let labels_only = form == SeriesForm::Labels;
                 let memory = &*memory;
-                let reading = FragmentReader { scope, matchers: &wanted, limits, labels_only, stop, memory };
+                let reading = FragmentReader { scope, matchers: &wanted, limits, form, stop, memory };
                 let done = reading.read_head(&*head, &external, &mut answer, &mut tally);
                 done.map(|()| (answer, tally))
             });
@@ -119,11 +118,10 @@ impl LocalQuerier {
         if !blocks.is_empty() {
             let (scope, limits) = (scope.clone(), self.limits.clone());
             let read = run_cancellable(&*self.pool, move |stop| {
-                let (scope, limits, labels_only) = (&scope, &*limits, form == SeriesForm::Labels);
+                let (scope, limits) = (&scope, &*limits);
                 let memory = &*memory;
-                let reading =
-                    FragmentReader { scope, matchers: &matchers, limits, labels_only, stop, memory };
-                if form == SeriesForm::Lazy && answer.series.is_empty() {
+                let reading = FragmentReader { scope, matchers: &matchers, limits, form, stop, memory };
+                if form == SeriesForm::Lazy && tally.series == 0 {
                     return read_lazy(&mut answer, &blocks, &reading).map(|()| answer);
                 }
                 reading.read_blocks(&blocks, &mut answer, &mut tally).map(|()| answer)
@@ -220,20 +218,23 @@ impl LocalQuerier {
         };
         let late = &mut MissingAt { until, parts: &mut missing };
         let blocks = self.prefetch(blocks, &question, late, |_, _| Ok(())).await.unwrap_or_default();
-        let mut response = run_cancellable(&*self.pool, move |_| {
-            response.missing.extend(missing);
-            for (block, _) in blocks {
-                let read = match name.as_str() {
-                    "" => block.label_names(&matchers, (mint, maxt), label_mode),
-                    name => block.label_values(name, &matchers, label_mode),
-                };
-                add_label_values(&mut response, DataPart::Block(block.id()), read);
-            }
-            response.values.sort_unstable();
-            response.values.dedup();
-            response
-        })
-        .await?;
+        response.missing.extend(missing);
+        if !blocks.is_empty() {
+            response = run_cancellable(&*self.pool, move |_| {
+                for (block, _) in blocks {
+                    let read = match name.as_str() {
+                        "" => block.label_names(&matchers, (mint, maxt), label_mode),
+                        name => block.label_values(name, &matchers, label_mode),
+                    };
+                    add_label_values(&mut response, DataPart::Block(block.id()), read);
+                }
+                // The values of each part are sorted, which this sort uses.
+                response.values.sort();
+                response.values.dedup();
+                response
+            })
+            .await?;
+        }
         self.add_ranges(&mut response.missing);
         Ok(response)
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use koios_chunk::SeriesChunks;
+use koios_chunk::{InternedList, SeriesChunks};
 use koios_model::{BlockId, Labels};
 use koios_store::ExternalLabelMode;
 
@@ -144,7 +144,7 @@ pub enum SeriesForm {
     Labels,
     /// With their chunks.
     Chunks,
-    /// With their chunks, or as `LazyBlockSeries` if possible.
+    /// With their chunks, and without their labels as text if possible. Only for all series, with their stored labels.
     Lazy,
 }
 
@@ -153,6 +153,8 @@ pub enum SeriesForm {
 pub struct FragmentResponse {
     /// Series; several may have the same labels.
     pub series: Vec<SeriesChunks>,
+    /// More series, those of the head; only for `SeriesForm::Lazy`.
+    pub head: InternedList,
     /// Or all series, still in their block; only for `SeriesForm::Lazy`.
     pub picked: Option<LazyBlockSeries>,
     /// Parts that are in `series`.

@@ -38,8 +38,12 @@ impl Default for FragmentLimits {
 
 /// Memory of a series that was read, bytes.
 pub(crate) fn memory_bytes(series: &SeriesChunks) -> u64 {
-    let chunks: usize = series.chunks.iter().map(|c| c.data.len() + size_of::<Chunk>()).sum();
-    (size_of::<SeriesChunks>() + series.labels.heap_bytes() + chunks) as u64
+    (size_of::<SeriesChunks>() + series.labels.heap_bytes()) as u64 + chunk_memory_bytes(&series.chunks)
+}
+
+/// Memory of chunks that were read, bytes.
+pub(crate) fn chunk_memory_bytes(chunks: &[Chunk]) -> u64 {
+    chunks.iter().map(|c| (c.data.len() + size_of::<Chunk>()) as u64).sum()
 }
 
 /// Size of the part of a fragment that was read so far.
@@ -51,11 +55,11 @@ pub(crate) struct FragmentSize {
 }
 
 impl FragmentSize {
-    /// Counts a series with its bytes and samples.
-    pub fn add(&mut self, series: &SeriesChunks) {
+    /// Counts a series with the bytes and samples of its chunks.
+    pub fn add(&mut self, chunks: &[Chunk]) {
         self.series += 1;
-        self.bytes += series.chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
-        self.samples += series.chunks.iter().map(|c| c.sample_count().unwrap_or(0) as u64).sum::<u64>();
+        self.bytes += chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
+        self.samples += chunks.iter().map(|c| c.sample_count().unwrap_or(0) as u64).sum::<u64>();
     }
 
     /// Checks both levels of limits.

@@ -32,13 +32,13 @@ pub struct SourceCost {
 
 impl SourceCost {
     pub(crate) fn of_response(response: &FragmentResponse, micros: u64) -> Self {
-        let chunks = response.series.iter().flat_map(|s| &s.chunks);
+        let chunks = response.series.iter().flat_map(|s| &s.chunks).chain(&response.head.chunks);
         let (series, bytes) = response.picked.as_ref().map_or((0, 0), |lazy| lazy.approximate_size());
         let block = |part: &DataPart| if let DataPart::Block(id) = part { Some(*id) } else { None };
         Self {
             blocks: response.served.iter().filter_map(block).take(BLOCKS_MAX).collect(),
             requests: 1,
-            series: series + response.series.len() as u64,
+            series: series + (response.series.len() + response.head.series.len()) as u64,
             bytes: bytes + chunks.map(|c| c.data.len() as u64).sum::<u64>(),
             micros,
             error: None,

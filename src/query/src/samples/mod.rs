@@ -1,9 +1,12 @@
 //! From series of storage to the series that a query sees.
 //!
 //! Owns which series are copies and replicas of each other (`merge`, `replica_labels`), what a select asks of them
-//! (`sample_reader`), and series that are read from their block one by one (`lazy_block_series`). How their samples become
-//! one run is in `koios_chunk::replicas`. Knows no requests and no network.
+//! (`sample_reader`), and series that need no merging: those of one block (`lazy_block_series`) and those of the head
+//! (`head_series`, `label_order`). How their samples become one run is in
+//! `koios_chunk::replicas`. Knows no requests and no network.
 
+pub mod head_series;
+mod label_order;
 pub mod lazy_block_series;
 pub mod merge;
 pub mod replica_labels;

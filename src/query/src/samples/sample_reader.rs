@@ -44,6 +44,8 @@ pub struct SampleReader {
     pub shard: Option<SeriesShard>,
     /// Labels stay as they are stored.
     pub plain: bool,
+    /// As `Select::counted_by`.
+    pub counted_by: Option<Vec<String>>,
     /// The tenants to which the select was restricted.
     pub tenants: Option<Arc<TenantScope>>,
 }

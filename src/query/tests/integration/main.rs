@@ -2,6 +2,7 @@
 
 mod ejection;
 mod fragments;
+mod interned;
 mod nodes;
 mod pushing;
 mod raw;

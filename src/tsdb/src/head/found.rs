@@ -8,7 +8,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use koios_block::select_postings;
-use koios_chunk::{Chunk, ChunkError, SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{Chunk, ChunkError, InternedList, SeriesChunks, SeriesCopy, Times, Window};
+use koios_model::label_table::LabelTable;
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -151,16 +152,19 @@ impl FoundSeries {
         out
     }
 
-    /// Labels and chunks of the series whose positions are wanted.
+    /// Adds the series whose positions are wanted to `out`.
     ///
     /// # Errors
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
-    pub fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<Vec<SeriesChunks>, TsdbError> {
+    pub fn read(&self, wanted: &dyn Fn(usize) -> bool, out: &mut InternedList) -> Result<(), TsdbError> {
         let reader = self.view.isolation.read();
-        let (mut out, mut chunks) = (Vec::new(), Vec::new());
+        let (mut chunks, mut labels): (_, Option<(u64, Arc<LabelTable>)>) = (Vec::new(), None);
         for (piece, series) in self.series.chunks(PIECE).enumerate() {
             cooperative::yield_now();
             let index = self.view.index.read();
+            // A renumbering moves the label lists.
+            labels.take_if(|(epoch, _)| *epoch != index.epoch);
+            let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
             for (i, found) in series.iter().enumerate() {
                 let at = piece * PIECE + i;
                 let Some(ordinal) = wanted(at).then(|| found.place(&index)).flatten() else { continue };
@@ -168,12 +172,13 @@ impl FoundSeries {
                 let Some(cell) = index.cell(indexed.cell) else { continue };
                 self.chunks(&cell.lock(), reader.sees, self.copies[at].times, &mut chunks)?;
                 if !chunks.is_empty() {
-                    let chunks = std::mem::take(&mut chunks);
-                    out.push(SeriesChunks { labels: index.labels(indexed), slot: indexed.slot, chunks });
+                    let first = out.chunks.len();
+                    out.chunks.append(&mut chunks);
+                    out.push(table, indexed.run, indexed.hash, indexed.slot, first);
                 }
             }
         }
-        Ok(out)
+        Ok(())
     }
 
     fn chunks(

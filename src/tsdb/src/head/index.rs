@@ -16,21 +16,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-use koios_block::{PostingsSource, ValueTest, union};
+use koios_block::{PostingsSource, ValueTest};
+pub(crate) use koios_model::label_table::PairId;
+use koios_model::label_table::{LabelPair, LabelTable, PairList};
 use koios_model::{Labels, ReplicaSlot};
 
-use super::label_pool::{LabelPairPool, PoolRange};
 use super::series::SeriesPage;
-
-/// Number of an interned label pair.
-pub(crate) type PairId = u32;
-
-#[derive(Debug)]
-pub(crate) struct LabelPair {
-    pub(crate) name: Arc<str>,
-    pub(crate) value: Arc<str>,
-    postings: Vec<u32>,
-}
 
 /// Index entry of a series.
 #[derive(Debug)]
@@ -42,7 +33,7 @@ pub(crate) struct IndexedSeries {
     /// `Labels::hash64` of its labels. Set when the series is registered.
     pub(crate) hash: u64,
     /// Its label pairs, in label order: see `HeadIndex::pairs_of`.
-    run: PoolRange,
+    pub(crate) run: PairList,
 }
 
 #[derive(Default)]
@@ -52,10 +43,12 @@ pub(crate) struct HeadIndex {
     /// Pair numbers by name and value.
     lookup: HashTable<PairId>,
     hasher: DefaultHashBuilder,
-    pub(crate) pairs: Vec<LabelPair>,
+    /// The pairs, and their lists for each series. Selects keep a clone.
+    pub(crate) pairs: Arc<LabelTable>,
+    /// By pair.
+    postings: Vec<Vec<u32>>,
     free: Vec<PairId>,
     pub(crate) series: Vec<IndexedSeries>,
-    runs: LabelPairPool,
     pub(crate) pages: Vec<Arc<SeriesPage>>,
     /// Changes whenever ordinals change.
     pub(crate) epoch: u64,
@@ -79,25 +72,21 @@ impl HeadIndex {
     pub(crate) fn add_interned(&mut self, id: u64, cell: u32, slot: ReplicaSlot, pairs: &[PairId]) -> u32 {
         let ordinal = self.series.len() as u32;
         for &p in pairs {
-            self.pairs[p as usize].postings.push(ordinal);
+            self.postings[p as usize].push(ordinal);
         }
-        let run = self.runs.add(pairs);
+        let run = Arc::make_mut(&mut self.pairs).add_list(pairs);
         self.series.push(IndexedSeries { id, cell, slot, hash: 0, run });
         ordinal
     }
 
     /// The labels of a series, in label order.
     pub(crate) fn pairs_of(&self, series: &IndexedSeries) -> &[PairId] {
-        self.runs.get(series.run)
+        self.pairs.list(series.run)
     }
 
     fn find_pair(&self, name: &str, value: &str) -> Option<PairId> {
         let hash = self.hasher.hash_one((name, value));
-        let is = |&p: &PairId| {
-            let pair = &self.pairs[p as usize];
-            *pair.name == *name && *pair.value == *value
-        };
-        self.lookup.find(hash, is).copied()
+        self.lookup.find(hash, |&p| self.pairs.text(p) == (name, value)).copied()
     }
 
     pub(crate) fn intern(&mut self, name: &str, value: &str) -> PairId {
@@ -109,19 +98,20 @@ impl HeadIndex {
             None => name.into(),
         };
         let value: Arc<str> = value.into();
-        let pair = LabelPair { name: name.clone(), value: value.clone(), postings: Vec::new() };
+        let pair = LabelPair { name: name.clone(), value: value.clone() };
+        let table = Arc::make_mut(&mut self.pairs);
         let id = match self.free.pop() {
             Some(id) => {
-                self.pairs[id as usize] = pair;
+                table.replace(id, pair);
                 id
             }
             None => {
-                self.pairs.push(pair);
-                (self.pairs.len() - 1) as PairId
+                self.postings.push(Vec::new());
+                table.push(pair)
             }
         };
         let (hasher, pairs) = (&self.hasher, &self.pairs);
-        let hash = |&p: &PairId| hasher.hash_one((&*pairs[p as usize].name, &*pairs[p as usize].value));
+        let hash = |&p: &PairId| hasher.hash_one(pairs.text(p));
         self.lookup.insert_unique(hash(&id), id, hash);
         self.names.entry(name).or_default().insert(value, id);
         id
@@ -146,7 +136,7 @@ impl HeadIndex {
     pub(crate) fn remove_unused_pairs(&mut self) {
         for id in 0..self.pairs.len() as PairId {
             let pair = &self.pairs[id as usize];
-            if pair.postings.is_empty() && self.find_pair(&pair.name, &pair.value) == Some(id) {
+            if self.postings(id).is_empty() && self.find_pair(&pair.name, &pair.value) == Some(id) {
                 self.remove_pair(id);
             }
         }
@@ -159,10 +149,7 @@ impl HeadIndex {
 
     /// Labels of a list of pairs.
     pub(crate) fn labels_of(&self, pairs: &[PairId]) -> Labels {
-        Labels::from_sorted(pairs.iter().map(|&p| {
-            let pair = &self.pairs[p as usize];
-            (&*pair.name, &*pair.value)
-        }))
+        self.pairs.labels(pairs)
     }
 
     /// Position of the first series with a reference above `id`.
@@ -181,19 +168,19 @@ impl HeadIndex {
         let series = &mut self.series[ordinal as usize];
         self.gaps += usize::from(series.cell != NO_CELL);
         series.cell = NO_CELL;
-        self.runs.get(std::mem::take(&mut series.run)).into()
+        self.pairs.list(std::mem::take(&mut series.run)).into()
     }
 
     /// Removes gaps from a pair's postings, and the pair itself with its last series. Returns the number of
     /// postings that were read.
     pub(crate) fn prune_postings(&mut self, id: PairId) -> usize {
-        let (pair, series) = (&mut self.pairs[id as usize], &self.series);
-        let had = pair.postings.len();
-        pair.postings.retain(|o| series[*o as usize].cell != NO_CELL);
-        if pair.postings.capacity() > 2 * pair.postings.len() {
-            pair.postings.shrink_to(pair.postings.len() + pair.postings.len() / 4);
+        let (postings, series) = (&mut self.postings[id as usize], &self.series);
+        let had = postings.len();
+        postings.retain(|o| series[*o as usize].cell != NO_CELL);
+        if postings.capacity() > 2 * postings.len() {
+            postings.shrink_to(postings.len() + postings.len() / 4);
         }
-        if had > 0 && pair.postings.is_empty() {
+        if had > 0 && postings.is_empty() {
             self.remove_pair(id);
         }
         had
@@ -213,20 +200,18 @@ impl HeadIndex {
         }
         self.series.retain(|s| s.cell != NO_CELL);
         self.series.shrink_to(self.series.len() + self.series.len() / 4);
-        let runs = std::mem::take(&mut self.runs);
-        self.series.iter_mut().for_each(|s| s.run = self.runs.add(runs.get(s.run)));
-        for pair in &mut self.pairs {
-            pair.postings.iter_mut().for_each(|o| *o = rank[*o as usize]);
-        }
+        let table = Arc::make_mut(&mut self.pairs);
+        let lists = table.take_lists();
+        self.series.iter_mut().for_each(|s| s.run = table.add_list(lists.list(s.run)));
+        self.postings.iter_mut().flatten().for_each(|o| *o = rank[*o as usize]);
         self.gaps = 0;
         self.epoch += 1;
         true
     }
 
     fn remove_pair(&mut self, id: PairId) {
-        let empty: Arc<str> = "".into();
-        let gone = LabelPair { name: empty.clone(), value: empty, postings: Vec::new() };
-        let pair = std::mem::replace(&mut self.pairs[id as usize], gone);
+        let pair = Arc::make_mut(&mut self.pairs).replace(id, LabelPair::default());
+        self.postings[id as usize] = Vec::new();
         let hash = self.hasher.hash_one((&*pair.name, &*pair.value));
         if let Ok(entry) = self.lookup.find_entry(hash, |&p| p == id) {
             entry.remove();
@@ -250,7 +235,8 @@ impl HeadIndex {
 
     /// Every label pair with the number of its series.
     pub(crate) fn pair_counts(&self) -> impl Iterator<Item = (&str, &str, usize)> {
-        self.pairs.iter().filter(|p| !p.postings.is_empty()).map(|p| (&*p.name, &*p.value, p.postings.len()))
+        let used = (0..).zip(&self.postings).filter(|(_, postings)| !postings.is_empty());
+        used.map(|(id, postings)| (self.pairs.text(id).0, self.pairs.text(id).1, postings.len()))
     }
 
     /// Ordinals of the series that have a label pair.
@@ -259,7 +245,31 @@ impl HeadIndex {
     }
 
     fn postings(&self, pair: PairId) -> &[u32] {
-        &self.pairs[pair as usize].postings
+        &self.postings[pair as usize]
+    }
+
+    /// Ordinals of the series that have any of these pairs, which are different values of one label.
+    fn having_any(&self, pairs: &mut dyn Iterator<Item = PairId>) -> Vec<u32> {
+        let lists: Vec<&[u32]> = pairs.map(|p| self.postings(p)).collect();
+        let count: usize = lists.iter().map(|list| list.len()).sum();
+        let words = self.series.len().div_ceil(64);
+        // Few ordinals are sorted faster than a bit for each series is read.
+        if lists.len() < 2 || count < words {
+            let mut all = lists.concat();
+            all.sort();
+            all.dedup();
+            return all;
+        }
+        let mut bits = vec![0u64; words];
+        lists.into_iter().flatten().for_each(|o| bits[*o as usize / 64] |= 1 << (o % 64));
+        let mut all = Vec::with_capacity(count);
+        for (first, mut word) in (0..).step_by(64).zip(bits) {
+            while word != 0 {
+                all.push(first + word.trailing_zeros());
+                word &= word - 1;
+            }
+        }
+        all
     }
 }
 
@@ -276,16 +286,16 @@ impl PostingsSource for HeadIndex {
 
     fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, Infallible> {
         let Some(values) = self.names.get(name) else { return Ok(Vec::new()) };
-        let lists =
-            |ids: &mut dyn Iterator<Item = PairId>| union(ids.map(|p| self.postings(p).to_vec()).collect());
         Ok(match test {
-            ValueTest::Set(set) => lists(&mut set.iter().filter_map(|v| self.find_pair(name, v))),
+            ValueTest::Set(set) => self.having_any(&mut set.iter().filter_map(|v| self.find_pair(name, v))),
             ValueTest::Prefix(prefix, fits) => {
                 let from = (Bound::Included(*prefix), Bound::Unbounded);
                 let range = values.range::<str, _>(from).take_while(|(v, _)| v.starts_with(prefix));
-                lists(&mut range.filter(|(v, _)| fits(v)).map(|(_, &p)| p))
+                self.having_any(&mut range.filter(|(v, _)| fits(v)).map(|(_, &p)| p))
             }
-            ValueTest::Any(fits) => lists(&mut values.iter().filter(|(v, _)| fits(v)).map(|(_, &p)| p)),
+            ValueTest::Any(fits) => {
+                self.having_any(&mut values.iter().filter(|(v, _)| fits(v)).map(|(_, &p)| p))
+            }
         })
     }
 }

@@ -1,6 +1,6 @@
 //! The head in memory.
 //!
-//! - Index: `index` has the series and their postings, `label_pool` their labels.
+//! - Index: `index` has the series, their labels and their postings.
 //! - Samples: `series` has the chunks of one series. `open_chunk`, `closed_chunk`, `out_of_order`, `regular`
 //!   and `repack` are parts of it, and `spill` moves closed chunks to disk.
 //! - Reading: `isolation` decides which batches a reader sees, `view` and `found` run selects.
@@ -15,7 +15,6 @@ pub(crate) mod exemplars;
 mod found;
 pub(crate) mod index;
 pub(crate) mod isolation;
-mod label_pool;
 mod open_chunk;
 pub(crate) mod out_of_order;
 mod regular;

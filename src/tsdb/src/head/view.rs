@@ -5,12 +5,15 @@
 //! between two batches, never a part of a batch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
+use hashbrown::HashSet;
 use koios_block::select_postings;
-use koios_chunk::{Chunk, SeriesChunks};
+use koios_chunk::{Chunk, InternedList, SeriesChunks};
+use koios_model::label_table::{LabelTable, PairId};
 use koios_model::metadata::MetricMetadata;
-use koios_model::{Labels, Matcher, ReplicaSlot, cooperative};
+use koios_model::{Matcher, ReplicaSlot, cooperative};
 use parking_lot::{Mutex, RwLock};
 
 use super::changes::HeadChanges;
@@ -96,81 +99,89 @@ impl HeadView {
     /// # Errors
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
     pub fn select(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<SeriesChunks>, TsdbError> {
-        self.select_while(matchers, mint, maxt, &|_| true, &|_| true)
+        let mut list = InternedList::default();
+        self.select_into(matchers, mint, maxt, &mut list, &mut |_| true)?;
+        Ok(list.into_series().collect())
     }
 
-    /// Like `select`, but only series for which `keep` is true; chunks of others are not read. `add` is called with each
-    /// series that was read. After it has returned false, no further series are read, and the result is incomplete.
+    /// Like `select`, but adds the series to `out` with interned labels. `add` is called with the chunks of each series.
+    /// After it has returned false, no further series are read, and the result is incomplete.
     ///
     /// # Errors
     /// Like `select`.
-    pub fn select_while(
+    pub fn select_into(
         &self,
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-        add: &dyn Fn(&SeriesChunks) -> bool,
-    ) -> Result<Vec<SeriesChunks>, TsdbError> {
+        out: &mut InternedList,
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<(), TsdbError> {
+        let (series_before, chunks_before, rule) = (out.series.len(), out.chunks.len(), self.rule());
         loop {
             let reader = self.isolation.read();
-            let (mut out, mut goes_on) = (Vec::new(), true);
-            let mut chunks = Vec::new();
-            let done = self.for_each_matching(matchers, &mut |index, ordinal| {
-                if !goes_on {
-                    return Ok(());
-                }
-                let series = &index.series[ordinal as usize];
-                let labels = index.labels(series);
-                if !keep(&labels) {
-                    return Ok(());
-                }
-                if let Some(cell) = index.cell(series.cell) {
-                    cell.lock().read(mint, maxt, reader.sees, self.rule(), &mut chunks)?;
-                }
-                if !chunks.is_empty() {
-                    let chunks: Vec<Chunk> = std::mem::take(&mut chunks);
-                    let series = SeriesChunks { labels, slot: series.slot, chunks };
-                    goes_on = add(&series);
-                    out.push(series);
+            // Every series that is visited is older than the first visit, so one table has the labels of all.
+            let (mut table, mut goes_on) = (None, true);
+            let done = self.for_each_piece(matchers, &mut |index, piece| {
+                let table = table.get_or_insert_with(|| index.pairs.clone());
+                let piece =
+                    piece.iter().take(if goes_on { PIECE } else { 0 }).map(|o| &index.series[*o as usize]);
+                let cells = piece.filter_map(|series| Some((series, index.cell(series.cell)?)));
+                // These loads overlap. Behind the lock of each series, they would wait for memory one after the other.
+                std::hint::black_box(cells.clone().filter(|(_, cell)| cell.is_locked()).count());
+                for (series, cell) in cells {
+                    let first = out.chunks.len();
+                    cell.lock().read(mint, maxt, reader.sees, rule, &mut out.chunks)?;
+                    if out.chunks.len() > first {
+                        out.push(table, series.run, series.hash, series.slot, first);
+                        goes_on = add(&out.chunks[first..]);
+                    }
+                    if !goes_on {
+                        break;
+                    }
                 }
                 Ok(())
             })?;
             if done.is_ok() {
-                return Ok(out);
+                return Ok(());
             }
+            out.series.truncate(series_before);
+            out.chunks.truncate(chunks_before);
         }
     }
 
     /// Label names of the series that satisfy all matchers, sorted.
     pub fn label_names(&self, matchers: &[Matcher]) -> Vec<String> {
-        if matchers.is_empty() {
-            return self.index.read().names().map(str::to_owned).collect();
-        }
-        self.collect(matchers, |index, ordinal, out| {
-            for &p in index.pairs_of(&index.series[ordinal as usize]) {
-                let name = &*index.pairs[p as usize].name;
-                if !out.contains(name) {
-                    out.insert(name.to_owned());
-                }
-            }
-        })
+        self.add_label_values(Vec::new(), None, matchers)
     }
 
     /// Values of a label among the series that satisfy all matchers, sorted.
     pub fn label_values(&self, name: &str, matchers: &[Matcher]) -> Vec<String> {
+        self.add_label_values(Vec::new(), Some(name), matchers)
+    }
+
+    /// Adds `label_values`, or without a name `label_names`, to a sorted list. Copies only those that it lacks.
+    pub fn add_label_values(
+        &self,
+        known: Vec<String>,
+        name: Option<&str>,
+        matchers: &[Matcher],
+    ) -> Vec<String> {
         if matchers.is_empty() {
-            return self.index.read().values(name).map(str::to_owned).collect();
+            let index = self.index.read();
+            return match name {
+                Some(name) => merge_sorted(known, index.values(name)),
+                None => merge_sorted(known, index.names()),
+            };
         }
-        self.collect(matchers, |index, ordinal, out| {
-            let pairs = index.pairs_of(&index.series[ordinal as usize]);
-            let mut pairs = pairs.iter().map(|&p| &index.pairs[p as usize]);
-            if let Some(pair) = pairs.find(|p| &*p.name == name)
-                && !out.contains(&*pair.value)
-            {
-                out.insert((*pair.value).to_owned());
-            }
-        })
+        let (table, pairs) = self.pairs_of_matching(matchers);
+        let texts = pairs.into_iter().map(|id| table.text(id));
+        let mut texts: Vec<&str> = match name {
+            Some(name) => texts.filter(|pair| pair.0 == name).map(|pair| pair.1).collect(),
+            None => texts.map(|pair| pair.0).collect::<HashSet<_>>().into_iter().collect(),
+        };
+        texts.sort_unstable();
+        merge_sorted(known, texts.into_iter())
     }
 
     /// Replica slots that have series, ascending.
@@ -230,19 +241,18 @@ impl HeadView {
         index.series.iter().filter_map(|s| index.cell(s.cell)).map(|c| c.lock().heap_bytes()).sum()
     }
 
-    fn collect(
-        &self,
-        matchers: &[Matcher],
-        visit: impl Fn(&HeadIndex, u32, &mut BTreeSet<String>),
-    ) -> Vec<String> {
+    /// The pairs that the series which satisfy the matchers have, each once, with their table.
+    fn pairs_of_matching(&self, matchers: &[Matcher]) -> (Arc<LabelTable>, Vec<PairId>) {
         loop {
-            let mut out = BTreeSet::new();
+            let (mut table, mut is_seen, mut pairs) = (None, Vec::new(), Vec::new());
             let done = self.for_each_matching(matchers, &mut |index, ordinal| {
-                visit(index, ordinal, &mut out);
+                is_seen.resize(table.get_or_insert_with(|| index.pairs.clone()).len(), false);
+                let own = index.pairs_of(&index.series[ordinal as usize]).iter();
+                pairs.extend(own.filter(|&&id| !std::mem::replace(&mut is_seen[id as usize], true)));
                 Ok(())
             });
             if matches!(done, Ok(Ok(()))) {
-                return out.into_iter().collect();
+                return (table.unwrap_or_default(), pairs);
             }
         }
     }
@@ -252,6 +262,18 @@ impl HeadView {
         &self,
         matchers: &[Matcher],
         visit: &mut dyn FnMut(&HeadIndex, u32) -> Result<(), TsdbError>,
+    ) -> Result<Result<(), Renumbered>, TsdbError> {
+        self.for_each_piece(matchers, &mut |index, piece| {
+            let there = piece.iter().filter(|o| index.series[**o as usize].cell != NO_CELL);
+            there.copied().try_for_each(|ordinal| visit(index, ordinal))
+        })
+    }
+
+    /// Like `for_each_matching`, with all ordinals that are read under one lock. Some may be of removed series.
+    fn for_each_piece(
+        &self,
+        matchers: &[Matcher],
+        visit: &mut impl FnMut(&HeadIndex, &[u32]) -> Result<(), TsdbError>,
     ) -> Result<Result<(), Renumbered>, TsdbError> {
         Matcher::compile_all(matchers);
         let (epoch, found) = {
@@ -265,8 +287,7 @@ impl HeadView {
             if index.epoch != epoch {
                 return Ok(Err(Renumbered));
             }
-            let there = piece.iter().filter(|o| index.series[**o as usize].cell != NO_CELL);
-            there.copied().try_for_each(|ordinal| visit(&index, ordinal))?;
+            visit(&index, piece)?;
         }
         Ok(Ok(()))
     }
@@ -296,4 +317,18 @@ impl HeadView {
             cooperative::yield_now();
         }
     }
+}
+
+/// The union of two sorted lists without repeats.
+fn merge_sorted<'a>(known: Vec<String>, more: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut all = Vec::with_capacity(known.len().max(more.size_hint().0));
+    let mut known = known.into_iter().peekable();
+    for text in more {
+        while let Some(before) = known.next_if(|known| known.as_str() < text) {
+            all.push(before);
+        }
+        all.push(known.next_if(|known| known == text).unwrap_or_else(|| text.to_owned()));
+    }
+    all.extend(known);
+    all
 }

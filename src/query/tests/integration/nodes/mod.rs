@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
-use koios_chunk::{SeriesChunks, encode_xor};
+use koios_chunk::{Chunk, InternedList, SeriesChunks, encode_xor};
 use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
@@ -69,13 +69,13 @@ impl HeadReader for Head {
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-        keep: &dyn Fn(&Labels) -> bool,
-    ) -> Result<Vec<SeriesChunks>, HeadError> {
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<InternedList, HeadError> {
         self.reading.store(true, Ordering::SeqCst);
         let begun = std::time::Duration::from_secs(30);
         let clock = SystemClock::shared();
         while self.endless.load(Ordering::SeqCst) && clock.mono_ns() < begun.as_nanos() as u64 {
-            if !keep(&Labels::empty()) {
+            if !add(&[]) {
                 break;
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -85,12 +85,11 @@ impl HeadReader for Head {
             matchers.iter().all(|m| m.matches(s.labels.value(&m.name)))
                 && s.chunks.iter().any(|c| c.overlaps(mint, maxt))
         };
-        let matching: Vec<&SeriesChunks> = self.series.iter().filter(wanted).collect();
-        Ok(matching.into_iter().filter(|s| keep(&s.labels)).cloned().collect())
+        Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
     }
 
     fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError> {
-        let matching = self.select(matchers, mint, maxt, &|_| true)?;
+        let matching = self.series(matchers, mint, maxt, &|_| true)?;
         Ok(matching.iter().flat_map(|s| s.labels.iter().map(|(n, _)| n.to_owned())).collect())
     }
 

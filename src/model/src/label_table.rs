@@ -1,0 +1,154 @@
+//! Interned labels: each pair of name and value has a number, and the labels of a series are a list of these numbers.
+//!
+//! The table consists of pages that clones share. The first change of a shared page copies it. So a query keeps the
+//! table as it was when its series were selected, and reads it without a lock while the head adds and removes pairs.
+//!
+//! A list never moves and never crosses the end of a page. Lists that are no longer needed stay until `take_lists`.
+//! Invariant: a `PairList` is only used with the table that created it, or with a later clone.
+
+use std::sync::Arc;
+
+use crate::Labels;
+
+/// Pairs in one page.
+const PAIR_PAGE: usize = 256;
+/// Numbers in one page of lists. A longer list gets its own page.
+const LIST_PAGE: usize = 1 << 16;
+
+/// Number of an interned label pair.
+pub type PairId = u32;
+
+/// A label.
+#[derive(Clone, Debug, Default)]
+pub struct LabelPair {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Its value.
+    pub value: Arc<str>,
+}
+
+/// Position and length of a list of pairs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PairList {
+    /// Page in the upper half, position in the page in the lower half.
+    at: u32,
+    len: u32,
+}
+
+/// Label pairs by number, and lists of them.
+#[derive(Clone, Debug, Default)]
+pub struct LabelTable {
+    pairs: Vec<Arc<[LabelPair; PAIR_PAGE]>>,
+    len: usize,
+    lists: Vec<Arc<Vec<PairId>>>,
+}
+
+impl LabelTable {
+    /// Number of pairs, with those that are no longer used.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is no pair.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Adds a pair and returns its number.
+    pub fn push(&mut self, pair: LabelPair) -> PairId {
+        if self.len.is_multiple_of(PAIR_PAGE) {
+            self.pairs.push(Arc::new(std::array::from_fn(|_| LabelPair::default())));
+        }
+        let id = self.len as PairId;
+        self.len += 1;
+        self.replace(id, pair);
+        id
+    }
+
+    /// Gives a number to another pair, and returns the one that had it.
+    pub fn replace(&mut self, id: PairId, pair: LabelPair) -> LabelPair {
+        let page = Arc::make_mut(&mut self.pairs[id as usize / PAIR_PAGE]);
+        std::mem::replace(&mut page[id as usize % PAIR_PAGE], pair)
+    }
+
+    /// Name and value of a pair.
+    #[inline]
+    pub fn text(&self, id: PairId) -> (&str, &str) {
+        let pair = &self[id as usize];
+        (&pair.name, &pair.value)
+    }
+
+    /// Stores a list of pairs.
+    pub fn add_list(&mut self, list: &[PairId]) -> PairList {
+        if self.lists.last().is_none_or(|page| page.len() + list.len() > LIST_PAGE) {
+            self.lists.push(Arc::default());
+        }
+        let number = self.lists.len() - 1;
+        let page = Arc::make_mut(&mut self.lists[number]);
+        let at = (number << 16 | page.len()) as u32;
+        page.reserve_exact(list.len().max(LIST_PAGE) - page.len());
+        page.extend_from_slice(list);
+        PairList { at, len: list.len() as u32 }
+    }
+
+    /// The pairs of a list.
+    #[inline]
+    pub fn list(&self, list: PairList) -> &[PairId] {
+        if list.len == 0 {
+            return &[];
+        }
+        &self.lists[list.at as usize >> 16][list.at as usize & (LIST_PAGE - 1)..][..list.len as usize]
+    }
+
+    /// Removes all lists, and returns a table without pairs that has them.
+    pub fn take_lists(&mut self) -> Self {
+        Self { lists: std::mem::take(&mut self.lists), ..Self::default() }
+    }
+
+    /// The label set of pairs, which must be in label order.
+    pub fn labels(&self, pairs: &[PairId]) -> Labels {
+        Labels::from_sorted(pairs.iter().map(|&id| self.text(id)))
+    }
+}
+
+impl std::ops::Index<usize> for LabelTable {
+    type Output = LabelPair;
+
+    #[inline]
+    fn index(&self, id: usize) -> &LabelPair {
+        &self.pairs[id / PAIR_PAGE][id % PAIR_PAGE]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_come_back_across_pages() {
+        let mut table = LabelTable::default();
+        let lists: Vec<Vec<PairId>> =
+            (0..30_000u32).map(|i| (0..i % 12).map(|k| i * 31 + k).collect()).collect();
+        let long: Vec<PairId> = (0..LIST_PAGE as u32 + 5).collect();
+        let stored: Vec<PairList> = lists.iter().map(|l| table.add_list(l)).collect();
+        let (far, after) = (table.add_list(&long), table.add_list(&[7]));
+        assert!(stored.iter().zip(&lists).all(|(at, list)| table.list(*at) == list));
+        assert_eq!((table.list(far), table.list(after)), (&long[..], &[7][..]));
+        assert!(table.lists.len() > 3);
+        assert!(table.list(PairList::default()).is_empty());
+    }
+
+    #[test]
+    fn a_clone_stays_as_it_was() {
+        let pair = |value: usize| LabelPair { name: "n".into(), value: value.to_string().into() };
+        let mut table = LabelTable::default();
+        (0..300).for_each(|value| assert_eq!(table.push(pair(value)) as usize, value));
+        let list = table.add_list(&[299]);
+        let before = table.clone();
+        table.replace(299, pair(7));
+        table.take_lists();
+        table.add_list(&[1]);
+        assert_eq!((table.text(299), table.list(list)), (("n", "7"), &[1][..]));
+        assert_eq!(before.labels(before.list(list)), Labels::from_pairs([("n", "299")]));
+    }
+}

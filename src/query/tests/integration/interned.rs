@@ -1,0 +1,317 @@
+//! Queries over a real head, whose labels stay interned, give what the engine makes of the same samples in plain lists:
+//! the same bits, order, annotations and errors.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use koios_chunk::{Chunk, InternedList};
+use koios_model::histogram::Buckets;
+use koios_model::{
+    CounterReset, FloatHistogram, Labels, ManualClock, Matcher, ReplicaSlot, SampleColumns, stale_nan,
+};
+use koios_promql::{
+    EngineOptions, EvalError, HelperTask, HelperThreads, MemorySeries, MemorySet, QueryControl, QueryOutput,
+    QueryParams, QueryPlan, Select, SeriesSet, parse,
+};
+use koios_query::coordinator::select::SelectedSeries;
+use koios_query::request::fragment::SeriesForm;
+use koios_query::{
+    Coordinator, FragmentLimits, HeadError, HeadReader, QueryError, SampleReader, SelectParams,
+};
+use koios_tsdb::{AppendBatch, HeadValue, HeadView, SampleEntry, SeriesKey, Shard, ShardOptions};
+
+use crate::nodes::Cluster;
+
+const ROUNDS: i64 = 40;
+const INTERVAL_MS: i64 = 15_000;
+const END_MS: i64 = ROUNDS * INTERVAL_MS;
+
+const QUERIES: [&str; 27] = [
+    "a_total",
+    "{ns=\"n1\"}",
+    "rate(a_total[1m])",
+    "sum by (ns) (rate(a_total[1m]))",
+    "sum by (ns) (rate({ns!=\"\"}[1m]))",
+    "sum by (Zone, pod) (increase(b[2m]))",
+    "avg by (ns) (avg_over_time(b[5m]))",
+    "sum({ns=~\".+\"})",
+    "sum by (ns) (h)",
+    "stddev by (ns) (b)",
+    "quantile by (__name__) (0.3, {pod=~\"p.*\"})",
+    "count by (__name__) ({pod!=\"\"})",
+    "count by (ns) ({pod=~\"p1.*\"})",
+    "group({ns=\"n2\"}) + count(b)",
+    "topk(3, b)",
+    "topk by (ns) (2, rate(a_total[1m]))",
+    "bottomk(4, (last_over_time(b[1m])))",
+    "topk(scalar(count(b)) / 20, {ns=\"n0\"})",
+    "topk(2, quantile_over_time(scalar(min by (ns) (b{ns=\"n0\"}) * 0), b[1m]))",
+    "sum by (ns) (b * on (pod) group_left () a_total)",
+    "rate(a_total[1m]) / on (pod) group_right (ns, Zone) b",
+    "b > on (pod) a_total",
+    "b * on (ns) group_left () rate(a_total[1m])",
+    "b + on (pod) fill (1) a_total",
+    "b and on (pod) a_total > 500",
+    "b unless on (pod) h or on (pod) a_total",
+    "max_over_time(sum by (ns) (b)[2m:20s])",
+];
+
+struct Shards(Vec<Arc<HeadView>>);
+
+impl HeadReader for Shards {
+    fn select(
+        &self,
+        matchers: &[Matcher],
+        mint: i64,
+        maxt: i64,
+        add: &mut dyn FnMut(&[Chunk]) -> bool,
+    ) -> Result<InternedList, HeadError> {
+        let mut list = InternedList::default();
+        self.0.iter().for_each(|view| view.select_into(matchers, mint, maxt, &mut list, add).unwrap());
+        Ok(list)
+    }
+
+    fn label_names(&self, matchers: &[Matcher], _: i64, _: i64) -> Result<Vec<String>, HeadError> {
+        Ok(self.0.iter().fold(Vec::new(), |known, view| view.add_label_values(known, None, matchers)))
+    }
+
+    fn label_values(
+        &self,
+        name: &str,
+        matchers: &[Matcher],
+        _: i64,
+        _: i64,
+    ) -> Result<Vec<String>, HeadError> {
+        Ok(self.0.iter().fold(Vec::new(), |known, view| view.add_label_values(known, Some(name), matchers)))
+    }
+}
+
+/// One helper that computes a few series at a time, at once.
+struct Helper;
+
+impl HelperThreads for Helper {
+    fn max_jobs(&self) -> usize {
+        1
+    }
+
+    fn block_series(&self) -> Option<usize> {
+        Some(17)
+    }
+
+    fn spawn(&self, job: HelperTask) {
+        job();
+    }
+}
+
+/// A node alone with three shards, and the samples that they have.
+struct Node {
+    cluster: Cluster,
+    coordinator: Coordinator,
+    shards: Vec<Shard>,
+    samples: BTreeMap<Labels, SampleColumns>,
+    _dir: tempfile::TempDir,
+}
+
+fn mix(x: u64) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&x.to_le_bytes())
+}
+
+/// The sample of a round, if there is one. Gauges often have equal values; counters have resets.
+fn sample(name: &str, id: u64, round: i64) -> Option<HeadValue> {
+    let noise = mix(id ^ round as u64);
+    Some(match name {
+        _ if id.is_multiple_of(5) && noise.is_multiple_of(9) => return None,
+        "h" => {
+            let positive = Buckets::from_sorted([(1, (1 + noise % 9) as f64)]);
+            let (count, sum, reset_hint) = (positive.counts[0], noise as f64 / 7e15, CounterReset::Gauge);
+            HeadValue::FloatHistogram(Arc::new(FloatHistogram {
+                count,
+                sum,
+                positive,
+                reset_hint,
+                ..Default::default()
+            }))
+        }
+        _ if id.is_multiple_of(7) && noise.is_multiple_of(11) => stale_nan().into(),
+        "b" if id.is_multiple_of(2) => ((noise % 3) as f64 * 1e17).into(),
+        "b" => ((noise % 1000) as f64 / 3.0).into(),
+        _ => ((round % (20 + id % 50) as i64) as f64 * (id % 90) as f64 / 7.0).into(),
+    })
+}
+
+impl Node {
+    /// With `has_copies`, some series are also in a second slot or a second shard.
+    async fn new(seed: u64, has_copies: bool) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |n: u16| {
+            let options = ShardOptions {
+                samples_per_chunk: 8,
+                ..ShardOptions::new(dir.path().join(n.to_string()).as_path(), n)
+            };
+            Shard::open(options, ManualClock::at(END_MS)).unwrap().0
+        };
+        let mut shards: Vec<Shard> = (0..3).map(open).collect();
+        let mut samples: BTreeMap<Labels, SampleColumns> = BTreeMap::new();
+        for round in 0..ROUNDS {
+            let mut batches = vec![AppendBatch::default(); 3];
+            for (pod, name) in (0..120).flat_map(|pod| ["b", "a_total", "h"].map(|name| (pod, name))) {
+                let (of_pod, id) = (mix(seed << 20 | pod), mix((seed << 20 | pod) * 8 + name.len() as u64));
+                let Some(v) = sample(name, id, round).filter(|_| !id.is_multiple_of(13)) else { continue };
+                let (zone, ns) = (["", "x", "y"][of_pod as usize % 3], format!("n{}", of_pod % 4));
+                let labels = Labels::from_pairs([
+                    ("__name__", name),
+                    ("Zone", zone),
+                    ("ns", &ns),
+                    ("pod", &format!("p{pod}")),
+                ]);
+                let t = round * INTERVAL_MS + (of_pod % 5 / 3 * 700) as i64;
+                let columns = samples.entry(labels.clone()).or_default();
+                match &v {
+                    HeadValue::FloatHistogram(h) => columns.push_histogram(t, h.clone()),
+                    HeadValue::Float(v) => columns.push(t, *v),
+                    _ => unreachable!(),
+                }
+                let entry = |slot| SampleEntry {
+                    series: SeriesKey::New(ReplicaSlot(slot), labels.clone()),
+                    t,
+                    v: v.clone(),
+                };
+                batches[id as usize % 3].entries.push(entry(0));
+                if has_copies && id.is_multiple_of(17) && round > 9 {
+                    batches[(id as usize % 3 + 1) % 3].entries.push(entry((id % 2) as u8));
+                }
+            }
+            shards.iter_mut().zip(&batches).for_each(|(shard, batch)| drop(shard.append(batch).unwrap()));
+        }
+        let cluster = Cluster::start(0, 0, FragmentLimits::default(), Vec::new()).await;
+        let mut coordinator = cluster.coordinator(0);
+        coordinator.local_querier.head = Arc::new(Shards(shards.iter().map(Shard::view).collect()));
+        Self { cluster, coordinator, shards, samples, _dir: dir }
+    }
+
+    async fn select(&self, select: &Select, series_max: u64) -> Result<SelectedSeries, QueryError> {
+        let mut view = (*self.cluster.view("a")).clone();
+        view.members.retain(|name, _| name == "a");
+        let params = SelectParams {
+            mint: select.min_time_ms,
+            maxt: select.max_time_ms,
+            matchers: select.matchers.clone(),
+            series_max,
+            reader: SampleReader {
+                counted_by: select.counted_by().map(<[String]>::to_vec),
+                ..SampleReader::default()
+            },
+            ..SelectParams::default()
+        };
+        Ok(self.coordinator.select(&Arc::new(view), &params, SeriesForm::Lazy).await?.series)
+    }
+
+    /// The inputs of a plan, and how many of them have interned labels.
+    async fn inputs(&self, plan: &QueryPlan) -> (Vec<Box<dyn SeriesSet>>, usize) {
+        let (mut inputs, mut interned) = (Vec::new(), 0);
+        for select in plan.selects() {
+            let series = self.select(select, u64::MAX).await.unwrap();
+            interned += usize::from(matches!(series, SelectedSeries::Head(_)));
+            inputs.push(series.into_series_set());
+        }
+        (inputs, interned)
+    }
+
+    /// The result from lists with all labels.
+    fn plain(&self, plan: &QueryPlan) -> String {
+        let series = |(labels, columns): (&Labels, &SampleColumns)| MemorySeries {
+            labels: labels.clone(),
+            columns: columns.clone(),
+        };
+        let store: Vec<Arc<MemorySeries>> = self.samples.iter().rev().map(series).map(Arc::new).collect();
+        shown(plan.evaluate(plan.inputs_from(&store, None), &QueryControl::new()))
+    }
+}
+
+fn shown(output: Result<QueryOutput, EvalError>) -> String {
+    format!("{:?}", output.map(|o| (o.value, o.warnings, o.infos, o.stats.samples_queryable)))
+}
+
+fn plan(query: &str, params: &QueryParams) -> Arc<QueryPlan> {
+    Arc::new(QueryPlan::new(&parse(query).unwrap(), params).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn results_are_those_of_plain_lists() {
+    let (mut interned, mut listed, mut pushed, control) = (0, 0, 0, QueryControl::new());
+    for seed in 0..4 {
+        let node = Node::new(seed, seed == 3).await;
+        let options = if seed == 2 { EngineOptions::all() } else { EngineOptions::default() };
+        let times = [QueryParams::instant(END_MS - 20_000), QueryParams::range(0, END_MS, 29_000)];
+        for (query, params) in
+            QUERIES.iter().flat_map(|query| times.iter().map(move |params| (query, params)))
+        {
+            let plan = plan(query, &QueryParams { options: options.clone(), ..params.clone() });
+            let (want, (inputs, count)) = (node.plain(&plan), node.inputs(&plan).await);
+            (interned, listed) = (interned + count, listed + inputs.len() - count);
+            let got = plan.evaluate_parallel(inputs, Vec::new(), &control, Arc::new(Helper));
+            assert_eq!(shown(got), want, "{query}, seed {seed}");
+
+            let (mut inputs, mut parts) = (node.inputs(&plan).await.0, Vec::new());
+            // Groups of a ranking are ordered by their best series then.
+            for what in plan.pushdown_parts().into_iter().filter(|_| !query.starts_with("topk by")) {
+                let set = node.inputs(&plan).await.0.swap_remove(what.input);
+                let rows = plan.evaluate_part(&what, set, &control).unwrap().map(|rows| vec![rows]);
+                if let Some(rows) = rows.filter(|rows| what.joins(rows)) {
+                    inputs[what.input] = Box::<MemorySet>::default();
+                    parts.push((what, rows));
+                }
+            }
+            pushed += parts.len();
+            let got = plan.evaluate_parallel(inputs, parts, &control, Arc::new(Helper));
+            assert_eq!(shown(got), want, "{query} with pushdown, seed {seed}");
+        }
+    }
+    assert!(interned > 200 && listed > 30 && pushed > 150, "{interned} {listed} {pushed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn selected_series_outlive_their_labels_in_the_head() {
+    let mut node = Node::new(7, false).await;
+    let plan = plan("topk(5, b)", &QueryParams::range(0, END_MS, 60_000));
+    let (inputs, interned) = node.inputs(&plan).await;
+    for shard in &mut node.shards {
+        shard.truncate(END_MS).unwrap();
+        let series = |n: u32| {
+            SeriesKey::New(ReplicaSlot(0), Labels::from_pairs([("__name__", "b"), ("new", &n.to_string())]))
+        };
+        let entries = (0..200).map(|n| SampleEntry { series: series(n), t: END_MS, v: 1.0.into() }).collect();
+        shard.append(&AppendBatch { entries }).unwrap();
+        assert_eq!(
+            shard.view().label_names(&[]),
+            ["__name__", "new"],
+            "the numbers of pairs were used again"
+        );
+    }
+    assert_eq!((shown(plan.evaluate(inputs, &QueryControl::new())), interned), (node.plain(&plan), 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn limits_deletions_and_label_values_hold() {
+    let mut node = Node::new(8, false).await;
+    let (plan, of_ns) =
+        (plan("count by (ns) (b)", &QueryParams::instant(END_MS)), [Matcher::equal("ns", "n1")]);
+    let count = node.samples.keys().filter(|labels| labels.metric_name() == "b").count() as u64;
+    assert!(node.select(&plan.selects()[0], count).await.is_ok());
+    assert!(matches!(node.select(&plan.selects()[0], count - 1).await, Err(QueryError::Limit(_))));
+
+    let head = node.coordinator.local_querier.head.clone();
+    for matchers in [&of_ns[..], &[]] {
+        let matching =
+            node.samples.keys().filter(|labels| matchers.iter().all(|m| m.matches(labels.value(&m.name))));
+        let pods = std::collections::BTreeSet::from_iter(matching.map(|labels| labels.value("pod")));
+        assert_eq!(head.label_values("pod", matchers, 0, END_MS).unwrap(), Vec::from_iter(pods));
+        assert_eq!(head.label_names(matchers, 0, END_MS).unwrap(), ["Zone", "__name__", "ns", "pod"]);
+    }
+
+    node.shards
+        .iter_mut()
+        .for_each(|shard| assert!(shard.delete(&[of_ns.to_vec()], 0, END_MS).unwrap().series > 0));
+    node.samples.retain(|labels, _| labels.value("ns") != "n1");
+    assert_eq!(shown(plan.evaluate(node.inputs(&plan).await.0, &QueryControl::new())), node.plain(&plan));
+}
