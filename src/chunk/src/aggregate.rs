@@ -101,9 +101,7 @@ impl Chunk {
     pub fn read_counter(&self, out: &mut SampleColumns) -> Result<(), ChunkError> {
         match self.aggregate(Aggregate::Counter)? {
             None => Ok(()),
-            Some(c) if c.encoding == Encoding::Xor => {
-                XorIter::repeating(&c.data)?.try_for_each(|s| s.map(|s| out.push(s.t, s.v)))
-            }
+            Some(c) if c.encoding == Encoding::Xor => crate::xor_decode::decode(&c.data, true, out),
             Some(c) if c.encoding == Encoding::FloatHistogram => {
                 crate::histogram::read_repeating(&c.data, out)
             }

@@ -78,11 +78,14 @@ impl BitSink for WordWriter<'_> {
     #[inline(always)]
     fn put(&mut self, value: u64, n: u32) {
         let aligned = value << (64 - n);
-        let (word, is_full) = (self.word | aligned >> self.used, self.used + n >= 64);
-        self.bytes[self.at..self.at + 8].copy_from_slice(&word.to_be_bytes());
-        self.word = std::hint::select_unpredictable(is_full, aligned << 1 << (63 - self.used), word);
-        self.at += 8 * usize::from(is_full);
-        self.used = (self.used + n) % 64;
+        self.word |= aligned >> self.used;
+        self.used += n;
+        if self.used >= 64 {
+            self.bytes[self.at..self.at + 8].copy_from_slice(&self.word.to_be_bytes());
+            self.at += 8;
+            self.used -= 64;
+            self.word = value << 1 << (63 - self.used);
+        }
     }
 }
 

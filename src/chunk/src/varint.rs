@@ -48,6 +48,10 @@ pub fn get_uvarint(input: &mut &[u8]) -> Option<u64> {
             *input = rest;
             Some(u64::from(a & 0x7f) | (u64::from(b) << 7))
         }
+        [a, b, c, ref rest @ ..] if c < 0x80 => {
+            *input = rest;
+            Some(u64::from(a & 0x7f) | (u64::from(b & 0x7f) << 7) | (u64::from(c) << 14))
+        }
         _ => get_long(input),
     }
 }

@@ -30,38 +30,47 @@ impl XorState {
     /// Writes the next sample.
     #[inline(always)]
     fn put(&mut self, w: &mut impl BitSink, t: i64, v: f64) {
-        let delta = t.wrapping_sub(self.t);
-        if self.count == 0 {
-            w.put_uvarint(zigzag(t));
-            self.value.put_raw(w, v);
+        if self.count >= 2 {
+            self.put_later(w, t, v);
         } else {
-            let is_regular = delta == self.delta && self.count > 1;
-            let time = if is_regular { (0, 1) } else { put_delta(w, self.count, self.delta, delta) };
-            self.value.put_after(w, time, v);
+            if self.count == 0 {
+                w.put_uvarint(zigzag(t));
+                self.value.put_raw(w, v);
+            } else {
+                self.delta = t.wrapping_sub(self.t);
+                w.put_uvarint(self.delta as u64);
+                self.value.put_after(w, (0, 0), v);
+            }
+            self.t = t;
         }
-        (self.t, self.delta) = (t, delta);
         self.count = self.count.checked_add(1).expect("BUG: more than 65,535 samples in one chunk");
+    }
+
+    /// Writes a sample after the second one, without counting it.
+    #[inline(always)]
+    fn put_later(&mut self, w: &mut impl BitSink, t: i64, v: f64) {
+        let delta = t.wrapping_sub(self.t);
+        let dod = delta.wrapping_sub(self.delta);
+        (self.t, self.delta) = (t, delta);
+        if dod == 0 {
+            return self.value.put_after(w, (0, 1), v);
+        }
+        let time = dod_class(dod, 1).or_else(|| dod_class(dod, 2)).or_else(|| dod_class(dod, 3));
+        if time.is_none() {
+            w.put(0b1111, 4);
+            w.put(dod as u64, 64);
+        }
+        self.value.put_after(w, time.unwrap_or_default(), v);
     }
 }
 
-/// Encodes the interval before sample `index`. Returns the bits that are still to be written before the value.
+/// The bits of a delta of deltas after a prefix of so many ones, if it fits.
 #[inline(always)]
-fn put_delta(w: &mut impl BitSink, index: u16, previous: i64, delta: i64) -> Prefix {
-    if index == 1 {
-        w.put_uvarint(delta as u64);
-        return (0, 0);
-    }
-    let dod = delta.wrapping_sub(previous);
-    for (ones, width) in (1..4).zip(DOD_WIDTHS) {
-        // The range of the classes is shifted by one against two's complement: the bit pattern 10…0 is positive.
-        let high = 1i64 << (width - 1);
-        if -high < dod && dod <= high {
-            return (((2 << ones) - 2) << width | dod as u64 & ((1 << width) - 1), ones + 1 + width);
-        }
-    }
-    w.put(0b1111, 4);
-    w.put(dod as u64, 64);
-    (0, 0)
+fn dod_class(dod: i64, ones: u32) -> Option<Prefix> {
+    let width = DOD_WIDTHS[ones as usize - 1];
+    // The range of the classes is shifted by one against two's complement: the bit pattern 10…0 is positive.
+    let fits = dod.wrapping_add((1 << (width - 1)) - 1) >> width == 0;
+    fits.then_some((((2 << ones) - 2) << width | dod as u64 & ((1 << width) - 1), ones + 1 + width))
 }
 
 /// An open XOR chunk.
@@ -164,16 +173,21 @@ pub struct XorEncoder {
 impl XorEncoder {
     /// Encodes these samples, at most 65,535, into one chunk. The bytes are valid until the next call.
     pub fn encode(&mut self, times: &[i64], values: &[f64]) -> &[u8] {
+        let values = &values[..times.len()];
         let room = XOR_HEADER_BYTES + times.len() * SAMPLE_BYTES_MAX + 8;
         if self.bytes.len() < room {
             self.bytes.resize(room, 0);
         }
         let (header, body) = self.bytes.split_at_mut(XOR_HEADER_BYTES);
         let (mut bits, mut state) = (WordWriter::new(body), XorState::default());
-        for (&t, &v) in times.iter().zip(values) {
+        let count = u16::try_from(times.len()).expect("BUG: more than 65,535 samples in one chunk");
+        for (&t, &v) in times.iter().zip(values).take(2) {
             state.put(&mut bits, t, v);
         }
-        header.copy_from_slice(&state.count.to_be_bytes());
+        for i in 2..times.len() {
+            state.put_later(&mut bits, times[i], values[i]);
+        }
+        header.copy_from_slice(&count.to_be_bytes());
         let len = XOR_HEADER_BYTES + bits.finish();
         &self.bytes[..len]
     }

@@ -23,6 +23,11 @@ const PEEK_BITS: u32 = 57;
 /// # Errors
 /// `ChunkError`. The samples before the damage are then already in `out`.
 pub fn decode_xor(bytes: &[u8], out: &mut SampleColumns) -> Result<(), ChunkError> {
+    decode(bytes, false, out)
+}
+
+/// Like `decode_xor`. With `repeats` a time may occur twice, as in counter aggregates.
+pub(crate) fn decode(bytes: &[u8], repeats: bool, out: &mut SampleColumns) -> Result<(), ChunkError> {
     let start = out.len();
     if let Some((header, body)) = bytes.split_first_chunk::<XOR_HEADER_BYTES>() {
         // A sample needs at least two bits. With so many samples the chunk is truncated, so a wrong count cannot make
@@ -30,7 +35,7 @@ pub fn decode_xor(bytes: &[u8], out: &mut SampleColumns) -> Result<(), ChunkErro
         let end = start + usize::from(u16::from_be_bytes(*header)).min(body.len() * 4);
         out.times.resize(end, 0);
         out.values.resize(end, 0.0);
-        if decode_usual(body, &mut out.times[start..], &mut out.values[start..]).is_some() {
+        if decode_usual(body, repeats, &mut out.times[start..], &mut out.values[start..]).is_some() {
             out.histograms.iter_mut().for_each(|histograms| histograms.resize(end, None));
             out.starts.iter_mut().for_each(|starts| starts.resize(end, 0));
             return Ok(());
@@ -38,24 +43,26 @@ pub fn decode_xor(bytes: &[u8], out: &mut SampleColumns) -> Result<(), ChunkErro
         out.times.truncate(start);
         out.values.truncate(start);
     }
-    XorIter::new(bytes)?.try_for_each(|sample| sample.map(|s| out.push(s.t, s.v)))
+    let mut samples = if repeats { XorIter::repeating(bytes) } else { XorIter::new(bytes) }?;
+    samples.try_for_each(|sample| sample.map(|s| out.push(s.t, s.v)))
 }
 
 /// The bits of a chunk with at least eight bytes.
 #[derive(Clone, Copy)]
 struct Bits<'a> {
     bytes: &'a [u8],
-    /// Offset of the last eight bytes.
-    last: usize,
+    /// The last eight bytes.
+    last: u64,
 }
 
 impl Bits<'_> {
     /// The bits from position `at`, left-aligned. Those after the end are arbitrary.
     #[inline(always)]
     fn peek(self, at: usize) -> u64 {
-        let from = (at / 8).min(self.last);
-        let eight = self.bytes[from..].first_chunk().copied().unwrap_or_default();
-        u64::from_be_bytes(eight).wrapping_shl((at - from * 8) as u32)
+        if let Some(eight) = self.bytes.get(at / 8..at / 8 + 8).and_then(<[u8]>::first_chunk) {
+            return u64::from_be_bytes(*eight) << (at % 8);
+        }
+        self.last.wrapping_shl((at + 64).wrapping_sub(self.bytes.len() * 8) as u32)
     }
 
     /// Like `peek`, for 64 bits.
@@ -66,13 +73,13 @@ impl Bits<'_> {
 }
 
 /// Fills both columns. `None` unless the chunk is valid, has at least two samples, and its times are within the limits.
-fn decode_usual(body: &[u8], times: &mut [i64], values: &mut [f64]) -> Option<()> {
-    let (bits, count) = (Bits { bytes: body, last: body.len().checked_sub(8)? }, times.len());
+fn decode_usual(body: &[u8], repeats: bool, times: &mut [i64], values: &mut [f64]) -> Option<()> {
+    let (bits, count) = (Bits { bytes: body, last: u64::from_be_bytes(*body.last_chunk()?) }, times.len());
     let (values, mut rest) = (values.get_mut(..count)?, body);
     let mut t = get_varint(&mut rest).filter(|t| t.unsigned_abs() < TIME_MAX)?;
     let (first, mut rest) = rest.split_first_chunk::<8>()?;
     let mut v = u64::from_be_bytes(*first);
-    let is_usual = |delta: &i64| (1..DELTA_MAX).contains(delta);
+    let is_usual = |delta: &i64| (i64::from(!repeats)..DELTA_MAX).contains(delta);
     let mut delta = Some(get_uvarint(&mut rest)? as i64).filter(is_usual)?;
     (*times.first_mut()?, values[0]) = (t, f64::from_bits(v));
     // Before the first difference, the window has all 64 bits.
@@ -105,6 +112,13 @@ fn decode_usual(body: &[u8], times: &mut [i64], values: &mut [f64]) -> Option<()
             (done, at) = (done + 1, at + 3 + width as usize);
         }
         word = bits.peek(at);
+        // Most samples that differ have the same interval and window as the one before.
+        while word >> 61 == 0b010 && 3 + width <= PEEK_BITS && done < count {
+            (t, v) = (t + delta, v ^ (word << 3 >> leading & mask));
+            (times[done], values[done]) = (t, f64::from_bits(v));
+            (done, at) = (done + 1, at + 3 + width as usize);
+            word = bits.peek(at);
+        }
         if word >> 63 != 0 && done < count {
             let (dod, len) =
                 if word >> 62 == 0b10 { (signed(word << 2 >> 50, 14), 16) } else { wide_dod(bits, at) };
