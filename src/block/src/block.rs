@@ -240,15 +240,7 @@ impl Block {
         if matchers.is_empty() {
             return Ok(self.index.label_names());
         }
-        let mut names = BTreeSet::new();
-        for labels in self.series_labels(matchers)? {
-            for (name, _) in &labels {
-                if !names.contains(name) {
-                    names.insert(name.to_owned());
-                }
-            }
-        }
-        Ok(names.into_iter().collect())
+        self.distinct_texts(matchers, None, |(name, _)| name)
     }
 
     /// Values of a label in the series that satisfy the matchers, sorted.
@@ -259,13 +251,25 @@ impl Block {
         if matchers.is_empty() {
             return self.index.label_values(name);
         }
-        let mut values = BTreeSet::new();
-        for labels in self.series_labels(matchers)? {
-            if let Some(v) = labels.get(name) {
-                values.insert(v.to_owned());
+        self.distinct_texts(matchers, Some(&[name.to_owned()]), |(_, value)| value)
+    }
+
+    /// The names or values that `pick` takes from the wanted labels of the matching series, sorted.
+    fn distinct_texts(
+        &self,
+        matchers: &[Matcher],
+        wanted: Option<&[String]>,
+        pick: for<'a> fn((&'a str, &'a str)) -> &'a str,
+    ) -> Result<Vec<String>, BlockError> {
+        let (mut texts, mut previous) = (BTreeSet::new(), Labels::empty());
+        for labels in self.index.select_labels(matchers, wanted)? {
+            let labels = labels?;
+            if !labels.iter().map(pick).eq(previous.iter().map(pick)) {
+                texts.extend(labels.iter().map(pick).map(str::to_owned));
+                previous = labels;
             }
         }
-        Ok(values.into_iter().collect())
+        Ok(texts.into_iter().collect())
     }
 
     /// Whether any series satisfies the matchers.
@@ -285,6 +289,6 @@ impl Block {
     /// # Errors
     /// `BlockError`.
     pub fn series_labels(&self, matchers: &[Matcher]) -> Result<Vec<Labels>, BlockError> {
-        self.index.select(matchers)?.into_iter().map(|n| Ok(self.index.series(n)?.labels)).collect()
+        self.index.select_labels(matchers, None)?.collect()
     }
 }

@@ -51,8 +51,12 @@ impl ByteRanges {
 
     /// Whether the whole range is in the set.
     pub fn covers(&self, range: Range<u64>) -> bool {
-        range.is_empty()
-            || self.ends.range(..=range.start).next_back().is_some_and(|(_, end)| *end >= range.end)
+        range.is_empty() || self.end_of(range.start) >= range.end
+    }
+
+    /// The first position from `start` on that is not in the set.
+    fn end_of(&self, start: u64) -> u64 {
+        self.ends.range(..=start).next_back().map_or(start, |(_, end)| start.max(*end))
     }
 
     /// The parts of a range that are not in the set, ascending.
@@ -96,6 +100,11 @@ impl PresentRanges {
     /// Whether the whole range was fetched.
     pub fn covers(&self, range: Range<u64>) -> bool {
         self.0.read().covers(range)
+    }
+
+    /// The range of fetched bytes that begins at `start`; empty if that byte is missing.
+    pub fn run_from(&self, start: u64) -> Range<u64> {
+        start..self.0.read().end_of(start)
     }
 
     /// The missing parts of some ranges, in their order.

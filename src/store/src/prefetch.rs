@@ -96,6 +96,10 @@ impl PrefetchPlan {
         if depth == PrefetchDepth::Labels && matchers.is_empty() {
             return None;
         }
+        // A long query that is repeated a little later finds the results for the blocks that it covers completely.
+        let meta = block.block().meta();
+        let range =
+            if range.0 <= meta.min_time && meta.max_time <= range.1 { (i64::MIN, i64::MAX) } else { range };
         let shard = request.keep.as_ref().map_or("", |(_, name)| name);
         let bounds = (picked_max, series_max, bytes_max);
         let key = format!("{matchers:?} {range:?} {depth:?} {label_mode:?} {external} {shard} {bounds:?}");
@@ -195,7 +199,12 @@ impl Prefetcher<'_> {
             let _guard = self.sparse.filling.lock().await;
             let mut wrong = 0;
             for _ in 0..CHECKS_MAX {
-                check = self.check_parts(std::mem::take(&mut check.open)).await?;
+                self.fetched = true;
+                // This leaves out what another query has fetched since the check.
+                for (segment, ranges) in check.missing {
+                    self.sparse.fetch_while(segment, ranges, kind, self.is_needed).await?;
+                }
+                check = self.check_parts(check.open).await?;
                 bytes += check.bytes;
                 wrong += usize::from(check.wrong.is_some());
                 if let Some(e) = check.wrong.take().filter(|_| wrong == WRONG_MAX) {
@@ -203,10 +212,6 @@ impl Prefetcher<'_> {
                 }
                 if check.open.is_empty() {
                     break;
-                }
-                self.fetched = true;
-                for (segment, ranges) in std::mem::take(&mut check.missing) {
-                    self.sparse.fetch_while(segment, ranges, kind, self.is_needed).await?;
                 }
             }
             if let Some(part) = check.open.first() {
@@ -243,6 +248,8 @@ impl PartCheck {
     fn at(block: &ServedBlock, parts: Vec<FilePart>) -> Self {
         let mut check = Self::default();
         let Some(sparse) = block.sparse() else { return check };
+        // A fetched range of a file. Most parts lie in the same one as the part before.
+        let mut run = (None, 0..0);
         for part in parts {
             let Some(present) = sparse.present_ranges(part.segment()) else {
                 check.wrong = block.block().verify_part(&part).err();
@@ -250,13 +257,15 @@ impl PartCheck {
                 continue;
             };
             let likely = part.range().clone();
-            let prefix = likely.start..likely.end.min(likely.start + PREFIX_BYTES);
-            if !present.covers(prefix) {
+            if run.0 != part.segment() || !run.1.contains(&likely.start) {
+                run = (part.segment(), present.run_from(likely.start));
+            }
+            if run.1.end < likely.end.min(likely.start + PREFIX_BYTES) {
                 check.miss(part, likely);
                 continue;
             }
             let checked = block.block().exact_range(&part).and_then(|exact| {
-                if present.covers(exact.clone()) {
+                if exact.end <= run.1.end {
                     block.block().verify_part(&part).map(|()| (exact, true))
                 } else {
                     Ok((exact, false))
@@ -268,6 +277,7 @@ impl PartCheck {
                 Err(e) => {
                     let bad = block.block().exact_range(&part).unwrap_or_else(|_| likely.clone());
                     present.remove(bad);
+                    run.1 = 0..0;
                     check.wrong = Some(e);
                     check.miss(part, likely);
                 }
@@ -278,7 +288,10 @@ impl PartCheck {
 
     fn miss(&mut self, part: FilePart, range: Range<u64>) {
         match self.missing.last_mut().filter(|(segment, _)| *segment == part.segment()) {
-            Some((_, ranges)) => ranges.push(range),
+            Some((_, ranges)) => match ranges.last_mut() {
+                Some(last) if last.end == range.start => last.end = range.end,
+                _ => ranges.push(range),
+            },
             None => self.missing.push((part.segment(), vec![range])),
         }
         self.open.push(part);

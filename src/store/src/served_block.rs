@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use koios_block::{Block, BlockError};
 use koios_chunk::SeriesChunks;
-use koios_model::{BlockId, Labels, LabelsBuilder, Matcher, ReplicaSlot};
+use koios_model::{BlockId, Labels, Matcher, ReplicaSlot};
 use koios_tenant::{BLOCK_LABEL, STORED_LABEL};
 
 use crate::index_cache::{BlockIndexCache, IndexCache};
@@ -182,12 +182,33 @@ pub fn override_external_labels(external: &Labels, labels: Labels) -> Labels {
     if external.is_empty() {
         return labels;
     }
-    let mut b = LabelsBuilder::from_labels(&labels);
-    for (n, v) in external {
-        b.set(n, v);
-    }
-    b.build()
+    let (mut own, mut added) = (labels.iter().peekable(), external.iter().peekable());
+    Labels::from_sorted(std::iter::from_fn(|| {
+        let Some(&(name, _)) = added.peek() else { return own.next() };
+        own.next_if(|label| label.0 < name).or_else(|| {
+            own.next_if(|label| label.0 == name);
+            added.next()
+        })
+    }))
 }
 
 /// An open block shared by readers.
 pub type SharedBlock = Arc<ServedBlock>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn external_labels_win(
+            own in proptest::collection::vec(("[a-f]", "[xy]"), 0..5),
+            external in proptest::collection::vec(("[a-f]", "[yz]"), 0..4),
+        ) {
+            let expected = Labels::from_pairs(own.iter().chain(&external).cloned());
+            let merged = override_external_labels(&Labels::from_pairs(external), Labels::from_pairs(own));
+            prop_assert_eq!(merged, expected);
+        }
+    }
+}

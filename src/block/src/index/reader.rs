@@ -35,6 +35,8 @@ pub struct LastLabels<'a> {
     known: Vec<CachedLabel<'a>>,
     /// Label names whose values are read; `None` means all.
     wanted: Option<&'a [String]>,
+    /// Buffer in which labels are joined.
+    text: Vec<u8>,
 }
 
 /// One label of the previous series.
@@ -52,7 +54,7 @@ const NOT_READ: u64 = u64::MAX;
 impl<'a> LastLabels<'a> {
     /// Starts without a previous series. Reads only labels with these names, or all.
     pub(crate) fn only(wanted: Option<&'a [String]>) -> Self {
-        Self { known: Vec::new(), wanted }
+        Self { wanted, ..Self::default() }
     }
 }
 
@@ -319,6 +321,16 @@ impl IndexReader {
         self.read_labels(&mut d, last)
     }
 
+    /// The labels with these names, or all, of the series that satisfy the matchers. Does not read their chunks.
+    pub(crate) fn select_labels<'a>(
+        &'a self,
+        matchers: &[Matcher],
+        wanted: Option<&'a [String]>,
+    ) -> Result<impl Iterator<Item = Result<Labels, BlockError>>, BlockError> {
+        let mut last = LastLabels::only(wanted);
+        Ok(self.select(matchers)?.into_iter().map(move |n| self.read_labels(&mut self.entry(n)?, &mut last)))
+    }
+
     /// Offset of a series in the file.
     pub(crate) fn offset(&self, number: u32) -> u64 {
         u64::from(number) * self.align
@@ -380,9 +392,10 @@ impl IndexReader {
         }
         known.truncate(count);
         let wanted = known.iter().filter(|k| k.wanted);
-        let labels = Labels::from_sorted(wanted.map(|k| (k.name.1, k.value.1)));
+        let pairs = wanted.map(|k| (k.name.1.as_bytes(), k.value.1.as_bytes()));
+        let labels = Labels::from_sorted_bytes(&mut last.text, pairs);
         last.known = known;
-        Ok(labels)
+        labels.ok_or_else(|| damaged(INDEX_FILE, at, "text is not UTF-8"))
     }
 
     /// Numbers of the series that satisfy all matchers, ascending, which is label order.
@@ -402,6 +415,11 @@ impl IndexReader {
     /// All label names, sorted.
     pub fn label_names(&self) -> Vec<String> {
         self.table.names().map(str::to_owned).collect()
+    }
+
+    /// Whether any series has this label.
+    pub fn has_label(&self, name: &str) -> bool {
+        self.table.names().any(|known| known == name)
     }
 
     /// All values of a label, sorted.
