@@ -111,8 +111,8 @@ pub fn run(args: &BenchArgs, version: &str) -> ExitCode {
 fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDuration) -> ToolResult {
     let clock = SystemClock::shared();
     let profile = if cfg!(debug_assertions) { " (debug build: slow, do not compare)" } else { "" };
-    println!("koios {version}{profile}, {series} series of 10 labels: 30 % constant, 40 % counters,");
-    println!("20 % whole gauges, 10 % noisy floats. Smaller is better everywhere.\n");
+    println!("koios {version}{profile}, {series} series of Kubernetes pods with 10 labels: 30 % constant,");
+    println!("50 % counters, 10 % whole gauges, 10 % noisy floats. Smaller is better everywhere.\n");
     let inside = engines::measure(&*clock, series, samples)?;
     println!("one process, one thread, {samples} samples per series");
     inside.iter().for_each(Row::print);

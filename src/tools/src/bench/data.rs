@@ -1,8 +1,8 @@
 //! Test data of the benchmark: realistic, and the same in every run.
 //!
-//! A target has 1000 series in ten families of 100. A scraped series has ten labels (name, seven exposed
-//! labels, job, instance). 30 % of the families are constant, 40 % are counters, 20 % are gauges with integer
-//! values, and 10 % are floats with random digits.
+//! A target is the kubelet of a node with 20 pods, each with 50 metrics. A scraped series has ten labels: the name,
+//! seven exposed labels, job and instance. Of ten metrics, three are constant, four count events, one counts seconds,
+//! one is a gauge with integer values, and one a float with random digits.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,8 @@ use koios_model::Labels;
 
 /// Series per target.
 pub const TARGET: usize = 1000;
-const FAMILY: usize = 100;
+/// Pods per target.
+const PODS: usize = 20;
 
 /// Deterministic noise (SplitMix64, Steele et al. 2014).
 pub(super) fn noise(mut x: u64) -> u64 {
@@ -22,51 +23,52 @@ pub(super) fn noise(mut x: u64) -> u64 {
 
 /// The kind of values of series `n`.
 fn kind(n: usize) -> &'static str {
-    match n % TARGET / FAMILY % 10 {
-        0..=2 => "constant",
-        3..=6 => "counter",
-        7..=8 => "gauge",
-        _ => "noise",
+    match n / PODS % 10 {
+        0..=2 => "limit_bytes",
+        3..=6 => "events_total",
+        7 => "seconds_total",
+        8 => "memory_bytes",
+        _ => "load",
     }
 }
 
 /// The value of series `n` at scrape `tick`.
 pub(super) fn value(n: usize, tick: u64) -> f64 {
-    let r = noise((n as u64) << 32 ^ tick);
+    let (size, r) = (noise(n as u64) % 2000 + 1, noise((n as u64) << 32 ^ tick));
+    let count = (tick + 10_000) * size + r % size;
     match kind(n) {
-        "constant" => (n * 1000) as f64,
-        "counter" => (tick * 40 + r % 40 + (n as u64 % 1000) * 1000) as f64,
-        "gauge" => (r % 1000) as f64,
-        _ => f64::from_bits(0x3ff0_0000_0000_0000 | r >> 12),
+        "limit_bytes" => (size << 20) as f64,
+        "events_total" => count as f64,
+        "seconds_total" => count as f64 / 1000.0,
+        "memory_bytes" => ((size * 50 + r % 100) << 12) as f64,
+        _ => (r >> 32) as f64 / 1e9,
     }
 }
 
 /// Metric name of series `n`.
 pub(super) fn name(n: usize) -> String {
-    let kind = kind(n);
-    let suffix = if kind == "counter" { "_total" } else { "" };
-    format!("bench_{kind}_{}{suffix}", n % TARGET / FAMILY)
+    format!("container_{}_{}", n % TARGET / PODS, kind(n))
 }
 
 /// Exposed labels of series `n`.
 fn exposed(n: usize) -> [(&'static str, String); 7] {
-    let target = n / TARGET;
-    let path = ["/api/v1/read", "/api/v1/write", "/healthz", "/metrics", "/login"][n % 5];
+    let pod = n / TARGET * PODS + n % PODS;
+    let (service, uid) = (pod % 101, noise(pod as u64));
     [
-        ("cluster", "eu-central-1".to_owned()),
-        ("code", if n % 10 < 5 { "200" } else { "500" }.to_owned()),
-        ("container", format!("worker-{}", n % FAMILY / 10)),
-        ("namespace", format!("team-{}", target % 30)),
-        ("node", format!("node-{}", target % 100)),
-        ("path", path.to_owned()),
-        ("pod", format!("service-{}-{:08x}", target % 40, noise(target as u64) as u32)),
+        ("cluster", "prod-eu-central-1".to_owned()),
+        ("container", format!("service-{service}")),
+        ("id", format!("/kubepods/besteffort/pod{uid:016x}")),
+        ("image", format!("registry.example.org/shop/service-{service}:2.{}.1", service % 17)),
+        ("namespace", format!("team-{}", service % 25)),
+        ("node", format!("node-{}", n / TARGET)),
+        ("pod", format!("service-{service}-{:09x}", uid >> 28)),
     ]
 }
 
 /// All ten labels of series `n`, as after a scrape.
 pub(super) fn labels(n: usize) -> Labels {
     let (name, target) = (name(n), n / TARGET);
-    let instance = format!("10.0.{}.{}:9100", target / 250, target % 250);
+    let instance = format!("10.0.{}.{}:10250", target / 250, target % 250);
     let exposed = exposed(n);
     let mut pairs: Vec<(&str, &str)> = exposed.iter().map(|(n, v)| (*n, v.as_str())).collect();
     pairs.extend([("__name__", name.as_str()), ("instance", instance.as_str()), ("job", "bench")]);
@@ -75,11 +77,11 @@ pub(super) fn labels(n: usize) -> Labels {
 
 /// The exposition of a target at a scrape, Prometheus text format.
 pub(super) fn exposition(target: usize, tick: u64) -> String {
-    let mut out = String::with_capacity(TARGET * 180);
+    let mut out = String::with_capacity(TARGET * 280);
     for n in target * TARGET..(target + 1) * TARGET {
         let name = name(n);
-        if n % FAMILY == 0 {
-            let kind = if kind(n) == "counter" { "counter" } else { "gauge" };
+        if n % PODS == 0 {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
             let _ = writeln!(out, "# HELP {name} A family of the bench.\n# TYPE {name} {kind}");
         }
         out.push_str(&name);
@@ -99,11 +101,11 @@ mod tests {
     fn the_mix_is_as_promised() {
         let count = |k| (0..TARGET).filter(|n| kind(*n) == k).count();
         assert_eq!(
-            [count("constant"), count("counter"), count("gauge"), count("noise")],
-            [300, 400, 200, 100]
+            ["limit_bytes", "events_total", "seconds_total", "memory_bytes", "load"].map(count),
+            [300, 400, 100, 100, 100]
         );
         assert_eq!(labels(1234).len(), 10);
-        assert!((1..100).all(|t| value(300, t) > value(300, t - 1)), "a counter rises");
+        assert!((1..100).all(|t| value(60, t) > value(60, t - 1)), "a counter rises");
     }
 
     #[test]

@@ -26,15 +26,15 @@ pub struct BenchQuery {
     pub range: bool,
 }
 
-/// Instant and range queries, over one series up to 40 % of all series.
+/// Instant and range queries, over the series of one container up to all series.
 pub const QUERIES: [BenchQuery; 7] = [
-    BenchQuery { expr: "sum(bench_gauge_7)", range: false },
-    BenchQuery { expr: "count by (__name__) ({__name__=~\"bench_.+\"})", range: false },
-    BenchQuery { expr: "sum by (instance) (rate(bench_counter_3_total[WINDOW]))", range: false },
-    BenchQuery { expr: "bench_noise_9{path=\"/healthz\",code=\"500\",container=\"worker-3\"}", range: true },
-    BenchQuery { expr: "sum by (path) (rate(bench_counter_3_total[WINDOW]))", range: true },
-    BenchQuery { expr: "topk(5, max_over_time(bench_noise_9[WINDOW]))", range: true },
-    BenchQuery { expr: "sum by (path, code) ({__name__=~\"bench_counter_.+\"})", range: true },
+    BenchQuery { expr: "sum(container_8_memory_bytes)", range: false },
+    BenchQuery { expr: "count by (__name__) ({__name__=~\"container_.+\"})", range: false },
+    BenchQuery { expr: "container_8_memory_bytes / on (pod) container_0_limit_bytes", range: false },
+    BenchQuery { expr: "{node=\"node-0\",container=\"service-3\"}", range: true },
+    BenchQuery { expr: "sum by (namespace) (rate(container_7_seconds_total[WINDOW]))", range: true },
+    BenchQuery { expr: "topk(5, max_over_time(container_9_load[WINDOW]))", range: true },
+    BenchQuery { expr: "sum by (namespace) ({__name__=~\".+_events_total\"})", range: true },
 ];
 
 impl BenchQuery {
