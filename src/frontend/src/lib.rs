@@ -23,7 +23,7 @@ mod splitting;
 mod steps;
 mod version;
 
-pub use cache::config::{CacheConfig, RemoteConfig};
+pub use cache::config::{CacheConfig, CacheConfigError, RemoteConfig};
 pub use caller::Caller;
 pub use frontend::{CacheUse, Frontend, FrontendResponse};
 pub use peers::StopOutcome;

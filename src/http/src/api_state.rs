@@ -71,8 +71,8 @@ pub trait NodeApi: Send + Sync + 'static {
     fn rules(&self) -> Arc<dyn crate::rule_api::RuleApi>;
     /// Metrics in the Prometheus text format.
     fn metrics(&self) -> String;
-    /// Reloads the configuration. The error is a message for the user.
-    async fn reload(&self) -> Result<(), String>;
+    /// Reloads the configuration.
+    async fn reload(&self) -> Result<(), ApiError>;
     /// Deletes series on all nodes. A deletion that has begun is finished, also if this call is dropped.
     ///
     /// # Errors
@@ -89,16 +89,13 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Removes a dead node that never comes back. Returns what happens now, for the user.
     ///
     /// # Errors
-    /// Why it is not removed.
-    fn forget(&self, name: &str) -> Result<String, String>;
+    /// `bad_data` with the reason why it is not removed.
+    fn forget(&self, name: &str) -> Result<String, ApiError>;
     /// Starts an orderly shutdown, as SIGTERM does. Returns immediately.
     fn drain(&self);
     /// Copies the local data of this node into a new directory and returns its name. `head` means that the
     /// samples of the head are included.
-    ///
-    /// # Errors
-    /// A message for the user.
-    async fn snapshot(&self, head: bool) -> Result<String, String>;
+    async fn snapshot(&self, head: bool) -> Result<String, ApiError>;
     /// First, last and current segment of the WAL replay.
     fn wal_replay(&self) -> (u64, u64, u64);
 }

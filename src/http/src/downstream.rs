@@ -37,17 +37,14 @@ impl Downstream {
     ///
     /// # Errors
     /// If the URL is not one of HTTP.
-    pub fn new(url: &str, timeout: Duration) -> Result<Self, String> {
+    pub fn new(url: &str, timeout: Duration) -> Result<Self, ApiError> {
         if !reqwest::Url::parse(url).is_ok_and(|url| ["http", "https"].contains(&url.scheme())) {
-            return Err(
-                "--query-frontend.downstream-url is no URL. Write it like http://querier:10902".to_owned()
-            );
+            let why = "--query-frontend.downstream-url is no URL. Write it like http://querier:10902";
+            return Err(ApiError::bad_data(why.to_owned()));
         }
         let client = reqwest::Client::builder().timeout(timeout).redirect(reqwest::redirect::Policy::none());
-        Ok(Self {
-            url: url.trim_end_matches('/').to_owned(),
-            client: client.build().map_err(|e| e.to_string())?,
-        })
+        let client = client.build().map_err(|e| ApiError::internal(&e.to_string()))?;
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), client })
     }
 
     pub(crate) async fn pass_on(

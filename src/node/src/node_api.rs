@@ -38,7 +38,7 @@ pub struct NodeApiHandler {
     pub loader: ConfigLoaderHandle,
     pub rules: Arc<RuleComponents>,
     /// Notified when a shutdown is requested over HTTP.
-    pub told_to_drain: Notify,
+    pub drain_requested: Notify,
     pub events: Arc<EventLog>,
     pub configuration: Arc<NodeConfiguration>,
     pub departure: crate::components::DepartureComponents,
@@ -76,11 +76,11 @@ impl NodeApi for NodeApiHandler {
         self.registry.render_text()
     }
 
-    async fn reload(&self) -> Result<(), String> {
-        let outcome = self.loader.reload().await.map_err(|e| e.to_string());
+    async fn reload(&self) -> Result<(), ApiError> {
+        let outcome = self.loader.reload().await.map_err(|e| ApiError::internal(&e.to_string()));
         let (what, why) = match &outcome {
             Ok(()) => ("configuration reloaded", String::new()),
-            Err(e) => (koios_http::api::notifications::RELOAD_FAILED_EVENT, e.clone()),
+            Err(e) => (koios_http::api::notifications::RELOAD_FAILED_EVENT, e.to_string()),
         };
         let node = self.gossip.view().me.clone();
         self.events.push(EventDetails { kind: EventKind::Node, node, what: what.to_owned(), why });
@@ -104,12 +104,12 @@ impl NodeApi for NodeApiHandler {
         }
     }
 
-    fn forget(&self, name: &str) -> Result<String, String> {
-        self.departure.removal.remove(name).map_err(|e| e.to_string())
+    fn forget(&self, name: &str) -> Result<String, ApiError> {
+        self.departure.removal.remove(name).map_err(|e| ApiError::bad_data(e.to_string()))
     }
 
     fn drain(&self) {
-        self.told_to_drain.notify_one();
+        self.drain_requested.notify_one();
     }
 
     async fn delete_series(&self, request: DeletionRequest) -> Result<(), ApiError> {
@@ -118,8 +118,12 @@ impl NodeApi for NodeApiHandler {
         deleted.map_err(|e| ApiError { code: koios_model::HasErrorCode::code(&e), message: e.to_string() })
     }
 
-    async fn snapshot(&self, head: bool) -> Result<String, String> {
-        self.departure.admin.snapshot(head).await.map_err(|e| e.to_string())
+    async fn snapshot(&self, head: bool) -> Result<String, ApiError> {
+        self.departure
+            .admin
+            .snapshot(head)
+            .await
+            .map_err(|e| ApiError::internal(&format!("create snapshot: {e}")))
     }
 
     fn wal_replay(&self) -> (u64, u64, u64) {

@@ -207,7 +207,7 @@ impl RunningNode {
             loader: start_loader(settings, components, gossip, &peers, &frontend, &rules.rules, &discovery),
             discovery,
             rules,
-            told_to_drain: Notify::new(),
+            drain_requested: Notify::new(),
             events: events.clone(),
             configuration: settings.configuration.clone(),
             departure,

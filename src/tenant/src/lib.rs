@@ -15,6 +15,7 @@ mod shares;
 mod tenancy;
 mod usage;
 
+pub use limit_files::LimitsError;
 pub use limits::{HaOverrides, Limit, LimitTable, Resource, TenantRetention, lowest};
 pub use names::{BLOCK_LABEL, DEFAULT_TENANT, STORED_LABEL};
 pub use scope::TenantScope;

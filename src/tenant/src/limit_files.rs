@@ -108,12 +108,22 @@ fn read_ha(section: &Value, path: &str, ha: &mut HaOverrides) -> Result<(), Stri
     Ok(())
 }
 
+/// Why limits cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LimitsError {
+    /// A part of `--query.limit`.
+    #[error(
+        "{0:?} is no limit. Write [TENANT:]series=100000,samples=1e9,bytes=2GB,concurrency=4 or some of them"
+    )]
+    Flag(String),
+    /// The first mistake in a file, with its place and the fix.
+    #[error("{0}")]
+    File(String),
+}
+
 impl LimitTable {
     /// Adds a value of `--query.limit`.
-    ///
-    /// # Errors
-    /// How to write it.
-    pub fn add_flag(&mut self, text: &str) -> Result<(), String> {
+    pub fn add_flag(&mut self, text: &str) -> Result<(), LimitsError> {
         let (values, list) = match text.rsplit_once(':') {
             Some((tenant, list)) => (self.tenants.entry(tenant.to_owned()).or_default(), list),
             None => (&mut self.defaults, text),
@@ -124,18 +134,17 @@ impl LimitTable {
                 let (_, resource) = FLAG_KEYS.into_iter().find(|(key, _)| *key == name)?;
                 Some((resource, (amount(&value.into(), resource).ok()?, "--query.limit")))
             };
-            values.extend([read().ok_or_else(|| {
-                format!("{pair:?} is no limit. Write [TENANT:]series=100000,samples=1e9,bytes=2GB,concurrency=4 or some of them")
-            })?]);
+            values.extend([read().ok_or_else(|| LimitsError::Flag(pair.to_owned()))?]);
         }
         Ok(())
     }
 
     /// Adds the limits of a file. Returns the keys without effect: Mimir has hundreds.
-    ///
-    /// # Errors
-    /// The first mistake, with its place and the fix.
-    pub fn add_yaml(&mut self, text: &str) -> Result<BTreeSet<String>, String> {
+    pub fn add_yaml(&mut self, text: &str) -> Result<BTreeSet<String>, LimitsError> {
+        self.read_file(text).map_err(LimitsError::File)
+    }
+
+    fn read_file(&mut self, text: &str) -> Result<BTreeSet<String>, String> {
         // The parser's own limits are reached by a few hundred tenants that share an anchor.
         let budget = serde_saphyr::budget! { max_nodes: 5_000_000, max_events: 10_000_000, max_merge_keys: 50_000, enforce_alias_anchor_ratio: false };
         let root: Value =
@@ -199,7 +208,7 @@ mod tests {
             ("write: {tenants: [a]}", "write.tenants must be a mapping"),
             ("overrides: {a/b: {}}", "not a valid tenant"),
         ] {
-            let error = LimitTable::default().add_yaml(text).unwrap_err();
+            let error = LimitTable::default().add_yaml(text).unwrap_err().to_string();
             assert!(error.contains(place), "{error}");
         }
     }

@@ -2,6 +2,8 @@
 
 use koios_model::{Labels, LabelsBuilder, MatchType, Matcher};
 
+use crate::TenantError;
+
 /// Holds the tenant of a stored series. Clients can neither set nor see it.
 pub const STORED_LABEL: &str = "__koios_tenant__";
 /// The external label of a tenant's blocks, as in Thanos.
@@ -17,17 +19,17 @@ const NAME_BYTES_MAX: usize = 150;
 ///
 /// # Errors
 /// Which names are valid.
-pub fn check(name: &str) -> Result<(), String> {
+pub fn check(name: &str) -> Result<(), TenantError> {
     let is_plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
     if is_plain && name.len() <= NAME_BYTES_MAX && !["", ".", ".."].contains(&name) && !name.starts_with("__")
     {
         return Ok(());
     }
-    Err(format!(
+    Err(TenantError::Invalid(format!(
         "{:?} is not a valid tenant. Use 1 to {NAME_BYTES_MAX} letters, digits, `_`, `.` and `-`; not `.` or `..`, and \
          no `__` at the start",
         &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
-    ))
+    )))
 }
 
 /// The mark of the one tenant to which the matchers of a select of stored series are restricted, if there is one.

@@ -41,7 +41,8 @@ pub struct TenantAccess {
 }
 
 /// Why a request has no tenant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub enum TenantError {
     /// Its headers or its principal have an invalid name.
     Invalid(String),
@@ -141,7 +142,7 @@ impl Tenancy {
     }
 
     fn check(&self, grant: &TenantGrant<'_>, names: &BTreeSet<String>) -> Result<(), TenantError> {
-        names.iter().try_for_each(|name| names::check(name)).map_err(TenantError::Invalid)?;
+        names.iter().try_for_each(|name| names::check(name))?;
         if grant.is_trusted || names.iter().all(|name| self.allowed(grant).any(|own| own == name)) {
             return Ok(());
         }

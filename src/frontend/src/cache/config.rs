@@ -151,12 +151,18 @@ impl YamlFields {
     }
 }
 
+/// What is wrong in the YAML of a cache, and how to write it. It never shows a password.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CacheConfigError(String);
+
 impl CacheConfig {
     /// Applies Thanos' YAML. Returns the names of the fields that are set and have no effect.
-    ///
-    /// # Errors
-    /// What is wrong and how to write it. It never shows a password.
-    pub fn apply_yaml(&mut self, yaml: &str) -> Result<Vec<String>, String> {
+    pub fn apply_yaml(&mut self, yaml: &str) -> Result<Vec<String>, CacheConfigError> {
+        self.read_yaml(yaml).map_err(CacheConfigError)
+    }
+
+    fn read_yaml(&mut self, yaml: &str) -> Result<Vec<String>, String> {
         const FORM: &str = "Write `type:` with IN-MEMORY, MEMCACHED or REDIS, and its fields under `config:`";
         let root: Value = serde_saphyr::from_str(yaml).map_err(|e| {
             let place = e.location().map(|l| format!(" at line {} column {}", l.line(), l.column()));
@@ -176,13 +182,8 @@ impl CacheConfig {
             kind @ ("MEMCACHED" | "REDIS") => self.remote = Some(fields.remote(kind == "REDIS")?),
             other => return Err(format!("{other:?} is no type of cache. {FORM}")),
         }
-        Ok(root
-            .0
-            .into_iter()
-            .chain(fields.0)
-            .filter(|(_, value)| text(value).is_some())
-            .map(|(name, _)| name)
-            .collect())
+        let unused = root.0.into_iter().chain(fields.0).filter(|(_, value)| text(value).is_some());
+        Ok(unused.map(|(name, _)| name).collect())
     }
 }
 
@@ -215,7 +216,7 @@ mod tests {
             ("config: {password: hunter2", "invalid YAML at line"),
             ("{type: IN-MEMORY, config: {validity: soon}}", "`validity`"),
         ] {
-            let error = CacheConfig::default().apply_yaml(yaml).unwrap_err();
+            let error = CacheConfig::default().apply_yaml(yaml).unwrap_err().to_string();
             assert!(error.contains(part) && !error.contains("hunter2"), "{error}");
         }
     }

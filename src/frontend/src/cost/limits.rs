@@ -67,7 +67,7 @@ mod tests {
         assert_eq!((values("a"), values("b")), (vec![1024, 2], vec![1000, 1024]));
         assert_eq!(values("a|c"), [1000, 1024, 2]);
         for text in ["", "series", "rows=1", "series=-1", "samples=1KB"] {
-            assert!(flags.add_flag(text).unwrap_err().contains("Write [TENANT:]"), "{text}");
+            assert!(flags.add_flag(text).unwrap_err().to_string().contains("Write [TENANT:]"), "{text}");
         }
     }
 }

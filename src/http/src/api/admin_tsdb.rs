@@ -113,8 +113,7 @@ pub async fn snapshot(state: web::Data<ApiState>, params: Params) -> Result<Http
         ))
     })?;
     let node = state.node.clone();
-    let name = state.on_network(async move { node.snapshot(!skip_head).await }).await?;
-    let name = name.map_err(|why| ApiError::internal(&format!("create snapshot: {why}")))?;
+    let name = state.run_on_network(async move { node.snapshot(!skip_head).await }).await?;
     Ok(success(&json!({ "name": name }).to_string(), ResponseNotes::default()))
 }
 

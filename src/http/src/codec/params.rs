@@ -173,7 +173,7 @@ impl Params {
     ///
     /// # Errors
     /// Go's error message.
-    pub fn boolean(&self, name: &str) -> Result<Option<bool>, String> {
+    pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, String> {
         match self.first(name) {
             None => Ok(None),
             Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(Some(true)),
@@ -220,7 +220,7 @@ impl Params {
     /// # Errors
     /// Prometheus' message, if a selector does not parse or matches all series. The endpoints add different
     /// prefixes.
-    pub fn selectors(&self) -> Result<Vec<Vec<Matcher>>, String> {
+    pub(crate) fn selectors(&self) -> Result<Vec<Vec<Matcher>>, String> {
         let selectors = self.parsed_selectors("match[]").map_err(|why| {
             // As in Prometheus, the message for `match[]` has no position.
             if why.ends_with(MATCHES_ALL) { MATCH_MATCHES_ALL.to_owned() } else { why }

@@ -152,15 +152,15 @@ impl Signals {
     }
 
     /// Reloads the configuration on SIGHUP. Returns on a signal or an HTTP request to stop.
-    pub async fn serve(&mut self, port: &Arc<NodeApiHandler>) {
+    pub async fn serve(&mut self, api: &Arc<NodeApiHandler>) {
         loop {
             tokio::select! {
                 _ = self.term.recv() => return,
                 _ = self.int.recv() => return,
-                () = port.told_to_drain.notified() => return,
+                () = api.drain_requested.notified() => return,
                 _ = self.hup.recv() => {
                     // The result is logged and shown on /api/v1/status/runtimeinfo.
-                    let _ = port.reload().await;
+                    let _ = api.reload().await;
                 }
             }
         }

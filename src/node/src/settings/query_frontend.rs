@@ -95,7 +95,7 @@ pub struct FrontendArgs {
     downstream_url: Option<String>,
 }
 
-fn cost_limit(text: &str) -> Result<String, String> {
+fn cost_limit(text: &str) -> Result<String, koios_tenant::LimitsError> {
     LimitTable::default().add_flag(text).map(|()| text.to_owned())
 }
 
@@ -132,7 +132,7 @@ impl FrontendArgs {
         };
         let ignored = yaml
             .and_then(expand)
-            .and_then(|yaml| cache.apply_yaml(&yaml))
+            .and_then(|yaml| cache.apply_yaml(&yaml).map_err(|e| e.to_string()))
             .map_err(|why| format!("{source}: {why}"))?;
         if !ignored.is_empty() {
             tracing::info!(fields = ignored.join(","), "these fields of {source} have no effect");
@@ -155,7 +155,7 @@ pub fn start(
     let runtime = &components.runtime;
     let positive = |ms: i64| (ms > 0).then_some(ms);
     let mut limits = LimitTable::default();
-    args.cost_limits.iter().try_for_each(|text| limits.add_flag(text))?;
+    args.cost_limits.iter().try_for_each(|text| limits.add_flag(text)).map_err(|e| e.to_string())?;
     let options = FrontendSettings {
         dir: settings.args.storage_path.clone(),
         cache: args.cache()?,
@@ -205,5 +205,7 @@ pub fn downstream(settings: &Settings) -> Result<Option<Downstream>, String> {
         "queries are passed on to --query-frontend.downstream-url without cache, splitting and limits. For these, let \
          this node answer them itself: add --join, --endpoint or --objstore.config-file"
     );
-    Downstream::new(url, Duration::from_millis(settings.query_timeout_ms)).map(Some)
+    Downstream::new(url, Duration::from_millis(settings.query_timeout_ms))
+        .map(Some)
+        .map_err(|e| e.to_string())
 }

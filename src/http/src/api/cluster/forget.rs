@@ -23,7 +23,6 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         ));
     };
     let (node, name) = (state.node.clone(), name.to_owned());
-    let forgotten = state.on_network(async move { node.forget(&name) }).await?;
-    let lines = forgotten.map_err(ApiError::bad_data)?;
+    let lines = state.run_on_network(async move { node.forget(&name) }).await?;
     Ok(success(&json!({ "lines": [lines] }).to_string(), ResponseNotes::default()))
 }
