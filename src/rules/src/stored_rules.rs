@@ -96,11 +96,11 @@ impl StoredRules {
                 if interval_ms.is_some_and(|ms| (1..INTERVAL_MS_MIN).contains(&ms)) {
                     return Err(RefusedGroup::ShortInterval(name.to_owned()));
                 }
-                tenant
-                    .check(Resource::GroupRules, group["rules"].as_array().map_or(0, Vec::len) as u64)
-                    .map_err(RefusedGroup::Limit)?;
+                let refusal = |limit: &koios_tenant::Limit| RefusedGroup::Limit(limit.to_string());
+                let rules = group["rules"].as_array().map_or(0, Vec::len) as u64;
+                tenant.check(Resource::GroupRules, rules).map_err(refusal)?;
                 if self.groups(namespace).all(|(known, _)| known != name) {
-                    tenant.check(Resource::RuleGroups, count + 1).map_err(RefusedGroup::Limit)?;
+                    tenant.check(Resource::RuleGroups, count + 1).map_err(refusal)?;
                 }
             }
         }

@@ -73,11 +73,9 @@ impl TenantScope {
     /// Checks an amount against a limit.
     ///
     /// # Errors
-    /// The refusal.
-    pub fn check(&self, resource: Resource, amount: u64) -> Result<(), String> {
-        self.limit(resource)
-            .filter(|limit| amount > limit.value)
-            .map_or(Ok(()), |limit| Err(limit.to_string()))
+    /// The limit that it exceeds, whose text is the refusal.
+    pub fn check(&self, resource: Resource, amount: u64) -> Result<(), &Limit> {
+        self.limit(resource).filter(|limit| amount > limit.value).map_or(Ok(()), Err)
     }
 
     /// Whether data with this mark may be used. `None` is the default tenant.

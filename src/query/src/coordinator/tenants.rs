@@ -25,9 +25,11 @@ pub(super) fn has_fetch_limits(scope: &TenantScope) -> bool {
 const WINDOW_MS: u64 = 3_600_000;
 
 fn check_select_length(scope: &TenantScope, mint: i64, maxt: i64) -> Result<(), QueryError> {
-    scope
-        .check(Resource::QueryLength, maxt.abs_diff(mint).saturating_sub(WINDOW_MS))
-        .map_err(QueryError::BadData)
+    check_length(scope, maxt.abs_diff(mint).saturating_sub(WINDOW_MS))
+}
+
+fn check_length(scope: &TenantScope, length_ms: u64) -> Result<(), QueryError> {
+    scope.check(Resource::QueryLength, length_ms).map_err(|limit| QueryError::BadData(limit.to_string()))
 }
 
 /// Applies the limit on the range of a query to its steps, to each selector or subquery, and to both together.
@@ -37,11 +39,11 @@ pub(super) fn check_query_length(
     params: &QueryParams,
 ) -> Result<(), QueryError> {
     let steps_ms = params.end_ms.abs_diff(params.start_ms);
-    scope.check(Resource::QueryLength, steps_ms).map_err(QueryError::BadData)?;
+    check_length(scope, steps_ms)?;
     plan.selects().iter().try_for_each(|select| {
         let lookback_ms = if select.hints.range_ms == 0 { params.lookback_ms.unsigned_abs() } else { 0 };
         let own_ms = select.max_time_ms.abs_diff(select.min_time_ms).saturating_sub(steps_ms + lookback_ms);
-        scope.check(Resource::QueryLength, own_ms).map_err(QueryError::BadData)?;
+        check_length(scope, own_ms)?;
         check_select_length(scope, select.min_time_ms, select.max_time_ms)
     })
 }
@@ -114,7 +116,9 @@ impl Coordinator {
             }
             (e, _) => e,
         })?;
-        scope.check(Resource::QuerySeries, found.series.len() as u64).map_err(QueryError::Limit)?;
+        scope
+            .check(Resource::QuerySeries, found.series.len() as u64)
+            .map_err(|limit| QueryError::Limit(limit.to_string()))?;
         Ok(found)
     }
 
