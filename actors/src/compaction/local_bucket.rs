@@ -15,7 +15,7 @@ use std::time::Duration;
 use koios_block::{BlockEntry, remove_block};
 use koios_compact::bucket_plan::CompactionPolicy;
 use koios_compact::retention::Retention;
-use koios_model::{BlockId, Clock, Reloadable, RequestMemory};
+use koios_model::{BlockId, Reloadable, RequestMemory};
 use koios_store::CatalogueView;
 use koios_store::disk_room::FileSystemRoom;
 use parking_lot::Mutex;

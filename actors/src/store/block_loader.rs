@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use koios_cluster::{ClusterView, Member};
-use koios_model::{BlockId, Clock};
+use koios_model::BlockId;
 use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::block_unload::{BlockUnload, UnloadAction};
 use koios_placement::block_warmup::{BlockWarmup, WarmupInput};

@@ -15,7 +15,7 @@ use actix::{Actor, ActorFutureExt, AsyncContext, AtomicResponse, Context, Handle
 use arc_swap::ArcSwap;
 use futures::future::OptionFuture;
 use koios_block::BlockMeta;
-use koios_model::{BlockId, Clock};
+use koios_model::BlockId;
 use koios_placement::archived_wals::ArchiveCoverage;
 use koios_store::{
     BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, StoreError, VisibilityDelays,

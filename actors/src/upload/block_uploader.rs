@@ -17,7 +17,7 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_block::meta::{KOIOS_SOURCE, ThanosMeta};
 use koios_block::{BlockMeta, BlockMetaExtras};
-use koios_model::{BlockId, Clock, Labels, ReplicaSlot};
+use koios_model::{BlockId, Labels, ReplicaSlot};
 use koios_objstore::block_transfer;
 use koios_store::served_block::REPLICA_LABEL;
 use koios_store::{BucketIssue, BucketNotice};

@@ -16,7 +16,6 @@ use koios_block::crc32c;
 use koios_cluster::ClusterId;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS};
 use koios_config::WalArchiveMode;
-use koios_model::Clock;
 use koios_objstore::ObjstoreError;
 use koios_placement::wal_recovery::{RecoveryDecision, RecoveryVerdict, ResumeAction, WalId, resume_action};
 use koios_tsdb::{WalFile, WalSyncer};

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use koios_block::{BlockMeta, BlockMetaExtras};
 use koios_cluster::{ClusterId, ClusterView, ranked};
-use koios_model::{BlockId, Clock, Labels};
+use koios_model::{BlockId, Labels};
 use koios_objstore::{BucketAccess, block_transfer};
 use koios_placement::archived_wals::{ArchiveCoverage, ListedWal, WalOrigins, writer};
 use koios_placement::wal_recovery::{

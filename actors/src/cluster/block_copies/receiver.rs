@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use koios_block::{Block, BlockEntry, BlockMeta, link_block};
 use koios_cluster::UnreplicatedTracker;
 use koios_compact::disk_usage::has_room_for;
-use koios_model::{BlockId, Clock};
+use koios_model::BlockId;
 use koios_store::BucketIssue;
 use parking_lot::Mutex;
 

@@ -15,7 +15,6 @@ use std::time::Duration;
 use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
 use koios_cluster::Gossip;
 use koios_cluster::view::departure::Departure;
-use koios_model::Clock;
 use koios_peer::{CallRefusal, PeerCalls, PeerClients};
 use koios_placement::stop_permission::{self, Vote, VoteRequest, Voter};
 use parking_lot::Mutex;
