@@ -14,6 +14,8 @@ use crate::{ChunkError, XorIter};
 pub(crate) const XOR_HEADER_BYTES: usize = 2;
 /// Maximum size of a sample: ten bytes of time, 13 + 64 bits of value.
 const SAMPLE_BYTES_MAX: usize = 20;
+/// Room that an append needs: `BitWriter` writes up to 8 bytes after those of the sample.
+const APPEND_BYTES_MAX: usize = SAMPLE_BYTES_MAX + 8;
 /// Bits of a delta of deltas after a prefix of one, two, three and four ones.
 pub(crate) const DOD_WIDTHS: [u32; 4] = [14, 17, 20, 64];
 
@@ -73,6 +75,13 @@ fn dod_class(dod: i64, ones: u32) -> Option<Prefix> {
     fits.then_some((((2 << ones) - 2) << width | dod as u64 & ((1 << width) - 1), ones + 1 + width))
 }
 
+/// Capacity for an open chunk of `len` bytes and one more sample. It has four steps for each doubling, like the size
+/// classes of the allocator, because a million open chunks must not each use twice the memory that they need.
+fn capacity_to_append(len: usize) -> usize {
+    let needed = len + APPEND_BYTES_MAX;
+    needed.next_multiple_of((needed.next_power_of_two() / 8).max(16))
+}
+
 /// An open XOR chunk.
 #[derive(Clone, Debug)]
 pub struct XorAppender {
@@ -106,7 +115,7 @@ impl XorAppender {
     pub fn resume(bytes: &[u8]) -> Result<Self, ChunkError> {
         let mut it = XorIter::new(bytes)?;
         it.try_for_each(|sample| sample.map(drop))?;
-        let mut own = Vec::with_capacity(bytes.len() + 16);
+        let mut own = Vec::with_capacity(capacity_to_append(bytes.len()));
         own.extend_from_slice(&bytes[..XOR_HEADER_BYTES + it.r.bytes_used()]);
         Ok(Self { bits: BitWriter::from_bytes(own, it.r.free_bits()), state: it.state })
     }
@@ -154,11 +163,9 @@ impl XorAppender {
     /// Appends one sample. Times must ascend, and the caller must start a new chunk before 65,535 samples.
     #[inline]
     pub fn append(&mut self, t: i64, v: f64) {
-        // The capacity grows in small steps, because a million open chunks must not each use twice the memory that
-        // they need. `BitWriter` writes up to 8 bytes after those of the sample.
         let bytes = &mut self.bits.bytes;
-        if bytes.capacity() - bytes.len() < SAMPLE_BYTES_MAX + 8 {
-            bytes.reserve_exact(if bytes.len() < 192 { 32 } else { 64 });
+        if bytes.capacity() - bytes.len() < APPEND_BYTES_MAX {
+            bytes.reserve_exact(capacity_to_append(bytes.len()) - bytes.len());
         }
         self.state.put(&mut self.bits, t, v);
     }
