@@ -41,9 +41,7 @@ impl LazyBlockSeries {
 
     /// Whether a series of the block may have one of these labels.
     pub(crate) fn may_have_label(&self, names: &[String]) -> bool {
-        names
-            .iter()
-            .any(|name| !self.block.block().label_values(name, &[]).is_ok_and(|values| values.is_empty()))
+        names.iter().any(|name| self.block.block().index().has_label(name))
     }
 
     /// Reads all series into a list.
