@@ -75,8 +75,8 @@ fn dod_class(dod: i64, ones: u32) -> Option<Prefix> {
     fits.then_some((((2 << ones) - 2) << width | dod as u64 & ((1 << width) - 1), ones + 1 + width))
 }
 
-/// Capacity for an open chunk of `len` bytes and one more sample. It has four steps for each doubling, like the size
-/// classes of the allocator, because a million open chunks must not each use twice the memory that they need.
+/// Capacity for an open chunk of `len` bytes and one more sample. It has four steps for each doubling, because a
+/// million open chunks must not each use twice the memory that they need.
 fn capacity_to_append(len: usize) -> usize {
     let needed = len + APPEND_BYTES_MAX;
     needed.next_multiple_of((needed.next_power_of_two() / 8).max(16))
@@ -158,6 +158,12 @@ impl XorAppender {
     /// Value of the last sample; 0 when there is none.
     pub fn last_value(&self) -> f64 {
         self.state.value.get()
+    }
+
+    /// Loads the end of the bytes into the processor's cache. Done for several chunks in a row, the waits overlap.
+    #[inline]
+    pub fn prefetch(&self) {
+        std::hint::black_box(self.bits.bytes.last().copied());
     }
 
     /// Appends one sample. Times must ascend, and the caller must start a new chunk before 65,535 samples.

@@ -13,11 +13,21 @@ use crate::batch_builder::{BatchBuilder, DecodeError, DecodeStop, DecodedWrite, 
 use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
 use crate::request_body::RequestBody;
-use crate::series_cache::CacheReader;
+use crate::series_cache::{CacheReader, CachedSeries, Fingerprint};
 use koios_model::protobuf::{FieldIter, ProtobufError, take, varint};
 
 /// The first byte of a label in a `TimeSeries`: field 1, with a length.
 const LABEL_KEY: u8 = 0x0a;
+/// Series that are looked up in the cache together.
+const LOOK_AHEAD: usize = 64;
+
+/// A `TimeSeries` whose labels come first.
+struct SplitSeries<'a> {
+    labels: &'a [u8],
+    rest: &'a [u8],
+    fingerprint: Fingerprint,
+    cached: Option<CachedSeries>,
+}
 
 /// Decodes a decompressed request.
 ///
@@ -33,10 +43,14 @@ pub(crate) fn decode_cached(
     limits: &WriteLimits,
     mut cache: CacheReader<'_>,
 ) -> Result<DecodedWrite, DecodeError> {
+    let (mut fields, mut ahead) = (FieldIter::of(&body.bytes), Vec::with_capacity(LOOK_AHEAD));
     decode_with(&body.bytes, limits, |builder, message| {
-        let parts = split_after_labels(message);
-        builder.identity = parts.map(|(labels, _)| cache.find(labels));
-        let (Some((labels, rest)), Some((_, Some(_)))) = (parts, builder.identity) else {
+        if ahead.is_empty() {
+            look_ahead(&mut fields, &mut cache, &mut ahead);
+        }
+        let split = ahead.pop().expect("BUG: the look-ahead has missed a series");
+        builder.identity = split.as_ref().map(|split| (split.fingerprint, split.cached));
+        let Some(SplitSeries { labels, rest, cached: Some(_), .. }) = split else {
             return series(builder, message);
         };
         read_fields(builder, rest)?;
@@ -44,6 +58,30 @@ pub(crate) fn decode_cached(
         let start = (labels.as_ptr().addr() - body.bytes.as_ptr().addr()) as u32;
         builder.add_series(PushSeries::encoded(body.clone(), start..start + labels.len() as u32), read_labels)
     })
+}
+
+/// Looks the next series of a request up, and adds them to the empty `ahead`, the last one first. It ends at a broken
+/// field, which `decode_with` reports when it gets there.
+fn look_ahead<'a>(
+    fields: &mut FieldIter<'a>,
+    cache: &mut CacheReader<'_>,
+    ahead: &mut Vec<Option<SplitSeries<'a>>>,
+) {
+    while ahead.len() < LOOK_AHEAD
+        && let Ok(Some((number, value))) = fields.next()
+    {
+        if let (1, Ok(message)) = (number, value.bytes()) {
+            ahead.push(split_after_labels(message).map(|(labels, rest)| SplitSeries {
+                labels,
+                rest,
+                fingerprint: cache.fingerprint(labels),
+                cached: None,
+            }));
+        }
+    }
+    // In a loop of their own, the look-ups wait for memory at the same time.
+    ahead.iter_mut().flatten().for_each(|split| split.cached = cache.get(split.fingerprint));
+    ahead.reverse();
 }
 
 fn decode_with<'a>(

@@ -156,15 +156,15 @@ pub(crate) struct CacheReader<'a> {
 }
 
 impl CacheReader<'_> {
-    /// The fingerprint of labels in these bytes, and the series if it is known.
+    /// The fingerprint of labels in these bytes.
     #[inline]
-    pub(crate) fn find(&mut self, labels: &[u8]) -> (Fingerprint, Option<CachedSeries>) {
-        let fingerprint = Fingerprint::of(self.hasher.hash(labels));
-        (fingerprint, self.get(fingerprint))
+    pub(crate) fn fingerprint(&self, labels: &[u8]) -> Fingerprint {
+        Fingerprint::of(self.hasher.hash(labels))
     }
 
+    /// The series, if it is known.
     #[inline]
-    fn get(&mut self, fingerprint: Fingerprint) -> Option<CachedSeries> {
+    pub(crate) fn get(&mut self, fingerprint: Fingerprint) -> Option<CachedSeries> {
         self.lookups += 1;
         if self.lookups.is_multiple_of(TURN) {
             RwLockReadGuard::bump(&mut self.tables);
@@ -189,19 +189,22 @@ mod tests {
 
     fn add(cache: &SeriesCache, ids: Range<u64>, room: usize) {
         let change =
-            |id: u64| (cache.reader(0).find(&id.to_le_bytes()).0, Some(CachedSeries { id, hash: !id }));
+            |id: u64| (cache.reader(0).fingerprint(&id.to_le_bytes()), Some(CachedSeries { id, hash: !id }));
         cache.update(&Vec::from_iter(ids.map(change)), room);
     }
 
     fn known(cache: &SeriesCache, ids: Range<u64>) -> usize {
         let mut reader = cache.reader(0);
-        ids.filter(|&id| reader.find(&id.to_le_bytes()).1 == Some(CachedSeries { id, hash: !id })).count()
+        ids.filter(|&id| {
+            reader.get(reader.fingerprint(&id.to_le_bytes())) == Some(CachedSeries { id, hash: !id })
+        })
+        .count()
     }
 
     #[test]
     fn fingerprints_depend_on_the_secret_and_the_conditions() {
         let [a, b] = [(); 2].map(|()| SeriesCache::new(ManualClock::at(0)));
-        let of = |cache: &SeriesCache, conditions: u8| cache.reader(conditions).find(b"up").0;
+        let of = |cache: &SeriesCache, conditions: u8| cache.reader(conditions).fingerprint(b"up");
         assert!(of(&a, 0) == of(&a, 0) && of(&a, 0) != of(&a, 1) && of(&a, 0) != of(&b, 0));
         assert_eq!(size_of::<Entry>(), 32);
     }
@@ -211,7 +214,7 @@ mod tests {
         let cache = SeriesCache::new(ManualClock::at(0));
         add(&cache, 0..60_000, 10 * TABLES);
         assert_eq!(known(&cache, 0..60_000), (10 + SPARE_ENTRIES) * TABLES);
-        let first = cache.reader(0).find(&0u64.to_le_bytes()).0;
+        let first = cache.reader(0).fingerprint(&0u64.to_le_bytes());
         cache.update(&[(first, None)], 0);
         assert_eq!((known(&cache, 0..1), known(&cache, 1..10)), (0, 9));
     }

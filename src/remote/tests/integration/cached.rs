@@ -126,7 +126,8 @@ proptest! {
     )) {
         let ((cached, cached_head), (plain, plain_head)) = (receiver(true), receiver(false));
         for (series, tenant, damaged) in requests {
-            let mut body = series.concat();
+            // Some requests have more series than are looked up together.
+            let mut body = series.concat().repeat(if damaged % 8 == 0 { 23 } else { 1 });
             body.get_mut(damaged).into_iter().for_each(|byte| *byte ^= 0x18);
             prop_assert_eq!(send(&cached, &body, tenant), send(&plain, &body, tenant));
         }

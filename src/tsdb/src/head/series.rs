@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::closed_chunk::{ClosedChunk, MappedFile, MappedRange};
 use super::isolation::VisibleBatches;
-use super::open_chunk::OpenChunk;
+use super::open_chunk::{OpenChunk, OpenSamples};
 use super::out_of_order::{BatchVisibility, OutOfOrderSamples};
 use super::regular::Regular;
 use super::repack;
@@ -123,6 +123,14 @@ impl SeriesState {
         }
         let older = self.older.iter().flat_map(|o| o.iter());
         older.clone().find(|(b, _)| !sees.contains(*b)).map_or(self.before_batch, |(_, before)| *before)
+    }
+
+    /// Loads the memory that the next float is written to into the processor's cache.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        if let Some(OpenChunk { samples: OpenSamples::Xor(open), .. }) = &self.open {
+            open.prefetch();
+        }
     }
 
     /// Appends a sample that is newer than all others. Returns the number of chunks that were opened, 0 or 1.

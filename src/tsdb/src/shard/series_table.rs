@@ -130,6 +130,7 @@ impl SeriesTable {
             let try_lock =
                 |(cell, ..): &CellSample| self.pages[*cell as usize / PAGE].cell(*cell as usize).try_lock();
             locked.extend(others.iter().take(LOCKED_MAX - 1).map_while(try_lock));
+            locked.iter().for_each(|series| series.prefetch());
             for series in &mut locked {
                 append(at, series);
                 at += 1;
