@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use koios_config::ScrapeLimits;
+use koios_config::{NameScheme, ScrapeLimits};
 use koios_model::Labels;
 
 use super::{IngestSettings, ScrapeFailure};
@@ -35,7 +35,9 @@ impl Labeller {
         if name.is_empty() {
             return Err("missing metric name (__name__ label)".to_owned().into());
         }
-        if !scheme.metric_ok(name) || !labels.iter().all(|(n, _)| scheme.label_ok(n)) {
+        // In UTF-8 only an empty name is invalid, and it would be the first.
+        let checked = if scheme == NameScheme::Utf8 { 1 } else { usize::MAX };
+        if !scheme.metric_ok(name) || !labels.iter().take(checked).all(|(n, _)| scheme.label_ok(n)) {
             return Err(format!("invalid metric name or label names: {labels}").into());
         }
         check_limits(&labels, &settings.limits)?;

@@ -291,8 +291,11 @@ impl ScrapeLoopState {
     }
 
     /// Stores a storage reference, or removes one that the storage no longer knows.
+    #[inline]
     pub fn set_reference(&mut self, series: CacheIndex, reference: Option<u64>) {
-        self.cache.set_reference(series, reference);
+        if reference != self.cache.reference(series) {
+            self.cache.set_reference(series, reference);
+        }
     }
 
     /// Exemplars of the last scrape. One without an exposed timestamp has that of its sample.

@@ -203,9 +203,6 @@ impl ScrapeCache {
     }
 
     pub fn set_reference(&mut self, series: CacheIndex, reference: Option<u64>) {
-        if reference == self.reference(series) {
-            return;
-        }
         if reference.is_none() {
             self.held.insert(series.0, self.labels_of(series));
         }

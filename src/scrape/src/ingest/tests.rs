@@ -198,6 +198,12 @@ fn limits_fail_the_scrape_and_say_why() {
             "invalid metric name or label names: {__name__=\"a.b\", instance=\"i\", job=\"j\"}",
             0,
         ),
+        (
+            "",
+            "a{\"\"=\"1\"} 1\n",
+            "invalid metric name or label names: a{\"\"=\"1\", instance=\"i\", job=\"j\"}",
+            0,
+        ),
         ("", "a{x=\"1\",x=\"2\"} 1\n", "label name \"x\" is not unique: invalid sample", 0),
     ] {
         let mut s = state(job);

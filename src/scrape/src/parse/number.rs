@@ -13,42 +13,37 @@ const POWERS: [f64; 23] = [
 /// Parses a sample value: everything that Go's `ParseFloat` accepts, except hexadecimal. NaN becomes the normal NaN.
 #[inline]
 pub(super) fn parse_value(text: &[u8]) -> Option<f64> {
-    short(text).or_else(|| long(text))
+    short_prefix(text)
+        .filter(|(_, length)| *length == text.len())
+        .map(|(value, _)| value)
+        .or_else(|| long(text))
 }
 
+/// The short decimal that `text` starts with, and its length.
 #[inline]
-fn short(text: &[u8]) -> Option<f64> {
-    let (negative, digits) = match text.split_first() {
-        Some((b'-', rest)) => (true, rest),
-        _ => (false, text),
-    };
-    // 15 digits, a point, and an exponent of up to four characters.
-    if digits.is_empty() || digits.len() > 20 {
+pub(super) fn short_prefix(text: &[u8]) -> Option<(f64, usize)> {
+    let negative = text.first() == Some(&b'-');
+    let start = usize::from(negative);
+    let (mut mantissa, mut end) = digits(text, start, 0);
+    let (mut count, mut scale) = (end - start, 0);
+    if text.get(end) == Some(&b'.') {
+        let fraction = end + 1;
+        (mantissa, end) = digits(text, fraction, mantissa);
+        count += end - fraction;
+        scale = fraction as i64 - end as i64;
+    }
+    if !(1..=15).contains(&count) {
         return None;
     }
-    let (mut mantissa, mut count, mut scale) = (0u64, 0usize, 0i32);
-    let mut point = false;
-    let mut rest = digits.iter();
-    while let Some(&b) = rest.next() {
-        match b {
-            b'0'..=b'9' => {
-                mantissa = mantissa * 10 + u64::from(b - b'0');
-                count += 1;
-                scale -= i32::from(point);
-            }
-            b'.' if !point => point = true,
-            b'e' | b'E' if count > 0 => {
-                scale += exponent(rest.as_slice())?;
-                break;
-            }
-            _ => return None,
-        }
-        if count > 15 {
+    if matches!(text.get(end), Some(b'e' | b'E')) {
+        let sign = text.get(end + 1).filter(|b| matches!(b, b'+' | b'-'));
+        let start = end + 1 + usize::from(sign.is_some());
+        let exponent;
+        (exponent, end) = digits(text, start, 0);
+        if !(1..=3).contains(&(end - start)) {
             return None;
         }
-    }
-    if count == 0 {
-        return None;
+        scale += if sign == Some(&b'-') { -(exponent as i64) } else { exponent as i64 };
     }
     let m = mantissa as f64;
     let value = match scale {
@@ -57,24 +52,17 @@ fn short(text: &[u8]) -> Option<f64> {
         -22..=-1 => m / POWERS[(-scale) as usize],
         _ => return None,
     };
-    Some(if negative { -value } else { value })
+    Some((if negative { -value } else { value }, end))
 }
 
+/// `number` with the digits from `at` on appended, and their end. It wraps around if they are too many.
 #[inline]
-fn exponent(text: &[u8]) -> Option<i32> {
-    let (negative, digits) = match text.split_first()? {
-        (b'-', rest) => (true, rest),
-        (b'+', rest) => (false, rest),
-        _ => (false, text),
-    };
-    if digits.is_empty() || digits.len() > 3 {
-        return None;
+fn digits(text: &[u8], mut at: usize, mut number: u64) -> (u64, usize) {
+    while let Some(digit) = text.get(at).filter(|b| b.is_ascii_digit()) {
+        number = number.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
+        at += 1;
     }
-    let mut n = 0;
-    for &b in digits {
-        n = n * 10 + i32::from(b.is_ascii_digit().then(|| b - b'0')?);
-    }
-    Some(if negative { -n } else { n })
+    (number, at)
 }
 
 fn long(text: &[u8]) -> Option<f64> {
@@ -167,6 +155,13 @@ mod tests {
         fn agrees_with_the_standard_library(v in proptest::num::f64::NORMAL | proptest::num::f64::SUBNORMAL | proptest::num::f64::ZERO) {
             for text in [format!("{v}"), format!("{v:e}"), koios_model::format::float_g(v)] {
                 prop_assert_eq!(parse_value(text.as_bytes()).map(f64::to_bits), Some(v.to_bits()), "{}", text);
+            }
+        }
+
+        #[test]
+        fn a_short_prefix_is_the_number_that_its_bytes_spell(text in "-?[0-9]{0,22}[.]?[0-9]{0,9}([eE][+-]?[0-9]{0,4})?[ \n.e-]?") {
+            if let Some((value, length)) = short_prefix(text.as_bytes()) {
+                prop_assert_eq!(text[..length].parse().map(f64::to_bits), Ok(value.to_bits()));
             }
         }
 

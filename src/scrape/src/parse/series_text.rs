@@ -185,18 +185,26 @@ pub struct ExposedLabels<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 impl<'a> ExposedLabels<'a> {
     /// The value of a label, empty when absent.
     pub fn get(&self, name: &str) -> &str {
-        self.0.binary_search_by(|(n, _)| (**n).cmp(name)).map_or("", |at| &self.0[at].1)
+        self.find(name).map_or("", |at| &self.0[at].1)
     }
 
     /// Sets a label and returns its previous value.
     pub fn replace(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Option<Cow<'a, str>> {
-        // Most targets expose labels in order.
-        let is_last = self.0.last().is_none_or(|(last, _)| *last < name);
-        match if is_last { Err(self.0.len()) } else { self.0.binary_search_by(|(n, _)| n.cmp(&name)) } {
+        match self.find(&name) {
             Ok(at) => return Some(std::mem::replace(&mut self.0[at].1, value)),
             Err(at) => self.0.insert(at, (name, value)),
         }
         None
+    }
+
+    fn find(&self, name: &str) -> Result<usize, usize> {
+        // Names mostly differ in their first byte, so a call of `memcmp` would cost more than the comparison.
+        let order = |other: &str| other.bytes().cmp(name.bytes());
+        // Most targets expose labels in order.
+        if self.0.last().is_none_or(|(last, _)| order(last).is_lt()) {
+            return Err(self.0.len());
+        }
+        self.0.binary_search_by(|(other, _)| order(other))
     }
 
     /// The labels that have a value.

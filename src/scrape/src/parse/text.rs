@@ -1,7 +1,7 @@
 //! Parses the Prometheus text format, 0.0.4 and 1.0.0 (prometheus.io, "Exposition formats"). White space between tokens
 //! is free, unknown comments and blank lines are skipped, timestamps are integer milliseconds.
 
-use super::number::{parse_millis, parse_value};
+use super::number::{parse_millis, parse_value, short_prefix};
 use super::series_text::{SeriesTextError, family_name, is_blank, run, scan, unescape};
 use super::{ExpositionError, Kind, MetadataLine, ParsedSample, SampleSink, excerpt};
 
@@ -38,31 +38,41 @@ fn sample(rest: &[u8], kind: Kind, sink: &mut impl SampleSink) -> Result<usize, 
     let end = predicted.map_or_else(|| scan(rest, 0, true), Ok)?;
     let mut sample =
         ParsedSample { series: &rest[..end], kind, guessed: predicted.is_some(), ..Default::default() };
-    let (text, at) = token(rest, end);
-    if text.is_empty() {
-        return Err((at, format!("expected a value after the series, got {}", excerpt(&rest[at..]))));
-    }
-    sample.value = parse_value(text).ok_or_else(|| (at, format!("{} is not a number", excerpt(text))))?;
-    let mut line_end = at + text.len();
-    if rest.get(line_end) != Some(&b'\n') {
-        (sample.timestamp_ms, line_end) = timestamp(rest, line_end)?;
-    }
+    // Most lines have one space, a short decimal and nothing else. They are read in one pass.
+    let line_end = if let [b' ', text @ ..] = &rest[end..]
+        && let Some((value, length)) = short_prefix(text)
+        && text.get(length) == Some(&b'\n')
+    {
+        sample.value = value;
+        end + 1 + length
+    } else {
+        value_and_timestamp(rest, end, &mut sample)?
+    };
     sink.sample(sample);
     Ok(line_end)
 }
 
-/// Parses what follows the value: the timestamp, if there is one. Also returns the position of the line end.
-fn timestamp(rest: &[u8], at: usize) -> Result<(Option<i64>, usize), SeriesTextError> {
+/// Parses what follows the series into `sample`, and returns the position of the line end.
+fn value_and_timestamp(
+    rest: &[u8],
+    at: usize,
+    sample: &mut ParsedSample<'_>,
+) -> Result<usize, SeriesTextError> {
     let (text, at) = token(rest, at);
-    let timestamp_ms = parse_millis(text);
-    if timestamp_ms.is_none() && !text.is_empty() {
+    if text.is_empty() {
+        return Err((at, format!("expected a value after the series, got {}", excerpt(&rest[at..]))));
+    }
+    sample.value = parse_value(text).ok_or_else(|| (at, format!("{} is not a number", excerpt(text))))?;
+    let (text, at) = token(rest, at + text.len());
+    sample.timestamp_ms = parse_millis(text);
+    if sample.timestamp_ms.is_none() && !text.is_empty() {
         return Err((at, format!("{} is not a timestamp in whole milliseconds", excerpt(text))));
     }
     let (text, at) = token(rest, at + text.len());
     if !text.is_empty() {
         return Err((at, format!("expected the end of the line, got {}", excerpt(&rest[at..]))));
     }
-    Ok((timestamp_ms, at))
+    Ok(at)
 }
 
 fn comment(line: &[u8], kind: &mut Kind, sink: &mut impl SampleSink) -> Result<(), SeriesTextError> {
