@@ -20,7 +20,8 @@ use super::{arithmetic, changes_schema};
 /// The rows of one match group.
 #[derive(Default)]
 struct MatchGroup {
-    many: Vec<usize>,
+    /// Number of rows of the "many" side.
+    many: usize,
     one: Vec<usize>,
     /// Set when the "one" side has several rows: which of them has a value at each step.
     partner: Option<Vec<u32>>,
@@ -95,6 +96,7 @@ impl Ctx<'_> {
         let (any_many, any_one) = (self.any_present(&many, tl.n)?, self.any_present(&one, tl.n)?);
         let fills = fill_many.is_some() || fill_one.is_some();
         let active = (0..tl.n).map(|i| fills || (any_many[i] && any_one[i])).collect();
+        let capacity = many.len().min(one.len());
         let mut matching = VectorMatcher {
             ctx: self,
             b,
@@ -111,7 +113,7 @@ impl Ctx<'_> {
             active,
             out: MatchOutput {
                 rows: Vec::new(),
-                index: HashMap::new(),
+                index: HashMap::with_capacity(capacity),
                 makers: Vec::new(),
                 charge: self.budget.charge(),
             },
@@ -136,7 +138,7 @@ impl Ctx<'_> {
 
 impl VectorMatcher<'_, '_> {
     fn find_groups(&mut self) -> Res<()> {
-        let mut index: HashMap<Labels, usize> = HashMap::new();
+        let mut index: HashMap<Labels, usize> = HashMap::with_capacity(self.one.len());
         let mut group_of =
             |labels: &Labels, groups: &mut Vec<MatchGroup>, signatures: &mut Vec<Labels>| match index
                 .entry(signature(labels, self.m))
@@ -148,10 +150,10 @@ impl VectorMatcher<'_, '_> {
                     *v.insert(groups.len() - 1)
                 }
             };
-        for (i, row) in self.many.iter().enumerate() {
+        for row in &self.many {
             self.ctx.count_row_work(row)?;
             let g = group_of(&row.labels, &mut self.groups, &mut self.signatures);
-            self.groups[g].many.push(i);
+            self.groups[g].many += 1;
             self.many_group.push(g);
         }
         for (i, row) in self.one.iter().enumerate() {
@@ -231,7 +233,7 @@ impl VectorMatcher<'_, '_> {
     fn many_row(&mut self, i: usize, tl: &Timeline, matched: &mut HashMap<usize, Vec<bool>>) -> Res<()> {
         let g = self.many_group[i];
         let track = self.fill_many.is_some()
-            || (self.m.card == MatchCardinality::OneToOne && self.groups[g].many.len() > 1);
+            || (self.m.card == MatchCardinality::OneToOne && self.groups[g].many > 1);
         let ones = std::mem::take(&mut self.groups[g].one);
         let result = self.many_steps(i, &ones, tl, track.then_some(matched));
         self.groups[g].one = ones;

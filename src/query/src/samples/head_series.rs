@@ -4,6 +4,9 @@
 //! merged. Labels are then made only as far as the engine asks for them. Owns that case; everything else is `merge`.
 //! Invariant: the engine reads the same series in the same order as from a list.
 
+use std::hint::black_box;
+use std::ops::Range;
+
 use koios_chunk::{InternedList, InternedSeries, SeriesChunks};
 use koios_model::label_table::PairId;
 use koios_model::{Labels, MemoryUse, NoMemory, SampleColumns, cooperative};
@@ -14,6 +17,8 @@ use crate::samples::sample_reader::SampleReader;
 
 /// A reader remembers two to the power of this many label sets.
 const KNOWN_BITS: u32 = 9;
+/// Series that a reader loads into the cache of the processor at a time.
+const PRELOADED: usize = 64;
 
 /// Series in label order, each with other labels.
 #[derive(Debug)]
@@ -83,6 +88,8 @@ struct LabelReader<'a> {
     key: Vec<PairId>,
     /// Recent keys with their label sets, by the hash of the key. Empty until the first one.
     known: Vec<Option<(Vec<PairId>, Labels)>>,
+    /// Positions of the series that were preloaded last.
+    preloaded: Range<usize>,
 }
 
 fn length_bit(name: &str) -> u64 {
@@ -92,7 +99,33 @@ fn length_bit(name: &str) -> u64 {
 impl<'a> LabelReader<'a> {
     fn new(list: &'a InternedList, names: Option<&'a [String]>) -> Self {
         let lengths = names.unwrap_or_default().iter().fold(0, |bits, name| bits | length_bit(name));
-        Self { list, names, lengths, key: Vec::new(), known: Vec::new() }
+        Self { list, names, lengths, key: Vec::new(), known: Vec::new(), preloaded: 0..0 }
+    }
+
+    /// Touches the chunks and labels of the series from `at` on. In label order they are scattered over memory. The
+    /// loads of such short loops overlap, while reading one series after the other would wait for each of them.
+    fn preload(&mut self, at: usize) {
+        let list = self.list;
+        self.preloaded = at..list.series.len().min(at + PRELOADED);
+        let series = &list.series[self.preloaded.clone()];
+        let mut touched = 0;
+        for one in series {
+            let (pairs, chunks) = (list.pairs_of(one).1, list.chunks_of(one));
+            touched ^= (pairs.first().unwrap_or(&0) ^ pairs.last().unwrap_or(&0)) as usize;
+            touched ^= chunks.first().map_or(0, |chunk| chunk.min_time as usize ^ chunk.data.len());
+        }
+        for data in series.iter().flat_map(|one| list.chunks_of(one)).map(|chunk| &chunk.data[..]) {
+            touched ^= usize::from(data.first().unwrap_or(&0) ^ data.last().unwrap_or(&0));
+        }
+        for (table, pairs) in series.iter().map(|one| list.pairs_of(one)) {
+            let values = pairs.iter().map(|&id| table.text(id).1);
+            touched = match self.names {
+                Some(_) => values.fold(touched, |touched, value| touched ^ value.len()),
+                None => values
+                    .fold(touched, |touched, value| touched ^ usize::from(value.bytes().next().unwrap_or(0))),
+            };
+        }
+        black_box(touched);
     }
 
     fn labels_of(&mut self, series: &InternedSeries) -> Labels {
@@ -129,6 +162,9 @@ impl SeriesReader for LabelReader<'_> {
         maxt: i64,
         out: &mut SampleColumns,
     ) -> Result<Labels, EvalError> {
+        if !self.preloaded.contains(&at) {
+            self.preload(at);
+        }
         let (list, series) = (self.list, &self.list.series[at]);
         for chunk in list.chunks_of(series).iter().filter(|chunk| chunk.overlaps(mint, maxt)) {
             chunk

@@ -9,12 +9,13 @@ use std::ops::Range;
 use hashbrown::HashMap;
 use koios_chunk::{InternedList, InternedSeries};
 use koios_model::cooperative;
+use koios_model::label_table::PairId;
 use koios_model::labels::common_prefix;
 
 /// Up to this many series are sorted by comparing them.
 const COMPARED_MAX: usize = 12;
 /// Series between two points at which the sort gives way to other work.
-const UNYIELDING: usize = 1 << 14;
+const UNYIELDING: usize = 1 << 12;
 
 /// Name and value of a label.
 type Pair<'a> = (&'a str, &'a str);
@@ -82,23 +83,7 @@ fn divide<'a>(
     depth: usize,
     scratch: &mut Vec<InternedSeries>,
 ) -> Vec<(Pair<'a>, usize)> {
-    // Each shard has a number of its own for a pair, so `pairs` may have a text several times.
-    let mut pairs: Vec<(Pair<'a>, usize)> = Vec::new();
-    let mut places: HashMap<(u16, Option<u32>), u32> = HashMap::with_capacity(series.len().min(256));
-    let mut place_of: Vec<u32> = Vec::with_capacity(series.len());
-    for piece in series.chunks(UNYIELDING) {
-        cooperative::yield_now();
-        place_of.extend(piece.iter().map(|series| {
-            let (table, ids) = list.pairs_of(series);
-            let id = ids.get(depth).copied();
-            let place = *places.entry((series.table, id)).or_insert_with(|| {
-                pairs.push((id.map_or(END, |id| table.text(id)), 0));
-                pairs.len() as u32 - 1
-            });
-            pairs[place as usize].1 += 1;
-            place
-        }));
-    }
+    let (pairs, place_of) = distinct_pairs(list, series, depth);
     let (mut divided, mut next, mut from) = (Vec::<(Pair<'a>, usize)>::new(), vec![0; pairs.len()], 0);
     let mut last_key = None;
     for (key, place) in in_order(&pairs) {
@@ -118,6 +103,38 @@ fn divide<'a>(
         }
     }
     divided
+}
+
+/// The pairs at position `depth`, each with the number of its series, and for each series the position of its pair. Each
+/// shard has a number of its own for a pair, so a text may be there several times.
+///
+/// Numbers, pairs and texts are each read in a short loop of their own, whose loads from scattered memory overlap.
+fn distinct_pairs<'a>(
+    list: &'a InternedList,
+    series: &[InternedSeries],
+    depth: usize,
+) -> (Vec<(Pair<'a>, usize)>, Vec<u32>) {
+    let mut counts: Vec<((u16, Option<PairId>), usize)> = Vec::new();
+    let mut places: HashMap<(u16, Option<PairId>), u32> = HashMap::with_capacity(series.len().min(256));
+    let (mut place_of, mut ids) = (Vec::with_capacity(series.len()), Vec::new());
+    for piece in series.chunks(UNYIELDING) {
+        cooperative::yield_now();
+        ids.extend(piece.iter().map(|series| (series.table, list.pairs_of(series).1.get(depth).copied())));
+        place_of.extend(ids.drain(..).map(|id| {
+            let place = *places.entry(id).or_insert_with(|| {
+                counts.push((id, 0));
+                counts.len() as u32 - 1
+            });
+            counts[place as usize].1 += 1;
+            place
+        }));
+    }
+    let text = |table: u16, id: Option<PairId>| id.map_or(END, |id| list.tables[usize::from(table)].text(id));
+    let pairs: Vec<_> = counts.into_iter().map(|((table, id), count)| (text(table, id), count)).collect();
+    std::hint::black_box(
+        pairs.iter().fold(0, |touched, (pair, _)| touched ^ pair.1.bytes().next_back().unwrap_or(0)),
+    );
+    (pairs, place_of)
 }
 
 /// The positions of pairs in the order of their texts, each after a key that is the same for equal texts. Values of one

@@ -321,7 +321,10 @@ impl HeadView {
 
 /// The union of two sorted lists without repeats.
 fn merge_sorted<'a>(known: Vec<String>, more: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let mut all = Vec::with_capacity(known.len().max(more.size_hint().0));
+    let more: Vec<&str> = more.collect();
+    // These loads overlap. The comparisons would wait for one text after the other.
+    std::hint::black_box(more.iter().fold(0, |touched, text| touched ^ text.bytes().next().unwrap_or(0)));
+    let mut all = Vec::with_capacity(known.len().max(more.len()));
     let mut known = known.into_iter().peekable();
     for text in more {
         while let Some(before) = known.next_if(|known| known.as_str() < text) {
