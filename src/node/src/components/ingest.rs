@@ -30,7 +30,8 @@ use crate::identity::Identity;
 use crate::settings::Settings;
 use koios_cluster::join::identity::hostname;
 
-const SCRAPE_ARBITERS: usize = 2;
+/// Scrapers fetch, decompress and parse on their threads. There is one for two processors, and at least this many.
+const SCRAPE_ARBITERS_MIN: usize = 2;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Head and scraping of a node.
@@ -220,7 +221,7 @@ impl IngestComponents {
                     components.cluster.calls.clone(),
                 ),
                 pool: self.runtime.pool.for_work(Work::Scrape),
-                arbiters: (0..SCRAPE_ARBITERS)
+                arbiters: (0..SCRAPE_ARBITERS_MIN.max(self.runtime.pool.processors() / 2))
                     .map(|i| self.runtime.arbiters.arbiter(&format!("scrape-{i}")))
                     .collect(),
                 target_registry: self.target_registry.clone(),
