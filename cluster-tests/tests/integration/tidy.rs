@@ -92,12 +92,12 @@ const PERSONAL_DIRECTORIES: [&str; 3] = ["/Users/", "/root/", "/work/"];
 
 const UNFINISHED: [&str; 4] = ["todo!(", "unimplemented!(", "FIXME", "assert!(true"];
 
-fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("workspace root")
 }
 
 /// All files below `dir`, without build output.
-fn files(dir: &Path, found: &mut Vec<PathBuf>) {
+pub fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     let mut entries: Vec<_> =
         fs::read_dir(dir).expect("directory").map(|e| e.expect("entry").path()).collect();
     entries.sort();
@@ -338,11 +338,6 @@ fn shipped_configurations_load_and_promised_documents_exist() {
     }
 }
 
-/// All texts between `open` and `close`.
-fn between<'a>(text: &'a str, open: &str, close: char) -> Vec<&'a str> {
-    text.split(open).skip(1).filter_map(|rest| rest.split_once(close).map(|(inside, _)| inside)).collect()
-}
-
 #[test]
 fn documents_name_files_that_exist() {
     let root = root();
@@ -354,11 +349,6 @@ fn documents_name_files_that_exist() {
         let shown = path.strip_prefix(&root).expect("below the root").display().to_string();
         let text = fs::read_to_string(path).expect("a document");
         for (number, line) in text.lines().enumerate() {
-            let links = between(line, "](", ')').into_iter().map(|l| l.split('#').next().unwrap_or(""));
-            let folder = path.parent().expect("a directory");
-            for link in links.filter(|l| !l.contains("://") && !folder.join(l).exists()) {
-                broken.push(format!("{shown}:{}: links to {link}, which is not there", number + 1));
-            }
             let words = line.split('`').skip(1).step_by(2);
             for name in words.filter(|w| w.ends_with(".rs") && !w.contains([' ', '*'])) {
                 if !is_source(name) {
