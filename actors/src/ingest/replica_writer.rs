@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use koios_cluster::UnreplicatedTracker;
 use koios_model::{Clock, RequestMemory};
-use koios_peer::ReplicaWriter;
+use koios_peer::{CallRefusal, ReplicaWriter};
 use koios_remote::ha_pairs::Sender;
 use koios_remote::{PushOutcome, WriteBackend, replica_messages};
 use parking_lot::Mutex;
@@ -53,8 +53,9 @@ impl LocalReplicaWriter {
 
 #[async_trait::async_trait]
 impl ReplicaWriter for LocalReplicaWriter {
-    async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String> {
-        let outcome = self.store(&batch, one_zone).await.map_err(|e| e.to_string())?;
+    async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, CallRefusal> {
+        let outcome =
+            self.store(&batch, one_zone).await.map_err(|e| CallRefusal::Unavailable(e.to_string()))?;
         Ok(replica_messages::write_outcome(&outcome))
     }
 }

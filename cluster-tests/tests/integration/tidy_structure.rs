@@ -12,7 +12,6 @@ const KEEP_COMPONENTS: [&str; 2] = ["src/node/src/start.rs", "src/node/src/metri
 
 /// Files that spawn a loop themselves, each with what ends or restarts the loop.
 const SPAWN_LOOPS: &[(&str, &str)] = &[
-    ("src/runtime/src/tasks.rs", "the supervisor of loops"),
     ("actors/src/actix_ext/supervisor.rs", "the supervisor of actors"),
     (
         "actors/src/compaction/shared_bucket/leases.rs",

@@ -195,7 +195,7 @@ impl PeerClients {
         batch: Vec<u8>,
         one_zone: bool,
         timeout: Duration,
-    ) -> Result<Result<Vec<u8>, String>, CallError> {
+    ) -> Result<Result<Vec<u8>, CallRefusal>, CallError> {
         let (name, generation) = (node.name.clone(), node.generation);
         let request = pb::WriteRequest { node: name, generation, batch, one_zone };
         // Samples that are written twice count once.
@@ -203,7 +203,11 @@ impl PeerClients {
             let request = self.sign(request.clone(), timeout);
             async move {
                 let reply = client.write(request).await?.into_inner();
-                Ok(if reply.not_now.is_empty() { Ok(reply.outcome) } else { Err(reply.not_now) })
+                Ok(if reply.not_now.is_empty() {
+                    Ok(reply.outcome)
+                } else {
+                    Err(CallRefusal::Unavailable(reply.not_now))
+                })
             }
         })
         .await

@@ -15,6 +15,7 @@ use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::{Peer, PeerServer};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::call::CallRefusal;
 use crate::protocol::{MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX};
 use crate::registry::{Frames, PeerCalls};
 use crate::{legacy, peer_auth};
@@ -59,7 +60,7 @@ pub trait ReplicaWriter: Send + Sync + 'static {
     ///
     /// # Errors
     /// Why this node cannot write now.
-    async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, String>;
+    async fn write(&self, batch: Vec<u8>, one_zone: bool) -> Result<Vec<u8>, CallRefusal>;
 }
 
 /// This node since its last start.
@@ -203,7 +204,7 @@ impl Peer for PeerService {
         };
         match replica_writer.write(request.batch, request.one_zone).await {
             Ok(outcome) => Ok(Response::new(pb::WriteReply { outcome, not_now: String::new() })),
-            Err(why) => not_now(why),
+            Err(refusal) => not_now(refusal.to_string()),
         }
     }
 }

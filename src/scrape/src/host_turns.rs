@@ -18,7 +18,7 @@ const CONNECTIONS: usize = 2;
 pub(crate) struct HostTurns(Mutex<HashMap<String, Arc<Semaphore>>>);
 
 /// Held during a request.
-pub(crate) struct Turn<'a> {
+pub(crate) struct HostTurn<'a> {
     turns: &'a HostTurns,
     host: &'a str,
     connections: Option<Arc<Semaphore>>,
@@ -27,17 +27,17 @@ pub(crate) struct Turn<'a> {
 
 impl HostTurns {
     /// Waits until a connection to `host` is free, but at most `wait_max`.
-    pub async fn wait<'a>(&'a self, host: &'a str, wait_max: Duration) -> Turn<'a> {
+    pub async fn wait<'a>(&'a self, host: &'a str, wait_max: Duration) -> HostTurn<'a> {
         let connections =
             self.0.lock().entry_ref(host).or_insert_with(|| Semaphore::new(CONNECTIONS).into()).clone();
-        let mut turn = Turn { turns: self, host, connections: Some(connections.clone()), permit: None };
+        let mut turn = HostTurn { turns: self, host, connections: Some(connections.clone()), permit: None };
         turn.permit =
             tokio::time::timeout(wait_max, connections.acquire_owned()).await.ok().and_then(Result::ok);
         turn
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for HostTurn<'_> {
     fn drop(&mut self) {
         let mut hosts = self.turns.0.lock();
         drop((self.permit.take(), self.connections.take()));

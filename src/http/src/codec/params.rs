@@ -352,6 +352,9 @@ impl BodyKind {
                 pairs.extend(tenants::compute(decode).await??);
                 Ok(())
             }
+            BodyKind::Multipart(boundary) if body.len() <= LARGE_BYTES => {
+                multipart_pairs(body, boundary).await.map(|found| pairs.extend(found))
+            }
             BodyKind::Multipart(boundary) => {
                 // The body is complete, so the parser never waits.
                 let decode = move || futures::executor::block_on(multipart_pairs(body, boundary));
