@@ -62,6 +62,7 @@ mod pushed;
 mod pushed_heads;
 mod query_params;
 mod readme_commands;
+mod reference;
 mod reloading;
 mod remote_read;
 mod remote_write;
