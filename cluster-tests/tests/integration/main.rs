@@ -39,6 +39,7 @@ mod joining;
 mod known_targets;
 mod kubernetes;
 mod late_buckets;
+mod manual;
 mod many_blocks;
 mod many_requests;
 mod membership;

@@ -1,9 +1,6 @@
 //! The README's commands for three nodes, exactly as printed: on three machines of each network type, and on one
 //! machine.
 
-#[path = "manual.rs"]
-mod manual;
-
 use std::path::Path;
 use std::time::Duration;
 
