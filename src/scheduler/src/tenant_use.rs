@@ -16,8 +16,8 @@ pub fn tenant_id(name: &str) -> TenantId {
 const DECAY_NS: f64 = 3e9;
 /// A tenant is active for this long after it has used a processor, nanoseconds.
 const ACTIVE_NS: u64 = 5_000_000_000;
-/// Bytes a second and processor that the connections of a tenant carry beside another tenant. More than a processor
-/// can store as remote write, so only oversized and refused requests are slowed.
+/// Bytes a second and processor that the connections of a tenant carry beside another tenant. About what a processor
+/// can store as remote write, at 30 bytes and 0.8 µs a sample.
 const TRANSFER_RATE: u64 = 32 << 20;
 /// A tenant that has been quiet may be ahead of `TRANSFER_RATE` by this time, nanoseconds.
 const TRANSFER_BURST_NS: u64 = 100_000_000;

@@ -1,7 +1,8 @@
 //! Slows the connections of a tenant that sends or fetches very much while another tenant is active.
 //!
 //! HTTP workers copy these bytes, also those of a request that is refused, and cannot give way while a socket has more.
-//! So the connection itself pauses, whatever the route. A connection counts for the tenant of its last request.
+//! So the connection itself pauses. It counts for the tenant of its last request that was admitted to a route of tenants.
+//! Requests that are refused before their tenant is known, or go to other routes, have no pace of their own.
 
 use std::cell::RefCell;
 use std::pin::Pin;
