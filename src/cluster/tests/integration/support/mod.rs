@@ -1,9 +1,10 @@
 //! Real gossip services on loopback, for the tests in this directory.
 #![allow(dead_code, reason = "each test file uses its own part of it")]
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use koios_cluster::{ClusterView, Gossip, GossipOptions, KeyRing, NodeRecord, NodeState};
@@ -23,14 +24,19 @@ pub fn ring(secrets: &[&str]) -> Arc<KeyRing> {
     Arc::new(KeyRing::new("test", &secrets))
 }
 
-/// Loopback addresses that are free for UDP. They stay reserved, so that a service can come back to its address.
+/// Loopback addresses that are free for UDP. A port is given only once in a process: the peers of a stopped service go on
+/// sending to its port, and would meet the service of another test there.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
     let mut held = Vec::with_capacity(count);
     for attempt in 0..10_000u32 {
         let mut random = [0u8; 2];
         aws_lc_rs::rand::fill(&mut random).expect("randomness");
         let port = 10_000 + (u16::from_be_bytes(random) ^ attempt as u16) % 22_000;
-        held.extend(std::net::UdpSocket::bind(("127.0.0.1", port)));
+        if given.insert(port) {
+            held.extend(std::net::UdpSocket::bind(("127.0.0.1", port)));
+        }
         if held.len() == count {
             return held.iter().map(|s| s.local_addr().expect("its address")).collect();
         }
