@@ -19,6 +19,7 @@ use actix_web::{Error, HttpMessage, HttpRequest, ResponseError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::codec::response::ApiError;
+use crate::tenants::RequestShares;
 use crate::tenants::pace::ConnectionPace;
 use rewriter::{LongQueries, PLACEHOLDER, Rewriter};
 
@@ -39,7 +40,8 @@ impl<S> RawUrlStream<S> {
     }
 
     /// Adds what the middlewares need to the data of the connection.
-    pub fn add_to(&self, data: &mut Extensions) {
+    pub fn add_to(&self, data: &mut Extensions, shares: &RequestShares) {
+        self.pace.begin_request(Some(shares.work_without_tenant()));
         data.insert(self.rewriter.long_queries.clone());
         data.insert(self.pace.clone());
     }

@@ -135,15 +135,21 @@ fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
     // The path as the router sees it, with its escapes decoded.
     let route = request.resource_map().match_pattern(request.match_info().as_str()).unwrap_or_default();
     let grant = grant(&principal, Rule::of_http(&route, request.method().as_str()));
+    // The body of a refused request is read too, so the pace is set before each refusal.
+    let set_pace = |work| {
+        if let Some(pace) = request.conn_data::<ConnectionPace>() {
+            pace.begin_request(work);
+        }
+    };
+    set_pace(Some(state.shares.work_without_tenant()));
     let access = find_tenants(state, request, &route, grant)?;
     let scope = access.as_ref().map(|access| &access.scope);
     let is_write = WRITES.contains(&&*route);
     // Operators must be able to look at a node that is flooded.
     let is_data = route != "/metrics" && is_for_tenants(&route);
     let work = scope.filter(|_| is_data).and_then(|scope| state.shares.work(scope, is_write));
-    // Before the shares are taken, because the body of a refused request is read too.
-    if let Some(pace) = request.conn_data::<ConnectionPace>() {
-        pace.begin_request(work.clone());
+    if work.is_some() || access.as_ref().is_some_and(|access| access.is_operator) {
+        set_pace(work.clone());
     }
     if is_data && (scope.is_some() || !is_write) {
         let share = state.shares.admit(scope, is_write)?;

@@ -1,8 +1,8 @@
 //! Slows the connections of a tenant that sends or fetches very much while another tenant is active.
 //!
 //! HTTP workers copy these bytes, also those of a request that is refused, and cannot give way while a socket has more.
-//! So the connection itself pauses. It counts for the tenant of its last request that was admitted to a route of tenants.
-//! Requests that are refused before their tenant is known, or go to other routes, have no pace of their own.
+//! So the connection itself pauses. It counts for the tenant of its last request that passed the login. Connections
+//! without a tenant share one pace, except those of operators.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -28,9 +28,9 @@ struct PaceState {
 }
 
 impl ConnectionPace {
-    /// Called for each request, with the work of its tenant if it has one. A pause goes on, because its end wakes the
-    /// stream.
-    pub(super) fn begin_request(&self, work: Option<TenantWork>) {
+    /// Called for a new connection and for each request. Without `work` there is no pace. A pause goes on, because its
+    /// end wakes the stream.
+    pub(crate) fn begin_request(&self, work: Option<TenantWork>) {
         let mut state = self.0.borrow_mut();
         state.work = work;
         state.uncounted = 0;
@@ -64,6 +64,7 @@ mod tests {
     use koios_scheduler::ComputePool;
 
     use super::*;
+    use crate::tenants::RequestShares;
 
     #[tokio::test]
     async fn only_a_tenant_that_carries_much_beside_another_one_pauses() {
@@ -75,9 +76,12 @@ mod tests {
             pace.count(bytes);
             pace.poll_permit(&mut Context::from_waker(Waker::noop()), usize::MAX)
         };
+        let unknown = RequestShares::new(16, pool.clone()).work_without_tenant();
+        assert_eq!(permit_after(Some(&unknown), 1 << 32), Poll::Ready(PART_BYTES));
         assert_eq!(permit_after(Some(&large), 1 << 32), Poll::Ready(PART_BYTES));
         small.clone().scope(async {}).await;
         assert_eq!(permit_after(Some(&large), 1 << 32), Poll::Pending);
+        assert_eq!(permit_after(Some(&unknown), 1 << 32), Poll::Pending);
         assert_eq!(permit_after(Some(&large), PART_BYTES - 1), Poll::Ready(PART_BYTES));
         assert_eq!(permit_after(Some(&small), PART_BYTES), Poll::Ready(PART_BYTES));
         assert_eq!(permit_after(None, 1 << 32), Poll::Ready(usize::MAX));

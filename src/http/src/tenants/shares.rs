@@ -89,6 +89,11 @@ impl RequestShares {
         Some(TenantWork::new(pool, scope.names()?.first()?))
     }
 
+    /// What the bytes of connections count for when they have no tenant. No tenant has the empty name.
+    pub(crate) fn work_without_tenant(&self) -> TenantWork {
+        TenantWork::new(self.processors.clone(), "")
+    }
+
     /// Waits until a remote read may run. Those of one tenant get half of the places.
     pub(crate) fn remote_read(
         &self,

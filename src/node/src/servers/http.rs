@@ -78,14 +78,15 @@ pub fn start(
             .wrap(from_fn(request_metrics::measure))
             .wrap(from_fn(mark_busy))
             .configure(|config| koios_http::configure(config, state.clone()));
+        let shares = state.shares.clone();
         let http = HttpService::build()
             .graceful_shutdown_signal(stopping.clone())
             .keep_alive(IDLE_TIMEOUT)
             .client_disconnect_timeout(Duration::from_secs(1))
             // If a client disconnects, its query is cancelled.
             .h1_allow_half_closed(false)
-            .on_connect_ext(|stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {
-                stream.add_to(data);
+            .on_connect_ext(move |stream: &RawUrlStream<ClientStream>, data: &mut Extensions| {
+                stream.add_to(data, &shares);
                 data.insert(stream.socket.tag.clone());
             })
             .finish(map_config(app, |()| AppConfig::default()));
