@@ -63,7 +63,7 @@ pub use remote::{
     MetadataConfig, QueueConfig, RemoteReadConfig, RemoteWriteConfig, RemoteWriteProtocol, SigV4,
 };
 pub use scrape::{Scheme, ScrapeConfig};
-pub use secrets::secret::{MaskedUrl, Secret};
+pub use secrets::secret::{MaskedUrl, Secret, mask_address};
 pub use secrets::secret_text::hide_secrets;
 pub use security::{
     AccessConfig, Credential, Grant, OidcConfig, PrincipalConfig, Role, SecuritySection, Transport,

@@ -63,8 +63,10 @@ pub(crate) fn static_group(s: &mut Section<'_>, scheme: NameScheme, is_final: bo
     let mut targets = Vec::new();
     // As in Prometheus, an empty entry does not cost the other targets.
     for target in s.texts("targets").into_iter().filter(|t| !t.text.is_empty()) {
+        let masked = crate::mask_address(&target.text).inspect(|_| s.ctx.mark_secret(target.span));
         if is_final && target.text.contains('/') {
-            let (scheme, rest) = target.text.split_once("://").unwrap_or(("", &target.text));
+            let shown = masked.as_deref().unwrap_or(&target.text);
+            let (scheme, rest) = shown.split_once("://").unwrap_or(("", shown));
             let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
             let mut fix = format!("write `{host}`");
             if !scheme.is_empty() {
@@ -73,8 +75,7 @@ pub(crate) fn static_group(s: &mut Section<'_>, scheme: NameScheme, is_final: bo
             if !path.is_empty() {
                 fix.push_str(&format!(", `metrics_path: /{path}`"));
             }
-            let cause =
-                format!("{:?} is not a host and port: a target has no scheme and no path", target.text);
+            let cause = format!("{shown:?} is not a host and port: a target has no scheme and no path");
             s.ctx.error(1209, target.span, cause, fix);
             continue;
         }

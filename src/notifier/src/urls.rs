@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use koios_config::AlertmanagerConfig;
+use koios_config::{AlertmanagerConfig, MaskedUrl};
 use koios_model::LabelsBuilder;
 use koios_scrape::TargetGroup;
 use koios_scrape::target::ADDRESS;
@@ -34,7 +34,7 @@ impl AlertmanagerUrls {
             for (name, value) in group.labels.iter().chain(target) {
                 labels.set(name, value);
             }
-            let discovered = url(&labels);
+            let discovered = MaskedUrl::new(url(&labels)).to_string();
             if !koios_relabel::process_builder(&mut labels, &config.targets.relabel_configs) {
                 urls.dropped.extend((urls.dropped.len() < DROPPED_MAX).then_some(discovered));
             } else if labels.get(ADDRESS).is_empty() || labels.get(ADDRESS).contains(['/', '@']) {

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use koios_config::ScrapeConfig;
+use koios_config::{MaskedUrl, ScrapeConfig, mask_address};
 use koios_model::duration::{format_duration, parse_duration};
 use koios_model::{Labels, LabelsBuilder};
 use xxhash_rust::xxh3::xxh3_64;
@@ -48,7 +48,7 @@ pub struct Target {
     /// Labels before relabelling, for display.
     pub discovered_labels: Labels,
     /// URL that is scraped.
-    pub url: String,
+    pub url: MaskedUrl,
     /// Name of its job.
     pub job: String,
     /// Scrape interval, milliseconds.
@@ -66,7 +66,7 @@ pub struct Target {
 impl Target {
     /// Host and port in its URL.
     pub fn host(&self) -> &str {
-        self.url.split(['/', '?']).nth(2).unwrap_or_default()
+        self.url.reveal().split(['/', '?']).nth(2).unwrap_or_default()
     }
 }
 
@@ -123,6 +123,14 @@ fn discovered(target: &Labels, group: &Labels, job: &ScrapeConfig) -> LabelsBuil
     b
 }
 
+/// Discovered labels for display, without the password of an address.
+fn shown(discovered: &LabelsBuilder) -> Labels {
+    match mask_address(discovered.get(ADDRESS)) {
+        Some(masked) => LabelsBuilder::from_labels(&discovered.build()).set(ADDRESS, &masked).build(),
+        None => discovered.build(),
+    }
+}
+
 /// Converts one discovered label set to a target; `None` when relabelling drops it.
 ///
 /// # Errors
@@ -133,7 +141,7 @@ pub fn populate_labels(
     job: &ScrapeConfig,
 ) -> Result<Option<Target>, TargetError> {
     let mut b = discovered(target, group, job);
-    let discovered_labels = b.build();
+    let discovered_labels = shown(&b);
     if !koios_relabel::process_builder(&mut b, &job.relabel_configs) {
         return Ok(None);
     }
@@ -145,7 +153,9 @@ pub fn populate_labels(
     if address.is_empty() {
         return Err(TargetError::NoAddress);
     }
-    if address.contains('/') {
+    let has_path = address.contains('/');
+    let address = mask_address(&address).unwrap_or(address);
+    if has_path {
         return Err(TargetError::BadAddress(address));
     }
     let scheme = b.get(SCHEME);
@@ -175,7 +185,7 @@ pub fn populate_labels(
     Ok(Some(Target {
         labels,
         discovered_labels,
-        url,
+        url: MaskedUrl::new(url),
         job: job.job_name.clone(),
         interval_ms,
         timeout_ms,
@@ -280,10 +290,10 @@ impl TargetSet {
                     Ok(None) => {
                         out.dropped_count += 1;
                         if out.dropped.len() < keep {
-                            out.dropped.push(discovered(target, &group.labels, job).build());
+                            out.dropped.push(shown(&discovered(target, &group.labels, job)));
                         }
                     }
-                    Err(e) => out.errors.push((discovered(target, &group.labels, job).build(), e)),
+                    Err(e) => out.errors.push((shown(&discovered(target, &group.labels, job)), e)),
                 }
             }
         }
@@ -325,10 +335,24 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn the_password_of_an_address_is_only_in_the_request() {
+        let target = one(&job(""), "u:hunter2@h:1").unwrap().unwrap();
+        assert_eq!(target.url.reveal(), "http://u:hunter2@h:1/metrics");
+        let groups =
+            [TargetGroup { targets: vec![at("u:hunter2@h:1"), at("u:hunter2@h/x")], ..Default::default() }];
+        for lines in ["", "relabel_configs: [{action: drop, source_labels: [job], regex: j}]"] {
+            let shown = format!("{:?}", TargetSet::from_groups(&job(lines), &groups));
+            assert!(shown.contains("u:<secret>@h") && !shown.contains("hunter2"), "{shown}");
+        }
+        let text = "scrape_configs: [{job_name: j, static_configs: [{targets: ['u:hunter2@h:1']}]}]";
+        assert!(!koios_config::parse(text, "t.yml").unwrap().redacted_yaml().contains("hunter2"));
+    }
+
+    #[test]
     fn defaults() {
         let t = one(&job("scrape_interval: 20s"), "h:1").unwrap().unwrap();
         assert_eq!(t.labels.to_string(), "{instance=\"h:1\", job=\"j\", team=\"x\"}");
-        assert_eq!((t.url.as_str(), t.interval_ms, t.timeout_ms), ("http://h:1/metrics", 20_000, 10_000));
+        assert_eq!((t.url.reveal(), t.interval_ms, t.timeout_ms), ("http://h:1/metrics", 20_000, 10_000));
         assert_eq!(t.host(), "h:1");
         assert_eq!(
             t.discovered_labels.to_string(),
@@ -369,7 +393,7 @@ pub(crate) mod tests {
             ),
             ("relabel_configs: [{target_label: __param_new, replacement: v}]", "http://h/metrics?new=v"),
         ] {
-            assert_eq!(one(&job(lines), "h").unwrap().unwrap().url, want, "{lines}");
+            assert_eq!(one(&job(lines), "h").unwrap().unwrap().url.reveal(), want, "{lines}");
         }
     }
 

@@ -34,7 +34,7 @@ impl FailureLog {
             "level": "ERROR",
             "msg": error,
             "job_name": target.job,
-            "target": target.url,
+            "target": target.url.to_string(),
         });
         let _ = self.0.try_send(format!("{line}\n"));
     }

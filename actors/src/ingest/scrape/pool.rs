@@ -255,7 +255,7 @@ impl ScrapePool {
 impl ScrapeLoop {
     fn end(&mut self, mark_stale: bool) {
         if self.mailbox.send(StopScraper { mark_stale }).is_err() {
-            tracing::debug!(url = self.target.url, "scraper had already stopped");
+            tracing::debug!(url = %self.target.url, "scraper had already stopped");
         }
         self.supervisor.stop();
     }

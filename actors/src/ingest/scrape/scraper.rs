@@ -147,7 +147,7 @@ impl Scraper {
         ctx.spawn(work.into_actor(self).map(move |fetched, me, ctx| match fetched {
             Ok(fetched) => me.store(due, fetched, ctx),
             Err(e) => {
-                tracing::error!(err = %e, url = me.target.url, "internal error while scraping");
+                tracing::error!(err = %e, url = %me.target.url, "internal error while scraping");
                 me.schedule_next(ctx);
             }
         }));
@@ -172,7 +172,7 @@ impl Scraper {
                     me.finish(due, outcome);
                 }
                 Err(e) => {
-                    tracing::error!(err = %e, url = me.target.url, "internal error while scraping");
+                    tracing::error!(err = %e, url = %me.target.url, "internal error while scraping");
                     me.writer =
                         Some(ScrapeWriter::new(&me.setup, &me.target, &me.active, me.settings.clone()));
                 }
@@ -196,7 +196,7 @@ impl Scraper {
         self.setup.target_registry.metrics.record_scrape(&report);
         for (why, samples) in refused {
             self.setup.target_registry.metrics.record_rejected(why, samples);
-            tracing::warn!(url = self.target.url, samples, reason = %why, "samples rejected");
+            tracing::warn!(url = %self.target.url, samples, reason = %why, "samples rejected");
             if why == RejectReason::SeriesLimit {
                 report.up = false;
                 let notice = self.setup.router.series_notice();

@@ -86,6 +86,17 @@ pub(crate) fn mask_url(text: &str) -> Option<String> {
     Some([&text[..password.start], Secret::MASK, &text[password.end..]].concat())
 }
 
+/// Masks the password of a target's address, `user:password@host` or a URL. `None` if it has none.
+pub fn mask_address(address: &str) -> Option<String> {
+    if !address.contains('@') {
+        return None;
+    }
+    if address.contains("://") {
+        return mask_url(address);
+    }
+    mask_url(&format!("://{address}")).map(|masked| masked["://".len()..].to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,6 +114,9 @@ mod tests {
         assert_eq!(mask_url("http://h/p:q@r"), None);
         assert_eq!(mask_url("http://u:p/q#r@h").unwrap(), "http://u:<secret>@h");
         assert_eq!(mask_url("plain"), None);
+        assert_eq!(mask_address("u:p@h:1").unwrap(), "u:<secret>@h:1");
+        assert_eq!(mask_address("https://u:p@h").unwrap(), "https://u:<secret>@h");
+        assert_eq!([mask_address("h:1"), mask_address("u@h:1")], [None, None]);
         let url = MaskedUrl::new("http://u:p@h");
         assert_eq!(
             format!("{url} {url:?} {}", url.reveal()),

@@ -308,7 +308,10 @@ async fn connections_and_buffers_are_reused() {
     let fetcher = Fetcher::new(&job, SystemClock::shared());
     for length in (1..=20).rev() {
         let path = "/".repeat(length);
-        let target = Target { url: format!("http://{address}{path}"), ..target(&job, &address) };
+        let target = Target {
+            url: koios_config::MaskedUrl::new(format!("http://{address}{path}")),
+            ..target(&job, &address)
+        };
         let page = fetcher.fetch(&target, target.timeout_ms).await.body.unwrap();
         assert_eq!((page.bytes.as_slice(), page.format), (path.as_bytes(), ExpositionFormat::Text));
     }
