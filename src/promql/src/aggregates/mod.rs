@@ -13,7 +13,7 @@ mod topk;
 use hashbrown::HashMap;
 use koios_model::{Labels, METRIC_NAME};
 
-use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline, sorted};
+use crate::engine::{Column, Ctx, LabelIndex, Res, Row, RowSink, Timeline, sorted};
 use crate::plan::{AggregateNode, MatrixArg, PlanNode};
 use crate::syntax::ast::AggOp;
 
@@ -31,62 +31,55 @@ impl AggregateNode {
     }
 }
 
+/// Maximum number and size of the label sets whose groups are remembered.
+const KNOWN_MAX: usize = 1024;
+const KNOWN_BYTES_MAX: usize = 160;
+
 /// Groups in order of first appearance.
 pub(crate) struct Groups<T> {
-    index: HashMap<Vec<u8>, usize>,
-    /// Buffer for the key of a row, so that finding an existing group allocates nothing.
-    key: Vec<u8>,
-    /// Labels and group of the last row. Neighbours often have the same labels when only some of them are read.
-    last: Option<(Labels, usize)>,
+    index: LabelIndex,
+    /// Groups by all labels of a row. Many rows have the same few labels when only some of them are read.
+    known: HashMap<Labels, usize>,
     /// Labels, whether the metric name must be dropped, and state of each group.
     pub list: Vec<(Labels, bool, T)>,
 }
 
 impl<T> Groups<T> {
     pub fn new() -> Self {
-        Self { index: HashMap::new(), key: Vec::new(), last: None, list: Vec::new() }
+        Self { index: LabelIndex::default(), known: HashMap::new(), list: Vec::new() }
     }
 
     /// Finds or creates the group with exactly these labels. Returns its position.
     pub fn find(&mut self, labels: Labels, drop_name: bool, new: impl FnOnce() -> T) -> usize {
-        self.find_in(labels.iter(), drop_name, new)
+        self.find_in(&labels, |_| true, drop_name, new)
     }
 
     /// Finds or creates the group of a row.
     pub fn find_group(&mut self, row: &Row, a: &AggregateNode, new: impl FnOnce() -> T) -> usize {
-        if let Some((labels, g)) = &self.last
-            && *labels == row.labels
-        {
+        let is_short = row.labels.heap_bytes() <= KNOWN_BYTES_MAX;
+        if is_short && let Some(g) = self.known.get(&row.labels) {
             self.list[*g].1 |= row.drop_name;
             return *g;
         }
-        let g = self.find_in(row.labels.iter().filter(|(name, _)| a.groups_by(name)), row.drop_name, new);
-        self.last = Some((row.labels.clone(), g));
+        let g = self.find_in(&row.labels, |name| a.groups_by(name), row.drop_name, new);
+        if is_short && self.known.len() < KNOWN_MAX {
+            self.known.insert(row.labels.clone(), g);
+        }
         g
     }
 
     /// Finds or creates a group. It drops its metric name if any of its rows does.
-    fn find_in<'l>(
+    fn find_in(
         &mut self,
-        pairs: impl Iterator<Item = (&'l str, &'l str)> + Clone,
+        labels: &Labels,
+        is_key: impl Fn(&str) -> bool,
         drop_name: bool,
         new: impl FnOnce() -> T,
     ) -> usize {
-        self.key.clear();
-        for (n, v) in pairs.clone() {
-            for part in [n, v] {
-                self.key.extend_from_slice(part.as_bytes());
-                self.key.push(0xff);
-            }
+        let i = self.index.find_or_add(labels, &is_key);
+        if i == self.list.len() {
+            self.list.push((labels.filtered(is_key), false, new()));
         }
-        let i = match self.index.get(&self.key) {
-            Some(i) => *i,
-            None => {
-                self.list.push((Labels::from_sorted(pairs), false, new()));
-                self.index.insert(self.key.clone(), self.list.len() - 1);
-                self.list.len() - 1
-            }
-        };
         self.list[i].1 |= drop_name;
         i
     }

@@ -77,14 +77,15 @@ impl TopkGroup {
         Self { is_top, few: Vec::new(), best: Vec::new(), held: budget.charge() }
     }
 
-    /// Adds the row with number `n`. `counts` has the parameter k of each step.
-    fn add(&mut self, n: u32, col: Column, counts: &[usize]) -> Res<()> {
+    /// Adds the row with number `n`, and returns whether it may be in the result. If not, the next row can have that
+    /// number. `counts` has the parameter k of each step.
+    fn add(&mut self, n: u32, col: Column, counts: &[usize]) -> Res<bool> {
         if self.best.is_empty() {
             let most = counts.iter().copied().max().unwrap_or(0);
             if self.few.len() < most.saturating_mul(FEW_TIMES).saturating_add(FEW) {
                 self.held.add(col.len() as u64)?;
                 self.few.push((n, col));
-                return Ok(());
+                return Ok(true);
             }
             let candidates: u64 = counts.iter().map(|k| 2 * *k as u64 + 3).sum();
             self.held.add(candidates)?;
@@ -94,19 +95,22 @@ impl TopkGroup {
             }
             self.held.set(candidates)?;
         }
-        self.rank(n, &col, counts);
-        Ok(())
+        Ok(self.rank(n, &col, counts))
     }
 
-    fn rank(&mut self, n: u32, col: &Column, counts: &[usize]) {
+    /// Returns whether the row is a candidate at any step.
+    fn rank(&mut self, n: u32, col: &Column, counts: &[usize]) -> bool {
+        let mut is_candidate = false;
         // The marks for a histogram and for no value are NaNs, which are never refused.
         for (step, (best, v)) in self.best.iter_mut().zip(col.raw()).enumerate() {
             if !best.refuses(*v, self.is_top)
                 && let Some(v) = col.get(step).float()
             {
                 best.add((v, n), counts[step], self.is_top);
+                is_candidate = true;
             }
         }
+        is_candidate
     }
 
     /// The best values of a step, in order.
@@ -142,10 +146,11 @@ impl Ctx<'_> {
             if row.col.has_hists() {
                 self.notes.histogram_ignored(a.expr.span, a.op.as_str());
             }
-            charge.add_bytes(row.labels.heap_bytes() as u64)?;
             let g = groups.find_group(&row, a, || TopkGroup::new(a.op == AggOp::Topk, &self.budget));
-            groups.list[g].2.add(rows.len() as u32, row.col, counts)?;
-            rows.push((row.labels, row.drop_name, row.series));
+            if groups.list[g].2.add(rows.len() as u32, row.col, counts)? {
+                charge.add_bytes(row.labels.heap_bytes() as u64)?;
+                rows.push((row.labels, row.drop_name, row.series));
+            }
             Ok(())
         })?;
         // Most rows are among the best only at a few steps.
@@ -190,7 +195,8 @@ mod tests {
     #[test]
     fn equal_values_rank_by_their_series() {
         let mut group = TopkGroup::new(true, &QueryMemory::new(&EvalLimits::default(), &QueryControl::new()));
-        (0..1000).for_each(|n| group.add(n, Column::floats(vec![1.0]), &[3]).unwrap());
+        let kept = (0..1000).filter(|n| group.add(*n, Column::floats(vec![1.0]), &[3]).unwrap()).count();
+        assert_eq!(kept, FEW + 3 * FEW_TIMES);
         assert_eq!(group.chosen(0, 3), [(1.0, 0), (1.0, 1), (1.0, 2)]);
     }
 

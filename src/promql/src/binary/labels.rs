@@ -15,10 +15,14 @@ pub(crate) fn go_labels(labels: &Labels) -> String {
     format!("{{{}}}", labels.iter().map(one).collect::<Vec<_>>().join(", "))
 }
 
+/// Whether elements are matched by a label.
+#[inline]
+pub(super) fn is_matched(name: &str, m: &VectorMatching) -> bool {
+    let is_named = m.labels.iter().any(|label| label == name);
+    if m.on { is_named } else { name != METRIC_NAME && !is_named }
+}
+
 /// The labels that elements are matched by.
 pub(super) fn signature(labels: &Labels, m: &VectorMatching) -> Labels {
-    if m.on {
-        return labels.keep(&m.labels);
-    }
-    labels.filtered(|name| name != METRIC_NAME && !m.labels.iter().any(|ignored| ignored == name))
+    labels.filtered(|name| is_matched(name, m))
 }

@@ -4,6 +4,10 @@
 //! is called "many" (the left one, unless `group_right`), the other one "one". The checks and their order follow
 //! Prometheus: duplicates on the "one" side are an error even when nothing matches them; if a side is empty and
 //! there is no `fill`, nothing is checked. Of several errors, the one at the earliest step is reported.
+//!
+//! Results are kept until the end, because those with equal labels are merged. Below an aggregation that is not needed
+//! when the rows of the "many" side cannot give equal labels (`BinaryNode::is_only_grouped`). Each result is then passed
+//! on at once, with only some of its labels.
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -12,36 +16,14 @@ use koios_model::Labels;
 use crate::api::{EvalError, MemoryCharge};
 use crate::engine::{CellRef, CellValue, Column, Ctx, Res, Row, RowSink, Timeline, drop_metadata};
 use crate::plan::BinaryNode;
-use crate::syntax::ast::{MatchCardinality, Span, VectorMatching};
+use crate::syntax::ast::{MatchCardinality, NumberLiteral, Span, VectorMatching};
 
-use super::labels::{go_labels, signature};
+use super::labels::signature;
+use super::one_side::OneSide;
 use super::{arithmetic, changes_schema};
 
-/// The rows of one match group.
-#[derive(Default)]
-struct MatchGroup {
-    /// Number of rows of the "many" side.
-    many: usize,
-    one: Vec<usize>,
-    /// Set when the "one" side has several rows: which of them has a value at each step.
-    partner: Option<Vec<u32>>,
-}
-
-/// Work units for matching one row at one step.
+/// Work units for matching one row at one step, and for one byte of its labels.
 const STEP_WORK: usize = 8;
-
-/// No row of the "one" side has a value.
-const NOBODY: u32 = u32::MAX;
-
-impl MatchGroup {
-    /// Position in `one` of the row with a value at a step.
-    fn partner(&self, one: &[usize], rows: &[Row], step: usize) -> Option<usize> {
-        match &self.partner {
-            Some(table) => (table[step] != NOBODY).then_some(table[step] as usize),
-            None => one.first().filter(|r| rows[**r].col.get(step).is_some()).map(|_| 0),
-        }
-    }
-}
 
 /// State of the matching.
 struct VectorMatcher<'a, 'c> {
@@ -49,20 +31,21 @@ struct VectorMatcher<'a, 'c> {
     b: &'a BinaryNode,
     m: &'a VectorMatching,
     span: Span,
-    many: Vec<Row>,
-    one: Vec<Row>,
-    /// Match group of each row of the "many" side and of the "one" side.
-    many_group: Vec<usize>,
-    one_group: Vec<usize>,
-    groups: Vec<MatchGroup>,
-    signatures: Vec<Labels>,
+    steps: usize,
+    one: OneSide<'a>,
     fill_many: Option<f64>,
     fill_one: Option<f64>,
-    /// Steps at which elements are matched.
+    /// Whether results are passed on after each row of the "many" side.
+    is_streamed: bool,
+    /// Number of rows of the "many" side so far.
+    many_count: usize,
+    /// Steps at which elements are matched. Only known if the "one" side may have duplicates.
     active: Vec<bool>,
+    /// For each group and step, whether an element of the "many" side has matched. `None` if that does not matter.
+    matched: Option<Vec<bool>>,
     out: MatchOutput,
     /// The error at the earliest step.
-    error: Option<(usize, EvalError)>,
+    error: Option<(usize, &'static str)>,
 }
 
 struct MatchOutput {
@@ -83,245 +66,184 @@ impl Ctx<'_> {
     ) -> Res<()> {
         let default = VectorMatching::default();
         let m = b.matching.as_ref().unwrap_or(&default);
-        let left = self.collect(&b.lhs, tl)?;
-        let right = self.collect(&b.rhs, tl)?;
-        let fill = |f: &Option<crate::syntax::ast::NumberLiteral>| f.as_ref().map(|n| n.value);
+        let (many_node, one_node) = b.many_and_one();
+        if b.is_only_grouped && m.include.is_empty() {
+            let one = self.collect(one_node, tl)?;
+            let mut matcher = VectorMatcher::new(self, b, m, span, tl, one.rows)?;
+            matcher.is_streamed = true;
+            self.rows(many_node, tl, &mut |row| matcher.add_many(row, sink))?;
+            return matcher.finish(sink);
+        }
+        let (left, right) = (self.collect(&b.lhs, tl)?, self.collect(&b.rhs, tl)?);
         let (mut many, mut one) = (left.rows, right.rows);
-        // As in Prometheus, `group_right` swaps the operands but not the fill values: `fill_left` always stands in
-        // for the "many" side.
-        let (fill_many, fill_one) = (fill(&m.fill_left), fill(&m.fill_right));
         if m.card == MatchCardinality::OneToMany {
             std::mem::swap(&mut many, &mut one);
         }
-        let (any_many, any_one) = (self.any_present(&many, tl.n)?, self.any_present(&one, tl.n)?);
-        let fills = fill_many.is_some() || fill_one.is_some();
-        let active = (0..tl.n).map(|i| fills || (any_many[i] && any_one[i])).collect();
-        let capacity = many.len().min(one.len());
-        let mut matching = VectorMatcher {
-            ctx: self,
-            b,
-            m,
-            span,
-            many_group: Vec::with_capacity(many.len()),
-            one_group: Vec::with_capacity(one.len()),
-            many,
-            one,
-            groups: Vec::new(),
-            signatures: Vec::new(),
-            fill_many,
-            fill_one,
-            active,
-            out: MatchOutput {
-                rows: Vec::new(),
-                index: HashMap::with_capacity(capacity),
-                makers: Vec::new(),
-                charge: self.budget.charge(),
-            },
-            error: None,
-        };
-        matching.find_groups()?;
-        matching.run(tl)?;
-        matching.out.rows.into_iter().filter(|r| !r.col.is_empty()).try_for_each(sink)
-    }
-
-    fn any_present(&self, rows: &[Row], steps: usize) -> Res<Vec<bool>> {
-        let mut any = vec![false; steps];
-        for row in rows {
-            self.count_row_work(row)?;
-            for (i, _) in row.col.present() {
-                any[i] = true;
+        let mut matcher = VectorMatcher::new(self, b, m, span, tl, one)?;
+        // Rows that differ only in a label that the operator replaces give equal results.
+        let loses_label = |row: &Row| m.include.iter().any(|name| row.labels.get(name).is_some());
+        matcher.is_streamed = b.is_only_grouped && !many.iter().any(loses_label);
+        let mut restore_labels =
+            (b.is_only_grouped && !matcher.is_streamed).then(|| self.label_restorer(many_node));
+        for mut row in many {
+            if let Some(restore_labels) = &mut restore_labels {
+                restore_labels(&mut row)?;
             }
+            matcher.add_many(row, sink)?;
         }
-        Ok(any)
+        matcher.finish(sink)
     }
 }
 
-impl VectorMatcher<'_, '_> {
-    fn find_groups(&mut self) -> Res<()> {
-        let mut index: HashMap<Labels, usize> = HashMap::with_capacity(self.one.len());
-        let mut group_of =
-            |labels: &Labels, groups: &mut Vec<MatchGroup>, signatures: &mut Vec<Labels>| match index
-                .entry(signature(labels, self.m))
-            {
-                Entry::Occupied(o) => *o.get(),
-                Entry::Vacant(v) => {
-                    signatures.push(v.key().clone());
-                    groups.push(MatchGroup::default());
-                    *v.insert(groups.len() - 1)
-                }
-            };
-        for row in &self.many {
-            self.ctx.count_row_work(row)?;
-            let g = group_of(&row.labels, &mut self.groups, &mut self.signatures);
-            self.groups[g].many += 1;
-            self.many_group.push(g);
-        }
-        for (i, row) in self.one.iter().enumerate() {
-            self.ctx.count_row_work(row)?;
-            let g = group_of(&row.labels, &mut self.groups, &mut self.signatures);
-            self.groups[g].one.push(i);
-            self.one_group.push(g);
-        }
-        Ok(())
-    }
-
-    fn run(&mut self, tl: &Timeline) -> Res<()> {
-        for g in 0..self.groups.len() {
-            self.one_side_unique(g)?;
-        }
-        let mut matched: HashMap<usize, Vec<bool>> = HashMap::new();
-        for i in 0..self.many.len() {
-            self.many_row(i, tl, &mut matched)?;
-        }
-        if let Some(value) = self.fill_many {
-            for i in 0..self.one.len() {
-                self.unmatched_one(i, value, tl, &matched)?;
-            }
-        }
-        match self.error.take() {
-            Some((_, e)) => Err(e),
-            None => Ok(()),
-        }
-    }
-
-    fn fail(&mut self, step: usize, text: impl Into<String>) {
-        if self.error.as_ref().is_none_or(|(s, _)| step < *s) {
-            self.error = Some((step, EvalError::exec(text)));
-        }
-    }
-
-    /// Checks that no two rows of the "one" side in this group have values at the same step.
-    fn one_side_unique(&mut self, g: usize) -> Res<()> {
-        let ones = &self.groups[g].one;
-        if ones.len() < 2 {
-            return Ok(());
-        }
-        let mut table = vec![NOBODY; self.active.len()];
-        let mut clash: Option<(usize, usize, usize)> = None;
-        for (at, &row) in ones.iter().enumerate() {
-            self.ctx.count_row_work(&self.one[row])?;
-            for (step, _) in self.one[row].col.present() {
-                if table[step] == NOBODY {
-                    table[step] = at as u32;
-                } else if self.active[step] && clash.is_none_or(|(s, _, _)| step < s) {
-                    clash = Some((step, ones[table[step] as usize], row));
-                }
-            }
-        }
-        self.groups[g].partner = Some(table);
-        let is_first = |(step, ..): &(usize, usize, usize)| self.error.as_ref().is_none_or(|(s, _)| step < s);
-        let Some((step, a, b)) = clash.filter(is_first) else {
-            return Ok(());
-        };
-        let is_left = self.m.card == MatchCardinality::OneToMany;
-        let (side, operand) = if is_left { ("left", &self.b.lhs) } else { ("right", &self.b.rhs) };
-        let (mut rows, mut restore_labels) =
-            ([a, b].map(|row| self.one[row].clone()), self.ctx.label_restorer(operand));
-        rows.iter_mut().try_for_each(&mut restore_labels)?;
-        let mut pair = rows.map(|row| go_labels(&row.labels));
-        pair.sort();
-        let text = format!(
-            "found duplicate series for the match group {} on the {side} hand-side of the operation: [{}, {}];many-to-many matching not allowed: matching labels must be unique on one side",
-            go_labels(&self.signatures[g]),
-            pair[0],
-            pair[1]
-        );
-        self.fail(step, text);
-        Ok(())
-    }
-
-    fn many_row(&mut self, i: usize, tl: &Timeline, matched: &mut HashMap<usize, Vec<bool>>) -> Res<()> {
-        let g = self.many_group[i];
-        let track = self.fill_many.is_some()
-            || (self.m.card == MatchCardinality::OneToOne && self.groups[g].many > 1);
-        let ones = std::mem::take(&mut self.groups[g].one);
-        let result = self.many_steps(i, &ones, tl, track.then_some(matched));
-        self.groups[g].one = ones;
-        result
-    }
-
-    fn many_steps(
-        &mut self,
-        i: usize,
-        ones: &[usize],
+impl<'a, 'c> VectorMatcher<'a, 'c> {
+    fn new(
+        ctx: &'a Ctx<'c>,
+        b: &'a BinaryNode,
+        m: &'a VectorMatching,
+        span: Span,
         tl: &Timeline,
-        mut matched: Option<&mut HashMap<usize, Vec<bool>>>,
-    ) -> Res<()> {
-        let g = self.many_group[i];
-        if ones.is_empty() && self.fill_one.is_none() {
-            return Ok(());
+        one: Vec<Row>,
+    ) -> Res<Self> {
+        // As in Prometheus, `group_right` swaps the operands but not the fill values: `fill_left` always stands in
+        // for the "many" side.
+        let fill = |number: &Option<NumberLiteral>| number.as_ref().map(|n| n.value);
+        let (fill_many, fill_one) = (fill(&m.fill_left), fill(&m.fill_right));
+        let one = OneSide::new(ctx, m, one)?;
+        let tracks = fill_many.is_some() || m.card == MatchCardinality::OneToOne;
+        Ok(Self {
+            ctx,
+            b,
+            m,
+            span,
+            steps: tl.n,
+            fill_many,
+            fill_one,
+            is_streamed: false,
+            many_count: 0,
+            active: vec![fill_many.is_some() || fill_one.is_some(); if one.has_overlap { tl.n } else { 0 }],
+            matched: tracks.then(|| vec![false; one.groups.len() * tl.n]),
+            one,
+            out: MatchOutput::new(ctx),
+            error: None,
+        })
+    }
+
+    /// Matches the next row of the "many" side.
+    fn add_many(&mut self, row: Row, sink: RowSink<'_>) -> Res<()> {
+        self.ctx.count_row_work(&row)?;
+        for (active, v) in self.active.iter_mut().zip(row.col.raw()) {
+            *active |= Column::is_present(*v);
         }
-        self.ctx.count_work(STEP_WORK * (tl.n + self.many[i].labels.heap_bytes()) + ones.len())?;
-        if let (None, [only]) = (&matched, ones)
-            && self.groups[g].partner.is_none()
-            && self.plain_pair(i, *only)
-        {
-            return self.pair_of_floats(i, *only, tl, g);
+        let group =
+            if self.fill_one.is_some() { Some(self.one.find_or_add(&row)) } else { self.one.find(&row) };
+        let Some(g) = group else { return Ok(()) };
+        self.ctx.count_work(STEP_WORK * (self.steps + row.labels.heap_bytes()))?;
+        let is_first = *self.one.groups[g].first_many.get_or_insert(self.many_count) == self.many_count;
+        self.many_count += 1;
+        if let Some(matched) = &mut self.matched {
+            matched.resize(self.one.groups.len() * self.steps, false);
         }
-        // Result row for each partner, created on first use. The last one is for `fill`.
-        let mut targets: Vec<Option<usize>> = vec![None; ones.len() + 1];
-        let row = std::mem::replace(&mut self.many[i], Row::empty());
-        for (step, cell) in row.col.present() {
-            if !self.active[step] {
-                continue;
+        match self.one.only_row(g) {
+            Some(one) if (is_first || self.matched.is_none()) && self.is_plain_pair(&row, one) => {
+                return self.pair_of_floats(row, one, g, sink);
             }
-            let partner = self.groups[g].partner(ones, &self.one, step);
+            _ => self.step_by_step(&row, g)?,
+        }
+        if self.is_streamed { self.out.pass_on(self.ctx, sink) } else { Ok(()) }
+    }
+
+    /// Adds the results of `fill` for the "many" side, reports the first error, and passes on the results that are left.
+    fn finish(mut self, sink: RowSink<'_>) -> Res<()> {
+        if let Some(value) = self.fill_many {
+            (0..self.one.rows.len()).try_for_each(|i| self.unmatched_one(i, value))?;
+        }
+        let duplicate = self.one.duplicate(self.ctx, self.b.many_and_one().1, &self.active)?;
+        let errors = duplicate.into_iter().chain(self.error.map(|(step, text)| (step, text.to_owned())));
+        if let Some((_, text)) = errors.min_by_key(|(step, _)| *step) {
+            return Err(EvalError::exec(text));
+        }
+        self.out.pass_on(self.ctx, sink)
+    }
+
+    fn fail(&mut self, step: usize, text: &'static str) {
+        if self.error.is_none_or(|(first, _)| step < first) {
+            self.error = Some((step, text));
+        }
+    }
+
+    /// Matches a row of the "many" side in group `g`, in any case.
+    fn step_by_step(&mut self, row: &Row, g: usize) -> Res<()> {
+        // The partner of the last result, which is `None` for `fill`, and the row of that result.
+        let mut last: Option<(Option<usize>, usize)> = None;
+        for (step, cell) in row.col.present() {
+            let partner = self.one.partner(g, step);
             if partner.is_none() && self.fill_one.is_none() {
                 continue;
             }
-            if let Some(matched) = &mut matched {
-                let seen = matched.entry(g).or_insert_with(|| vec![false; tl.n]);
-                if std::mem::replace(&mut seen[step], true) && self.m.card == MatchCardinality::OneToOne {
-                    self.fail(
-                        step,
-                        "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)",
-                    );
-                    continue;
-                }
+            if let Some(matched) = &mut self.matched
+                && std::mem::replace(&mut matched[g * self.steps + step], true)
+                && self.m.card == MatchCardinality::OneToOne
+            {
+                self.fail(
+                    step,
+                    "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)",
+                );
+                continue;
             }
-            let slot = partner.unwrap_or(ones.len());
             let other = match partner {
-                Some(p) => self.one[ones[p]].col.get(step),
+                Some(p) => self.one.rows[p].col.get(step),
                 None => self.fill_one.map_or(CellRef::None, CellRef::Float),
             };
             let Some(point) = self.operate(cell, other) else {
                 continue;
             };
-            let target = match targets[slot] {
-                Some(t) => t,
+            let target = match last.filter(|(before, _)| *before == partner) {
+                Some((_, target)) => target,
                 None => {
-                    let other = partner.map_or(&self.signatures[g], |p| &self.one[ones[p]].labels);
-                    let labels = self.result_labels(&row.labels, other);
-                    let t = self.out.row(labels, self.b.return_bool && self.ctx.delayed(), tl.n, g)?;
-                    targets[slot] = Some(t);
-                    t
+                    let labels = match partner {
+                        Some(p) => self.result_labels(&row.labels, &self.one.rows[p].labels),
+                        None => self.result_labels(&row.labels, &signature(&row.labels, self.m)),
+                    };
+                    self.ctx.count_work(STEP_WORK * labels.heap_bytes())?;
+                    self.out.row(labels, self.b.return_bool && self.ctx.delayed(), self.steps, g)?
                 }
             };
+            last = Some((partner, target));
             self.put(target, step, g, point);
         }
         Ok(())
     }
 
     /// Whether the simple and frequent case applies: two rows of floats, arithmetic, no `fill`.
-    fn plain_pair(&self, many: usize, one: usize) -> bool {
+    fn is_plain_pair(&self, many: &Row, one: usize) -> bool {
         let filled = self.fill_many.is_some() || self.fill_one.is_some();
-        let hists = self.many[many].col.has_hists() || self.one[one].col.has_hists();
+        let hists = many.col.has_hists() || self.one.rows[one].col.has_hists();
         changes_schema(self.b.op) && !self.b.return_bool && !filled && !hists
     }
 
     /// Computes all steps of such a pair at once.
-    fn pair_of_floats(&mut self, many: usize, one: usize, tl: &Timeline, g: usize) -> Res<()> {
-        let mut row = std::mem::replace(&mut self.many[many], Row::empty());
-        let other = &self.one[one];
+    fn pair_of_floats(&mut self, mut row: Row, one: usize, g: usize, sink: RowSink<'_>) -> Res<()> {
+        let other = &self.one.rows[one];
         let swapped = self.m.card == MatchCardinality::OneToMany;
         row.col.retain_common_floats(&other.col);
         arithmetic(&mut row.col, self.b.op, other.col.raw(), swapped);
         if row.col.is_empty() {
             return Ok(());
         }
+        if let Some(matched) = &mut self.matched {
+            let steps = matched[g * self.steps..].iter_mut().zip(row.col.raw());
+            steps.for_each(|(matched, v)| *matched = Column::is_present(*v));
+        }
+        if self.is_streamed && self.m.include.is_empty() {
+            // The aggregation above does not look at the metric name of floats.
+            return sink(Row::new(row.labels, false, row.col));
+        }
         let labels = self.result_labels(&row.labels, &other.labels);
+        if self.is_streamed {
+            return sink(Row::new(labels, false, row.col));
+        }
         let target = self.out.row(labels, false, 0, g)?;
-        if self.out.rows[target].col.len() < tl.n {
+        if self.out.rows[target].col.len() < self.steps {
             // The memory of the column was reserved for the row when it was collected.
             self.out.rows[target].col = row.col;
             return Ok(());
@@ -335,21 +257,13 @@ impl VectorMatcher<'_, '_> {
     }
 
     /// Adds the results for a row of the "one" side at steps where nothing matched it.
-    fn unmatched_one(
-        &mut self,
-        i: usize,
-        fill: f64,
-        tl: &Timeline,
-        matched: &HashMap<usize, Vec<bool>>,
-    ) -> Res<()> {
-        let g = self.one_group[i];
-        let seen = matched.get(&g);
-        self.ctx.count_work(STEP_WORK * (tl.n + self.one[i].labels.heap_bytes()))?;
-        let row = std::mem::replace(&mut self.one[i], Row::empty());
-        let labels = self.result_labels(&self.signatures[g], &row.labels);
+    fn unmatched_one(&mut self, i: usize, fill: f64) -> Res<()> {
+        let (g, row) = (self.one.group_of[i], self.one.rows[i].clone());
+        self.ctx.count_work(STEP_WORK * (self.steps + row.labels.heap_bytes()))?;
+        let labels = self.result_labels(&signature(&row.labels, self.m), &row.labels);
         let mut target = None;
         for (step, cell) in row.col.present() {
-            if !self.active[step] || seen.is_some_and(|s| s[step]) {
+            if self.matched.as_ref().is_some_and(|matched| matched[g * self.steps + step]) {
                 continue;
             }
             let Some(point) = self.operate(CellRef::Float(fill), cell) else {
@@ -358,7 +272,7 @@ impl VectorMatcher<'_, '_> {
             let drop = self.b.return_bool && self.ctx.delayed();
             let t = match target {
                 Some(t) => t,
-                None => *target.insert(self.out.row(labels.clone(), drop, tl.n, g)?),
+                None => *target.insert(self.out.row(labels.clone(), drop, self.steps, g)?),
             };
             self.put(t, step, g, point);
         }
@@ -403,6 +317,19 @@ impl VectorMatcher<'_, '_> {
 }
 
 impl MatchOutput {
+    fn new(ctx: &Ctx<'_>) -> Self {
+        Self { charge: ctx.budget.charge(), rows: Vec::new(), index: HashMap::new(), makers: Vec::new() }
+    }
+
+    /// Passes on all results so far, and forgets them.
+    fn pass_on(&mut self, ctx: &Ctx<'_>, sink: RowSink<'_>) -> Res<()> {
+        self.index.clear();
+        self.makers.clear();
+        self.rows.drain(..).filter(|row| !row.col.is_empty()).try_for_each(sink)?;
+        self.charge = ctx.budget.charge();
+        Ok(())
+    }
+
     fn row(&mut self, labels: Labels, drop_name: bool, steps: usize, group: usize) -> Res<usize> {
         Ok(match self.index.entry(labels) {
             Entry::Occupied(o) => *o.get(),

@@ -1,9 +1,10 @@
 //! Binary operators.
 //!
-//! This file applies operators to elements. `matching` and `sets` match the elements of two vectors.
+//! This file applies operators to elements. `matching`, `one_side` and `sets` match the elements of two vectors.
 
 mod labels;
 mod matching;
+mod one_side;
 mod operators;
 mod sets;
 

@@ -1,40 +1,46 @@
 //! `and`, `or`, `unless`: many-to-many matching that does not change values.
 
-use hashbrown::HashMap;
-use koios_model::Labels;
-
-use crate::engine::{Ctx, Res, Row, RowSink, Timeline};
+use crate::api::MemoryCharge;
+use crate::engine::{Column, Ctx, LabelIndex, Res, Row, RowSink, Timeline};
 use crate::plan::BinaryNode;
 use crate::syntax::ast::{BinaryOp, VectorMatching};
 
-use super::labels::signature;
+use super::labels::is_matched;
 
 /// For every match group, the steps at which any of its rows has a value.
-struct GroupPresence {
-    groups: HashMap<Labels, Vec<bool>>,
+struct GroupPresence<'a, 'c> {
+    ctx: &'a Ctx<'c>,
+    m: &'a VectorMatching,
+    index: LabelIndex,
+    /// All steps of the first group, then those of the second, and so on.
+    present: Vec<bool>,
+    charge: MemoryCharge,
 }
 
-impl GroupPresence {
-    fn of(ctx: &Ctx<'_>, rows: &[Row], m: &VectorMatching, steps: usize) -> Res<Self> {
-        let mut groups: HashMap<Labels, Vec<bool>> = HashMap::new();
-        for row in rows {
-            ctx.count_row_work(row)?;
-            let group = groups.entry(signature(&row.labels, m)).or_insert_with(|| vec![false; steps]);
-            for (i, _) in row.col.present() {
-                group[i] = true;
-            }
+impl GroupPresence<'_, '_> {
+    fn add(&mut self, row: &Row) -> Res<()> {
+        self.ctx.count_row_work(row)?;
+        let (g, steps) =
+            (self.index.find_or_add(&row.labels, |name| is_matched(name, self.m)), row.col.len());
+        if g * steps == self.present.len() {
+            self.charge.add_bytes((steps + row.labels.heap_bytes()) as u64)?;
+            self.present.resize((g + 1) * steps, false);
         }
-        Ok(Self { groups })
+        for (present, v) in self.present[g * steps..].iter_mut().zip(row.col.raw()) {
+            *present |= Column::is_present(*v);
+        }
+        Ok(())
     }
 
     /// The part of `row` at the steps where its match group has a value (`wanted`), or where it has none.
-    fn masked(&self, ctx: &Ctx<'_>, mut row: Row, m: &VectorMatching, wanted: bool) -> Res<Option<Row>> {
-        ctx.count_row_work(&row)?;
-        Ok(match self.groups.get(&signature(&row.labels, m)) {
+    fn masked(&mut self, mut row: Row, wanted: bool) -> Res<Option<Row>> {
+        self.ctx.count_row_work(&row)?;
+        Ok(match self.index.find(&row.labels, |name| is_matched(name, self.m)) {
             None if wanted => None,
             None => Some(row),
-            Some(group) => {
-                row.col = row.col.map(|i, c| if group[i] == wanted { c.to_point() } else { None });
+            Some(g) => {
+                let present = &self.present[g * row.col.len()..];
+                row.col = row.col.map(|i, c| if present[i] == wanted { c.to_point() } else { None });
                 (!row.col.is_empty()).then_some(row)
             }
         })
@@ -44,22 +50,23 @@ impl GroupPresence {
 impl Ctx<'_> {
     pub(super) fn set_rows(&self, b: &BinaryNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
         let default = VectorMatching::default();
-        let m = b.matching.as_ref().unwrap_or(&default);
+        let (m, charge) = (b.matching.as_ref().unwrap_or(&default), self.budget.charge());
+        let mut presence =
+            GroupPresence { ctx: self, m, index: LabelIndex::default(), present: Vec::new(), charge };
         if b.op == BinaryOp::Or {
             let mut left = self.collect(&b.lhs, tl)?;
             let mut right = self.collect(&b.rhs, tl)?;
-            let presence = GroupPresence::of(self, &left.rows, m, tl.n)?;
+            left.rows.iter().try_for_each(|row| presence.add(row))?;
             let mut all = std::mem::take(&mut left.rows);
             for row in std::mem::take(&mut right.rows) {
-                all.extend(presence.masked(self, row, m, false)?);
+                all.extend(presence.masked(row, false)?);
             }
+            drop(presence);
             return self.emit_merged(all, sink);
         }
-        let right = self.collect(&b.rhs, tl)?;
-        let presence = GroupPresence::of(self, &right.rows, m, tl.n)?;
-        drop(right);
+        self.rows(&b.rhs, tl, &mut |row| presence.add(&row))?;
         let wanted = b.op == BinaryOp::And;
-        self.rows(&b.lhs, tl, &mut |row| match presence.masked(self, row, m, wanted)? {
+        self.rows(&b.lhs, tl, &mut |row| match presence.masked(row, wanted)? {
             Some(row) => sink(row),
             None => Ok(()),
         })

@@ -1,11 +1,13 @@
 //! Values over the steps of an evaluation.
 //!
 //! A column has one cell per step. "No value" and "the value is a histogram" are two special NaNs in the float
-//! array that no stored sample can have. So a column of floats is one flat array without a bitmap.
+//! array that no stored sample can have. So a column of floats is one flat array without a bitmap. The
+//! column of an instant query has its one cell inline, so that a row needs no allocation.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use koios_model::{FloatHistogram, Labels};
+use koios_model::{FloatHistogram, Labels, is_stale};
 
 use crate::api::ABSENT_BITS;
 
@@ -58,17 +60,49 @@ impl CellRef<'_> {
     }
 }
 
+/// The float array of a column.
+#[derive(Clone, Debug)]
+enum Floats {
+    Inline([f64; 1]),
+    Heap(Vec<f64>),
+}
+
+impl Deref for Floats {
+    type Target = [f64];
+
+    #[inline]
+    fn deref(&self) -> &[f64] {
+        match self {
+            Self::Inline(one) => one,
+            Self::Heap(all) => all,
+        }
+    }
+}
+
+impl DerefMut for Floats {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut [f64] {
+        match self {
+            Self::Inline(one) => one,
+            Self::Heap(all) => all,
+        }
+    }
+}
+
 /// The values of one series at all steps.
 #[derive(Clone, Debug)]
 pub(crate) struct Column {
-    values: Vec<f64>,
+    values: Floats,
     hists: Option<Vec<Option<Arc<FloatHistogram>>>>,
 }
 
 impl Column {
     /// A column without any value.
+    #[inline]
     pub fn absent(steps: usize) -> Self {
-        Self { values: vec![f64::from_bits(ABSENT_BITS); steps], hists: None }
+        let absent = f64::from_bits(ABSENT_BITS);
+        let values = if steps == 1 { Floats::Inline([absent]) } else { Floats::Heap(vec![absent; steps]) };
+        Self { values, hists: None }
     }
 
     /// A column of floats, all present.
@@ -76,22 +110,31 @@ impl Column {
         for v in &mut values {
             *v = sane(*v);
         }
-        Self { values, hists: None }
+        Self::of_raw(values)
     }
 
     /// Creates a column from the array of `into_raw`, also that of another node.
     pub fn of_raw(values: Vec<f64>) -> Self {
-        Self { values, hists: None }
+        Self { values: Floats::Heap(values), hists: None }
     }
 
     /// The float array. Only for columns without histograms.
     pub fn into_raw(self) -> Vec<f64> {
-        self.values
+        match self.values {
+            Floats::Inline(one) => one.to_vec(),
+            Floats::Heap(all) => all,
+        }
     }
 
     /// The float array. In columns without histograms, `is_present` tells which elements are values.
     pub fn raw(&self) -> &[f64] {
         &self.values
+    }
+
+    /// The float array, for loops that write results of arithmetic. Those are never one of the two special NaNs, which
+    /// are signalling ones.
+    pub fn raw_mut(&mut self) -> &mut [f64] {
+        &mut self.values
     }
 
     /// Whether an element of `raw` is a value.
@@ -128,6 +171,22 @@ impl Column {
     #[inline]
     pub fn set_float(&mut self, i: usize, v: f64) {
         self.values[i] = sane(v);
+    }
+
+    /// Sets the steps from `first` on to the last of `values` in their windows `(from, to)`, unless that is a staleness
+    /// marker. Returns the number of steps that got a value.
+    pub fn set_newest(&mut self, first: usize, windows: &[(usize, usize)], values: &[f64]) -> u64 {
+        let mut count = 0;
+        for (cell, &(_, to)) in self.values[first..].iter_mut().zip(windows).filter(|(_, w)| w.0 < w.1) {
+            let v = values[to - 1];
+            // One comparison rules out the marker and both special NaNs.
+            if !v.is_nan() {
+                (*cell, count) = (v, count + 1);
+            } else if !is_stale(v) {
+                (*cell, count) = (sane(v), count + 1);
+            }
+        }
+        count
     }
 
     pub fn set_hist(&mut self, i: usize, h: Arc<FloatHistogram>) {
@@ -167,7 +226,7 @@ impl Column {
 
     /// Keeps only the steps at which `other` has a value too. Both must have no histograms.
     pub fn retain_common_floats(&mut self, other: &Self) {
-        for (v, o) in self.values.iter_mut().zip(&other.values) {
+        for (v, o) in self.values.iter_mut().zip(other.raw()) {
             if !Self::is_present(*o) {
                 *v = f64::from_bits(ABSENT_BITS);
             }
@@ -185,7 +244,7 @@ impl Column {
     /// Copies a column of one step to `n` steps.
     pub fn repeat(&self, n: usize) -> Self {
         let hists = self.hists.as_ref().map(|h| vec![h[0].clone(); n]);
-        Self { values: vec![self.values[0]; n], hists }
+        Self { values: Floats::Heap(vec![self.values[0]; n]), hists }
     }
 
     /// Number of samples that the column counts as.
@@ -230,10 +289,5 @@ impl Row {
     /// A row that is not that of one selected series.
     pub fn new(labels: Labels, drop_name: bool, col: Column) -> Self {
         Self { labels, drop_name, col, series: None }
-    }
-
-    /// The placeholder for a row that was moved away.
-    pub fn empty() -> Self {
-        Self::new(Labels::empty(), false, Column::absent(0))
     }
 }

@@ -85,9 +85,9 @@ impl<'c> Ctx<'c> {
             let mut col = Column::absent(tl.n);
             let (mut points, values) = (0u64, &columns.values[..]);
             if columns.histograms.is_none() {
-                self.each_instant(&frame, tl, columns, |i, at| {
-                    points += 1;
-                    col.set_float(i, values[at]);
+                self.each_piece(&columns.times, tl, &frame, |piece| {
+                    points += col.set_newest(piece.first, piece.windows, values);
+                    Ok(())
                 })?;
             } else {
                 self.each_instant(&frame, tl, columns, |i, at| {

@@ -15,12 +15,12 @@ use crate::syntax::ast::{
     MatrixSelector, RangeEdges, Span, SubqueryExpr, ValueType, VectorSelector,
 };
 
-use super::TIME_MAX_MS;
 use super::duration::{resolve, resolve_positive};
 use super::node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
     has_one_name,
 };
+use super::{TIME_MAX_MS, grouped_join};
 
 /// Functions that support `anchored`, and those of them that also support `smoothed`.
 const ANCHORED: [&str; 5] = ["changes", "delta", "increase", "rate", "resets"];
@@ -190,7 +190,11 @@ impl Builder<'_> {
         };
         self.path.pop();
         let invariant = expr.invariant && param.as_ref().is_none_or(|p| p.invariant);
-        let node = AggregateNode { op: a.op, expr, param, grouping: a.grouping.clone(), without: a.without };
+        let mut node =
+            AggregateNode { op: a.op, expr, param, grouping: a.grouping.clone(), without: a.without };
+        if NAMELESS.contains(&a.op.as_str()) {
+            grouped_join::mark(&mut node, &self.params.options);
+        }
         Ok((PlanNodeKind::Aggregate(Box::new(node)), invariant))
     }
 
@@ -203,8 +207,14 @@ impl Builder<'_> {
         };
         let (lhs, rhs) = (operand(&b.lhs, true)?, operand(&b.rhs, false)?);
         let invariant = lhs.invariant && rhs.invariant;
-        let node =
-            BinaryNode { op: b.op, lhs, rhs, matching: b.matching.clone(), return_bool: b.return_bool };
+        let node = BinaryNode {
+            op: b.op,
+            lhs,
+            rhs,
+            matching: b.matching.clone(),
+            return_bool: b.return_bool,
+            is_only_grouped: false,
+        };
         Ok((PlanNodeKind::Binary(Box::new(node)), invariant))
     }
 

@@ -6,6 +6,7 @@
 mod build;
 mod division;
 mod duration;
+mod grouped_join;
 mod node;
 
 use std::sync::Arc;

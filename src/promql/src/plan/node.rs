@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use koios_model::{METRIC_NAME, MatchType, Matcher};
 
-use crate::syntax::ast::{AggOp, BinaryOp, RangeEdges, Span, ValueType, VectorMatching};
+use crate::syntax::ast::{AggOp, BinaryOp, MatchCardinality, RangeEdges, Span, ValueType, VectorMatching};
 use crate::syntax::functions::Function;
 
 /// A node with its position in the query.
@@ -72,14 +72,17 @@ pub(crate) struct BinaryNode {
     pub rhs: PlanNode,
     pub matching: Option<VectorMatching>,
     pub return_bool: bool,
+    /// Whether the result is only aggregated by other labels than the metadata labels, and the rows of the "many" side
+    /// differ in other labels than those. That side may then have only the labels that matching and grouping need.
+    pub is_only_grouped: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct CallNode {
     pub func: &'static Function,
     pub args: Vec<PlanNode>,
-    /// Whether the call is directly inside an aggregation by other labels than the metadata labels. Then it does
-    /// not matter whether the result still has the metric name.
+    /// Whether the result is only aggregated by other labels than the metadata labels, directly or after arithmetic with
+    /// another vector. Then it does not matter whether it still has the metric name.
     pub name_unseen: bool,
 }
 
@@ -98,6 +101,14 @@ impl PlanNode {
         match &self.kind {
             PlanNodeKind::Paren(inner) => inner.unwrap_parens(),
             _ => self,
+        }
+    }
+
+    /// Like `unwrap_parens`, to change the node.
+    pub(super) fn kind_mut(&mut self) -> &mut PlanNodeKind {
+        match self.kind {
+            PlanNodeKind::Paren(ref mut inner) => inner.kind_mut(),
+            ref mut kind => kind,
         }
     }
 
@@ -135,6 +146,14 @@ impl PlanNode {
             PlanNodeKind::Matrix(m) => Some(m),
             _ => None,
         }
+    }
+}
+
+impl BinaryNode {
+    /// The operand that may have several elements in a match group, and the other one.
+    pub fn many_and_one(&self) -> (&PlanNode, &PlanNode) {
+        let is_swapped = self.matching.as_ref().is_some_and(|m| m.card == MatchCardinality::OneToMany);
+        if is_swapped { (&self.rhs, &self.lhs) } else { (&self.lhs, &self.rhs) }
     }
 }
 

@@ -6,4 +6,5 @@ mod engine;
 mod fuzz;
 mod own_scripts;
 mod scripts;
+mod shortcuts;
 mod stopping;

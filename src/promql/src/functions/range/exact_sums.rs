@@ -1,100 +1,91 @@
-//! Fast sums and means of sliding windows, for values whose sums are rounded.
+//! Sums and means of sliding windows from running sums, with the bits of the compensated loop.
 //!
 //! A compensated sum (`kahan_inc`) has a plain float sum `s` and a second float `c` with the rounding errors of all
 //! additions. Each error is exact, and all of them are multiples of the last binary digit of the finest value. As
-//! long as their sum needs at most 53 such digits, `c` is exact too, and `s + c` is the exact sum of the window. So
-//! it can be computed for any window from running sums in 128-bit integers.
+//! long as their sum needs at most 53 such digits, `c` is exact too, and `s + c` is the exact sum of the window. Under
+//! the same condition each value can be split into a high and a low part whose running sums are not rounded. These give
+//! the exact sum of any window.
 //!
 //! A mean is `s / n + c / n`, each part rounded, so it also needs the plain sum. Neighbouring windows share most of
-//! their samples, each of which is added to the plain sums of all of them at once. The result equals that of the compensated loop to the last bit; a property test
-//! compares them.
+//! their samples, each of which is added to the plain sums of all of them at once. A property test compares the results
+//! with those of the compensated loop.
 
 /// Number of windows that are summed in parallel.
 pub(super) const LANES: usize = 16;
-/// Maximum number of binary digits of a running sum.
-const DIGITS_MAX: i32 = 120;
-/// Exponent of the finest supported digit. With this limit, scaling needs no special cases.
-const FINEST: i32 = -900;
+/// Sums are taken to be below two to a power in this range, in which nothing overflows or becomes subnormal.
+const TOP_MIN: i32 = -700;
+const TOP_MAX: i32 = 900;
 
-/// Running sums of one series.
+/// Running sums of one series. The memory is used again for the next one.
+#[derive(Default)]
 pub(super) struct ExactSums {
-    /// Sum of all values before each position, in units of `2^unit`.
-    before: Vec<i128>,
-    unit: i32,
+    /// Sums of the high and of the low parts of all values before each position.
+    before: Vec<(f64, f64)>,
+    /// Whether all low parts are zero, as for integers. Then no plain sum is rounded.
+    is_unrounded: bool,
 }
 
-/// Exponents of the first and the last binary digit of a value: it is below `2^first` and a multiple of `2^last`.
+/// Returns a function that rounds values of at most `2^(unit + 51)` to multiples of `2^unit`.
 #[inline]
-fn digits(v: f64) -> Option<(i32, i32)> {
-    let bits = v.to_bits();
-    let exponent = ((bits >> 52) & 0x7ff) as i32;
-    let mantissa = bits & ((1 << 52) - 1);
-    match (exponent, mantissa) {
-        (0, 0) => Some((i32::MIN, i32::MAX)),
-        (0x7ff, _) | (0, _) => None,
-        _ => Some((exponent - 1022, exponent - 1075 + (mantissa | 1 << 52).trailing_zeros() as i32)),
-    }
-}
-
-/// Converts a multiple of `2^last` to that unit. The result must be below 2^127.
-#[inline]
-fn units(v: f64, last: i32) -> i128 {
-    let bits = v.to_bits();
-    let exponent = ((bits >> 52) & 0x7ff) as i32;
-    if exponent == 0 {
-        return 0;
-    }
-    let mantissa = i128::from(bits & ((1 << 52) - 1) | 1 << 52);
-    let shift = exponent - 1075 - last;
-    let size = if shift >= 0 { mantissa << shift } else { mantissa >> -shift };
-    if v < 0.0 { -size } else { size }
+fn rounding_to(unit: i32) -> impl Fn(f64) -> f64 {
+    let shift = 1.5 * f64::from_bits(((unit + 52 + 1023) as u64) << 52);
+    move |v| (v + shift) - shift
 }
 
 impl ExactSums {
-    /// `None` when sums of these values might not be exact.
-    pub fn new(values: &[f64]) -> Option<Self> {
-        let (mut first, mut last) = (i32::MIN, i32::MAX);
-        for v in values {
-            let (f, l) = digits(*v)?;
-            (first, last) = (first.max(f), last.min(l));
+    /// Moves to a series. Returns false when sums of its values might not be exact.
+    pub fn load(&mut self, values: &[f64]) -> bool {
+        let exponent =
+            i32::from(values.iter().fold(0, |most, v| most.max((v.to_bits() >> 52) as i16 & 0x7ff))) - 1022;
+        // Every sum is below 2^top. An error or a low part is at most 2^(top - 53), and there are fewer than 2^count.
+        let count = (usize::BITS - values.len().leading_zeros()) as i32;
+        let top = (exponent + count).max(TOP_MIN);
+        if top > TOP_MAX {
+            return false;
         }
-        if first == i32::MIN {
-            (first, last) = (0, 0);
+        let (high_part, finest) = (rounding_to(top - 52), rounding_to(top - 53 + count - 52));
+        // Without early exits the loop takes several values at a time. Any bit but the sign means "not zero".
+        let (lows, rests) = values
+            .iter()
+            .map(|&v| v - high_part(v))
+            .fold((0, 0), |(lows, rests), low| (lows | low.to_bits(), rests | (low - finest(low)).to_bits()));
+        if rests << 1 != 0 {
+            return false;
         }
-        // Every sum is below 2^top. An error is below 2^(top - 53), and there are fewer than 2^count errors.
-        let count = usize::BITS as i32 - values.len().leading_zeros() as i32;
-        let top = first.checked_add(count)?;
-        let errors = top - 53 + count;
-        if last < FINEST || top > -FINEST || top - last > DIGITS_MAX || errors - last > 52 {
-            return None;
+        self.is_unrounded = lows << 1 == 0;
+        self.before.resize(values.len() + 1, (0.0, 0.0));
+        let mut sums = (0.0, 0.0);
+        for (before, &v) in self.before[1..].iter_mut().zip(values) {
+            let high = high_part(v);
+            sums = (sums.0 + high, sums.1 + (v - high));
+            *before = sums;
         }
-        let mut before = Vec::with_capacity(values.len() + 1);
-        let mut sum = 0i128;
-        before.push(sum);
-        for v in values {
-            sum += units(*v, last);
-            before.push(sum);
-        }
-        Some(Self { before, unit: last })
+        true
     }
 
-    /// The exact sum of a window, rounded once.
+    /// The sums of the high and of the low parts in a window.
     #[inline]
-    pub fn sum(&self, from: usize, to: usize) -> f64 {
-        (self.before[to] - self.before[from]) as f64 * 2f64.powi(self.unit)
+    fn parts(&self, from: usize, to: usize) -> (f64, f64) {
+        let (first, last) = (self.before[from], self.before[to]);
+        (last.0 - first.0, last.1 - first.1)
     }
 
-    /// Computes the means of up to `LANES` windows `(from, to)`, whose bounds must not decrease. Passes the position and
-    /// the mean of each that is not empty to `put`.
-    pub fn means(&self, values: &[f64], windows: &[(usize, usize)], mut put: impl FnMut(usize, f64)) {
-        let unit = 2f64.powi(self.unit);
-        for (i, (&(from, to), s)) in windows.iter().zip(plain_sums(values, windows)).enumerate() {
-            if from < to {
-                let n = (to - from) as f64;
-                // Exact, because it has at most 53 digits (see above).
-                let errors = self.before[to] - self.before[from] - units(s, self.unit);
-                put(i, s / n + errors as i64 as f64 * unit / n);
-            }
+    /// Writes the sum of each window `(from, to)` that is not empty to its place in `out`.
+    pub fn sums(&self, windows: &[(usize, usize)], out: &mut [f64]) {
+        for (out, &(from, to)) in out.iter_mut().zip(windows).filter(|(_, (from, to))| from < to) {
+            let (high, low) = self.parts(from, to);
+            *out = high + low;
+        }
+    }
+
+    /// Like `sums`, for the means of up to `LANES` windows, whose bounds must not decrease.
+    pub fn means(&self, values: &[f64], windows: &[(usize, usize)], out: &mut [f64]) {
+        let plain = (!self.is_unrounded).then(|| plain_sums(values, windows));
+        for (i, (out, &(from, to))) in out.iter_mut().zip(windows).enumerate().filter(|(_, (_, w))| w.0 < w.1)
+        {
+            let ((high, low), n) = (self.parts(from, to), (to - from) as i64 as f64);
+            // The errors of the plain sum have at most 53 digits, so neither operation on them rounds.
+            *out = plain.as_ref().map_or(high / n, |plain| plain[i] / n + (high - plain[i] + low) / n);
         }
     }
 }
@@ -124,14 +115,21 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    fn loaded(values: &[f64]) -> Option<ExactSums> {
+        let mut exact = ExactSums::default();
+        exact.load(&[0.1, 7.0]);
+        exact.load(values).then_some(exact)
+    }
+
     fn check_windows(values: &[f64], windows: &[(usize, usize)]) -> bool {
-        let Some(fixed) = ExactSums::new(values) else { return false };
+        let Some(exact) = loaded(values) else { return false };
         for windows in windows.chunks(LANES) {
-            let mut means = vec![f64::NAN; windows.len()];
-            fixed.means(values, windows, |i, mean| means[i] = mean);
-            for (&(from, to), mean) in windows.iter().zip(means) {
+            let (mut sums, mut means) = ([f64::NAN; LANES], [f64::NAN; LANES]);
+            exact.sums(windows, &mut sums);
+            exact.means(values, windows, &mut means);
+            for ((&(from, to), sum), mean) in windows.iter().zip(sums).zip(means) {
                 let window = &values[from..to];
-                assert_eq!(fixed.sum(from, to).to_bits(), float_sum(window).to_bits(), "sum of {window:?}");
+                assert_eq!(sum.to_bits(), float_sum(window).to_bits(), "sum of {window:?}");
                 assert_eq!(mean.to_bits(), float_mean(window).to_bits(), "mean of {window:?}");
             }
         }
@@ -145,15 +143,35 @@ mod tests {
 
     #[test]
     fn what_cannot_be_exact_is_left_alone() {
-        assert!(ExactSums::new(&[f64::NAN]).is_none() && ExactSums::new(&[f64::INFINITY]).is_none());
-        assert!(ExactSums::new(&[1e300, 1e-300]).is_none() && ExactSums::new(&[f64::from_bits(1)]).is_none());
-        assert!(ExactSums::new(&[1e40, 1e-20]).is_none());
+        assert!(loaded(&[f64::NAN]).is_none() && loaded(&[f64::INFINITY]).is_none());
+        assert!(loaded(&[1e300, 1e-300]).is_none() && loaded(&[f64::from_bits(1)]).is_none());
+        assert!(loaded(&[1e40, 1e-20]).is_none());
         for values in [vec![], vec![0.0, -0.0], vec![-0.0], vec![0.1, 1e10, -3.7]] {
             assert!(check(&values, 2, 1), "{values:?}");
         }
     }
 
+    #[test]
+    fn plain_sums_are_left_out_only_where_they_cannot_round() {
+        let is_unrounded = |values: &[f64]| loaded(values).is_some_and(|exact| exact.is_unrounded);
+        assert!(is_unrounded(&[1.0, -2.5, 0.125]) && is_unrounded(&[1e15, 1.0]) && is_unrounded(&[]));
+        assert!(!is_unrounded(&[4e15, 0.5]) && !is_unrounded(&[0.1]) && !is_unrounded(&[1e16, 1.0]));
+        assert!(
+            !is_unrounded(&[f64::NAN]) && !is_unrounded(&[f64::INFINITY, 1.0]) && !is_unrounded(&[1e300])
+        );
+    }
+
     proptest! {
+        #[test]
+        fn values_at_the_limit_of_digits(
+            values in proptest::collection::vec((-(1i64 << 53)..1 << 53, 0i32..3), 1..70),
+            (spread, scale) in (15i32..28, -820i32..800),
+            length in 1usize..70,
+        ) {
+            let values = values.into_iter().map(|(n, level)| n as f64 * 2f64.powi(scale + level * spread));
+            check(&Vec::from_iter(values), length, 1);
+        }
+
         #[test]
         fn the_same_bits_as_the_compensated_loop(
             values in proptest::collection::vec((-1000i64..1000, 0usize..6), 1..90),

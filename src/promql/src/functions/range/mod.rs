@@ -98,6 +98,13 @@ pub(super) fn kernel(name: &str) -> Option<RangeFunction> {
     })
 }
 
+/// What the loops over all windows of a series keep for the next series.
+#[derive(Default)]
+struct KernelState {
+    rate: rate::FloatRate,
+    sums: ExactSums,
+}
+
 /// Data for a range function in addition to the window.
 struct RangeContext<'a> {
     pub notes: &'a Annotations,
@@ -191,13 +198,13 @@ impl Ctx<'_> {
         let param_span = param_at.first().map_or(arg.span, |i| c.args[*i].span);
         let (use_starts, drop) = (self.plan.params.options.start_timestamps, !kernel.keeps_name());
         let mut seen: Option<HashSet<Labels>> = (!self.stays_unique(arg)).then(HashSet::new);
-        let mut rate = rate::FloatRate::default();
+        let (mut state, mut noted) = (KernelState::default(), String::new());
         self.each_range(arg, tl, |series, frame| {
-            let mut rolling = SlidingWindow::new(kernel, &series.samples, tl.n);
-            let mut cx = RangeContext {
+            let metric = series.labels.metric_name();
+            let cx = RangeContext {
                 notes: &self.notes,
                 span: arg.span,
-                metric: series.labels.metric_name(),
+                metric,
                 t: 0,
                 params: [0.0; 2],
                 param_span,
@@ -205,33 +212,15 @@ impl Ctx<'_> {
                 use_starts,
                 memo: std::cell::Cell::default(),
             };
-            let plain = edges == RangeEdges::Plain && series.samples.hists.is_none();
-            let row = match (kernel, &mut rolling) {
-                (RangeFunction::Extrapolated { counter, per_second }, _)
-                    if plain && !(counter && use_starts && series.samples.starts.is_some()) =>
-                {
-                    rate.row(self, series, tl, frame, counter, per_second)
-                }
-                (RangeFunction::Sum { mean: true }, Some(SlidingWindow::Fixed(fixed))) if plain => {
-                    self.mean_row(fixed, series, tl, frame)
-                }
-                (_, Some(rolling)) if plain => self.float_row(series, tl, frame, |i, w| {
-                    cx.at(i, tl, &params);
-                    Some(rolling.eval(w, &cx))
-                }),
-                _ => {
-                    rate.forget();
-                    self.window_row(series, tl, frame, |i, w| {
-                        cx.at(i, tl, &params);
-                        kernel.eval(&w, &cx)
-                    })
-                }
-            }?;
+            let row = match self.float_kernel_row(kernel, &mut state, &cx, series, tl, frame)? {
+                Some(row) => row,
+                None => self.windowed_row(kernel, cx, &params, series, tl, frame)?,
+            };
             if row.col.is_empty() {
                 return Ok(());
             }
             if matches!(c.func.name, "rate" | "increase") {
-                self.check_counter(&row, arg.span);
+                self.check_counter(&row, metric, arg.span, &mut noted);
             }
             let unseen = c.name_unseen && seen.is_none() && !self.delayed() && !row.col.has_hists();
             let row = if drop && !unseen { self.unnamed(row) } else { row };
@@ -244,26 +233,85 @@ impl Ctx<'_> {
         })
     }
 
-    /// Computes the means of all windows of a series.
-    fn mean_row(
+    /// Computes the row of a series with a loop over all windows. `None` if there is none for the function or the series.
+    #[inline]
+    fn float_kernel_row(
         &self,
-        fixed: &ExactSums,
+        kernel: RangeFunction,
+        state: &mut KernelState,
+        cx: &RangeContext<'_>,
+        series: &RangeSeries<'_>,
+        tl: &Timeline,
+        frame: &WindowBounds,
+    ) -> Res<Option<Row>> {
+        let samples = &series.samples;
+        let plain = cx.edges == RangeEdges::Plain && samples.hists.is_none();
+        match kernel {
+            RangeFunction::Extrapolated { counter, per_second }
+                if plain && !(counter && cx.use_starts && samples.starts.is_some()) =>
+            {
+                state.rate.row(self, series, tl, frame, counter, per_second).map(Some)
+            }
+            RangeFunction::Sum { mean }
+                if plain && tl.n > 1 && samples.weights.is_empty() && state.sums.load(&samples.values) =>
+            {
+                self.sum_row(&state.sums, mean, series, tl, frame).map(Some)
+            }
+            _ => {
+                state.rate.forget();
+                Ok(None)
+            }
+        }
+    }
+
+    /// Computes the row of a series one window at a time.
+    fn windowed_row(
+        &self,
+        kernel: RangeFunction,
+        mut cx: RangeContext<'_>,
+        params: &[Vec<f64>],
+        series: &RangeSeries<'_>,
+        tl: &Timeline,
+        frame: &WindowBounds,
+    ) -> Res<Row> {
+        match SlidingWindow::new(kernel, &series.samples, tl.n).filter(|_| cx.edges == RangeEdges::Plain) {
+            Some(mut sliding) => self.float_row(series, tl, frame, |i, w| {
+                cx.at(i, tl, params);
+                Some(sliding.eval(w, &cx))
+            }),
+            None => self.window_row(series, tl, frame, |i, w| {
+                cx.at(i, tl, params);
+                kernel.eval(&w, &cx)
+            }),
+        }
+    }
+
+    /// Computes the sums or the means of all windows of a series.
+    fn sum_row(
+        &self,
+        sums: &ExactSums,
+        is_mean: bool,
         series: &RangeSeries<'_>,
         tl: &Timeline,
         frame: &WindowBounds,
     ) -> Res<Row> {
         self.stepwise_row(series, tl, frame, |piece, col| {
-            for (first, windows) in (piece.first..).step_by(LANES).zip(piece.windows.chunks(LANES)) {
+            let out = &mut col.raw_mut()[piece.first..];
+            if !is_mean {
+                sums.sums(piece.windows, out);
+                return Ok(());
+            }
+            for (windows, out) in piece.windows.chunks(LANES).zip(out.chunks_mut(LANES)) {
                 self.count_work(windows.iter().map(|(from, to)| to - from).sum())?;
-                fixed.means(&series.samples.values, windows, |i, mean| col.set_float(first + i, mean));
+                sums.means(&series.samples.values, windows, out);
             }
             Ok(())
         })
     }
 
-    /// Adds an info if a series with floats does not look like a counter by its name or type.
-    fn check_counter(&self, row: &Row, span: Span) {
-        let metric = row.labels.metric_name();
+    /// Adds an info if a series with floats does not look like a counter by its name or type. `noted` is the last name
+    /// that got one, which saves formatting the same text for each series.
+    fn check_counter(&self, row: &Row, metric: &str, span: Span, noted: &mut String) {
         if metric.is_empty() || !row.col.present().any(|(_, c)| matches!(c, CellRef::Float(_))) {
             return;
         }
@@ -274,7 +322,8 @@ impl Ctx<'_> {
             }
             return;
         }
-        if !["_total", "_sum", "_count", "_bucket"].iter().any(|s| metric.ends_with(s)) {
+        if metric != noted && !["_total", "_sum", "_count", "_bucket"].iter().any(|s| metric.ends_with(s)) {
+            metric.clone_into(noted);
             self.notes.possible_non_counter(span, metric);
         }
     }

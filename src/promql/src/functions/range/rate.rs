@@ -97,9 +97,8 @@ impl FloatRate {
                     self.reach.usual(per_second)
                 }));
             }
-            for ((i, (from, to)), usual) in
-                steps().zip(&self.factors).filter(|((_, (from, to)), _)| to - from >= 2)
-            {
+            let cells = steps().zip(&self.factors).zip(&mut col.raw_mut()[piece.first..]);
+            for (((i, (from, to)), usual), cell) in cells.filter(|(((_, (from, to)), _), _)| to - from >= 2) {
                 let first = values[from];
                 let change = if has_drops {
                     float_change(&window(i, from, to), true, false)
@@ -111,7 +110,7 @@ impl FloatRate {
                     self.reach.set_window(&window(i, from, to), SeriesStart::Open);
                     factor = self.reach.factor(Some((first, change)), per_second);
                 }
-                col.set_float(i, change * factor);
+                *cell = change * factor;
             }
             Ok(())
         })

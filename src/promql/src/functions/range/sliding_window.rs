@@ -1,26 +1,17 @@
 //! Functions that reuse state from one window to the next, for series of floats.
 //!
-//! Used only where the result is exactly that of evaluating each window separately: extremes, quantiles, counts of
-//! changes, and sums that are never rounded in any order of addition. The latter are sums of values with few binary
-//! digits, such as integers and multiples of a half or an eighth.
+//! Used only where the result is exactly that of evaluating each window separately: extremes, quantiles, and counts
+//! of changes. Sums are in `exact_sums`.
 
 use crate::aggregates::quantile_sorted;
 use crate::engine::{SeriesSamples, Window};
 
-use super::exact_sums::ExactSums;
 use super::{RangeContext, RangeFunction};
-
-/// Values with more binary places are not summed exactly here.
-const PLACES_MAX: i32 = 52;
 
 /// State of one series. Windows must be evaluated in order.
 pub(super) enum SlidingWindow {
     /// The maximum or the minimum.
     Extreme(SlidingExtreme),
-    /// Sums of all values before each position, without rounding.
-    Whole { mean: bool, before: Vec<f64> },
-    /// Sums with rounding.
-    Fixed(ExactSums),
     /// The sorted values of the window, NaN first.
     Sorted { from: usize, to: usize, values: Vec<f64> },
     /// Number of changes before each position.
@@ -38,10 +29,6 @@ impl SlidingWindow {
                 Some(Self::Extreme(SlidingExtreme { max, ..SlidingExtreme::default() }))
             }
             RangeFunction::Quantile => Some(Self::Sorted { from: 0, to: 0, values: Vec::new() }),
-            RangeFunction::Sum { mean } => match exact_sums(&s.values) {
-                Some(before) => Some(Self::Whole { mean, before }),
-                None => ExactSums::new(&s.values).map(Self::Fixed),
-            },
             RangeFunction::Changes => Some(Self::Changes { before: changes(&s.values) }),
             _ => None,
         }
@@ -53,11 +40,6 @@ impl SlidingWindow {
         match self {
             Self::Extreme(extreme) if extreme.max => extreme.slide::<true>(values, w.from, w.to),
             Self::Extreme(extreme) => extreme.slide::<false>(values, w.from, w.to),
-            Self::Whole { mean, before } => {
-                let sum = before[w.to] - before[w.from];
-                if *mean { sum / w.len() as f64 } else { sum }
-            }
-            Self::Fixed(fixed) => fixed.sum(w.from, w.to),
             Self::Sorted { from, to, values: sorted } => {
                 slide(sorted, values, (*from, *to), (w.from, w.to));
                 (*from, *to) = (w.from, w.to);
@@ -113,42 +95,6 @@ impl SlidingExtreme {
             None => self.young,
         }
     }
-}
-
-/// Number of binary places of a value; 0 for integers.
-#[inline]
-fn places(v: f64) -> i32 {
-    let bits = v.to_bits();
-    let exponent = ((bits >> 52) & 0x7ff) as i32;
-    let mantissa = bits & ((1 << 52) - 1);
-    if exponent == 0 {
-        return if mantissa == 0 { 0 } else { 1074 };
-    }
-    (1075 - exponent - (mantissa | 1 << 52).trailing_zeros() as i32).max(0)
-}
-
-/// Running sums, if no sum of any of the values is rounded.
-fn exact_sums(values: &[f64]) -> Option<Vec<f64>> {
-    let (mut size, mut finest) = (0.0, 0);
-    for v in values {
-        size += v.abs();
-        finest = finest.max(places(*v));
-    }
-    // All sums are multiples of 2^-finest. If they are below 2^(53-finest), they are exact floats. `size` itself
-    // may be rounded, so half of that is the limit. `size` is NaN or infinite if any value is.
-    let exact = finest <= PLACES_MAX && size < 2f64.powi(52 - finest);
-    // A negative zero could be visible in the result.
-    if !exact || values.iter().any(|v| v.to_bits() == (-0.0f64).to_bits()) {
-        return None;
-    }
-    let mut before = Vec::with_capacity(values.len() + 1);
-    let mut sum = 0.0;
-    before.push(sum);
-    for v in values {
-        sum += v;
-        before.push(sum);
-    }
-    Some(before)
 }
 
 /// For each position, the number of changes up to it.
@@ -219,25 +165,5 @@ mod tests {
                 prop_assert_eq!((got.0.to_bits(), got.1.to_bits()), (want.0.to_bits(), want.1.to_bits()));
             }
         }
-    }
-
-    #[test]
-    fn places_after_the_point() {
-        for (v, n) in
-            [(0.0, 0), (3.0, 0), (-0.5, 1), (0.125, 3), (1e300, 0), (6.75, 2), (f64::MIN_POSITIVE, 1022)]
-        {
-            assert_eq!(places(v), n, "{v}");
-        }
-        assert_eq!(places(f64::from_bits(1)), 1074);
-    }
-
-    #[test]
-    fn only_sums_that_cannot_round() {
-        let exact = |values: &[f64]| exact_sums(values).is_some();
-        assert!(exact(&[1.0, -2.5, 0.125]) && exact(&[4e15, 1.0]) && exact(&[]));
-        assert!(!exact(&[4e15, 0.5]) && !exact(&[0.1]) && !exact(&[-0.0]) && !exact(&[1e16]));
-        assert!(!exact(&[f64::NAN]) && !exact(&[f64::INFINITY, 1.0]) && !exact(&[1e300]));
-        let whole = exact_sums(&[0.5, 0.25, 8.0]).unwrap();
-        assert_eq!(whole, [0.0, 0.5, 0.75, 8.75]);
     }
 }
