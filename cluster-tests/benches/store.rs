@@ -1,11 +1,15 @@
-//! Queries over a day in an object store, cold and warm, and on Debian's Prometheus with the same block on its disk.
+//! Queries over blocks in an object store, cold and warm.
 //!
-//! `KOIOS_BIN=<release binary> cargo bench -p koios-cluster-tests --bench store`. `KOIOS_BENCH_SERIES` (default 20000)
+//! `KOIOS_BIN=<release binary> cargo bench -p koios-cluster-tests --bench store` measures a day, beside Debian's
+//! Prometheus with the same block on its disk. With `-- month` it measures thirty days beside Thanos: see `month`.
+//!
+//! For the day, `KOIOS_BENCH_SERIES` (default 20000)
 //! sets the size of the block: one day, a sample every 30 s. The store is an S3 server on this machine (moto, slow: the
 //! wall times of cold queries are mostly its own). A cold query starts with an empty cache and no open blocks. A warm
 //! one is the minimum of three more runs; after that the process is restarted with the data on disk. Memory is the
 //! increase of anonymous memory during the query.
 
+mod month;
 #[expect(dead_code, reason = "shared with other benches, which use all of it")]
 mod subject;
 
@@ -161,11 +165,14 @@ async fn run(series: i64) {
 }
 
 fn main() {
+    let runtime = tokio::runtime::Runtime::new().expect("runtime");
+    if std::env::args().any(|arg| arg == "month") {
+        return runtime.block_on(month::run());
+    }
     if !is_installed("prometheus") || !is_installed("moto_server") {
         return;
     }
     let series = std::env::var("KOIOS_BENCH_SERIES").unwrap_or_else(|_| "20000".to_owned());
     let series = series.parse().expect("KOIOS_BENCH_SERIES is a number");
-    let runtime = tokio::runtime::Runtime::new().expect("runtime");
     runtime.block_on(run(series));
 }

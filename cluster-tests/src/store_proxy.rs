@@ -1,4 +1,4 @@
-//! A proxy in front of an object store that is slow, hangs, or stops in the middle of an answer.
+//! A proxy in front of an object store that counts its traffic, and is slow, hangs, or stops in the middle of an answer.
 //!
 //! Passes on bytes and looks only at the first line of each request. The behaviour may change at any time and applies
 //! to requests that arrive afterwards.
@@ -26,6 +26,7 @@ pub struct StoreProxy {
     /// Its port on loopback.
     pub port: u16,
     behaviour: Arc<Mutex<StoreBehaviour>>,
+    traffic: Arc<Mutex<(u64, u64)>>,
 }
 
 impl StoreProxy {
@@ -34,13 +35,19 @@ impl StoreProxy {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
         let own = listener.local_addr().expect("an address").port();
         let behaviour = Arc::<Mutex<StoreBehaviour>>::default();
-        let shared = behaviour.clone();
+        let traffic = Arc::<Mutex<(u64, u64)>>::default();
+        let (shared, counted) = (behaviour.clone(), traffic.clone());
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(pass_on(client, port, shared.clone()));
+                tokio::spawn(pass_on(client, port, shared.clone(), counted.clone()));
             }
         });
-        Self { port: own, behaviour }
+        Self { port: own, behaviour, traffic }
+    }
+
+    /// Number of requests so far, and bytes of their answers.
+    pub fn traffic(&self) -> (u64, u64) {
+        *self.traffic.lock()
     }
 
     /// Changes the behaviour.
@@ -49,7 +56,12 @@ impl StoreProxy {
     }
 }
 
-async fn pass_on(mut client: TcpStream, port: u16, behaviour: Arc<Mutex<StoreBehaviour>>) {
+async fn pass_on(
+    mut client: TcpStream,
+    port: u16,
+    behaviour: Arc<Mutex<StoreBehaviour>>,
+    traffic: Arc<Mutex<(u64, u64)>>,
+) {
     let Ok(mut store) = TcpStream::connect(("127.0.0.1", port)).await else { return };
     let (mut request, mut answer) = (vec![0; 64 << 10], vec![0; 64 << 10]);
     let mut stalls = false;
@@ -66,6 +78,7 @@ async fn pass_on(mut client: TcpStream, port: u16, behaviour: Arc<Mutex<StoreBeh
                 }
                 stalls = is_for(&now.stalls);
                 if !line.is_empty() {
+                    traffic.lock().0 += 1;
                     tokio::time::sleep(now.delay).await;
                 }
                 if store.write_all(&request[..n]).await.is_err() {
@@ -75,6 +88,7 @@ async fn pass_on(mut client: TcpStream, port: u16, behaviour: Arc<Mutex<StoreBeh
             read = store.read(&mut answer) => {
                 let Ok(n @ 1..) = read else { return };
                 let passed = if stalls { n / 2 } else { n };
+                traffic.lock().1 += passed as u64;
                 if client.write_all(&answer[..passed]).await.is_err() {
                     return;
                 }

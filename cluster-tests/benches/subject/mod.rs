@@ -71,21 +71,11 @@ impl Running {
         Self { addr, pid, client, _process: process }
     }
 
-    /// CPU time of all threads so far, in milliseconds.
-    fn cpu_ms(&self) -> f64 {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.pid)).expect("tasks");
-        let ns = |task: std::fs::DirEntry| -> Option<f64> {
-            let text = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
-            text.split_whitespace().next()?.parse().ok()
-        };
-        tasks.flatten().filter_map(ns).sum::<f64>() / 1e6
-    }
-
     /// Runs a query and reads the whole response without keeping it.
     pub async fn ask(&self, path: &str, params: &[(&str, &str)]) -> Result<Cost, String> {
         let url = format!("http://{}/api/v1/{path}", self.addr);
         let url = reqwest::Url::parse_with_params(&url, params).map_err(|e| e.to_string())?;
-        let (before, watch, begun) = (self.cpu_ms(), Watch::start(self.pid), Instant::now());
+        let (before, watch, begun) = (cpu_ms(self.pid), Watch::start(self.pid), Instant::now());
         // A repeat would measure the result cache.
         let request = self.client.get(url).header("Cache-Control", "no-store");
         let mut response = request.send().await.map_err(|e| e.to_string())?;
@@ -95,13 +85,23 @@ impl Running {
             first.get_or_insert(piece);
         }
         let wall_ms = begun.elapsed().as_secs_f64() * 1000.0;
-        let cost = Cost { cpu_ms: self.cpu_ms() - before, wall_ms, mib: watch.stop() as f64 / 1024.0 };
+        let cost = Cost { cpu_ms: cpu_ms(self.pid) - before, wall_ms, mib: watch.stop() as f64 / 1024.0 };
         if status.is_success() {
             return Ok(cost);
         }
         let said = first.map(|b| String::from_utf8_lossy(&b).chars().take(200).collect::<String>());
         Err(format!("{status}: {}", said.unwrap_or_default()))
     }
+}
+
+/// CPU time of all threads of a process so far, in milliseconds.
+pub fn cpu_ms(pid: u32) -> f64 {
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).expect("tasks");
+    let ns = |task: std::fs::DirEntry| -> Option<f64> {
+        let text = std::fs::read_to_string(task.path().join("schedstat")).ok()?;
+        text.split_whitespace().next()?.parse().ok()
+    };
+    tasks.flatten().filter_map(ns).sum::<f64>() / 1e6
 }
 
 /// Measures the anonymous memory of a process.
