@@ -97,6 +97,10 @@ impl CounterTotals {
             } else {
                 chunk.read(i64::MIN, i64::MAX, &mut one)?;
             }
+            if one.histograms.is_none() && totals.samples.histograms.is_none() && !totals.lacks_raw {
+                totals.add_floats(&one);
+                continue;
+            }
             for (i, &t) in one.times.iter().enumerate() {
                 if !is_raw || one.histogram(i).is_none() {
                     totals.add(t, Value::at(&one, i));
@@ -129,6 +133,27 @@ impl CounterTotals {
         self.last = Some(value);
     }
 
+    /// Like `add` for each sample, where these and all earlier ones are floats.
+    fn add_floats(&mut self, floats: &SampleColumns) {
+        let mut last = self.last_float();
+        let SampleColumns { times, values, .. } = &mut self.samples;
+        let mut end = times.last().copied().zip(values.last().copied());
+        for (&t, &v) in floats.times.iter().zip(&floats.values) {
+            if v.is_nan() || end.is_some_and(|(time, _)| t < time) {
+                continue;
+            }
+            if end.is_none_or(|(time, _)| time < t) {
+                let total =
+                    end.zip(last).map_or(v, |((_, total), last)| total + if v < last { v } else { v - last });
+                times.push(t);
+                values.push(total);
+                end = Some((t, total));
+            }
+            last = Some(v);
+        }
+        self.last = last.map(Value::Float);
+    }
+
     pub(super) fn last_raw(&self) -> Option<Value> {
         self.last.clone().filter(|_| !self.lacks_raw)
     }
@@ -141,5 +166,31 @@ impl CounterTotals {
     /// The last raw value, if it is a histogram and known.
     pub fn last_histogram(&self) -> Option<Arc<FloatHistogram>> {
         if let Value::Histogram(h) = self.last_raw()? { Some(h) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn floats_are_added_as_any_values(chunks in vec(vec((-1i64..4, 0u8..12), 0..9), 0..5)) {
+            let (mut quick, mut general, mut t) = (CounterTotals::default(), CounterTotals::default(), 0);
+            for chunk in chunks {
+                let mut floats = SampleColumns::default();
+                for (step, v) in chunk {
+                    t += step;
+                    let v = if v == 0 { f64::NAN } else { f64::from(v) / 3.0 };
+                    floats.push(t, v);
+                    general.add(t, Value::Float(v));
+                }
+                quick.add_floats(&floats);
+                prop_assert_eq!(format!("{quick:?}"), format!("{general:?}"));
+            }
+        }
     }
 }
