@@ -3,7 +3,6 @@
 //! Owns the mapped files of one block directory. Selects return whole chunks without deleted samples. Invariant:
 //! all returned data has passed its checksum, and the files are never written.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -240,7 +239,7 @@ impl Block {
         if matchers.is_empty() {
             return Ok(self.index.label_names());
         }
-        self.distinct_texts(matchers, None, |(name, _)| name)
+        self.index.texts_in_entries(None, &self.index.select(matchers)?)
     }
 
     /// Values of a label in the series that satisfy the matchers, sorted.
@@ -251,25 +250,7 @@ impl Block {
         if matchers.is_empty() {
             return self.index.label_values(name);
         }
-        self.distinct_texts(matchers, Some(&[name.to_owned()]), |(_, value)| value)
-    }
-
-    /// The names or values that `pick` takes from the wanted labels of the matching series, sorted.
-    fn distinct_texts(
-        &self,
-        matchers: &[Matcher],
-        wanted: Option<&[String]>,
-        pick: for<'a> fn((&'a str, &'a str)) -> &'a str,
-    ) -> Result<Vec<String>, BlockError> {
-        let (mut texts, mut previous) = (BTreeSet::new(), Labels::empty());
-        for labels in self.index.select_labels(matchers, wanted)? {
-            let labels = labels?;
-            if !labels.iter().map(pick).eq(previous.iter().map(pick)) {
-                texts.extend(labels.iter().map(pick).map(str::to_owned));
-                previous = labels;
-            }
-        }
-        Ok(texts.into_iter().collect())
+        self.index.values_of(name, &self.index.select(matchers)?)
     }
 
     /// Whether any series satisfies the matchers.
@@ -289,6 +270,6 @@ impl Block {
     /// # Errors
     /// `BlockError`.
     pub fn series_labels(&self, matchers: &[Matcher]) -> Result<Vec<Labels>, BlockError> {
-        self.index.select_labels(matchers, None)?.collect()
+        self.index.select_labels(matchers)
     }
 }

@@ -19,6 +19,8 @@ const CHUNK_FRAME_BYTES: u64 = 7;
 
 /// Minimum of an estimated length.
 const GUESS_BYTES_MIN: u64 = 16;
+/// Maximum of a length that is estimated from the largest part of its kind.
+const GUESS_BYTES_MAX: u64 = 16 << 10;
 
 /// A part of a file that has its own checksum, with its estimated or exact byte range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,11 +75,21 @@ impl Block {
         Ok(lists.into_iter().map(FilePart::List).collect())
     }
 
+    /// The postings lists in which `label_values` looks for the series with these numbers; `None` if it reads their
+    /// entries instead.
+    ///
+    /// # Errors
+    /// `BlockError` for a damaged postings table.
+    pub fn needed_values(&self, name: &str, numbers: &[u32]) -> Result<Option<Vec<FilePart>>, BlockError> {
+        let lists = self.index().value_lists(name, numbers)?;
+        Ok(lists.map(|lists| lists.into_iter().map(|(_, list)| FilePart::List(list)).collect()))
+    }
+
     /// The entries of some series, whose numbers must ascend.
     pub fn needed_series(&self, numbers: &[u32]) -> Vec<FilePart> {
         let section = self.index().series_section();
         let usual = (section.end - section.start).div_ceil(self.meta().stats.num_series.max(1));
-        let guess = usual + usual / 4;
+        let guess = self.likely_bytes("series_max_size", usual);
         let start = |n: u32| self.index().offset(n);
         let part = |(i, &n): (usize, &u32)| {
             let next = numbers.get(i + 1).map_or(section.end, |&n| start(n));
@@ -100,7 +112,7 @@ impl Block {
         out: &mut Vec<FilePart>,
     ) -> Result<(u64, u64), BlockError> {
         let chunks = self.meta().stats.num_chunks.max(1);
-        let usual = self.segments().total_bytes().div_ceil(chunks);
+        let guess = self.likely_bytes("chunk_max_size", self.segments().total_bytes().div_ceil(chunks));
         let (mut refs, mut last) = (Vec::new(), LastLabels::default());
         let from = out.len();
         let mut series = 0;
@@ -135,10 +147,18 @@ impl Block {
                 && range.is_empty()
             {
                 let next = next.unwrap_or_else(|| self.segments().segment_bytes(segment.unwrap_or(0)));
-                range.end = likely_end(range.start, next, usual + usual / 4);
+                range.end = likely_end(range.start, next, guess);
             }
         }
         Ok((series, bytes))
+    }
+
+    /// How much to fetch of a part whose length is not known. With the largest size, which compactors record in
+    /// `meta.json` under this key, no second request is needed.
+    fn likely_bytes(&self, key: &str, mean: u64) -> u64 {
+        let thanos = self.meta().thanos.as_ref();
+        let largest = thanos.and_then(|thanos| thanos.other.get("index_stats")?.get(key)?.as_u64());
+        largest.unwrap_or(0).min(GUESS_BYTES_MAX).max(mean + mean / 4)
     }
 
     /// The exact byte range of a part whose first bytes are present.

@@ -31,10 +31,12 @@ const WRONG_MAX: usize = 2;
 const PREFIX_BYTES: u64 = 5;
 
 /// How much of a block a query reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrefetchDepth {
-    /// Label names and values: only the header, unless there are matchers.
+    /// Label names: only the header, unless there are matchers.
     Labels,
+    /// The values of this label: likewise.
+    Values(String),
     /// Labels of the series.
     Series,
     /// Samples of the series.
@@ -90,10 +92,10 @@ impl PrefetchPlan {
     /// `None` when the block is complete, or when the request reads nothing but its header.
     pub(crate) fn new(block: &ServedBlock, request: &PrefetchRequest, range: (i64, i64)) -> Option<Self> {
         block.sparse()?;
-        let PrefetchRequest { label_mode, depth, picked_max, series_max, bytes_max, .. } = *request;
+        let PrefetchRequest { label_mode, ref depth, picked_max, series_max, bytes_max, .. } = *request;
         let external = block.external_labels(label_mode);
         let matchers = match_external_labels(&external, &request.matchers)?;
-        if depth == PrefetchDepth::Labels && matchers.is_empty() {
+        if matches!(depth, PrefetchDepth::Labels | PrefetchDepth::Values(_)) && matchers.is_empty() {
             return None;
         }
         // A long query that is repeated a little later finds the results for the blocks that it covers completely.
@@ -128,6 +130,15 @@ impl PrefetchPlan {
         Ok((result, prefetcher.fetched))
     }
 
+    /// The postings lists that are read in place of the entries of these series, if any.
+    fn needed_values(&self, block: &Block, numbers: &[u32]) -> Result<Option<Vec<FilePart>>, BlockError> {
+        match &self.request.depth {
+            PrefetchDepth::Values(name) if self.external.get(name).is_some() => Ok(Some(Vec::new())),
+            PrefetchDepth::Values(name) => block.needed_values(name, numbers),
+            _ => Ok(None),
+        }
+    }
+
     /// See `Block::needed_chunks`.
     fn needed_chunks(
         &self,
@@ -158,10 +169,18 @@ impl Prefetcher<'_> {
         let request = &self.plan.request;
         let lists = self.work(|b, plan| b.block().needed_postings(&plan.matchers)).await?;
         self.ensure_present(lists, BlockPart::Postings).await?;
-        let numbers = self.work(|b, plan| b.block().index().select(&plan.matchers)).await?;
+        let (lists, numbers) = self
+            .work(|b, plan| {
+                let numbers = b.block().index().select(&plan.matchers)?;
+                Ok((plan.needed_values(b.block(), &numbers)?, numbers))
+            })
+            .await?;
         let mut found = PrefetchResult { picked: numbers.len() as u64, ..PrefetchResult::default() };
         if found.picked > request.picked_max {
             return Ok(found);
+        }
+        if let Some(lists) = lists {
+            return self.ensure_present(lists, BlockPart::Postings).await.map(|()| found);
         }
         for numbers in numbers.chunks(SERIES_AT_ONCE) {
             self.ensure_present(self.block.block().needed_series(numbers), BlockPart::Series).await?;

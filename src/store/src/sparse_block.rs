@@ -303,10 +303,18 @@ impl SparseBlock {
                     return Err(StoreError::Abandoned);
                 }
                 let bytes = self.fetcher.range(path, part.clone(), data).await?;
-                self.write(number, part.start, bytes).await
+                // Queries may be reading what was present in the gaps, so that is not written again.
+                for new in file.present.missing([part.clone()]) {
+                    let within = (new.start - part.start) as usize..(new.end - part.start) as usize;
+                    self.write(number, new.start, bytes.slice(within)).await?;
+                }
+                Ok(())
             }
         };
-        stream::iter(coalesce_ranges::coalesce(missing))
+        // Memory is too scarce for unwanted bytes. The two parts of a header have all series between them.
+        let takes_gaps = self.is_on_disk() && data != BlockPart::Header;
+        let gap_bytes = if takes_gaps { coalesce_ranges::CHEAP_GAP_BYTES } else { 0 };
+        stream::iter(coalesce_ranges::coalesce(missing, gap_bytes))
             .map(one)
             .buffer_unordered(REQUESTS_MAX)
             .try_collect()

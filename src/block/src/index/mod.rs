@@ -5,6 +5,7 @@
 //! indices. Invariants: series are sorted by labels and 16-byte aligned; a series number is its offset divided by
 //! 16 (version 1: its offset, unaligned); postings are big-endian and ascending.
 
+mod matching_labels;
 mod merge_writer;
 mod reader;
 mod spool;

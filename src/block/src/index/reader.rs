@@ -70,7 +70,7 @@ pub struct IndexReader {
     /// Series number times this is the series' offset.
     align: u64,
     symbols: Symbols,
-    table: PostingsTable,
+    pub(super) table: PostingsTable,
     /// The fetched parts of the file; `None` means that all of it is present.
     present: Option<Arc<PresentRanges>>,
     /// Caches the postings of matchers.
@@ -321,14 +321,10 @@ impl IndexReader {
         self.read_labels(&mut d, last)
     }
 
-    /// The labels with these names, or all, of the series that satisfy the matchers. Does not read their chunks.
-    pub(crate) fn select_labels<'a>(
-        &'a self,
-        matchers: &[Matcher],
-        wanted: Option<&'a [String]>,
-    ) -> Result<impl Iterator<Item = Result<Labels, BlockError>>, BlockError> {
-        let mut last = LastLabels::only(wanted);
-        Ok(self.select(matchers)?.into_iter().map(move |n| self.read_labels(&mut self.entry(n)?, &mut last)))
+    /// The labels of the series that satisfy the matchers. Does not read their chunks.
+    pub(crate) fn select_labels(&self, matchers: &[Matcher]) -> Result<Vec<Labels>, BlockError> {
+        let mut last = LastLabels::default();
+        self.select(matchers)?.into_iter().map(|n| self.read_labels(&mut self.entry(n)?, &mut last)).collect()
     }
 
     /// Offset of a series in the file.
@@ -336,7 +332,7 @@ impl IndexReader {
         u64::from(number) * self.align
     }
 
-    fn entry(&self, number: u32) -> Result<BlockDecoder<'_>, BlockError> {
+    pub(super) fn entry(&self, number: u32) -> Result<BlockDecoder<'_>, BlockError> {
         let offset = self.offset(number);
         if offset < self.toc.series || offset >= self.toc.postings_table {
             return Err(damaged(INDEX_FILE, offset, "series number points outside of the series section"));
@@ -455,7 +451,7 @@ impl IndexReader {
     }
 
     /// A postings list in the file, ascending.
-    fn postings_list(&self, offset: u64) -> Result<&[[u8; 4]], BlockError> {
+    pub(super) fn postings_list(&self, offset: u64) -> Result<&[[u8; 4]], BlockError> {
         self.read_postings_list(offset).map_err(|e| self.locate_error(e, || self.list_range(offset)))
     }
 

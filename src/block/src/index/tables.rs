@@ -47,7 +47,7 @@ impl Symbols {
                 samples.push(d.offset());
                 behind.passed(d.offset());
             }
-            d.text()?;
+            d.text_bytes()?;
         }
         Ok(Self { bytes: bytes.clone(), count, samples, by_position: None })
     }
@@ -121,20 +121,21 @@ impl PostingsTable {
         let mut d = BlockDecoder::section(bytes, INDEX_FILE, offset)?;
         let mut behind = bytes.page_releaser(offset);
         let count = d.be32()?;
-        let mut last_value = "";
+        let mut last_value: &[u8] = &[];
         for _ in 0..count {
             let at = d.offset();
             behind.passed(at);
-            let (name, (value, list)) = read_entry(&mut d)?;
+            let (name, (value, list)) = read_entry_with(&mut d, BlockDecoder::text_bytes)?;
             if name.is_empty() && value.is_empty() {
                 table.all = Some(list);
                 continue;
             }
-            let same = table.names.last().map(|n| n.name.as_ref().cmp(name));
+            let same = table.names.last().map(|n| n.name.as_bytes().cmp(name));
             match same {
                 Some(std::cmp::Ordering::Equal) if last_value < value => {}
                 None | Some(std::cmp::Ordering::Less) => {
-                    table.names.push(NameRange { name: name.into(), count: 0, samples: Vec::new() });
+                    let name = String::from_utf8_lossy(name).into();
+                    table.names.push(NameRange { name, count: 0, samples: Vec::new() });
                 }
                 _ => return Err(damaged(INDEX_FILE, at, "postings table is not sorted")),
             }
@@ -247,8 +248,15 @@ impl PostingsTable {
 }
 
 fn read_entry<'a>(d: &mut BlockDecoder<'a>) -> Result<(&'a str, ValuePostings<'a>), BlockError> {
+    read_entry_with(d, BlockDecoder::text)
+}
+
+fn read_entry_with<'a, T>(
+    d: &mut BlockDecoder<'a>,
+    text: impl Fn(&mut BlockDecoder<'a>) -> Result<T, BlockError>,
+) -> Result<(T, (T, u64)), BlockError> {
     if d.u8()? != 2 {
         return Err(d.damaged("postings table entry does not have two texts"));
     }
-    Ok((d.text()?, (d.text()?, d.uvarint()?)))
+    Ok((text(d)?, (text(d)?, d.uvarint()?)))
 }

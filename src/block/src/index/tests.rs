@@ -1,6 +1,6 @@
 //! Golden bytes of a small index, round trips, and damaged bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use koios_model::{Labels, MatchType, Matcher};
@@ -253,4 +253,40 @@ proptest! {
         }
         prop_assert_eq!(r.select(&[Matcher::equal("m", "1")]).unwrap().len(), n);
     }
+}
+
+/// Selections of every density, so that values come from entries and from postings lists.
+#[test]
+fn names_and_values_of_some_series_are_those_of_their_labels() {
+    let noise =
+        |a: u32, b: u32| crate::crc32c(&(u64::from(a) * 1_000_003 + u64::from(b)).pow(2).to_le_bytes());
+    let labels = |n: u32| {
+        let value =
+            |salt: u32, values: u32| Some(noise(n, salt) % values).filter(|v| *v > 0).map(|v| v.to_string());
+        let pairs =
+            [("Zone", value(1, 2)), ("ns", value(2, 9)), ("pod", value(3, 300)), ("n", Some(n.to_string()))];
+        Labels::from_pairs(pairs.map(|(name, value)| (name, value.unwrap_or_default())))
+    };
+    let chunks = Vec::from_iter((0..6).map(|k| chunk(k * 1000, k * 1000 + 999, 8 + 500 * k as u64)));
+    let all = BTreeMap::from_iter((0..1000).map(|n| (labels(n), chunks.clone())));
+    let index = IndexReader::open(write(&Vec::from_iter(all.clone())).into()).unwrap();
+    let (mut from_lists, mut from_entries) = (0, 0);
+    for (seed, one_in) in (0..).zip([1, 2, 5, 20, 50, 100, 400, u32::MAX].repeat(3)) {
+        let series = index.all_series().unwrap().zip(all.keys());
+        let (numbers, sets): (Vec<u32>, Vec<&Labels>) =
+            series.filter(|(n, _)| noise(*n, seed) % one_in == 0).unzip();
+        let sorted =
+            |texts: Vec<&str>| Vec::from_iter(BTreeSet::from_iter(texts.into_iter().map(str::to_owned)));
+        let names = sets.iter().flat_map(|labels| labels.iter()).map(|(name, _)| name).collect();
+        assert_eq!(index.texts_in_entries(None, &numbers).unwrap(), sorted(names));
+        for name in ["Zone", "n", "ns", "pod", "absent"] {
+            let values = sorted(sets.iter().filter_map(|labels| labels.get(name)).collect());
+            assert_eq!(index.values_of(name, &numbers).unwrap(), values, "{name}, seed {seed}");
+            match index.value_lists(name, &numbers).unwrap() {
+                Some(lists) => from_lists += usize::from(!lists.is_empty()),
+                None => from_entries += 1,
+            }
+        }
+    }
+    assert!(from_lists > 20 && from_entries > 20, "{from_lists} {from_entries}");
 }

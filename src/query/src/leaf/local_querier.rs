@@ -210,7 +210,7 @@ impl LocalQuerier {
         let question = PrefetchRequest {
             matchers: matchers.clone().into(),
             label_mode,
-            depth: PrefetchDepth::Labels,
+            depth: if name.is_empty() { PrefetchDepth::Labels } else { PrefetchDepth::Values(name.clone()) },
             keep: None,
             picked_max: u64::MAX,
             series_max: u64::MAX,

@@ -1,7 +1,10 @@
-//! Blocks in an object store are read by ranges: little more is fetched than a query needs, and nothing twice.
+//! Blocks in an object store are read by ranges: in few requests, with little more than the part of each file in which
+//! a query reads, and nothing twice.
 //!
 //! The test computes the needed bytes from a copy of the block on disk, not from the store's own counters.
 
+use std::mem::discriminant;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,6 +13,7 @@ use koios_chunk::encode_floats;
 use koios_model::{Labels, MatchType, Matcher};
 use koios_objstore::ObjstoreError;
 use koios_objstore::faulty_store::StoreFault;
+use koios_store::disk_room::FileSystemRoom;
 use koios_store::fetch_stats::BlockPart;
 use koios_store::served_block::SharedBlock;
 use koios_store::{BlockPool, ExternalLabelMode, PrefetchDepth, PrefetchRequest, StoreError};
@@ -37,14 +41,29 @@ async fn with_block() -> (Bench, Block) {
     (b, local)
 }
 
-/// Bytes of header, postings, index entries and chunks that a query reads.
-fn needed_bytes(block: &Block, matchers: &[Matcher], range: (i64, i64)) -> u64 {
+/// The ranges that a query reads: those of the header, postings, index entries, and the chunks in each segment.
+fn needed_ranges(block: &Block, matchers: &[Matcher], range: (i64, i64)) -> Vec<Vec<Range<u64>>> {
     let index = std::fs::read(block.dir().join("index")).unwrap();
     let header = index_parts(&index, index.len() as u64).unwrap();
     let numbers = block.index().select(matchers).unwrap();
     let mut parts = [block.needed_postings(matchers).unwrap(), block.needed_series(&numbers)].concat();
     block.needed_chunks(&numbers, range, None, &mut parts).unwrap();
-    parts.iter().map(|part| block.exact_range(part).unwrap()).chain(header).map(|r| r.end - r.start).sum()
+    let kinds = parts.chunk_by(|a, b| (discriminant(a), a.segment()) == (discriminant(b), b.segment()));
+    let kinds = kinds.map(|parts| parts.iter().map(|part| block.exact_range(part).unwrap()).collect());
+    kinds.chain(header.map(|part| vec![part])).collect()
+}
+
+fn needed_bytes(block: &Block, matchers: &[Matcher], range: (i64, i64)) -> u64 {
+    needed_ranges(block, matchers, range).concat().iter().map(|r| r.end - r.start).sum()
+}
+
+/// Like `needed_bytes`, with the gaps between ranges of one kind.
+fn spanned_bytes(block: &Block, matchers: &[Matcher], range: (i64, i64)) -> u64 {
+    needed_ranges(block, matchers, range).iter().map(|all| all[all.len() - 1].end - all[0].start).sum()
+}
+
+fn without_disk(b: &Bench) -> BlockPool {
+    b.pool("none").with_room_probe(Arc::new(|| FileSystemRoom { free_bytes: 0, reserve_bytes: 1 }))
 }
 
 fn matcher(kind: MatchType, name: &str, value: &str) -> Matcher {
@@ -88,12 +107,18 @@ async fn little_more_is_fetched_than_is_needed_and_nothing_twice() {
         let (fetched, touched) = block_pool.fetch_stats().bytes();
         let needed = needed_bytes(&local, &matchers, range);
         assert_eq!(touched, needed, "{matchers:?}: the counters say what was needed");
+        let spanned = spanned_bytes(&local, &matchers, range);
+        assert!(fetched * 10 <= spanned * 13, "{matchers:?}: {fetched} bytes fetched, {spanned} spanned");
+        // Without room on the disk, gaps are left out.
+        let in_memory = without_disk(&b);
+        prepared(&in_memory, &wanted, range).await.unwrap();
+        let fetched = in_memory.fetch_stats().bytes().0;
         assert!(fetched * 10 <= needed * 13, "{matchers:?}: {fetched} bytes fetched, {needed} needed");
         let requests: u64 = BlockPart::ALL
             .iter()
             .map(|d| block_pool.fetch_stats().part(*d).requests.load(Ordering::Relaxed))
             .sum();
-        assert!(requests < 250, "{matchers:?}: {requests} requests");
+        assert!(requests <= 12, "{matchers:?}: {requests} requests");
 
         let requests = b.faulty.request_count();
         prepared(&block_pool, &wanted, range).await.unwrap();
@@ -108,7 +133,8 @@ async fn little_more_is_fetched_than_is_needed_and_nothing_twice() {
 #[tokio::test]
 async fn only_as_deep_as_the_question() {
     let (b, local) = with_block().await;
-    let block_pool = b.pool("cache");
+    // In memory, so that the gaps between the series of a shard are left out.
+    let block_pool = without_disk(&b);
     let bytes = |data: BlockPart| block_pool.fetch_stats().part(data).fetched_bytes.load(Ordering::Relaxed);
     let block = prepared(&block_pool, &request(&[], PrefetchDepth::Labels), (0, DAY_MS)).await.unwrap();
     assert_eq!(
@@ -134,6 +160,27 @@ async fn only_as_deep_as_the_question() {
     assert_eq!(bytes(BlockPart::Chunks), part, "what nobody will get is not fetched");
     let all = local.bytes() - local.index().byte_len();
     assert!(part > 0 && part < all / 3 / 2, "{part} of {all} bytes for a quarter of a third");
+}
+
+/// The values of a label in many series that are spread over the index come from its postings, without their entries.
+#[tokio::test]
+async fn values_are_fetched_where_they_are_read() {
+    let (b, local) = with_block().await;
+    let cases =
+        [("zone", "a", "host", false), ("host", "host7", "__name__", true), ("zone", "a", "absent", false)];
+    for (n, (name, value, label, needs_entries)) in cases.into_iter().enumerate() {
+        let (block_pool, matchers) = (b.pool(&format!("cache{n}")), [Matcher::equal(name, value)]);
+        let wanted = request(&matchers, PrefetchDepth::Values(label.to_owned()));
+        let block = prepared(&block_pool, &wanted, (0, DAY_MS)).await.unwrap();
+        let mut values =
+            Vec::from_iter(local.series_labels(&matchers).unwrap().iter().map(|l| l.value(label).to_owned()));
+        values.retain(|value| !value.is_empty());
+        values.sort();
+        values.dedup();
+        assert_eq!(block.label_values(label, &matchers, ExternalLabelMode::default()).unwrap(), values);
+        let requests = block_pool.fetch_stats().part(BlockPart::Series).requests.load(Ordering::Relaxed);
+        assert_eq!(requests > 0, needs_entries, "{label} of {matchers:?}");
+    }
 }
 
 /// Two queries that need the same data at the same time fetch it once.
