@@ -28,6 +28,9 @@ impl Coordinator {
             (content.resolution_ms, select.max_resolution_ms, (select.mint, select.maxt));
         let mut list = match series {
             SelectedSeries::List(list) if level > asked => list,
+            SelectedSeries::Symbols(series) if level > asked => {
+                run_on_pool(&*self.local_querier.pool, move || series.into_list()).await?
+            }
             series => return Ok(SelectResult { series, content, gaps }),
         };
         let before = (window_start(range.0, level), range.0.saturating_sub(1));

@@ -321,7 +321,8 @@ impl Querier {
         });
         if run.setup.shards > 1
             && pushed.is_empty()
-            && let [SelectedSeries::List(_) | SelectedSeries::Head(_)] = inputs[..]
+            && let [SelectedSeries::List(_) | SelectedSeries::Head(_) | SelectedSeries::Symbols(_)] =
+                inputs[..]
             && let Some((by, labels)) = run.plan.shard_labels()
         {
             let shard = SeriesShard { index: 0, count: run.setup.shards as u64, by, labels };

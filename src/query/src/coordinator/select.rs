@@ -30,6 +30,8 @@ use crate::samples::head_series::{HeadSeries, sorted_list};
 use crate::samples::lazy_block_series::LazyBlockSeries;
 use crate::samples::merge::{ListContent, MergedList, MergedSeries};
 use crate::samples::sample_reader::SampleReader;
+use crate::samples::symbol_list::SymbolList;
+use crate::samples::symbol_series::SymbolSeries;
 use crate::stats::{CoordinatorStats, count};
 use koios_peer::{CallError, PeerClients};
 
@@ -49,6 +51,8 @@ pub enum SelectedSeries {
     Lazy(LazyBlockSeries),
     /// From the head, with interned labels.
     Head(HeadSeries),
+    /// From several blocks, with the ranks of their labels.
+    Symbols(SymbolSeries),
 }
 
 /// Series from the whole cluster.
@@ -156,9 +160,11 @@ impl Coordinator {
         reader: SampleReader,
         is_complete: bool,
     ) -> Result<(ListContent, SelectedSeries), QueryError> {
-        answers.retain(|a| !a.series.is_empty() || !a.head.series.is_empty() || a.picked.is_some());
+        let is_head_only =
+            |a: &FragmentResponse| a.series.is_empty() && a.of_blocks.is_empty() && a.picked.is_none();
+        answers.retain(|a| !is_head_only(a) || !a.head.series.is_empty());
         let is_quick = match &answers[..] {
-            [a] => a.series.is_empty() && a.picked.is_none() && a.head.chunks.len() <= QUICK_CHUNKS_MAX,
+            [a] => is_head_only(a) && a.head.chunks.len() <= QUICK_CHUNKS_MAX,
             all => all.is_empty(),
         };
         let memory = self.local_querier.memory.request();
@@ -352,12 +358,14 @@ impl SelectedSeries {
             Self::List(list) => list.series.len(),
             Self::Lazy(picked) => picked.len(),
             Self::Head(series) => series.len(),
+            Self::Symbols(series) => series.len(),
         }
     }
 
     fn content(&self) -> ListContent {
         match self {
             Self::List(list) => list.content(),
+            Self::Symbols(series) => series.content(),
             Self::Lazy(_) | Self::Head(_) => ListContent::default(),
         }
     }
@@ -369,6 +377,7 @@ impl SelectedSeries {
     pub fn into_list(self) -> Result<MergedList, QueryError> {
         match self {
             Self::List(list) => Ok(list),
+            Self::Symbols(series) => Ok(series.into_list()),
             Self::Head(series) => Ok(MergedList::new(vec![series.into_list()], SampleReader::default())),
             Self::Lazy(picked) => {
                 let series = picked.into_list().map_err(EvalError::unreadable)?;
@@ -383,13 +392,14 @@ impl SelectedSeries {
             Self::List(list) => Box::new(list),
             Self::Lazy(picked) => Box::new(picked),
             Self::Head(series) => Box::new(series),
+            Self::Symbols(series) => Box::new(series),
         }
     }
 }
 
 /// Merges responses that have series. Those of one block or of the head stay as they are if they are all there is and none
-/// is a replica of another; otherwise they join the lists. So do those of the head in a response that is not complete:
-/// `outdated_ranges` looks at lists.
+/// is a replica of another; otherwise they join the lists. Those of several blocks are merged by their symbols. A
+/// response that is not complete becomes a list, because `outdated_ranges` looks at lists.
 fn merge(
     mut answers: Vec<FragmentResponse>,
     reader: SampleReader,
@@ -402,8 +412,9 @@ fn merge(
     {
         return Ok(SelectedSeries::Lazy(picked));
     }
-    if let [FragmentResponse { head, series, picked: None, .. }] = &mut answers[..]
+    if let [FragmentResponse { head, series, of_blocks, picked: None, .. }] = &mut answers[..]
         && series.is_empty()
+        && of_blocks.is_empty()
         && is_complete
     {
         match HeadSeries::new(std::mem::take(head), &reader) {
@@ -411,8 +422,9 @@ fn merge(
             Err(list) => *head = list,
         }
     }
-    let mut lists = Vec::with_capacity(answers.len() + 1);
+    let (mut lists, mut of_blocks) = (Vec::with_capacity(answers.len() + 1), Vec::new());
     for mut answer in answers {
+        of_blocks.append(&mut answer.of_blocks);
         if !answer.head.series.is_empty() {
             lists.push(sorted_list(answer.head, memory)?);
         }
@@ -421,5 +433,9 @@ fn merge(
         }
         lists.push(answer.series);
     }
+    if !of_blocks.is_empty() && is_complete && SymbolSeries::can_merge(&of_blocks, &reader) {
+        return Ok(SelectedSeries::Symbols(SymbolSeries::new(of_blocks, MergedList::new(lists, reader))));
+    }
+    lists.extend(of_blocks.into_iter().map(SymbolList::into_list));
     Ok(SelectedSeries::List(MergedList::new(lists, reader)))
 }

@@ -17,6 +17,7 @@ use crate::request::fragment::{
 };
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize, chunk_memory_bytes, memory_bytes};
 use crate::samples::head_series::sorted_list;
+use crate::samples::symbol_list::SymbolReader;
 use crate::traits::{CancelFlag, HeadReader};
 
 /// Why reading ended early.
@@ -119,10 +120,17 @@ impl FragmentReader<'_> {
         tally: &mut FragmentSize,
     ) -> Result<(), StopReason> {
         let mut picked = 0u64;
+        let is_whole = self.scope.shard == FragmentShard::WHOLE && !self.scope.may_split;
+        let is_lazy = self.form == SeriesForm::Lazy && is_whole;
         for (at, block) in blocks.iter().enumerate() {
             let part = DataPart::Block(block.0.id());
             let (before, held) = (answer.series.len(), *tally);
-            match self.read_block(blocks, at, &mut picked, &mut answer.series, tally) {
+            let read = if is_lazy {
+                self.read_symbols(block, answer, tally)
+            } else {
+                self.read_block(blocks, at, &mut picked, &mut answer.series, tally)
+            };
+            match read {
                 Ok(()) => answer.served.push(part),
                 Err(FragmentReadError::Halt(halt)) => return Err(halt),
                 Err(FragmentReadError::Damage(e)) => {
@@ -131,6 +139,36 @@ impl FragmentReader<'_> {
                     answer.missing.push(MissingPart::corrupt(part, e));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Like `read_block`, without making labels.
+    fn read_symbols(
+        &self,
+        (block, range): &BlockRange,
+        answer: &mut FragmentResponse,
+        tally: &mut FragmentSize,
+    ) -> Result<(), FragmentReadError> {
+        let external = block.external_labels(self.scope.label_mode);
+        let Some(matchers) = match_external_labels(&external, self.matchers) else { return Ok(()) };
+        let take = |bytes| self.memory.add(bytes).map_err(|e| StopReason::LimitExceeded(e.into()));
+        let (mut reader, before) = (SymbolReader::new(block.block(), external), tally.series);
+        for number in block.block().select_series(&matchers, range.0, range.1)? {
+            cooperative::yield_now();
+            if self.stop.is_set() {
+                return Err(StopReason::Cancelled.into());
+            }
+            if let Some(chunks) = reader.add(number, *range)? {
+                tally.add(chunks);
+                take(size_of::<SeriesChunks>() as u64 + chunk_memory_bytes(chunks))?;
+                tally.check(self.scope, self.limits).map_err(StopReason::LimitExceeded)?;
+            }
+        }
+        if tally.series > before {
+            let list = reader.finish()?;
+            take(list.label_bytes())?;
+            answer.of_blocks.push(list);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use koios_model::{BlockId, Labels};
 use koios_store::ExternalLabelMode;
 
 use crate::samples::lazy_block_series::LazyBlockSeries;
+use crate::samples::symbol_list::SymbolList;
 
 /// Which part of a node's data is requested, and how much of it at most.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,6 +156,8 @@ pub struct FragmentResponse {
     pub series: Vec<SeriesChunks>,
     /// More series, those of the head; only for `SeriesForm::Lazy`.
     pub head: InternedList,
+    /// More series, those of blocks; only for `SeriesForm::Lazy`.
+    pub of_blocks: Vec<SymbolList>,
     /// Or all series, still in their block; only for `SeriesForm::Lazy`.
     pub picked: Option<LazyBlockSeries>,
     /// Parts that are in `series`.

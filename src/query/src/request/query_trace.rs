@@ -33,12 +33,15 @@ pub struct SourceCost {
 impl SourceCost {
     pub(crate) fn of_response(response: &FragmentResponse, micros: u64) -> Self {
         let chunks = response.series.iter().flat_map(|s| &s.chunks).chain(&response.head.chunks);
+        let of_blocks = || response.of_blocks.iter().flat_map(|list| list.chunks());
+        let chunks = chunks.chain(of_blocks().flatten());
         let (series, bytes) = response.picked.as_ref().map_or((0, 0), |lazy| lazy.approximate_size());
         let block = |part: &DataPart| if let DataPart::Block(id) = part { Some(*id) } else { None };
         Self {
             blocks: response.served.iter().filter_map(block).take(BLOCKS_MAX).collect(),
             requests: 1,
-            series: series + (response.series.len() + response.head.series.len()) as u64,
+            series: series
+                + (response.series.len() + response.head.series.len() + of_blocks().count()) as u64,
             bytes: bytes + chunks.map(|c| c.data.len() as u64).sum::<u64>(),
             micros,
             error: None,

@@ -6,3 +6,4 @@ mod interned;
 mod nodes;
 mod pushing;
 mod raw;
+mod symbols;
