@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `KOIOS_BENCH_MINIO` | the program, by default `minio` |
 //! | `KOIOS_BENCH_THANOS` | the program; without it, Koios is measured alone |
-//! | `KOIOS_BENCH_DIR` | a directory that keeps the bucket between runs, about 1.3 GiB |
+//! | `KOIOS_BENCH_DIR` | a directory that keeps the bucket between runs, about 1.6 GiB |
 //! | `KOIOS_BENCH_SERIES` | series at a time, by default 50000 |
 //! | `KOIOS_BENCH_SOURCE` | `compactor` marks the blocks as those of Thanos; by default they are those of Koios |
 //! | `KOIOS_BENCH_QUERY` | only the queries whose names contain this text |
@@ -147,7 +147,11 @@ pub async fn run() {
         let found = answer.pointer("/data/result").unwrap_or(&answer["data"]);
         assert!(found.as_array().is_some_and(|all| !all.is_empty()), "{}: {answer}", query.name);
         print(query.name, &ours, theirs.as_ref().map(|(costs, _)| costs));
-        if let Some((_, body)) = theirs {
+        if let Some((_, mut body)) = theirs {
+            // Thanos adds this field to results, empty unless it is asked for.
+            if let Some(data) = body["data"].as_object_mut() {
+                data.remove("analysis");
+            }
             let params: Value = query.params.iter().cloned().collect();
             let case = json!({"name": query.name, "path": query.path, "params": params, "status": 200, "body": body});
             wrong.extend(differing(&Api::new(koios.addr).uncached(), &[case]).await);
