@@ -11,7 +11,9 @@
 //! Bounds: restarts at most every 2 s, and about every 30 s when they follow one another closely. A node that has just
 //! started contacts up to 120 peers itself.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod views;
+
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use chitchat::{ChitchatHandle, ChitchatId};
 use koios_runtime::Backoff;
 use tokio::sync::{mpsc, watch};
 
-use super::engine::{IdentityState, listen, own_pairs, spawn};
+use super::engine::{IdentityState, own_pairs, spawn};
 use super::heartbeats::{DuplicateNode, HeartbeatTracker};
 use super::{GossipHealth, GossipOptions, IDS_BYTES_MAX};
 use crate::error::ClusterError;
@@ -30,11 +32,10 @@ use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::peer_record::PeerRecord;
 use crate::gossip::transport::TransportStats;
 use crate::join::identity::next_generation;
-use crate::join::peer_book::{ALIVE_SAVE_STEP_MS, PeerBook};
-use crate::view::cluster_view::{ClusterView, Liveness, Member};
+use crate::join::peer_book::PeerBook;
+use crate::view::cluster_view::ClusterView;
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
-use crate::view::removed_nodes;
 
 const ROUND: Duration = Duration::from_millis(100);
 const GREETINGS: u32 = 8;
@@ -53,14 +54,8 @@ const INTRODUCED: usize = 8;
 /// How many times it does that.
 const INTRODUCTIONS: u32 = 15;
 const INTRODUCTION_ROUNDS: u64 = 2;
-/// Maximum number of nodes that are known through records sent over TCP, and how long one may be silent.
-const PEER_RECORDS_MAX: usize = 1_000;
-const PEER_RECORD_SILENT_INTERVALS: u32 = 8;
-const PEER_RECORD_SILENT_MIN: Duration = Duration::from_secs(5);
 /// One of the peers that gossip has forgotten is tried again after this many intervals.
 const SEARCH_INTERVALS: u32 = 2;
-/// Estimated bytes of an identity in a message, without its name. Chitchat compresses generations and addresses.
-const ID_BYTES: u64 = 12;
 /// While there are too many identities, the grace period of dead ones is divided by this.
 const CROWDED_GRACE_DIVISOR: u32 = 10;
 
@@ -359,209 +354,5 @@ impl GossipTask {
                 state.max_version()
             })
             .await;
-    }
-
-    async fn publish_view(&mut self) {
-        let (now, now_ns) = (self.options.clock.now_ms(), self.options.clock.mono_ns());
-        let own = self.channels.record_rx.borrow().clone();
-        let me = self.options.node.clone();
-        let (heard, heartbeats, interval) = (&mut self.heard, &mut self.heartbeats, self.options.interval);
-        let keeps_all = now_ns < self.kept_until_ns;
-        self.handle.with_chitchat(|c| listen(c, heard, heartbeats, interval, now_ns, keeps_all)).await;
-        self.update_health(now_ns);
-        let heard = std::mem::take(&mut self.heard);
-        // A process with heartbeats is alive, also under an identity that is only moments old.
-        let living: BTreeSet<(&str, u64)> =
-            heard.iter().filter(|(_, h)| h.live).map(|(id, h)| (&*id.node_id, h.process)).collect();
-        let mut members: BTreeMap<String, (u64, Arc<Member>)> = BTreeMap::new();
-        for (id, h) in heard.iter().filter(|(id, _)| *id.node_id != *me) {
-            let is_live = living.contains(&(&*id.node_id, h.process));
-            let Some(m) = self.member(id, h, is_live, now) else { continue };
-            let rank = (m.is_alive(), id.generation_id);
-            if members.get(&m.name).is_none_or(|(best, old)| rank > (old.is_alive(), *best)) {
-                members.insert(m.name.clone(), (id.generation_id, Arc::new(m)));
-            }
-        }
-        for (m, generation) in self.members_by_record(&me, now, now_ns) {
-            let rank = (m.is_alive(), generation);
-            if members.get(&m.name).is_none_or(|(best, old)| rank > (old.is_alive(), *best)) {
-                members.insert(m.name.clone(), (generation, Arc::new(m)));
-            }
-        }
-        let peer_record = &self.peer_record;
-        self.dead_since.retain(|(name, generation), _| {
-            heard.keys().any(|id| id.generation_id == *generation && *id.node_id == **name)
-                || peer_record.get(name).is_some_and(|(t, _)| t.generation == *generation)
-        });
-        self.heard = heard;
-        let mut members: BTreeMap<String, Arc<Member>> =
-            members.into_iter().map(|(name, (_, m))| (name, m)).collect();
-        for m in members.values().filter(|m| m.is_alive()) {
-            self.book.record_alive(m, now);
-        }
-        self.add_forgotten(&mut members, &me);
-        for m in members.values_mut() {
-            if let Some(record) = self.book.add_lost_ranges(&m.name, &m.record) {
-                *m = Arc::new(Member { record, ..Member::clone(m) });
-            }
-        }
-        let myself = Member {
-            name: me.clone(),
-            generation: self.options.generation,
-            gossip: self.options.advertise,
-            liveness: Liveness::Alive,
-            record: own,
-        };
-        members.insert(me.clone(), Arc::new(myself));
-        self.leave_out_removed(&mut members, &me);
-        self.send_view(me, members);
-    }
-
-    /// Publishes a view with these members, unless it equals the current one.
-    fn send_view(&self, me: String, members: BTreeMap<String, Arc<Member>>) {
-        let known = self.channels.known_rx.borrow().clone();
-        let notices = self.channels.notices_rx.borrow().clone();
-        self.channels.view_tx.send_if_modified(|current| {
-            let is_same = current.members == members && current.notices == notices;
-            if is_same && Arc::ptr_eq(&current.known, &known) {
-                return false;
-            }
-            *current = Arc::new(ClusterView {
-                seq: current.seq + 1,
-                me,
-                cluster: self.options.ring.cluster().to_owned(),
-                members,
-                known,
-                notices,
-            });
-            true
-        });
-    }
-
-    /// Takes a record that a node sent over a TCP connection. Records of an earlier process of that node are ignored.
-    fn add_peer_record(&mut self, peer_record: PeerRecord) {
-        let known = self.peer_record.get(&peer_record.name).map(|(t, _)| t.generation);
-        let fits = self.peer_record.len() < PEER_RECORDS_MAX || known.is_some();
-        if peer_record.name != self.options.node && known.is_none_or(|g| g <= peer_record.generation) && fits
-        {
-            self.peer_record.insert(peer_record.name.clone(), (peer_record, self.options.clock.mono_ns()));
-        }
-    }
-
-    /// Nodes that reported over TCP connections that they are alive, with their generations. Those that were silent for
-    /// too long are dead. Nodes that gossip hears are left to gossip.
-    fn members_by_record(&mut self, me: &str, now: i64, now_ns: u64) -> Vec<(Member, u64)> {
-        let timeout_ns = (self.options.interval * PEER_RECORD_SILENT_INTERVALS)
-            .max(PEER_RECORD_SILENT_MIN)
-            .as_nanos() as u64;
-        let mut out = Vec::new();
-        for (name, (peer_record, at_ns)) in self.peer_record.iter().filter(|(name, _)| *name != me) {
-            let key = (name.clone(), peer_record.generation);
-            let liveness = if now_ns.saturating_sub(*at_ns) <= timeout_ns {
-                self.dead_since.remove(&key);
-                Liveness::Alive
-            } else {
-                Liveness::Dead { since: *self.dead_since.entry(key).or_insert(now) }
-            };
-            let (gossip, record) = (peer_record.gossip, peer_record.record.clone());
-            let member =
-                Member { name: name.clone(), generation: peer_record.generation, gossip, liveness, record };
-            out.push((member, peer_record.generation));
-        }
-        out
-    }
-
-    /// Counts identities and looks for another process with the same name.
-    fn update_health(&mut self, now_ns: u64) {
-        let bytes: u64 = self.heard.keys().map(|id| id.node_id.len() as u64 + ID_BYTES).sum();
-        self.health.identity_count.store(self.heard.len() as u64, Ordering::Relaxed);
-        self.health.identity_bytes.store(bytes, Ordering::Relaxed);
-        let own_past = |id: &&ChitchatId| {
-            id.node_id == self.id.node_id && id.gossip_advertise_addr == self.id.gossip_advertise_addr
-        };
-        self.past = self.heard.keys().filter(own_past).map(|id| id.generation_id).max().unwrap_or(0);
-        let doubles = self.heartbeats.duplicate_names(&self.id, self.options.interval, now_ns);
-        self.health.duplicate_names.store(doubles.len() as u64, Ordering::Relaxed);
-        let other = doubles.iter().find_map(|(a, b)| match (a == &self.id, b == &self.id) {
-            (true, _) => Some(b),
-            (_, true) => Some(a),
-            _ => None,
-        });
-        // This process itself, at a previous address.
-        let other =
-            other.filter(|id| self.heard.get(id).is_none_or(|h| h.process != self.options.generation));
-        let rival = other.map(|id| {
-            let theirs = self.heard.get(id).map_or(id.generation_id, |h| h.process);
-            let i_am_second =
-                (self.options.generation, self.options.advertise) > (theirs, id.gossip_advertise_addr);
-            DuplicateNode { gossip: id.gossip_advertise_addr, generation: theirs, i_am_second }
-        });
-        self.channels.rival_tx.send_if_modified(|last| {
-            let news = *last != rival;
-            if let (true, Some(r)) = (news, &rival) {
-                let node = &self.options.node;
-                tracing::error!(
-                    node,
-                    other = %r.gossip,
-                    "another process uses the same node name. Give each node its own --node.name and --storage.path"
-                );
-            }
-            *last = rival;
-            news
-        });
-    }
-
-    fn member(&mut self, id: &ChitchatId, h: &IdentityState, is_live: bool, now: i64) -> Option<Member> {
-        let name = id.node_id.to_string();
-        let key = (name.clone(), id.generation_id);
-        let liveness = if is_live {
-            self.dead_since.remove(&key);
-            Liveness::Alive
-        } else {
-            Liveness::Dead { since: *self.dead_since.entry(key).or_insert(now) }
-        };
-        let record = h.record.clone()?;
-        let first_hand = is_live || self.book.was_seen_alive(&name);
-        let record = if first_hand { record } else { record.from_peer_book() };
-        let (generation, gossip) = (h.process, id.gossip_advertise_addr);
-        let member = Member { name, generation, gossip, liveness, record };
-        // A joining node is first known, then alive: it must not appear as dead in between.
-        let known_before =
-            self.book.iter().any(|(n, p)| *n == member.name && p.generation >= member.generation);
-        (is_live || known_before).then_some(member)
-    }
-
-    /// Applies the removed nodes that this node lists. The peer book remembers them, so that they stay out of the view
-    /// when they are no longer listed.
-    fn leave_out_removed(&mut self, members: &mut BTreeMap<String, Arc<Member>>, me: &str) {
-        let copies = members.get(me).and_then(|m| m.record.copies.clone()).unwrap_or_default();
-        if !copies.removed.is_empty() {
-            let is_alive = |name: &str| members.get(name).is_some_and(|m| m.is_alive());
-            let is_removed = |name: &str, n| copies.removed.iter().any(|r| r.is_process(name, n));
-            self.book.mark_removed(|name, generation| !is_alive(name) && is_removed(name, generation));
-            removed_nodes::apply(&copies.removed, members, me);
-        }
-    }
-
-    /// Adds the peers of the peer book that gossip no longer knows.
-    fn add_forgotten(&self, members: &mut BTreeMap<String, Arc<Member>>, me: &str) {
-        for (name, peer) in self.book.iter() {
-            if name == me || peer.removed || members.contains_key(name) {
-                continue;
-            }
-            let record = NodeRecord::decode(|k| peer.pairs.get(k).map(String::as_str));
-            if let Some(record) = record {
-                let record = if self.book.was_seen_alive(name) { record } else { record.from_peer_book() };
-                let member = Member {
-                    name: name.clone(),
-                    generation: peer.generation,
-                    gossip: peer.gossip,
-                    // The book may be a minute old, and the peer may have lived until now.
-                    liveness: Liveness::Dead { since: peer.last_alive + ALIVE_SAVE_STEP_MS },
-                    record,
-                };
-                members.insert(name.clone(), Arc::new(member));
-            }
-        }
     }
 }
