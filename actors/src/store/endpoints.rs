@@ -8,7 +8,7 @@ use koios_runtime::Tasks;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
 
-/// How often the list of nodes is checked.
+/// Shortest time between two checks of the list of nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait at the start for the nodes to report their sidecars.
 const MEET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) 
         }
     });
     tasks.supervise("peer-sidecars", (endpoints.clone(), gossip.clone()), |(endpoints, gossip)| async move {
-        let mut reported = None;
+        let (mut reported, mut views) = (None, gossip.subscribe());
         loop {
             let peers = cluster_peers(&gossip);
             if reported.as_ref() != Some(&peers) {
@@ -32,6 +32,9 @@ pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) 
                 reported = have_all_reported.then_some(peers);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+            if reported.is_some() && views.changed().await.is_err() {
+                return;
+            }
         }
     });
 }

@@ -108,6 +108,8 @@ pub struct ScrapePool {
     ring_hash: Option<u64>,
     known: Arc<KnownTargets>,
     moves: Arc<SlotAssignments>,
+    /// Number of the last view whose ring hash was compared with that. The hash takes time for each node.
+    checked_view: Option<u64>,
     _exit_guard: ExitGuard,
 }
 
@@ -121,6 +123,7 @@ impl ScrapePool {
             loops: BTreeMap::new(),
             handover: ScrapeHandover::default(),
             ring_hash: None,
+            checked_view: None,
             known: Arc::default(),
             moves: Arc::default(),
             _exit_guard: exit_guard,
@@ -149,9 +152,10 @@ impl ScrapePool {
     }
 
     /// Whether the assignment of targets to nodes may have changed.
-    fn is_outdated(&self) -> bool {
+    fn is_outdated(&mut self) -> bool {
         let view = self.setup.views.borrow().clone();
-        self.ring_hash != Some(view.ring_hash())
+        let is_new_view = self.checked_view.replace(view.seq) != Some(view.seq);
+        (is_new_view && self.ring_hash != Some(view.ring_hash()))
             || !Arc::ptr_eq(&self.known, &view.known)
             || !Arc::ptr_eq(&self.moves, &self.setup.scrape_load.moves())
     }

@@ -29,6 +29,7 @@ pub struct IdentityState {
 }
 
 /// Reads what has changed since the last call. With `keeps_all`, identities that chitchat does not know are kept.
+/// Returns whether `heard` has changed.
 pub fn listen(
     c: &Chitchat,
     heard: &mut HashMap<ChitchatId, IdentityState>,
@@ -36,7 +37,8 @@ pub fn listen(
     interval: Duration,
     now_ns: u64,
     keeps_all: bool,
-) {
+) -> bool {
+    let mut has_changed = false;
     for (id, state) in c.node_states() {
         heartbeats.record_counter(id, state.heartbeat().into(), now_ns);
         let version = state.max_version();
@@ -45,16 +47,20 @@ pub fn listen(
             let process = state.get(PROCESS).and_then(parse_process).unwrap_or(id.generation_id);
             let record = NodeRecord::decode(|k| state.get(k));
             heard.insert(id.clone(), IdentityState { version, record, process, live: false });
+            has_changed = true;
         }
     }
     if !keeps_all && heard.len() > c.node_states().len() {
         heard.retain(|id, _| c.node_state(id).is_some());
         heartbeats.retain(|id| c.node_state(id).is_some());
+        has_changed = true;
     }
     for (id, h) in heard.iter_mut() {
         let limit = c.failure_detection_timeout(id);
-        h.live = h.record.is_some() && heartbeats.is_live(id, limit, interval, now_ns);
+        let live = h.record.is_some() && heartbeats.is_live(id, limit, interval, now_ns);
+        has_changed |= std::mem::replace(&mut h.live, live) != live;
     }
+    has_changed
 }
 
 /// The key/value pairs that this node publishes, within the bounds of gossip, and how many values were held back.

@@ -13,7 +13,7 @@
 
 mod views;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::gossip::peer_record::PeerRecord;
 use crate::gossip::transport::TransportStats;
 use crate::join::identity::next_generation;
 use crate::join::peer_book::PeerBook;
-use crate::view::cluster_view::ClusterView;
+use crate::view::cluster_view::{ClusterView, Member};
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
 
@@ -90,6 +90,8 @@ pub struct GossipTask {
     heard: HashMap<ChitchatId, IdentityState>,
     /// Records that nodes sent over TCP connections, and when they arrived, monotonic nanoseconds.
     peer_record: BTreeMap<String, (PeerRecord, u64)>,
+    /// The peers that were heard for the last view. The peer book has those that were alive.
+    booked: BTreeMap<String, Arc<Member>>,
     heartbeats: HeartbeatTracker,
     /// Higher generation of an earlier process of this node, once one was seen.
     past: u64,
@@ -131,6 +133,7 @@ impl GossipTask {
             dead_since: BTreeMap::new(),
             heard: HashMap::new(),
             peer_record: BTreeMap::new(),
+            booked: BTreeMap::new(),
             heartbeats: HeartbeatTracker::default(),
             past: 0,
             crowded: false,
@@ -155,9 +158,7 @@ impl GossipTask {
                     if changed.is_err() {
                         return;
                     }
-                    // A change of this node's state should not wait for the next round.
-                    self.write_own_keys().await;
-                    self.sync_peers(round as usize, PEERS_NOTIFIED);
+                    self.announce_record(round).await;
                 }
                 Some(seed) = self.channels.greet_rx.recv() => greetings.push((seed, GREETINGS)),
                 Some(peer_record) = self.channels.peer_record_rx.recv() => self.add_peer_record(peer_record),
@@ -182,7 +183,7 @@ impl GossipTask {
                 self.introductions -= u32::from(self.sync_peers(turn * INTRODUCED, INTRODUCED) > 0);
             }
             self.write_own_keys().await;
-            self.publish_view().await;
+            self.listen(round).await;
             if self.needs_new_identity() {
                 // After this the port is free.
                 let _ = self.handle.initiate_shutdown();
@@ -203,6 +204,20 @@ impl GossipTask {
         }
     }
 
+    /// Tells some peers of a change of this node's record before the next round. In a large cluster the ring hash and
+    /// the load wait for it: they change on all nodes at once, and nothing waits for them.
+    async fn announce_record(&mut self, round: u64) {
+        let (view, record) =
+            (self.channels.view_tx.borrow().clone(), self.channels.record_rx.borrow().clone());
+        let is_routine = view.local_member().is_some_and(|me| {
+            me.record == NodeRecord { ring_hash: me.record.ring_hash, load: me.record.load, ..record }
+        });
+        self.write_own_keys().await;
+        if !is_routine || view.members.len() <= PEERS_NOTIFIED {
+            self.sync_peers(round as usize, PEERS_NOTIFIED);
+        }
+    }
+
     fn rounds_in(&self, intervals: u32) -> u64 {
         ((self.options.interval * intervals).as_nanos() / ROUND.as_nanos()).max(1) as u64
     }
@@ -211,7 +226,8 @@ impl GossipTask {
     /// partitioned for longer than the grace period would never find each other again, nor would a node that lost its
     /// only seed.
     fn contact_forgotten_peer(&self, turn: u64) {
-        let forgotten = |(name, _): &(&String, _)| !self.heard.keys().any(|id| *id.node_id == ***name);
+        let heard: BTreeSet<&str> = self.heard.keys().map(|id| &*id.node_id).collect();
+        let forgotten = |(name, _): &(&String, _)| !heard.contains(name.as_str());
         let addresses: Vec<SocketAddr> = self.book.iter().filter(forgotten).map(|(_, p)| p.gossip).collect();
         let turn = turn / self.rounds_in(SEARCH_INTERVALS);
         if let Some(address) = addresses.get(turn as usize % addresses.len().max(1)) {

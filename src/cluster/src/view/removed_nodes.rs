@@ -223,7 +223,8 @@ pub fn listed_by_others(view: &ClusterView, own: &[RemovedNode], now_ms: i64) ->
     let mut all = own.to_vec();
     let others = view.living_peers();
     let listed = others.flat_map(|m| m.record.copies.iter().flat_map(|c| &c.removed));
-    listed.filter(|r| !is_alive(view, r) && add(&mut all, **r, now_ms)).copied().collect()
+    let unlisted = listed.filter(|r| !own.iter().any(|listed| listed.is_same(r)));
+    unlisted.filter(|r| !is_alive(view, r) && add(&mut all, **r, now_ms)).copied().collect()
 }
 
 /// Whether a removed process is alive after all, for example behind a partition that has ended.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chitchat::ChitchatId;
 
-use super::GossipTask;
+use super::{BOOK_ROUNDS, GossipChannels, GossipTask};
 use crate::gossip::engine::{IdentityState, listen};
 use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::heartbeats::DuplicateNode;
@@ -24,14 +24,38 @@ const PEER_RECORD_SILENT_MIN: Duration = Duration::from_secs(5);
 const ID_BYTES: u64 = 12;
 
 impl GossipTask {
-    pub(super) async fn publish_view(&mut self) {
-        let (now, now_ns) = (self.options.clock.now_ms(), self.options.clock.mono_ns());
-        let own = self.channels.record_rx.borrow().clone();
-        let me = self.options.node.clone();
+    /// Reads chitchat's state. A view is built only after a change, and for the times in the peer book.
+    pub(super) async fn listen(&mut self, round: u64) {
+        let now_ns = self.options.clock.mono_ns();
         let (heard, heartbeats, interval) = (&mut self.heard, &mut self.heartbeats, self.options.interval);
         let keeps_all = now_ns < self.kept_until_ns;
-        self.handle.with_chitchat(|c| listen(c, heard, heartbeats, interval, now_ns, keeps_all)).await;
-        self.update_health(now_ns);
+        let has_news =
+            self.handle.with_chitchat(|c| listen(c, heard, heartbeats, interval, now_ns, keeps_all)).await;
+        if has_news || round.is_multiple_of(self.rounds_in(1)) {
+            self.update_health(now_ns);
+        }
+        if round.is_multiple_of(BOOK_ROUNDS) {
+            self.booked.clear();
+        } else if !has_news && self.peer_record.is_empty() && self.is_own_part_published() {
+            return;
+        }
+        self.publish_view(now_ns);
+    }
+
+    /// Whether the current view has all that this node itself contributes.
+    fn is_own_part_published(&self) -> bool {
+        let GossipChannels { view_tx, record_rx, known_rx, notices_rx, .. } = &self.channels;
+        let view = view_tx.borrow().clone();
+        view.local_member()
+            .is_some_and(|me| me.gossip == self.options.advertise && me.record == *record_rx.borrow())
+            && Arc::ptr_eq(&view.known, &known_rx.borrow())
+            && view.notices == *notices_rx.borrow()
+    }
+
+    fn publish_view(&mut self, now_ns: u64) {
+        let now = self.options.clock.now_ms();
+        let own = self.channels.record_rx.borrow().clone();
+        let me = self.options.node.clone();
         let heard = std::mem::take(&mut self.heard);
         // A process with heartbeats is alive, also under an identity that is only moments old.
         let living: BTreeSet<(&str, u64)> =
@@ -59,7 +83,8 @@ impl GossipTask {
         self.heard = heard;
         let mut members: BTreeMap<String, Arc<Member>> =
             members.into_iter().map(|(name, (_, m))| (name, m)).collect();
-        for m in members.values().filter(|m| m.is_alive()) {
+        let booked = std::mem::replace(&mut self.booked, members.clone());
+        for m in members.values().filter(|m| m.is_alive() && booked.get(&m.name) != Some(m)) {
             self.book.record_alive(m, now);
         }
         self.add_forgotten(&mut members, &me);
@@ -190,8 +215,8 @@ impl GossipTask {
         let member = Member { name, generation, gossip, liveness, record };
         // A joining node is first known, then alive: it must not appear as dead in between.
         let known_before =
-            self.book.iter().any(|(n, p)| *n == member.name && p.generation >= member.generation);
-        (is_live || known_before).then_some(member)
+            || self.book.iter().any(|(n, p)| *n == member.name && p.generation >= member.generation);
+        (is_live || known_before()).then_some(member)
     }
 
     /// Applies the removed nodes that this node lists. The peer book remembers them, so that they stay out of the view
