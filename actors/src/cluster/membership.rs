@@ -3,9 +3,8 @@
 //! Message: `SetState`. With it, and every 500 ms, the actor publishes the summary of the node's own data,
 //! the digest of the blocks that it sees in the bucket, whether it is still loading blocks, its scrape load,
 //! and the hash of its member list. It decides which version of the member list assigns targets and blocks to
-//! nodes, and whether that assignment is frozen (`OwnershipFreeze`). When a peer on the same bucket sees
-//! other blocks, it asks the catalogue for a refresh. It notifies no other actor: all of them read the
-//! published view.
+//! nodes, and whether that assignment is frozen (`OwnershipFreeze`). It notifies no other actor: all of them
+//! read the published view.
 //!
 //! Invariant: a state is published together with the data that it refers to. A peer that learns that this
 //! node is ready also learns which data only this node has. Bound: 16 messages. After a panic it starts again
@@ -29,7 +28,7 @@ use tokio::sync::watch;
 use super::UnreplicatedRanges;
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 use crate::ingest::HeadViews;
-use crate::store::{CatalogueHandle, Refresh, WarmupState};
+use crate::store::{CatalogueHandle, WarmupState};
 
 /// Bound of the mailbox.
 const BOUND: usize = 16;
@@ -39,8 +38,6 @@ const MIN_TIME_STEP_MS: i64 = 300_000;
 /// After this time every head has been written to blocks, with the usual block ranges and out-of-order
 /// windows.
 const HOLES_KEPT_MS: i64 = 6 * 3_600_000;
-/// When a peer sees other blocks, this node refreshes its list of blocks at most this often.
-const REFRESH_PAUSE_NS: u64 = 1_000_000_000;
 
 /// Dependencies of the membership actor.
 #[derive(Clone)]
@@ -75,7 +72,6 @@ pub struct MembershipSetup {
 pub struct Membership {
     setup: MembershipSetup,
     freeze: OwnershipFreeze,
-    refreshed_ns: u64,
     _exit_guard: ExitGuard,
 }
 
@@ -86,7 +82,6 @@ impl Membership {
         runtime.start_actor(&mailbox, "control", move |exit_guard| Self {
             setup: setup.clone(),
             freeze: OwnershipFreeze::default().with_settle_time(setup.settled_ns),
-            refreshed_ns: 0,
             _exit_guard: exit_guard,
         });
         mailbox
@@ -125,7 +120,6 @@ impl Membership {
             r.warming = warming;
             r.load = load;
         });
-        self.refresh_on_new_blocks(&view, digest);
     }
 
     /// Summary of the head. `is_ready`: whether the node is published as ready together with it.
@@ -197,19 +191,6 @@ impl Membership {
         let mut losses = self.setup.losses.lock();
         losses.prune(self.setup.clock.now_ms() - HOLES_KEPT_MS);
         (losses.ranges().to_vec(), losses.unreplicated_ranges().to_vec())
-    }
-
-    /// If a peer on the same bucket sees other blocks, it has uploaded new ones or seen a deletion: refreshes
-    /// the list of blocks.
-    fn refresh_on_new_blocks(&mut self, view: &ClusterView, digest: u64) {
-        let now = self.setup.clock.mono_ns();
-        if !peers_have_catalogue(view, digest) && now.saturating_sub(self.refreshed_ns) > REFRESH_PAUSE_NS {
-            self.refreshed_ns = now;
-            let mailbox = self.setup.catalogue.mailbox.clone();
-            actix::spawn(async move {
-                let _ = mailbox.try_ask(Refresh).await;
-            });
-        }
     }
 }
 

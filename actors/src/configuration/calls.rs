@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use koios_peer::api_calls::Configurations;
-use koios_peer::{CallRefusal, PeerCalls, Raw};
+use koios_peer::{CallRefusal, PeerCalls, Raw, Report};
 use serde::{Deserialize, Serialize};
 
 use super::NodeConfiguration;
@@ -23,6 +23,14 @@ pub struct FetchRequest {
     pub question: String,
     /// The revision that the caller has.
     pub have: String,
+}
+
+/// The revision that a node would send in answer to `FetchConfiguration`.
+#[derive(Serialize, Deserialize)]
+pub struct OfferedRevision(pub String);
+
+impl Report for OfferedRevision {
+    const NAME: &'static str = "configuration";
 }
 
 pub(super) fn register(calls: &PeerCalls, configuration: &Arc<NodeConfiguration>) {

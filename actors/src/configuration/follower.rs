@@ -12,7 +12,7 @@ use koios_cluster::view::configuration::{Followed, choose, followed_by_others};
 use koios_cluster::{ClusterView, ConfigurationSource, Member};
 use koios_runtime::Tasks;
 
-use super::calls::{FetchConfiguration, FetchRequest};
+use super::calls::{FetchConfiguration, FetchRequest, OfferedRevision};
 use super::content::read_answer;
 use super::loader::{ApplyFetched, ConfigLoader, ConfigLoaderSetup, LOAD_TIMEOUT, ScrapeOwnNodes};
 use super::stored::ConfigurationOrigin;
@@ -67,6 +67,9 @@ impl ConfigFollower {
             self.update_offer(&view).await;
         }
         let ConfigLoaderSetup { configuration, gossip, peers, .. } = &*self.setup;
+        let offered =
+            configuration.state.lock().offer.as_ref().map(|offer| OfferedRevision(offer.revision.clone()));
+        peers.reports().publish(offered.as_ref());
         let record = Some(configuration.record());
         if gossip.record().configuration != record {
             gossip.update_record(|own| own.configuration = record);
@@ -125,11 +128,19 @@ impl ConfigFollower {
                 }
             }
         } else if let Some(source) = sources.first().filter(|source| self.checks_files() && has_file(source))
+            && !self.has_revision_of(source)
         {
             // The files that the configuration refers to may have changed on the node that has the original. Other
             // followers have nothing newer.
             self.fetch(source, wanted).await;
         }
+    }
+
+    /// Whether this node uses the revision that `source` reports, without a problem.
+    fn has_revision_of(&self, source: &Member) -> bool {
+        let offered = self.setup.peers.reports().get::<OfferedRevision>(source);
+        let state = self.setup.configuration.state.lock();
+        state.problem.is_none() && offered.is_some_and(|offered| offered.0 == state.origin.revision)
     }
 
     /// Whether all peers have reported that they have no configuration, or had the time to. False once the jobs of this

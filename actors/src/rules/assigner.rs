@@ -1,8 +1,10 @@
 //! RuleAssigner: learns which rule groups the peers know and how far they are, and gives the groups their owners.
 //!
 //! The actor does so every second, when the ring changes, and for the message `AssignGroups`; one assignment runs at a
-//! time. Lists of groups and stored rules are sent only when they have changed. A node that has no rules and takes none
-//! through the API calls no peer. Nodes of versions without rules do not respond, and so own nothing. Bound: 64 messages.
+//! time. Progress comes with the reports of the peers. A peer is called when its list of groups or its stored rules
+//! have changed, for some seconds after this node's have, and always if it has no report. A node that has no rules and
+//! takes none through the API calls no peer. Nodes of versions without rules do not respond, and so own nothing.
+//! Bound: 64 messages.
 //! After a restart the actor gets the whole list of each peer again before it assigns anything.
 
 use std::collections::BTreeMap;
@@ -13,6 +15,8 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, AtomicResponse, Context, Handler, Message,
     ResponseActFuture, WrapFuture,
 };
+use koios_cluster::Member;
+use koios_peer::Report;
 use koios_rules::assignment::{ClusterGroups, GroupsReport, Progress};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -25,6 +29,8 @@ use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox};
 pub const BOUND: usize = 64;
 const ASSIGN_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A peer that is not ejected has answered some node within about this time, nanoseconds.
+const EJECTION_NS: u64 = 4_000_000_000;
 
 koios_peer::peer_call! {
     /// The groups that a node knows, and how far it has evaluated its own.
@@ -36,6 +42,14 @@ koios_peer::peer_call! {
 pub struct GroupsRequest {
     /// The revision of the node's list that the caller has.
     have: Option<u64>,
+}
+
+/// The progress of the groups that a node evaluates, and the revision of its list.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ProgressReport(GroupsReport);
+
+impl Report for ProgressReport {
+    const NAME: &'static str = "rule_groups";
 }
 
 /// The actor that decides which node evaluates which group.
@@ -118,7 +132,9 @@ impl NodeRules {
         let view = self.gossip.view();
         let takes_part = self.accepts_changes || !self.sources.known().groups.is_empty();
         let peers = view.members.values().filter(|m| takes_part && m.name != view.me && m.can_answer());
-        let calls = peers.map(|peer| {
+        let is_reloading = cluster.is_reloading(&self.sources.known().groups, self.clock.mono_ns());
+        let called = Vec::from_iter(peers.filter(|peer| is_reloading || !self.take_report(cluster, peer)));
+        let calls = called.into_iter().map(|peer| {
             let request = GroupsRequest { have: cluster.revision_of(peer) };
             async move { (peer, self.peers.call::<RuleGroups>(peer, &request, CALL_TIMEOUT).await) }
         });
@@ -137,6 +153,30 @@ impl NodeRules {
         self.assigned.store(Arc::new(assigned.into_iter().map(|a| (a.loaded.key, a)).collect()));
         let _ = manager.ask(RunGroups(self.assigned.load_full()), CALL_TIMEOUT).await;
         self.publish_problems(view.local_member().is_some_and(|me| me.is_ready()));
+    }
+
+    /// Takes the progress in the report of a peer. False if the peer must be called instead.
+    fn take_report(&self, cluster: &mut ClusterGroups, peer: &Member) -> bool {
+        let report = self.peers.reports().get::<ProgressReport>(peer);
+        let Some((ProgressReport(report), known)) = report.zip(cluster.revision_of(peer)) else {
+            return false;
+        };
+        if report.revision > known || self.peers.reachability().is_ejected(&peer.name, peer.generation) {
+            return false;
+        }
+        // A report from before the last call may name other groups.
+        let report = if report.revision == known {
+            report
+        } else {
+            GroupsReport { revision: known, ..GroupsReport::default() }
+        };
+        cluster.record_answer(peer, report, self.clock.mono_ns().saturating_sub(EJECTION_NS));
+        true
+    }
+
+    pub(super) fn progress_report(&self) -> ProgressReport {
+        let known = self.sources.known();
+        ProgressReport(GroupsReport::new(known.revision, &known.groups, &self.progress(), false))
     }
 
     fn progress(&self) -> BTreeMap<u64, Progress> {

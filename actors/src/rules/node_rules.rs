@@ -11,7 +11,6 @@ use koios_config::Config;
 use koios_frontend::Frontend;
 use koios_model::Clock;
 use koios_notifier::Notifier;
-use koios_objstore::Bucket;
 use koios_peer::{PeerCalls, PeerClients};
 use koios_query::Querier;
 use koios_remote::WriteBackend;
@@ -32,6 +31,7 @@ use super::sources::{InvalidRuleFiles, RuleFileOptions, RuleSources};
 use super::stored::{RuleStore, StoreRules};
 use crate::actix_ext::{Mailbox, NodeRuntime};
 use crate::ingest::write_limits;
+use crate::store::NodeStorage;
 use crate::store::bucket_mirror::BucketMirror;
 use koios_scheduler::Work;
 
@@ -68,8 +68,8 @@ pub struct RuleSetup {
     pub operator_rules: watch::Receiver<BTreeMap<String, String>>,
     /// The storage directory.
     pub storage: PathBuf,
-    /// The bucket, if the nodes share it.
-    pub shared_bucket: Option<Bucket>,
+    /// The storage of this node, if the nodes share its bucket.
+    pub shared_bucket: Option<Arc<NodeStorage>>,
     /// Whether the admin API is enabled, and with it changes of stored rules.
     pub accepts_changes: bool,
 }
@@ -124,7 +124,7 @@ impl NodeRules {
             clock: runtime.clock.clone(),
             options: Arc::new(setup.options),
             sources,
-            mirror: setup.shared_bucket.map(|bucket| stored.start_mirror(&runtime.tasks, bucket)),
+            mirror: setup.shared_bucket.map(|storage| stored.start_mirror(&runtime.tasks, &storage)),
             stored,
             accepts_changes: setup.accepts_changes,
             running,
@@ -158,6 +158,8 @@ impl NodeRules {
     fn register(self: &Arc<Self>, calls: &PeerCalls) {
         let rules = self.clone();
         calls.register_blocking::<RuleGroups>(move |request| Ok(rules.groups_report(request)));
+        let rules = self.clone();
+        calls.reports().publish_from(move || Some(rules.progress_report()));
         let rules = self.clone();
         calls.register_blocking::<RuleStatus>(move |request| Ok(rules.status_page(&request)));
         let rules = self.clone();

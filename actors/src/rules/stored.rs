@@ -11,7 +11,6 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use koios_cluster::join::identity::replace_file;
 use koios_model::Clock;
-use koios_objstore::Bucket;
 use koios_peer::{CallError, CallRefusal};
 use koios_rules::RuleError;
 use koios_rules::stored_rules::StoredRules;
@@ -20,8 +19,8 @@ use parking_lot::Mutex;
 
 use super::NodeRules;
 use super::sources::RuleSources;
-use crate::store::StorageError;
 use crate::store::bucket_mirror::{BucketMirror, MirroredContent};
+use crate::store::{NodeStorage, StorageError};
 
 /// Name of the file, and of the object in the bucket.
 pub const STORED_FILE: &str = "rules.json";
@@ -78,9 +77,15 @@ impl RuleStore {
     }
 
     /// Keeps the rules in the shared bucket, and takes those that are there.
-    pub(super) fn start_mirror(self: &Arc<Self>, tasks: &Tasks, bucket: Bucket) -> Arc<BucketMirror> {
+    pub(super) fn start_mirror(self: &Arc<Self>, tasks: &Tasks, storage: &NodeStorage) -> Arc<BucketMirror> {
         let content = Arc::new(MirroredRules(self.clone()));
-        let mirror = BucketMirror::new(bucket, STORED_FILE, content, self.clock.clone());
+        let mirror = BucketMirror::new(
+            storage.bucket.clone(),
+            storage.catalogue.role.clone(),
+            STORED_FILE,
+            content,
+            self.clock.clone(),
+        );
         mirror.start(tasks, "rule-mirror");
         mirror
     }

@@ -2,7 +2,8 @@
 //!
 //! Every node has the whole content, and contents can be merged in any order. So each node reads the object, takes what
 //! it lacks, and writes the object if that lacks something. A write that another node overwrites, or that a clean-up of
-//! the bucket removes, is made again by the next synchronization.
+//! the bucket removes, is made again by the next synchronization. Nodes get changes from their peers, so only the lister
+//! of the bucket synchronizes often.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use koios_model::Clock;
 use koios_objstore::Bucket;
 use koios_runtime::Tasks;
 
-use crate::store::{StorageError, objects};
+use crate::store::{ListingRole, StorageError, objects};
 
 /// Folder of the objects.
 const FOLDER: &str = "_koios/stored";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two synchronizations while nothing changes on this node, nanoseconds.
 const SYNC_INTERVAL_NS: u64 = 30_000_000_000;
+/// The same while a peer lists the bucket. That peer may not take part in what is mirrored.
+const FOLLOWER_SYNC_INTERVAL_NS: u64 = 600_000_000_000;
 /// The object is written this often, so that it stays younger than any clean-up by age. Nanoseconds.
 const REWRITE_INTERVAL_NS: u64 = 6 * 3_600_000_000_000;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,6 +50,7 @@ struct MirrorState {
 /// Keeps one object of the bucket and its content on this node the same.
 pub struct BucketMirror {
     bucket: Bucket,
+    role: Arc<ListingRole>,
     key: String,
     content: Arc<dyn MirroredContent>,
     clock: Arc<dyn Clock>,
@@ -58,11 +62,19 @@ impl BucketMirror {
     /// The mirror for the object with this file name.
     pub fn new(
         bucket: Bucket,
+        role: Arc<ListingRole>,
         name: &str,
         content: Arc<dyn MirroredContent>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        Arc::new(Self { bucket, key: format!("{FOLDER}/{name}"), content, clock, state: Default::default() })
+        Arc::new(Self {
+            bucket,
+            role,
+            key: format!("{FOLDER}/{name}"),
+            content,
+            clock,
+            state: Default::default(),
+        })
     }
 
     /// Starts to synchronize after each change and at intervals, as the loop `name`.
@@ -100,7 +112,8 @@ impl BucketMirror {
     async fn sync_if_due(&self) -> Result<(), StorageError> {
         let mut state = self.state.lock().await;
         let (revision, now_ns) = (self.content.revision(), self.clock.mono_ns());
-        if state.synced.is_some_and(|(known, at_ns)| known == revision && now_ns - at_ns < SYNC_INTERVAL_NS) {
+        let interval_ns = if self.role.is_lister() { SYNC_INTERVAL_NS } else { FOLLOWER_SYNC_INTERVAL_NS };
+        if state.synced.is_some_and(|(known, at_ns)| known == revision && now_ns - at_ns < interval_ns) {
             return Ok(());
         }
         let object = objects::read(&self.bucket, &self.key).await?.unwrap_or_default();

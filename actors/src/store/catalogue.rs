@@ -1,9 +1,9 @@
 //! CatalogueActor: owns the list of blocks in the bucket.
 //!
-//! Messages: `Refresh`, `WithdrawBlocks` and `SetArchiveCoverage`. It also refreshes the list every 10 s. It
-//! publishes a `CatalogueView` (an `ArcSwap` that queries read) and closes open blocks that are no longer in
-//! the bucket. Bound: 16 messages. After a panic the last published list stays in use until the actor has
-//! read the bucket again.
+//! Messages: `Refresh`, `FollowPeer`, `WithdrawBlocks` and `SetArchiveCoverage`. Every 10 s it also decides again which
+//! blocks count, and lists the bucket if that is due and no peer does it (`shared_listing`). It publishes a
+//! `CatalogueView` (an `ArcSwap` that queries read) and closes open blocks that are no longer in the bucket. Bound: 16
+//! messages. After a panic the last published list stays in use until the actor has read the bucket again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,24 +12,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, AtomicResponse, Context, Handler, Message, WrapFuture};
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::future::OptionFuture;
 use koios_block::BlockMeta;
 use koios_model::BlockId;
 use koios_placement::archived_wals::ArchiveCoverage;
+use koios_store::catalogue::is_bucket_there;
 use koios_store::{
-    BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, StoreError, VisibilityDelays,
+    BlockSelector, BucketIssue, BucketNotice, Catalogue, CatalogueView, Listing, PeerListing, StoreError,
+    VisibilityDelays,
 };
 use tokio::sync::Mutex;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::{NodeStorage, StorageError};
+use super::{ListingRole, NodeStorage, StorageError};
 use crate::actix_ext::{BoundedMessage, ExitGuard, Mailbox, NodeRuntime};
 
 /// Bound of the mailbox.
 const BOUND: usize = 16;
-/// Time between regular refreshes.
-pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between rounds. A directory is listed in each, and so is a bucket that could not be read.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between the listings of an object store, nanoseconds. Only blocks of other programs wait for them.
+const LIST_INTERVAL_NS: u64 = 100_000_000_000;
+/// A node that leaves the listing to a peer checks once in this many rounds that it can read the object store.
+const PROBE_ROUNDS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: usize = 40;
@@ -43,12 +49,17 @@ pub struct CatalogueHandle {
     pub mailbox: Mailbox<CatalogueActor>,
     /// Set when there are new marks or deletions. The next refresh then looks for them.
     pub refresh_flag: Arc<AtomicBool>,
+    /// What `view` was made of; `None` until the bucket is read, and while that fails.
+    pub listing: Arc<ArcSwapOption<Listing>>,
+    /// Whether a peer lists the bucket for this node.
+    pub role: Arc<ListingRole>,
 }
 
 impl Default for CatalogueHandle {
     /// An empty list, without an actor yet.
     fn default() -> Self {
-        Self { view: Arc::default(), mailbox: Mailbox::new("catalogue", BOUND), refresh_flag: Arc::default() }
+        let (view, refresh_flag, listing, role) = Default::default();
+        Self { view, mailbox: Mailbox::new("catalogue", BOUND), refresh_flag, listing, role }
     }
 }
 
@@ -67,6 +78,12 @@ impl CatalogueHandle {
             }
         }
         Err("the list of blocks is being refreshed. Try again".into())
+    }
+
+    /// Takes the listing of a peer, which was requested at `asked_ns` of the monotonic clock. Returns whether the list
+    /// has all that the peer knew.
+    pub(super) async fn follow(&self, listing: PeerListing, asked_ns: u64) -> bool {
+        matches!(self.mailbox.ask(FollowPeer { listing, asked_ns }, TIMEOUT).await, Ok(Ok(())))
     }
 }
 
@@ -91,8 +108,18 @@ impl CatalogueSetup {
     }
 }
 
-/// The catalogue after a read of the bucket, and the result.
-type FinishedRead = (Catalogue, Result<Arc<CatalogueView>, StoreError>);
+/// Where a new list comes from. The bucket is listed whenever another source fails.
+enum ListSource {
+    Bucket,
+    Peer(PeerListing, u64),
+    /// The last listing. With `probes`, only if the bucket can be read.
+    Memory {
+        probes: bool,
+    },
+}
+
+/// The catalogue after a read, the result, and whether the bucket was listed for it.
+type FinishedRead = (Catalogue, Result<Arc<CatalogueView>, StoreError>, bool);
 
 /// Reads the bucket and publishes its list of blocks.
 pub struct CatalogueActor {
@@ -104,6 +131,9 @@ pub struct CatalogueActor {
     read_lock: Arc<Mutex<()>>,
     /// Blocks that are about to be deleted. They are removed from the list before their files.
     withdrawn: BTreeSet<BlockId>,
+    /// When this actor last listed the bucket, monotonic nanoseconds; `None` before that, and after a failure.
+    listed_ns: Option<u64>,
+    round: u64,
     _exit_guard: ExitGuard,
 }
 
@@ -118,6 +148,8 @@ impl CatalogueActor {
             catalogue: Some(setup.new_catalogue(&storage)),
             read_lock: read_lock.clone(),
             withdrawn: BTreeSet::new(),
+            listed_ns: None,
+            round: 0,
             _exit_guard: exit_guard,
         });
     }
@@ -126,19 +158,56 @@ impl CatalogueActor {
         self.storage.catalogue.view.store(Arc::new(view));
     }
 
-    /// Starts to read the bucket; `None` if a read is running.
-    fn start_read(&mut self) -> Option<JoinHandle<FinishedRead>> {
+    /// Starts to make a new list; `None` if a read is running.
+    fn start_read(&mut self, source: ListSource) -> Option<JoinHandle<FinishedRead>> {
         let mut catalogue = self.catalogue.take()?;
-        let block_pool = self.storage.block_pool.clone();
-        let read_lock = self.read_lock.clone();
+        let source = if self.listed_ns.is_some() { source } else { ListSource::Bucket };
+        let (storage, read_lock) = (self.storage.clone(), self.read_lock.clone());
         Some(self.storage.net.spawn(async move {
             let _held = read_lock.lock().await;
-            let result = catalogue.refresh().await;
+            let view = match source {
+                ListSource::Bucket => None,
+                ListSource::Peer(listing, asked_ns) => catalogue.follow(listing, asked_ns).await,
+                ListSource::Memory { probes } => {
+                    (!probes || is_bucket_there(&storage.bucket).await).then(|| catalogue.review())
+                }
+            };
+            let is_listed = view.is_none();
+            let result = match view {
+                Some(view) => Ok(view),
+                None if storage.catalogue.role.is_lister() => catalogue.refresh().await,
+                None => catalogue.refresh_blocks().await,
+            };
             if let Ok(view) = &result {
-                block_pool.sync_tombstones(view).await;
+                storage.block_pool.sync_tombstones(view).await;
             }
-            (catalogue, result)
+            (catalogue, result, is_listed)
         }))
+    }
+
+    /// The source of the list in a regular round.
+    fn regular_source(&self) -> ListSource {
+        let is_lister = self.storage.catalogue.role.is_lister();
+        let is_local = self.storage.bucket.local_root().is_some();
+        let age_ns = self.storage.clock.mono_ns().saturating_sub(self.listed_ns.unwrap_or(0));
+        if is_lister && (is_local || age_ns >= LIST_INTERVAL_NS) {
+            return ListSource::Bucket;
+        }
+        ListSource::Memory { probes: is_lister || is_local || self.round.is_multiple_of(PROBE_ROUNDS) }
+    }
+
+    /// Makes a new list before the next message is handled.
+    fn read_now(
+        &mut self,
+        source: ListSource,
+        permit: impl Sized + 'static,
+    ) -> AtomicResponse<Self, Result<(), RefreshError>> {
+        let read = OptionFuture::from(self.start_read(source));
+        AtomicResponse::new(Box::pin(read.into_actor(self).map(move |joined, me, _| {
+            drop(permit);
+            // Without a read of its own, the regular refresh is still running and will publish its list.
+            me.finish_read(joined.ok_or(RefreshError::Running)?).map_err(RefreshError::Failed)
+        })))
     }
 
     /// The blocks of `view` that are withdrawn or not selected.
@@ -180,14 +249,19 @@ impl CatalogueActor {
     }
 
     fn finish_read(&mut self, joined: Result<FinishedRead, JoinError>) -> Result<(), StorageError> {
-        let (catalogue, result) = joined.map_err(|panic| {
+        let (catalogue, result, is_listed) = joined.map_err(|panic| {
             // The read that panicked has lost the catalogue.
-            self.catalogue = Some(self.setup.new_catalogue(&self.storage));
+            (self.catalogue, self.listed_ns) = (Some(self.setup.new_catalogue(&self.storage)), None);
             StorageError::context("internal error while refreshing the list of blocks", panic)
         })?;
+        // Before the view, whose digest makes peers ask for the listing.
+        self.storage.catalogue.listing.store(result.is_ok().then(|| catalogue.listing()));
         self.catalogue = Some(catalogue);
+        if is_listed {
+            self.listed_ns = result.is_ok().then(|| self.storage.clock.mono_ns());
+        }
         let loads = &self.storage.block_pool.fetch_stats().loads;
-        loads.listings.fetch_add(1, Ordering::Relaxed);
+        loads.listings.fetch_add(u64::from(is_listed), Ordering::Relaxed);
         loads.listings_failed.fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
         let status = self.storage.view().status().clone();
         status.set(BucketIssue::Read, result.as_ref().err().map(|why| self.unreadable(why)));
@@ -226,7 +300,8 @@ impl Handler<RefreshDue> for CatalogueActor {
     type Result = ();
 
     fn handle(&mut self, _: RefreshDue, ctx: &mut Context<Self>) {
-        let Some(read) = self.start_read() else {
+        self.round += 1;
+        let Some(read) = self.start_read(self.regular_source()) else {
             ctx.notify_later(RefreshDue, REFRESH_INTERVAL);
             return;
         };
@@ -257,12 +332,23 @@ impl Handler<BoundedMessage<Refresh>> for CatalogueActor {
     type Result = AtomicResponse<Self, Result<(), RefreshError>>;
 
     fn handle(&mut self, m: BoundedMessage<Refresh>, _: &mut Context<Self>) -> Self::Result {
-        let read = OptionFuture::from(self.start_read());
-        AtomicResponse::new(Box::pin(read.into_actor(self).map(move |joined, me, _| {
-            drop(m.permit);
-            // Without a read of its own, the regular refresh is still running and will publish its list.
-            me.finish_read(joined.ok_or(RefreshError::Running)?).map_err(RefreshError::Failed)
-        })))
+        self.read_now(ListSource::Bucket, m.permit)
+    }
+}
+
+/// Takes the listing of a peer.
+#[derive(Message)]
+#[rtype(result = "Result<(), RefreshError>")]
+struct FollowPeer {
+    listing: PeerListing,
+    asked_ns: u64,
+}
+
+impl Handler<BoundedMessage<FollowPeer>> for CatalogueActor {
+    type Result = AtomicResponse<Self, Result<(), RefreshError>>;
+
+    fn handle(&mut self, m: BoundedMessage<FollowPeer>, _: &mut Context<Self>) -> Self::Result {
+        self.read_now(ListSource::Peer(m.body.listing, m.body.asked_ns), m.permit)
     }
 }
 

@@ -2,12 +2,13 @@
 //!
 //! | actor | messages from others | its own messages |
 //! |---|---|---|
-//! | `CatalogueActor` | `Refresh`, `WithdrawBlocks`, `SetArchiveCoverage` | `RefreshDue` |
+//! | `CatalogueActor` | `Refresh`, `FollowPeer`, `WithdrawBlocks`, `SetArchiveCoverage` | `RefreshDue` |
 //! | `BlockLoader` | | `RoundDue`, `ViewChanged`, `LoadFinished`, `OwnerResponded` |
 //!
-//! Supervised loops open the bucket and keep its identity (`node_bucket`), refresh `endpoints`, and run each
-//! `bucket_mirror`. Queries read the published `CatalogueView` and the `BlockPool` without a message. `NodeStorage` has
-//! the handles of head and blocks that the actors of all folders share.
+//! Supervised loops open the bucket and keep its identity (`node_bucket`), share the listing with peers
+//! (`shared_listing`), refresh `endpoints`, and run each `bucket_mirror`. Queries read the published `CatalogueView` and
+//! the `BlockPool` without a message. `NodeStorage` has the handles of head and blocks that the actors of all folders
+//! share.
 
 pub mod block_loader;
 pub mod bucket_memory;
@@ -19,6 +20,7 @@ pub mod metrics;
 pub mod node_bucket;
 mod node_storage;
 pub(crate) mod objects;
+pub mod shared_listing;
 
 pub use block_loader::{BlockLoader, BlockLoaderSetup, WarmupState};
 pub use catalogue::{
@@ -28,3 +30,4 @@ pub use catalogue::{
 pub use error::StorageError;
 pub use node_bucket::{NodeBucket, NodeBucketSetup};
 pub use node_storage::NodeStorage;
+pub use shared_listing::{ListingRole, SharedListing};

@@ -16,7 +16,7 @@ use koios_store::{BucketIssue, BucketNotice, bucket_of_cache_file, recall_blocks
 use tokio::runtime::Handle;
 
 use super::bucket_memory::{self, BucketChoice, BucketMemory, KnownBucket};
-use super::{CatalogueHandle, StorageError};
+use super::{CatalogueHandle, ListingRole, StorageError};
 use crate::upload::former_buckets::start::{own_directory_id, sort_lists};
 
 /// How long the start waits for the bucket.
@@ -25,7 +25,8 @@ const FIRST_TIMEOUT: Duration = Duration::from_secs(4);
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Time between checks that the identity is still in the bucket. In a directory a check costs nothing.
+/// Time between checks that the identity is still in the bucket. In an object store only the lister
+/// checks; in a directory a check costs nothing.
 const IDENTITY_INTERVAL: Duration = Duration::from_secs(30);
 const LOCAL_IDENTITY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between renewals of the identity. Lifecycle rules count in days.
@@ -168,7 +169,8 @@ impl NodeBucket {
 
     /// Opens the bucket in the background, if that has not worked yet, and keeps its identity in it.
     pub fn follow(self: &Arc<Self>, tasks: &Tasks, gossip: &Arc<Gossip>, catalogue: &CatalogueHandle) {
-        tasks.supervise("bucket-identity", self.clone(), Self::keep_identity);
+        let state = (self.clone(), catalogue.role.clone());
+        tasks.supervise("bucket-identity", state, |(this, role)| this.keep_identity(role));
         let access = self.bucket.access();
         if access != BucketAccess::Writable {
             let state = (self.clone(), gossip.clone(), catalogue.clone());
@@ -207,12 +209,15 @@ impl NodeBucket {
         catalogue.view.load().status().set(BucketIssue::Write, None);
     }
 
-    async fn keep_identity(self: Arc<Self>) {
+    async fn keep_identity(self: Arc<Self>, role: Arc<ListingRole>) {
         let interval = self.bucket.local_root().map_or(IDENTITY_INTERVAL, |_| LOCAL_IDENTITY_INTERVAL);
         let mut age = Duration::ZERO;
         loop {
             tokio::time::sleep(interval).await;
             age += interval;
+            if !role.is_lister() && self.bucket.local_root().is_none() {
+                continue;
+            }
             let renew = age >= RENEWAL_INTERVAL;
             // The catalogue and the uploader report a bucket that is away.
             if self.bucket.keep_identity(self.options.cluster.as_deref(), renew).await.is_ok() && renew {

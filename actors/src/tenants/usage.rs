@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, NodeProblems, Problem};
-use koios_peer::{PeerCalls, PeerClients};
+use koios_cluster::{Gossip, Member, NodeProblems, Problem};
+use koios_peer::{PeerCalls, PeerClients, Report};
 use koios_runtime::Tasks;
 use koios_telemetry::MetricWriter;
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
+use serde::{Deserialize, Serialize};
 
 use crate::ingest::HeadViews;
 
@@ -22,10 +23,37 @@ koios_peer::peer_call! {
     TenantSamples = Read("tenant_samples", ()) -> SampleCounts;
 }
 
-/// Answers the peers.
+/// The answer to `TenantSamples`, of a node that limits a rate.
+#[derive(Serialize, Deserialize)]
+struct UsageReport(SampleCounts);
+
+impl Report for UsageReport {
+    const NAME: &'static str = "tenant_samples";
+}
+
+/// The last counts of a peer.
+struct PeerUsage {
+    /// The version of the report that had them; `None` if they are the answer to a call.
+    version: Option<u64>,
+    counts: SampleCounts,
+}
+
+fn sample_counts(tenancy: &Tenancy) -> SampleCounts {
+    let usage = tenancy.usage.lock();
+    usage
+        .tenants
+        .iter()
+        .filter(|(_, usage)| usage.samples > 0)
+        .map(|(name, usage)| (name.clone(), usage.samples))
+        .collect()
+}
+
+/// Reports to the peers, and answers those that have no report.
 pub fn register(calls: &PeerCalls, tenancy: Arc<Tenancy>) {
-    calls.register_blocking::<TenantSamples>(move |()| {
-        Ok(tenancy.usage.lock().tenants.iter().map(|(name, usage)| (name.clone(), usage.samples)).collect())
+    let own = tenancy.clone();
+    calls.register_blocking::<TenantSamples>(move |()| Ok(sample_counts(&own)));
+    calls.reports().publish_from(move || {
+        tenancy.limits.get().has(Resource::SampleRate).then(|| UsageReport(sample_counts(&tenancy)))
     });
 }
 
@@ -62,11 +90,11 @@ impl UsageExchange {
     }
 
     async fn run(self) {
-        let mut last: BTreeMap<String, SampleCounts> = BTreeMap::new();
+        let mut last: BTreeMap<(String, u64), PeerUsage> = BTreeMap::new();
         loop {
             tokio::time::sleep(EXCHANGE_INTERVAL).await;
             let view = self.gossip.view();
-            let before = std::mem::take(&mut last);
+            let mut before = std::mem::take(&mut last);
             let peers = view.peers().filter(|m| m.can_answer());
             let (peers, without): (Vec<_>, Vec<_>) = peers.partition(|m| m.record.protection.has_tenants);
             let without = Vec::from_iter(without.iter().map(|m| m.name.as_str())).join(", ");
@@ -79,16 +107,28 @@ impl UsageExchange {
             if !self.tenancy.limits.get().has(Resource::SampleRate) {
                 continue;
             }
-            let calls = Vec::from_iter(
-                peers.iter().map(|peer| self.peers.call::<TenantSamples>(peer, &(), CALL_TIMEOUT)),
-            );
-            for (response, peer) in futures::future::join_all(calls).await.into_iter().zip(peers) {
-                if let Ok(counts) = response {
-                    add_increase(&self.tenancy, before.get(&peer.name).unwrap_or(&counts), &counts);
-                    last.insert(peer.name.clone(), counts);
-                }
-            }
+            let updates = Vec::from_iter(peers.into_iter().map(|peer| {
+                let process = (peer.name.clone(), peer.generation);
+                let (this, before) = (&self, before.remove(&process));
+                async move { Some((process, this.count_increase(peer, before).await?)) }
+            }));
+            last.extend(futures::future::join_all(updates).await.into_iter().flatten());
         }
+    }
+
+    /// Counts what a peer has admitted since `before`. Returns the base for the next time.
+    async fn count_increase(&self, peer: &Member, before: Option<PeerUsage>) -> Option<PeerUsage> {
+        let version = self.peers.reports().version::<UsageReport>(peer);
+        let counts = match version {
+            Some(_) if before.as_ref().is_some_and(|before| before.version == version) => return before,
+            Some(_) => self.peers.reports().get::<UsageReport>(peer)?.0,
+            None => self.peers.call::<TenantSamples>(peer, &(), CALL_TIMEOUT).await.ok()?,
+        };
+        // A report may be older than the answer to a call, and then part of the increase would count twice.
+        if let Some(before) = before.filter(|before| before.version.is_some() || version.is_none()) {
+            add_increase(&self.tenancy, &before.counts, &counts);
+        }
+        Some(PeerUsage { version, counts })
     }
 }
 

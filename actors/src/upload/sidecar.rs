@@ -14,12 +14,13 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
+use crate::store::ListingRole;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SHIP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the checker, and the shipper if the sidecar has a data directory.
-pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar) {
+pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar, role: Arc<ListingRole>) {
     let watcher = sidecar.watcher.clone();
     let net = runtime.net.clone();
     runtime.start_actor(&Mailbox::new("sidecar-checker", 1), "control", move |guard| PrometheusChecker {
@@ -31,6 +32,7 @@ pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar) {
         let net = runtime.net.clone();
         runtime.start_actor(&Mailbox::new("sidecar-shipper", 1), "control", move |guard| BlockShipper {
             shipper: Some(Shipper::open(setup.clone())),
+            role: role.clone(),
             net: net.clone(),
             _exit_guard: guard,
         });
@@ -83,6 +85,7 @@ impl Handler<CheckPrometheus> for PrometheusChecker {
 struct BlockShipper {
     /// `None` while blocks are being uploaded.
     shipper: Option<Shipper>,
+    role: Arc<ListingRole>,
     net: Handle,
     _exit_guard: ExitGuard,
 }
@@ -105,8 +108,11 @@ impl Handler<ShipBlocks> for BlockShipper {
 
     fn handle(&mut self, _: ShipBlocks, ctx: &mut Context<Self>) {
         let Some(mut shipper) = self.shipper.take() else { return };
+        let role = self.role.clone();
         let upload = run_on(self.net.clone(), async move {
-            shipper.ship().await;
+            if shipper.ship().await {
+                role.note_changed_blocks();
+            }
             shipper
         });
         ctx.spawn(upload.into_actor(self).map(|shipper, actor, ctx| {

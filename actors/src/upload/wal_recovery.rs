@@ -1,6 +1,6 @@
 //! WalRecovery: turns archived WALs of dead nodes into blocks.
 //!
-//! A supervised loop. It checks the bucket regularly, and tells queries which WALs have samples that they lack
+//! A supervised loop. It scans the bucket (`scan_schedule`), and tells queries which WALs have samples that they lack
 //! (`koios_placement::archived_wals`). If the node of an archived WAL shows no sign of life,
 //! another node takes over the WAL by a record in its chain of decisions (`koios_placement::wal_recovery`
 //! decides when). It restores the files in a temporary directory, replays them, writes one block per replica
@@ -32,6 +32,7 @@ use super::block_uploader::derived_block_id;
 use super::head_parts::HeadPart;
 use super::wal_archive::decisions::{self, RecoveredBlocks, WalDecisions};
 use super::wal_archive::restore::ArchiveRestorer;
+use super::wal_archive::scan_schedule::{self, Scan, ScanSchedule};
 use super::wal_archiver::WalArchiveStats;
 use crate::compaction::shared_bucket::delete_series::recorded_deletions;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, commit_block};
@@ -40,8 +41,8 @@ use crate::store::{NodeStorage, StorageError, objects};
 
 /// Time between checks whether the bucket should be listed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Longest time between listings while a WAL is urgent or the last listing failed, nanoseconds.
-const URGENT_INTERVAL_NS: u64 = 3_000_000_000;
+/// So many of the first candidates for the recovery of a WAL watch it, besides the lister of the bucket.
+const WATCHERS: usize = 3;
 /// The shards of a WAL are replayed in this many batches, so that a recovery needs a part of a head's memory.
 const BATCHES: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,10 +86,7 @@ pub struct WalRecoveryStats {
 pub(super) struct RecoveryState {
     watch: RecoveryWatcher,
     origins: WalOrigins,
-    /// When the bucket was last listed, monotonic nanoseconds.
-    listed_ns: Option<u64>,
-    /// Whether the last listing was acted on. It is not before this node is ready, or after an error.
-    has_acted: bool,
+    schedule: ScanSchedule,
     /// Whether the last listing had a WAL with a commit record.
     has_recoveries: bool,
     /// Cached decisions; a decision never changes.
@@ -104,8 +102,7 @@ impl RecoveryState {
         Self {
             watch: RecoveryWatcher::new(silence_ns),
             origins: WalOrigins::default(),
-            listed_ns: None,
-            has_acted: false,
+            schedule: ScanSchedule::default(),
             has_recoveries: false,
             decisions: BTreeMap::new(),
             unfinished: BTreeSet::new(),
@@ -142,14 +139,10 @@ impl WalRecovery {
     async fn run(self: Arc<Self>, state: Arc<Mutex<RecoveryState>>) {
         loop {
             let mut memory = state.clone().lock_owned().await;
-            if self.is_due(&memory) {
+            if let Some(scan) = self.due(&memory) {
                 let this = self.clone();
-                let outcome = match self
-                    .storage
-                    .net
-                    .spawn(async move { this.scan_archives(&mut memory).await })
-                    .await
-                {
+                let work = async move { this.look(scan, &mut memory).await };
+                let outcome = match self.storage.net.spawn(work).await {
                     Ok(outcome) => outcome,
                     Err(panic) => {
                         *state.lock().await = RecoveryState::new(self.silence_ns);
@@ -170,16 +163,54 @@ impl WalRecovery {
         self.storage.dir.join("adopting")
     }
 
-    fn is_due(&self, memory: &RecoveryState) -> bool {
-        let Some(listed_ns) = memory.listed_ns else { return true };
-        let age_ns = self.storage.clock.mono_ns().saturating_sub(listed_ns);
-        let is_urgent = || !memory.has_acted || memory.origins.has_urgent(&(self.view)());
-        age_ns >= self.silence_ns / 10 || age_ns >= URGENT_INTERVAL_NS && is_urgent()
+    fn occasion(&self) -> u64 {
+        let of_lister = self.storage.catalogue.role.open_wals_of_lister();
+        scan_schedule::occasion(&(self.view)(), of_lister, self.shipper.log.load(Relaxed))
+    }
+
+    fn due(&self, memory: &RecoveryState) -> Option<Scan> {
+        let (now_ns, is_lister) = (self.storage.clock.mono_ns(), self.storage.catalogue.role.is_lister());
+        let is_urgent = || memory.origins.has_urgent(&(self.view)());
+        memory.schedule.due(now_ns, self.silence_ns, self.occasion(), is_lister, is_urgent)
+    }
+
+    async fn look(&self, scan: Scan, memory: &mut RecoveryState) -> Result<(), StorageError> {
+        let now_ns = self.storage.clock.mono_ns();
+        if scan == Scan::Decisions
+            && let Ok(decided) = decisions::list_decisions(&self.storage.bucket).await
+            && memory.schedule.is_unchanged(now_ns, &decided)
+        {
+            return Ok(());
+        }
+        let outcome = self.scan_archives(memory).await;
+        memory.schedule.is_watching |= outcome.is_err();
+        outcome
+    }
+
+    /// Tells peers of the open WALs, and returns whether this node must watch one.
+    fn note_open_wals(&self, states: &[(&WalId, Vec<u64>, ArchivedWalState)]) -> bool {
+        let (view, role) = ((self.view)(), &self.storage.catalogue.role);
+        let mut wals = states.iter().map(|(log, _, seen)| (*log, seen));
+        role.set_open_wals(scan_schedule::open_wals_digest(&view, wals.clone()));
+        wals.any(|(log, seen)| {
+            if log.node == self.storage.node {
+                log.log != self.shipper.log.load(Relaxed)
+                    && (seen.last_segment.is_some() || seen.commit.is_some())
+            } else {
+                scan_schedule::is_open(&view, log, seen)
+                    && (role.is_lister() || self.rank(&view, log) < WATCHERS)
+            }
+        })
     }
 
     pub(super) async fn scan_archives(&self, memory: &mut RecoveryState) -> Result<(), StorageError> {
-        (memory.listed_ns, memory.has_acted) = (Some(self.storage.clock.mono_ns()), false);
+        memory.schedule.begin_scan(self.storage.clock.mono_ns(), self.occasion());
+        if !memory.schedule.is_watching {
+            // The time since the last scan is no silence: nobody has looked.
+            memory.watch.retain(|_| false);
+        }
         let decided = decisions::list_decisions(&self.storage.bucket).await?;
+        memory.schedule.record_decisions(&decided);
         let shipped = decisions::list_archived_objects(&self.storage.bucket).await?;
         let known = |log: &WalId| shipped.contains_key(log) || decided.contains_key(log);
         memory.has_recoveries = decided.values().any(|d| d.committed);
@@ -208,13 +239,14 @@ impl WalRecovery {
         }
         let unknown =
             memory.origins.update(&(self.view)(), (self.cluster)(), &listed, self.storage.clock.now_ms());
+        memory.schedule.is_watching = self.note_open_wals(&states) || !unknown.is_empty();
         // Before the recoveries, which take long.
         self.publish_coverage(memory, &unknown).await?;
         let current = self.shipper.log.load(Relaxed);
         if !(self.ready)() || current == 0 {
             return outcome;
         }
-        memory.has_acted = true;
+        memory.schedule.has_acted = true;
         // Without conditional writes, two nodes could recover the same WAL.
         if self.storage.bucket.check_writable().is_err() || !self.storage.bucket.is_conditional() {
             return outcome;
@@ -254,12 +286,16 @@ impl WalRecovery {
         Ok(())
     }
 
-    /// How long this node waits for a sign of life before it recovers the WAL of another one, nanoseconds.
-    fn wait_ns(&self, memory: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
+    /// Number of nodes that should recover a WAL before this one.
+    fn rank(&self, view: &ClusterView, log: &WalId) -> usize {
         let ready: Vec<_> = view.members.values().filter(|m| m.is_ready()).cloned().collect();
         let key = Labels::from_pairs([("log", log.folder().as_str())]).hash64();
-        let rank =
-            ranked(&ready, key).iter().position(|m| m.name == self.storage.node).unwrap_or(ready.len());
+        ranked(&ready, key).iter().position(|m| m.name == self.storage.node).unwrap_or(ready.len())
+    }
+
+    /// How long this node waits for a sign of life before it recovers the WAL of another one, nanoseconds.
+    fn wait_ns(&self, memory: &RecoveryState, view: &ClusterView, log: &WalId) -> u64 {
+        let rank = self.rank(view, log);
         let is_urgent = memory.origins.is_urgent(view, log);
         rank as u64 * RANK_NS + if is_urgent { self.urgent_silence_ns } else { self.silence_ns }
     }

@@ -62,6 +62,7 @@ mod prometheus_import;
 mod pushed;
 mod pushed_heads;
 mod query_params;
+mod quiet;
 mod readme_commands;
 mod reference;
 mod reloading;

@@ -106,3 +106,24 @@ async fn hangs_and_goes_on() {
     let api = nodes[2].api();
     until("it answers for all", Duration::from_secs(15), || writer.whole(&api)).await;
 }
+
+/// Fault: the same firewall around one of six idle nodes, each of which calls only some peers in a second. Expected and
+/// observed: all others find out, and use it again afterwards.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn all_nodes_of_an_idle_cluster_find_the_unreachable_one() {
+    let lab = Lab::start(6, 73);
+    lab.configure("{job_name: none}");
+    let nodes = lab.whole().await;
+    for is_cut in [true, false] {
+        if is_cut {
+            lab.net.router.between(&[5], &[0, 1, 2, 3, 4], &Link::cut(Cut::Tcp));
+        } else {
+            lab.net.router.heal();
+        }
+        for node in &nodes[..5] {
+            koios_cluster_tests::wait::until_equal(!is_cut, async || is_reachable(&node.api(), "n5").await)
+                .await;
+        }
+    }
+}

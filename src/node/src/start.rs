@@ -170,6 +170,7 @@ impl RunningNode {
         let (querier, peers) = components.queries.open_querier(
             settings,
             gossip,
+            &components.cluster.calls,
             components.queries.local_querier(settings, &components.ingest, &components.blocks),
         );
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
@@ -326,7 +327,7 @@ impl RunningNode {
         components.ingest.open_shards(settings, &components.cluster).await?;
         api.departure.start_surplus_removal(components);
         tenants::start(settings, components, gossip, &api.peers, &api.registry);
-        components.blocks.open_store(&components.cluster, &api.peers);
+        components.blocks.open_store(&components.cluster, gossip, &api.peers);
         Ok(DrainContext {
             runtime: components.runtime.clone(),
             router: components.ingest.router.clone(),

@@ -29,6 +29,8 @@ const CONNECT: Duration = Duration::from_secs(1);
 const PING_AFTER: Duration = Duration::from_secs(2);
 /// On a slow link a ping waits behind data that is being sent.
 const PING_TIMEOUT: Duration = Duration::from_secs(8);
+/// The connection for typed calls is closed after this time without one, nanoseconds. Most peers get one rarely.
+const CONTROL_IDLE_NS: u64 = 30_000_000_000;
 pub(crate) const PEERS_MAX: usize = 4096;
 
 /// What a connection is for.
@@ -50,6 +52,8 @@ struct PeerConnections {
     channels: [Option<Channel>; 4],
     /// `PeerConnector::revision` of the channels.
     revision: u64,
+    /// When the last typed call began, monotonic nanoseconds.
+    control_used_ns: u64,
     /// When bytes came last, monotonic nanoseconds.
     heard_ns: Arc<AtomicU64>,
 }
@@ -79,6 +83,9 @@ impl PeerChannels {
             // Running calls keep their connections until they end.
             peer.channels = Default::default();
         }
+        if purpose == ChannelPurpose::Control {
+            peer.control_used_ns = self.clock.mono_ns();
+        }
         let heard = &peer.heard_ns;
         let channel = peer.channels[purpose as usize].get_or_insert_with(|| self.open(addr, heard.clone()));
         PeerClient::new(channel.clone())
@@ -90,6 +97,16 @@ impl PeerChannels {
     pub fn renew(&self, addr: SocketAddr, purpose: ChannelPurpose) {
         if let Some(peer) = self.peers.lock().get_mut(&addr) {
             peer.channels[purpose as usize] = None;
+        }
+    }
+
+    /// Closes the idle connections for typed calls. Running calls keep theirs until they end.
+    pub fn close_idle(&self) {
+        let now_ns = self.clock.mono_ns();
+        for peer in self.peers.lock().values_mut() {
+            if now_ns.saturating_sub(peer.control_used_ns) >= CONTROL_IDLE_NS {
+                peer.channels[ChannelPurpose::Control as usize] = None;
+            }
         }
     }
 

@@ -1,9 +1,10 @@
 //! Calls to peers over gRPC.
 //!
 //! Owns the timeout of a call and the meaning of its error. Calls do not find out whether a peer can be reached:
-//! `health_calls` does, and calls to an ejected peer end at once. Until then a call lasts as long as the caller has
-//! time. If the connection ends meanwhile (`channels`), the call is repeated once on a new one: others share the
-//! connection, and the reason may be theirs. Limit: the size of a response is that of its request.
+//! `health_calls` does, and a call that waits or fails has it check the peer. Calls to an ejected peer end at once.
+//! Until then a call lasts as long as the caller has time. If the connection ends meanwhile (`channels`), the call is
+//! repeated once on a new one: others share the connection, and the reason may be theirs. Limit: the size of a response
+//! is that of its request.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use koios_cluster::{HealthReport, KeyRing, Member, Reachability};
+use koios_cluster::{KeyRing, Member, Reachability};
 use koios_model::{Clock, NoMemory};
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_client::PeerClient;
@@ -21,10 +22,15 @@ use tonic::{Code, Request, Status, TimeoutExpired};
 
 use crate::call::{Body, CallKind, CallRefusal, PeerCall};
 use crate::channels::{ChannelPurpose, PEERS_MAX, PeerChannels};
-use crate::health_calls::{Health, HealthResponse};
+use crate::health_calls::{self, Health, HealthExchange, HealthRequest, HealthResponse};
 use crate::peer_connector::PeerConnector;
 use crate::protocol::{OVERLOADED_HEADER, RESPONSE_BYTES_MAX};
-use crate::{legacy, peer_auth};
+use crate::{NodeReports, PeerCalls, legacy, peer_auth};
+
+/// A peer gets a health call when another call has waited this long for it.
+const CHECK_AFTER: Duration = Duration::from_millis(250);
+/// Longest wait for the response to a health call while bytes come from the peer: it may have many reports.
+const SLOW_HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,9 +73,10 @@ impl CallError {
 /// Clients of all peers.
 pub struct PeerClients {
     ring: Arc<KeyRing>,
-    clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     reachability: Arc<Reachability>,
-    channels: PeerChannels,
+    pub(crate) health: HealthExchange,
+    pub(crate) channels: PeerChannels,
     /// Address and generation of the peers that lack the method `Call`.
     old_peers: Mutex<HashSet<(SocketAddr, u64)>>,
 }
@@ -78,7 +85,8 @@ impl PeerClients {
     /// Without open connections.
     pub fn new(ring: Arc<KeyRing>, clock: Arc<dyn Clock>, reach: Arc<Reachability>) -> Self {
         let channels = PeerChannels::new(clock.clone());
-        Self { ring, clock, reachability: reach, channels, old_peers: Mutex::default() }
+        let health = HealthExchange::default();
+        Self { ring, clock, reachability: reach, health, channels, old_peers: Mutex::default() }
     }
 
     /// Opens all connections with `connector`.
@@ -86,6 +94,17 @@ impl PeerClients {
     pub fn with_connector(mut self, connector: Arc<dyn PeerConnector>) -> Self {
         self.channels.connector = Some(connector);
         self
+    }
+
+    /// Shares the reports, and what health calls tell, with the handlers of this node.
+    #[must_use]
+    pub fn with_handlers(self, calls: &PeerCalls) -> Self {
+        Self { health: calls.health.clone(), ..self }
+    }
+
+    /// What the nodes say of themselves.
+    pub fn reports(&self) -> &NodeReports {
+        &self.health.reports
     }
 
     /// Which peers can be reached.
@@ -215,23 +234,30 @@ impl PeerClients {
 
     /// Checks whether `node` can be reached. Any answer counts, and so does any other data that came from it
     /// meanwhile. After a failure the connection is replaced, because on the old one an answer might come late.
-    /// Returns how many requests wait at the node, if it says so.
+    /// Returns the response, if there is one.
     ///
     /// # Errors
     /// Why the node seems unreachable.
     pub(crate) async fn check(
         &self,
         node: &Member,
+        request: HealthRequest,
         timeout: Duration,
-    ) -> Result<Option<HealthReport>, String> {
-        let (addr, sent_ns) = (node.record.rpc, self.clock.mono_ns());
-        let call = encode::<Health>(&()).map_err(|e| e.to_string())?;
-        let response = self.send_call(node, ChannelPurpose::Health, &call, timeout * 2);
-        let why = match tokio::time::timeout(timeout, response).await {
-            Ok(Ok(body)) => return Ok(Some(HealthResponse::decode(body).unwrap_or_default().into())),
-            Ok(Err(status)) if is_from_peer(&status) => return Ok(None),
-            Ok(Err(status)) => status.message().to_owned(),
-            Err(_) => format!("no answer within {} ms", timeout.as_millis()),
+    ) -> Result<Option<HealthResponse>, String> {
+        let (addr, mut sent_ns, mut waited) = (node.record.rpc, self.clock.mono_ns(), timeout);
+        let call = encode::<Health>(&Some(request)).map_err(|e| e.to_string())?;
+        let response = self.send_call(node, ChannelPurpose::Health, &call, SLOW_HEALTH_TIMEOUT * 2);
+        let mut response = std::pin::pin!(response);
+        let why = loop {
+            match tokio::time::timeout(timeout, &mut response).await {
+                Ok(Ok(body)) => return Ok(HealthResponse::decode(body).ok()),
+                Ok(Err(status)) if is_from_peer(&status) => return Ok(None),
+                Ok(Err(status)) => break status.message().to_owned(),
+                Err(_) if waited < SLOW_HEALTH_TIMEOUT && self.channels.received_since(addr, sent_ns) => {
+                    (sent_ns, waited) = (self.clock.mono_ns(), waited + timeout);
+                }
+                Err(_) => break format!("no answer within {} ms", timeout.as_millis()),
+            }
         };
         self.channels.renew(addr, ChannelPurpose::Health);
         if self.channels.received_since(addr, sent_ns) { Ok(None) } else { Err(why) }
@@ -269,16 +295,30 @@ impl PeerClients {
         let name = node.name.as_str();
         let result = tokio::select! {
             biased;
-            () = self.reachability.until_ejected(name, node.generation) => {
+            () = self.until_ejected(node) => {
                 return Err(CallError::Unreachable(format!("{name}: does not answer health calls on {}", node.record.rpc)));
             }
             result = tokio::time::timeout(timeout, work) => result,
         };
         let late = || CallError::Late(format!("{name}: no response within {} ms", timeout.as_millis()));
-        match result {
+        let result = match result {
             Ok(Err(status)) if is_timeout(&status) => Err(late()),
             Ok(answer) => answer.map_err(|status| failure(name, &status)),
             Err(_) => Err(late()),
+        };
+        if matches!(result, Err(CallError::Late(_) | CallError::Unreachable(_))) {
+            self.health.trigger(name, false);
+        }
+        result
+    }
+
+    /// Waits until `node` is ejected, and has it checked meanwhile. For as long as a request waits for that node.
+    pub async fn until_ejected(&self, node: &Member) {
+        let mut ejected = std::pin::pin!(self.reachability.until_ejected(&node.name, node.generation));
+        let mut pause = CHECK_AFTER;
+        while tokio::time::timeout(pause, &mut ejected).await.is_err() {
+            self.health.trigger(&node.name, false);
+            pause = health_calls::INTERVAL;
         }
     }
 

@@ -1,88 +1,171 @@
-//! Health calls: whether each peer can be reached, for all queries and writes of this node.
+//! Health calls: whether each peer can be reached, for all queries and writes of this node. They also carry `reports`.
 //!
-//! Owns one task for each peer that gossip calls alive. It calls the peer once a second over a separate connection,
-//! and again at once after a failure. `koios_cluster::Reachability` decides what the results mean. The answer also says
-//! what waits and fails at the peer. Nodes of older versions refuse the call, which counts as an answer too.
+//! Owns one task for each peer that gossip calls alive, with a separate connection. It calls the peer when that is
+//! new, in its turn or under suspicion (`health_schedule`), and when another call to it waits or has failed. After a
+//! failure it calls again at once, and then once a second until the peer answers. `koios_cluster::Reachability` decides
+//! what the results mean. Nodes of older versions pass on no reports, so they are called once a second. If they refuse
+//! the call, that counts as an answer too.
 //!
-//! Limits: one message a second for each peer, one call at a time, a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
+//! Limits: for each peer one call at a time and one a second; a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
 //! ejected peer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use koios_cluster::{ClusterView, HealthReport, Member, Problem};
 use koios_runtime::Tasks;
 use koios_scheduler::QueueLength;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::{PeerCalls, PeerClients};
+use crate::channels::PEERS_MAX;
+use crate::health_schedule::{Suspicions, peer_in_turn};
+use crate::reports::{KnownVersion, ReportChanges};
+use crate::{NodeReports, PeerCalls, PeerClients, Report};
 
-const INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two turns.
+const TURN: Duration = Duration::from_millis(500);
+/// Shortest time between two calls to a peer that answers.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between a first failure and the next call.
 const AGAIN: Duration = Duration::from_millis(50);
 /// Timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout when the peer is ejected and nothing waits for the result: a new connection may be slow.
 const EJECTED_TIMEOUT: Duration = Duration::from_secs(3);
+/// Idle connections are looked for once in this many turns.
+const IDLE_CHECK_TURNS: u64 = 20;
 
 /// The peer's name, generation and address.
 type CalledPeer = (String, u64, std::net::SocketAddr);
 
 crate::peer_call! {
-    /// What waits and what fails at a node.
-    pub(crate) Health = Read("health", ()) -> HealthResponse;
+    /// What waits and what fails at a node. Nodes of version c2685d54 send no request.
+    pub(crate) Health = Read("health", Option<HealthRequest>) -> HealthResponse;
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HealthRequest {
+    /// The nodes whose newer reports the caller wants.
+    versions: Vec<KnownVersion>,
+    /// The peers that the caller has ejected.
+    unreachable: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HealthResponse {
+    #[serde(flatten)]
+    health: NodeHealth,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    reports: Vec<ReportChanges>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct HealthResponse {
+struct NodeHealth {
     waiting: usize,
     oldest_ms: u64,
     problems: Vec<Problem>,
 }
 
-impl From<HealthResponse> for HealthReport {
-    fn from(HealthResponse { waiting, oldest_ms, problems }: HealthResponse) -> Self {
+impl Report for NodeHealth {
+    const NAME: &'static str = "health";
+}
+
+impl From<NodeHealth> for HealthReport {
+    fn from(NodeHealth { waiting, oldest_ms, problems }: NodeHealth) -> Self {
         Self { queue: QueueLength { waiting, oldest_ms }, problems }
+    }
+}
+
+/// What the handler of health calls and the calls of this node share.
+#[derive(Clone, Default)]
+pub(crate) struct HealthExchange {
+    pub reports: NodeReports,
+    /// The peers that callers have named as unreachable since the last turn.
+    named: Arc<Mutex<BTreeSet<String>>>,
+    /// By the name of each living peer.
+    triggers: Arc<Mutex<HashMap<String, Arc<CallTrigger>>>>,
+}
+
+/// Makes the task of a peer call it.
+#[derive(Default)]
+struct CallTrigger {
+    due: Notify,
+    /// Whether the call asks for the reports of third nodes too. Several such calls at a time would get the same ones.
+    is_turn: AtomicBool,
+}
+
+impl HealthExchange {
+    /// Has a peer called now, or a second after its last call.
+    pub fn trigger(&self, name: &str, is_turn: bool) {
+        if let Some(trigger) = self.triggers.lock().get(name) {
+            trigger.is_turn.fetch_or(is_turn, Ordering::Relaxed);
+            trigger.due.notify_one();
+        }
     }
 }
 
 /// Answers the health calls of peers. `report` runs on the network threads, so that the call waits for nothing else.
 pub fn register(calls: &PeerCalls, report: impl Fn() -> HealthReport + Send + Sync + 'static) {
-    calls.register::<Health, _>(move |()| {
+    let exchange = calls.health.clone();
+    calls.register::<Health, _>(move |request| {
         let HealthReport { queue, problems } = report();
-        std::future::ready(Ok(HealthResponse {
-            waiting: queue.waiting,
-            oldest_ms: queue.oldest_ms,
-            problems,
-        }))
+        let health = NodeHealth { waiting: queue.waiting, oldest_ms: queue.oldest_ms, problems };
+        exchange.reports.publish(Some(&health));
+        let reports = request.map_or_else(Vec::new, |request| {
+            let mut named = exchange.named.lock();
+            let room = PEERS_MAX.saturating_sub(named.len());
+            named.extend(request.unreachable.into_iter().take(room));
+            drop(named);
+            exchange.reports.changes_since(request.versions)
+        });
+        std::future::ready(Ok(HealthResponse { health, reports }))
     });
 }
 
-/// Calls all peers of the newest view until the sender of views is gone.
+impl PeerClients {
+    /// What waits and what fails at a peer. Nothing is known of one that cannot be reached.
+    pub fn health_of(&self, peer: &Member) -> HealthReport {
+        match self.reports().get::<NodeHealth>(peer) {
+            Some(_) if self.reachability().is_ejected(&peer.name, peer.generation) => HealthReport::default(),
+            Some(health) => health.into(),
+            None => self.reachability().report(&peer.name, peer.generation),
+        }
+    }
+}
+
+/// Calls the peers of the newest view until the sender of views is gone.
 pub fn start(tasks: &Tasks, peers: Arc<PeerClients>, views: watch::Receiver<Arc<ClusterView>>) {
     tasks.supervise("health-calls", (peers, views), |(peers, views)| follow_views(peers, views));
 }
 
 async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<ClusterView>>) {
-    let mut tasks = JoinSet::new();
-    let mut called: HashMap<CalledPeer, AbortHandle> = HashMap::new();
+    let (mut tasks, mut called) = (JoinSet::new(), HashMap::new());
+    let (mut suspicions, mut turn) = (Suspicions::default(), 0);
+    let mut turns = tokio::time::interval(TURN);
+    turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut view = views.borrow_and_update().clone();
+    update_tasks(&peers, &view, &mut tasks, &mut called);
     loop {
-        let view = views.borrow_and_update().clone();
-        let others = view.living_peers();
-        let others: HashMap<CalledPeer, &Arc<Member>> =
-            others.map(|m| ((m.name.clone(), m.generation, m.record.rpc), m)).collect();
-        called.extract_if(|peer, _| !others.contains_key(peer)).for_each(|(_, task)| task.abort());
-        for (peer, member) in others {
-            called.entry(peer).or_insert_with(|| tasks.spawn(call_for_ever(peers.clone(), member.clone())));
-        }
         tokio::select! {
-            changed = views.changed() => if changed.is_err() {
-                return;
-            },
+            changed = views.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                view = views.borrow_and_update().clone();
+                update_tasks(&peers, &view, &mut tasks, &mut called);
+            }
+            _ = turns.tick(), if !called.is_empty() => {
+                // By the wall clock, all nodes are in the same turn.
+                turn = (peers.clock.now_ms().unsigned_abs() / TURN.as_millis() as u64).max(turn + 1);
+                take_turn(&peers, &view, turn, &mut suspicions);
+            }
             // The supervisor starts the calls of all peers again.
             Some(Err(error)) = tasks.join_next() => if let Ok(panic) = error.try_into_panic() {
                 std::panic::resume_unwind(panic);
@@ -91,27 +174,83 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
     }
 }
 
-async fn call_for_ever(peers: Arc<PeerClients>, member: Arc<Member>) {
-    let (name, generation, addr) = (&member.name, member.generation, member.record.rpc);
+/// Gives each living peer a task, and ends those of others.
+fn update_tasks(
+    peers: &Arc<PeerClients>,
+    view: &ClusterView,
+    tasks: &mut JoinSet<()>,
+    called: &mut HashMap<CalledPeer, AbortHandle>,
+) {
+    peers.reports().set_members(view);
+    let others: HashMap<CalledPeer, &Arc<Member>> =
+        view.living_peers().map(|m| ((m.name.clone(), m.generation, m.record.rpc), m)).collect();
+    let mut triggers = peers.health.triggers.lock();
+    for ((name, ..), task) in called.extract_if(|peer, _| !others.contains_key(peer)) {
+        task.abort();
+        triggers.remove(&name);
+    }
+    for (peer, member) in others {
+        called.entry(peer).or_insert_with(|| {
+            let trigger = Arc::<CallTrigger>::default();
+            triggers.insert(member.name.clone(), trigger.clone());
+            tasks.spawn(call_when_due(peers.clone(), member.clone(), trigger))
+        });
+    }
+}
+
+fn take_turn(peers: &PeerClients, view: &ClusterView, turn: u64, suspicions: &mut Suspicions) {
+    let ejected = peers.reachability().ejected();
+    let exchanges = |m: &&Arc<Member>| peers.reports().has_reports(m) && !ejected.contains(&m.name);
+    let others = Vec::from_iter(view.living_peers().filter(exchanges));
+    let own = others.partition_point(|m| m.name < view.me);
+    if let Some(place) = peer_in_turn(own, others.len() + 1, turn) {
+        peers.health.trigger(&others[place - usize::from(place > own)].name, true);
+    }
+    let named = std::mem::take(&mut *peers.health.named.lock());
+    for name in suspicions.update(view, ejected, named, peers.clock.mono_ns()) {
+        peers.health.trigger(&name, false);
+    }
+    if turn.is_multiple_of(IDLE_CHECK_TURNS) {
+        peers.channels.close_idle();
+    }
+}
+
+async fn call_when_due(peers: Arc<PeerClients>, member: Arc<Member>, trigger: Arc<CallTrigger>) {
     loop {
-        let is_ejected = peers.reachability().is_ejected(name, generation);
-        let timeout = if is_ejected { EJECTED_TIMEOUT } else { TIMEOUT };
-        let pause = match peers.check(&member, timeout).await {
-            Ok(report) => {
-                peers.reachability().record_success(name, generation);
-                if let Some(report) = report {
-                    peers.reachability().record_report(name, generation, report);
-                }
-                INTERVAL
+        let next_call = tokio::time::sleep(INTERVAL);
+        match call(&peers, &member, trigger.is_turn.swap(false, Ordering::Relaxed)).await {
+            Some(pause) => tokio::time::sleep(pause).await,
+            None => {
+                trigger.due.notified().await;
+                next_call.await;
             }
-            Err(why) => {
-                if peers.reachability().record_failure(name, generation) {
-                    peers.renew(&member);
-                    tracing::info!(node = name, %addr, err = why, "a peer does not answer health calls");
-                }
-                if peers.reachability().is_ejected(name, generation) { INTERVAL } else { AGAIN }
+        }
+    }
+}
+
+/// Makes one call. Returns the pause until the next one, unless that waits for a trigger.
+async fn call(peers: &PeerClients, member: &Member, is_turn: bool) -> Option<Duration> {
+    let (name, generation, addr) = (&member.name, member.generation, member.record.rpc);
+    let (reach, reports) = (peers.reachability(), peers.reports());
+    let timeout = if reach.is_ejected(name, generation) { EJECTED_TIMEOUT } else { TIMEOUT };
+    let versions = reports.versions(name, if is_turn { PEERS_MAX } else { 1 });
+    match peers.check(member, HealthRequest { versions, unreachable: reach.ejected() }, timeout).await {
+        Ok(response) => {
+            reach.record_success(name, generation);
+            let Some(response) = response else { return Some(INTERVAL) };
+            reports.apply(response.reports);
+            if reports.has_reports(member) {
+                return None;
             }
-        };
-        tokio::time::sleep(pause).await;
+            reach.record_report(name, generation, response.health.into());
+            Some(INTERVAL)
+        }
+        Err(why) => {
+            if reach.record_failure(name, generation) {
+                peers.renew(member);
+                tracing::info!(node = name, %addr, err = why, "a peer does not answer health calls");
+            }
+            Some(if reach.is_ejected(name, generation) { INTERVAL } else { AGAIN })
+        }
     }
 }

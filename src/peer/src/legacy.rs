@@ -18,7 +18,7 @@ use crate::registry::PeerCalls;
 /// The request of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arguments {
-    /// `()`.
+    /// `()`, or a request that the old form leaves out.
     None,
     /// A serde type.
     Json,

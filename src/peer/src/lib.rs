@@ -25,6 +25,8 @@
 //! `legacy` lists the name, the kind and the request of every call that nodes of version c2685d54 know. The calls that
 //! the HTTP API sends are declared in `api_calls`. Handlers are registered before the gRPC server starts.
 //!
+//! No subject calls all peers at intervals: what every node must know of every other one is a `Report`.
+//!
 //! Knows nothing of queries: `QueryService` serves them.
 
 pub mod api_calls;
@@ -33,15 +35,18 @@ pub mod cancelled_calls;
 mod channels;
 mod clients;
 pub mod health_calls;
+mod health_schedule;
 mod legacy;
 pub mod peer_auth;
 pub mod peer_connector;
 pub mod protocol;
 mod registry;
+mod reports;
 mod server;
 
 pub use call::{Body, CallKind, CallRefusal, PeerCall, Raw, WithData};
 pub use channels::ChannelPurpose;
 pub use clients::{CallError, PeerClients};
 pub use registry::{Frames, PeerCalls};
+pub use reports::{NodeReports, Report};
 pub use server::{Addressee, PeerService, QueryService, ReplicaWriter, Replies, WRITES_MAX, sender};

@@ -12,7 +12,9 @@ use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use tonic::Streaming;
 
+use crate::NodeReports;
 use crate::call::{Body, CallRefusal, PeerCall};
+use crate::health_calls::HealthExchange;
 
 const BLOCKING_MAX: usize = 8;
 
@@ -42,9 +44,15 @@ impl Frames {
 #[derive(Clone, Default)]
 pub struct PeerCalls {
     handlers: Arc<RwLock<HashMap<&'static str, Arc<Handler>>>>,
+    pub(crate) health: HealthExchange,
 }
 
 impl PeerCalls {
+    /// What the nodes say of themselves.
+    pub fn reports(&self) -> &NodeReports {
+        &self.health.reports
+    }
+
     /// Answers `C` on the network threads, so `handler` must not block. It is dropped if the caller gives up.
     pub fn register<C: PeerCall, F>(&self, handler: impl Fn(C::Request) -> F + Send + Sync + 'static)
     where

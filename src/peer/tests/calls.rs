@@ -133,3 +133,51 @@ async fn old_requests_reach_the_same_handlers() {
         assert_eq!(act(body).await, Err(Code::FailedPrecondition), "{body}");
     }
 }
+
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Round(usize);
+
+impl koios_peer::Report for Round {
+    const NAME: &'static str = "round";
+}
+
+#[tokio::test]
+async fn reports_reach_twelve_nodes_with_two_calls_a_second_from_each() {
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+    let (answered, clock) = (Arc::new(AtomicU64::new(0)), SystemClock::shared());
+    let nodes = Vec::from_iter((0..12).map(|n| {
+        let (calls, answered) = (PeerCalls::default(), answered.clone());
+        koios_peer::health_calls::register(&calls, move || {
+            answered.fetch_add(1, Relaxed);
+            koios_cluster::HealthReport::default()
+        });
+        let (peers, member) = serve(calls.clone());
+        (Arc::new(peers.with_handlers(&calls)), Member { name: format!("n{n}"), ..member })
+    }));
+    let _views = Vec::from_iter(nodes.iter().map(|(peers, me)| {
+        let view = koios_cluster::testing::view_of(&me.name, nodes.iter().map(|(_, m)| m.clone()));
+        let (sender, views) = tokio::sync::watch::channel(Arc::new(view));
+        koios_peer::health_calls::start(&koios_runtime::Tasks::current(), peers.clone(), views);
+        sender
+    }));
+    let spread = async |round: usize| {
+        nodes.iter().for_each(|(peers, _)| peers.reports().publish(Some(&Round(round))));
+        let has_all =
+            |peers: &PeerClients| nodes.iter().all(|(_, m)| peers.reports().get(m) == Some(Round(round)));
+        let everywhere = async {
+            while !nodes.iter().all(|(peers, _)| has_all(peers)) {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(6 * TIMEOUT, everywhere).await.expect("every node has the reports of all");
+    };
+    // At first each node calls all others.
+    spread(0).await;
+    spread(1).await;
+    let (before, begun_ns) = (answered.load(Relaxed), clock.mono_ns());
+    spread(2).await;
+    spread(3).await;
+    let (calls, turns) = (answered.load(Relaxed) - before, (clock.mono_ns() - begun_ns) / 500_000_000);
+    assert!(calls <= 12 * (turns + 4), "{calls} calls in {turns} turns");
+}

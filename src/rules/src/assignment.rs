@@ -19,6 +19,8 @@ use crate::stored_rules::StoredRules;
 
 /// A node that is alive in gossip but does not answer for this long loses its groups, nanoseconds.
 const SILENCE_NS: u64 = 10_000_000_000;
+/// For this long after this node's groups have changed, those of its peers are likely to change too. Nanoseconds.
+const RELOAD_NS: u64 = 3_000_000_000;
 
 /// The last evaluation of a group that had all data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,6 +98,15 @@ struct PeerGroups {
     /// The last one, with the last `versions`. Its progress is taken out when it is used.
     report: GroupsReport,
     answered_ns: u64,
+    /// `None` after a change of its groups or of this node's.
+    matched: Option<MatchedGroups>,
+}
+
+/// This node's groups on a peer.
+struct MatchedGroups {
+    by_key: BTreeMap<u64, PeerGroup>,
+    /// The short key on the peer and the key of each.
+    short_keys: BTreeSet<(u64, u64)>,
 }
 
 /// One of this node's groups on a peer.
@@ -106,8 +117,8 @@ struct PeerGroup {
 }
 
 impl PeerGroups {
-    /// Those of `groups` that the peer has, by their keys.
-    fn matching(&self, groups: &[Arc<LoadedGroup>]) -> BTreeMap<u64, PeerGroup> {
+    /// Those of `groups` that the peer has.
+    fn matching(&self, groups: &[Arc<LoadedGroup>]) -> MatchedGroups {
         let short_keys = self.report.short_keys.as_ref();
         let by_key = |g: &LoadedGroup| short_keys?.get(&g.key).copied();
         let taken: BTreeSet<u64> = groups.iter().filter_map(|g| by_key(g)).collect();
@@ -118,7 +129,20 @@ impl PeerGroups {
                 has_same_key || short_keys.is_none() || version.1 == g.digest && !taken.contains(&short_key);
             is_same.then_some((g.key, PeerGroup { short_key, version, has_same_key }))
         };
-        groups.iter().filter_map(find).collect()
+        let by_key: BTreeMap<u64, PeerGroup> = groups.iter().filter_map(find).collect();
+        MatchedGroups { short_keys: by_key.iter().map(|(key, g)| (g.short_key, *key)).collect(), by_key }
+    }
+
+    /// Takes out the progress of the last report, by the keys of this node.
+    fn take_progress(&mut self) -> BTreeMap<u64, Progress> {
+        let Some(matched) = &self.matched else { return BTreeMap::new() };
+        let by_key = |(short_key, progress): (u64, Progress)| {
+            matched
+                .short_keys
+                .range((short_key, 0)..=(short_key, u64::MAX))
+                .map(move |(_, key)| (*key, progress))
+        };
+        std::mem::take(&mut self.report.progress).into_iter().flat_map(by_key).collect()
     }
 }
 
@@ -127,6 +151,12 @@ impl PeerGroups {
 pub struct ClusterGroups {
     peers: BTreeMap<String, PeerGroups>,
     progress: BTreeMap<u64, Progress>,
+    /// The last assignment, without progress. Ranking the nodes for each group is too much work for every second.
+    assigned: Vec<GroupAssignment>,
+    /// The ring hash and the answering peers for which `assigned` holds.
+    basis: Option<(u64, Vec<String>)>,
+    /// When this node's groups last changed, monotonic nanoseconds.
+    changed_ns: Option<u64>,
 }
 
 impl ClusterGroups {
@@ -139,15 +169,25 @@ impl ClusterGroups {
         self.peer(node).map(|p| p.report.revision)
     }
 
-    /// Takes the answer of a peer.
-    pub fn record_answer(&mut self, node: &Member, mut report: GroupsReport, now_ns: u64) {
+    /// Whether this node's groups are new. Then a report that has come through other nodes may be too old.
+    pub fn is_reloading(&self, groups: &[Arc<LoadedGroup>], now_ns: u64) -> bool {
+        !self.has_assigned(groups)
+            || self.changed_ns.is_some_and(|at_ns| now_ns.saturating_sub(at_ns) < RELOAD_NS)
+    }
+
+    fn has_assigned(&self, groups: &[Arc<LoadedGroup>]) -> bool {
+        self.assigned.iter().map(|a| Arc::as_ptr(&a.loaded)).eq(groups.iter().map(Arc::as_ptr))
+    }
+
+    /// Takes the report of a peer that was known to answer at `answered_ns`.
+    pub fn record_answer(&mut self, node: &Member, mut report: GroupsReport, mut answered_ns: u64) {
+        let mut matched = None;
         if let Some(last) = self.peers.remove(&node.name).filter(|_| report.versions.is_none()) {
             (report.versions, report.short_keys) = (last.report.versions, last.report.short_keys);
+            (matched, answered_ns) = (last.matched, answered_ns.max(last.answered_ns));
         }
-        self.peers.insert(
-            node.name.clone(),
-            PeerGroups { generation: node.generation, report, answered_ns: now_ns },
-        );
+        let peer = PeerGroups { generation: node.generation, report, answered_ns, matched };
+        self.peers.insert(node.name.clone(), peer);
     }
 
     /// Takes the progress of groups, by key. A time in the future is from a wrong clock, and would hide later ones.
@@ -166,24 +206,50 @@ impl ClusterGroups {
         now_ms: i64,
         now_ns: u64,
     ) -> Vec<GroupAssignment> {
-        self.peers.retain(|name, _| view.members.contains_key(name));
-        let mut on_peers = BTreeMap::new();
-        for node in view.members.values() {
-            let Some(peer) = self.peers.get_mut(&node.name).filter(|p| p.generation == node.generation)
-            else {
-                continue;
-            };
-            let (found, progress) = (peer.matching(groups), std::mem::take(&mut peer.report.progress));
-            let progress =
-                found.iter().filter_map(|(key, g)| Some((*key, *progress.get(&g.short_key)?))).collect();
-            if now_ns.saturating_sub(peer.answered_ns) < SILENCE_NS {
-                on_peers.insert(&node.name, found);
-            }
+        self.peers
+            .retain(|name, peer| view.members.get(name).is_some_and(|m| m.generation == peer.generation));
+        let has_new_groups = !self.has_assigned(groups);
+        if has_new_groups {
+            (self.basis, self.changed_ns) = (None, Some(now_ns));
+        }
+        for peer in self.peers.values_mut().filter(|peer| has_new_groups || peer.matched.is_none()) {
+            (peer.matched, self.basis) = (Some(peer.matching(groups)), None);
+        }
+        for progress in Vec::from_iter(self.peers.values_mut().map(PeerGroups::take_progress)) {
             self.record_progress(progress, now_ms);
         }
+        let answering =
+            self.peers.iter().filter(|(_, peer)| now_ns.saturating_sub(peer.answered_ns) < SILENCE_NS);
+        let basis = (view.ring_hash(), Vec::from_iter(answering.map(|(name, _)| name.clone())));
+        if self.basis.as_ref() != Some(&basis) {
+            self.assigned = self.find_owners(groups, view, &basis.1);
+            self.basis = Some(basis);
+        }
+        let with_progress = |a: &GroupAssignment| {
+            let is_recent = |p: &Progress| now_ms - p.t_ms < MISSED_KEPT_MS + a.loaded.interval_ms;
+            GroupAssignment {
+                progress: self.progress.get(&a.loaded.key).copied().filter(is_recent),
+                ..a.clone()
+            }
+        };
+        let assigned: Vec<_> = self.assigned.iter().map(with_progress).collect();
+        self.progress = assigned.iter().filter_map(|a| Some((a.loaded.key, a.progress?))).collect();
+        assigned
+    }
+
+    fn find_owners(
+        &self,
+        groups: &[Arc<LoadedGroup>],
+        view: &ClusterView,
+        answering: &[String],
+    ) -> Vec<GroupAssignment> {
+        let on_peers: BTreeMap<&String, &MatchedGroups> = answering
+            .iter()
+            .filter_map(|name| Some((name, self.peers.get(name)?.matched.as_ref()?)))
+            .collect();
         let ready = view.ready_members("rules");
         let assign = |loaded: &Arc<LoadedGroup>| {
-            let on = |node: &Member| on_peers.get(&node.name)?.get(&loaded.key);
+            let on = |node: &Member| on_peers.get(&node.name)?.by_key.get(&loaded.key);
             let version_on = |node: &Member| {
                 if node.name == view.me { Some(loaded.version()) } else { on(node).map(|g| g.version) }
             };
@@ -194,17 +260,14 @@ impl ClusterGroups {
             let newest = ready.iter().filter_map(|node| version_on(node)).max().map(|(_, digest)| digest);
             let has_newest = |node: &&Arc<Member>| version_on(node).is_some_and(|(_, d)| Some(d) == newest);
             let candidates: Vec<_> = ready.iter().filter(has_newest).cloned().collect();
-            let is_recent = |p: &Progress| now_ms - p.t_ms < MISSED_KEPT_MS + loaded.interval_ms;
             GroupAssignment {
                 loaded: loaded.clone(),
                 owner: owners(&candidates, shared_key, 1).first().map(|node| node.name.clone()),
                 is_outdated: newest.is_some_and(|digest| digest != loaded.digest),
-                progress: self.progress.get(&loaded.key).copied().filter(is_recent),
+                progress: None,
                 by_short_key,
             }
         };
-        let assigned: Vec<_> = groups.iter().map(assign).collect();
-        self.progress = assigned.iter().filter_map(|a| Some((a.loaded.key, a.progress?))).collect();
-        assigned
+        groups.iter().map(assign).collect()
     }
 }

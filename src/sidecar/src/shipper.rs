@@ -78,17 +78,23 @@ impl Shipper {
     }
 
     /// Scans the data directory and uploads its new blocks. A failure is logged, and the next call tries again.
-    pub async fn ship(&mut self) {
+    ///
+    /// Returns whether there are new blocks in the bucket.
+    pub async fn ship(&mut self) -> bool {
         let ShipperSetup { uploaded, dir, .. } = self.setup.clone();
         let _ = tokio::task::spawn_blocking(move || uploaded.scan(&dir)).await;
         let state = self.setup.watcher.state();
         if let (Some(external), None) = (state.external, state.no_upload) {
             match self.upload_new(&external).await {
                 Ok(0) => {}
-                Ok(blocks) => tracing::info!(blocks, "uploaded blocks of the Prometheus"),
+                Ok(blocks) => {
+                    tracing::info!(blocks, "uploaded blocks of the Prometheus");
+                    return true;
+                }
                 Err(why) => tracing::warn!(err = why, "upload of Prometheus blocks failed, will retry"),
             }
         }
+        false
     }
 
     /// Uploads new blocks and returns their number.

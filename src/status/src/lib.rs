@@ -106,16 +106,12 @@ pub fn with_status_input<T>(
     let reach = coordinator.peers.reachability();
     let ejected = |m: &Member| reach.is_ejected(&m.name, m.generation);
     let queue = |m: &Member| {
-        if m.name == view.me {
-            local.peer_requests.length()
-        } else {
-            reach.report(&m.name, m.generation).queue
-        }
+        if m.name == view.me { local.peer_requests.length() } else { coordinator.peers.health_of(m).queue }
     };
     let replica_labels = &querier.limits().replica_labels.names;
     let endpoints = &absent_endpoints(&coordinator.endpoints, replica_labels, &catalogue, now_ms)[..];
     let peers = view.living_peers();
-    let of_peers = peers.map(|m| (m.name.as_str(), reach.report(&m.name, m.generation).problems));
+    let of_peers = peers.map(|m| (m.name.as_str(), coordinator.peers.health_of(m).problems));
     let problems = &all_problems(local.health().problems, of_peers)[..];
     let (view, catalogue, ejected, queue) = (&view, &catalogue, &ejected, &queue);
     compute(&StatusInput { view, catalogue, ejected, queue, endpoints, problems, now_ms })

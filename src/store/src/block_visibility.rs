@@ -8,6 +8,7 @@
 
 use koios_block::BlockMeta;
 use koios_model::timestamp::parse_time;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::error::StoreError;
@@ -34,7 +35,8 @@ pub fn has_tombstones(bytes: u64) -> bool {
 }
 
 /// The marks of a block.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BlockMarks {
     /// When it was marked for deletion, wall-clock milliseconds.
     pub deletion_ms: Option<i64>,

@@ -2,8 +2,10 @@
 //!
 //! It lists the blocks with a readable `meta.json`; `meta_cache` reads those that are new. A block without `meta.json`
 //! (its upload is still running) is checked again at the next refresh. Marks and tombstones are found by listing the
-//! whole bucket every five minutes; `block_visibility` decides which blocks count. Views are immutable. Bound: 100,000
-//! blocks.
+//! whole bucket every five minutes; `block_visibility` decides which blocks count. A peer's `listing` can replace both
+//! kinds of listing. Views are immutable. Bound: 100,000 blocks.
+
+mod listing;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -23,7 +25,8 @@ use crate::block_visibility::{
 };
 use crate::bucket_status::BucketStatus;
 use crate::error::StoreError;
-use crate::meta_cache::MetaCache;
+use crate::meta_cache::{BucketListing, MetaCache};
+pub use listing::{Listing, PeerListing, is_bucket_there};
 
 /// Maximum number of blocks in a catalogue; beyond that the newest are kept.
 pub const BLOCKS_MAX: usize = 100_000;
@@ -217,6 +220,7 @@ pub struct Catalogue {
     clock: Arc<dyn Clock>,
     visibility: VisibilityDelays,
     known: MetaCache,
+    listing: Arc<Listing>,
     view: Arc<CatalogueView>,
     marks: Arc<BTreeMap<BlockId, BlockMarks>>,
     /// Time of the last search for marks, monotonic nanoseconds.
@@ -228,8 +232,8 @@ pub struct Catalogue {
 impl Catalogue {
     /// An empty catalogue of `bucket`.
     pub fn new(bucket: Bucket, clock: Arc<dyn Clock>, visibility: VisibilityDelays) -> Self {
-        let (view, known, marks) = (Arc::default(), MetaCache::default(), Arc::default());
-        Self { bucket, clock, visibility, view, known, marks, marks_ns: None, refresh_flag: Arc::default() }
+        let (view, known, listing, marks, refresh_flag) = Default::default();
+        Self { bucket, clock, visibility, view, known, listing, marks, marks_ns: None, refresh_flag }
     }
 
     /// The same catalogue, which searches for marks at the next refresh after `refresh_flag` was set.
@@ -260,29 +264,56 @@ impl Catalogue {
     /// # Errors
     /// When the bucket cannot be listed; the last view stays.
     pub async fn refresh(&mut self) -> Result<Arc<CatalogueView>, StoreError> {
-        let (mut blocks, damaged) = self.known.list_blocks(&self.bucket, self.clock.mono_ns()).await?;
-        self.fetch_marks(&blocks).await?;
-        let now_ms = self.clock.now_ms();
-        let deleted_ms = |id: &BlockId| self.marks.get(id).and_then(|m| m.deletion_ms);
-        blocks.retain(|id, m| self.visibility.is_visible(m, deleted_ms(id), now_ms));
-        let view = CatalogueView {
-            marks: self.marks.clone(),
-            read_ms: now_ms,
-            ..CatalogueView::new(blocks, damaged)
-        };
-        self.view = Arc::new(view);
-        Ok(self.view.clone())
+        self.list(MARKS_INTERVAL_NS).await
+    }
+
+    /// As `refresh`, for a node that leaves the regular search for marks to a peer.
+    ///
+    /// # Errors
+    /// When the bucket cannot be listed; the last view stays.
+    pub async fn refresh_blocks(&mut self) -> Result<Arc<CatalogueView>, StoreError> {
+        self.list(u64::MAX).await
+    }
+
+    async fn list(&mut self, marks_interval_ns: u64) -> Result<Arc<CatalogueView>, StoreError> {
+        let listed = self.known.list_blocks(&self.bucket, self.clock.mono_ns()).await?;
+        self.fetch_marks(&listed.0, marks_interval_ns).await?;
+        Ok(self.set_listing(listed))
+    }
+
+    fn set_listing(&mut self, listed: BucketListing) -> Arc<CatalogueView> {
+        self.listing = Arc::new(Listing::new(listed, &self.marks, self.marks_ns));
+        self.build_view(self.clock.now_ms())
+    }
+
+    /// A new view of the last listing, without a request: which blocks count depends on the time.
+    pub fn review(&mut self) -> Arc<CatalogueView> {
+        self.build_view(self.view.read_ms)
+    }
+
+    fn build_view(&mut self, read_ms: i64) -> Arc<CatalogueView> {
+        let (now_ms, marks) = (self.clock.now_ms(), self.listing.marks.clone());
+        let mut blocks = self.listing.blocks.clone();
+        blocks
+            .retain(|id, m| self.visibility.is_visible(m, marks.get(id).and_then(|m| m.deletion_ms), now_ms));
+        let damaged = self.listing.damaged.clone();
+        self.view = Arc::new(CatalogueView { marks, read_ms, ..CatalogueView::new(blocks, damaged) });
+        self.view.clone()
     }
 
     /// Finds and reads the marks. A mark takes effect only a day after it was written, so this is not done at every
     /// refresh.
-    async fn fetch_marks(&mut self, known: &BTreeMap<BlockId, Arc<BlockMeta>>) -> Result<(), StoreError> {
+    async fn fetch_marks(
+        &mut self,
+        known: &BTreeMap<BlockId, Arc<BlockMeta>>,
+        interval_ns: u64,
+    ) -> Result<(), StoreError> {
         if self.visibility.ignore_deletion_marks_ms == i64::MAX {
             // Marked blocks stay visible. A caller that wants the marks reads them itself.
             return Ok(());
         }
         let now_ns = self.clock.mono_ns();
-        let due = self.marks_ns.is_none_or(|t| now_ns.saturating_sub(t) >= MARKS_INTERVAL_NS);
+        let due = self.marks_ns.is_none_or(|t| now_ns.saturating_sub(t) >= interval_ns);
         let is_requested = self.refresh_flag.swap(false, Ordering::AcqRel);
         if !(due || is_requested) || known.is_empty() {
             return Ok(());

@@ -42,7 +42,7 @@ pub use block_ranges::{BlockRanges, PREFER_RAW};
 pub use block_selector::BlockSelector;
 pub use block_visibility::{BlockMarks, VisibilityDelays};
 pub use bucket_status::{BucketIssue, BucketNotice, BucketStatus, FormerBucket};
-pub use catalogue::{Catalogue, CatalogueView};
+pub use catalogue::{Catalogue, CatalogueView, Listing, PeerListing};
 pub use error::StoreError;
 pub use meta_cache::{bucket_of_cache_file, recall_blocks};
 pub use own_blocks::OwnBlocks;

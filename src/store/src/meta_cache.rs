@@ -19,7 +19,7 @@ use koios_objstore::{Bucket, ObjstoreError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cache_file::{self, put_bytes, take_bytes, take_u64};
-use crate::catalogue::BLOCKS_MAX;
+use crate::catalogue::{BLOCKS_MAX, is_bucket_there};
 use crate::error::StoreError;
 
 const READS_IN_FLIGHT: usize = 32;
@@ -31,6 +31,8 @@ const UNSAVED_SHARE: usize = 50;
 const SMALL: usize = 5_000;
 /// A new block is in the file after this time. For an hour, the node that cut it names it too.
 const UNSAVED_MAX: Duration = Duration::from_secs(600);
+/// For this long after a block was read, peers may not know it yet. Nanoseconds.
+pub(crate) const NEW_BLOCK_NS: u64 = 300_000_000_000;
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const MAGIC: &[u8; 8] = b"KOCATAL1";
 
@@ -41,6 +43,8 @@ pub(crate) type BucketListing = (BTreeMap<BlockId, Arc<BlockMeta>>, BTreeMap<Blo
 struct CachedMeta {
     meta: Arc<BlockMeta>,
     stamp: u64,
+    /// When it was read, monotonic nanoseconds; 0 if that was not by this cache.
+    read_ns: u64,
 }
 
 /// The cached `meta.json` files by block.
@@ -105,7 +109,7 @@ impl MetaCache {
         let unlisted = self.entries.keys().copied().filter(|id| !listed.contains(id));
         let unread =
             ids.iter().copied().filter(|id| !self.entries.contains_key(id)).chain(unlisted).collect();
-        let (damaged, gone) = self.read(bucket, unread).await?;
+        let (damaged, gone) = self.read(bucket, unread, now_ns).await?;
         if !gone.is_empty() {
             let again: BTreeSet<BlockId> = bucket.list_blocks().await?.into_iter().collect();
             for id in gone.difference(&again) {
@@ -118,6 +122,44 @@ impl MetaCache {
         bucket.set_known_blocks(self.entries.keys().rev().copied());
         self.save(bucket, now_ns).await;
         Ok((self.blocks(), damaged))
+    }
+
+    /// As `list_blocks`, with the blocks that a peer has `told` in place of a listing. Each difference is checked in the
+    /// bucket, and so are the blocks that were `damaged`. `None` if only a listing can decide.
+    pub(crate) async fn follow(
+        &mut self,
+        bucket: &Bucket,
+        told: &BTreeSet<BlockId>,
+        damaged: Vec<BlockId>,
+        now_ns: u64,
+    ) -> Option<BucketListing> {
+        if told.len().max(self.entries.len()) >= BLOCKS_MAX {
+            return None;
+        }
+        let known: BTreeSet<BlockId> = self.entries.keys().copied().collect();
+        let differing = BTreeSet::from_iter(known.symmetric_difference(told).copied().chain(damaged));
+        let (damaged, gone) = self.read(bucket, Vec::from_iter(differing), now_ns).await.ok()?;
+        // A block is gone only if the peer agrees, and has had the time to learn of it.
+        let is_new = |entry: &CachedMeta| now_ns.saturating_sub(entry.read_ns) < NEW_BLOCK_NS;
+        let is_in_doubt = |id: &BlockId| told.contains(id) || self.entries.get(id).is_some_and(is_new);
+        if gone.iter().any(is_in_doubt) || !gone.is_empty() && !is_bucket_there(bucket).await {
+            return None;
+        }
+        self.forget(|id| gone.contains(&id));
+        bucket.set_known_blocks(self.entries.keys().rev().copied());
+        self.save(bucket, now_ns).await;
+        Some((self.blocks(), damaged))
+    }
+
+    /// Takes blocks that this process has read elsewhere. Only for a cache without a file.
+    pub(crate) fn recall(&mut self, blocks: &BTreeMap<BlockId, Arc<BlockMeta>>) {
+        for (id, meta) in blocks {
+            self.entries.entry(*id).or_insert_with(|| CachedMeta {
+                meta: meta.clone(),
+                stamp: 0,
+                read_ns: 0,
+            });
+        }
     }
 
     /// Drops the blocks whose `meta.json` is gone although other objects keep them in the listing.
@@ -133,6 +175,7 @@ impl MetaCache {
         &mut self,
         bucket: &Bucket,
         ids: Vec<BlockId>,
+        now_ns: u64,
     ) -> Result<(BTreeMap<BlockId, String>, BTreeSet<BlockId>), StoreError> {
         let (mut damaged, mut gone) = (BTreeMap::new(), BTreeSet::new());
         let (mut sound, mut failures, mut why) = (0, 0, None);
@@ -143,7 +186,9 @@ impl MetaCache {
             match read {
                 Ok(MetaReadResult::Valid(entry)) => {
                     sound += 1;
-                    self.unsaved += usize::from(self.entries.insert(id, entry).is_none());
+                    self.unsaved += usize::from(
+                        self.entries.insert(id, CachedMeta { read_ns: now_ns, ..entry }).is_none(),
+                    );
                 }
                 Ok(MetaReadResult::Damaged(why)) => drop(damaged.insert(id, why)),
                 Ok(MetaReadResult::Missing) => drop(gone.insert(id)),
@@ -191,7 +236,9 @@ async fn read(bucket: &Bucket, id: BlockId) -> Result<MetaReadResult, ObjstoreEr
         Err(e) => return Err(e),
     };
     Ok(match BlockMeta::parse(&bytes) {
-        Ok(meta) if meta.ulid == id => MetaReadResult::Valid(CachedMeta { meta: Arc::new(meta), stamp }),
+        Ok(meta) if meta.ulid == id => {
+            MetaReadResult::Valid(CachedMeta { meta: Arc::new(meta), stamp, read_ns: 0 })
+        }
         Ok(meta) => MetaReadResult::Damaged(format!("meta.json belongs to block {}", meta.ulid)),
         Err(why) => MetaReadResult::Damaged(format!("meta.json: {why}")),
     })
@@ -243,7 +290,7 @@ fn load(file: &Path, bucket: &Bucket) -> Option<BTreeMap<BlockId, CachedMeta>> {
         // While the directory is not mounted nothing can be compared.
         let is_same = |dir: std::path::PathBuf| !dir.exists() || stamp(&dir) == stamp_then;
         if bucket.local_block_dir(meta.ulid).is_none_or(is_same) {
-            entries.insert(meta.ulid, CachedMeta { meta: Arc::new(meta), stamp: stamp_then });
+            entries.insert(meta.ulid, CachedMeta { meta: Arc::new(meta), stamp: stamp_then, read_ns: 0 });
         }
     }
     Some(entries)

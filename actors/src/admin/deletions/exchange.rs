@@ -1,8 +1,8 @@
 //! Finds the deletions that the other nodes made while this one was away.
 //!
 //! A node that starts asks its peers and a shared bucket for their lists, and applies what it has missed before it is
-//! ready, before peers read its data and before it cuts a block. Later it goes on asking, because it may have been cut
-//! off. A list travels only when it has changed.
+//! ready, before peers read its data and before it cuts a block. Later it asks each peer that reports another list than
+//! last time, because it may have been cut off. A list travels only when it has changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use crate::store::bucket_mirror::MirroredContent;
 use async_trait::async_trait;
+use koios_cluster::Member;
 use koios_model::Clock;
-use koios_peer::PeerCalls;
+use koios_peer::{PeerCalls, Report};
 use koios_placement::{DeletionLog, KnownDeletion};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,10 @@ struct ListSummary {
     newest: Option<String>,
 }
 
+impl Report for ListSummary {
+    const NAME: &'static str = "deletions";
+}
+
 fn summary<'a>(list: impl Iterator<Item = &'a KnownDeletion>) -> ListSummary {
     let (count, newest) = list.fold((0, None), |(count, _), d| (count + 1, Some(&d.id)));
     ListSummary { count, newest: newest.cloned() }
@@ -89,6 +94,7 @@ fn summary<'a>(list: impl Iterator<Item = &'a KnownDeletion>) -> ListSummary {
 impl Deletions {
     /// Answers the requests of peers for this node's list.
     pub(crate) fn register_list(&self, calls: &PeerCalls) {
+        self.publish_summary();
         let log = self.log.clone();
         calls.register_blocking::<ListCall>(move |known| {
             let log = log.lock();
@@ -96,22 +102,40 @@ impl Deletions {
         });
     }
 
+    fn publish_summary(&self) {
+        let own = summary(self.log.lock().all());
+        self.setup.peers.reports().publish(Some(&own));
+    }
+
     /// Takes the lists of the living peers. `seen` has the summary of each one's last list. Returns whether all answered.
     async fn request_lists(&self, seen: &mut BTreeMap<String, ListSummary>) -> bool {
         let view = self.setup.gossip.view();
         seen.retain(|name, _| view.members.contains_key(name));
-        let requests = view.living_peers().map(|peer| {
-            let known = seen.get(&peer.name).cloned().unwrap_or_else(|| summary(self.log.lock().all()));
-            async move { (peer, self.setup.peers.call::<ListCall>(peer, &known, LIST_TIMEOUT).await) }
-        });
-        let responses = futures::future::join_all(Vec::from_iter(requests)).await;
-        let have_all_responded = responses.iter().all(|(_, response)| response.is_ok());
-        for (peer, response) in responses {
-            if let Some(list) = response.ok().flatten().filter(|list| !list.is_empty()) {
-                seen.insert(peer.name.clone(), summary(list.iter()));
+        // A node that starts needs the present lists, and a report may be some seconds old.
+        let (is_caught_up, own) = (*self.caught_up.borrow(), summary(self.log.lock().all()));
+        let is_seen = |peer: &Member| {
+            let reported = self.setup.peers.reports().get::<ListSummary>(peer);
+            is_caught_up && reported.is_some() && reported.as_ref() == seen.get(&peer.name)
+        };
+        let requests =
+            Vec::from_iter(
+                view.living_peers().filter(|peer| !is_seen(peer)).map(|peer| {
+                    let known = seen.get(&peer.name).unwrap_or(&own).clone();
+                    async move {
+                        (peer, self.setup.peers.call::<ListCall>(peer, &known, LIST_TIMEOUT).await, known)
+                    }
+                }),
+            );
+        let responses = futures::future::join_all(requests).await;
+        let have_all_responded = responses.iter().all(|(_, response, _)| response.is_ok());
+        for (peer, response, known) in responses {
+            let Ok(list) = response else { continue };
+            seen.insert(peer.name.clone(), list.as_ref().map_or(known, |list| summary(list.iter())));
+            if let Some(list) = list.filter(|list| !list.is_empty()) {
                 self.log.learn(list);
             }
         }
+        self.publish_summary();
         have_all_responded
     }
 

@@ -41,7 +41,8 @@ impl Deletions {
         let log = Arc::new(SharedLog { log, clock: clock.clone() });
         Self {
             mirror: (!storage.own_bucket).then(|| {
-                BucketMirror::new(storage.bucket.clone(), "deletions.json", log.clone(), clock.clone())
+                let role = storage.catalogue.role.clone();
+                BucketMirror::new(storage.bucket.clone(), role, "deletions.json", log.clone(), clock.clone())
             }),
             log,
             caught_up: watch::Sender::new(!setup.enabled),

@@ -2,8 +2,8 @@
 //! exist.
 //!
 //! Each scan lists all objects once. `meta.json` and mark files are read only once. A block with missing
-//! files is in `short`, so that no plan uses it and it replaces no other block. Bounds: those of the
-//! catalogue.
+//! files is in `short`, so that no plan uses it and it replaces no other block. Between scans the state is estimated from
+//! the node's catalogue. An estimate only says whether a scan is worth its requests. Bounds: those of the catalogue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use koios_model::{BlockId, Clock};
 use koios_objstore::Bucket;
 use koios_store::block_visibility::{TOMBSTONES, deletion_mark_time, has_tombstones};
 use koios_store::write_marks::BlockMark;
-use koios_store::{Catalogue, VisibilityDelays};
+use koios_store::{Catalogue, Listing, VisibilityDelays};
 
 use super::delete_series::read_tombstones;
 use crate::store::{StorageError, objects};
@@ -38,6 +38,9 @@ fn waits_for_head(meta: &BlockMeta, all: &BTreeMap<BlockId, Arc<BlockMeta>>, now
 pub struct BucketScanner {
     bucket: Bucket,
     catalogue: Catalogue,
+    visibility: VisibilityDelays,
+    /// The last scan, without its objects.
+    last: Option<BucketSnapshot>,
     /// Times at which blocks were marked for deletion, from the mark files.
     deletions: BTreeMap<BlockId, i64>,
     /// Number of deleted ranges of each block, and the size of its tombstone file.
@@ -66,7 +69,36 @@ impl BucketScanner {
         // them.
         let all = VisibilityDelays { ignore_deletion_marks_ms: i64::MAX, consistency_delay_ms };
         let catalogue = Catalogue::new(bucket.clone(), clock, all);
-        Self { bucket, catalogue, deletions: BTreeMap::new(), tombstones: BTreeMap::new() }
+        let (deletions, tombstones) = Default::default();
+        Self { bucket, catalogue, visibility: all, last: None, deletions, tombstones }
+    }
+
+    /// What a scan would probably find, without the objects: the last one, with the blocks and marks of `listing`.
+    pub(super) fn estimate(&self, listing: &Listing, now_ms: i64) -> BucketSnapshot {
+        let (short, newest_ms) =
+            self.last.as_ref().map_or((BTreeSet::new(), now_ms), |last| (last.short.clone(), last.newest_ms));
+        let mut snapshot = BucketSnapshot { short, newest_ms, ..BucketSnapshot::default() };
+        for (id, meta) in &listing.blocks {
+            if !self.visibility.is_visible(meta, None, now_ms)
+                || waits_for_head(meta, &listing.blocks, newest_ms)
+            {
+                continue;
+            }
+            let scanned = self.last.as_ref().and_then(|last| last.blocks.get(id));
+            let mut state = scanned.cloned().unwrap_or_else(|| BlockState::unmarked(meta.clone()));
+            if let Some(marks) = listing.marks.get(id) {
+                state.deletion_ms = state.deletion_ms.or(marks.deletion_ms);
+                state.no_compact |= marks.no_compact.is_some();
+                state.no_downsample |= marks.no_downsample.is_some();
+            }
+            snapshot.blocks.insert(*id, state);
+        }
+        snapshot
+    }
+
+    /// Spares the next scan the `meta.json` files that the node's catalogue has read.
+    pub(super) fn recall(&mut self, listing: &Listing) {
+        self.catalogue.recall(listing);
     }
 
     /// Scans the bucket.
@@ -108,6 +140,7 @@ impl BucketScanner {
             }
             snapshot.blocks.insert(*id, seen);
         }
+        self.last = Some(snapshot.clone());
         snapshot.lying = lying;
         Ok(snapshot)
     }

@@ -18,7 +18,7 @@ use tokio::task::JoinError;
 use super::scheduler::{CompactionScheduler, RunningWork, round_interval_ms};
 use super::{CompactionConfig, CompactionStats, LeaderRank, LeaseManager, WorkerContext};
 use crate::actix_ext::{ExitGuard, Mailbox, NodeRuntime};
-use crate::store::StorageError;
+use crate::store::{CatalogueHandle, StorageError};
 
 /// Bound of the mailbox. Only the actor itself sends messages.
 const BOUND: usize = 1;
@@ -27,6 +27,8 @@ const BOUND: usize = 1;
 pub struct SharedCompactorSetup {
     /// What the work on each group uses.
     pub worker: WorkerContext,
+    /// The blocks and marks that this node knows.
+    pub catalogue: CatalogueHandle,
     /// Takes the leases over groups.
     pub leases: Arc<LeaseManager>,
     /// The policies.

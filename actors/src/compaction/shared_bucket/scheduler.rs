@@ -1,4 +1,8 @@
-//! Runs the compaction rounds of a node: scans the bucket, takes free leases, and starts the work.
+//! Runs the compaction rounds of a node: finds pending steps, takes free leases, and starts the work.
+//!
+//! A round looks for steps in the node's catalogue, without a request. Work begins only from a scan of the bucket, so
+//! the node scans before it takes a lease. It also scans after its own work, and now and then for what the catalogue
+//! does not show.
 //!
 //! Each group with pending steps is processed by one node, the holder of its lease. `rank` gives the nodes
 //! different waiting times, so that they do not all try to take the same lease at once. The work on a group
@@ -11,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use koios_block::BlockMeta;
-use koios_compact::bucket_plan::{BlockState, CompactionPolicy};
+use koios_compact::bucket_plan::{BlockState, CompactionPolicy, CompactionStep};
 use koios_compact::coordination::lease::{self, LeaseWatcher};
 use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::BlockId;
@@ -22,10 +26,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::bucket_scanner::{BucketScanner, BucketSnapshot};
 use super::cleanup::remove_partial_uploads;
 use super::compactor::SharedCompactorSetup;
-use super::leases::LeaseGuard;
 use super::shared_backend::{SharedBackend, WorkerContext};
 use crate::compaction::group_worker::{GroupWorker, WorkReport, WorkStopped};
-use crate::store::StorageError;
+use crate::store::{CatalogueHandle, StorageError};
 
 /// Most groups per round.
 const GROUPS_MAX: usize = 10_000;
@@ -33,6 +36,14 @@ const GROUPS_MAX: usize = 10_000;
 const CLEANUP_GROUP: &str = "uploads";
 /// Time between two cleanups: one hour, in nanoseconds.
 const CLEANUP_INTERVAL_NS: u64 = 3_600_000_000_000;
+/// Rounds between two scans without a pending step.
+const SCAN_ROUNDS: u64 = 10;
+
+/// How many times as long a node of this rank waits between regular scans and cleanups as the first one. So all nodes
+/// together do a third more than that one, and the work is done also where compaction is off on it.
+fn pause_factor(rank: usize) -> u64 {
+    4u64.saturating_pow(rank as u32)
+}
 
 /// Compaction settings of a bucket.
 #[derive(Clone, Debug)]
@@ -105,12 +116,19 @@ pub(super) struct RunningWork {
     permits: Arc<Semaphore>,
     /// Groups that this node is working on.
     groups: Mutex<BTreeSet<String>>,
+    /// Whether work has ended since the last round.
+    has_ended: AtomicBool,
 }
 
 impl RunningWork {
     pub(super) fn new(groups_max: usize) -> Self {
         let permits = Arc::new(Semaphore::new(groups_max.max(1)));
-        Self { round: Default::default(), permits, groups: Mutex::default() }
+        Self {
+            round: Default::default(),
+            permits,
+            groups: Mutex::default(),
+            has_ended: AtomicBool::new(false),
+        }
     }
 }
 
@@ -120,9 +138,22 @@ pub(super) struct CompactionScheduler {
     running: Arc<RunningWork>,
     scanner: BucketScanner,
     watches: HashMap<String, LeaseWatcher>,
+    unscanned_rounds: u64,
+    /// Monotonic nanoseconds.
+    started_ns: u64,
     cleaned_ns: Option<u64>,
     /// Groups that were left to a Thanos compactor in the last round. Each is logged once.
     left_to_thanos: BTreeSet<String>,
+}
+
+/// Where the state of the bucket in a round comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    Estimate,
+    /// With `clean`, all blocks with deletions are rewritten.
+    Scan {
+        clean: bool,
+    },
 }
 
 /// A group with its blocks and its policy.
@@ -157,6 +188,8 @@ impl CompactionScheduler {
         let WorkerContext { bucket, clock, .. } = &setup.worker;
         let scanner = BucketScanner::new(bucket.clone(), clock.clone(), setup.consistency_delay_ms);
         Self {
+            started_ns: clock.mono_ns(),
+            unscanned_rounds: 0,
             setup,
             running,
             scanner,
@@ -166,45 +199,78 @@ impl CompactionScheduler {
         }
     }
 
-    /// Scans the bucket and starts the work on groups whose lease this node can take.
+    /// Starts the work on groups whose lease this node can take.
     ///
     /// # Errors
     /// The error of the object store.
     pub(super) async fn run_round(&mut self) -> Result<(), StorageError> {
         let running = self.running.clone();
         let _round = running.round.lock().await;
-        let snapshot = self.scanner.scan().await?;
-        let chains = self.setup.leases.list_terms().await?;
-        let now_ms = self.setup.worker.clock.now_ms();
-        let mut jobs = Vec::new();
+        let (listing, rank) = (self.setup.catalogue.listing.load_full(), (self.setup.rank)(CLEANUP_GROUP));
         let clean = self.setup.stats.clean.load(Ordering::Acquire);
-        if clean
-            && snapshot.blocks.values().all(|s| s.deletion_ms.is_some() || s.meta.stats.num_tombstones == 0)
-        {
-            self.setup.stats.clean.store(false, Ordering::Release);
+        self.unscanned_rounds += 1;
+        let is_due = running.has_ended.swap(false, Ordering::Relaxed)
+            || clean
+            || self.unscanned_rounds >= SCAN_ROUNDS.saturating_mul(pause_factor(rank));
+        let needs_scan = match listing.as_ref().filter(|_| !is_due) {
+            Some(listing) => {
+                let estimate = self.scanner.estimate(listing, self.setup.worker.clock.now_ms());
+                self.visit_groups(&estimate, Basis::Estimate).await?
+            }
+            None => true,
+        };
+        if needs_scan {
+            listing.iter().for_each(|listing| self.scanner.recall(listing));
+            let snapshot = self.scanner.scan().await?;
+            self.unscanned_rounds = 0;
+            if clean
+                && snapshot
+                    .blocks
+                    .values()
+                    .all(|s| s.deletion_ms.is_some() || s.meta.stats.num_tombstones == 0)
+            {
+                self.setup.stats.clean.store(false, Ordering::Release);
+            }
+            self.visit_groups(&snapshot, Basis::Scan { clean }).await?;
         }
-        let mut groups = self.setup.config.groups(&snapshot);
+        self.run_cleanup(rank).await
+    }
+
+    /// Updates the status of the groups with pending steps, and starts those whose turn has come. Returns true if it
+    /// has stopped at such a group, because `snapshot` is an estimate.
+    async fn visit_groups(&mut self, snapshot: &BucketSnapshot, basis: Basis) -> Result<bool, StorageError> {
+        let (now_ms, clean) = (self.setup.worker.clock.now_ms(), basis == Basis::Scan { clean: true });
+        let mut groups = self.setup.config.groups(snapshot);
         if self.setup.config.others.is_none() {
-            self.leave_streams_to_thanos(&mut groups, &snapshot, clean);
+            self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }
+        let (mut jobs, mut chains) = (Vec::new(), None);
         for mut group in groups {
             group.policy.clean = clean;
-            let short = snapshot.short.clone();
-            let Some(step) = group.policy.next_step(&group.blocks, &short, now_ms) else { continue };
-            let terms = chains.get(&group.id).map_or(&[][..], Vec::as_slice);
+            let Some(step) = group.policy.next_step(&group.blocks, &snapshot.short, now_ms) else { continue };
+            if chains.is_none() {
+                chains = Some(self.setup.leases.list_terms().await?);
+            }
+            let terms =
+                chains.as_ref().and_then(|chains| chains.get(&group.id)).map_or(&[][..], Vec::as_slice);
             let mut job = CompactionJob {
                 group: group.id.clone(),
                 about: group.about.clone(),
                 next: step.to_string(),
                 ..CompactionJob::default()
             };
-            self.start_group(group, short, terms, &mut job).await?;
+            if let Some((place, term)) = self.turn_for(&mut job, terms).await? {
+                if basis == Basis::Estimate {
+                    return Ok(true);
+                }
+                self.start_group(group, snapshot.short.clone(), place, term, &mut job).await?;
+            }
             jobs.push(job);
         }
         let known = |group: &String| group == CLEANUP_GROUP || jobs.iter().any(|j| j.group == *group);
         self.watches.retain(|group, _| known(group));
         self.setup.stats.jobs.store(Arc::new(jobs));
-        self.run_cleanup(chains.get(CLEANUP_GROUP).map_or(&[][..], Vec::as_slice)).await
+        Ok(false)
     }
 
     /// Removes the groups that a Thanos compactor works on. With `clean` their blocks with deletions are still
@@ -253,66 +319,74 @@ impl CompactionScheduler {
         Ok(seen)
     }
 
-    /// Takes the lease of a group, if it is free and this node's turn.
-    async fn try_acquire_lease(
+    /// The term with which to take the lease of a group, if that is free and it is this node's turn.
+    async fn free_term(
         &mut self,
         job: &mut CompactionJob,
         terms: &[u64],
-    ) -> Result<Option<LeaseGuard>, StorageError> {
+    ) -> Result<Option<u64>, StorageError> {
         let seen = self.read_lease_state(&job.group.clone(), terms, job).await?;
         // The nodes try one after the other, at intervals of a sixth of the lease duration.
         let wait_ns = (self.setup.rank)(&job.group) as u64 * self.setup.leases.ttl_ms * 1_000_000 / 6;
         let watch = self.watches.entry(job.group.clone()).or_default();
-        let Some(term) = watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns) else {
-            return Ok(None);
-        };
-        let guard = self.setup.leases.try_acquire(&job.group, term, &job.about).await?;
-        if guard.is_some() {
-            (job.leader, job.term) = (self.setup.leases.owner.clone(), term);
-        }
-        Ok(guard)
+        Ok(watch.update(self.setup.worker.clock.mono_ns(), seen, wait_ns))
     }
 
-    async fn start_group(
+    /// A place and a term for the work on a group, if this node should begin it now.
+    async fn turn_for(
         &mut self,
-        group: CompactionGroup,
-        short: BTreeSet<BlockId>,
-        terms: &[u64],
         job: &mut CompactionJob,
-    ) -> Result<(), StorageError> {
-        let place = if self.running.groups.lock().contains(&group.id) {
+        terms: &[u64],
+    ) -> Result<Option<(OwnedSemaphorePermit, u64)>, StorageError> {
+        let place = if self.running.groups.lock().contains(&job.group) {
             None
         } else {
             self.running.permits.clone().try_acquire_owned().ok()
         };
         let Some(place) = place else {
             "this node is at its limit `koios.compact.concurrency`".clone_into(&mut job.waits);
-            return self.read_lease_state(&group.id, terms, job).await.map(drop);
+            return self.read_lease_state(&job.group.clone(), terms, job).await.map(|_| None);
         };
-        let Some(guard) = self.try_acquire_lease(job, terms).await? else {
-            "another node will take it".clone_into(&mut job.waits);
+        "another node will take it".clone_into(&mut job.waits);
+        Ok(self.free_term(job, terms).await?.map(|term| (place, term)))
+    }
+
+    async fn start_group(
+        &mut self,
+        group: CompactionGroup,
+        short: BTreeSet<BlockId>,
+        place: OwnedSemaphorePermit,
+        term: u64,
+        job: &mut CompactionJob,
+    ) -> Result<(), StorageError> {
+        let Some(guard) = self.setup.leases.try_acquire(&group.id, term, &group.about).await? else {
             return Ok(());
         };
+        (job.leader, job.term, job.waits) = (self.setup.leases.owner.clone(), term, String::new());
         let turn = GroupPermit::begin(&self.running, &group.id, place);
         let work = GroupWorker::new(self.setup.worker.clone(), group.policy, guard, group.blocks, short)?;
-        let stats = self.setup.stats.clone();
+        let setup = self.setup.clone();
         self.setup.leases.net.spawn(async move {
-            run_group(work, &group.about, &stats).await;
+            run_group(work, &group.about, &setup.stats, &setup.catalogue).await;
             drop(turn);
         });
         Ok(())
     }
 
-    /// Deletes partial uploads and old records. One node of the cluster does this, once per hour.
-    async fn run_cleanup(&mut self, terms: &[u64]) -> Result<(), StorageError> {
+    /// Deletes partial uploads and old records. The first node in rank does this once per hour.
+    async fn run_cleanup(&mut self, rank: usize) -> Result<(), StorageError> {
         let now_ns = self.setup.worker.clock.mono_ns();
         let pause_ns = CLEANUP_INTERVAL_NS.min(self.setup.config.abandoned_ms.max(0) as u64 * 1_000_000);
-        if self.cleaned_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns) {
+        let since_ns = self.cleaned_ns.or((rank > 0).then_some(self.started_ns));
+        if since_ns.is_some_and(|t| now_ns.saturating_sub(t) < pause_ns.saturating_mul(pause_factor(rank))) {
             return Ok(());
         }
-        let (group, about) = (CLEANUP_GROUP.to_owned(), "partial uploads".to_owned());
-        let mut job = CompactionJob { group, about, ..CompactionJob::default() };
-        let Some(guard) = self.try_acquire_lease(&mut job, terms).await? else { return Ok(()) };
+        let chains = self.setup.leases.list_terms().await?;
+        let terms = chains.get(CLEANUP_GROUP).map_or(&[][..], Vec::as_slice);
+        let mut job = CompactionJob { group: CLEANUP_GROUP.to_owned(), ..CompactionJob::default() };
+        let Some(term) = self.free_term(&mut job, terms).await? else { return Ok(()) };
+        let guard = self.setup.leases.try_acquire(CLEANUP_GROUP, term, "partial uploads").await?;
+        let Some(guard) = guard else { return Ok(()) };
         self.cleaned_ns = Some(now_ns);
         let removed = remove_partial_uploads(
             &self.setup.leases,
@@ -342,12 +416,23 @@ impl GroupPermit {
 
 impl Drop for GroupPermit {
     fn drop(&mut self) {
+        self.running.has_ended.store(true, Ordering::Relaxed);
         self.running.groups.lock().remove(&self.group);
     }
 }
 
-async fn run_group(mut work: GroupWorker<SharedBackend>, about: &str, stats: &CompactionStats) {
-    match work.run(&|step| tracing::debug!(group = about, %step, "compaction")).await {
+async fn run_group(
+    mut work: GroupWorker<SharedBackend>,
+    about: &str,
+    stats: &CompactionStats,
+    catalogue: &CatalogueHandle,
+) {
+    let on_step = |step: &CompactionStep| {
+        tracing::debug!(group = about, %step, "compaction");
+        // By the step before this one.
+        catalogue.role.note_changed_blocks();
+    };
+    match work.run(&on_step).await {
         Ok(()) | Err(WorkStopped::Stopped) => {}
         Err(WorkStopped::LeaseLost) => {
             tracing::info!(group = about, "another node took over this compaction group")
@@ -357,6 +442,9 @@ async fn run_group(mut work: GroupWorker<SharedBackend>, about: &str, stats: &Co
             tracing::warn!(group = about, err = %why, "compaction of a group failed, will retry");
         }
     }
+    // Without the new marks, the estimates of other nodes would have steps that are done.
+    catalogue.refresh_flag.store(true, Ordering::Release);
+    catalogue.role.note_changed_blocks();
     let did = work.finish().await;
     for (block, why) in &did.passed_over {
         tracing::error!(%block, err = %why, "block skipped; the other blocks of its group are compacted");

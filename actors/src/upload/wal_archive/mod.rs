@@ -9,6 +9,7 @@ pub mod archive_state;
 pub mod decisions;
 pub mod metrics;
 pub mod restore;
+pub mod scan_schedule;
 
 /// Identifies a file of a WAL by shard, kind and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]

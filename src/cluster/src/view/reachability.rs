@@ -2,7 +2,7 @@
 //!
 //! Counts, per peer and generation, how many health calls in a row have failed. `FAILURES` of them eject the peer for
 //! all queries and writes at once; one answer brings it back. The result of a user's request never ejects a peer.
-//! The answers also say what problems the peer has and how many requests wait there: a busy peer is no lost one.
+//! It also keeps the problems and the queue of peers that tell them only in their answers, and not in a report.
 //! `koios_peer::health_calls` makes the calls.
 //! Bound: a result is forgotten after `KEPT_NS` unless another one follows. Never gossiped, never stored.
 

@@ -10,8 +10,8 @@ use koios_actors::compaction::policy::slot_naming;
 use koios_actors::compaction::shared_bucket::CompactionStats;
 use koios_actors::store::node_bucket::KNOWN_BLOCKS;
 use koios_actors::store::{
-    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage, WarmupState,
-    block_loader,
+    BlockLoader, BlockLoaderSetup, CatalogueActor, CatalogueHandle, CatalogueSetup, NodeStorage,
+    SharedListing, WarmupState, block_loader, shared_listing,
 };
 use koios_actors::upload::recently_cut::RecentlyCutBlocks;
 use koios_actors::upload::{BlockUploader, BlockUploaderSetup, WalArchivingStats};
@@ -120,8 +120,9 @@ impl BlockComponents {
         }
     }
 
-    /// Lets peers ask for the open blocks and the compactions of this node.
+    /// Lets peers ask for the listing, the open blocks and the compactions of this node.
     pub fn register_calls(&self, calls: &PeerCalls) {
+        shared_listing::register_calls(calls, self.storage.clone());
         block_loader::register_calls(calls, self.storage.block_pool.clone());
         self.shared_compaction.clone().register_calls(calls);
     }
@@ -136,8 +137,10 @@ impl BlockComponents {
         CatalogueActor::start(&self.runtime, self.storage.clone(), setup);
     }
 
-    /// Starts the actor that loads this node's blocks before queries need them.
-    pub fn open_store(&self, cluster: &ClusterComponents, peers: &Arc<PeerClients>) {
+    /// Starts the actor that loads this node's blocks before queries need them, and shares the listing with peers.
+    pub fn open_store(&self, cluster: &ClusterComponents, gossip: &Arc<Gossip>, peers: &Arc<PeerClients>) {
+        SharedListing { storage: self.storage.clone(), gossip: gossip.clone(), peers: peers.clone() }
+            .start(&self.runtime.tasks);
         let setup = BlockLoaderSetup {
             ownership_view: cluster.ownership_view.subscribe(),
             storage: self.storage.clone(),

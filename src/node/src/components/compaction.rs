@@ -92,6 +92,7 @@ impl BlockComponents {
                 by: self.storage.node.clone(),
                 stop: Arc::default(),
             },
+            catalogue: self.storage.catalogue.clone(),
             leases: leases.clone(),
             config: shared_config(&settings.config, policy),
             rank: leader_rank(gossip),

@@ -6,10 +6,10 @@ use std::time::Duration;
 use koios_actors::query::{ActiveQueryTracker, EngineMetrics, QueryCompute, TrackerAdmission};
 use koios_cluster::{Gossip, NodeProblems, Reachability};
 use koios_model::Reloadable;
-use koios_peer::PeerClients;
 use koios_peer::health_calls;
 use koios_peer::peer_auth;
 use koios_peer::peer_connector::PeerConnector;
+use koios_peer::{PeerCalls, PeerClients};
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
 use koios_query::{Coordinator, FragmentLimits, Hedger, LocalQuerier, Querier, QuerierLimits, ServedStats};
@@ -96,7 +96,11 @@ impl QueryComponents {
             clock: &self.runtime.clock,
         });
         if let Some(sidecar) = opened.map_err(|e| e.to_string())? {
-            koios_actors::upload::sidecar::start(&self.runtime, &sidecar);
+            koios_actors::upload::sidecar::start(
+                &self.runtime,
+                &sidecar,
+                blocks.storage.catalogue.role.clone(),
+            );
             self.endpoints.set_local_sidecar(me, sidecar.source);
         }
         Ok(())
@@ -147,9 +151,10 @@ impl QueryComponents {
         &self,
         settings: &Settings,
         gossip: &Gossip,
+        calls: &PeerCalls,
         local: LocalQuerier,
     ) -> (Arc<Querier>, Arc<PeerClients>) {
-        let peers = Arc::new(self.peer_clients(settings));
+        let peers = Arc::new(self.peer_clients(settings).with_handlers(calls));
         health_calls::start(&self.runtime.tasks, peers.clone(), gossip.subscribe());
         let mailbox = ActiveQueryTracker::start(&self.runtime, settings.query_concurrency);
         let k = &settings.config.koios;

@@ -49,7 +49,7 @@ impl RuleComponents {
             followed_files: settings.configuration.followed_rules(),
             operator_rules: components.ingest.operator_rules.subscribe(),
             storage: settings.args.storage_path.clone(),
-            shared_bucket: (!settings.own_bucket).then(|| components.blocks.storage.bucket.clone()),
+            shared_bucket: (!settings.own_bucket).then(|| components.blocks.storage.clone()),
             accepts_changes: settings.args.web_enable_admin_api,
         };
         let rules = NodeRules::start(&components.runtime, setup, &settings.config, registry);

@@ -40,7 +40,9 @@ use koios_security::open_connections::OpenConnections;
 use koios_security::tagged_stream::TaggedStream;
 
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(5);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// Idle time of a connection before a ping. Each peer has several connections, so a large cluster has many idle ones.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the health status is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of accepted connections that wait to be served.
@@ -135,7 +137,7 @@ const REQUESTS_MAX: u32 = 1024;
 fn with_limits(server: Server) -> Server {
     accept_cancelled(server)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(REQUESTS_MAX))
 }
 

@@ -97,3 +97,39 @@ fn groups_are_shared_with_an_earlier_version_and_taken_over_from_it() {
     let there = assign(1, &as_earlier, &[(); 3].map(|()| report(&as_earlier)), 0);
     assert!(assigned.iter().zip(&there).all(|(a, b)| a.owner == b.owner));
 }
+
+#[test]
+fn owners_follow_each_change_between_two_assignments() {
+    use koios_cluster::testing::{member, view_of};
+
+    const SECOND_NS: u64 = 1_000_000_000;
+    let (old, new) = (groups(&[["/a", "old"]], 1), groups(&[["/a", "new"]], 2));
+    let (a, b) = (member("a", "z", 1), member("b", "z", 1));
+    let both = view_of("a", [a.clone(), b.clone()]);
+    let mut cluster = ClusterGroups::default();
+    let of_b = |cluster: &mut ClusterGroups, own: &Groups, view: &ClusterView, second: u64| {
+        let assigned = cluster.assign(own, view, 9000, second * SECOND_NS);
+        assigned.iter().filter(|a| a.owner.as_deref() == Some("b")).count()
+    };
+    assert_eq!(of_b(&mut cluster, &old, &both, 0), 0);
+    cluster.record_answer(&b, report(&old), 0);
+    let share = of_b(&mut cluster, &old, &both, 1);
+    assert!((100..200).contains(&share), "{share}");
+    assert!(cluster.is_reloading(&old, SECOND_NS) && !cluster.is_reloading(&old, 5 * SECOND_NS));
+
+    let progress = Progress { t_ms: 7000, schedule_hash: 1 };
+    cluster.record_answer(
+        &b,
+        GroupsReport::new(1, &old, &BTreeMap::from([(old[5].key, progress)]), false),
+        0,
+    );
+    assert_eq!(cluster.assign(&old, &both, 9000, 2 * SECOND_NS)[5].progress, Some(progress));
+
+    let dead = view_of("a", [a, Member { liveness: Liveness::Dead { since: 0 }, ..b.clone() }]);
+    assert_eq!((of_b(&mut cluster, &old, &dead, 3), of_b(&mut cluster, &old, &both, 4)), (0, share));
+    assert_eq!(of_b(&mut cluster, &old, &both, 11), 0, "it is silent");
+    cluster.record_answer(&b, report(&new), 12 * SECOND_NS);
+    assert_eq!(of_b(&mut cluster, &old, &both, 12), 300);
+    assert!(cluster.is_reloading(&new, 13 * SECOND_NS));
+    assert_eq!(of_b(&mut cluster, &new, &both, 13), share);
+}

@@ -92,7 +92,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
         &[Store],
         "block-discovery-strategy= block-meta-fetch-concurrency= block-sync-concurrency= \
          sync-block-duration=",
-        NoEffect("the bucket is listed every 10 s, and only new blocks are read"),
+        NoEffect("one node lists the bucket every 100 s, and only new blocks are read"),
     ),
     (
         &[Store],

@@ -1,0 +1,107 @@
+//! Which peers get a health call, so that the calls of a node do not grow with the cluster. Pure.
+//!
+//! In each turn a node calls one peer. All nodes go the same distance along the members in name order, so each node
+//! also gets one call. The distances come in a mixed order: that spreads a report to twice as many nodes in a turn.
+//!
+//! A node that is the first to eject a peer calls all others at once. Its calls name the peer, and each of the others
+//! checks that peer itself. Bound: one time for each member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use koios_cluster::ClusterView;
+
+/// For this long after others have named a peer as unreachable, that is no news. Nanoseconds.
+const NAMED_NS: u64 = 10_000_000_000;
+
+/// The place of the node that the one at `own` calls in this turn, among `nodes` nodes. `None` without peers.
+pub(crate) fn peer_in_turn(own: usize, nodes: usize, turn: u64) -> Option<usize> {
+    let mut distances = Vec::from_iter(1..nodes);
+    distances.sort_by_key(|distance| mixed(*distance as u64));
+    Some((own + distances[turn.checked_rem(distances.len() as u64)? as usize]) % nodes)
+}
+
+fn mixed(number: u64) -> u64 {
+    let product = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (product ^ (product >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+}
+
+/// What this node and its peers have found out about unreachable nodes.
+#[derive(Default)]
+pub(crate) struct Suspicions {
+    /// When other nodes named each peer, monotonic nanoseconds.
+    named_ns: BTreeMap<String, u64>,
+    ejected: BTreeSet<String>,
+}
+
+impl Suspicions {
+    /// Takes the peers that this node has `ejected`, and those that calls have `named` since the last update. Returns
+    /// the peers to call now.
+    pub fn update(
+        &mut self,
+        view: &ClusterView,
+        ejected: BTreeSet<String>,
+        mut named: BTreeSet<String>,
+        now_ns: u64,
+    ) -> BTreeSet<String> {
+        self.named_ns.retain(|_, at_ns| now_ns.saturating_sub(*at_ns) < NAMED_NS);
+        named.retain(|name| view.members.contains_key(name) && !self.named_ns.contains_key(name));
+        self.named_ns.extend(named.iter().map(|name| (name.clone(), now_ns)));
+        // A node that starts or stops is expected not to answer.
+        let is_news = |name: &String| {
+            !self.named_ns.contains_key(name) && view.members.get(name).is_some_and(|m| m.is_ready())
+        };
+        if ejected.difference(&self.ejected).any(is_news) {
+            named.extend(view.living_peers().map(|m| m.name.clone()));
+        }
+        self.ejected = ejected;
+        named
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_cluster::testing::{member, view_of};
+
+    use super::*;
+
+    #[test]
+    fn each_node_gets_one_call_in_a_turn_and_each_pair_has_its_turn() {
+        assert_eq!(peer_in_turn(0, 1, 5), None);
+        for nodes in [2, 3, 24, 100] {
+            let in_one_turn = BTreeSet::from_iter((0..nodes).filter_map(|own| peer_in_turn(own, nodes, 7)));
+            assert_eq!(in_one_turn.len(), nodes);
+            let by_first =
+                BTreeSet::from_iter((1..nodes as u64).filter_map(|turn| peer_in_turn(0, nodes, turn)));
+            assert!(by_first.into_iter().eq(1..nodes));
+        }
+    }
+
+    /// The worst case: all nodes call at the same moment, so a report goes one step in a turn.
+    #[test]
+    fn a_report_reaches_all_nodes_in_a_few_turns() {
+        for (nodes, turns_max) in [(3, 2), (12, 6), (24, 8), (100, 12)] {
+            for first_turn in 0..nodes as u64 {
+                let mut knows = Vec::from_iter((0..nodes).map(|node| node == 0));
+                for turn in first_turn..first_turn + turns_max {
+                    let learns = |own: usize| knows[own] || knows[peer_in_turn(own, nodes, turn).unwrap()];
+                    knows = (0..nodes).map(learns).collect();
+                }
+                assert!(knows.iter().all(|knows| *knows), "{nodes} nodes, from turn {first_turn}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_first_node_to_eject_a_peer_tells_all() {
+        let view = view_of("a", ["a", "b", "c"].map(|name| member(name, "z", 1)));
+        let set = |names: &[&str]| BTreeSet::from_iter(names.iter().map(|name| (*name).to_owned()));
+        let mut first = Suspicions::default();
+        assert_eq!(first.update(&view, set(&["c"]), set(&[]), 0), set(&["b", "c"]));
+        assert_eq!(first.update(&view, set(&["c"]), set(&[]), 1), set(&[]));
+
+        let mut told = Suspicions::default();
+        assert_eq!(told.update(&view, set(&[]), set(&["c", "stranger"]), 0), set(&["c"]));
+        assert_eq!(told.update(&view, set(&["c"]), set(&["c"]), 1), set(&[]));
+        assert_eq!(told.update(&view, set(&[]), set(&["c"]), NAMED_NS), set(&["c"]));
+    }
+}
