@@ -102,6 +102,7 @@ async fn problems_usage_and_the_progress_of_rules_reach_all_of_six_nodes() {
     let owner = until("one owner", TIMEOUT, || async {
         let mut owners = Vec::new();
         for (n, node) in nodes.iter().enumerate() {
+            node.api().has_two_copies().await?;
             let metrics = node.api().metrics().await?;
             let runs =
                 metrics.iter().filter(|(name, _)| name.starts_with("prometheus_rule_group_iterations_total"));

@@ -35,7 +35,7 @@ pub fn start(tasks: &Tasks, querier: Arc<Querier>, clock: Arc<dyn Clock>, interv
 async fn run(querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
     let mut pairs = super::pair_check::PairCheck::default();
     let (mut has_failed, mut single_copy) = (false, SingleCopyWatch::default());
-    let mut round = 0;
+    let (mut round, mut was_ready) = (0, false);
     loop {
         tokio::time::sleep(if has_failed { RETRY_INTERVAL.min(interval) } else { interval }).await;
         let view = querier.view();
@@ -46,7 +46,9 @@ async fn run(querier: Arc<Querier>, clock: Arc<dyn Clock>, interval: Duration) {
             other_bucket(&view).filter(|_| local.catalogue.load().status().is_shared()),
         );
         round += 1;
-        let asks_all = has_failed || is_turn_to_ask_all(&view, round);
+        // The first check also opens the connections for queries.
+        let asks_all = has_failed || !was_ready || is_turn_to_ask_all(&view, round);
+        was_ready = view.local_member().is_some_and(|me| me.is_ready());
         let problem = check(&querier, clock.now_ms(), asks_all).await;
         let is_repeated = std::mem::replace(&mut has_failed, problem.is_some());
         local.problems.set("self check", problem.filter(|_| is_repeated));
