@@ -167,7 +167,7 @@ impl CatalogueActor {
             let _held = read_lock.lock().await;
             let view = match source {
                 ListSource::Bucket => None,
-                ListSource::Peer(listing, asked_ns) => catalogue.follow(listing, asked_ns).await,
+                ListSource::Peer(listing, asked_ns) => catalogue.take_listing(listing, asked_ns).await,
                 ListSource::Memory { probes } => {
                     (!probes || is_bucket_there(&storage.bucket).await).then(|| catalogue.review())
                 }

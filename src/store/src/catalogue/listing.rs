@@ -83,7 +83,7 @@ impl Catalogue {
 
     /// Takes the listing of a peer, which was requested at `asked_ns` of the monotonic clock. Returns the new view;
     /// `None` if the bucket does not confirm it, and must be listed.
-    pub async fn follow(&mut self, told: PeerListing, asked_ns: u64) -> Option<Arc<CatalogueView>> {
+    pub async fn take_listing(&mut self, told: PeerListing, asked_ns: u64) -> Option<Arc<CatalogueView>> {
         let marks_ns = told.marks_age_ns.map(|age_ns| asked_ns.saturating_sub(age_ns));
         if marks_ns > self.marks_ns {
             let marks = told.marks.into_iter().filter_map(|(id, marks)| Some((id.parse().ok()?, marks)));
@@ -150,7 +150,7 @@ mod tests {
 
         async fn follow(&mut self) -> Option<Vec<BlockId>> {
             let now_ns = self.clock.mono_ns();
-            let view = self.follower.follow(self.lister.listing().for_peer(now_ns), now_ns).await?;
+            let view = self.follower.take_listing(self.lister.listing().for_peer(now_ns), now_ns).await?;
             Some(view.blocks().keys().copied().collect())
         }
     }
