@@ -29,6 +29,7 @@ use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
 use koios_remote::encode_v2::encode;
 use koios_remote::replica_messages::read_outcome;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
+use koios_tenant::Tenancy;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -36,6 +37,7 @@ use tokio::task::JoinHandle;
 
 use super::pending_copies::PendingCopies;
 use super::send_permits::SendPermits;
+use super::tenant_series::nodes_of_tenant;
 
 /// Timeout of a request to a node. A sender waits 30 s, so there is time to try another node.
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -105,6 +107,7 @@ pub struct DistributorSetup {
 pub struct Distributor {
     setup: DistributorSetup,
     permits: Arc<SendPermits>,
+    tenancy: Option<Arc<Tenancy>>,
 }
 
 /// Response of one node.
@@ -118,7 +121,13 @@ struct ReplicaResponse {
 impl Distributor {
     /// A distributor that writes to this node and its peers.
     pub fn new(setup: DistributorSetup) -> Self {
-        Self { setup, permits: Arc::new(SendPermits::new()) }
+        Self { setup, permits: Arc::new(SendPermits::new()), tenancy: None }
+    }
+
+    /// Keeps these tenants to the nodes that their limits allow.
+    #[must_use]
+    pub fn with_tenancy(self, tenancy: Option<Arc<Tenancy>>) -> Self {
+        Self { tenancy, ..self }
     }
 
     fn record_unreplicated(
@@ -270,6 +279,7 @@ impl Distributor {
             return None;
         }
         let usable = |m: &Member| m.is_ready() && (m.name == view.me || !self.setup.peers.is_ejected(m));
+        let ring = nodes_of_tenant(self.tenancy.as_deref(), batch, ring, &usable);
         let placed = Vec::with_capacity(batch.samples.len());
         let (pair, one_zone) = (ring.len() == 2, !survives_zone_loss(&ring));
         let mut plan = WritePlan { placed, bare: ExemplarOnlySeries::new(), why: None, pair, one_zone };

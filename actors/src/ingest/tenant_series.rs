@@ -7,8 +7,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use koios_chunk::Window;
-use koios_cluster::ClusterView;
+use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
+use koios_placement::tenant_shard::tenant_shard;
 use koios_remote::tenant_write::push_except;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, PushSeries, WriteBackend};
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
@@ -24,6 +25,20 @@ const COPIES: u64 = koios_cluster::ownership::replica_placement::FACTOR_MAX as u
 const SETTLED_NS: u64 = 10_000_000_000;
 /// The hashes of a tenant that sends nothing are freed after this time, nanoseconds.
 const IDLE_NS: u64 = 3_600_000_000_000;
+
+/// The nodes of `ring` that store the series of a batch: all, unless its tenant is kept to some.
+pub(super) fn nodes_of_tenant(
+    tenancy: Option<&Tenancy>,
+    batch: &PushBatch,
+    ring: Vec<Arc<Member>>,
+    usable: &dyn Fn(&Member) -> bool,
+) -> Vec<Arc<Member>> {
+    let Some((tenancy, first)) = tenancy.zip(batch.series.first()) else { return ring };
+    match tenancy.scope(first.labels().get(STORED_LABEL)).limit(Resource::ShardSize) {
+        Some(size) => tenant_shard(&ring, size.tenant(), size.value as usize, usable),
+        None => ring,
+    }
+}
 
 #[derive(Default)]
 struct KnownSeries {
@@ -82,7 +97,8 @@ impl SeriesLimitedPush {
 
     /// For each series, whether it is refused.
     async fn refusals(&self, batch: &PushBatch, mark: &str, limit: u64) -> Result<Vec<bool>, PushError> {
-        let nodes = self.views.borrow().ready_members("receive").len() as u64;
+        let ready = self.views.borrow().ready_members("receive");
+        let nodes = nodes_of_tenant(Some(&self.tenancy), batch, ready, &|_| true).len() as u64;
         let share = limit.saturating_mul(COPIES).div_ceil(nodes.max(COPIES)) as usize;
         let hashes: Vec<u64> = batch.series.iter().map(PushSeries::hash64).collect();
         let now_ns = self.tenancy.clock.mono_ns();

@@ -4,7 +4,7 @@
 //! out.
 //!
 //! * Scraping: `scrape_handover`, `scrape_balancer`, `sd_leadership`.
-//! * Pushed samples: `quorum_write`.
+//! * Pushed samples: `quorum_write`, `tenant_shard`.
 //! * Blocks and WALs: `block_warmup`, `block_unload`, `archived_wals`, `wal_recovery`, `deletion_log`.
 //! * Stopping: `stop_permission`.
 
@@ -17,6 +17,7 @@ pub mod scrape_balancer;
 pub mod scrape_handover;
 pub mod sd_leadership;
 pub mod stop_permission;
+pub mod tenant_shard;
 pub mod wal_recovery;
 
 pub use block_unload::BlockUnload;

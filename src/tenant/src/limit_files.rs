@@ -11,7 +11,7 @@ use crate::limits::{HaOverrides, LimitTable, LimitValues, Resource};
 use crate::names;
 
 /// Thanos' keys, then Mimir's, then those of Koios.
-const KEYS: [(&str, Resource); 21] = [
+const KEYS: [(&str, Resource); 22] = [
     ("head_series_limit", Resource::HeadSeries),
     ("size_bytes_limit", Resource::RequestBytes),
     ("series_limit", Resource::RequestSeries),
@@ -19,6 +19,7 @@ const KEYS: [(&str, Resource); 21] = [
     ("max_global_series_per_user", Resource::HeadSeries),
     ("ingestion_rate", Resource::SampleRate),
     ("ingestion_burst_size", Resource::SampleBurst),
+    ("ingestion_tenant_shard_size", Resource::ShardSize),
     ("max_label_names_per_series", Resource::Labels),
     ("max_label_name_length", Resource::LabelNameBytes),
     ("max_label_value_length", Resource::LabelValueBytes),

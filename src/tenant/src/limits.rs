@@ -47,6 +47,8 @@ pub enum Resource {
     RuleGroups,
     /// Rules of a stored group.
     GroupRules,
+    /// Nodes that store its pushed series.
+    ShardSize,
 }
 
 impl Resource {
@@ -76,6 +78,7 @@ impl Resource {
             Self::Retention => "of data",
             Self::RuleGroups => "rule groups",
             Self::GroupRules => "rules in a group",
+            Self::ShardSize => "nodes",
         }
     }
 }

@@ -46,17 +46,20 @@ impl WritePath {
             }
             None => Arc::new(shards),
         };
-        let distributor = Arc::new(Distributor::new(DistributorSetup {
-            local: local.clone(),
-            peers: peers.clone(),
-            pending: ingest.pending_copies.clone(),
-            views: gossip.subscribe(),
-            unreplicated: cluster.unreplicated.node.clone(),
-            zone_unreplicated: cluster.unreplicated.zone.clone(),
-            publish_unreplicated: publish_unreplicated.clone(),
-            clock: runtime.clock.clone(),
-            net: runtime.net.clone(),
-        }));
+        let distributor = Arc::new(
+            Distributor::new(DistributorSetup {
+                local: local.clone(),
+                peers: peers.clone(),
+                pending: ingest.pending_copies.clone(),
+                views: gossip.subscribe(),
+                unreplicated: cluster.unreplicated.node.clone(),
+                zone_unreplicated: cluster.unreplicated.zone.clone(),
+                publish_unreplicated: publish_unreplicated.clone(),
+                clock: runtime.clock.clone(),
+                net: runtime.net.clone(),
+            })
+            .with_tenancy(settings.tenancy.clone()),
+        );
         let elections =
             HaElections::new(distributor.clone(), runtime.clock.clone(), receive.ha_failover_timeout_ms)
                 .start(&runtime.tasks, registry);
