@@ -6,6 +6,8 @@
 
 #![allow(missing_docs)] // generated
 
+pub use prost;
+
 /// All of the `.proto` files as an encoded `FileDescriptorSet`, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("gen/descriptors.bin");
 

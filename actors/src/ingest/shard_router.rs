@@ -5,14 +5,15 @@
 //! whether it is closed, so it is a value and not an actor. The mailboxes of the shards limit how much waits.
 //! It does not know other nodes: `distributor` replicates remote write to them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Exemplar, Labels, METRIC_NAME, ReplicaSlot};
+use koios_query::Leases;
 use koios_tenant::names::stored_labels;
 use koios_tsdb::{
     AppendBatch, AppendResult, ExemplarEntry, ExemplarRejectReason, HeadDeletion, HeadValue, RejectReason,
@@ -110,14 +111,38 @@ pub struct ShardRouter {
     epochs: Arc<AppendEpochs>,
     series_notice: Arc<ArcSwapOption<String>>,
     storage_error: Arc<ArcSwapOption<String>>,
+    leases: Arc<OnceLock<Arc<Leases>>>,
     start_timestamps: bool,
 }
 
 impl ShardRouter {
     /// A router over the shards of this node, in the order of their numbers.
     pub fn new(shards: Vec<Mailbox<ShardActor>>) -> Self {
-        let (closed, epochs, series_notice, storage_error) = Default::default();
-        Self { shards, closed, epochs, series_notice, storage_error, start_timestamps: false }
+        let (closed, epochs, series_notice, storage_error, leases) = Default::default();
+        Self { shards, closed, epochs, series_notice, storage_error, leases, start_timestamps: false }
+    }
+
+    /// Has all writes keep the promises of `leases`. Call it once, before a lease is granted.
+    pub fn keep_leases(&self, leases: Arc<Leases>) {
+        let _ = self.leases.set(leases);
+    }
+
+    /// Revokes the leases that a write or a deletion in `range` has broken, and waits for that. It may then be acknowledged.
+    pub async fn revoke_leases(&self, range: (i64, i64), may_create_series: bool) {
+        if let Some(leases) = self.leases.get() {
+            leases.until_revoked(leases.record_change(Some(range), may_create_series)).await;
+        }
+    }
+
+    /// Has the queries of peers see a write that is readable here. Nobody is told of a scrape, so it does not wait.
+    async fn show_to_peers(&self, range: (i64, i64), may_create_series: bool, affinity: ShardAffinity) {
+        let Some(leases) = self.leases.get() else { return };
+        if affinity == ShardAffinity::BySeries {
+            self.revoke_leases(range, may_create_series).await;
+            leases.announce(range.0).await;
+        } else {
+            leases.record_change(Some(range), may_create_series);
+        }
     }
 
     /// Sets whether the shards store start timestamps.
@@ -201,6 +226,7 @@ impl ShardRouter {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
         let _running = self.epochs.begin(oldest);
+        let has_labels = writes.iter().any(|w| matches!(w.series, WriteKey::Labels(..)));
         let mut written = WriteResult { ids: vec![None; writes.len()], rejected: Vec::new() };
         let mut parts: Vec<(AppendBatch, Vec<usize>)> = vec![Default::default(); self.shards.len()];
         let expected = match affinity {
@@ -228,7 +254,9 @@ impl ShardRouter {
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
             },
         );
-        for (shard, positions, response) in join_all(requests).await {
+        let responses = join_all(requests).await;
+        self.show_to_peers((oldest, newest), has_labels, affinity).await;
+        for (shard, positions, response) in responses {
             if let Ok(Err(IngestError::Storage(why))) = &response {
                 self.storage_error.store(Some(Arc::new(why.clone())));
             }

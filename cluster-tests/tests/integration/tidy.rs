@@ -59,8 +59,9 @@ const QUERY_MODULES: &[(&str, &[&str])] = &[
     ("request", &["samples"]),
     ("traits", &["request"]),
     ("stats", &["request"]),
-    ("leaf", &["samples", "request", "traits", "stats"]),
-    ("coordinator", &["samples", "request", "traits", "stats", "leaf"]),
+    ("leases", &["request", "traits"]),
+    ("leaf", &["samples", "request", "traits", "stats", "leases"]),
+    ("coordinator", &["samples", "request", "traits", "stats", "leases", "leaf"]),
     ("thanos", &["samples", "request", "coordinator"]),
 ];
 

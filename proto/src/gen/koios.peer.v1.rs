@@ -75,6 +75,39 @@ pub struct SelectReply {
     #[prost(message, optional, tag = "2")]
     pub trailer: ::core::option::Option<Trailer>,
 }
+/// The call "small_select": a select that the node serves only if it reads few series of its head.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SmallSelectRequest {
+    #[prost(message, optional, tag = "1")]
+    pub select: ::core::option::Option<SelectRequest>,
+    /// The asker and its start.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    #[prost(bool, tag = "4")]
+    pub wants_lease: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SmallSelectReply {
+    /// All series, and the trailer.
+    #[prost(message, optional, tag = "1")]
+    pub reply: ::core::option::Option<SelectReply>,
+    #[prost(message, optional, tag = "2")]
+    pub lease: ::core::option::Option<Lease>,
+}
+/// No series of the head matches one of the matchers, and the asker is told before one that does is acknowledged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lease {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Position among the matchers of the request.
+    #[prost(uint32, tag = "2")]
+    pub matcher: u32,
+    /// As in the trailer, for all times.
+    #[prost(string, repeated, tag = "3")]
+    pub moved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Series {
     /// name, value, name, value … in name order.
@@ -353,6 +386,24 @@ pub struct WriteReply {
     /// Not empty: nothing can be said, and trying again later, or elsewhere, can help.
     #[prost(string, tag = "2")]
     pub not_now: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<BatchedCall>,
+    /// From the caller: calls that it no longer waits for. To the caller: calls that get no response on this stream.
+    #[prost(uint64, repeated, tag = "2")]
+    pub dropped: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BatchedCall {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Empty in a response.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub body: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CallRequest {
@@ -686,6 +737,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("koios.peer.v1.Peer", "CallStream"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// Many small calls by name, answered in any order.
+        pub async fn call_batches(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::CallBatch>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CallBatch>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/koios.peer.v1.Peer/CallBatches",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("koios.peer.v1.Peer", "CallBatches"));
+            self.inner.streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -769,6 +845,20 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::CallRequest>>,
         ) -> std::result::Result<tonic::Response<super::CallReply>, tonic::Status>;
+        /// Server streaming response type for the CallBatches method.
+        type CallBatchesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CallBatch, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Many small calls by name, answered in any order.
+        async fn call_batches(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::CallBatch>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::CallBatchesStream>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -1240,6 +1330,50 @@ pub mod peer_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/koios.peer.v1.Peer/CallBatches" => {
+                    #[allow(non_camel_case_types)]
+                    struct CallBatchesSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::StreamingService<super::CallBatch>
+                    for CallBatchesSvc<T> {
+                        type Response = super::CallBatch;
+                        type ResponseStream = T::CallBatchesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::CallBatch>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::call_batches(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CallBatchesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

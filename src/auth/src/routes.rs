@@ -158,6 +158,7 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/koios.peer.v1.Peer/Write", Rule::Nodes),
     ("/koios.peer.v1.Peer/Call", Rule::Nodes),
     ("/koios.peer.v1.Peer/CallStream", Rule::Nodes),
+    ("/koios.peer.v1.Peer/CallBatches", Rule::Nodes),
 ];
 
 impl Rule {

@@ -80,7 +80,7 @@ impl Frontend {
             PeerRequest::Version(request) => {
                 let cached =
                     self.cache.widest(request.key, request.steps).map_or(0, |e| e.overlap(request.steps));
-                to_json(&request.answer(data, cached)?)
+                to_json(&request.answer_peer(self.querier.coordinator(), cached)?)
             }
             PeerRequest::Cost(request) => to_json(&request.answer(data).await?),
             PeerRequest::Extent(key, steps) => {
@@ -99,7 +99,15 @@ impl Frontend {
         request: &PeerRequest,
         timeout: Duration,
     ) -> Result<Vec<u8>, String> {
-        match self.querier.coordinator().peers.call::<FrontendCall>(node, request, timeout).await {
+        let (coordinator, begun_ns) = (self.querier.coordinator(), self.clock.mono_ns());
+        if matches!(request, PeerRequest::Version(_)) {
+            let batched = coordinator.streams.call::<FrontendCall>(node, request, timeout).await;
+            if let Some(Raw(body)) = batched.map_err(|e| e.to_string())? {
+                return Ok(body);
+            }
+        }
+        let left = timeout.saturating_sub(Duration::from_nanos(self.clock.mono_ns() - begun_ns));
+        match coordinator.peers.call::<FrontendCall>(node, request, left).await {
             Ok(Raw(body)) => Ok(body),
             Err(CallError::Unknown(_)) => Err(format!("{} runs an earlier version of Koios", node.name)),
             Err(e) => Err(e.to_string()),

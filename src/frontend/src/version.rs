@@ -2,7 +2,7 @@
 //!
 //! Each block, each change of tombstones and each change of a head has a time range and a token. The version of a step
 //! is the sum of the hashed tokens that overlap its windows. Every node that a query could ask says its own part, for
-//! every query: gossip would be late. If one does not, there is no version.
+//! every query or with a lease: gossip would be late. If one does not, there is no version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use koios_cluster::{ClusterView, Member};
 use koios_model::Matcher;
 use koios_query::coordinator::completeness::missing_ranges;
 use koios_query::coordinator::fragment_plan::plan_fragments;
-use koios_query::{LocalQuerier, SelectParams};
+use koios_query::leases::{Holder, Lease};
+use koios_query::{Coordinator, LocalQuerier, SelectParams};
 use koios_store::{BucketIssue, PREFER_RAW};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -37,6 +38,9 @@ pub(crate) struct VersionRequest {
     /// All sample times that the query reads.
     pub range: (i64, i64),
     pub resolution_ms: i64,
+    /// The asking process, if it wants a lease.
+    #[serde(default)]
+    pub holder: Option<Holder>,
 }
 
 /// Sums of tokens for each step, and for the whole range after them. Stored as the differences that are not 0.
@@ -53,6 +57,16 @@ pub(crate) struct NodeVersion {
     is_plain: bool,
     /// For how many of the steps it has a result.
     cached_steps: usize,
+    /// The number of a lease on the samples of the range.
+    #[serde(default)]
+    lease: Option<u64>,
+}
+
+impl NodeVersion {
+    /// Its size, as the number of sums.
+    pub fn sums(&self) -> usize {
+        self.own.len() + self.bucket.len()
+    }
 }
 
 /// Versions of the data of the whole cluster. They are never 0.
@@ -99,8 +113,20 @@ impl VersionRequest {
         all
     }
 
+    /// The part of this node for a peer, or why it has none.
+    pub fn answer_peer(&self, coordinator: &Coordinator, cached_steps: usize) -> Result<NodeVersion, String> {
+        let (leases, range) = (&coordinator.leases, (self.range.0.saturating_sub(CHUNK_MS), self.range.1));
+        let lease = self.holder.as_ref().and_then(|holder| leases.promise_no_change(holder, range));
+        let version = self.answer(&coordinator.local_querier, cached_steps)?;
+        // Otherwise the peer could store a result without a new series under a version that includes it.
+        if !leases.are_kept() {
+            return Err("it is revoking leases".to_owned());
+        }
+        Ok(NodeVersion { lease, ..version })
+    }
+
     /// The part of this node, or why it has none.
-    pub fn answer(&self, data: &LocalQuerier, cached_steps: usize) -> Result<NodeVersion, String> {
+    fn answer(&self, data: &LocalQuerier, cached_steps: usize) -> Result<NodeVersion, String> {
         let ((mint, maxt), from) = (self.range, self.range.0.saturating_sub(CHUNK_MS));
         // The head first, as in a query: what it has dropped by now is in a block that is listed by now.
         let mut own = data.head.changes(from, maxt).ok_or("its head is not open")?;
@@ -136,11 +162,12 @@ impl VersionRequest {
             head_from,
             is_plain,
             cached_steps,
+            lease: None,
         })
     }
 
     /// Joins the parts of all nodes. A bucket counts once, so nodes that come and go change nothing for old blocks.
-    fn join(&self, me: &str, nodes: &[(&Arc<Member>, NodeVersion)]) -> DataVersion {
+    fn join(&self, me: &str, nodes: &[(&Arc<Member>, Arc<NodeVersion>)]) -> DataVersion {
         let mut versions = self.expand(nodes.iter().flat_map(|(_, version)| &version.own));
         let mut buckets: BTreeMap<&str, Vec<Vec<u64>>> = BTreeMap::new();
         for (node, version) in nodes {
@@ -176,7 +203,8 @@ impl VersionRequest {
 }
 
 impl Frontend {
-    /// The version of the data that these selectors would read with this view, or why there is none.
+    /// The version of the data that these selectors would read with this view, or why there is none. Peers
+    /// whose lease holds are not asked if the request names a holder.
     pub(crate) async fn version(
         &self,
         view: &ClusterView,
@@ -206,24 +234,43 @@ impl Frontend {
         }
         let own =
             request.answer(&coordinator.local_querier, 0).map_err(|why| format!("{}: {why}", me.name))?;
-        let question = &PeerRequest::Version(request.clone());
-        let mut calls = Vec::new();
+        let hash = request.holder.is_some().then(|| xxh3_64(format!("{request:?}").as_bytes()));
+        let (mut nodes, mut calls) = (Vec::new(), Vec::new());
         for node in view.members.values().filter(|m| m.name != me.name && m.serves_own_data()) {
-            calls.push(async move {
-                let version: NodeVersion = self.call(node, question, timeout).await?;
-                // Until gossip has told, whether this head is asked depends on the range.
-                if version.head_from <= maxt
-                    && node.record.may_hold_from().is_some_and(|t| version.head_from < t)
-                {
-                    Err(format!("{} has older samples than it has published", node.name))
-                } else {
-                    Ok((node, version))
-                }
-            });
+            match hash.and_then(|hash| self.leased_versions.get(&coordinator.leases, hash, node)) {
+                Some(version) => nodes.push((node, version)),
+                None => calls.push(self.version_at(node, request, hash, timeout)),
+            }
         }
-        let mut nodes = try_join_all(calls).await?;
-        nodes.push((me, own));
+        nodes.extend(try_join_all(calls).await?);
+        // The joined version depends on the order.
+        nodes.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+        for (node, version) in &nodes {
+            // Until gossip has told, whether this head is asked depends on the range.
+            if version.head_from <= maxt && node.record.may_hold_from().is_some_and(|t| version.head_from < t)
+            {
+                return Err(format!("{} has older samples than it has published", node.name));
+            }
+        }
+        nodes.push((me, Arc::new(own)));
         Ok(request.join(&me.name, &nodes))
+    }
+
+    /// Asks a peer for its part. One that comes with a lease is kept under `hash`.
+    async fn version_at<'a>(
+        &self,
+        node: &'a Arc<Member>,
+        request: &VersionRequest,
+        hash: Option<u64>,
+        timeout: Duration,
+    ) -> Result<(&'a Arc<Member>, Arc<NodeVersion>), String> {
+        let asked = self.querier.coordinator().leases.now();
+        let version: NodeVersion = self.call(node, &PeerRequest::Version(request.clone()), timeout).await?;
+        let version = Arc::new(version);
+        if let Some((hash, number)) = hash.zip(version.lease) {
+            self.leased_versions.insert(hash, node, Lease { number, asked }, &version);
+        }
+        Ok((node, version))
     }
 }
 
@@ -234,8 +281,14 @@ mod tests {
     #[test]
     fn a_change_touches_the_steps_whose_windows_overlap_it() {
         let (steps, windows) = (Steps { start: 0, end: 95, step: 10 }, vec![(-19, 0), (-60, -50)]);
-        let request =
-            VersionRequest { key: CacheKey::of("", ""), steps, windows, range: (-60, 90), resolution_ms: 0 };
+        let request = VersionRequest {
+            key: CacheKey::of("", ""),
+            steps,
+            windows,
+            range: (-60, 90),
+            resolution_ms: 0,
+            holder: None,
+        };
         let touched = |from, until| {
             let sums = request.expand(&request.sums(&[(from, until, 7)]));
             (0..sums.len()).filter(|at| sums[*at] != 0).collect::<Vec<_>>()

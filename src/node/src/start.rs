@@ -173,6 +173,7 @@ impl RunningNode {
             &components.cluster.calls,
             components.queries.local_querier(settings, &components.ingest, &components.blocks),
         );
+        components.ingest.router.keep_leases(querier.coordinator().leases.clone());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
         components.cluster.security.start(
@@ -275,6 +276,7 @@ impl RunningNode {
             components.cluster.calls.clone(),
         );
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
+        queries.register_small_selects(&calls, state.querier.coordinator().leases.clone());
         state.frontend.register(&calls, queries.clone());
         let service = PeerService {
             addressee,

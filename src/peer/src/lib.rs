@@ -31,6 +31,7 @@
 
 pub mod api_calls;
 mod call;
+mod call_batches;
 pub mod cancelled_calls;
 mod channels;
 mod clients;
@@ -45,6 +46,7 @@ mod reports;
 mod server;
 
 pub use call::{Body, CallKind, CallRefusal, PeerCall, Raw, WithData};
+pub use call_batches::CallStreams;
 pub use channels::ChannelPurpose;
 pub use clients::{CallError, PeerClients};
 pub use registry::{Frames, PeerCalls};

@@ -130,6 +130,7 @@ impl Peer for PeerService {
     type SelectStream = Replies<pb::SelectReply>;
     type EvaluateStream = Replies<pb::EvaluateReply>;
     type EvaluateHeadsStream = Replies<pb::HeadsReply>;
+    type CallBatchesStream = Replies<pb::CallBatch>;
 
     async fn select(
         &self,
@@ -176,6 +177,14 @@ impl Peer for PeerService {
         let pb::CallRequest { name, body } = messages.message().await?.unwrap_or_default();
         let response = self.calls.answer_stream(&name, body, Frames(messages)).await;
         Ok(Response::new(pb::CallReply { body: response.map_err(|refusal| refusal.into_status(&name))? }))
+    }
+
+    async fn call_batches(
+        &self,
+        request: Request<Streaming<pb::CallBatch>>,
+    ) -> Result<Response<Replies<pb::CallBatch>>, Status> {
+        self.authenticate(&request)?;
+        Ok(Response::new(crate::call_batches::serve(self.calls.clone(), request.into_inner())))
     }
 
     async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportReply>, Status> {

@@ -2,7 +2,7 @@
 //!
 //! Data flows one way: HTTP, rules and the adapters to Thanos (`thanos`) call the coordinator (`coordinator`), which asks the
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
-//! Levels beside and above are reached through `traits`.
+//! `leases` says which nodes need not be asked. Levels beside and above are reached through `traits`.
 //!
 //! Refuses PromQL semantics (crate `promql`), block formats and JSON.
 //!
@@ -11,6 +11,7 @@
 
 pub mod coordinator;
 pub mod leaf;
+pub mod leases;
 pub mod request;
 pub mod samples;
 pub mod stats;
@@ -30,6 +31,7 @@ pub use coordinator::select::Coordinator;
 pub use koios_store::SeriesShard;
 pub use leaf::local_querier::LocalQuerier;
 pub use leaf::query_server::QueryServer;
+pub use leases::Leases;
 pub use request::error::QueryError;
 pub use request::fragment::{DataPart, FragmentRequest, FragmentResponse, MissingPart, MissingReason};
 pub use request::fragment_limits::FragmentLimits;

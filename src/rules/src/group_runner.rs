@@ -20,6 +20,9 @@ use crate::status::{RuleOutcome, RuleStatus};
 /// Results wait for those of further rules until they have this many samples, or are this old.
 const BATCH_SAMPLES: usize = 10_000;
 const BATCH_NS: u64 = 500_000_000;
+/// Rules whose last evaluation took less than this many seconds run together, so that their requests to a peer are one batch.
+const LIGHT_SECONDS: f64 = 0.05;
+const LIGHT_RULES_MAX: usize = 16;
 
 /// A group at one evaluation time.
 #[derive(Clone, Copy)]
@@ -52,6 +55,10 @@ struct RuleRunner {
 }
 
 impl RuleRunner {
+    fn is_light(&self) -> bool {
+        self.outcome.as_ref().is_some_and(|o| o.error.is_none() && o.seconds < LIGHT_SECONDS)
+    }
+
     /// Returns the samples and staleness markers to write. A rule that fails has none.
     async fn evaluate(&mut self, e: Evaluation<'_>) -> Vec<VectorSample> {
         let (started_ms, start_ns) = (e.clock.now_ms(), e.clock.mono_ns());
@@ -206,8 +213,11 @@ impl GroupRunner {
 /// Evaluates the first of some independent rules and stores their results in one write. Returns their number.
 async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner], shared: &mut SharedSeries<'_>) -> usize {
     let (mut batch, mut parts, start_ns) = (Vec::new(), Vec::new(), e.clock.mono_ns());
-    for concurrent in rules.chunks_mut(e.options.concurrency.max(1)) {
-        for samples in futures::future::join_all(concurrent.iter_mut().map(|r| r.evaluate(e))).await {
+    while parts.len() < rules.len() {
+        let rest = &mut rules[parts.len()..];
+        let light = rest.iter().take(LIGHT_RULES_MAX).take_while(|r| r.is_light()).count();
+        let count = light.max(e.options.concurrency).clamp(1, rest.len());
+        for samples in futures::future::join_all(rest[..count].iter_mut().map(|r| r.evaluate(e))).await {
             parts.push(batch.len()..batch.len() + samples.len());
             batch.extend(samples);
         }

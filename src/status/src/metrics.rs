@@ -31,6 +31,11 @@ pub fn export(e: &mut MetricWriter, querier: &Querier, now_ms: i64) {
             &stats.split,
         ),
         (
+            "koios_query_fragments_skipped_total",
+            "Total number of fragments that were not requested because the node had promised that it has no such series.",
+            &stats.skipped,
+        ),
+        (
             "koios_query_pushdown_fragments_total",
             "Total number of fragments that were evaluated on the node that has the samples.",
             &stats.pushed,

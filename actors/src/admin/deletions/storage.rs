@@ -141,7 +141,9 @@ impl Deletions {
             self.log.lock().set_blocks(&deletion.id, scope.0.clone())?;
             scope
         };
-        let in_blocks = self.delete_in_blocks(entry, sets, scope).await?;
+        let in_blocks = self.delete_in_blocks(entry, sets, scope).await;
+        self.storage.router.revoke_leases((mint, maxt), false).await;
+        let in_blocks = in_blocks?;
         let when = if entry.received_ms.is_some() { "" } else { " while this node was away" };
         tracing::info!(
             series,

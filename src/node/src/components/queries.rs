@@ -9,10 +9,12 @@ use koios_model::Reloadable;
 use koios_peer::health_calls;
 use koios_peer::peer_auth;
 use koios_peer::peer_connector::PeerConnector;
-use koios_peer::{PeerCalls, PeerClients};
+use koios_peer::{CallStreams, PeerCalls, PeerClients};
 use koios_promql::EvalLimits;
 use koios_query::leaf::query_server::REQUESTS_MAX;
-use koios_query::{Coordinator, FragmentLimits, Hedger, LocalQuerier, Querier, QuerierLimits, ServedStats};
+use koios_query::{
+    Coordinator, FragmentLimits, Hedger, Leases, LocalQuerier, Querier, QuerierLimits, ServedStats,
+};
 use koios_remote::read::client::ReadResponseLimits;
 use koios_scheduler::Work;
 use koios_scheduler::request_admission::RequestAdmission;
@@ -177,17 +179,25 @@ impl QueryComponents {
             auto_downsampling: settings.auto_downsampling(),
             partial_response: settings.partial_response(),
         };
+        let NodeRuntime { clock, net, .. } = &*self.runtime;
         let coordinator = Coordinator {
             peers: peers.clone(),
+            streams: CallStreams::new(peers.clone(), clock.clone(), net.clone()),
+            leases: Leases::new(
+                peers.clone(),
+                gossip.subscribe(),
+                local.head.clone(),
+                clock.clone(),
+                net.clone(),
+            ),
             local_querier: local,
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.runtime.clock.clone(), k.query.hedging)),
             endpoints: self.endpoints.clone(),
         };
         let admission = Arc::new(TrackerAdmission(mailbox, self.metrics.clone()));
-        let clock = self.runtime.clock.clone();
         let querier = Arc::new(
-            Querier::new(coordinator, gossip.subscribe(), admission, clock, limits)
+            Querier::new(coordinator, gossip.subscribe(), admission, clock.clone(), limits)
                 .with_tenancy(settings.tenancy.clone()),
         );
         if k.query.self_check_interval_ms > 0 {

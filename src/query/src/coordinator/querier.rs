@@ -167,7 +167,8 @@ impl Querier {
 
     /// The current view, as a query would use it.
     pub fn view(&self) -> Arc<ClusterView> {
-        self.views.borrow().clone()
+        let view = self.views.borrow().clone();
+        self.coordinator.leases.with_old_samples(view)
     }
 
     /// Fetches the data for this querier.

@@ -4,22 +4,25 @@
 //! `fragment_scheduler` decides which node is asked for what in each round. Here the requests are sent, within the
 //! timeout of the query.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use koios_chunk::SeriesChunks;
 use koios_cluster::{ClusterView, Member};
-use koios_model::MemoryUse;
+use koios_model::{Matcher, MemoryUse};
 use koios_promql::{EvalError, SeriesSet};
 use koios_store::endpoints::EndpointSet;
 
 use crate::coordinator::endpoints;
 use crate::coordinator::fan_out::{FanOut, FragmentResult, FragmentTrailer, SendFragment};
-use crate::coordinator::fragment_scheduler::FragmentScheduler;
+use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
 use crate::coordinator::hedge::Hedger;
 use crate::coordinator::query_client::FetchBudget;
 use crate::leaf::local_querier::LocalQuerier;
+use crate::leaf::small_selects::HeadWork;
+use crate::leases::{Leases, are_used};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues, SeriesForm};
 use crate::request::fragment_limits::query_limit_text;
@@ -33,14 +36,14 @@ use crate::samples::sample_reader::SampleReader;
 use crate::samples::symbol_list::SymbolList;
 use crate::samples::symbol_series::SymbolSeries;
 use crate::stats::{CoordinatorStats, count};
-use koios_peer::{CallError, PeerClients};
+use koios_peer::{CallError, CallStreams, PeerClients};
 
 /// How long a node alone is waited for when other nodes have the same data. A node with data that no other has may
 /// take as long as the query: `channels` and `health_calls` detect when it is silent.
 pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Series of the head with at most this many chunks together are sorted within some dozen microseconds.
-const QUICK_CHUNKS_MAX: usize = 256;
+/// Series with at most this many chunks together are merged in about a tenth of a millisecond.
+const QUICK_CHUNKS_MAX: usize = 512;
 
 /// Series sorted by labels, with replicas merged.
 #[derive(Debug)]
@@ -70,6 +73,10 @@ pub struct SelectResult {
 pub struct Coordinator {
     /// Clients of all peers.
     pub peers: Arc<PeerClients>,
+    /// Small calls to all peers.
+    pub streams: CallStreams,
+    /// Which peers need not be asked.
+    pub leases: Arc<Leases>,
     /// This node's own data.
     pub local_querier: LocalQuerier,
     /// Counters for metrics.
@@ -78,6 +85,19 @@ pub struct Coordinator {
     pub hedger: Arc<Hedger>,
     /// Endpoints beside the cluster.
     pub endpoints: Arc<EndpointSet>,
+}
+
+/// What the requests for the series of one select have in common.
+struct Fetch<'a> {
+    view: &'a ClusterView,
+    matchers: &'a [Matcher],
+    form: SeriesForm,
+    /// The work for the head of this node.
+    own_work: HeadWork,
+    ring_hash: OnceLock<u64>,
+    budget: &'a FetchBudget,
+    /// How much time is left.
+    left: &'a (dyn Fn() -> Duration + Sync),
 }
 
 impl Coordinator {
@@ -96,27 +116,32 @@ impl Coordinator {
         // Series that are merged with those of other nodes are needed as a list.
         let alone = view.members.values().all(|m| m.name == view.me || !m.serves_own_data())
             && !self.needs_endpoints(select);
-        let own_form = if form == SeriesForm::Lazy && !alone { SeriesForm::Chunks } else { form };
-        let labels_only = form == SeriesForm::Labels;
         let left = &self.time_left(select);
-        let (ring_hash, budget) =
-            (view.ring_hash(), &FetchBudget::new(select.bytes_max, self.local_querier.memory.request()));
+        let budget = &FetchBudget::new(select.bytes_max, self.local_querier.memory.request());
+        let head = select.fragment(true, Vec::new(), false);
+        let fetch = &Fetch {
+            view,
+            matchers: &select.matchers,
+            form: if form == SeriesForm::Lazy && !alone { SeriesForm::Chunks } else { form },
+            own_work: if alone {
+                HeadWork::Large
+            } else {
+                self.local_querier.head_work(&head, &select.matchers)
+            },
+            ring_hash: OnceLock::new(),
+            budget,
+            left,
+        };
         let send_fragment = |node: Arc<Member>,
                              mut scope: FragmentRequest|
          -> BoxFuture<'_, FragmentResult<FragmentResponse>> {
             Box::pin(async move {
                 let _pending = select.pending.add(describe(&node, &scope));
                 (scope.bytes_max, scope.timeout) = (budget.remaining(), left());
-                scope.may_split &= !labels_only;
+                scope.may_split &= form != SeriesForm::Labels;
                 let begun = self.hedger.now_us();
-                let mut answer = if node.name == view.me {
-                    let own = self.local_querier.select(&scope, select.matchers.clone(), own_form).await;
-                    own.map_err(own_failure)?
-                } else {
-                    let response =
-                        self.select_at(&node, ring_hash, &scope, &select.matchers, labels_only, budget);
-                    response.await.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?
-                };
+                let answer = self.fetch_fragment(fetch, &node, &mut scope).await;
+                let mut answer = answer.map_err(|e| budget.no_memory().map_or(e, CallError::NoMemory))?;
                 let cost = SourceCost::of_response(&answer, self.micros_since(begun));
                 select.trace.add(&node.name, scope.source_kind(), cost);
                 let account = FragmentTrailer {
@@ -153,6 +178,38 @@ impl Coordinator {
         Ok(SelectResult { series, content, gaps })
     }
 
+    /// The series of one fragment, in the cheapest way that is likely to work.
+    async fn fetch_fragment(
+        &self,
+        fetch: &Fetch<'_>,
+        node: &Member,
+        scope: &mut FragmentRequest,
+    ) -> Result<FragmentResponse, CallError> {
+        let &Fetch { view, matchers, form, own_work, budget, left, .. } = fetch;
+        let (data, labels_only) = (&self.local_querier, form == SeriesForm::Labels);
+        if node.name == view.me {
+            let quick =
+                (own_work == HeadWork::Quick && data.reads_only_head(scope)).then(|| data.on_this_thread());
+            return quick
+                .as_ref()
+                .unwrap_or(data)
+                .select(scope, matchers.to_vec(), form)
+                .await
+                .map_err(own_failure);
+        }
+        // In a small cluster a peer has about as much as this node. In a large one it may have nothing.
+        if (own_work != HeadWork::Large || are_used(view)) && data.reads_only_head(scope) {
+            if let Some(answer) =
+                self.small_select_at(view, node, scope, matchers, labels_only, budget).await?
+            {
+                return Ok(answer);
+            }
+            scope.timeout = left();
+        }
+        let ring_hash = *fetch.ring_hash.get_or_init(|| view.ring_hash());
+        self.select_at(node, ring_hash, scope, matchers, labels_only, budget).await
+    }
+
     /// Runs `merge`, on the compute pool unless the change of thread would cost more.
     async fn merge_responses(
         &self,
@@ -160,13 +217,14 @@ impl Coordinator {
         reader: SampleReader,
         is_complete: bool,
     ) -> Result<(ListContent, SelectedSeries), QueryError> {
-        let is_head_only =
-            |a: &FragmentResponse| a.series.is_empty() && a.of_blocks.is_empty() && a.picked.is_none();
-        answers.retain(|a| !is_head_only(a) || !a.head.series.is_empty());
-        let is_quick = match &answers[..] {
-            [a] => is_head_only(a) && a.head.chunks.len() <= QUICK_CHUNKS_MAX,
-            all => all.is_empty(),
+        let has_blocks = |a: &FragmentResponse| !a.of_blocks.is_empty() || a.picked.is_some();
+        answers.retain(|a| !a.series.is_empty() || !a.head.series.is_empty() || has_blocks(a));
+        let chunks = |a: &FragmentResponse| {
+            let listed = a.series.iter().take(QUICK_CHUNKS_MAX + 1).map(|s| s.chunks.len().max(1));
+            a.head.chunks.len() + listed.sum::<usize>()
         };
+        let is_quick =
+            !answers.iter().any(has_blocks) && answers.iter().map(chunks).sum::<usize>() <= QUICK_CHUNKS_MAX;
         let memory = self.local_querier.memory.request();
         let work =
             move || merge(answers, reader, is_complete, &memory).map(|series| (series.content(), series));
@@ -249,6 +307,21 @@ impl Coordinator {
         self.peers.reachability().is_ejected(&m.name, m.generation) || self.hedger.should_avoid(&m.name)
     }
 
+    /// The plan, without the nodes that have promised to have nothing.
+    fn first_round(
+        &self,
+        view: &Arc<ClusterView>,
+        select: &SelectParams,
+    ) -> (FragmentScheduler, FragmentRequests) {
+        let (catalogue, avoid) =
+            (self.local_querier.catalogue.load_full(), |m: &Member| self.should_avoid(m));
+        let (rounds, mut questions) = FragmentScheduler::new(view, select, catalogue, &avoid);
+        let planned = questions.len();
+        questions.retain(|(node, scope)| !self.leases.excludes(view, node, scope, &select.matchers));
+        self.stats.skipped.fetch_add((planned - questions.len()) as u64, Ordering::Relaxed);
+        (rounds, questions)
+    }
+
     async fn run_rounds<T: Send>(
         &self,
         view: &Arc<ClusterView>,
@@ -267,7 +340,7 @@ impl Coordinator {
         let left = &self.time_left(select);
         let fan_out =
             FanOut { send_fragment, hedger, me: &view.me, nodes: view.members.len(), is_for_labels, left };
-        let (mut rounds, mut questions) = FragmentScheduler::new(view, select, catalogue(), &avoid);
+        let (mut rounds, mut questions) = self.first_round(view, select);
         let mut payloads = Vec::new();
         while !questions.is_empty() {
             let mut split = Vec::new();

@@ -1,7 +1,7 @@
 //! The leaf: answers requests from the data that this node can read, for peers and for its own coordinator.
 //!
 //! Owns the reading of the head and of blocks (`local_querier`, `fragment_reader`), the evaluation of parts of queries
-//! (`evaluate`, `head_copies`), and their gRPC side (`query_server`, `head_server`).
+//! (`evaluate`, `head_copies`), and their gRPC side (`query_server`, `head_server`, `small_selects`).
 //! Asks no other node.
 
 mod evaluate;
@@ -11,3 +11,4 @@ mod head_server;
 mod local_health;
 pub mod local_querier;
 pub mod query_server;
+pub(crate) mod small_selects;

@@ -41,7 +41,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// Serves the parts of queries for peers.
 pub struct QueryServer {
     addressee: Addressee,
-    local_querier: LocalQuerier,
+    pub(super) local_querier: LocalQuerier,
     caught_up: watch::Receiver<bool>,
 }
 
@@ -61,7 +61,7 @@ impl QueryServer {
 
     /// Waits for the turn of a request. If it does not come in time another node may be free. Nodes of older versions
     /// take that for an unreachable peer.
-    async fn admit(
+    pub(super) async fn admit(
         &self,
         peer: SocketAddr,
         kind: RequestKind,
@@ -71,6 +71,11 @@ impl QueryServer {
             count(&self.local_querier.served.full);
             overloaded_status(format!("{} is overloaded: {why}", self.addressee.node))
         })
+    }
+
+    /// Whether this node's data may be read.
+    pub(super) fn is_caught_up(&self) -> bool {
+        *self.caught_up.borrow()
     }
 
     /// Waits until this node's data may be read.
@@ -90,14 +95,14 @@ impl QueryServer {
 
     /// The data of this node, read in the share of the tenant with this mark. The default tenant has no mark, and its
     /// requests are ranked only by the time that they have used.
-    fn querier_for(&self, mark: Option<&str>) -> Cow<'_, LocalQuerier> {
+    pub(super) fn querier_for(&self, mark: Option<&str>) -> Cow<'_, LocalQuerier> {
         match mark.and_then(|mark| self.local_querier.pool.for_tenant(mark)) {
             Some(pool) => Cow::Owned(LocalQuerier { pool, ..self.local_querier.clone() }),
             None => Cow::Borrowed(&self.local_querier),
         }
     }
 
-    fn decode_request(
+    pub(super) fn decode_request(
         &self,
         scope: Option<pb::Scope>,
         matchers: &[pb::Matcher],

@@ -17,7 +17,7 @@ use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
 use koios_objstore::{Bucket, BucketConfig};
-use koios_peer::{Addressee, PeerCalls};
+use koios_peer::{Addressee, CallStreams, PeerCalls};
 use koios_peer::{PeerClients, PeerService};
 use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::Peer;
@@ -114,6 +114,7 @@ impl Peer for Old {
     type SelectStream = <PeerService as Peer>::SelectStream;
     type EvaluateStream = <PeerService as Peer>::EvaluateStream;
     type EvaluateHeadsStream = <PeerService as Peer>::EvaluateHeadsStream;
+    type CallBatchesStream = <PeerService as Peer>::CallBatchesStream;
 
     async fn select(&self, request: Request<pb::SelectRequest>) -> Streamed<Self::SelectStream> {
         self.service()?.select(request).await
@@ -142,6 +143,13 @@ impl Peer for Old {
         &self,
         _: Request<tonic::Streaming<pb::CallRequest>>,
     ) -> Result<Response<pb::CallReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn call_batches(
+        &self,
+        _: Request<tonic::Streaming<pb::CallBatch>>,
+    ) -> Streamed<Self::CallBatchesStream> {
         Err(Status::unimplemented(""))
     }
 
@@ -298,8 +306,18 @@ impl Cluster {
     /// The coordinator of node number `i`.
     pub fn coordinator(&self, i: usize) -> Coordinator {
         let reach = Arc::new(Reachability::new(self.clock.clone()));
+        let peers = Arc::new(PeerClients::new(self.ring.clone(), self.clock.clone(), reach));
+        let (views, net) = (tokio::sync::watch::channel(Arc::default()).1, tokio::runtime::Handle::current());
         Coordinator {
-            peers: Arc::new(PeerClients::new(self.ring.clone(), self.clock.clone(), reach)),
+            streams: CallStreams::new(peers.clone(), self.clock.clone(), net.clone()),
+            leases: koios_query::Leases::new(
+                peers.clone(),
+                views,
+                self.nodes[i].head.clone(),
+                self.clock.clone(),
+                net,
+            ),
+            peers,
             local_querier: self.nodes[i].local_querier.clone(),
             stats: Arc::default(),
             hedger: Arc::new(Hedger::new(self.clock.clone(), true)),
