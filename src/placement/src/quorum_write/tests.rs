@@ -17,7 +17,8 @@ fn placed(ring: &[Arc<Member>], series: usize) -> Vec<Result<ReplicaPlacement, Q
 
 /// Nodes whose answer for an undecided series is still missing.
 fn pending_nodes<R>(q: &QuorumWrite<R>) -> std::collections::BTreeSet<String> {
-    let open = q.series.iter().filter(|s| s.state == SeriesWriteState::Open);
+    let open =
+        q.state_of.iter().map(|at| &q.states[*at as usize]).filter(|s| s.state == SeriesWriteState::Open);
     open.flat_map(|s| &s.pending).map(|m| m.name.clone()).collect()
 }
 
@@ -176,6 +177,35 @@ proptest! {
                 prop_assert!(answers.iter().any(|(_, a, stored)| *a == at && !stored));
                 prop_assert!(!rule.is_quorum(copies.iter()));
             }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..Default::default()
+    })]
+
+    #[test]
+    fn sharing_a_placement_changes_nothing(
+        placement_of in proptest::collection::vec(0u32..3, 12),
+        answers in proptest::collection::vec((0usize..5, proptest::collection::vec((0u32..13, 0usize..3), 0..30)), 20),
+    ) {
+        let shared = placed(&ring(&["a", "a", "b", "c", "c"]), 4);
+        let own = placement_of.iter().map(|at| shared[*at as usize].clone()).collect();
+        let (mut alone, mut expected) = QuorumWrite::new(own);
+        let (mut grouped, mut sends) = QuorumWrite::grouped(shared, placement_of);
+        let shown = |sends: &[ReplicaWrite]| Vec::from_iter(sends.iter().map(|s| (s.node.name.clone(), s.series.clone())));
+        for (node, results) in answers {
+            prop_assert_eq!(shown(&sends), shown(&expected));
+            let results = Vec::from_iter(results.into_iter().map(|(at, code)| (at, outcome(code))));
+            [expected, sends] = [&mut alone, &mut grouped].map(|q| match results.len() {
+                0..4 => q.record_failure(&format!("n{node}")),
+                _ => q.record_response(&format!("n{node}"), &results),
+            });
+            prop_assert_eq!(grouped.outcome(), alone.outcome());
         }
     }
 }
