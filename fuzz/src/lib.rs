@@ -4,6 +4,7 @@
 
 mod http_request;
 mod messages;
+mod replication;
 #[cfg(test)]
 mod seeded;
 mod storage;
@@ -20,11 +21,12 @@ pub struct FuzzTarget {
 }
 
 /// All targets.
-pub static TARGETS: [FuzzTarget; 11] = [
+pub static TARGETS: [FuzzTarget; 12] = [
     FuzzTarget { name: "http_request", seeds: http_request::seeds, run: http_request::run },
     FuzzTarget { name: "gossip", seeds: messages::gossip_seeds, run: messages::gossip },
     FuzzTarget { name: "protobuf", seeds: messages::protobuf_seeds, run: messages::protobuf },
     FuzzTarget { name: "remote_write", seeds: messages::write_seeds, run: messages::remote_write },
+    FuzzTarget { name: "replication", seeds: replication::seeds, run: replication::run },
     FuzzTarget { name: "remote_read", seeds: messages::read_seeds, run: messages::remote_read },
     FuzzTarget { name: "exposition", seeds: texts::exposition_seeds, run: texts::exposition },
     FuzzTarget { name: "promql", seeds: texts::promql_seeds, run: texts::promql },

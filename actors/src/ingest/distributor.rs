@@ -5,36 +5,36 @@
 //! a write has a quorum. This module sends the requests and handles responses and timeouts. The quorum is
 //! counted per sample, because the response names single samples. The sender gets its response as
 //! soon as the result of every sample is known; requests that are still in progress continue. `send_permits`
-//! limits their number.
+//! limits their number. `write_plan` divides a batch among the nodes, and `koios_remote::replication` encodes the parts.
 //!
 //! Some samples have only one copy, because there is only one receiver or the other one of two is down. They
 //! are acknowledged when this node has stored them, has recorded on disk that there is no other copy, and has
 //! published that by gossip.
 
-use std::collections::BTreeMap;
+mod write_plan;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use koios_cluster::ownership::replica_placement::{
-    QuorumUnavailable, place_series, series_key_of_hash, survives_zone_loss, write_ring,
-};
-use koios_cluster::{ClusterView, Member, ReplicaPlacement, UnreplicatedTracker};
+use koios_cluster::ownership::replica_placement::write_ring;
+use koios_cluster::{ClusterView, Member, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_peer::PeerClients;
-use koios_placement::QuorumWrite;
 use koios_placement::quorum_write::{ReplicaResult, ReplicaWrite};
-use koios_remote::encode_v2::encode;
-use koios_remote::replica_messages::read_outcome;
-use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
+use koios_remote::replication::{CopySource, PeerNumbers, PeerProcess};
+use koios_remote::{
+    PushBatch, PushError, PushOutcome, PushRejectReason, PushSample, SeriesCache, WriteBackend,
+};
 use koios_tenant::Tenancy;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::write_plan::{ExemplarOnlySeries, OwnerCache, WritePlan, WriteRing};
 use super::pending_copies::PendingCopies;
 use super::send_permits::SendPermits;
 use super::tenant_series::nodes_of_tenant;
@@ -89,6 +89,8 @@ pub struct DistributorSetup {
     pub peers: Arc<dyn ReplicaClient>,
     /// The requests that have not ended.
     pub pending: Arc<PendingCopies>,
+    /// The series that this node has seen.
+    pub cache: Arc<SeriesCache>,
     /// The member list.
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// Time ranges of which only this node has a copy.
@@ -107,6 +109,8 @@ pub struct DistributorSetup {
 pub struct Distributor {
     setup: DistributorSetup,
     permits: Arc<SendPermits>,
+    numbers: Arc<PeerNumbers>,
+    owners: OwnerCache,
     tenancy: Option<Arc<Tenancy>>,
 }
 
@@ -121,7 +125,9 @@ struct ReplicaResponse {
 impl Distributor {
     /// A distributor that writes to this node and its peers.
     pub fn new(setup: DistributorSetup) -> Self {
-        Self { setup, permits: Arc::new(SendPermits::new()), tenancy: None }
+        let numbers = Arc::new(PeerNumbers::new(setup.cache.clone()));
+        let owners = OwnerCache::new(setup.cache.clone(), setup.clock.clone());
+        Self { setup, permits: Arc::new(SendPermits::new()), numbers, owners, tenancy: None }
     }
 
     /// Keeps these tenants to the nodes that their limits allow.
@@ -135,7 +141,7 @@ impl Distributor {
         unreplicated: &Mutex<UnreplicatedTracker>,
         batch: &PushBatch,
     ) -> Result<(), PushError> {
-        if declare_unreplicated(unreplicated, batch, self.setup.clock.now_ms())? {
+        if declare_unreplicated(unreplicated, &batch.samples, self.setup.clock.now_ms())? {
             (self.setup.publish_unreplicated)();
         }
         Ok(())
@@ -169,29 +175,27 @@ impl Distributor {
     fn send(
         &self,
         me: &str,
-        batch: &Arc<PushBatch>,
+        source: &Arc<CopySource>,
         write: ReplicaWrite,
         bare: Vec<u32>,
         one_zone: bool,
     ) -> JoinHandle<ReplicaResponse> {
         let ReplicaWrite { node, series: samples } = write;
-        let (is_me, batch, permits) = (node.name == me, batch.clone(), self.permits.clone());
+        let (is_me, source, permits) = (node.name == me, source.clone(), self.permits.clone());
         let (local, peers) = (self.setup.local.clone(), self.setup.peers.clone());
         let pending = self.setup.pending.begin();
         self.setup.net.spawn(async move {
             let _pending = pending;
-            let outcome = match permits.acquire(&node.name, || batch.memory_bytes(), TIMEOUT / 2).await {
-                Ok(_permit) if is_me => push_part(&*local, &batch, &samples, &bare).await,
-                Ok(_permit) => to_peer(&*peers, &node, &batch, &samples, &bare, one_zone).await,
+            let outcome = match permits.acquire(&node.name, || source.batch.memory_bytes(), TIMEOUT / 2).await
+            {
+                Ok(_permit) if is_me => push_part(&*local, &source.batch, &samples, &bare).await,
+                Ok(_permit) => to_peer(&*peers, &node, &source, &samples, &bare, one_zone).await,
                 Err(why) => Err(unavailable(why)),
             };
             ReplicaResponse { node, samples, outcome }
         })
     }
 }
-
-/// Series that have exemplars but no samples, by node.
-type ExemplarOnlySeries = BTreeMap<String, (Arc<Member>, Vec<u32>)>;
 
 /// Stores what `PushBatch::subset` selects. The outcome has the sample numbers of the whole batch.
 pub(super) async fn push_part(
@@ -205,23 +209,47 @@ pub(super) async fn push_part(
     Ok(backend.push(part).await?.renumbered(samples))
 }
 
-/// Like `push_part`, on another node.
+/// Like `push_part`, on another node. Samples whose numbers it no longer knows are sent again with their labels.
 pub(super) async fn to_peer(
     peers: &dyn ReplicaClient,
     node: &Member,
-    batch: &PushBatch,
+    source: &CopySource,
     samples: &[u32],
     bare: &[u32],
     one_zone: bool,
 ) -> Result<PushOutcome, PushError> {
-    let (bytes, numbers) = encode(batch, samples, bare);
-    if bytes.len() > REQUEST_BYTES_MAX && samples.len() > 1 {
-        let (first, second) = samples.split_at(samples.len() / 2);
-        let outcome = Box::pin(to_peer(peers, node, batch, first, bare, one_zone)).await?;
-        return Ok(outcome.merged(Box::pin(to_peer(peers, node, batch, second, &[], one_zone)).await?));
+    PeerWrite { peers, node, source, one_zone }.send(samples, bare, false).await
+}
+
+/// The copy of a batch for one peer.
+struct PeerWrite<'a> {
+    peers: &'a dyn ReplicaClient,
+    node: &'a Member,
+    source: &'a CopySource,
+    one_zone: bool,
+}
+
+impl PeerWrite<'_> {
+    async fn send(&self, samples: &[u32], bare: &[u32], is_resend: bool) -> Result<PushOutcome, PushError> {
+        let peer = PeerProcess { name: &self.node.name, generation: self.node.generation };
+        let (message, sent) = self.source.encode(peer, samples, bare, is_resend);
+        if sent.size > REQUEST_BYTES_MAX && samples.len() > 1 {
+            drop((message, sent));
+            let (first, second) = samples.split_at(samples.len() / 2);
+            let outcome = Box::pin(self.send(first, bare, is_resend)).await?;
+            return Ok(outcome.merged(Box::pin(self.send(second, &[], is_resend)).await?));
+        }
+        let reply = self.peers.write(self.node, message, self.one_zone).await?;
+        let (outcome, unknown) = self
+            .source
+            .read_reply(peer, &sent, &reply)
+            .map_err(|e| unavailable(format!("{}: {e}", peer.name)))?;
+        if unknown.is_empty() {
+            return Ok(outcome);
+        }
+        // A resend has no numbers, so none can be unknown.
+        Ok(outcome.merged(Box::pin(self.send(&unknown, &[], true)).await?))
     }
-    let outcome = read_outcome(&peers.write(node, bytes, one_zone).await?, numbers.len());
-    Ok(outcome.map_err(|e| unavailable(format!("{}: {e}", node.name)))?.renumbered(&numbers))
 }
 
 /// The result of each of the ascending `samples`.
@@ -239,16 +267,21 @@ pub(super) fn unavailable(why: String) -> PushError {
     PushError::Unavailable { why, retry_after: RETRY }
 }
 
-/// Records that the time range of a batch has no other copy, or none in another zone. Samples too far in the
+/// Records that the time range of samples has no other copy, or none in another zone. Samples too far in the
 /// future are not counted, because they are rejected. Returns whether the range is new; peers should then be
 /// notified at once.
 pub(super) fn declare_unreplicated(
     unreplicated: &Mutex<UnreplicatedTracker>,
-    batch: &PushBatch,
+    samples: &[PushSample],
     now_ms: i64,
 ) -> Result<bool, PushError> {
-    let times = || batch.samples.iter().map(|s| s.t).filter(|t| *t <= now_ms.saturating_add(FUTURE_MS));
-    let (Some(from), Some(until)) = (times().min(), times().max()) else { return Ok(false) };
+    let (mut from, mut until, ceiling) = (i64::MAX, i64::MIN, now_ms.saturating_add(FUTURE_MS));
+    for sample in samples.iter().filter(|sample| sample.t <= ceiling) {
+        (from, until) = (from.min(sample.t), until.max(sample.t));
+    }
+    if from > until {
+        return Ok(false);
+    }
     let mut unreplicated = unreplicated.lock();
     let is_new = unreplicated.add_range(from, until);
     if is_new {
@@ -259,44 +292,7 @@ pub(super) fn declare_unreplicated(
     Ok(is_new)
 }
 
-/// Where the parts of a batch are sent first.
-struct WritePlan {
-    placed: Vec<Result<ReplicaPlacement, QuorumUnavailable>>,
-    bare: ExemplarOnlySeries,
-    /// Why a series cannot be placed.
-    why: Option<String>,
-    /// There are two receivers. One copy is enough, but it must be recorded which node has it.
-    pair: bool,
-    /// All copies may be in one zone, but it must be recorded that no other zone has one.
-    one_zone: bool,
-}
-
 impl Distributor {
-    /// `None` when there is no other receiver.
-    fn plan(&self, view: &ClusterView, batch: &PushBatch) -> Option<WritePlan> {
-        let ring = write_ring(view, self.setup.clock.now_ms());
-        if ring.iter().all(|m| m.name == view.me) {
-            return None;
-        }
-        let usable = |m: &Member| m.is_ready() && (m.name == view.me || !self.setup.peers.is_ejected(m));
-        let ring = nodes_of_tenant(self.tenancy.as_deref(), batch, ring, &usable);
-        let placed = Vec::with_capacity(batch.samples.len());
-        let (pair, one_zone) = (ring.len() == 2, !survives_zone_loss(&ring));
-        let mut plan = WritePlan { placed, bare: ExemplarOnlySeries::new(), why: None, pair, one_zone };
-        for (at, series) in batch.series.iter().enumerate() {
-            let place = place_series(&ring, series_key_of_hash("", series.hash64()), &usable);
-            plan.why = plan.why.or_else(|| place.as_ref().err().map(ToString::to_string));
-            if let (true, Ok(replicas)) = (series.samples.is_empty(), &place) {
-                for m in &replicas.nodes {
-                    let list = plan.bare.entry(m.name.clone());
-                    list.or_insert_with(|| (m.clone(), Vec::new())).1.push(at as u32);
-                }
-            }
-            plan.placed.extend(series.samples.clone().map(|_| place.clone()));
-        }
-        Some(plan)
-    }
-
     /// Stores metric metadata on this node, unless it was sent together with all samples.
     async fn keep_metadata(&self, batch: &PushBatch, went_along: bool) {
         if !batch.metadata.is_empty() && !went_along {
@@ -313,21 +309,26 @@ impl WriteBackend for Distributor {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let view = self.setup.views.borrow().clone();
         let me = view.me.as_str();
-        let Some(WritePlan { placed, mut bare, mut why, pair, one_zone }) = self.plan(&view, &batch) else {
+        let usable = |m: &Member| m.is_ready() && (m.name == me || !self.setup.peers.is_ejected(m));
+        let ring = write_ring(&view, self.setup.clock.now_ms());
+        let ring = nodes_of_tenant(self.tenancy.as_deref(), &batch, ring, &usable);
+        let Some(ring) = WriteRing::new(ring, me, usable) else {
             return self.write_locally(batch).await;
         };
+        let (pair, one_zone) = (ring.is_pair(), ring.may_be_one_zone());
         if one_zone {
             self.record_unreplicated(&self.setup.zone_unreplicated, &batch)?;
         }
-        let (mut quorum, sends) = QuorumWrite::new(placed);
+        let source = Arc::new(CopySource::by_numbers(batch.clone(), self.numbers.clone()));
+        let WritePlan { mut quorum, sends, mut bare, mut why } = ring.plan(&source, &self.owners);
         let went_along = sends.iter().any(|s| s.node.name == me && s.series.len() == batch.samples.len());
         let send = |write: ReplicaWrite, bare: &mut ExemplarOnlySeries| {
             let bare = bare.remove(&write.node.name).map(|(_, list)| list).unwrap_or_default();
-            self.send(me, &batch, write, bare, one_zone)
+            self.send(me, &source, write, bare, one_zone)
         };
         let mut open: FuturesUnordered<_> = sends.into_iter().map(|write| send(write, &mut bare)).collect();
         for (node, list) in std::mem::take(&mut bare).into_values() {
-            open.push(self.send(me, &batch, ReplicaWrite { node, series: Vec::new() }, list, one_zone));
+            open.push(self.send(me, &source, ReplicaWrite { node, series: Vec::new() }, list, one_zone));
         }
         let (mut copies, mut here, mut exemplars_rejected) = (0, false, 0);
         while pair || quorum.outcome().is_none() {
@@ -338,7 +339,7 @@ impl WriteBackend for Distributor {
                     copies += 1;
                     here |= node.name == me;
                     exemplars_rejected = outcome.exemplars_rejected.max(exemplars_rejected);
-                    quorum.record_response(&node.name, &results(&samples, &outcome))
+                    quorum.record_response(node, results(&samples, &outcome))
                 }
                 Err(e) => {
                     tracing::debug!(node = node.name, err = %e, "could not write a copy of the samples to a peer");
@@ -367,4 +368,4 @@ impl WriteBackend for Distributor {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -11,7 +11,8 @@ use koios_cluster::ownership::ranked;
 use koios_cluster::{ClusterView, Member};
 use koios_config::ReceiveSection;
 use koios_remote::ha_pairs::{BatchPart, HaLabels, Sender};
-use koios_remote::{PushBatch, PushError, PushOutcome, WriteBackend};
+use koios_remote::replication::CopySource;
+use koios_remote::{PushBatch, PushError, PushOutcome, SeriesCache, WriteBackend};
 use koios_tenant::{STORED_LABEL, Tenancy};
 use tokio::sync::watch;
 
@@ -48,6 +49,8 @@ pub struct HaRouter {
     pub views: watch::Receiver<Arc<ClusterView>>,
     /// Which series belong to pairs.
     pub settings: HaSettings,
+    /// The series that this node has seen.
+    pub cache: Arc<SeriesCache>,
 }
 
 /// Sends batches as those of a sender.
@@ -76,7 +79,8 @@ impl HaRouter {
         let all = Vec::from_iter(0..batch.samples.len() as u32);
         let bare =
             Vec::from_iter((0..).zip(&batch.series).filter(|(_, s)| s.samples.is_empty()).map(|(at, _)| at));
-        to_peer(&client, &owner, &batch, &all, &bare, false).await
+        // The owner may hold the samples for a while, and needs their labels for nodes that do not know them then.
+        to_peer(&client, &owner, &CopySource::with_labels(batch), &all, &bare, false).await
     }
 
     async fn push_part(&self, sender: Option<Sender>, part: BatchPart) -> Result<PushOutcome, PushError> {
@@ -93,13 +97,10 @@ impl WriteBackend for HaRouter {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
         let settings =
             batch.series.first().and_then(|first| (self.settings)(first.labels().get(STORED_LABEL)));
-        let Some(labels) = settings.filter(|ha| batch.series.iter().any(|s| ha.sender(s.labels()).is_some()))
-        else {
+        let Some(parts) = settings.and_then(|ha| ha.split(&batch, &self.cache)) else {
             return self.backend.push(batch).await;
         };
-        let parts = Vec::from_iter(
-            labels.split(&batch).into_iter().map(|(sender, part)| self.push_part(sender, part)),
-        );
+        let parts = Vec::from_iter(parts.into_iter().map(|(sender, part)| self.push_part(sender, part)));
         let outcomes: Vec<PushOutcome> = stream::iter(parts).buffered(PARTS_IN_FLIGHT).try_collect().await?;
         Ok(outcomes.into_iter().fold(PushOutcome::default(), PushOutcome::merged))
     }

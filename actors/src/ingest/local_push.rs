@@ -6,15 +6,17 @@
 //! metadata are written after the samples, and their errors do not fail the request.
 //!
 //! Series that the `SeriesCache` knows are written by their ids, and the others enter it. When the head has removed a
-//! series, its samples are written again with its labels.
+//! series, its samples are written again with its labels. Peers that know the id of a series send only that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_model::ReplicaSlot;
-use koios_remote::series_cache::{CachedSeries, Fingerprint};
+use koios_remote::fingerprint::Fingerprint;
+use koios_remote::replication::NumberedOutcome;
+use koios_remote::series_cache::CachedSeries;
 use koios_remote::{
-    PushBatch, PushError, PushOutcome, PushRejectReason, PushValue, SeriesCache, WriteBackend,
+    PushBatch, PushError, PushOutcome, PushRejectReason, PushSample, PushValue, SeriesCache, WriteBackend,
 };
 use koios_tsdb::{HeadValue, RejectReason, SeriesLimit};
 
@@ -24,8 +26,6 @@ use crate::actix_ext::AskError;
 
 /// Most samples per write to the shards.
 const PIECE: usize = 1 << 14;
-/// Entries of the cache for each series of the head: one for the requests of senders, one for the copies from peers.
-const ENTRIES_PER_SERIES: usize = 2;
 /// `Retry-After` when a shard is overloaded.
 const BUSY: Duration = Duration::from_secs(1);
 /// `Retry-After` when recovery takes longer: a shard restarts, or the disk is full.
@@ -35,7 +35,7 @@ const DOWN: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct LocalPush {
     router: ShardRouter,
-    cache: Arc<SeriesCache>,
+    pub(super) cache: Arc<SeriesCache>,
     head_series: Arc<SeriesLimit>,
 }
 
@@ -58,17 +58,16 @@ impl LocalPush {
     /// Writes the samples with these ascending numbers. Returns those whose series' id is no longer valid.
     async fn write_part(&self, write: &mut BatchWrite<'_>, numbers: &[u32]) -> Result<Vec<u32>, PushError> {
         let BatchWrite { batch, owners, identities, rejected } = write;
-        let sample_write = |&number: &u32| {
-            let (sample, owner) = (&batch.samples[number as usize], owners[number as usize] as usize);
+        let mut routed = self.router.begin(numbers.len(), ShardAffinity::BySeries);
+        for &number in numbers {
+            let owner = owners[number as usize] as usize;
             let series = match identities[owner].1 {
                 Some(id) => WriteKey::Id(SeriesId(id)),
                 None => WriteKey::Labels(ReplicaSlot::PUSHED, batch.series[owner].labels().clone()),
             };
-            let start = if self.router.stores_start_timestamps() { sample.start } else { 0 };
-            SampleWrite { series, t: sample.t, v: value(&sample.v).with_start(start) }
-        };
-        let writes = Vec::from_iter(numbers.iter().map(sample_write));
-        let mut written = self.router.write(writes, ShardAffinity::BySeries).await.map_err(to_push_error)?;
+            self.router.add(&mut routed, self.sample_write(series, &batch.samples[number as usize]));
+        }
+        let mut written = self.router.append(routed).await.map_err(to_push_error)?;
         let (mut changes, mut again) = (Vec::new(), Vec::new());
         for (&number, id) in numbers.iter().zip(&written.ids) {
             let owner = owners[number as usize] as usize;
@@ -88,8 +87,45 @@ impl LocalPush {
                 rejected.push((number, to_push_reason(why)));
             }
         }
-        self.cache.update(&changes, ENTRIES_PER_SERIES * self.head_series.taken() as usize);
+        self.cache.set_head_series(self.head_series.taken() as usize);
+        self.cache.update(&changes);
         Ok(again)
+    }
+
+    #[inline(always)]
+    fn sample_write(&self, series: WriteKey, sample: &PushSample) -> SampleWrite {
+        let v = match &sample.v {
+            PushValue::Float(v) => HeadValue::Float(*v),
+            PushValue::Histogram(h) => HeadValue::Histogram(h.clone()),
+            PushValue::FloatHistogram(h) => HeadValue::FloatHistogram(h.clone()),
+        };
+        let has_start = sample.start != 0 && self.router.stores_start_timestamps();
+        SampleWrite { series, t: sample.t, v: if has_start { v.with_start(sample.start) } else { v } }
+    }
+
+    /// Writes samples to the series with these ids. No limit on series applies, because none is created.
+    pub(super) async fn push_numbered(
+        &self,
+        ids: &[u64],
+        samples: &[PushSample],
+    ) -> Result<NumberedOutcome, PushError> {
+        let mut outcome = NumberedOutcome::default();
+        for first in (0..samples.len()).step_by(PIECE) {
+            let part = first..samples.len().min(first + PIECE);
+            let mut routed = self.router.begin(part.len(), ShardAffinity::BySeries);
+            for at in part {
+                self.router
+                    .add(&mut routed, self.sample_write(WriteKey::Id(SeriesId(ids[at])), &samples[at]));
+            }
+            for (at, why) in self.router.append(routed).await.map_err(to_push_error)?.rejected {
+                match why {
+                    RejectReason::UnknownRef => outcome.unknown.push((first + at) as u32),
+                    why => outcome.rejected.push(((first + at) as u32, to_push_reason(why))),
+                }
+            }
+        }
+        outcome.unknown.sort_unstable();
+        Ok(outcome)
     }
 
     async fn exemplars(&self, batch: &PushBatch) -> u32 {
@@ -115,8 +151,7 @@ impl LocalPush {
 #[async_trait::async_trait]
 impl WriteBackend for LocalPush {
     async fn push(&self, batch: Arc<PushBatch>) -> Result<PushOutcome, PushError> {
-        let mut owners = Vec::with_capacity(batch.samples.len());
-        (0..).zip(&batch.series).for_each(|(at, series)| owners.resize(series.samples.end as usize, at));
+        let owners = batch.series_indexes();
         let (numbers, identities) =
             (Vec::from_iter(0..owners.len() as u32), self.cache.identify(&batch.series));
         let mut write = BatchWrite { batch: &batch, owners, identities, rejected: Vec::new() };
@@ -138,14 +173,6 @@ impl WriteBackend for LocalPush {
             tracing::debug!(err = %e, "pushed metadata not stored");
         }
         Ok(outcome)
-    }
-}
-
-fn value(v: &PushValue) -> HeadValue {
-    match v {
-        PushValue::Float(v) => HeadValue::Float(*v),
-        PushValue::Histogram(h) => HeadValue::Histogram(h.clone()),
-        PushValue::FloatHistogram(h) => HeadValue::FloatHistogram(h.clone()),
     }
 }
 
@@ -177,7 +204,7 @@ pub fn to_push_error(e: IngestError) -> PushError {
 #[cfg(test)]
 mod tests {
     use koios_model::{Labels, ManualClock};
-    use koios_remote::{PushSample, PushSeries};
+    use koios_remote::PushSeries;
     use koios_tsdb::{Shard, ShardOptions};
 
     use super::super::shard::Truncate;

@@ -103,6 +103,21 @@ pub struct WriteResult {
     pub rejected: Vec<(usize, RejectReason)>,
 }
 
+/// The samples of a batch, divided among the shards.
+pub(super) struct RoutedWrites {
+    /// For each shard its samples, and their positions in the batch.
+    parts: Vec<(AppendBatch, Vec<usize>)>,
+    affinity: ShardAffinity,
+    /// Samples that a shard will probably get.
+    expected: usize,
+    len: usize,
+    oldest: i64,
+    newest: i64,
+    /// Whether a sample has labels, so that it may create a series.
+    has_labels: bool,
+    rejected: Vec<(usize, RejectReason)>,
+}
+
 /// Routes writes to the shards of this node.
 #[derive(Clone)]
 pub struct ShardRouter {
@@ -221,34 +236,63 @@ impl ShardRouter {
         affinity: ShardAffinity,
     ) -> Result<WriteResult, IngestError> {
         self.check_open()?;
-        let (oldest, newest) = writes.iter().fold((i64::MAX, i64::MIN), |(a, b), w| (a.min(w.t), b.max(w.t)));
+        let mut routed = self.begin(writes.len(), affinity);
+        for write in writes {
+            if routed.len % ROUTED_UNYIELDING == ROUTED_UNYIELDING - 1 {
+                tokio::task::yield_now().await;
+            }
+            self.add(&mut routed, write);
+        }
+        self.append(routed).await
+    }
+
+    /// Begins a batch of about `len` samples, for a writer that has no list of them.
+    pub(super) fn begin(&self, len: usize, affinity: ShardAffinity) -> RoutedWrites {
+        let parts = vec![Default::default(); self.shards.len()];
+        let expected = match affinity {
+            ShardAffinity::BySeries => (len + len / 8) / parts.len().max(1),
+            ShardAffinity::BySource(_) => len,
+        };
+        RoutedWrites {
+            parts,
+            affinity,
+            expected,
+            len: 0,
+            oldest: i64::MAX,
+            newest: i64::MIN,
+            has_labels: false,
+            rejected: Vec::new(),
+        }
+    }
+
+    /// Adds the next sample to a batch.
+    #[inline(always)]
+    pub(super) fn add(&self, routed: &mut RoutedWrites, write: SampleWrite) {
+        let at = routed.len;
+        routed.len += 1;
+        routed.has_labels |= matches!(write.series, WriteKey::Labels(..));
+        (routed.oldest, routed.newest) = (routed.oldest.min(write.t), routed.newest.max(write.t));
+        let (shard, series) = self.route(write.series, routed.affinity);
+        let Some((batch, positions)) = routed.parts.get_mut(shard) else {
+            return routed.rejected.push((at, RejectReason::UnknownRef));
+        };
+        if positions.is_empty() {
+            batch.entries.reserve(routed.expected);
+            positions.reserve(routed.expected);
+        }
+        batch.entries.push(SampleEntry { series, t: write.t, v: write.v });
+        positions.push(at);
+    }
+
+    /// Writes a batch, like `write`.
+    pub(super) async fn append(&self, routed: RoutedWrites) -> Result<WriteResult, IngestError> {
+        self.check_open()?;
+        let RoutedWrites { parts, affinity, len, oldest, newest, has_labels, rejected, .. } = routed;
         if matches!(affinity, ShardAffinity::BySource(_)) {
             self.epochs.record_scrape_lag(newest.saturating_sub(oldest));
         }
         let _running = self.epochs.begin(oldest);
-        let has_labels = writes.iter().any(|w| matches!(w.series, WriteKey::Labels(..)));
-        let mut written = WriteResult { ids: vec![None; writes.len()], rejected: Vec::new() };
-        let mut parts: Vec<(AppendBatch, Vec<usize>)> = vec![Default::default(); self.shards.len()];
-        let expected = match affinity {
-            ShardAffinity::BySeries => (writes.len() + writes.len() / 8) / parts.len().max(1),
-            ShardAffinity::BySource(_) => writes.len(),
-        };
-        for (at, w) in writes.into_iter().enumerate() {
-            if at % ROUTED_UNYIELDING == ROUTED_UNYIELDING - 1 {
-                tokio::task::yield_now().await;
-            }
-            let (shard, series) = self.route(w.series, affinity);
-            let Some((batch, positions)) = parts.get_mut(shard) else {
-                written.rejected.push((at, RejectReason::UnknownRef));
-                continue;
-            };
-            if positions.is_empty() {
-                batch.entries.reserve(expected);
-                positions.reserve(expected);
-            }
-            batch.entries.push(SampleEntry { series, t: w.t, v: w.v });
-            positions.push(at);
-        }
+        let mut written = WriteResult { ids: vec![None; len], rejected };
         let requests = parts.into_iter().enumerate().filter(|(_, (b, _))| !b.entries.is_empty()).map(
             |(shard, (batch, positions))| async move {
                 (shard, positions, self.shards[shard].ask(Append(batch), TIMEOUT).await)
@@ -341,23 +385,26 @@ impl ShardRouter {
     }
 
     /// Shard of a series, and its key in that shard.
+    #[inline(always)]
     fn route(&self, series: WriteKey, affinity: ShardAffinity) -> (usize, SeriesKey) {
         match series {
             WriteKey::Id(id) => {
                 let (shard, reference) = id.split();
                 (shard, SeriesKey::Ref(reference))
             }
-            WriteKey::Labels(slot, labels) => {
-                let (shard, labels) = match affinity {
-                    ShardAffinity::BySeries => (self.shard_of(slot, &labels), labels),
-                    // A target cannot choose a tenant.
-                    ShardAffinity::BySource(hash) => {
-                        (self.shard_index(hash ^ slot_hash(slot)), stored_labels(labels, None))
-                    }
-                };
-                (shard, SeriesKey::New(slot, labels))
-            }
+            WriteKey::Labels(slot, labels) => self.route_labels(slot, labels, affinity),
         }
+    }
+
+    fn route_labels(&self, slot: ReplicaSlot, labels: Labels, affinity: ShardAffinity) -> (usize, SeriesKey) {
+        let (shard, labels) = match affinity {
+            ShardAffinity::BySeries => (self.shard_of(slot, &labels), labels),
+            // A target cannot choose a tenant.
+            ShardAffinity::BySource(hash) => {
+                (self.shard_index(hash ^ slot_hash(slot)), stored_labels(labels, None))
+            }
+        };
+        (shard, SeriesKey::New(slot, labels))
     }
 
     /// Shard of a series by its labels.

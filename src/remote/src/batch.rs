@@ -14,8 +14,9 @@ use koios_model::{Exemplar, FloatHistogram, Labels};
 use koios_tenant::names::stored_labels;
 
 use crate::decode_v1;
+use crate::fingerprint::Fingerprint;
 use crate::request_body::RequestBody;
-use crate::series_cache::{CachedSeries, Fingerprint};
+use crate::series_cache::CachedSeries;
 
 /// Value of a sample.
 #[derive(Clone, Debug)]
@@ -88,6 +89,23 @@ struct EncodedLabels {
     range: Range<u32>,
     /// Whether they get the mark of the request's tenant.
     is_marked: bool,
+    /// Position of a label that is left out.
+    without: Option<u16>,
+}
+
+impl EncodedLabels {
+    fn bytes(&self) -> &[u8] {
+        &self.body.bytes[self.range.start as usize..self.range.end as usize]
+    }
+
+    fn decode(&self) -> Labels {
+        let labels = decode_v1::valid_labels(self.bytes());
+        let labels = if self.is_marked { stored_labels(labels, self.body.mark.as_deref()) } else { labels };
+        match self.without.and_then(|at| decode_v1::label_pairs(self.bytes()).nth(at.into())) {
+            Some((left_out, _)) => labels.filtered(|name| name.as_bytes() != left_out),
+            None => labels,
+        }
+    }
 }
 
 impl PushSeries {
@@ -97,26 +115,41 @@ impl PushSeries {
     }
 
     /// A series without samples whose labels are the `Label` fields in a range of the body, which were valid before.
+    #[inline]
     pub(crate) fn encoded(body: Arc<RequestBody>, range: Range<u32>) -> Self {
-        let encoded = Some(EncodedLabels { body, range, is_marked: false });
+        let encoded = Some(EncodedLabels { body, range, is_marked: false, without: None });
         Self { samples: 0..0, labels: OnceLock::new(), encoded, identity: None }
     }
 
     /// Its labels. The first call may have to decode them.
     pub fn labels(&self) -> &Labels {
-        self.labels.get_or_init(|| {
-            let EncodedLabels { body, range, is_marked } =
-                self.encoded.as_ref().expect("BUG: a series has no labels");
-            let labels = decode_v1::valid_labels(&body.bytes[range.start as usize..range.end as usize]);
-            if *is_marked { stored_labels(labels, body.mark.as_deref()) } else { labels }
-        })
+        self.labels.get_or_init(|| self.encoded.as_ref().expect("BUG: a series has no labels").decode())
+    }
+
+    /// The `Label` fields of its request, if the cache knew them.
+    pub(crate) fn encoded_labels(&self) -> Option<&[u8]> {
+        self.encoded.as_ref().filter(|encoded| encoded.without.is_none()).map(EncodedLabels::bytes)
+    }
+
+    /// Another series, without samples and identity, that lacks the label `name`. `position` is that of the label in
+    /// `encoded_labels`; with it nothing is decoded now.
+    pub(crate) fn without(&self, name: &str, position: Option<u16>) -> Self {
+        match self.encoded.as_ref().filter(|_| position.is_some()) {
+            Some(encoded) => {
+                let encoded = Some(EncodedLabels { without: position, ..encoded.clone() });
+                Self { samples: 0..0, labels: OnceLock::new(), encoded, identity: None }
+            }
+            None => Self::new(self.labels().without(&[name]), 0..0),
+        }
     }
 
     /// `Labels::hash64` of the labels with which it is stored.
+    #[inline]
     pub fn hash64(&self) -> u64 {
         self.cached().map_or_else(|| self.labels().hash64(), |cached| cached.hash)
     }
 
+    #[inline]
     pub(crate) fn cached(&self) -> Option<CachedSeries> {
         self.identity?.1
     }
@@ -171,13 +204,16 @@ impl PushBatch {
 
     /// Approximate memory use of the batch, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let series = |s: &PushSeries| size_of::<PushSeries>() + s.heap_bytes();
+        let labels: usize = self.series.iter().map(PushSeries::heap_bytes).sum();
+        // One series is enough to keep the whole body of its request.
+        let body = self.series.iter().find_map(|s| s.encoded.as_ref()).map_or(0, |e| e.body.bytes.len());
         let sample = |s: &PushSample| size_of::<PushSample>() + s.v.heap_bytes();
         let exemplar = |e: &PushExemplar| size_of::<PushExemplar>() + e.exemplar.labels.heap_bytes();
         let family = |(name, m): &(String, MetricMetadata)| {
             size_of::<(String, MetricMetadata)>() + name.len() + m.help.len() + m.unit.len()
         };
-        self.series.iter().map(series).sum::<usize>()
+        size_of_val(&self.series[..])
+            + labels.max(body)
             + self.samples.iter().map(sample).sum::<usize>()
             + self.exemplars.iter().map(exemplar).sum::<usize>()
             + self.metadata.iter().map(family).sum::<usize>()
@@ -189,15 +225,23 @@ impl PushBatch {
         self.series.get(at).is_some_and(|s| s.samples.contains(&sample)).then_some(at)
     }
 
+    /// For each sample, the position of its series.
+    pub fn series_indexes(&self) -> Vec<u32> {
+        let mut indexes = Vec::with_capacity(self.samples.len());
+        (0..).zip(&self.series).for_each(|(at, series)| indexes.resize(series.samples.end as usize, at));
+        indexes
+    }
+
     /// A batch with only the samples whose numbers are in `wanted`, with their series, and the series at the positions
     /// in `bare`, which have only exemplars. Both lists are ascending. Exemplars are included, metadata is not, because
     /// it belongs to no series.
     pub fn subset(&self, wanted: &[u32], bare: &[u32]) -> Self {
-        let mut part = Self::default();
+        let series = Vec::with_capacity(self.series.len().min(wanted.len() + bare.len()));
+        let mut part = Self { series, samples: Vec::with_capacity(wanted.len()), ..Self::default() };
         let (mut rest, mut bare) = (wanted, bare.iter().peekable());
         let mut exemplars = self.exemplars.iter().peekable();
         for (at, series) in self.series.iter().enumerate() {
-            let (own, others) = rest.split_at(rest.partition_point(|n| *n < series.samples.end));
+            let (own, others) = rest.split_at(rest.iter().take_while(|n| **n < series.samples.end).count());
             rest = others;
             let chosen = bare.next_if(|b| **b as usize == at).is_some() || !own.is_empty();
             while let Some(e) = exemplars.next_if(|e| e.series as usize <= at) {

@@ -11,15 +11,21 @@ use koios_model::exemplar::EXEMPLAR_CHARS_MAX;
 use koios_model::metadata::{MetricKind, MetricMetadata};
 
 use crate::batch::{PushBatch, PushExemplar, PushSample, PushSeries, PushValue};
+use crate::fingerprint::Fingerprint;
 use crate::histogram::{self, HistogramReadResult};
 use crate::labels::{LabelFault, LabelReader};
 use crate::limits::WriteLimits;
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
-use crate::series_cache::{CachedSeries, Fingerprint};
-use koios_model::protobuf::{FieldIter, ProtobufError};
+use crate::series_cache::CachedSeries;
+use koios_model::protobuf::{FieldIter, ProtobufError, varint};
 
+/// The first bytes of the fields of a `Sample`.
+const VALUE_KEY: u8 = 0x09;
+const TIME_KEY: u8 = 0x10;
 /// Maximum length of a UTF-8 character, in bytes.
 const UTF8_MAX: usize = 4;
+/// Most series for which memory is taken before they are decoded.
+const EXPECTED_SERIES_MAX: usize = 4096;
 
 /// Why a whole request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -109,9 +115,25 @@ impl DecodeStop {
     }
 }
 
+/// Time and value of a `Sample` that has nothing else, in the order in which encoders write them. They leave out the
+/// value 0.
+#[inline]
+pub(crate) fn usual_sample(message: &[u8]) -> Option<(i64, f64)> {
+    let (value, rest) = match message {
+        [VALUE_KEY, rest @ ..] => rest.split_first_chunk()?,
+        _ => (&[0; 8], message),
+    };
+    let mut time = rest.strip_prefix(&[TIME_KEY])?;
+    let t = varint(&mut time).ok()?;
+    time.is_empty().then_some((t as i64, f64::from_le_bytes(*value)))
+}
+
 /// Time, value and start timestamp of a `Sample`. Only version 2 has the start timestamp.
 #[inline]
 pub(crate) fn read_sample(message: &[u8]) -> Result<(i64, f64, i64), ProtobufError> {
+    if let Some((t, v)) = usual_sample(message) {
+        return Ok((t, v, 0));
+    }
     let (mut t, mut v, mut start) = (0, 0.0, 0);
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
@@ -141,7 +163,15 @@ impl<'a> BatchBuilder<'a> {
         }
     }
 
+    /// Makes room for about so many series with one sample each.
+    pub(crate) fn expect_series(&mut self, count: usize) {
+        let count = count.min(EXPECTED_SERIES_MAX);
+        self.out.batch.series.reserve(count);
+        self.out.batch.samples.reserve(count);
+    }
+
     /// Starts a new series.
+    #[inline]
     pub(crate) fn begin_series(&mut self) {
         self.labels.clear();
         self.histograms.clear();
@@ -153,6 +183,12 @@ impl<'a> BatchBuilder<'a> {
     #[inline]
     pub(crate) fn sample(&mut self, message: &[u8]) -> Result<(), DecodeStop> {
         let (t, v, start) = read_sample(message)?;
+        self.float(t, v, start)
+    }
+
+    /// Adds a float to the current series.
+    #[inline]
+    pub(crate) fn float(&mut self, t: i64, v: f64, start: i64) -> Result<(), DecodeStop> {
         self.out.floats += 1;
         self.push(PushSample { t, v: PushValue::Float(v), start })
     }
@@ -195,9 +231,7 @@ impl<'a> BatchBuilder<'a> {
     ) -> Result<(), DecodeStop> {
         let labels = match self.labels.series(&self.limits) {
             Ok(labels) => labels,
-            Err(LabelFault::Budget) => {
-                return Err(DecodeStop::TooMuch("bytes of labels, written out,", self.limits.label_bytes));
-            }
+            Err(LabelFault::Budget) => return Err(self.too_many_label_bytes()),
             Err(LabelFault::Series(PushRejectReason::InvalidLabels, why))
                 if on_invalid == InvalidSeriesPolicy::Drop =>
             {
@@ -211,20 +245,25 @@ impl<'a> BatchBuilder<'a> {
                 return Ok(());
             }
         };
-        if self.samples_here() == 0 && on_invalid == InvalidSeriesPolicy::Report {
-            self.reject_series(PushRejectReason::EmptySeries, display_labels(&labels));
-            return Ok(());
-        }
-        self.add_series(PushSeries::new(labels, 0..0), labels_of)
+        self.finish_valid_series(PushSeries::new(labels, 0..0), on_invalid, labels_of)
+    }
+
+    pub(crate) fn too_many_label_bytes(&self) -> DecodeStop {
+        DecodeStop::TooMuch("bytes of labels, written out,", self.limits.label_bytes)
     }
 
     /// Like `finish_series`, for a series whose labels are valid.
     #[inline]
-    pub(crate) fn add_series(
+    pub(crate) fn finish_valid_series(
         &mut self,
         mut series: PushSeries,
+        on_invalid: InvalidSeriesPolicy,
         labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<bool, DecodeStop>,
     ) -> Result<(), DecodeStop> {
+        if on_invalid == InvalidSeriesPolicy::Report && self.samples_here() == 0 {
+            self.reject_series(PushRejectReason::EmptySeries, display_labels(series.labels()));
+            return Ok(());
+        }
         if !self.histograms.is_empty() {
             self.read_histograms(&series)?;
         }

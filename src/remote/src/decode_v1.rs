@@ -4,20 +4,29 @@
 //! discard them at once (`benches/decode.rs` measures both). Series with invalid labels are dropped without an error,
 //! as in Prometheus, and counted. The labels of a series that the cache knows are only hashed.
 
+use std::hash::Hash;
 use std::sync::Arc;
 
 use koios_model::Labels;
 
 use crate::batch::PushSeries;
-use crate::batch_builder::{BatchBuilder, DecodeError, DecodeStop, DecodedWrite, InvalidSeriesPolicy};
+use crate::batch_builder::{
+    BatchBuilder, DecodeError, DecodeStop, DecodedWrite, InvalidSeriesPolicy, usual_sample,
+};
+use crate::fingerprint::{Fingerprint, FingerprintHasher, TableReader};
 use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
 use crate::request_body::RequestBody;
-use crate::series_cache::{CacheReader, CachedSeries, Fingerprint};
+use crate::series_cache::{CachedSeries, SeriesCache};
 use koios_model::protobuf::{FieldIter, ProtobufError, take, varint};
 
 /// The first byte of a label in a `TimeSeries`: field 1, with a length.
-const LABEL_KEY: u8 = 0x0a;
+pub(crate) const LABEL_KEY: u8 = 0x0a;
+/// The first bytes of the name and of the value in a `Label`.
+pub(crate) const NAME_KEY: u8 = 0x0a;
+pub(crate) const TEXT_KEY: u8 = 0x12;
+/// The first byte of a float sample in a `TimeSeries`.
+const SAMPLE_KEY: u8 = 0x12;
 /// Series that are looked up in the cache together.
 const LOOK_AHEAD: usize = 64;
 
@@ -25,6 +34,8 @@ const LOOK_AHEAD: usize = 64;
 struct SplitSeries<'a> {
     labels: &'a [u8],
     rest: &'a [u8],
+    /// Time and value, if `rest` is one float and nothing else.
+    only_sample: Option<(i64, f64)>,
     fingerprint: Fingerprint,
     cached: Option<CachedSeries>,
 }
@@ -41,22 +52,33 @@ pub fn decode(body: &[u8], limits: &WriteLimits) -> Result<DecodedWrite, DecodeE
 pub(crate) fn decode_cached(
     body: &Arc<RequestBody>,
     limits: &WriteLimits,
-    mut cache: CacheReader<'_>,
+    cache: &SeriesCache,
+    conditions: impl Hash,
 ) -> Result<DecodedWrite, DecodeError> {
+    let (hasher, mut cache) = (cache.hasher(conditions), cache.reader());
     let (mut fields, mut ahead) = (FieldIter::of(&body.bytes), Vec::with_capacity(LOOK_AHEAD));
     decode_with(&body.bytes, limits, |builder, message| {
         if ahead.is_empty() {
-            look_ahead(&mut fields, &mut cache, &mut ahead);
+            look_ahead(&mut fields, &hasher, &mut cache, &mut ahead);
+        }
+        if builder.out.batch.series.capacity() == 0 {
+            builder.expect_series(body.bytes.len() / (message.len() + 2) * 9 / 8);
         }
         let split = ahead.pop().expect("BUG: the look-ahead has missed a series");
         builder.identity = split.as_ref().map(|split| (split.fingerprint, split.cached));
-        let Some(SplitSeries { labels, rest, cached: Some(_), .. }) = split else {
+        let Some(SplitSeries { labels, rest, only_sample, cached: Some(_), .. }) = split else {
             return series(builder, message);
         };
-        read_fields(builder, rest)?;
+        if let Some((t, v)) = only_sample {
+            builder.begin_series();
+            builder.float(t, v, 0)?;
+        } else {
+            read_fields(builder, rest)?;
+        }
         // A body is far shorter than 4 GiB.
         let start = (labels.as_ptr().addr() - body.bytes.as_ptr().addr()) as u32;
-        builder.add_series(PushSeries::encoded(body.clone(), start..start + labels.len() as u32), read_labels)
+        let series = PushSeries::encoded(body.clone(), start..start + labels.len() as u32);
+        builder.finish_valid_series(series, InvalidSeriesPolicy::Drop, read_labels)
     })
 }
 
@@ -64,19 +86,15 @@ pub(crate) fn decode_cached(
 /// field, which `decode_with` reports when it gets there.
 fn look_ahead<'a>(
     fields: &mut FieldIter<'a>,
-    cache: &mut CacheReader<'_>,
+    hasher: &FingerprintHasher<'_>,
+    cache: &mut TableReader<'_, CachedSeries>,
     ahead: &mut Vec<Option<SplitSeries<'a>>>,
 ) {
     while ahead.len() < LOOK_AHEAD
         && let Ok(Some((number, value))) = fields.next()
     {
         if let (1, Ok(message)) = (number, value.bytes()) {
-            ahead.push(split_after_labels(message).map(|(labels, rest)| SplitSeries {
-                labels,
-                rest,
-                fingerprint: cache.fingerprint(labels),
-                cached: None,
-            }));
+            ahead.push(split_after_labels(message, hasher));
         }
     }
     // In a loop of their own, the look-ups wait for memory at the same time.
@@ -106,19 +124,28 @@ fn decode_with<'a>(
 
 /// The labels of a `TimeSeries`, and its other fields. `None` unless all labels come first, as encoders write them.
 #[inline]
-fn split_after_labels(message: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_after_labels<'a>(message: &'a [u8], hasher: &FingerprintHasher<'_>) -> Option<SplitSeries<'a>> {
     let mut rest = message;
     while let [LABEL_KEY, after_key @ ..] = rest {
         rest = after_key;
         varint(&mut rest).and_then(|length| take(&mut rest, length)).ok()?;
     }
+    let only_sample = match rest {
+        [SAMPLE_KEY, length @ 0..0x80, sample @ ..] if usize::from(*length) == sample.len() => {
+            usual_sample(sample)
+        }
+        _ => None,
+    };
     let mut others = FieldIter::of(rest);
-    while let Some((number, _)) = others.next().ok()? {
+    while only_sample.is_none()
+        && let Some((number, _)) = others.next().ok()?
+    {
         if number == 1 {
             return None;
         }
     }
-    Some(message.split_at(message.len() - rest.len()))
+    let labels = &message[..message.len() - rest.len()];
+    Some(SplitSeries { labels, rest, only_sample, fingerprint: hasher.of_bytes(labels), cached: None })
 }
 
 fn series<'a>(builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
@@ -161,9 +188,25 @@ pub(crate) fn valid_labels(bytes: &[u8]) -> Labels {
     labels.expect("BUG: the labels of a cached series do not decode")
 }
 
+/// Names and values of labels whose bytes were valid before, in the order of the request.
+#[inline]
+pub(crate) fn label_pairs(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        bytes = bytes.strip_prefix(&[LABEL_KEY])?;
+        read_label(varint(&mut bytes).and_then(|length| take(&mut bytes, length)).ok()?).ok()
+    })
+}
+
 /// Name and value of a `Label`.
 #[inline]
 pub(crate) fn read_label(message: &[u8]) -> Result<(&[u8], &[u8]), ProtobufError> {
+    if let [NAME_KEY, length @ 0..0x80, rest @ ..] = message
+        && let Some((name, [TEXT_KEY, length @ 0..0x80, text @ ..])) =
+            rest.split_at_checked(usize::from(*length))
+        && usize::from(*length) == text.len()
+    {
+        return Ok((name, text));
+    }
     let (mut name, mut text): (&[u8], &[u8]) = (&[], &[]);
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {

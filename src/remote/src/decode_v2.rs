@@ -2,16 +2,35 @@
 //!
 //! Makes two passes, because symbols may come after the series that refer to them. For a series that cannot be stored
 //! the sender gets an error; the others are stored.
+//!
+//! References mean something only within one request. So for the series cache the labels of each series are written out
+//! as in version 1, up to the size of a body. Those that the cache knows are neither checked nor decoded.
 
+use std::hash::Hash;
+use std::ops::Range;
+use std::sync::Arc;
+
+use koios_chunk::varint::put_uvarint;
+use koios_model::METRIC_NAME;
+
+use crate::batch::PushSeries;
 use crate::batch_builder::{BatchBuilder, DecodeError, DecodeStop, DecodedWrite, InvalidSeriesPolicy};
+use crate::decode_v1::{LABEL_KEY, NAME_KEY, TEXT_KEY};
+use crate::fingerprint::Fingerprint;
 use crate::labels::LabelReader;
 use crate::limits::WriteLimits;
 use crate::rejections::PushRejectReason;
+use crate::request_body::RequestBody;
+use crate::series_cache::{CachedSeries, SeriesCache};
 use koios_model::protobuf::{FieldIter, FieldValue, each_uint};
 
 /// Metric types whose series have other names than their family, by number, with the suffixes.
 const SUFFIXES: [(u64, &[&str]); 3] =
     [(3, &["_bucket", "_sum", "_count"]), (4, &["_bucket", "_gsum", "_gcount"]), (5, &["_sum", "_count"])];
+/// Usual size of the labels of a request, written out, as a multiple of the size of the request.
+const WRITTEN_SIZE_FACTOR: usize = 6;
+/// Most memory that is taken for them in advance, bytes.
+const WRITTEN_BYTES_EXPECTED_MAX: usize = 2 << 20;
 
 /// Decodes a decompressed request.
 ///
@@ -27,8 +46,108 @@ pub(crate) fn decode_with(
     invalid: InvalidSeriesPolicy,
 ) -> Result<DecodedWrite, DecodeError> {
     let symbols = symbols(body, limits)?;
+    decode_series(body, limits, SeriesDecoder { symbols: &symbols, refs: Vec::new(), invalid, written: None })
+}
+
+/// Like `decode_with`. Series get their fingerprints under `conditions`, and those that the cache knows keep their labels
+/// encoded. `mark` is that of the request's tenant.
+pub(crate) fn decode_cached(
+    body: &[u8],
+    limits: &WriteLimits,
+    invalid: InvalidSeriesPolicy,
+    cache: &SeriesCache,
+    conditions: impl Hash,
+    mark: Option<String>,
+) -> Result<DecodedWrite, DecodeError> {
+    let symbols = symbols(body, limits)?;
+    let mut bytes = cache.spare.take((body.len() * WRITTEN_SIZE_FACTOR).min(WRITTEN_BYTES_EXPECTED_MAX));
+    bytes.clear();
+    let (hasher, mut series) = (cache.hasher(conditions), Vec::new());
+    let (mut fields, mut refs) = (FieldIter::of(body), Vec::new());
+    while series.len() < limits.samples
+        && let Ok(Some((number, value))) = fields.next()
+    {
+        if number != 5 {
+            continue;
+        }
+        let start = bytes.len();
+        // From the first series that cannot be written out, all are decoded without the cache.
+        let Some((name, size)) = value
+            .bytes()
+            .ok()
+            .and_then(|message| write_labels(&symbols, message, &mut refs, &mut bytes, limits.decoded_bytes))
+        else {
+            break;
+        };
+        let identity = (hasher.of_bytes(&bytes[start..]), None);
+        series.push(WrittenLabels { range: start as u32..bytes.len() as u32, name, size, identity });
+    }
+    let mut reader = cache.reader();
+    series.iter_mut().for_each(|written| written.identity.1 = reader.get(written.identity.0));
+    drop(reader);
+    let written =
+        Some((Arc::new(RequestBody { bytes, mark, spare: cache.spare.clone() }), series.into_iter()));
+    decode_series(body, limits, SeriesDecoder { symbols: &symbols, refs: Vec::new(), invalid, written })
+}
+
+/// The labels of one series, written out.
+struct WrittenLabels<'a> {
+    range: Range<u32>,
+    /// The metric name.
+    name: &'a [u8],
+    /// What they count for `WriteLimits::label_bytes`.
+    size: usize,
+    identity: (Fingerprint, Option<CachedSeries>),
+}
+
+/// Appends the labels of a `TimeSeries` as the `Label` fields of version 1. Returns `WrittenLabels::name` and `size`;
+/// `None` if they cannot be resolved or `out` would exceed about `max` bytes.
+fn write_labels<'a>(
+    symbols: &[&'a [u8]],
+    message: &[u8],
+    refs: &mut Vec<u64>,
+    out: &mut Vec<u8>,
+    max: usize,
+) -> Option<(&'a [u8], usize)> {
+    refs.clear();
+    let mut fields = FieldIter::of(message);
+    while let Some((number, value)) = fields.next().ok()? {
+        if number == 1 {
+            each_uint(value, |v| refs.push(v)).ok()?;
+        }
+    }
+    let (pairs, []) = refs.as_chunks::<2>() else { return None };
+    let (mut metric, mut size): (&[u8], usize) = (&[], 0);
+    let symbol = |r: u64| symbols.get(usize::try_from(r).ok()?).copied();
+    let field_len = |text: &[u8]| 2 + (text.len() | 1).ilog2() as usize / 7 + text.len();
+    for &[name, text] in pairs {
+        let (name, text) = (symbol(name)?, symbol(text)?);
+        let length = field_len(name) + field_len(text);
+        if out.len() + length > max {
+            return None;
+        }
+        out.push(LABEL_KEY);
+        put_uvarint(out, length as u64);
+        for (key, part) in [(NAME_KEY, name), (TEXT_KEY, text)] {
+            out.push(key);
+            put_uvarint(out, part.len() as u64);
+            out.extend_from_slice(part);
+        }
+        size += name.len() + text.len() + if text.is_empty() { 0 } else { 4 };
+        if name == METRIC_NAME.as_bytes() {
+            metric = text;
+        }
+    }
+    Some((metric, size))
+}
+
+fn decode_series<'a>(
+    body: &'a [u8],
+    limits: &WriteLimits,
+    mut reader: SeriesDecoder<'_, 'a>,
+) -> Result<DecodedWrite, DecodeError> {
     let mut builder = BatchBuilder::new(limits);
-    let mut reader = SeriesDecoder { symbols: &symbols, refs: Vec::new(), invalid };
+    builder.expect_series(reader.written.as_ref().map_or(0, |(_, series)| series.len()));
     let mut fields = FieldIter::of(body);
     let mut at = 0;
     while let Some((number, value)) = fields.next().map_err(|e| DecodeStop::Broken(e).at(at))? {
@@ -59,17 +178,22 @@ struct SeriesDecoder<'s, 'a> {
     symbols: &'s [&'a [u8]],
     refs: Vec<u64>,
     invalid: InvalidSeriesPolicy,
+    /// The labels of the first series, written out, and those of these series that are still to come.
+    written: Option<(Arc<RequestBody>, std::vec::IntoIter<WrittenLabels<'a>>)>,
 }
 
 impl<'a> SeriesDecoder<'_, 'a> {
     fn series(&mut self, builder: &mut BatchBuilder<'a>, message: &'a [u8]) -> Result<(), DecodeStop> {
         builder.begin_series();
         self.refs.clear();
+        let written = self.written.as_mut().and_then(|(body, series)| Some((&*body, series.next()?)));
+        builder.identity = written.as_ref().map(|(_, labels)| labels.identity);
+        let known = written.filter(|(_, labels)| labels.identity.1.is_some());
         let mut metadata: &[u8] = &[];
         let mut fields = FieldIter::of(message);
         while let Some((number, value)) = fields.next()? {
             match number {
-                1 => each_uint(value, |v| self.refs.push(v))?,
+                1 if known.is_none() => each_uint(value, |v| self.refs.push(v))?,
                 2 => builder.sample(value.bytes()?)?,
                 3 => builder.histograms.push(value.bytes()?),
                 4 => builder.exemplars.push(value.bytes()?),
@@ -77,13 +201,22 @@ impl<'a> SeriesDecoder<'_, 'a> {
                 _ => {}
             }
         }
+        let symbols = self.symbols;
+        let labels_of =
+            |labels: &mut LabelReader<'a>, exemplar: &'a [u8]| exemplar_labels(symbols, labels, exemplar);
+        if let Some((body, WrittenLabels { range, name, size, .. })) = known {
+            if !builder.labels.charge(size) {
+                return Err(builder.too_many_label_bytes());
+            }
+            builder.finish_valid_series(PushSeries::encoded(body.clone(), range), self.invalid, labels_of)?;
+            return self.metadata(builder, name, metadata);
+        }
         if let Err(why) = resolve(self.symbols, &self.refs, &mut builder.labels) {
             builder.reject_series(PushRejectReason::InvalidLabels, why);
             return Ok(());
         }
         let name = builder.labels.metric_name();
-        let symbols = self.symbols;
-        builder.finish_series(self.invalid, |labels, exemplar| exemplar_labels(symbols, labels, exemplar))?;
+        builder.finish_series(self.invalid, labels_of)?;
         self.metadata(builder, name, metadata)
     }
 

@@ -16,15 +16,25 @@ use crate::batch::{PushBatch, PushSample, PushValue};
 struct SymbolTable<'a> {
     texts: Vec<&'a str>,
     numbers: HashMap<&'a str, u64>,
+    /// The names and values of the last label set, with their numbers. The next set has most of them in the same place.
+    last: Vec<(&'a str, u64)>,
 }
 
 impl<'a> SymbolTable<'a> {
-    fn number(&mut self, text: &'a str) -> u64 {
-        let (texts, next) = (&mut self.texts, self.numbers.len() as u64);
-        *self.numbers.entry(text).or_insert_with(|| {
-            texts.push(text);
-            next
-        })
+    /// The number of the text at position `at` of a label set.
+    fn number(&mut self, at: usize, text: &'a str) -> u64 {
+        if at == self.last.len() {
+            self.last.push(("", 0));
+        }
+        if self.last[at].0 != text {
+            let (texts, next) = (&mut self.texts, self.numbers.len() as u64);
+            let number = self.numbers.entry(text).or_insert_with(|| {
+                texts.push(text);
+                next
+            });
+            self.last[at] = (text, *number);
+        }
+        self.last[at].1
     }
 }
 
@@ -32,13 +42,13 @@ impl<'a> SymbolTable<'a> {
 /// series at the positions in `bare`, which have no samples. Both lists are ascending. Returns the bytes, and for each
 /// sample in decoding order its number in the batch.
 pub fn encode(batch: &PushBatch, wanted: &[u32], bare: &[u32]) -> (Vec<u8>, Vec<u32>) {
-    let mut symbols = SymbolTable { texts: vec![""], numbers: HashMap::from([("", 0)]) };
+    let mut symbols = SymbolTable { texts: vec![""], numbers: HashMap::from([("", 0)]), last: Vec::new() };
     let (mut body, mut series, mut part) = (Vec::new(), Vec::new(), Vec::new());
     let (mut numbers, mut rest, mut bare) =
         (Vec::with_capacity(wanted.len()), wanted, bare.iter().peekable());
     let mut exemplars = batch.exemplars.iter().peekable();
     for (at, s) in batch.series.iter().enumerate() {
-        let (own, others) = rest.split_at(rest.partition_point(|n| *n < s.samples.end));
+        let (own, others) = rest.split_at(rest.iter().take_while(|n| **n < s.samples.end).count());
         rest = others;
         let is_bare = bare.next_if(|b| **b as usize == at).is_some();
         let here = std::iter::from_fn(|| exemplars.next_if(|e| e.series as usize <= at));
@@ -71,9 +81,9 @@ fn labels<'a>(
     part: &mut Vec<u8>,
 ) {
     part.clear();
-    for (name, value) in l {
-        put_uvarint(part, symbols.number(name));
-        put_uvarint(part, symbols.number(value));
+    for (at, (name, value)) in l.iter().enumerate() {
+        put_uvarint(part, symbols.number(2 * at, name));
+        put_uvarint(part, symbols.number(2 * at + 1, value));
     }
     put_bytes(out, field, part);
 }
@@ -109,7 +119,7 @@ fn put_exemplar<'a>(symbols: &mut SymbolTable<'a>, e: &'a Exemplar, out: &mut Ve
     put_bytes(out, 4, &message);
 }
 
-fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
+pub(crate) fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
     put_int(out, 1, h.count);
     put_double(out, 3, h.sum);
     put_int(out, 4, zigzag(i64::from(h.schema)));

@@ -4,8 +4,8 @@
 //! within limits (`decompress`, `inflight_memory`), decoding protobuf in place (`protobuf`, `decode_v1`, `decode_v2`),
 //! checks of labels and histograms (`labels`, `histogram`), messages about rejected samples (`rejections`), and the
 //! status that makes each sender do the right thing (`write_response`). `receiver` does all of it in order, and
-//! spares the series in `series_cache` the work on their labels. Nodes send
-//! batches to each other with `encode_v2` and `replica_messages`.
+//! spares the series in `series_cache` the work on their labels (`fingerprint`). Nodes send batches to each other by the
+//! numbers of their series (`replication`), or with labels (`encode_v2`, `replica_messages`).
 //!
 //! No sockets and no HTTP framework, no storage, and no distribution over nodes. The last two are behind
 //! `WriteBackend`, which takes a batch and returns the result of each sample.
@@ -20,6 +20,7 @@ pub mod decode_v1;
 pub mod decode_v2;
 pub mod decompress;
 pub mod encode_v2;
+pub mod fingerprint;
 pub mod ha_pairs;
 mod histogram;
 mod inflight_memory;
@@ -31,6 +32,7 @@ pub mod receiver;
 pub mod receiver_counters;
 pub mod rejections;
 pub mod replica_messages;
+pub mod replication;
 mod request_body;
 pub mod series_cache;
 pub mod tenant_write;

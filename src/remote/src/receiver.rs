@@ -9,7 +9,7 @@ use std::sync::Arc;
 use koios_model::RequestMemory;
 
 use crate::batch::PushBatch;
-use crate::batch_builder::{DecodeError, DecodedWrite};
+use crate::batch_builder::{DecodeError, DecodedWrite, InvalidSeriesPolicy};
 use crate::inflight_memory::{InflightBytes, InflightReservation};
 use crate::limits::WriteLimits;
 use crate::negotiate::{WriteFormat, WriteHeaders, WriteProtocol};
@@ -161,12 +161,16 @@ impl Receiver {
             .map_err(|e| WriteResponse::from_decompress_error(&head, e))?;
         let mark = tenant.as_ref().and_then(|tenant| tenant.scope.mark()).map(str::to_owned);
         let body = Arc::new(RequestBody { bytes, mark, spare: self.spare.clone() });
+        let conditions = || ("sender", tenant.as_ref().map(TenantWrite::label_conditions));
         let decoded = match (&self.cache, head.message) {
             (Some(cache), WriteProtocol::V1) => {
-                let conditions = ("version 1", tenant.as_ref().map(TenantWrite::label_conditions));
-                decode_v1::decode_cached(&body, &self.limits, cache.reader(conditions))
+                decode_v1::decode_cached(&body, &self.limits, cache, conditions())
             }
-            _ => decode(head.message, &body.bytes, &self.limits),
+            (Some(cache), WriteProtocol::V2) => {
+                let (invalid, mark) = (InvalidSeriesPolicy::Report, body.mark.clone());
+                decode_v2::decode_cached(&body.bytes, &self.limits, invalid, cache, conditions(), mark)
+            }
+            (None, _) => decode(head.message, &body.bytes, &self.limits),
         };
         let decoded = decoded.map_err(|e| WriteResponse::bad_request(&head, e.to_string()))?;
         // From here on the batch takes the memory, and the body only if series refer to it.

@@ -1,14 +1,16 @@
-//! Messages between nodes that carry a batch and its outcome.
+//! Messages between nodes that carry a batch with its labels, and its outcome. All versions know them; those of
+//! `replication` contain them.
 //!
 //! Owns the two messages. A batch is sent as remote write version 2 without compression; the outcome is a list of
 //! numbers. The sending node has checked everything before. So a batch that is refused here means that the two nodes
 //! run different versions; another replica may still accept it.
 
 use crate::batch::PushBatch;
-use crate::batch_builder::{DecodeError, InvalidSeriesPolicy};
+use crate::batch_builder::{DecodeError, DecodedWrite, InvalidSeriesPolicy};
 use crate::decode_v2;
 use crate::limits::WriteLimits;
 use crate::rejections::{PushRejectReason, Rejections};
+use crate::series_cache::SeriesCache;
 use crate::write_backend::PushOutcome;
 use koios_chunk::varint::put_uvarint;
 use koios_model::protobuf::{ProtobufError, varint};
@@ -28,6 +30,9 @@ pub enum ReplicaMessageError {
     /// The outcome does not decode.
     #[error("{0}")]
     Outcome(ProtobufError),
+    /// A message with numbers of series does not decode.
+    #[error("damaged message with numbers of series: {0}. Check the network between the nodes")]
+    Numbers(ProtobufError),
 }
 
 /// Decodes the batch of a request.
@@ -35,7 +40,19 @@ pub enum ReplicaMessageError {
 /// # Errors
 /// Why it is refused.
 pub fn read_batch(bytes: &[u8], limits: &WriteLimits) -> Result<PushBatch, ReplicaMessageError> {
-    let decoded = decode_v2::decode_with(bytes, limits, InvalidSeriesPolicy::Relay)?;
+    whole_batch(decode_v2::decode_with(bytes, limits, InvalidSeriesPolicy::Relay)?)
+}
+
+/// Like `read_batch`. The labels of series that the cache knows are not decoded.
+pub(crate) fn read_cached_batch(
+    bytes: &[u8],
+    limits: &WriteLimits,
+    cache: &SeriesCache,
+) -> Result<PushBatch, ReplicaMessageError> {
+    whole_batch(decode_v2::decode_cached(bytes, limits, InvalidSeriesPolicy::Relay, cache, "peer", None)?)
+}
+
+fn whole_batch(decoded: DecodedWrite) -> Result<PushBatch, ReplicaMessageError> {
     if decoded.faults.is_empty() {
         Ok(decoded.batch)
     } else {

@@ -30,7 +30,8 @@ impl SpareBuffers {
     }
 }
 
-/// A body. The series of a batch keep it while their labels are not decoded.
+/// A body of version 1, or the labels of one of version 2 in the same form. The series of a batch keep it while their
+/// labels are not decoded.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
     pub(crate) bytes: Vec<u8>,

@@ -100,7 +100,7 @@ impl WriteBackend for CacheFiller {
         for (id, (series, (key, known))) in (0..).zip(batch.series.iter().zip(self.0.identify(&batch.series)))
         {
             if known.is_none() {
-                self.0.update(&[(key, Some(CachedSeries { id, hash: series.hash64() }))], 2 * TARGET);
+                self.0.update(&[(key, Some(CachedSeries { id, hash: series.hash64() }))]);
             }
         }
         Ok(PushOutcome::default())

@@ -6,7 +6,7 @@ use koios_cluster::gossip::gossip_keys::{NodeRecord, NodeState};
 use koios_cluster::{Liveness, TimeRange};
 use koios_model::{Labels, ManualClock};
 use koios_remote::replica_messages::{read_batch, write_outcome};
-use koios_remote::{PushSample, PushSeries, PushValue, WriteLimits};
+use koios_remote::{PushSeries, PushValue, WriteLimits};
 use tokio::sync::Notify;
 
 use super::*;
@@ -68,7 +68,7 @@ impl WriteBackend for Here {
     }
 }
 
-fn member(name: &str, zone: &str) -> Member {
+pub(in crate::ingest) fn member(name: &str, zone: &str) -> Member {
     let record = NodeRecord {
         state: NodeState::Ready,
         ..NodeRecord::new(zone, ([127, 0, 0, 1], 2).into(), ([127, 0, 0, 1], 3).into())
@@ -111,6 +111,7 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
     let published = Arc::new(Mutex::new(Vec::new()));
     let setup = DistributorSetup {
         pending: Arc::default(),
+        cache: Arc::new(SeriesCache::new(ManualClock::at(0))),
         publish_unreplicated: {
             let (published, cast) = (published.clone(), cast.clone());
             Arc::new(move || published.lock().push(cast.got.lock().get("n0").copied().unwrap_or(0)))
@@ -134,7 +135,7 @@ fn zoned(zones: &[&str], roles: &[(&str, Role)]) -> Stage {
 }
 
 /// `series` series of two samples each.
-fn batch(series: u32) -> Arc<PushBatch> {
+pub(super) fn batch(series: u32) -> Arc<PushBatch> {
     let mut b = PushBatch::default();
     for n in 0..series {
         let labels = Labels::from_pairs([("__name__", "m"), ("n", n.to_string().as_str())]);

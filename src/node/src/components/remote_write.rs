@@ -40,17 +40,17 @@ impl WritePath {
         let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
         let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
+        let (heads, views) = (ingest.heads.clone(), gossip.subscribe());
         let local: Arc<dyn WriteBackend> = match settings.tenancy.clone() {
-            Some(tenancy) => {
-                Arc::new(SeriesLimitedPush::new(shards, ingest.heads.clone(), tenancy, gossip.subscribe()))
-            }
-            None => Arc::new(shards),
+            Some(tenancy) => Arc::new(SeriesLimitedPush::new(shards.clone(), heads, tenancy, views)),
+            None => Arc::new(shards.clone()),
         };
         let distributor = Arc::new(
             Distributor::new(DistributorSetup {
                 local: local.clone(),
                 peers: peers.clone(),
                 pending: ingest.pending_copies.clone(),
+                cache: cache.clone(),
                 views: gossip.subscribe(),
                 unreplicated: cluster.unreplicated.node.clone(),
                 zone_unreplicated: cluster.unreplicated.zone.clone(),
@@ -70,6 +70,7 @@ impl WritePath {
                 peers: peers.clone(),
                 views: gossip.subscribe(),
                 settings: ha_settings(receive.clone(), settings.tenancy.clone()),
+                cache: cache.clone(),
             }),
             catalogue: blocks.storage.catalogue.clone(),
             gossip: gossip.clone(),
@@ -84,6 +85,7 @@ impl WritePath {
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
                 local,
+                shards,
                 elections,
                 zone_unreplicated: cluster.unreplicated.zone.clone(),
                 publish_unreplicated,

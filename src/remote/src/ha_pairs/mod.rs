@@ -1,6 +1,7 @@
 //! HA pairs that are stored once: which series of a request come from which sender, and whose samples count (`election`).
 //!
-//! Pure. A series belongs to a pair if it has both labels, as in Mimir. It is stored without the replica label.
+//! A series belongs to a pair if it has both labels, as in Mimir. It is stored without the replica label.
+//! The labels of a series that the cache knows are searched for the two, but not decoded.
 
 pub mod election;
 
@@ -10,6 +11,8 @@ use koios_model::Labels;
 use koios_tenant::STORED_LABEL;
 
 use crate::batch::{PushBatch, PushExemplar, PushSeries};
+use crate::decode_v1::label_pairs;
+use crate::series_cache::SeriesCache;
 
 /// Starts a message between nodes with the samples of a sender. No batch does: protobuf has no field 0. So a node that
 /// does not know such messages refuses them.
@@ -51,18 +54,68 @@ impl HaLabels {
         Some(Sender { pair: pair.hash64(), replica: replica.to_owned() })
     }
 
-    /// Divides a batch by sender. Metadata, and series of no pair, are in the part for `None`.
-    pub fn split(&self, batch: &PushBatch) -> BTreeMap<Option<Sender>, BatchPart> {
-        let mut parts: BTreeMap<_, BatchPart> = BTreeMap::new();
-        let mut exemplars = batch.exemplars.iter().peekable();
-        for (at, series) in batch.series.iter().enumerate() {
-            let sender = self.sender(series.labels());
-            // Without its replica label it is another series than the one that the cache may know.
-            let mut stored = match sender {
-                Some(_) => PushSeries::new(series.labels().without(&[&self.replica]), 0..0),
-                None => series.clone(),
+    /// The values in a request that decide the sender of a series, and the position of its replica label there. `None`
+    /// unless the labels are still encoded.
+    fn search<'a>(&self, series: &'a PushSeries) -> Option<([&'a [u8]; 3], Option<u16>)> {
+        let names = [self.cluster.as_bytes(), self.replica.as_bytes(), STORED_LABEL.as_bytes()];
+        let (mut values, mut position): ([&[u8]; 3], _) = ([&[]; 3], None);
+        for (at, (name, value)) in label_pairs(series.encoded_labels()?).enumerate() {
+            for wanted in (0..3).filter(|wanted| names[*wanted] == name) {
+                values[wanted] = value;
+                position = if wanted == 1 { u16::try_from(at).ok() } else { position };
+            }
+        }
+        Some((values, position))
+    }
+
+    /// The senders of a batch, each once. For each series the position of its sender there, and that of `search`.
+    fn senders(&self, batch: &PushBatch) -> (Vec<Option<Sender>>, Vec<(usize, Option<u16>)>) {
+        let (mut senders, mut by_sender, mut by_values) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut of_series = Vec::with_capacity(batch.series.len());
+        for series in &batch.series {
+            let mut decode = || {
+                *by_sender.entry(self.sender(series.labels())).or_insert_with_key(|sender| {
+                    senders.push(sender.clone());
+                    senders.len() - 1
+                })
             };
-            let BatchPart { batch: part, numbers } = parts.entry(sender).or_default();
+            of_series.push(match self.search(series) {
+                Some((values, position)) => (*by_values.entry(values).or_insert_with(decode), position),
+                None => (decode(), None),
+            });
+        }
+        (senders, of_series)
+    }
+
+    /// Divides the batch of one request by sender; `None` if no series belongs to a pair. Metadata, and series of no
+    /// pair, are in the part for `None`. New series enter the cache.
+    pub fn split(
+        &self,
+        batch: &PushBatch,
+        cache: &SeriesCache,
+    ) -> Option<BTreeMap<Option<Sender>, BatchPart>> {
+        let (senders, of_series) = self.senders(batch);
+        if senders.iter().all(Option::is_none) {
+            return None;
+        }
+        cache.remember(&batch.series);
+        let mut parts = Vec::from_iter(senders.iter().map(|_| BatchPart::default()));
+        if let [only] = &mut parts[..] {
+            only.batch.series.reserve(batch.series.len());
+        }
+        let (removal, mut reader) = (cache.hasher("without a label").of_value(&self.replica), cache.reader());
+        let mut exemplars = batch.exemplars.iter().peekable();
+        for (at, (series, (sender, position))) in batch.series.iter().zip(of_series).enumerate() {
+            let mut stored = if senders[sender].is_some() {
+                // Without its replica label it is another series, with an entry of its own in the cache.
+                let mut stored = series.without(&self.replica, position);
+                let fingerprint = series.identity.map(|(fingerprint, _)| fingerprint.after(removal));
+                stored.identity = fingerprint.map(|fingerprint| (fingerprint, reader.get(fingerprint)));
+                stored
+            } else {
+                series.clone()
+            };
+            let BatchPart { batch: part, numbers } = &mut parts[sender];
             while let Some(e) = exemplars.next_if(|e| e.series as usize <= at) {
                 part.exemplars
                     .push(PushExemplar { series: part.series.len() as u32, exemplar: e.exemplar.clone() });
@@ -73,10 +126,11 @@ impl HaLabels {
             stored.samples = start..part.samples.len() as u32;
             part.series.push(stored);
         }
+        let mut parts = BTreeMap::from_iter(senders.into_iter().zip(parts));
         if !batch.metadata.is_empty() {
             parts.entry(None).or_default().batch.metadata.clone_from(&batch.metadata);
         }
-        parts
+        Some(parts)
     }
 }
 

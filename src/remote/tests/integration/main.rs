@@ -3,4 +3,5 @@
 mod cached;
 mod golden;
 mod receiving;
+mod replication;
 mod support;
