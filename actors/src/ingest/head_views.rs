@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use koios_chunk::{Chunk, InternedList, SeriesChunks, Window};
 use koios_model::metadata::MetricMetadata;
-use koios_model::{Labels, Matcher};
+use koios_model::{Labels, Matcher, TextSet};
 use koios_query::traits::{FoundCopies, FoundSeries};
 use koios_query::{HeadError, HeadReader};
 use koios_tsdb::{self as tsdb, HeadStats, HeadView, SeriesExemplars};
@@ -128,17 +128,17 @@ impl HeadViews {
         Ok(self.all()?.iter().flat_map(|v| v.metadata(family)).collect())
     }
 
-    /// The values of a label, or without one the label names, in the shards with samples in `[mint, maxt]`. Sorted.
+    /// The values of a label, or without one the label names, in the shards with samples in `[mint, maxt]`.
     fn names_or_values(
         &self,
         name: Option<&str>,
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-    ) -> Result<Vec<String>, HeadError> {
+    ) -> Result<TextSet, HeadError> {
         let in_range = |view: &Arc<HeadView>| view.time_range().0 <= maxt && view.time_range().1 >= mint;
         let views = self.all()?.into_iter().filter(in_range);
-        Ok(views.fold(Vec::new(), |known, view| view.add_label_values(known, name, matchers)))
+        Ok(TextSet::union_of(views.map(|view| view.names_or_values(name, matchers))))
     }
 }
 
@@ -193,7 +193,7 @@ impl HeadReader for HeadViews {
         ranges.fold((i64::MAX, i64::MIN), |a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
-    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError> {
+    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<TextSet, HeadError> {
         self.names_or_values(None, matchers, mint, maxt)
     }
 
@@ -203,7 +203,7 @@ impl HeadReader for HeadViews {
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-    ) -> Result<Vec<String>, HeadError> {
+    ) -> Result<TextSet, HeadError> {
         self.names_or_values(Some(name), matchers, mint, maxt)
     }
 }

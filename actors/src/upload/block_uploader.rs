@@ -255,7 +255,8 @@ impl BlockUploaderSetup {
                 return Ok(None);
             };
             let outcome = self.upload(&dir, &meta).await?;
-            let _ = std::fs::remove_dir_all(&dir);
+            // Removing large files takes long, and this is a network thread.
+            let _ = tokio::fs::remove_dir_all(&dir).await;
             if outcome == PublishOutcome::Published {
                 return Ok(Some((id, meta.stats.num_samples)));
             }

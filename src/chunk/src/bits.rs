@@ -25,7 +25,7 @@ pub(crate) trait BitSink {
 pub struct BitWriter {
     pub(crate) bytes: Vec<u8>,
     /// Unused bits of the last byte, 0..8.
-    free: u8,
+    pub(crate) free: u8,
 }
 
 impl BitWriter {

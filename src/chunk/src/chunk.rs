@@ -117,6 +117,7 @@ pub struct Chunk {
 
 impl Chunk {
     /// Whether the chunk's time range overlaps the inclusive range.
+    #[inline]
     pub fn overlaps(&self, mint: i64, maxt: i64) -> bool {
         self.min_time <= maxt && mint <= self.max_time
     }

@@ -14,7 +14,7 @@ use crate::{Chunk, SeriesChunks};
 /// One series of an `InternedList`.
 #[derive(Clone, Copy, Debug)]
 pub struct InternedSeries {
-    /// `Labels::hash64` of its labels.
+    /// `Labels::hash64` of its stored labels.
     pub hash: u64,
     /// Its labels in its table.
     pub labels: PairList,
@@ -34,6 +34,8 @@ pub struct InternedList {
     pub tables: Vec<Arc<LabelTable>>,
     /// The chunks of all series.
     pub chunks: Vec<Chunk>,
+    /// Has the pair lists of all series instead of `tables`, after labels were removed from them.
+    pub lists: Option<Arc<LabelTable>>,
 }
 
 impl InternedSeries {
@@ -71,7 +73,7 @@ impl InternedList {
     #[inline]
     pub fn pairs_of(&self, series: &InternedSeries) -> (&LabelTable, &[PairId]) {
         let table = &*self.tables[usize::from(series.table)];
-        (table, table.list(series.labels))
+        (table, self.lists.as_deref().unwrap_or(table).list(series.labels))
     }
 
     /// All labels of a series.

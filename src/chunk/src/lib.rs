@@ -17,6 +17,7 @@ mod copies;
 mod encode_columns;
 mod histogram;
 mod interned;
+mod label_order;
 pub mod replicas;
 mod start_timestamps;
 mod typed_samples;
@@ -37,6 +38,7 @@ pub use histogram::{
     pack_buckets,
 };
 pub use interned::{InternedList, InternedSeries};
+pub use label_order::LabelOrder;
 pub use typed_samples::{ChunkPacker, StoredSample, StoredValue};
 pub use xor::{XorAppender, XorEncoder};
 pub use xor_decode::decode_xor;

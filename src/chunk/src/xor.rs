@@ -6,7 +6,7 @@
 //! changes only the end of the bytes.
 
 use crate::bits::{BitSink, BitWriter, WordWriter};
-use crate::varint::zigzag;
+use crate::varint::{get_varint, put_varint, zigzag};
 use crate::xor_float::{Prefix, XorFloat};
 use crate::{ChunkError, XorIter};
 
@@ -77,6 +77,7 @@ fn dod_class(dod: i64, ones: u32) -> Option<Prefix> {
 
 /// Capacity for an open chunk of `len` bytes and one more sample. It has four steps for each doubling, because a
 /// million open chunks must not each use twice the memory that they need.
+#[inline]
 fn capacity_to_append(len: usize) -> usize {
     let needed = len + APPEND_BYTES_MAX;
     needed.next_multiple_of((needed.next_power_of_two() / 8).max(16))
@@ -120,6 +121,24 @@ impl XorAppender {
         Ok(Self { bits: BitWriter::from_bytes(own, it.r.free_bits()), state: it.state })
     }
 
+    /// Appends what `from_state` needs beside the encoded chunk: `varint` last interval, the last value in 8 bytes, its
+    /// window in 3, and the number of unused bits in the last byte.
+    pub fn put_state(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.state.delta);
+        out.extend(self.state.value.to_bytes());
+        out.push(self.bits.free);
+    }
+
+    /// Like `resume`, without decoding the samples. `None` when `state` is not of `put_state`.
+    pub fn from_state(bytes: &[u8], last_time: i64, mut state: &[u8]) -> Option<Self> {
+        let (count, delta) = (u16::from_be_bytes(*bytes.first_chunk()?), get_varint(&mut state)?);
+        let (value, &[free @ 0..8]) = state.split_first_chunk()? else { return None };
+        let state = XorState { t: last_time, delta, value: XorFloat::from_bytes(*value)?, count };
+        let mut own = Vec::with_capacity(capacity_to_append(bytes.len()));
+        own.extend_from_slice(bytes);
+        (count > 0).then(|| Self { bits: BitWriter::from_bytes(own, free), state })
+    }
+
     /// Number of samples, at most 65,535.
     #[inline]
     pub fn count(&self) -> u16 {
@@ -137,6 +156,13 @@ impl XorAppender {
         self.clone().into_bytes()
     }
 
+    /// Appends the encoded chunk as it is now to `out`.
+    #[inline]
+    pub fn copy_to(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.state.count.to_be_bytes());
+        out.extend_from_slice(&self.bits.bytes[XOR_HEADER_BYTES..]);
+    }
+
     /// Returns the encoded chunk without spare capacity.
     pub fn into_bytes(self) -> Vec<u8> {
         let mut bytes = self.bits.bytes;
@@ -151,6 +177,7 @@ impl XorAppender {
     }
 
     /// Time of the last sample; 0 when there is none.
+    #[inline]
     pub fn last_time(&self) -> i64 {
         self.state.t
     }
@@ -203,5 +230,36 @@ impl XorEncoder {
         header.copy_from_slice(&count.to_be_bytes());
         let len = XOR_HEADER_BYTES + bits.finish();
         &self.bytes[..len]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn golden_state() {
+        let (mut chunk, mut state) = (XorAppender::new(), Vec::new());
+        [(1000, 1.0), (1015, 1.5)].into_iter().for_each(|(t, v)| chunk.append(t, v));
+        chunk.put_state(&mut state);
+        assert_eq!(state, [30, 0, 0, 0, 0, 0, 0, 0xf8, 0x3f, 12, 51, 1, 2]);
+        assert!(
+            (0..state.len())
+                .all(|len| XorAppender::from_state(&chunk.to_bytes(), 1015, &state[..len]).is_none())
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn no_state_makes_an_append_panic(bytes in vec(any::<u8>(), 0..9), state in vec(0..70u8, 13), v in any::<f64>()) {
+            let state = [&state[..12], &[state[12] % 9]].concat();
+            if let Some(mut chunk) = XorAppender::from_state(&bytes, 0, &state).filter(|chunk| chunk.count() < u16::MAX) {
+                chunk.append(1, v);
+                prop_assert!(chunk.byte_len() >= bytes.len());
+            }
+        }
     }
 }

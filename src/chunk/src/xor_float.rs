@@ -26,6 +26,18 @@ impl XorFloat {
         f64::from_bits(self.bits)
     }
 
+    /// The value, little-endian, and its window.
+    pub(crate) fn to_bytes(self) -> impl Iterator<Item = u8> {
+        self.bits.to_le_bytes().into_iter().chain([self.leading, self.trailing, self.has_window.into()])
+    }
+
+    /// Reverses `to_bytes`. `None` when the window is not possible.
+    pub(crate) fn from_bytes([bits @ .., leading, trailing, has_window]: [u8; 11]) -> Option<Self> {
+        let bits = u64::from_le_bytes(bits);
+        let is_valid = leading <= LEADING_MAX && trailing < 64 - leading;
+        is_valid.then_some(Self { bits, leading, trailing, has_window: has_window != 0 })
+    }
+
     /// Goes on writing with a reader's window, which has 64 bits if none was set. Prometheus does so in the
     /// encodings 4 to 6.
     pub(crate) fn resume(&mut self) {
@@ -100,6 +112,7 @@ impl XorFloat {
         Ok(())
     }
 
+    #[inline]
     fn width(self) -> u32 {
         64 - u32::from(self.leading) - u32::from(self.trailing)
     }

@@ -4,7 +4,7 @@
 //! before all heads, because a head answers with the labels of all its times. Names and values are kept as label sets
 //! with one label, so that all three kinds are cached as series without points.
 
-use koios_model::{Labels, Matcher};
+use koios_model::{Labels, Matcher, TextSet};
 use koios_promql::MatrixSeries;
 use koios_query::request::missing_range::join_ranges;
 use koios_query::{MetadataRequest, MissingRange, QueryError};
@@ -26,14 +26,14 @@ const BLOCKS_MIN: usize = 4;
 /// The label that holds a name or a value.
 const WORD: &str = "v";
 
-type MetadataResult<T> = Result<(Vec<T>, Vec<MissingRange>), QueryError>;
+type MetadataResult<T> = Result<(T, Vec<MissingRange>), QueryError>;
 
 impl Frontend {
     /// Label sets of matching series, sorted.
     ///
     /// # Errors
     /// Those of the querier, and `Canceled` if somebody stopped it.
-    pub async fn series(&self, request: MetadataRequest, caller: Caller) -> MetadataResult<Labels> {
+    pub async fn series(&self, request: MetadataRequest, caller: Caller) -> MetadataResult<Vec<Labels>> {
         let read = |request| async move { self.querier.series(&request).await };
         self.metadata(request, None, caller, read, |labels| labels).await
     }
@@ -47,20 +47,20 @@ impl Frontend {
         request: MetadataRequest,
         name: &str,
         caller: Caller,
-    ) -> MetadataResult<String> {
+    ) -> MetadataResult<TextSet> {
         let read = |request| async move { self.querier.label_values(&request, name).await };
         self.metadata(request, Some(name), caller, read, |labels| labels.value(WORD).to_owned()).await
     }
 
     /// `read` answers the request without the cache. `from_cached` converts the form that the cache has.
-    async fn metadata<T, F: Future<Output = MetadataResult<T>>>(
+    async fn metadata<T, C: FromIterator<T>, F: Future<Output = MetadataResult<C>>>(
         &self,
         mut request: MetadataRequest,
         name: Option<&str>,
         caller: Caller,
         read: impl FnOnce(MetadataRequest) -> F,
         from_cached: fn(Labels) -> T,
-    ) -> MetadataResult<T> {
+    ) -> MetadataResult<C> {
         request.partial = request.partial.or(self.settings.labels_partial);
         let mut arguments: Vec<String> = request.selectors.iter().map(|s| selector_text(s)).collect();
         arguments.extend(name.filter(|name| !name.is_empty()).map(|name| format!("{name:?}")));
@@ -126,11 +126,11 @@ impl Frontend {
         request: &MetadataRequest,
         name: Option<&str>,
         (mint, maxt): (i64, i64),
-    ) -> MetadataResult<Labels> {
+    ) -> MetadataResult<Vec<Labels>> {
         let request = MetadataRequest { mint, maxt, ..request.clone() };
         let Some(name) = name else { return self.querier.series(&request).await };
         let (words, gaps) = self.querier.label_values(&request, name).await?;
-        Ok((words.iter().map(|word| Labels::from_sorted([(WORD, word.as_str())])).collect(), gaps))
+        Ok((words.iter().map(|word| Labels::from_sorted([(WORD, word)])).collect(), gaps))
     }
 
     /// `None` if the request has to be answered as a whole.
@@ -140,7 +140,7 @@ impl Frontend {
         name: Option<&str>,
         middle: &VersionRequest,
         is_cached: &mut bool,
-    ) -> Option<MetadataResult<Labels>> {
+    ) -> Option<MetadataResult<Vec<Labels>>> {
         let (from, until) = middle.range;
         let whole = async || {
             // Endpoints are asked whatever the selectors are.

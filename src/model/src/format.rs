@@ -239,14 +239,24 @@ pub fn go_quote(s: &str) -> String {
 
 /// Whether a byte of a text needs no escape in a JSON string. The line separators U+2028 and U+2029 begin with
 /// 0xe2.
-fn plain_in_json(b: u8) -> bool {
+const fn plain_in_json(b: u8) -> bool {
     b >= 0x20 && !matches!(b, b'"' | b'\\' | b'<' | b'>' | b'&' | 0xe2)
 }
+
+/// `plain_in_json` of each byte. With it a text is checked without a branch for each byte.
+const PLAIN_IN_JSON: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < table.len() {
+        table[byte] = plain_in_json(byte as u8);
+        byte += 1;
+    }
+    table
+};
 
 /// Appends a JSON string literal. `<`, `>`, `&` and the line separators are escaped as Go's encoder does.
 pub fn push_json_string(out: &mut String, text: &str) {
     out.push('"');
-    if text.bytes().all(plain_in_json) {
+    if text.bytes().fold(true, |is_plain, byte| is_plain & PLAIN_IN_JSON[usize::from(byte)]) {
         out.push_str(text);
         return out.push('"');
     }

@@ -120,9 +120,87 @@ impl std::ops::Index<usize> for LabelTable {
     }
 }
 
+/// Finds the pair of one name in many lists of one table.
+///
+/// Series that are read together mostly have the same names, so it first looks where the last list had the name. If the
+/// pairs there are the same too, it reads no text.
+#[derive(Clone, Debug)]
+pub struct NameFinder<'a> {
+    name: &'a str,
+    /// Where the name was in the last list, or where it would have been.
+    at: usize,
+    last: LastFound,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum LastFound {
+    Pair(PairId),
+    /// The name is missing between these. `None` is the start or the end of a list.
+    Between(Option<PairId>, Option<PairId>),
+}
+
+impl<'a> NameFinder<'a> {
+    /// A finder for this name. It must always be used with the same table.
+    pub fn new(name: &'a str) -> Self {
+        Self { name, at: 0, last: LastFound::Between(None, None) }
+    }
+
+    /// The pair with the name among `pairs`, which are in label order.
+    #[inline]
+    pub fn find(&mut self, table: &LabelTable, pairs: &[PairId]) -> Option<PairId> {
+        match self.last {
+            LastFound::Pair(id) if self.guess(pairs) == Some(id) => Some(id),
+            LastFound::Between(before, after) if self.neighbours(pairs) == (before, after) => None,
+            _ => self.search(table, pairs),
+        }
+    }
+
+    /// The pair at the position where the last list had the name.
+    #[inline]
+    pub fn guess(&self, pairs: &[PairId]) -> Option<PairId> {
+        pairs.get(self.at).copied()
+    }
+
+    #[inline]
+    fn neighbours(&self, pairs: &[PairId]) -> (Option<PairId>, Option<PairId>) {
+        (pairs.get(self.at.wrapping_sub(1)).copied(), self.guess(pairs))
+    }
+
+    fn search(&mut self, table: &LabelTable, pairs: &[PairId]) -> Option<PairId> {
+        let name = self.name;
+        let has_name = |id: &PairId| table.text(*id).0 == name;
+        let found = self.guess(pairs).filter(has_name).or_else(|| {
+            self.at = pairs.partition_point(|&id| table.text(id).0 < name);
+            self.guess(pairs).filter(has_name)
+        });
+        let (before, after) = self.neighbours(pairs);
+        self.last = found.map_or(LastFound::Between(before, after), LastFound::Pair);
+        found
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn a_finder_finds_what_a_search_finds(sets in vec(btree_map(0..5u32, 0..2u32, 0..5), 0..40), name in 0..6u32) {
+            let mut table = LabelTable::default();
+            for id in 0..10 {
+                table.push(LabelPair { name: (id / 2).to_string().into(), value: id.to_string().into() });
+            }
+            let text = name.to_string();
+            let mut finder = NameFinder::new(&text);
+            for set in sets {
+                let pairs: Vec<PairId> = set.iter().map(|(name, value)| 2 * name + value).collect();
+                prop_assert_eq!(finder.find(&table, &pairs), set.get(&name).map(|value| 2 * name + value));
+            }
+        }
+    }
 
     #[test]
     fn lists_come_back_across_pages() {

@@ -38,7 +38,15 @@ impl Labels {
 
     /// Creates a set from pairs that must be sorted, unique and without empty values.
     pub fn from_sorted<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let mut text = String::with_capacity(USUAL_BYTES);
+        Self::from_sorted_with(&mut String::with_capacity(USUAL_BYTES), pairs)
+    }
+
+    /// Like `from_sorted`, with one allocation: the set is put together in `scratch`.
+    pub fn from_sorted_with<'a>(
+        scratch: &mut String,
+        pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Self {
+        scratch.clear();
         let mut last: Option<&str> = None;
         for (n, v) in pairs {
             debug_assert!(
@@ -46,10 +54,10 @@ impl Labels {
                 "BUG: labels not sorted, or empty value"
             );
             last = Some(n);
-            push_part(&mut text, n);
-            push_part(&mut text, v);
+            push_part(scratch, n);
+            push_part(scratch, v);
         }
-        Self(text.into())
+        Self(scratch.as_str().into())
     }
 
     /// Like `from_sorted`, from bytes; `None` when a text is not UTF-8. All texts are copied to `scratch` and
@@ -110,14 +118,7 @@ impl Labels {
 
     /// xxHash64 over `name 0xff value 0xff …` (the byte string Prometheus hashes).
     pub fn hash64(&self) -> u64 {
-        let mut bytes = Vec::with_capacity(self.0.len() + 16);
-        for (n, v) in self.iter() {
-            bytes.extend_from_slice(n.as_bytes());
-            bytes.push(0xff);
-            bytes.extend_from_slice(v.as_bytes());
-            bytes.push(0xff);
-        }
-        xxh64(&bytes, 0)
+        hash_labels(self.iter())
     }
 
     /// Keeps only the labels whose names `is_kept` accepts.
@@ -160,6 +161,26 @@ impl Labels {
     pub fn heap_bytes(&self) -> usize {
         self.0.len() + 2 * size_of::<usize>()
     }
+}
+
+/// `Labels::hash64` of pairs in label order.
+#[inline]
+pub fn hash_labels<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> u64 {
+    // `bytes` is filled with the separator. `None` when it is too short.
+    let hash_in = |bytes: &mut [u8]| {
+        let mut len = 0;
+        for (name, value) in pairs.clone() {
+            for text in [name, value] {
+                bytes.get_mut(len..len + text.len())?.copy_from_slice(text.as_bytes());
+                len += text.len() + 1;
+            }
+        }
+        Some(xxh64(bytes.get(..len)?, 0))
+    };
+    hash_in(&mut [0xff; 2 * USUAL_BYTES]).unwrap_or_else(|| {
+        let len = pairs.clone().map(|(name, value)| name.len() + value.len() + 2).sum();
+        hash_in(&mut vec![0xff; len]).expect("BUG: labels are longer than their length")
+    })
 }
 
 /// Length of the common prefix of two byte strings.
@@ -407,6 +428,10 @@ mod tests {
     fn hash_is_prometheus_byte_string() {
         let l = Labels::from_pairs([("a", "1"), ("b", "2")]);
         assert_eq!(l.hash64(), xxh64(b"a\xff1\xffb\xff2\xff", 0));
+        for value in (500..520).map(|len| "x".repeat(len)) {
+            let bytes = [&b"a\xff"[..], value.as_bytes(), &b"\xff"[..]].concat();
+            assert_eq!(Labels::from_pairs([("a", &value)]).hash64(), xxh64(&bytes, 0));
+        }
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! The basic types of Koios: series labels, samples, matchers and timestamps.
 //!
 //! Owns:
-//! - labels in one compact allocation or interned, matchers, samples, staleness markers, exemplars and metadata
+//! - labels in one compact allocation or interned, sets of their names or values, matchers, samples, staleness markers, exemplars and metadata
 //! - native histograms with their arithmetic, and compensated sums
 //! - millisecond timestamps (`i64`), Prometheus durations, the clock trait, the points where computations give way
 //! - protobuf fields read in place
@@ -36,6 +36,7 @@ pub mod request_memory;
 pub mod sample;
 pub mod size;
 pub mod text_encoding;
+pub mod text_set;
 pub mod timestamp;
 
 pub use clock::{Clock, ManualClock, SystemClock};
@@ -50,3 +51,4 @@ pub use reloadable::Reloadable;
 pub use request_memory::{MemoryUse, NoMemory, RequestMemory};
 pub use sample::{STALE_NAN_BITS, Sample, SampleColumns, is_stale, stale_nan};
 pub use text_encoding::{TextError, decode_text, read_text};
+pub use text_set::TextSet;

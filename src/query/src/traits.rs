@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use koios_chunk::{Chunk, InternedList, InternedSeries, SeriesChunks, SeriesCopy, Times, Window};
-use koios_model::{Labels, Matcher, MemoryUse};
+use koios_model::{Labels, Matcher, MemoryUse, TextSet};
 use koios_promql::{HelperTask, HelperThreads, QueryControl};
 use koios_scheduler::{LightQuery, QueryClass};
 use tokio::runtime::Handle;
@@ -95,13 +95,13 @@ pub trait HeadReader: Send + Sync + 'static {
         (i64::MIN, i64::MAX)
     }
 
-    /// Label names of matching series, each once.
+    /// Label names of matching series.
     ///
     /// # Errors
     /// When the head cannot answer.
-    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError>;
+    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<TextSet, HeadError>;
 
-    /// Values of one label among matching series, each once.
+    /// Values of one label among matching series.
     ///
     /// # Errors
     /// When the head cannot answer.
@@ -111,7 +111,7 @@ pub trait HeadReader: Send + Sync + 'static {
         matchers: &[Matcher],
         mint: i64,
         maxt: i64,
-    ) -> Result<Vec<String>, HeadError>;
+    ) -> Result<TextSet, HeadError>;
 }
 
 /// Matching series of a head, found once and read as often as needed.

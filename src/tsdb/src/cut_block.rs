@@ -1,27 +1,26 @@
 //! Cuts a block out of the heads of one node.
 //!
-//! Works on read-only views, so appends go on. It records the series of each head while it holds the index lock
-//! once, sorts them by number instead of by text, and then copies chunk by chunk. Chunks that cross an end of
-//! the range are encoded again. In production there are none, because chunks end with the block range.
+//! Works on read-only views, so appends go on. It lists the series of each head, a few hundred under one lock of the
+//! index, sorts them by their interned labels, and then copies chunk by chunk without that lock. This takes about 60
+//! bytes for each series. Chunks that cross an end of the range are encoded again. In production there are none,
+//! because chunks end with the block range.
 //!
 //! Invariant: the block holds every sample with `mint <= t < maxt`, provided that no shard accepts such samples
 //! any more. The caller ensures this with `Shard::refuse_before(maxt)` on every shard before the cut: a sample
 //! that arrives after its series was copied would be lost at the truncation.
 
-use std::cmp::Ordering;
 use std::path::Path;
 use std::sync::Arc;
 
-use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter, select_postings};
-use koios_chunk::{Chunk, encode};
-use koios_model::{BlockId, Labels, Matcher, ReplicaSlot, SampleColumns, cooperative};
+use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
+use koios_chunk::{Chunk, InternedList, LabelOrder, encode};
+use koios_model::{BlockId, Matcher, ReplicaSlot, SampleColumns, cooperative};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::TsdbError;
 use crate::head::HeadView;
-use crate::head::index::NO_CELL;
 use crate::head::isolation::VisibleBatches;
-use crate::head::series::{ChunkRule, SeriesPage, push_clipped, range_end};
+use crate::head::series::{ChunkRule, PAGE, SeriesPage, push_clipped, range_end};
 
 /// Samples per chunk when overlapping chunks of several shards are merged.
 const MERGED_SAMPLES: usize = 120;
@@ -74,38 +73,21 @@ pub fn sample_count_and_digest(
     maxt: i64,
 ) -> Result<(u64, u64), TsdbError> {
     let (mut samples, mut digest, last) = (0, 0u64, maxt.saturating_sub(1));
-    let mut columns = SampleColumns::default();
-    let CutSeries { slot, matchers } = wanted.into();
-    for view in views {
-        let before = (samples, digest);
-        loop {
-            let done = view.for_each_matching(&matchers, &mut |index, ordinal| {
-                let series = &index.series[ordinal as usize];
-                let Some(cell) = index.cell(series.cell).filter(|_| series.slot == slot) else {
-                    return Ok(());
-                };
-                let mut found = Vec::new();
-                cell.lock().read(mint, last, VisibleBatches::ALL, view.rule(), &mut found)?;
-                columns.clear();
-                for chunk in found {
-                    chunk.read(mint, last, &mut columns)?;
-                }
-                let pairs = index.pairs_of(series).iter().map(|pair| &index.pairs[*pair as usize]);
-                let seed = pairs
-                    .flat_map(|p| [&p.name, &p.value])
-                    .fold(0, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
-                for (t, v) in columns.times.iter().zip(&columns.values) {
-                    let sample = [t.to_le_bytes(), v.to_le_bytes()];
-                    digest = digest.wrapping_add(xxh3_64_with_seed(sample.as_flattened(), seed));
-                }
-                samples += columns.len() as u64;
-                Ok(())
-            })?;
-            match done {
-                Ok(()) => break,
-                Err(_renumbered) => (samples, digest) = before,
-            }
+    let (listed, mut columns) = (ListedSeries::new(views, &wanted.into())?, SampleColumns::default());
+    for (position, series) in listed.labels.series.iter().enumerate() {
+        cooperative::yield_now();
+        columns.clear();
+        for chunk in listed.chunks(position, mint, last)? {
+            chunk.read(mint, last, &mut columns)?;
         }
+        let (table, pairs) = listed.labels.pairs_of(series);
+        let texts = pairs.iter().flat_map(|&id| <[&str; 2]>::from(table.text(id)));
+        let seed = texts.fold(0, |seed, text| xxh3_64_with_seed(text.as_bytes(), seed));
+        for (t, v) in columns.times.iter().zip(&columns.values) {
+            let sample = [t.to_le_bytes(), v.to_le_bytes()];
+            digest = digest.wrapping_add(xxh3_64_with_seed(sample.as_flattened(), seed));
+        }
+        samples += columns.len() as u64;
     }
     Ok((samples, digest))
 }
@@ -126,17 +108,14 @@ pub fn cut_block(
     extras: BlockMetaExtras,
 ) -> Result<Option<BlockMeta>, TsdbError> {
     let Some(last) = maxt.checked_sub(1).filter(|last| *last >= mint) else { return Ok(None) };
-    let wanted = wanted.into();
-    let mut shards: Vec<SortedSeries> = views.iter().map(|v| SortedSeries::new(v, &wanted)).collect();
+    let listed = ListedSeries::new(views, &wanted.into())?;
     let mut writer: Option<BlockWriter> = None;
-    while let Some(labels) = shards.iter().filter_map(|s| s.current.as_ref()).min().cloned() {
+    for same in LabelOrder::new(&listed.labels, None).iter() {
         cooperative::yield_now();
-        let mut parts: Vec<Vec<Chunk>> = Vec::new();
-        for shard in &mut shards {
-            if shard.current.as_ref() == Some(&labels) {
-                let mut chunks = Vec::new();
-                shard.take(mint, last, &mut chunks)?;
-                parts.push(chunks);
+        let mut parts: Vec<Vec<Chunk>> = vec![Vec::new(); same.len()];
+        for (position, part) in same.iter().zip(&mut parts) {
+            for chunk in listed.chunks(*position as usize, mint, last)? {
+                push_clipped(chunk, mint, last, part)?;
             }
         }
         parts.retain(|p| !p.is_empty());
@@ -149,7 +128,7 @@ pub fn cut_block(
             Some(writer) => writer,
             None => writer.insert(BlockWriter::create(out_dir, id)?),
         };
-        writer.add_series(&labels, &chunks)?;
+        writer.add_series(&listed.labels.labels_of(&listed.labels.series[same[0] as usize]), &chunks)?;
     }
     writer.map(|w| w.finish(mint, maxt, extras)).transpose().map_err(TsdbError::from)
 }
@@ -169,118 +148,53 @@ fn merge(parts: Vec<Vec<Chunk>>) -> Result<Vec<Chunk>, TsdbError> {
     Ok(encode(&merged, MERGED_SAMPLES))
 }
 
-/// Name and value of a label pair.
-type CutLabelPair = (Arc<str>, Arc<str>);
-
-/// The series of one shard in label order, recorded at one moment.
-struct SortedSeries {
-    rule: ChunkRule,
-    pages: Vec<Arc<SeriesPage>>,
-    pairs: Vec<CutLabelPair>,
-    /// Label pair numbers of all series, one series after the other.
-    pool: Vec<u32>,
-    series: Vec<SeriesPosition>,
-    at: usize,
-    /// Labels of `series[at]`.
-    current: Option<Labels>,
+/// The series of a cut, in the order of their shards. Reading them needs no lock of an index.
+#[derive(Default)]
+struct ListedSeries {
+    /// Without chunks.
+    labels: InternedList,
+    /// Reference, cell and shard of each series.
+    places: Vec<(u64, u32, u32)>,
+    shards: Vec<(Vec<Arc<SeriesPage>>, ChunkRule)>,
 }
 
-struct SeriesPosition {
-    id: u64,
-    cell: u32,
-    /// Start and length of the series' label pairs in `pool`.
-    labels: (u32, u32),
-}
-
-impl SortedSeries {
-    fn new(view: &HeadView, wanted: &CutSeries) -> Self {
-        let mut roster = Self {
-            rule: view.rule(),
-            pages: Vec::new(),
-            pairs: Vec::new(),
-            pool: Vec::new(),
-            series: Vec::new(),
-            at: 0,
-            current: None,
-        };
-        {
-            let index = view.index.read();
-            roster.pages.clone_from(&index.pages);
-            let Ok(found) = select_postings(&*index, &wanted.matchers);
-            let found = found.iter().map(|ordinal| &index.series[*ordinal as usize]);
-            for s in found.filter(|s| s.slot == wanted.slot && s.cell != NO_CELL) {
-                let pairs = index.pairs_of(s);
-                let labels = (roster.pool.len() as u32, pairs.len() as u32);
-                roster.pool.extend_from_slice(pairs);
-                roster.series.push(SeriesPosition { id: s.id, cell: s.cell, labels });
+impl ListedSeries {
+    fn new(views: &[Arc<HeadView>], wanted: &CutSeries) -> Result<Self, TsdbError> {
+        let mut listed = Self::default();
+        for (view, shard) in views.iter().zip(0..) {
+            let before = listed.places.len();
+            loop {
+                let mut table = None;
+                let done = view.for_each_matching(&wanted.matchers, &mut |index, ordinal| {
+                    let series = &index.series[ordinal as usize];
+                    if series.slot == wanted.slot {
+                        let table = table.get_or_insert_with(|| index.pairs.clone());
+                        listed.labels.push(table, series.run, series.hash, series.slot, 0);
+                        listed.places.push((series.id, series.cell, shard));
+                    }
+                    Ok(())
+                })?;
+                if done.is_ok() {
+                    break;
+                }
+                listed.labels.series.truncate(before);
+                listed.places.truncate(before);
             }
-            let pair = |p: u32| (index.pairs[p as usize].name.clone(), index.pairs[p as usize].value.clone());
-            roster.pairs = roster.needed_pairs(index.pairs.len()).into_iter().map(pair).collect();
+            listed.shards.push((view.index.read().pages.clone(), view.rule()));
         }
-        roster.sort();
-        roster.load();
-        roster
+        Ok(listed)
     }
 
-    /// The label pairs that `pool` refers to from now on. Few series get their own numbers, so that a small block does not
-    /// cost a sort of all `count` pairs of the head.
-    fn needed_pairs(&mut self, count: usize) -> Vec<u32> {
-        if self.pool.len() >= count {
-            return (0..count as u32).collect();
+    /// The chunks of the series at a position that overlap `mint..=last`.
+    fn chunks(&self, position: usize, mint: i64, last: i64) -> Result<Vec<Chunk>, TsdbError> {
+        let ((id, cell, shard), mut found) = (self.places[position], Vec::new());
+        let (pages, rule) = &self.shards[shard as usize];
+        let state = pages[cell as usize / PAGE].cell(cell as usize).lock();
+        // The cell may belong to another series by now. Then this one has no samples any more.
+        if state.id == id {
+            state.read(mint, last, VisibleBatches::ALL, *rule, &mut found)?;
         }
-        let mut used = self.pool.clone();
-        used.sort_unstable();
-        used.dedup();
-        self.pool.iter_mut().for_each(|p| *p = used.partition_point(|other| other < p) as u32);
-        used
-    }
-
-    /// Sorts by labels: label sets compare pair by pair, so comparing the ranks of the pairs gives the same
-    /// order.
-    fn sort(&mut self) {
-        let mut order: Vec<u32> = (0..self.pairs.len() as u32).collect();
-        order.sort_unstable_by(|a, b| self.pairs[*a as usize].cmp(&self.pairs[*b as usize]));
-        let mut rank = vec![0u32; order.len()];
-        for (r, &p) in order.iter().enumerate() {
-            rank[p as usize] = r as u32;
-        }
-        let pool = &self.pool;
-        let ranks = |s: &SeriesPosition| {
-            pool[s.labels.0 as usize..][..s.labels.1 as usize].iter().map(|&p| rank[p as usize])
-        };
-        self.series.sort_unstable_by(|a, b| match ranks(a).cmp(ranks(b)) {
-            Ordering::Equal => a.id.cmp(&b.id),
-            other => other,
-        });
-    }
-
-    fn load(&mut self) {
-        self.current = self.series.get(self.at).map(|s| {
-            let pairs = &self.pool[s.labels.0 as usize..][..s.labels.1 as usize];
-            Labels::from_sorted(pairs.iter().map(|&p| {
-                let (name, value) = &self.pairs[p as usize];
-                (&**name, &**value)
-            }))
-        });
-    }
-
-    /// Adds the current series' chunks, clipped to the range, and moves to the next series.
-    fn take(&mut self, mint: i64, last: i64, out: &mut Vec<Chunk>) -> Result<(), TsdbError> {
-        let noted = &self.series[self.at];
-        let mut found = Vec::new();
-        if let Some(page) = self.pages.get(noted.cell as usize / crate::head::series::PAGE) {
-            let state = page.cell(noted.cell as usize).lock();
-            // The cell may belong to another series by now. Then this one has no samples any more.
-            if state.id == noted.id {
-                state.read(mint, last, VisibleBatches::ALL, self.rule, &mut found)?;
-            }
-        }
-        for chunk in found {
-            push_clipped(chunk, mint, last, out)?;
-        }
-        self.at += 1;
-        self.load();
-        Ok(())
+        Ok(found)
     }
 }
 

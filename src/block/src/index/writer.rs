@@ -91,6 +91,7 @@ impl IndexWriter {
         let (mut d, mut behind) = (BlockDecoder::new(&spool, SERIES_SPOOL, 0)?, spool.page_releaser(0));
         let mut labels = Vec::new();
         while d.remaining() > 0 {
+            koios_model::cooperative::yield_now();
             labels.clear();
             for _ in 0..d.uvarint()? {
                 labels.push((renumber[d.uvarint()? as usize], renumber[d.uvarint()? as usize]));

@@ -29,12 +29,12 @@ pub(super) async fn label_values(
 ) -> Result<HttpResponse, ApiError> {
     let (request, limit) = super::metadata_request(state, params, ApiError::bad_data)?;
     let frontend = state.frontend.clone();
-    let (mut words, gaps) =
+    let (words, gaps) =
         state.run_on_network(async move { frontend.label_values(request, &name, caller.0).await }).await?;
     let mut notes = ResponseNotes::default().with_missing_ranges(&gaps);
-    if limit > 0 && words.len() > limit {
-        words.truncate(limit);
+    let shown = if limit > 0 { limit.min(words.len()) } else { words.len() };
+    if shown < words.len() {
         notes = notes.with_truncation();
     }
-    Ok(success(&strings(&words), notes))
+    Ok(success(&strings(&words, shown), notes))
 }

@@ -1,6 +1,6 @@
 //! Writes JSON without an intermediate tree, for large responses.
 
-use koios_model::Labels;
+use koios_model::{Labels, TextSet};
 
 pub use koios_model::format::push_json_string as push_string;
 
@@ -34,10 +34,11 @@ pub fn push_list<T>(
     out.push(']');
 }
 
-/// A JSON list of strings.
-pub fn strings<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> String {
-    let mut out = String::new();
-    push_list(&mut out, items, |out, s| push_string(out, s.as_ref()));
+/// A JSON list of the first `count` texts.
+pub fn strings(texts: &TextSet, count: usize) -> String {
+    // Each has two quotes and a comma.
+    let mut out = String::with_capacity(texts.bytes() + 3 * count + 2);
+    push_list(&mut out, texts.iter().take(count), push_string);
     out
 }
 
@@ -50,6 +51,6 @@ mod tests {
         let mut out = String::new();
         push_string(&mut out, "a\"\\\n\u{1}<é&");
         assert_eq!(out, "\"a\\\"\\\\\\n\\u0001\\u003cé\\u0026\"");
-        assert_eq!(strings(["a", "b"]), "[\"a\",\"b\"]");
+        assert_eq!(strings(&TextSet::from_iter(["a", "b", "c"]), 2), "[\"a\",\"b\"]");
     }
 }

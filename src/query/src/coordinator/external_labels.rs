@@ -26,7 +26,11 @@ pub(crate) fn add_external_labels(mut list: MergedList, external: &Labels, shown
         return list;
     }
     for series in &mut list.series {
-        series.labels = Labels::from_pairs(external.iter().chain(&series.labels));
+        let mut pairs = Vec::from_iter(series.labels.iter().chain(external));
+        // The sort is stable, so the series' own value comes first and stays.
+        pairs.sort_by_key(|(name, _)| *name);
+        pairs.dedup_by_key(|(name, _)| *name);
+        series.labels = Labels::from_sorted(pairs);
     }
     list.series.retain(|s| shown.iter().all(|m| m.matches(s.labels.value(&m.name))));
     merge_equal(&mut list.series);

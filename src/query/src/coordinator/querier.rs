@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use koios_chunk::replicas::ReadOptions;
 use koios_cluster::ClusterView;
-use koios_model::{Clock, Labels, Matcher, Reloadable};
+use koios_model::{Clock, Labels, Matcher, Reloadable, TextSet};
 use koios_promql::{
     EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
     Select, bare_notes, parse,
@@ -433,7 +433,7 @@ impl Querier {
         &self,
         request: &MetadataRequest,
         name: &str,
-    ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
+    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
         let everything = [Vec::new()];
         let selectors = if request.selectors.is_empty() { &everything[..] } else { &request.selectors };
         let (mut all, mut gaps) = (Vec::new(), Vec::new());
@@ -441,15 +441,14 @@ impl Querier {
         for matchers in selectors {
             let select = SelectParams { exclude_local, ..self.metadata_select(request, matchers.clone()) };
             let (words, more) = self.coordinator.label_values(&view, &select, name).await?;
-            all.extend(words);
+            all.push(words);
             gaps.extend(more);
         }
+        let mut all = TextSet::union_of(all);
         // Only replica labels given in the request are removed: users search for values of the configured ones.
         if let Some(replicas) = &request.options.replica_labels {
             all.retain(|word| !replicas.iter().any(|r| if name.is_empty() { r == word } else { r == name }));
         }
-        all.sort();
-        all.dedup();
         self.apply_partial_policy(all, gaps, request.partial)
     }
 
@@ -507,10 +506,10 @@ impl Querier {
 
     pub(super) fn apply_partial_policy<T>(
         &self,
-        all: Vec<T>,
+        all: T,
         mut gaps: Vec<MissingRange>,
         partial: Option<bool>,
-    ) -> Result<(Vec<T>, Vec<MissingRange>), QueryError> {
+    ) -> Result<(T, Vec<MissingRange>), QueryError> {
         gaps.dedup();
         if gaps.is_empty() || partial.unwrap_or(self.limits.partial_response) {
             Ok((all, gaps))

@@ -139,7 +139,7 @@ impl Coordinator {
                     })?;
                     fragment_pb::merge_trailer(trailer, &mut account).map_err(Status::data_loss)?;
                     Ok(LabelValues {
-                        values: reply.values,
+                        values: reply.values.into_iter().collect(),
                         served: account.served,
                         missing: account.missing,
                         moved: account.moved,

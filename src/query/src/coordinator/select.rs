@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use koios_chunk::SeriesChunks;
 use koios_cluster::{ClusterView, Member};
-use koios_model::{Matcher, MemoryUse};
+use koios_model::{Matcher, MemoryUse, TextSet};
 use koios_promql::{EvalError, SeriesSet};
 use koios_store::endpoints::EndpointSet;
 
@@ -257,7 +257,7 @@ impl Coordinator {
         view: &Arc<ClusterView>,
         select: &SelectParams,
         name: &str,
-    ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
+    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
         let (left, ring_hash) = (&self.time_left(select), view.ring_hash());
         let send_fragment =
             |node: Arc<Member>, mut scope: FragmentRequest| -> BoxFuture<'_, FragmentResult<LabelValues>> {
@@ -285,10 +285,8 @@ impl Coordinator {
             tokio::join!(self.run_rounds(view, select, &send_fragment, true), outside);
         let (answers, mut gaps) = inside?;
         gaps.extend(missing);
-        let mut all: Vec<String> = answers.into_iter().flat_map(|w| w.values).chain(beside).collect();
-        all.sort();
-        all.dedup();
-        Ok((all, gaps))
+        let all = answers.into_iter().map(|answer| answer.values).chain([beside.into_iter().collect()]);
+        Ok((TextSet::union_of(all), gaps))
     }
 
     pub(crate) fn micros_since(&self, begun_us: u64) -> u64 {
@@ -439,7 +437,8 @@ impl SelectedSeries {
         match self {
             Self::List(list) => list.content(),
             Self::Symbols(series) => series.content(),
-            Self::Lazy(_) | Self::Head(_) => ListContent::default(),
+            Self::Head(series) => series.content(),
+            Self::Lazy(_) => ListContent::default(),
         }
     }
 
@@ -451,7 +450,7 @@ impl SelectedSeries {
         match self {
             Self::List(list) => Ok(list),
             Self::Symbols(series) => Ok(series.into_list()),
-            Self::Head(series) => Ok(MergedList::new(vec![series.into_list()], SampleReader::default())),
+            Self::Head(series) => Ok(series.into_list()),
             Self::Lazy(picked) => {
                 let series = picked.into_list().map_err(EvalError::unreadable)?;
                 Ok(MergedList::new(vec![series], SampleReader::default()))
@@ -470,9 +469,9 @@ impl SelectedSeries {
     }
 }
 
-/// Merges responses that have series. Those of one block or of the head stay as they are if they are all there is and none
-/// is a replica of another; otherwise they join the lists. Those of several blocks are merged by their symbols. A
-/// response that is not complete becomes a list, because `outdated_ranges` looks at lists.
+/// Merges responses that have series. Those of the head stay interned if they are all there is, and those of one block stay
+/// there if none is a replica of another; otherwise they join the lists. Those of several blocks are merged by their
+/// symbols. A response that is not complete becomes a list, because `outdated_ranges` looks at lists.
 fn merge(
     mut answers: Vec<FragmentResponse>,
     reader: SampleReader,
@@ -495,20 +494,28 @@ fn merge(
             Err(list) => *head = list,
         }
     }
-    let (mut lists, mut of_blocks) = (Vec::with_capacity(answers.len() + 1), Vec::new());
+    let (mut lists, mut heads, mut of_blocks) = (Vec::with_capacity(answers.len()), Vec::new(), Vec::new());
     for mut answer in answers {
         of_blocks.append(&mut answer.of_blocks);
         if !answer.head.series.is_empty() {
-            lists.push(sorted_list(answer.head, memory)?);
+            match HeadSeries::for_merge(answer.head, &reader) {
+                Ok(head) => heads.push(head),
+                Err(head) => lists.push(sorted_list(head, memory)?),
+            }
         }
         if let Some(picked) = answer.picked.take() {
             answer.series.extend(picked.into_list().map_err(EvalError::unreadable)?);
         }
         lists.push(answer.series);
     }
-    if !of_blocks.is_empty() && is_complete && SymbolSeries::can_merge(&of_blocks, &reader) {
-        return Ok(SelectedSeries::Symbols(SymbolSeries::new(of_blocks, MergedList::new(lists, reader))));
+    if !(is_complete && SymbolSeries::can_merge(&of_blocks, &reader)) {
+        lists.extend(of_blocks.drain(..).map(SymbolList::into_list));
     }
-    lists.extend(of_blocks.into_iter().map(SymbolList::into_list));
-    Ok(SelectedSeries::List(MergedList::new(lists, reader)))
+    let mut list = MergedList::new(lists, reader);
+    heads.into_iter().try_for_each(|head| head.merge_into(&mut list, memory))?;
+    Ok(if of_blocks.is_empty() {
+        SelectedSeries::List(list)
+    } else {
+        SelectedSeries::Symbols(SymbolSeries::new(of_blocks, list))
+    })
 }

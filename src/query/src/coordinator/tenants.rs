@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
+use koios_model::TextSet;
 use koios_promql::{QueryParams, QueryPlan};
 use koios_tenant::{DEFAULT_TENANT, Resource, STORED_LABEL, Tenancy, TenantScope};
 
@@ -103,9 +104,9 @@ impl Coordinator {
         if form != SeriesForm::Labels {
             check_select_length(scope, select.mint, select.maxt)?;
         }
-        // Series that are not made into a list keep their stored labels.
+        // Series that stay in their block keep their stored labels, and are not counted exactly.
         let needs_list = !scope.is_default() || has_fetch_limits(scope);
-        let form = if form == SeriesForm::Lazy && needs_list { SeriesForm::Chunks } else { form };
+        let form = if form == SeriesForm::Lazy && needs_list { SeriesForm::Interned } else { form };
         let bytes = scope.limit(Resource::QueryBytes).filter(|limit| limit.value < select.bytes_max);
         let select =
             SelectParams { bytes_max: bytes.map_or(select.bytes_max, |limit| limit.value), ..select.clone() };
@@ -131,25 +132,23 @@ impl Coordinator {
         view: &Arc<ClusterView>,
         select: &SelectParams,
         name: &str,
-    ) -> Result<(Vec<String>, Vec<MissingRange>), QueryError> {
+    ) -> Result<(TextSet, Vec<MissingRange>), QueryError> {
         let (mut values, mut gaps) = self.fetch_label_values(view, select, name).await?;
         let Some(scope) = &select.reader.tenants else { return Ok((values, gaps)) };
         if name == STORED_LABEL {
-            values.clear();
+            values = TextSet::default();
         } else if name.is_empty() && !values.is_empty() {
             values.retain(|value| value != STORED_LABEL);
             values.extend(scope.shown_label().map(str::to_owned));
         } else if Some(name) == scope.shown_label() {
             let (marks, more) = match scope.names() {
-                Some(names) => (names.iter().cloned().collect(), Vec::new()),
+                Some(names) => (names.iter().collect(), Vec::new()),
                 None => self.fetch_label_values(view, select, STORED_LABEL).await?,
             };
-            values.extend(marks.into_iter().chain([scope.default_tenant().to_owned()]));
+            values = TextSet::union_of([values, marks, TextSet::from_iter([scope.default_tenant()])]);
             values.retain(|tenant| scope.contains(Some(tenant)));
             gaps.extend(more);
         }
-        values.sort_unstable();
-        values.dedup();
         Ok((values, gaps))
     }
 }

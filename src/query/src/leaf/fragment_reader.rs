@@ -98,7 +98,8 @@ impl FragmentReader<'_> {
                 return Ok(());
             }
         }
-        if self.form == SeriesForm::Lazy && external.is_empty() && scope.shard == FragmentShard::WHOLE {
+        let stays_interned = matches!(self.form, SeriesForm::Lazy | SeriesForm::Interned);
+        if stays_interned && external.is_empty() && scope.shard == FragmentShard::WHOLE {
             *tally = size;
         } else {
             let list = sorted_list(std::mem::take(&mut answer.head), self.memory);

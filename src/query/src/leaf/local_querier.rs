@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use futures::{StreamExt, stream};
 use koios_block::{Block, BlockError, BlockMeta};
 use koios_cluster::NodeProblems;
-use koios_model::{BlockId, HasErrorCode, Labels, Matcher, RequestMemory};
+use koios_model::{BlockId, HasErrorCode, Labels, Matcher, RequestMemory, TextSet};
 use koios_store::served_block::{SharedBlock, match_external_labels};
 use koios_store::{
     BlockPool, BlockRanges, CatalogueView, ExternalLabelMode, FormerBucket, PrefetchDepth, PrefetchRequest,
@@ -196,7 +196,7 @@ impl LocalQuerier {
             response = run_cancellable(&*self.pool, move |_| {
                 let read = head_label_values(&*head, &external, &name, &wanted, mint, maxt);
                 let mut response = LabelValues::default();
-                add_label_values(&mut response, DataPart::NodeData, read);
+                response.values = served_values(&mut response, DataPart::NodeData, read);
                 response
             })
             .await?;
@@ -221,16 +221,19 @@ impl LocalQuerier {
         response.missing.extend(missing);
         if !blocks.is_empty() {
             response = run_cancellable(&*self.pool, move |_| {
+                let mut sets = vec![std::mem::take(&mut response.values)];
                 for (block, _) in blocks {
                     let read = match name.as_str() {
                         "" => block.label_names(&matchers, (mint, maxt), label_mode),
                         name => block.label_values(name, &matchers, label_mode),
                     };
-                    add_label_values(&mut response, DataPart::Block(block.id()), read);
+                    sets.push(served_values(
+                        &mut response,
+                        DataPart::Block(block.id()),
+                        read.map(TextSet::from_iter),
+                    ));
                 }
-                // The values of each part are sorted, which this sort uses.
-                response.values.sort();
-                response.values.dedup();
+                response.values = TextSet::union_of(sets);
                 response
             })
             .await?;
@@ -479,8 +482,8 @@ fn head_label_values(
     matchers: &[Matcher],
     mint: i64,
     maxt: i64,
-) -> Result<Vec<String>, HeadError> {
-    let Some(inner) = match_external_labels(external, matchers) else { return Ok(Vec::new()) };
+) -> Result<TextSet, HeadError> {
+    let Some(inner) = match_external_labels(external, matchers) else { return Ok(TextSet::default()) };
     let mut response = match (name, external.get(name)) {
         ("", _) | (_, Some(_)) => head.label_names(&inner, mint, maxt)?,
         (name, None) => return head.label_values(name, &inner, mint, maxt),
@@ -489,18 +492,26 @@ fn head_label_values(
         return Ok(response);
     }
     match external.get(name) {
-        Some(value) => response = vec![value.to_owned()],
+        Some(value) => response = TextSet::from_iter([value]),
         None => response.extend(external.iter().map(|(n, _)| n.to_owned())),
     }
     Ok(response)
 }
 
-fn add_label_values(response: &mut LabelValues, part: DataPart, read: Result<Vec<String>, impl ToString>) {
+/// The values of a part, which is noted as served or missing.
+fn served_values(
+    response: &mut LabelValues,
+    part: DataPart,
+    read: Result<TextSet, impl ToString>,
+) -> TextSet {
     match read {
         Ok(values) => {
-            response.values.extend(values);
             response.served.push(part);
+            values
         }
-        Err(error) => response.missing.push(MissingPart::corrupt(part, error)),
+        Err(error) => {
+            response.missing.push(MissingPart::corrupt(part, error));
+            TextSet::default()
+        }
     }
 }

@@ -182,7 +182,7 @@ impl QueryService for QueryServer {
         let response = querier.label_values(&scope, request.name, matchers).await.map_err(|e| status(&e))?;
         let trailer =
             fragment_pb::trailer_to_pb(&response.served, &response.missing, &response.moved, Vec::new());
-        Ok(pb::LabelsReply { values: response.values, trailer: Some(trailer) })
+        Ok(pb::LabelsReply { values: response.values.to_vec(), trailer: Some(trailer) })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use koios_chunk::{InternedList, SeriesChunks};
-use koios_model::{BlockId, Labels};
+use koios_model::{BlockId, Labels, TextSet};
 use koios_store::ExternalLabelMode;
 
 use crate::samples::lazy_block_series::LazyBlockSeries;
@@ -145,6 +145,8 @@ pub enum SeriesForm {
     Labels,
     /// With their chunks.
     Chunks,
+    /// Like `Chunks`, but those of the head may keep their interned labels.
+    Interned,
     /// With their chunks, and without their labels as text if possible. Only for all series, with their stored labels.
     Lazy,
 }
@@ -154,7 +156,7 @@ pub enum SeriesForm {
 pub struct FragmentResponse {
     /// Series; several may have the same labels.
     pub series: Vec<SeriesChunks>,
-    /// More series, those of the head; only for `SeriesForm::Lazy`.
+    /// More series, those of the head; only for `SeriesForm::Lazy` and `Interned`.
     pub head: InternedList,
     /// More series, those of blocks; only for `SeriesForm::Lazy`.
     pub of_blocks: Vec<SymbolList>,
@@ -175,8 +177,8 @@ pub struct FragmentResponse {
 /// Label names or values, with the same information on served parts.
 #[derive(Clone, Debug, Default)]
 pub struct LabelValues {
-    /// Names or values, unsorted, maybe repeated.
-    pub values: Vec<String>,
+    /// Names or values.
+    pub values: TextSet,
     /// Parts that are in `values`.
     pub served: Vec<DataPart>,
     /// Parts that are not.

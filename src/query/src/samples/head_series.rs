@@ -1,58 +1,162 @@
 //! Series of the head that the engine reads with interned labels, instead of getting a list with the labels of all.
 //!
-//! When all series of a select are in this node's head and none is a copy or a replica of another, nothing has to be
-//! merged. Labels are then made only as far as the engine asks for them. Owns that case; everything else is `merge`.
+//! The series are sorted, and their copies and replicas are found, by the numbers of their pairs. Labels are made only as
+//! far as the engine asks for them, or for series that no other source has. Owns that case; everything else is `merge`.
 //! Invariant: the engine reads the same series in the same order as from a list.
 
 use std::hint::black_box;
 use std::ops::Range;
 
-use koios_chunk::{InternedList, InternedSeries, SeriesChunks};
-use koios_model::label_table::PairId;
-use koios_model::{Labels, MemoryUse, NoMemory, SampleColumns, cooperative};
+use koios_chunk::replicas::{ReadOptions, Replica, Replicas};
+use koios_chunk::{Chunk, ChunkError, InternedList, InternedSeries, LabelOrder, SeriesChunks};
+use koios_model::{Labels, METRIC_NAME, MemoryUse, NoMemory, SampleColumns, cooperative};
 use koios_promql::{EvalError, SeriesReader, SeriesSet};
 
-use crate::samples::label_order::sort_by_labels;
+use crate::samples::interned_labels::{LabelMaker, hide_labels};
+use crate::samples::merge::{ListContent, MergedList, MergedSeries, merge_equal};
 use crate::samples::sample_reader::SampleReader;
 
-/// A reader remembers two to the power of this many label sets.
-const KNOWN_BITS: u32 = 9;
 /// Series that a reader loads into the cache of the processor at a time.
 const PRELOADED: usize = 64;
 
-/// Series in label order, each with other labels.
+/// Series in the order of the labels that a result shows, each with all its copies and replicas.
 #[derive(Debug)]
-pub struct HeadSeries(InternedList);
+pub struct HeadSeries {
+    list: InternedList,
+    order: LabelOrder,
+    /// As `HiddenLabels::replicas`.
+    replicas: Vec<u32>,
+    options: ReadOptions,
+}
 
 impl HeadSeries {
-    /// Sorts the series. Returns them as they are if `reader` has to merge some or to change their labels. Tenants,
-    /// shards and unmerged replicas are for the caller to rule out.
-    pub(crate) fn new(mut list: InternedList, reader: &SampleReader) -> Result<Self, InternedList> {
-        let names = reader.replica_labels.of_own_series();
-        let mut replica_labels = LabelReader::new(&list, Some(names));
-        let mut is_replica = |series: &InternedSeries| {
-            series.slot.is_foreign() || (!names.is_empty() && !replica_labels.labels_of(series).is_empty())
-        };
-        let is_plain = list.series.chunks(1 << 12).all(|piece| {
+    /// Sorts the series as far as `reader` needs it. Returns them as they are if it has to do more than `hide_labels` can.
+    pub(crate) fn new(list: InternedList, reader: &SampleReader) -> Result<Self, InternedList> {
+        Self::sorted(list, reader, reader.counted_by.as_deref())
+    }
+
+    /// Like `new`, for `merge_into`, which needs the whole order.
+    pub(crate) fn for_merge(list: InternedList, reader: &SampleReader) -> Result<Self, InternedList> {
+        Self::sorted(list, reader, None)
+    }
+
+    fn sorted(
+        mut list: InternedList,
+        reader: &SampleReader,
+        counted_by: Option<&[String]>,
+    ) -> Result<Self, InternedList> {
+        let Some(hidden) = hide_labels(&mut list, reader) else { return Err(list) };
+        let order = LabelOrder::new(&list, counted_by.filter(|_| hidden.hashes_hold));
+        Ok(Self { list, order, replicas: hidden.replicas, options: reader.options.clone() })
+    }
+
+    /// What the series are made of.
+    pub(crate) fn content(&self) -> ListContent {
+        let has_copies = self.order.len() < self.list.series.len();
+        let needs_choice = |copies: &[u32]| {
             cooperative::yield_now();
-            !piece.iter().any(&mut is_replica)
-        });
-        if is_plain && sort_by_labels(&mut list, reader.counted_by.as_deref()) {
-            Ok(Self(list))
-        } else {
-            Err(list)
+            let mut replicas = Replicas::default();
+            copies.iter().for_each(|&position| replicas.add(self.replica(position), Vec::new()));
+            replicas.sort();
+            replicas.needs_choice()
+        };
+        let needs_choice =
+            has_copies && self.order.iter().filter(|copies| copies.len() > 1).any(needs_choice);
+        ListContent { needs_choice, ..ListContent::default() }
+    }
+
+    /// Adds the series to those of other sources. Makes labels only for series that these lack, which takes from `memory`.
+    pub(crate) fn merge_into(self, merged: &mut MergedList, memory: &MemoryUse) -> Result<(), NoMemory> {
+        let mut maker = LabelMaker::new(&self.list, None);
+        let mut others = std::mem::take(&mut merged.series).into_iter().peekable();
+        merged.series.reserve(others.len().max(self.order.len()));
+        for copies in self.order.iter() {
+            cooperative::yield_now();
+            let (table, pairs) = self.list.pairs_of(self.series(copies[0]));
+            let order =
+                |other: &MergedSeries| other.labels.iter().cmp(pairs.iter().map(|&id| table.text(id)));
+            let mut found = None;
+            while let Some(order) = others.peek().map(order).filter(|order| order.is_le()) {
+                if order.is_eq() {
+                    found = others.next();
+                    break;
+                }
+                merged.series.extend(others.next());
+            }
+            let mut bytes = copies.iter().map(|&position| size_of_val(self.chunks(position))).sum::<usize>();
+            let series = if let Some(mut series) = found {
+                series.replicas.append(self.replicas_of(copies));
+                series.sort_chunks();
+                series
+            } else {
+                let labels = maker.labels_of(self.series(copies[0]));
+                bytes += size_of::<MergedSeries>() + labels.heap_bytes();
+                MergedSeries { labels, replicas: self.replicas_of(copies) }
+            };
+            memory.add(bytes as u64)?;
+            merged.series.push(series);
         }
+        merged.series.extend(others);
+        Ok(())
     }
 
     /// The series with all their labels.
-    pub(crate) fn into_list(self) -> Vec<SeriesChunks> {
-        self.0.into_series().inspect(|_| cooperative::yield_now()).collect()
+    pub(crate) fn into_list(self) -> MergedList {
+        let series = |copies: &[u32]| {
+            cooperative::yield_now();
+            MergedSeries {
+                labels: self.list.labels_of(self.series(copies[0])),
+                replicas: self.replicas_of(copies),
+            }
+        };
+        let mut series = self.order.iter().map(series).collect();
+        merge_equal(&mut series);
+        MergedList { series, reader: SampleReader { options: self.options, ..SampleReader::default() } }
+    }
+
+    #[inline]
+    fn series(&self, position: u32) -> &InternedSeries {
+        &self.list.series[position as usize]
+    }
+
+    #[inline]
+    fn chunks(&self, position: u32) -> &[Chunk] {
+        self.list.chunks_of(self.series(position))
+    }
+
+    fn replica(&self, position: u32) -> Replica {
+        let labels_hash = self.replicas.get(position as usize).copied().unwrap_or(0);
+        Replica { labels_hash, slot: self.series(position).slot }
+    }
+
+    /// The chunks of series with the same labels, sorted.
+    fn replicas_of(&self, copies: &[u32]) -> Replicas {
+        let mut replicas = Replicas::new(self.replica(copies[0]), self.chunks(copies[0]).to_vec());
+        copies[1..]
+            .iter()
+            .for_each(|&position| replicas.add(self.replica(position), self.chunks(position).to_vec()));
+        replicas.sort();
+        replicas
+    }
+
+    #[inline]
+    fn read(&self, copies: &[u32], mint: i64, maxt: i64, out: &mut SampleColumns) -> Result<(), ChunkError> {
+        if let [only] = *copies {
+            let mut chunks = self.chunks(only).iter().filter(|chunk| chunk.overlaps(mint, maxt));
+            return chunks.try_for_each(|chunk| chunk.read(mint, maxt, out));
+        }
+        let (table, pairs) = self.list.pairs_of(self.series(copies[0]));
+        let is_up = pairs.iter().map(|&id| table.text(id)).find(|pair| pair.0 >= METRIC_NAME)
+            == Some((METRIC_NAME, "up"));
+        self.replicas_of(copies).read(is_up, &self.options, mint, maxt, out)
     }
 }
 
 /// Sorts series and makes all their labels, which takes from `memory`. Sorted lists are cheap to merge.
 pub(crate) fn sorted_list(mut list: InternedList, memory: &MemoryUse) -> Result<Vec<SeriesChunks>, NoMemory> {
-    sort_by_labels(&mut list, None);
+    let order = LabelOrder::new(&list, None);
+    list.series =
+        order.series_of(0..order.len()).iter().map(|&position| list.series[position as usize]).collect();
     let charged = list.into_series().map(|series| {
         cooperative::yield_now();
         memory.add(
@@ -65,7 +169,7 @@ pub(crate) fn sorted_list(mut list: InternedList, memory: &MemoryUse) -> Result<
 
 impl SeriesSet for HeadSeries {
     fn len(&self) -> usize {
-        self.0.series.len()
+        self.order.len()
     }
 
     fn is_sorted(&self) -> bool {
@@ -73,86 +177,43 @@ impl SeriesSet for HeadSeries {
     }
 
     fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
-        Box::new(LabelReader::new(&self.0, labels))
+        Box::new(HeadSeriesReader { set: self, maker: LabelMaker::new(&self.list, labels), preloaded: 0..0 })
     }
 }
 
-/// Makes label sets that have only some names. Series with the same pairs of these names share one set.
-struct LabelReader<'a> {
-    list: &'a InternedList,
-    /// `None` means all.
-    names: Option<&'a [String]>,
-    /// A bit for the length of each name, which rules out most other names without a look at their text.
-    lengths: u64,
-    /// The pairs of the current series that have these names, and then its table.
-    key: Vec<PairId>,
-    /// Recent keys with their label sets, by the hash of the key. Empty until the first one.
-    known: Vec<Option<(Vec<PairId>, Labels)>>,
+struct HeadSeriesReader<'a> {
+    set: &'a HeadSeries,
+    maker: LabelMaker<'a>,
     /// Positions of the series that were preloaded last.
     preloaded: Range<usize>,
 }
 
-fn length_bit(name: &str) -> u64 {
-    1 << (name.len() % 64)
-}
-
-impl<'a> LabelReader<'a> {
-    fn new(list: &'a InternedList, names: Option<&'a [String]>) -> Self {
-        let lengths = names.unwrap_or_default().iter().fold(0, |bits, name| bits | length_bit(name));
-        Self { list, names, lengths, key: Vec::new(), known: Vec::new(), preloaded: 0..0 }
-    }
-
+impl HeadSeriesReader<'_> {
     /// Touches the chunks and labels of the series from `at` on. In label order they are scattered over memory. The
     /// loads of such short loops overlap, while reading one series after the other would wait for each of them.
     fn preload(&mut self, at: usize) {
-        let list = self.list;
-        self.preloaded = at..list.series.len().min(at + PRELOADED);
-        let series = &list.series[self.preloaded.clone()];
+        let set = self.set;
+        self.preloaded = at..set.len().min(at + PRELOADED);
+        let positions = set.order.series_of(self.preloaded.clone()).iter().copied();
         let mut touched = 0;
-        for one in series {
-            let (pairs, chunks) = (list.pairs_of(one).1, list.chunks_of(one));
+        for position in positions.clone() {
+            let (pairs, chunks) = (set.list.pairs_of(set.series(position)).1, set.chunks(position));
             touched ^= (pairs.first().unwrap_or(&0) ^ pairs.last().unwrap_or(&0)) as usize;
             touched ^= chunks.first().map_or(0, |chunk| chunk.min_time as usize ^ chunk.data.len());
         }
-        for data in series.iter().flat_map(|one| list.chunks_of(one)).map(|chunk| &chunk.data[..]) {
-            touched ^= usize::from(data.first().unwrap_or(&0) ^ data.last().unwrap_or(&0));
-        }
-        for (table, pairs) in series.iter().map(|one| list.pairs_of(one)) {
-            let values = pairs.iter().map(|&id| table.text(id).1);
-            touched = match self.names {
-                Some(_) => values.fold(touched, |touched, value| touched ^ value.len()),
-                None => values
-                    .fold(touched, |touched, value| touched ^ usize::from(value.bytes().next().unwrap_or(0))),
-            };
+        for position in positions {
+            let data = set.chunks(position).iter().map(|chunk| &chunk.data[..]);
+            let ends =
+                data.fold(0u8, |ends, data| ends ^ data.first().unwrap_or(&0) ^ data.last().unwrap_or(&0));
+            touched ^= usize::from(ends ^ self.maker.touch(set.series(position)));
         }
         black_box(touched);
     }
-
-    fn labels_of(&mut self, series: &InternedSeries) -> Labels {
-        let (table, pairs) = self.list.pairs_of(series);
-        let Some(names) = self.names else { return table.labels(pairs) };
-        let is_wanted = |name: &str| self.lengths & length_bit(name) != 0 && names.iter().any(|n| n == name);
-        self.key.clear();
-        self.key.extend(pairs.iter().filter(|&&id| is_wanted(table.text(id).0)));
-        self.key.push(series.table.into());
-        let hash = self.key.iter().fold(0u32, |hash, id| (hash ^ id).wrapping_mul(0x9e37_79b9));
-        self.known.resize(1 << KNOWN_BITS, None);
-        let known = &mut self.known[(hash >> (32 - KNOWN_BITS)) as usize];
-        if let Some((_, labels)) = known.as_ref().filter(|(key, _)| key.iter().eq(&self.key)) {
-            return labels.clone();
-        }
-        let labels = table.labels(&self.key[..self.key.len() - 1]);
-        // The key that is replaced serves as the next buffer.
-        let replaced = known.replace((std::mem::take(&mut self.key), labels.clone()));
-        self.key = replaced.map(|(key, _)| key).unwrap_or_default();
-        labels
-    }
 }
 
-impl SeriesReader for LabelReader<'_> {
+impl SeriesReader for HeadSeriesReader<'_> {
     fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
-        let list = self.list;
-        Ok(self.labels_of(&list.series[at]))
+        Ok(self.maker.labels_of(self.set.series(self.set.order.series_of(at..at + 1)[0])))
     }
 
     fn read(
@@ -165,12 +226,47 @@ impl SeriesReader for LabelReader<'_> {
         if !self.preloaded.contains(&at) {
             self.preload(at);
         }
-        let (list, series) = (self.list, &self.list.series[at]);
-        for chunk in list.chunks_of(series).iter().filter(|chunk| chunk.overlaps(mint, maxt)) {
-            chunk
-                .read(mint, maxt, out)
-                .map_err(|e| EvalError::Source(format!("{}: {e}", list.labels_of(series))))?;
+        let (set, copies) = (self.set, self.set.order.series_of(at..at + 1));
+        let series = set.series(copies[0]);
+        set.read(copies, mint, maxt, out)
+            .map_err(|e| EvalError::Source(format!("{}: {e}", set.list.labels_of(series))))?;
+        Ok(self.maker.labels_of(series))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_chunk::encode_xor;
+    use koios_model::ReplicaSlot;
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::samples::replica_labels::ReplicaLabels;
+
+    proptest! {
+        #[test]
+        fn the_head_joins_other_sources_as_a_list_does(
+            stored in vec((btree_map("[arz]", "[xy]", 0..3), 0..2u8, any::<bool>()), 0..60),
+            is_named in any::<bool>(),
+        ) {
+            let (mut head, mut others) = (Vec::new(), Vec::new());
+            for ((labels, slot, is_in_head), t) in stored.into_iter().zip(0..) {
+                let mut samples = SampleColumns::default();
+                samples.push(t, 1.0);
+                let series = SeriesChunks { labels: Labels::from_pairs(labels), slot: ReplicaSlot(slot), chunks: encode_xor(&samples, 9) };
+                if is_in_head { head.push(series) } else { others.push(series) }
+            }
+            let replica_labels = ReplicaLabels { names: ["r".into()].into(), is_named, ..Default::default() };
+            let reader = SampleReader { replica_labels, counted_by: Some(Vec::new()), ..SampleReader::default() };
+            let interned = || head.iter().cloned().collect::<InternedList>();
+            let shown = |list: MergedList| Vec::from_iter(list.series.into_iter().map(|s| (s.labels, s.replicas.into_parts())));
+            let listed = |lists| MergedList::new(lists, reader.clone());
+
+            let mut merged = listed(vec![others.clone()]);
+            HeadSeries::for_merge(interned(), &reader).unwrap().merge_into(&mut merged, &MemoryUse::default()).unwrap();
+            prop_assert_eq!(shown(merged), shown(listed(vec![head.clone(), others])));
+            prop_assert_eq!(shown(HeadSeries::new(interned(), &reader).unwrap().into_list()), shown(listed(vec![head.clone()])));
         }
-        Ok(self.labels_of(series))
     }
 }

@@ -155,7 +155,8 @@ impl ClusterSource for StoreApiSource {
 
     async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
         let (view, select) = (self.querier.view(), self.select_params(request));
-        with_warnings(self.querier.coordinator().label_values(&view, &select, name).await)
+        let found = self.querier.coordinator().label_values(&view, &select, name).await;
+        with_warnings(found.map(|(values, gaps)| (values.to_vec(), gaps)))
     }
 
     fn slot_label(&self) -> Option<&str> {

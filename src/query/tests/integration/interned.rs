@@ -7,17 +7,20 @@ use std::sync::Arc;
 use koios_chunk::{Chunk, InternedList};
 use koios_model::histogram::Buckets;
 use koios_model::{
-    CounterReset, FloatHistogram, Labels, ManualClock, Matcher, ReplicaSlot, SampleColumns, stale_nan,
+    CounterReset, FloatHistogram, Labels, ManualClock, Matcher, ReplicaSlot, SampleColumns, TextSet,
+    stale_nan,
 };
 use koios_promql::{
     EngineOptions, EvalError, HelperTask, HelperThreads, MemorySeries, MemorySet, QueryControl, QueryOutput,
     QueryParams, QueryPlan, Select, SeriesSet, parse,
 };
-use koios_query::coordinator::select::SelectedSeries;
+use koios_query::coordinator::select::{SelectResult, SelectedSeries};
 use koios_query::request::fragment::SeriesForm;
+use koios_query::samples::replica_labels::ReplicaLabels;
 use koios_query::{
     Coordinator, FragmentLimits, HeadError, HeadReader, QueryError, SampleReader, SelectParams,
 };
+use koios_tenant::{STORED_LABEL, TenantScope};
 use koios_tsdb::{AppendBatch, HeadValue, HeadView, SampleEntry, SeriesKey, Shard, ShardOptions};
 
 use crate::nodes::Cluster;
@@ -71,18 +74,12 @@ impl HeadReader for Shards {
         Ok(list)
     }
 
-    fn label_names(&self, matchers: &[Matcher], _: i64, _: i64) -> Result<Vec<String>, HeadError> {
-        Ok(self.0.iter().fold(Vec::new(), |known, view| view.add_label_values(known, None, matchers)))
+    fn label_names(&self, matchers: &[Matcher], _: i64, _: i64) -> Result<TextSet, HeadError> {
+        Ok(TextSet::union_of(self.0.iter().map(|view| view.names_or_values(None, matchers))))
     }
 
-    fn label_values(
-        &self,
-        name: &str,
-        matchers: &[Matcher],
-        _: i64,
-        _: i64,
-    ) -> Result<Vec<String>, HeadError> {
-        Ok(self.0.iter().fold(Vec::new(), |known, view| view.add_label_values(known, Some(name), matchers)))
+    fn label_values(&self, name: &str, matchers: &[Matcher], _: i64, _: i64) -> Result<TextSet, HeadError> {
+        Ok(TextSet::union_of(self.0.iter().map(|view| view.names_or_values(Some(name), matchers))))
     }
 }
 
@@ -190,8 +187,6 @@ impl Node {
     }
 
     async fn select(&self, select: &Select, series_max: u64) -> Result<SelectedSeries, QueryError> {
-        let mut view = (*self.cluster.view("a")).clone();
-        view.members.retain(|name, _| name == "a");
         let params = SelectParams {
             mint: select.min_time_ms,
             maxt: select.max_time_ms,
@@ -203,7 +198,37 @@ impl Node {
             },
             ..SelectParams::default()
         };
-        Ok(self.coordinator.select(&Arc::new(view), &params, SeriesForm::Lazy).await?.series)
+        Ok(self.fetch(&params, SeriesForm::Lazy).await?.series)
+    }
+
+    async fn fetch(&self, params: &SelectParams, form: SeriesForm) -> Result<SelectResult, QueryError> {
+        let mut view = (*self.cluster.view("a")).clone();
+        view.members.retain(|name, _| name == "a");
+        self.coordinator.select(&Arc::new(view), params, form).await
+    }
+
+    /// Adds series of three tenants and of HA pairs. Their labels may end before or after those that results hide.
+    fn add_hidden_labels(&mut self, seed: u64) {
+        for id in (0..900).map(|n| mix(seed << 20 | n)) {
+            let pick = |salt: u64, values: &[&'static str]| values[mix(id ^ salt) as usize % values.len()];
+            let labels = Labels::from_pairs([
+                ("Zone", pick(1, &["", "x"])),
+                ("__name__", pick(2, &["up", "a_total", "b"])),
+                (STORED_LABEL, pick(3, &["", "default", "t1", "t2"])),
+                ("ns", pick(4, &["", "n0", "n1"])),
+                ("replica", pick(5, &["", "a", "b"])),
+                ("pod", pick(6, &["", "p1", "p2"])),
+                ("zone", pick(7, &["", "z"])),
+            ]);
+            let series = SeriesKey::New(ReplicaSlot((id % 7 / 5) as u8), labels);
+            let entry = |round: i64| SampleEntry {
+                series: series.clone(),
+                t: round * INTERVAL_MS + (id % 3 * 4000) as i64,
+                v: ((mix(id ^ round as u64) % 50) as f64).into(),
+            };
+            let entries = ((id % 11) as i64..ROUNDS - (id % 17) as i64).map(entry).collect();
+            self.shards[id as usize % 3].append(&AppendBatch { entries }).unwrap();
+        }
     }
 
     /// The inputs of a plan, and how many of them have interned labels.
@@ -267,7 +292,7 @@ async fn results_are_those_of_plain_lists() {
             assert_eq!(shown(got), want, "{query} with pushdown, seed {seed}");
         }
     }
-    assert!(interned > 200 && listed > 30 && pushed > 150, "{interned} {listed} {pushed}");
+    assert!(interned > 230 && listed == 0 && pushed > 150, "{interned} {listed} {pushed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -305,8 +330,11 @@ async fn limits_deletions_and_label_values_hold() {
         let matching =
             node.samples.keys().filter(|labels| matchers.iter().all(|m| m.matches(labels.value(&m.name))));
         let pods = std::collections::BTreeSet::from_iter(matching.map(|labels| labels.value("pod")));
-        assert_eq!(head.label_values("pod", matchers, 0, END_MS).unwrap(), Vec::from_iter(pods));
-        assert_eq!(head.label_names(matchers, 0, END_MS).unwrap(), ["Zone", "__name__", "ns", "pod"]);
+        assert_eq!(head.label_values("pod", matchers, 0, END_MS).unwrap().to_vec(), Vec::from_iter(pods));
+        assert_eq!(
+            head.label_names(matchers, 0, END_MS).unwrap().to_vec(),
+            ["Zone", "__name__", "ns", "pod"]
+        );
     }
 
     node.shards
@@ -314,4 +342,50 @@ async fn limits_deletions_and_label_values_hold() {
         .for_each(|shard| assert!(shard.delete(&[of_ns.to_vec()], 0, END_MS).unwrap().series > 0));
     node.samples.retain(|labels, _| labels.value("ns") != "n1");
     assert_eq!(shown(plan.evaluate(node.inputs(&plan).await.0, &QueryControl::new())), node.plain(&plan));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenants_and_replicas_give_what_lists_give() {
+    let mut node = Node::new(9, true).await;
+    node.add_hidden_labels(9);
+    let queries = [
+        "{__name__=~\".+\"}",
+        "rate(a_total[1m])",
+        "count by (ns) (b)",
+        "count by (replica) (up)",
+        "topk(3, b)",
+    ];
+    let tenants = [None, Some("default"), Some("t1")];
+    let (mut choices, control) = (0, QueryControl::new());
+    for (query, tenant) in queries.into_iter().flat_map(|query| tenants.map(|tenant| (query, tenant))) {
+        for names in [&[][..], &["replica"], &["zone", "replica", "Zone"], &["absent"]] {
+            let plan = plan(query, &QueryParams::range(0, END_MS, 47_000));
+            let (select, names) = (&plan.selects()[0], names.iter().map(|name| (*name).to_owned()).collect());
+            let mut matchers = select.matchers.clone();
+            let reader = SampleReader {
+                tenants: tenant
+                    .map(|name| Arc::new(TenantScope::new(name, "default").restrict(&mut matchers))),
+                replica_labels: ReplicaLabels { names, is_named: true, ..ReplicaLabels::default() },
+                counted_by: select.counted_by().map(<[String]>::to_vec),
+                ..SampleReader::default()
+            };
+            let (mint, maxt) = (select.min_time_ms, select.max_time_ms);
+            let params = SelectParams { mint, maxt, matchers, reader, ..SelectParams::default() };
+            let got = node.fetch(&params, SeriesForm::Lazy).await.unwrap();
+            let want = node.fetch(&params, SeriesForm::Chunks).await.unwrap();
+            assert!(matches!(
+                (&got.series, &want.series),
+                (SelectedSeries::Head(_), SelectedSeries::List(_))
+            ));
+            choices += usize::from(want.content.needs_choice);
+            let result = |found: SelectResult| {
+                (
+                    found.content.needs_choice,
+                    shown(plan.evaluate(vec![found.series.into_series_set()], &control)),
+                )
+            };
+            assert_eq!(result(got), result(want), "{query} with {:?}", params.reader);
+        }
+    }
+    assert!(choices >= 30, "{choices}");
 }

@@ -55,13 +55,14 @@ async fn slots_stay_apart_and_copies_are_left_out() {
             .is_empty()
     );
     let values = a.label_values(&view, &by_label(ExternalLabelMode::All), OWN_LABEL.0).await.unwrap().0;
-    assert_eq!(values, [OWN_LABEL.1]);
+    assert_eq!(values.to_vec(), [OWN_LABEL.1]);
     assert!(
         a.label_values(&view, &by_label(ExternalLabelMode::All), "")
             .await
             .unwrap()
             .0
-            .contains(&OWN_LABEL.0.to_owned())
+            .iter()
+            .any(|name| name == OWN_LABEL.0)
     );
     let (labels, _) = a.select_unmerged(&view, &want(3), SeriesForm::Labels).await.unwrap();
     assert!(labels.len() == 10 && labels.iter().all(|s| s.chunks.is_empty()));

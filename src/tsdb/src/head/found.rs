@@ -7,7 +7,6 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use koios_block::select_postings;
 use koios_chunk::{Chunk, ChunkError, InternedList, SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::label_table::LabelTable;
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot, cooperative};
@@ -15,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::VisibleBatches;
-use super::series::SeriesState;
+use super::open_chunk::OpenChunkCopies;
+use super::series::{SeriesState, push_clipped};
 use super::view::{HeadView, PIECE};
 use crate::error::TsdbError;
 use crate::types::HeadValue;
@@ -38,8 +38,7 @@ impl HeadView {
     /// Number of series that satisfy all matchers, with or without samples.
     pub fn matching(&self, matchers: &[Matcher]) -> usize {
         Matcher::compile_all(matchers);
-        let Ok(found) = select_postings(&*self.index.read(), matchers);
-        found.len()
+        self.index.read().matching(matchers).len()
     }
 
     /// The most series that can satisfy all matchers, as far as the sizes of postings lists tell. Takes
@@ -158,7 +157,7 @@ impl FoundSeries {
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
     pub fn read(&self, wanted: &dyn Fn(usize) -> bool, out: &mut InternedList) -> Result<(), TsdbError> {
         let reader = self.view.isolation.read();
-        let (mut chunks, mut labels): (_, Option<(u64, Arc<LabelTable>)>) = (Vec::new(), None);
+        let (mut open, mut labels): (_, Option<(u64, Arc<LabelTable>)>) = (OpenChunkCopies::default(), None);
         for (piece, series) in self.series.chunks(PIECE).enumerate() {
             cooperative::yield_now();
             let index = self.view.index.read();
@@ -170,13 +169,13 @@ impl FoundSeries {
                 let Some(ordinal) = wanted(at).then(|| found.place(&index)).flatten() else { continue };
                 let indexed = &index.series[ordinal];
                 let Some(cell) = index.cell(indexed.cell) else { continue };
-                self.chunks(&cell.lock(), reader.sees, self.copies[at].times, &mut chunks)?;
-                if !chunks.is_empty() {
-                    let first = out.chunks.len();
-                    out.chunks.append(&mut chunks);
+                let first = out.chunks.len();
+                self.chunks(&cell.lock(), reader.sees, self.copies[at].times, &mut open, &mut out.chunks)?;
+                if out.chunks.len() > first {
                     out.push(table, indexed.run, indexed.hash, indexed.slot, first);
                 }
             }
+            open.fill_in(&mut out.chunks);
         }
         Ok(())
     }
@@ -186,22 +185,18 @@ impl FoundSeries {
         series: &SeriesState,
         sees: VisibleBatches,
         times: Times,
+        open: &mut OpenChunkCopies,
         out: &mut Vec<Chunk>,
     ) -> Result<(), ChunkError> {
-        let Window { mint, maxt, .. } = self.window;
-        series.read(mint, maxt, sees, self.view.rule(), out)?;
-        let Times::Regular { first, last, .. } = times else { return Ok(()) };
-        if !series.is_regular_since(first) {
-            let whole = std::mem::take(out).into_iter();
-            for chunk in whole.filter(|c| c.min_time <= last) {
-                if chunk.max_time <= last {
-                    out.push(chunk)
-                } else {
-                    out.extend(chunk.retain(|t| t <= last)?)
-                }
+        let (Window { mint, maxt, .. }, rule) = (self.window, self.view.rule());
+        match times {
+            Times::Regular { first, last, .. } if !series.is_regular_since(first) => {
+                let mut whole = Vec::new();
+                series.read(mint, maxt, sees, rule, &mut whole)?;
+                whole.into_iter().try_for_each(|chunk| push_clipped(chunk, i64::MIN, last, out))
             }
+            _ => series.read_with(mint, maxt, sees, rule, open, out),
         }
-        Ok(())
     }
 }
 

@@ -10,13 +10,11 @@
 //! removed when its postings are pruned.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::hash::BuildHasher as _;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
-use koios_block::{PostingsSource, ValueTest};
 pub(crate) use koios_model::label_table::PairId;
 use koios_model::label_table::{LabelPair, LabelTable, PairList};
 use koios_model::{Labels, ReplicaSlot};
@@ -56,6 +54,13 @@ pub(crate) struct HeadIndex {
     gaps: usize,
 }
 
+/// The parts of an index that a renumbering replaces.
+pub(crate) struct Numbering {
+    pairs: Arc<LabelTable>,
+    postings: Vec<Vec<u32>>,
+    series: Vec<IndexedSeries>,
+}
+
 /// The cell of an ordinal whose series was removed.
 pub(crate) const NO_CELL: u32 = u32::MAX;
 
@@ -84,7 +89,7 @@ impl HeadIndex {
         self.pairs.list(series.run)
     }
 
-    fn find_pair(&self, name: &str, value: &str) -> Option<PairId> {
+    pub(super) fn find_pair(&self, name: &str, value: &str) -> Option<PairId> {
         let hash = self.hasher.hash_one((name, value));
         self.lookup.find(hash, |&p| self.pairs.text(p) == (name, value)).copied()
     }
@@ -186,27 +191,35 @@ impl HeadIndex {
         had
     }
 
-    /// Renumbers the series when there are more gaps than series, and more than `gaps_max`. Their order stays.
-    /// Returns whether it did. The postings must have been pruned.
-    pub(crate) fn renumber_series(&mut self, gaps_max: usize) -> bool {
-        if self.gaps <= gaps_max.max(self.series.len() - self.gaps) {
-            return false;
+    /// The series without gaps, when there are more gaps than series and more than `gaps_max`. Their order stays. The
+    /// postings must have been pruned. This takes long, and changes nothing so that readers can go on.
+    pub(crate) fn renumbered(&self, gaps_max: usize) -> Option<Numbering> {
+        let left = self.series.len() - self.gaps;
+        if self.gaps <= gaps_max.max(left) {
+            return None;
         }
-        let mut rank = Vec::with_capacity(self.series.len());
-        let mut next = 0u32;
+        let mut table = LabelTable::clone(&self.pairs);
+        table.take_lists();
+        let (mut series, mut rank) =
+            (Vec::with_capacity(left + left / 4), Vec::with_capacity(self.series.len()));
         for s in &self.series {
-            rank.push(next);
-            next += u32::from(s.cell != NO_CELL);
+            rank.push(series.len() as u32);
+            if s.cell != NO_CELL {
+                series.push(IndexedSeries { run: table.add_list(self.pairs_of(s)), ..*s });
+            }
         }
-        self.series.retain(|s| s.cell != NO_CELL);
-        self.series.shrink_to(self.series.len() + self.series.len() / 4);
-        let table = Arc::make_mut(&mut self.pairs);
-        let lists = table.take_lists();
-        self.series.iter_mut().for_each(|s| s.run = table.add_list(lists.list(s.run)));
-        self.postings.iter_mut().flatten().for_each(|o| *o = rank[*o as usize]);
+        let postings = self.postings.iter().map(|list| list.iter().map(|o| rank[*o as usize]).collect());
+        Some(Numbering { pairs: Arc::new(table), postings: postings.collect(), series })
+    }
+
+    /// Applies the result of `renumbered`, since which nothing may have changed. `numbering` gets the old parts, so that
+    /// they can be freed without the lock.
+    pub(crate) fn swap_numbering(&mut self, numbering: &mut Numbering) {
+        std::mem::swap(&mut self.pairs, &mut numbering.pairs);
+        std::mem::swap(&mut self.postings, &mut numbering.postings);
+        std::mem::swap(&mut self.series, &mut numbering.series);
         self.gaps = 0;
         self.epoch += 1;
-        true
     }
 
     fn remove_pair(&mut self, id: PairId) {
@@ -229,8 +242,27 @@ impl HeadIndex {
         self.names.keys().map(|n| &**n)
     }
 
-    pub(crate) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.names.get(name).into_iter().flat_map(|v| v.keys().map(|v| &**v))
+    /// The values of a label in their order, each with the number of its pair.
+    pub(crate) fn values<'a>(
+        &'a self,
+        name: &str,
+        from: Bound<&str>,
+    ) -> impl Iterator<Item = (&'a str, PairId)> + use<'a> {
+        let values = self.names.get(name).map(|values| values.range::<str, _>((from, Bound::Unbounded)));
+        values.into_iter().flatten().map(|(value, id)| (&**value, *id))
+    }
+
+    pub(super) fn value_count(&self, name: &str) -> usize {
+        self.names.get(name).map_or(0, BTreeMap::len)
+    }
+
+    pub(super) fn pair_count(&self) -> usize {
+        self.lookup.len()
+    }
+
+    /// Whether the series at an ordinal was removed.
+    pub(super) fn is_gap(&self, ordinal: u32) -> bool {
+        self.gaps > 0 && self.series[ordinal as usize].cell == NO_CELL
     }
 
     /// Every label pair with the number of its series.
@@ -244,66 +276,14 @@ impl HeadIndex {
         self.find_pair(name, value).map_or(&[], |p| self.postings(p))
     }
 
-    fn postings(&self, pair: PairId) -> &[u32] {
+    pub(super) fn postings(&self, pair: PairId) -> &[u32] {
         &self.postings[pair as usize]
-    }
-
-    /// Ordinals of the series that have any of these pairs, which are different values of one label.
-    fn having_any(&self, pairs: &mut dyn Iterator<Item = PairId>) -> Vec<u32> {
-        let lists: Vec<&[u32]> = pairs.map(|p| self.postings(p)).collect();
-        let count: usize = lists.iter().map(|list| list.len()).sum();
-        let words = self.series.len().div_ceil(64);
-        // Few ordinals are sorted faster than a bit for each series is read.
-        if lists.len() < 2 || count < words {
-            let mut all = lists.concat();
-            all.sort();
-            all.dedup();
-            return all;
-        }
-        let mut bits = vec![0u64; words];
-        lists.into_iter().flatten().for_each(|o| bits[*o as usize / 64] |= 1 << (o % 64));
-        let mut all = Vec::with_capacity(count);
-        for (first, mut word) in (0..).step_by(64).zip(bits) {
-            while word != 0 {
-                all.push(first + word.trailing_zeros());
-                word &= word - 1;
-            }
-        }
-        all
-    }
-}
-
-impl PostingsSource for HeadIndex {
-    type Error = Infallible;
-
-    fn all(&self) -> Result<Vec<u32>, Infallible> {
-        Ok((0..self.series.len() as u32).collect())
-    }
-
-    fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, Infallible> {
-        Ok(self.find_pair(name, value).map_or(Vec::new(), |p| self.postings(p).to_vec()))
-    }
-
-    fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, Infallible> {
-        let Some(values) = self.names.get(name) else { return Ok(Vec::new()) };
-        Ok(match test {
-            ValueTest::Set(set) => self.having_any(&mut set.iter().filter_map(|v| self.find_pair(name, v))),
-            ValueTest::Prefix(prefix, fits) => {
-                let from = (Bound::Included(*prefix), Bound::Unbounded);
-                let range = values.range::<str, _>(from).take_while(|(v, _)| v.starts_with(prefix));
-                self.having_any(&mut range.filter(|(v, _)| fits(v)).map(|(_, &p)| p))
-            }
-            ValueTest::Any(fits) => {
-                self.having_any(&mut values.iter().filter(|(v, _)| fits(v)).map(|(_, &p)| p))
-            }
-        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use koios_block::select_postings;
     use koios_model::{MatchType, Matcher};
     use std::collections::BTreeSet;
 
@@ -313,8 +293,7 @@ mod tests {
     }
 
     fn select(index: &HeadIndex, kind: MatchType, name: &str, value: &str) -> Vec<u64> {
-        let found = select_postings(index, &[Matcher::new(kind, name, value).unwrap()]);
-        let Ok(found) = found;
+        let found = index.matching(&[Matcher::new(kind, name, value).unwrap()]);
         found.into_iter().map(|o| index.series[o as usize].id).collect()
     }
 
@@ -342,14 +321,16 @@ mod tests {
         assert_eq!(select(&index, MatchType::NotEqual, "job", "j1").len(), 67);
 
         remove(&mut index, 10..100);
-        assert_eq!((index.renumber_series(90), index.series.len()), (false, 100));
+        assert_eq!((index.renumbered(90).is_some(), index.series.len()), (false, 100));
         assert_eq!(
             select(&index, MatchType::NotEqual, "job", "j1").len(),
             100 - 3,
             "gaps are the reader's to skip"
         );
-        assert_eq!((index.renumber_series(89), index.series.len(), index.epoch), (true, 10, 1));
-        assert_eq!(index.values("n").count(), 10);
+        let mut numbering = index.renumbered(89).unwrap();
+        index.swap_numbering(&mut numbering);
+        assert_eq!((index.series.len(), index.epoch), (10, 1));
+        assert_eq!(index.values("n", Bound::Unbounded).count(), 10);
         assert_eq!(select(&index, MatchType::Equal, "job", "j1"), [2, 5, 8]);
         let pairs = index.pairs.len();
         assert_eq!(index.add(200, 50, ReplicaSlot(1), &labels(200)), 10);

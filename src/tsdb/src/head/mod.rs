@@ -1,9 +1,10 @@
 //! The head in memory.
 //!
-//! - Index: `index` has the series, their labels and their postings.
+//! - Index: `index` has the series, their labels and their postings. `matching` applies matchers to it.
 //! - Samples: `series` has the chunks of one series. `open_chunk`, `closed_chunk`, `out_of_order`, `regular`
-//!   and `repack` are parts of it, and `spill` moves closed chunks to disk.
-//! - Reading: `isolation` decides which batches a reader sees, `view` and `found` run selects.
+//!   and `repack` are parts of it, and `spill` moves closed chunks to disk. `locking` visits many series.
+//! - Reading: `isolation` decides which batches a reader sees, `view` and `found` run selects, and `label_values`
+//!   lists label names and values.
 //! - `changes`, `exemplars`, `stats` and `totals`.
 //!
 //! There is one writer, the shard, and any number of readers. The writer takes the lock of a series for one
@@ -15,6 +16,9 @@ pub(crate) mod exemplars;
 mod found;
 pub(crate) mod index;
 pub(crate) mod isolation;
+mod label_values;
+pub(crate) mod locking;
+mod matching;
 mod open_chunk;
 pub(crate) mod out_of_order;
 mod regular;

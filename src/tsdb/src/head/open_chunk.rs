@@ -129,6 +129,20 @@ impl OpenChunk {
         Ok(open)
     }
 
+    /// Like `resume`, from the bytes of `put_state` instead of decoding the chunk. `None` when there are none for it.
+    pub(crate) fn from_state(chunk: &Chunk, next_at: i64, state: &[u8]) -> Option<Self> {
+        let state = Some(state).filter(|_| chunk.encoding == Encoding::Xor)?;
+        let samples = OpenSamples::Xor(XorAppender::from_state(&chunk.data, chunk.max_time, state)?);
+        Some(Self { samples, min_time: chunk.min_time, next_at })
+    }
+
+    /// Appends the state of the encoder, if the chunk is of the usual encoding.
+    pub(crate) fn put_state(&self, out: &mut Vec<u8>) {
+        if let OpenSamples::Xor(a) = &self.samples {
+            a.put_state(out);
+        }
+    }
+
     fn count(&self) -> u16 {
         match &self.samples {
             OpenSamples::Xor(a) => a.count(),
@@ -185,6 +199,36 @@ impl OpenChunk {
         };
         let (min_time, max_time) = (self.min_time, self.last_time());
         Chunk { min_time, max_time, encoding: self.encoding(), data: Bytes::from(data) }
+    }
+}
+
+/// Copies the open chunks of many series into one allocation, which their `Chunk`s then share.
+#[derive(Default)]
+pub(crate) struct OpenChunkCopies {
+    bytes: Vec<u8>,
+    /// For each copy: the position of its `Chunk`, and its end in `bytes`.
+    ends: Vec<(usize, usize)>,
+}
+
+impl OpenChunkCopies {
+    /// Adds the chunk to `out`. It may lack its data until `fill_in`.
+    #[inline]
+    pub(crate) fn push(&mut self, open: &OpenChunk, out: &mut Vec<Chunk>) {
+        let OpenSamples::Xor(a) = &open.samples else { return out.push(open.to_chunk()) };
+        a.copy_to(&mut self.bytes);
+        self.ends.push((out.len(), self.bytes.len()));
+        let (min_time, max_time) = (open.min_time, a.last_time());
+        out.push(Chunk { min_time, max_time, encoding: Encoding::Xor, data: Bytes::new() });
+    }
+
+    /// Gives the chunks that were added to `out` their data.
+    pub(crate) fn fill_in(&mut self, out: &mut [Chunk]) {
+        let (all, mut from) = (Bytes::copy_from_slice(&self.bytes), 0);
+        for (at, end) in self.ends.drain(..) {
+            out[at].data = all.slice(from..end);
+            from = end;
+        }
+        self.bytes.clear();
     }
 }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::closed_chunk::{ClosedChunk, MappedFile, MappedRange};
 use super::isolation::VisibleBatches;
-use super::open_chunk::{OpenChunk, OpenSamples};
+use super::open_chunk::{OpenChunk, OpenChunkCopies, OpenSamples};
 use super::out_of_order::{BatchVisibility, OutOfOrderSamples};
 use super::regular::Regular;
 use super::repack;
@@ -264,7 +264,7 @@ impl SeriesState {
                 Some(c) if c.max_time < last => c.max_time,
                 _ => next_at,
             };
-            self.restore(kept, next_at, rule, None)?;
+            self.restore(kept, next_at, &[], rule, None)?;
         }
         if let Some(late) = &mut self.late
             && !late.remove(mint, maxt, rule)?
@@ -320,6 +320,31 @@ impl SeriesState {
         Ok(())
     }
 
+    /// Like `read`, usually without an allocation: the open chunk gets its data from `copies` later.
+    #[inline]
+    pub(crate) fn read_with(
+        &self,
+        mint: i64,
+        maxt: i64,
+        sees: VisibleBatches,
+        rule: ChunkRule,
+        copies: &mut OpenChunkCopies,
+        out: &mut Vec<Chunk>,
+    ) -> Result<(), ChunkError> {
+        if self.late.is_some() || !sees.contains(self.last_batch) {
+            return self.read(mint, maxt, sees, rule, out);
+        }
+        let Some(open) = &self.open else { return Ok(()) };
+        // Most queries begin within the open chunk, and need not load the list of closed ones.
+        if mint < open.min_time {
+            out.extend(self.closed.iter().filter(|c| c.overlaps(mint, maxt)).map(ClosedChunk::to_chunk));
+        }
+        if open.min_time <= maxt && mint <= open.last_time() {
+            copies.push(open, out);
+        }
+        Ok(())
+    }
+
     fn read_in_order(
         &self,
         mint: i64,
@@ -358,6 +383,11 @@ impl SeriesState {
         }
     }
 
+    /// Appends what spares `restore` the decoding of the open chunk.
+    pub(crate) fn put_open_state(&self, out: &mut Vec<u8>) {
+        self.open.iter().for_each(|open| open.put_state(out));
+    }
+
     /// The out-of-order samples for a checkpoint, as chunks in any order.
     pub(crate) fn out_of_order_chunks(&self, rule: ChunkRule) -> Vec<Chunk> {
         self.late.as_ref().map_or_else(Vec::new, |l| l.all_chunks(rule))
@@ -376,7 +406,7 @@ impl SeriesState {
     }
 
     /// Restores the chunks of a checkpoint, which `file` maps, into an empty cell. The last one becomes the
-    /// open chunk.
+    /// open chunk. It is decoded unless `state` has the bytes of `put_open_state`.
     ///
     /// # Errors
     /// `ChunkError` when chunks are damaged or out of order.
@@ -384,6 +414,7 @@ impl SeriesState {
         &mut self,
         mut chunks: Vec<Chunk>,
         next_at: i64,
+        state: &[u8],
         rule: ChunkRule,
         file: Option<&MappedFile>,
     ) -> Result<(), ChunkError> {
@@ -391,7 +422,10 @@ impl SeriesState {
         if chunks.windows(2).any(|w| w[0].max_time >= w[1].min_time) {
             return Err(damaged("chunks of a checkpoint are not in time order"));
         }
-        let open = chunks.pop().map(|c| OpenChunk::resume(&c, next_at, rule)).transpose()?;
+        let resume = |c: Chunk| {
+            OpenChunk::from_state(&c, next_at, state).map_or_else(|| OpenChunk::resume(&c, next_at, rule), Ok)
+        };
+        let open = chunks.pop().map(resume).transpose()?;
         let mut closed = Vec::with_capacity(chunks.len());
         for c in &chunks {
             let chunk =

@@ -1,6 +1,7 @@
 //! Statistics of a head: counters that are always up to date, and cardinalities computed on demand.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use koios_model::METRIC_NAME;
@@ -126,7 +127,7 @@ pub(crate) fn cardinality(index: &HeadIndex, limit: usize) -> Cardinality {
 /// The values of a label with the most series, largest first, without the cost of `cardinality`.
 pub(crate) fn series_by_value(index: &HeadIndex, label: &str, limit: usize) -> Vec<(String, u64)> {
     let mut counts: Vec<(&str, usize)> =
-        index.pair_counts().filter(|(name, ..)| *name == label).map(|(_, value, n)| (value, n)).collect();
+        index.values(label, Bound::Unbounded).map(|(value, id)| (value, index.postings(id).len())).collect();
     counts.sort_unstable_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(b.0)));
     counts.iter().take(limit).map(|(value, n)| ((*value).to_owned(), *n as u64)).collect()
 }

@@ -4,14 +4,10 @@
 //! time, so that adding a new series never waits long for the index lock. Invariant: each call sees the state
 //! between two batches, never a part of a batch.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
-use hashbrown::HashSet;
-use koios_block::select_postings;
 use koios_chunk::{Chunk, InternedList, SeriesChunks};
-use koios_model::label_table::{LabelTable, PairId};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Matcher, ReplicaSlot, cooperative};
 use parking_lot::{Mutex, RwLock};
@@ -20,6 +16,8 @@ use super::changes::HeadChanges;
 use super::exemplars::ExemplarRing;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::Isolation;
+use super::locking::for_each_locked;
+use super::open_chunk::OpenChunkCopies;
 use super::series::ChunkRule;
 use super::stats::{Cardinality, Counters, HeadStats, cardinality, series_by_value};
 use super::totals::HeadTotals;
@@ -105,7 +103,7 @@ impl HeadView {
     }
 
     /// Like `select`, but adds the series to `out` with interned labels. `add` is called with the chunks of each series.
-    /// After it has returned false, no further series are read, and the result is incomplete.
+    /// After it has returned false, no further series are added, and the result is incomplete.
     ///
     /// # Errors
     /// Like `select`.
@@ -118,27 +116,41 @@ impl HeadView {
         add: &mut dyn FnMut(&[Chunk]) -> bool,
     ) -> Result<(), TsdbError> {
         let (series_before, chunks_before, rule) = (out.series.len(), out.chunks.len(), self.rule());
+        let mut copies = OpenChunkCopies::default();
         loop {
             let reader = self.isolation.read();
             // Every series that is visited is older than the first visit, so one table has the labels of all.
             let (mut table, mut goes_on) = (None, true);
             let done = self.for_each_piece(matchers, &mut |index, piece| {
+                if !goes_on {
+                    return Ok(());
+                }
                 let table = table.get_or_insert_with(|| index.pairs.clone());
-                let piece =
-                    piece.iter().take(if goes_on { PIECE } else { 0 }).map(|o| &index.series[*o as usize]);
-                let cells = piece.filter_map(|series| Some((series, index.cell(series.cell)?)));
+                let piece = piece.iter().map(|o| &index.series[*o as usize]);
+                let mut cells = Vec::with_capacity(piece.len());
+                cells.extend(piece.filter_map(|series| Some((series, index.cell(series.cell)?))));
                 // These loads overlap. Behind the lock of each series, they would wait for memory one after the other.
-                std::hint::black_box(cells.clone().filter(|(_, cell)| cell.is_locked()).count());
-                for (series, cell) in cells {
-                    let first = out.chunks.len();
-                    cell.lock().read(mint, maxt, reader.sees, rule, &mut out.chunks)?;
-                    if out.chunks.len() > first {
-                        out.push(table, series.run, series.hash, series.slot, first);
-                        goes_on = add(&out.chunks[first..]);
+                std::hint::black_box(cells.iter().filter(|(_, cell)| cell.is_locked()).count());
+                let (series_from, mut chunks_end, mut failure) = (out.series.len(), out.chunks.len(), None);
+                for_each_locked(cells.iter().map(|(_, cell)| *cell), |at, state| {
+                    let (series, first) = (cells[at].0, out.chunks.len());
+                    match state.read_with(mint, maxt, reader.sees, rule, &mut copies, &mut out.chunks) {
+                        Ok(()) if out.chunks.len() == first => {}
+                        Ok(()) => out.push(table, series.run, series.hash, series.slot, first),
+                        Err(e) => failure = Some(e),
                     }
-                    if !goes_on {
-                        break;
-                    }
+                });
+                copies.fill_in(&mut out.chunks);
+                failure.map_or(Ok(()), Err)?;
+                let refused =
+                    out.series[series_from..].iter().map(|series| out.chunks_of(series)).position(|chunks| {
+                        chunks_end += chunks.len();
+                        !add(chunks)
+                    });
+                if let Some(at) = refused {
+                    out.series.truncate(series_from + at + 1);
+                    out.chunks.truncate(chunks_end);
+                    goes_on = false;
                 }
                 Ok(())
             })?;
@@ -150,45 +162,13 @@ impl HeadView {
         }
     }
 
-    /// Label names of the series that satisfy all matchers, sorted.
-    pub fn label_names(&self, matchers: &[Matcher]) -> Vec<String> {
-        self.add_label_values(Vec::new(), None, matchers)
-    }
-
-    /// Values of a label among the series that satisfy all matchers, sorted.
-    pub fn label_values(&self, name: &str, matchers: &[Matcher]) -> Vec<String> {
-        self.add_label_values(Vec::new(), Some(name), matchers)
-    }
-
-    /// Adds `label_values`, or without a name `label_names`, to a sorted list. Copies only those that it lacks.
-    pub fn add_label_values(
-        &self,
-        known: Vec<String>,
-        name: Option<&str>,
-        matchers: &[Matcher],
-    ) -> Vec<String> {
-        if matchers.is_empty() {
-            let index = self.index.read();
-            return match name {
-                Some(name) => merge_sorted(known, index.values(name)),
-                None => merge_sorted(known, index.names()),
-            };
-        }
-        let (table, pairs) = self.pairs_of_matching(matchers);
-        let texts = pairs.into_iter().map(|id| table.text(id));
-        let mut texts: Vec<&str> = match name {
-            Some(name) => texts.filter(|pair| pair.0 == name).map(|pair| pair.1).collect(),
-            None => texts.map(|pair| pair.0).collect::<HashSet<_>>().into_iter().collect(),
-        };
-        texts.sort_unstable();
-        merge_sorted(known, texts.into_iter())
-    }
-
     /// Replica slots that have series, ascending.
     pub fn slots_present(&self) -> Vec<ReplicaSlot> {
-        let index = self.index.read();
-        let there = index.series.iter().filter(|s| s.cell != NO_CELL);
-        there.map(|s| s.slot).collect::<BTreeSet<_>>().into_iter().collect()
+        let mut is_present = [false; 256];
+        for series in &self.index.read().series {
+            is_present[usize::from(series.slot.0)] |= series.cell != NO_CELL;
+        }
+        (0..=u8::MAX).filter(|slot| is_present[usize::from(*slot)]).map(ReplicaSlot).collect()
     }
 
     /// Exemplars with `start <= t <= end` of the series that satisfy all matchers of any set, sorted by labels
@@ -221,7 +201,7 @@ impl HeadView {
 
     /// Counters of the head.
     pub fn stats(&self) -> HeadStats {
-        let pairs = self.index.read().pair_counts().count() as u64;
+        let pairs = self.index.read().pair_count() as u64;
         self.counters.snapshot(pairs, self.late_window_ms.load(Relaxed))
     }
 
@@ -239,22 +219,6 @@ impl HeadView {
     pub fn sample_bytes(&self) -> usize {
         let index = self.index.read();
         index.series.iter().filter_map(|s| index.cell(s.cell)).map(|c| c.lock().heap_bytes()).sum()
-    }
-
-    /// The pairs that the series which satisfy the matchers have, each once, with their table.
-    fn pairs_of_matching(&self, matchers: &[Matcher]) -> (Arc<LabelTable>, Vec<PairId>) {
-        loop {
-            let (mut table, mut is_seen, mut pairs) = (None, Vec::new(), Vec::new());
-            let done = self.for_each_matching(matchers, &mut |index, ordinal| {
-                is_seen.resize(table.get_or_insert_with(|| index.pairs.clone()).len(), false);
-                let own = index.pairs_of(&index.series[ordinal as usize]).iter();
-                pairs.extend(own.filter(|&&id| !std::mem::replace(&mut is_seen[id as usize], true)));
-                Ok(())
-            });
-            if matches!(done, Ok(Ok(()))) {
-                return (table.unwrap_or_default(), pairs);
-            }
-        }
     }
 
     /// Visits the series that satisfy the matchers. Releases the index lock now and then.
@@ -278,8 +242,7 @@ impl HeadView {
         Matcher::compile_all(matchers);
         let (epoch, found) = {
             let index = self.index.read();
-            let Ok(found) = select_postings(&*index, matchers);
-            (index.epoch, found)
+            (index.epoch, index.matching(matchers))
         };
         for piece in found.chunks(PIECE) {
             cooperative::yield_now();
@@ -317,21 +280,4 @@ impl HeadView {
             cooperative::yield_now();
         }
     }
-}
-
-/// The union of two sorted lists without repeats.
-fn merge_sorted<'a>(known: Vec<String>, more: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let more: Vec<&str> = more.collect();
-    // These loads overlap. The comparisons would wait for one text after the other.
-    std::hint::black_box(more.iter().fold(0, |touched, text| touched ^ text.bytes().next().unwrap_or(0)));
-    let mut all = Vec::with_capacity(known.len().max(more.len()));
-    let mut known = known.into_iter().peekable();
-    for text in more {
-        while let Some(before) = known.next_if(|known| known.as_str() < text) {
-            all.push(before);
-        }
-        all.push(known.next_if(|known| known == text).unwrap_or_else(|| text.to_owned()));
-    }
-    all.extend(known);
-    all
 }

@@ -103,7 +103,7 @@ impl CheckpointJob {
         put_frame(&mut bytes, |out| encode_head(out, head));
         self.snapshot_arrival.into_iter().for_each(|ms| put_arrival(&mut bytes, ms));
         let frames = RefCell::new(CheckpointRecords { ready: bytes, ..CheckpointRecords::default() });
-        let mut series_written = 0;
+        let (mut series_written, mut open_state) = (0, Vec::new());
         self.view.for_each_series(
             &mut |index, ordinal| {
                 let series = &index.series[ordinal];
@@ -111,6 +111,9 @@ impl CheckpointJob {
                 let mut chunks = Vec::new();
                 let (next_at, late) = {
                     let state = cell.lock();
+                    if self.snapshot_arrival.is_some() {
+                        state.put_open_state(&mut open_state);
+                    }
                     (state.all_chunks(&mut chunks), state.out_of_order_chunks(self.view.rule()))
                 };
                 let gathered = &mut *frames.borrow_mut();
@@ -122,7 +125,10 @@ impl CheckpointJob {
                     return Ok(());
                 }
                 let id = series.id;
-                put_frame(out, |out| encode_chunks(out, CHUNKS, &ChunksRecord { id, next_at, chunks }));
+                put_frame(out, |out| {
+                    encode_chunks(out, CHUNKS, &ChunksRecord { id, next_at, chunks });
+                    out.append(&mut open_state);
+                });
                 if !late.is_empty() {
                     let record = ChunksRecord { id, next_at: 0, chunks: late };
                     put_frame(out, |out| encode_chunks(out, LATE_CHUNKS, &record));
@@ -143,19 +149,23 @@ impl CheckpointJob {
         )?;
         let mut frames = frames.into_inner().ready;
         frames.extend_from_slice(&self.newest_samples);
-        self.view.exemplars.read().pieces(PIECE, &mut |series, own| {
-            put_frame(&mut frames, |out| exemplars::encode_owned(out, series, own));
-        });
-        let families: Vec<_> = self.view.metadata(None);
-        for piece in families.chunks(PIECE) {
-            put_frame(&mut frames, |out| metadata::encode(out, piece.iter().map(|(n, m)| (n.as_str(), m))));
-        }
+        self.put_exemplars_and_metadata(&mut frames);
         report.series = series_written;
         put_frame(&mut frames, |out| encode_end(out, report.series));
         file.write(&frames).map_err(io)?;
         file.file.sync().map_err(io)?;
         report.bytes = file.offset;
         Ok(report)
+    }
+
+    fn put_exemplars_and_metadata(&self, frames: &mut Vec<u8>) {
+        self.view.exemplars.read().pieces(PIECE, &mut |series, own| {
+            put_frame(frames, |out| exemplars::encode_owned(out, series, own));
+        });
+        let families: Vec<_> = self.view.metadata(None);
+        for piece in families.chunks(PIECE) {
+            put_frame(frames, |out| metadata::encode(out, piece.iter().map(|(n, m)| (n.as_str(), m))));
+        }
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) struct CheckpointRestore {
     /// The mapped file, which chunks refer to instead of copying their data.
     pub(super) file: MappedFile,
     pairs: Vec<Option<PairId>>,
+    /// The pairs of the current series.
+    own_pairs: Vec<PairId>,
     seen: u64,
     hashes_differ: bool,
 }
@@ -30,7 +32,13 @@ pub(super) struct CheckpointRestore {
 impl CheckpointRestore {
     /// Starts the restore of a mapped checkpoint.
     pub(super) fn new(file: Bytes) -> Self {
-        Self { file: MappedFile::new(file), pairs: Vec::new(), seen: 0, hashes_differ: false }
+        Self {
+            file: MappedFile::new(file),
+            pairs: Vec::new(),
+            own_pairs: Vec::new(),
+            seen: 0,
+            hashes_differ: false,
+        }
     }
 
     pub(super) fn pairs(&mut self, shard: &Shard, body: &[u8]) -> Result<(), BadRecord> {
@@ -53,26 +61,27 @@ impl CheckpointRestore {
 
     pub(super) fn series(&mut self, shard: &mut Shard, body: &[u8]) -> Result<(), BadRecord> {
         let CheckpointSeriesRecord { id, slot, mut hash, pairs } = decode_series(body)?;
-        let numbers = pairs.iter().map(|n| self.pairs.get(*n as usize).copied().flatten());
-        let pairs: Option<Vec<PairId>> = numbers.collect();
-        let pairs = pairs.ok_or(BadRecord("series with a label pair that is lost"))?;
-        {
-            let index = shard.view.index.read();
-            if id == 0 || index.series.last().is_some_and(|last| last.id >= id) {
-                return Err(BadRecord("series of a checkpoint do not ascend"));
-            }
-            if !index.is_label_order(&pairs) {
-                return Err(BadRecord("labels of a series are not sorted"));
-            }
-            if self.hashes_differ || self.seen.is_multiple_of(CHECK_INTERVAL) {
-                let stored = std::mem::replace(&mut hash, series_hash(slot, &index.labels_of(&pairs)));
-                self.hashes_differ |= hash != stored;
-            }
+        let (numbers, pairs) = (pairs, &mut self.own_pairs);
+        pairs.clear();
+        for number in numbers {
+            let pair = self.pairs.get(number as usize).copied().flatten();
+            pairs.push(pair.ok_or(BadRecord("series with a label pair that is lost"))?);
+        }
+        let mut index = shard.view.index.write();
+        if id == 0 || index.series.last().is_some_and(|last| last.id >= id) {
+            return Err(BadRecord("series of a checkpoint do not ascend"));
+        }
+        if !index.is_label_order(pairs) {
+            return Err(BadRecord("labels of a series are not sorted"));
+        }
+        if self.hashes_differ || self.seen.is_multiple_of(CHECK_INTERVAL) {
+            let stored = std::mem::replace(&mut hash, series_hash(slot, &index.labels_of(pairs)));
+            self.hashes_differ |= hash != stored;
         }
         self.seen += 1;
         shard.next_id = shard.next_id.max(id.saturating_add(1));
         let cell = shard.table.restore(id, hash);
-        shard.table.register(&mut shard.view.index.write(), cell, slot, &pairs);
+        shard.table.register(&mut index, cell, slot, pairs);
         Ok(())
     }
 }

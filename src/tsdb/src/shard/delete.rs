@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use koios_block::select_postings;
 use koios_model::Matcher;
 
 use super::Shard;
@@ -60,7 +59,7 @@ impl Shard {
         let mut ids = Vec::new();
         for set in sets {
             let index = self.view.index.read();
-            let Ok(found) = select_postings(&*index, set);
+            let found = index.matching(set);
             let found = found.into_iter().map(|ordinal| &index.series[ordinal as usize]);
             ids.extend(
                 found.filter_map(|s| index.cell(s.cell)?.lock().has_between(mint, maxt).then_some(s.id)),

@@ -186,7 +186,7 @@ pub(super) struct WalReplay {
     /// Start timestamps for the next record, if nothing is missing before it.
     starts: StartColumn,
     /// Cells in which a chunk was closed.
-    pub(super) closed: Vec<u32>,
+    closed: Vec<u32>,
     /// Time range and number of chunks, for the counters.
     pub(super) bounds: Times,
     pub(super) chunks: u64,
@@ -345,10 +345,12 @@ impl WalReplay {
             record::TOMBSTONES => {
                 let stone = tombstones::decode(body)?;
                 self.has_deletions = true;
+                self.append_all_waiting();
                 self.shard.apply_tombstone(&stone).map_err(|_| BadRecord("chunk does not decode"))?;
             }
             record::TRUNCATE => match record::decode_truncate(body)? {
                 Truncation { before, accept_from } if accept_from < before => {
+                    self.append_all_waiting();
                     self.shard.replay_flush(before, accept_from);
                 }
                 Truncation { before, .. } => self.before = self.before.max(Some(before)),
@@ -367,6 +369,7 @@ impl WalReplay {
     }
 
     fn apply_out_of_order(&mut self, id: u64, t: i64, v: &HeadValue) {
+        self.append_waiting_of(id);
         let shard = &mut self.shard;
         let known = shard.table.cell_of(id).map(|cell| (cell, shard.table.hot[cell as usize].last_t));
         let Some((cell, _)) = known.filter(|(_, last)| t < *last) else {
@@ -386,6 +389,7 @@ impl WalReplay {
     }
 
     fn sample(&mut self, id: u64, t: i64, v: &HeadValue) {
+        self.append_waiting_of(id);
         let shard = &mut self.shard;
         shard.next_id = shard.next_id.max(id.saturating_add(1));
         let Some(cell) = shard.table.cell_of(id) else {
@@ -409,16 +413,13 @@ impl WalReplay {
     /// Records that a chunk of this cell may have been closed.
     pub(super) fn closes(&mut self, cell: u32) {
         self.closed.push(cell);
-        self.spill_if_due();
-    }
-
-    pub(super) fn spill_if_due(&mut self) {
         if self.closed.len() >= PIECE {
             self.shard.spill_cells(&mut self.closed);
         }
     }
 
     fn finish(mut self, dir: &Path) -> Result<(Shard, ReplayReport), TsdbError> {
+        self.append_all_waiting();
         self.shard.spill_cells(&mut self.closed);
         let Self { mut shard, mut report, aliases, before, gc_before, quarantine, bounds, .. } = self;
         // An alias would outlive its series, and then lead to the next one in that cell.

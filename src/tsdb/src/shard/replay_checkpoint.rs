@@ -90,10 +90,13 @@ impl WalReplay {
             }
             record::SERIES => self.series(body)?,
             record::ARRIVAL => self.shard.last_arrival = decode_arrival(body)?,
-            record::CHUNKS => self.restore_chunks(record::decode_chunks(body, file)?, &restoring.file)?,
+            record::CHUNKS => {
+                let (chunks, open_state) = record::decode_chunks(body, file)?;
+                self.restore_chunks(chunks, open_state, &restoring.file)?;
+            }
             record::PAIRS => restoring.pairs(&self.shard, body)?,
             record::OWNER => restoring.series(&mut self.shard, body)?,
-            record::LATE_CHUNKS => self.restore_late(record::decode_chunks(body, file)?)?,
+            record::LATE_CHUNKS => self.restore_late(record::decode_chunks(body, file)?.0)?,
             record::OWNED_EXEMPLARS => self.restore_exemplars(exemplars::decode_owned(body)?),
             record::METADATA => self.metadata(body)?,
             record::NEWEST => {
@@ -117,7 +120,12 @@ impl WalReplay {
         }
     }
 
-    fn restore_chunks(&mut self, record: record::ChunksRecord, file: &MappedFile) -> Result<(), BadRecord> {
+    fn restore_chunks(
+        &mut self,
+        record: record::ChunksRecord,
+        open_state: &[u8],
+        file: &MappedFile,
+    ) -> Result<(), BadRecord> {
         let cell = self.shard.table.cell_of(record.id).ok_or(BadRecord("chunks of an unknown series"))?;
         let rule = self.shard.rule();
         let mut state = self.shard.table.series(cell);
@@ -125,7 +133,7 @@ impl WalReplay {
             return Err(BadRecord("chunks of a series stand twice"));
         }
         let file = Some(file).filter(|_| self.shard.spill.is_on());
-        let restored = state.restore(record.chunks, record.next_at, rule, file);
+        let restored = state.restore(record.chunks, record.next_at, open_state, rule, file);
         restored.map_err(|_| BadRecord("chunk does not decode"))?;
         self.chunks += state.chunk_count() as u64;
         self.report.checkpoint_series += 1;

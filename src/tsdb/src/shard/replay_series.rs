@@ -2,11 +2,10 @@
 //!
 //! No label set is built. A record has each text once, so each of its label pairs is looked up in the index once.
 
-use koios_model::Labels;
-use xxhash_rust::xxh64::xxh64;
+use koios_model::labels::hash_labels;
 
 use super::replay::WalReplay;
-use super::series_table::{series_hash, spread};
+use super::series_table::spread;
 use crate::head::index::PairId;
 use crate::wal::fields::BadRecord;
 use crate::wal::record::SeriesList;
@@ -18,27 +17,25 @@ impl WalReplay {
         let mut index = shard.view.index.write();
         // By the text of a value: the name with which it last came, and the number of that pair.
         let mut interned: Vec<Option<(u32, PairId)>> = vec![None; list.texts.len()];
-        // `hashed` has the bytes that `Labels::hash64` hashes.
-        let (mut pairs, mut hashed) = (Vec::new(), Vec::new());
-        for (recorded, slot, labels) in list.series.iter().cloned() {
+        let hashes = list
+            .series
+            .iter()
+            .map(|(_, slot, labels)| hash_labels(list.labels(labels.clone())) ^ spread(*slot));
+        let (hashes, mut pairs) = (Vec::from_iter(hashes), Vec::new());
+        // These loads overlap. Below, each series would wait for its place in the hash table.
+        std::hint::black_box(hashes.iter().filter_map(|hash| shard.table.find(*hash, |_, _| true)).count());
+        for ((recorded, slot, labels), hash) in list.series.iter().cloned().zip(hashes) {
             shard.next_id = shard.next_id.max(recorded.saturating_add(1));
             if shard.table.cell_of(recorded).is_some() {
                 continue;
             }
             pairs.clear();
-            for &(name, value) in &list.pairs[labels.clone()] {
+            for &(name, value) in &list.pairs[labels] {
                 let known = &mut interned[value as usize];
                 known.take_if(|(other, _)| *other != name);
                 let intern = || (name, index.intern(list.texts[name as usize], list.texts[value as usize]));
                 pairs.push(known.get_or_insert_with(intern).1);
             }
-            hashed.clear();
-            for text in list.labels(labels.clone()).flat_map(|(name, value)| [name, value]) {
-                hashed.extend_from_slice(text.as_bytes());
-                hashed.push(0xff);
-            }
-            let hash = xxh64(&hashed, 0) ^ spread(slot);
-            debug_assert_eq!(hash, series_hash(slot, &Labels::from_sorted(list.labels(labels))));
             // The series may have been removed and created again before a checkpoint was written without it.
             let earlier = shard.table.find(hash, |_, hot| {
                 let series = &index.series[hot.ordinal as usize];

@@ -13,6 +13,7 @@ use parking_lot::MutexGuard;
 use super::head_gc::LabelPairSet;
 use crate::head::HeadView;
 use crate::head::index::{HeadIndex, PairId};
+use crate::head::locking::for_each_locked;
 use crate::head::series::{PAGE, SeriesPage, SeriesState};
 use crate::series_limit::{CountedSeries, SeriesLimit};
 use crate::types::HeadValue;
@@ -68,8 +69,6 @@ impl SeriesAppendState {
 const GAPS_MAX: usize = 4096;
 /// Marks a reference without a cell.
 const NONE: u32 = u32::MAX;
-/// Series that `for_each_locked` locks at a time.
-const LOCKED_MAX: usize = 16;
 /// References per page of the map.
 const REFS: u64 = 256;
 
@@ -114,29 +113,14 @@ impl SeriesTable {
     }
 
     /// Calls `append` with the position of each sample and its series, in order.
-    ///
-    /// Locks several series at a time, because the processor finishes all memory accesses before it takes or releases
-    /// a lock. This way it waits for the chunks of several series at once.
     #[inline]
     pub(super) fn for_each_locked(
         &self,
         samples: &[CellSample],
-        mut append: impl FnMut(usize, &mut SeriesState),
+        append: impl FnMut(usize, &mut SeriesState),
     ) {
-        let (mut at, mut locked) = (0, Vec::with_capacity(LOCKED_MAX));
-        while let Some(((first, ..), others)) = samples[at..].split_first() {
-            locked.push(self.series(*first));
-            // A reader may have the lock, or this group.
-            let try_lock =
-                |(cell, ..): &CellSample| self.pages[*cell as usize / PAGE].cell(*cell as usize).try_lock();
-            locked.extend(others.iter().take(LOCKED_MAX - 1).map_while(try_lock));
-            locked.iter().for_each(|series| series.prefetch());
-            for series in &mut locked {
-                append(at, series);
-                at += 1;
-            }
-            locked.clear();
-        }
+        let cells = samples.iter().map(|(cell, ..)| *cell as usize);
+        for_each_locked(cells.map(|cell| self.pages[cell / PAGE].cell(cell)), append);
     }
 
     /// The cells that are in use.
@@ -291,11 +275,11 @@ impl SeriesTable {
 
     /// Renumbers the index once it has many gaps.
     pub(super) fn renumber(&mut self, view: &HeadView) {
-        let mut index = view.index.write();
-        if index.renumber_series(GAPS_MAX) {
-            for (ordinal, series) in index.series.iter().enumerate() {
-                self.hot[series.cell as usize].ordinal = ordinal as u32;
-            }
+        // Only the shard changes the index, so it stays the same between the two locks.
+        let Some(mut numbering) = view.index.read().renumbered(GAPS_MAX) else { return };
+        view.index.write().swap_numbering(&mut numbering);
+        for (ordinal, series) in view.index.read().series.iter().enumerate() {
+            self.hot[series.cell as usize].ordinal = ordinal as u32;
         }
     }
 }

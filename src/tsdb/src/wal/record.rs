@@ -110,14 +110,16 @@ pub(crate) struct SeriesList<'a> {
 impl<'a> SeriesList<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, BadRecord> {
         let (mut fields, mut list) = (Fields::new(body, "series record is cut short"), Self::default());
-        let (mut id, mut previous) = (0u64, 0..0);
+        let (mut id, mut previous, mut has_empty_text) = (0u64, 0..0, false);
+        // A pair takes at least two bytes.
+        list.pairs.reserve(body.len() / 2);
         for _ in 0..fields.uvarint()? {
             let step = fields.uvarint()?;
             id = id
                 .checked_add(step)
                 .filter(|_| step > 0)
                 .ok_or(BadRecord("series references do not ascend"))?;
-            let (slot, from) = (ReplicaSlot(fields.byte()?), list.pairs.len());
+            let (slot, from, known) = (ReplicaSlot(fields.byte()?), list.pairs.len(), list.texts.len());
             for _ in 0..fields.uvarint()? {
                 let pair = (get_text(&mut fields, &mut list.texts)?, get_text(&mut fields, &mut list.texts)?);
                 list.pairs.push(pair);
@@ -126,7 +128,8 @@ impl<'a> SeriesList<'a> {
             let names = |range: &Range<usize>| list.pairs[range.clone()].iter().map(|pair| pair.0);
             let is_sorted =
                 names(&own).eq(names(&previous)) || list.labels(own.clone()).is_sorted_by(|a, b| a.0 < b.0);
-            if !is_sorted || list.labels(own.clone()).any(|(_, value)| value.is_empty()) {
+            has_empty_text |= list.texts[known..].contains(&"");
+            if !is_sorted || has_empty_text && list.labels(own.clone()).any(|(_, value)| value.is_empty()) {
                 return Err(BadRecord("labels of a series are not sorted or have an empty value"));
             }
             previous = own.clone();
@@ -136,7 +139,7 @@ impl<'a> SeriesList<'a> {
     }
 
     /// Names and values of a range of `pairs`.
-    pub(crate) fn labels(&self, pairs: Range<usize>) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub(crate) fn labels(&self, pairs: Range<usize>) -> impl Iterator<Item = (&'a str, &'a str)> + Clone {
         self.pairs[pairs].iter().map(|&(name, value)| (self.texts[name as usize], self.texts[value as usize]))
     }
 }
@@ -150,7 +153,7 @@ pub(crate) fn decode_series(body: &[u8]) -> Result<Vec<SeriesRecord>, BadRecord>
 }
 
 /// Reads a text or its number. Returns its position in `texts`.
-#[inline]
+#[inline(always)]
 fn get_text<'a>(fields: &mut Fields<'a>, texts: &mut Vec<&'a str>) -> Result<u32, BadRecord> {
     match fields.uvarint()? {
         0 => {
@@ -248,8 +251,9 @@ pub(crate) fn encode_chunks(out: &mut Vec<u8>, kind: u8, record: &ChunksRecord) 
     }
 }
 
-/// Decodes the record. `file` contains its bytes, so the chunks share them without a copy.
-pub(crate) fn decode_chunks(body: &[u8], file: &Bytes) -> Result<ChunksRecord, BadRecord> {
+/// Decodes the record, and returns the bytes after its chunks too: in a snapshot, the state of the open chunk. `file`
+/// contains its bytes, so the chunks share them without a copy.
+pub(crate) fn decode_chunks<'a>(body: &'a [u8], file: &Bytes) -> Result<(ChunksRecord, &'a [u8]), BadRecord> {
     let mut fields = Fields::new(body, "chunks record is cut short");
     let (id, next_at) = (fields.uvarint()?, fields.varint()?);
     let chunks = fields.list(|f| {
@@ -259,7 +263,7 @@ pub(crate) fn decode_chunks(body: &[u8], file: &Bytes) -> Result<ChunksRecord, B
         let encoding = Encoding::from_u8(f.byte()?).ok_or(BadRecord("chunk encoding is unknown"))?;
         Ok(Chunk { min_time, max_time, encoding, data: file.slice_ref(f.bytes()?) })
     })?;
-    Ok(ChunksRecord { id, next_at, chunks })
+    Ok((ChunksRecord { id, next_at, chunks }, fields.rest))
 }
 
 /// Writes the last record of a checkpoint.
@@ -337,6 +341,6 @@ mod tests {
         out.clear();
         encode_chunks(&mut out, CHUNKS, &record);
         let out = Bytes::from(out);
-        assert_eq!(decode_chunks(&out[1..], &out), Ok(record));
+        assert_eq!(decode_chunks(&out[1..], &out), Ok((record, &[][..])));
     }
 }

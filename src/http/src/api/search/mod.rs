@@ -51,7 +51,7 @@ pub async fn handle(
     let (words, gaps) =
         state.run_on_network(async move { frontend.label_values(request, &label, caller.0).await }).await?;
     let mut warnings = ResponseNotes::default().with_missing_ranges(&gaps).warnings;
-    let found = rank(words, &options).await;
+    let found = rank(words.to_vec(), &options).await;
     let described =
         if with_metadata { all_metadata(&state, &params, &mut warnings).await? } else { Value::Null };
     let result = |(word, score): &(String, f64)| {

@@ -88,13 +88,24 @@ impl HeadReader for Head {
         Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
     }
 
-    fn label_names(&self, matchers: &[Matcher], mint: i64, maxt: i64) -> Result<Vec<String>, HeadError> {
+    fn label_names(
+        &self,
+        matchers: &[Matcher],
+        mint: i64,
+        maxt: i64,
+    ) -> Result<koios_model::TextSet, HeadError> {
         let matching = self.series(matchers, mint, maxt, &|_| true)?;
         Ok(matching.iter().flat_map(|s| s.labels.iter().map(|(n, _)| n.to_owned())).collect())
     }
 
-    fn label_values(&self, _: &str, _: &[Matcher], _: i64, _: i64) -> Result<Vec<String>, HeadError> {
-        Ok(Vec::new())
+    fn label_values(
+        &self,
+        _: &str,
+        _: &[Matcher],
+        _: i64,
+        _: i64,
+    ) -> Result<koios_model::TextSet, HeadError> {
+        Ok(Default::default())
     }
 }
 

@@ -1,0 +1,333 @@
+//! Sorts series of the head by their labels, without making the labels.
+//!
+//! A radix sort over the positions of the labels: series that agree in their first labels are divided by the next one.
+//! Each step looks only at the numbers of the pairs, and compares the text of each distinct pair instead of that of
+//! each series. Invariant: the order is that of `Labels`.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::ops::Range;
+
+use koios_model::cooperative;
+use koios_model::label_table::{LabelTable, PairId};
+use koios_model::labels::common_prefix;
+
+use crate::InternedList;
+
+/// Up to this many series are sorted by comparing them.
+const COMPARED_MAX: usize = 8;
+/// Series between two points at which the sort gives way to other work.
+const UNYIELDING: usize = 1 << 12;
+
+/// Name and value of a label.
+type Pair<'a> = (&'a str, &'a str);
+/// Stands for the end of a label set, which sorts before any label.
+const END: Pair<'static> = ("", "");
+const END_ID: PairId = PairId::MAX;
+
+/// The distinct label sets of an `InternedList` in their order, each with the positions of its series.
+#[derive(Debug, Default)]
+pub struct LabelOrder {
+    positions: Vec<u32>,
+    /// Where each label set begins in `positions`, and where the last one ends. Empty if each has one series.
+    starts: Vec<u32>,
+}
+
+impl LabelOrder {
+    /// Sorts the series. With `counted_by`, label sets may stay in any order among neighbours that have the same values of
+    /// these labels; series whose hashes differ must then differ in their labels.
+    pub fn new(list: &InternedList, counted_by: Option<&[String]>) -> Self {
+        let mut positions = Vec::from_iter(0..list.series.len() as u32);
+        let last_counted = counted_by.map(|names| names.iter().max().map_or("", String::as_str));
+        let mut sort = Sort { list, buckets: vec![(0..positions.len(), 0)], equal: Vec::new() };
+        let mut scratch = Scratch::default();
+        while let Some((range, depth)) = sort.buckets.pop() {
+            let (from, part) = (range.start, &mut positions[range.clone()]);
+            if part.len() <= COMPARED_MAX {
+                sort.by_comparing(part, from, depth);
+                continue;
+            }
+            cooperative::yield_now();
+            let (table, pairs) = sort.pairs(part[0]);
+            let name = pairs[..depth].last().map_or("", |&id| table.text(id).0);
+            if last_counted.is_some_and(|last| last <= name) && sort.has_distinct_hashes(part, &mut scratch) {
+                continue;
+            }
+            match sort.shared_labels(part, depth) {
+                shared if shared > depth => sort.buckets.push((range, shared)),
+                _ => sort.divide(part, from, depth, &mut scratch),
+            }
+        }
+        Self::with_equal(positions, sort.equal)
+    }
+
+    /// `equal` are the ranges of `positions` whose series have the same labels.
+    fn with_equal(mut positions: Vec<u32>, mut equal: Vec<Range<usize>>) -> Self {
+        let (mut starts, mut next) = (Vec::new(), 0);
+        equal.sort_unstable_by_key(|range| range.start);
+        for range in equal {
+            starts.extend(next..=range.start as u32);
+            next = range.end as u32;
+            positions[range].sort_unstable();
+        }
+        if !starts.is_empty() {
+            starts.extend(next..=positions.len() as u32);
+        }
+        Self { positions, starts }
+    }
+
+    /// Number of label sets.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.starts.len().checked_sub(1).unwrap_or(self.positions.len())
+    }
+
+    /// Whether there are no series.
+    pub fn is_empty(&self) -> bool {
+        self.positions.is_empty()
+    }
+
+    /// The positions of the series of these label sets. Those of one set ascend.
+    #[inline]
+    pub fn series_of(&self, sets: Range<usize>) -> &[u32] {
+        if self.starts.is_empty() {
+            &self.positions[sets]
+        } else {
+            &self.positions[self.starts[sets.start] as usize..self.starts[sets.end] as usize]
+        }
+    }
+
+    /// For each label set, the positions of its series.
+    pub fn iter(&self) -> impl Iterator<Item = &[u32]> {
+        (0..self.len()).map(|at| self.series_of(at..at + 1))
+    }
+}
+
+/// Hashes the numbers of pairs. The head chooses them, so a multiplication is enough.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// Memory for dividing a bucket, which all buckets use.
+#[derive(Default)]
+struct Scratch<'a> {
+    /// Table and number of pairs, or hashes of series.
+    numbers: Vec<u64>,
+    /// Each distinct pair with the number of its series. Each shard has a number of its own for a pair, so a text may be
+    /// there several times.
+    counts: Vec<(u64, u32)>,
+    /// The positions in `counts`: by pair, and for each series.
+    places: HashMap<u64, u32, BuildHasherDefault<IdHasher>>,
+    place_of: Vec<u32>,
+    /// The text of each pair in `counts`.
+    texts: Vec<Pair<'a>>,
+    /// The positions in `texts` in their order, each after a key that is the same for equal texts.
+    keys: Vec<(u64, u32)>,
+    positions: Vec<u32>,
+}
+
+struct Sort<'a> {
+    list: &'a InternedList,
+    /// Ranges of series that are not sorted yet, each with the number of first labels that they share.
+    buckets: Vec<(Range<usize>, usize)>,
+    /// Ranges of series with equal labels.
+    equal: Vec<Range<usize>>,
+}
+
+impl<'a> Sort<'a> {
+    #[inline]
+    fn pairs(&self, position: u32) -> (&'a LabelTable, &'a [PairId]) {
+        self.list.pairs_of(&self.list.series[position as usize])
+    }
+
+    fn has_distinct_hashes(&self, part: &[u32], Scratch { numbers, .. }: &mut Scratch<'a>) -> bool {
+        numbers.clear();
+        numbers.extend(part.iter().map(|&position| self.list.series[position as usize].hash));
+        numbers.sort_unstable();
+        numbers.is_sorted_by(|a, b| a < b)
+    }
+
+    /// Number of first labels that two series share, as far as it is within `range`.
+    #[inline]
+    fn shared_by(&self, a: u32, b: u32, range: Range<usize>) -> usize {
+        let ((table_a, a), (table_b, b)) = (self.pairs(a), self.pairs(b));
+        let is_one_table = std::ptr::eq(table_a, table_b);
+        let end = range.end.min(a.len()).min(b.len());
+        let is_same =
+            |at: usize| is_one_table && a[at] == b[at] || table_a.text(a[at]) == table_b.text(b[at]);
+        (range.start..end).find(|&at| !is_same(at)).unwrap_or(end)
+    }
+
+    /// Number of first labels that all series share. `depth` of them are known to be shared.
+    fn shared_labels(&self, part: &[u32], depth: usize) -> usize {
+        let mut shared = usize::MAX;
+        for at in 1..part.len() {
+            shared = self.shared_by(part[at - 1], part[at], depth..shared);
+            if shared == depth {
+                break;
+            }
+            if at.is_multiple_of(UNYIELDING) {
+                cooperative::yield_now();
+            }
+        }
+        shared
+    }
+
+    /// Sorts series that begin at `from` by their labels from position `depth` on.
+    fn by_comparing(&mut self, part: &mut [u32], mut from: usize, depth: usize) {
+        let mut equal = std::mem::take(&mut self.equal);
+        let compare = |a: &u32, b: &u32| {
+            let at = self.shared_by(*a, *b, depth..usize::MAX);
+            let next = |(table, pairs): (&'a LabelTable, &[PairId])| pairs.get(at).map(|&id| table.text(id));
+            next(self.pairs(*a)).cmp(&next(self.pairs(*b)))
+        };
+        part.sort_unstable_by(compare);
+        for same in part.chunk_by(|a, b| compare(a, b).is_eq()) {
+            equal.extend((same.len() > 1).then(|| from..from + same.len()));
+            from += same.len();
+        }
+        self.equal = equal;
+    }
+
+    /// Sorts series that begin at `from` by the label at position `depth`, and notes the ranges that are left to sort.
+    fn divide(&mut self, part: &mut [u32], from: usize, depth: usize, scratch: &mut Scratch<'a>) {
+        self.count_pairs(part, depth, scratch);
+        let Scratch { counts, place_of, texts, keys, positions, .. } = scratch;
+        sort_texts(texts, keys);
+        let text = |place: u32| texts[place as usize];
+        let mut next = 0;
+        for same in keys.chunk_by(|a, b| a.0 == b.0 && text(a.1) == text(b.1)) {
+            let start = next;
+            // Each count becomes the position of the next series with that pair.
+            for (_, place) in same {
+                next += std::mem::replace(&mut counts[*place as usize].1, next);
+            }
+            let range = from + start as usize..from + next as usize;
+            if range.len() > 1 && text(same[0].1) == END {
+                self.equal.push(range);
+            } else if range.len() > 1 {
+                self.buckets.push((range, depth + 1));
+            }
+        }
+        positions.clear();
+        positions.extend_from_slice(part);
+        for (position, place) in positions.iter().zip(place_of.iter()) {
+            let next = &mut counts[*place as usize].1;
+            part[*next as usize] = *position;
+            *next += 1;
+        }
+    }
+
+    /// Fills `counts`, `place_of` and `texts` with the pairs at position `depth`.
+    ///
+    /// Numbers, pairs and texts are each read in a short loop of their own, whose loads from scattered memory overlap.
+    fn count_pairs(&self, part: &[u32], depth: usize, scratch: &mut Scratch<'a>) {
+        let (list, Scratch { numbers, counts, places, place_of, texts, .. }) = (self.list, scratch);
+        counts.clear();
+        place_of.clear();
+        texts.clear();
+        let mut last = (u64::MAX, 0);
+        for piece in part.chunks(UNYIELDING) {
+            cooperative::yield_now();
+            numbers.clear();
+            numbers.extend(piece.iter().map(|&position| &list.series[position as usize]).map(|series| {
+                let id = list.pairs_of(series).1.get(depth).copied().unwrap_or(END_ID);
+                u64::from(series.table) << 32 | u64::from(id)
+            }));
+            place_of.extend(numbers.iter().map(|&pair| {
+                if pair != last.0 {
+                    let add = || {
+                        counts.push((pair, 0));
+                        counts.len() as u32 - 1
+                    };
+                    last = (pair, *places.entry(pair).or_insert_with(add));
+                }
+                counts[last.1 as usize].1 += 1;
+                last.1
+            }));
+        }
+        // Clearing takes time by the capacity, which a small bucket must not inherit from a large one.
+        places.clear();
+        places.shrink_to(4 * part.len().max(256));
+        texts.extend(counts.iter().map(|&(pair, _)| match pair as PairId {
+            END_ID => END,
+            id => list.tables[(pair >> 32) as usize].text(id),
+        }));
+        std::hint::black_box(
+            texts.iter().fold(0, |touched, pair| touched ^ pair.1.bytes().next_back().unwrap_or(0)),
+        );
+    }
+}
+
+/// Fills `keys` with the positions of `texts` in their order. Values of one label often begin alike, so the key is the
+/// eight bytes after their common prefix, which decide most comparisons.
+fn sort_texts(texts: &[Pair<'_>], keys: &mut Vec<(u64, u32)>) {
+    let (name, value) = texts[0];
+    let prefix = texts.iter().try_fold(value.len(), |len, pair| {
+        (pair.0 == name).then(|| common_prefix(&value.as_bytes()[..len], pair.1.as_bytes()))
+    });
+    let key = |value: &str| {
+        let rest = prefix.map_or(&[][..], |prefix| &value.as_bytes()[prefix..]);
+        let padded = || std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
+        u64::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
+    };
+    keys.clear();
+    keys.extend(texts.iter().map(|pair| key(pair.1)).zip(0..));
+    keys.sort_unstable_by_key(|(key, _)| *key);
+    for same in keys.chunk_by_mut(|a, b| a.0 == b.0).filter(|same| same.len() > 1) {
+        same.sort_unstable_by_key(|(_, place)| texts[*place as usize]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use koios_model::{Labels, ReplicaSlot};
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::SeriesChunks;
+
+    proptest! {
+        #[test]
+        fn the_order_is_that_of_labels(
+            sets in vec(btree_map("[Zab]", "(same start )?[x\\x00é]{1,2}(, long end[01])?", 0..4), 0..150),
+            has_duplicates in any::<bool>(),
+            has_shared_label in any::<bool>(),
+            counted_by in proptest::option::of(vec("[AZab]", 0..3)),
+        ) {
+            let shared = if has_shared_label { "1" } else { "" };
+            let mut labels: Vec<Labels> = sets.iter().map(|set| Labels::from_pairs(set).with("A", shared)).collect();
+            let mut seen = std::collections::HashSet::new();
+            labels.retain(|labels| seen.insert(labels.clone()) || has_duplicates);
+            let series = |labels: &Labels| SeriesChunks { labels: labels.clone(), slot: ReplicaSlot(0), chunks: Vec::new() };
+            let list: InternedList = labels.iter().map(series).collect();
+            let order = LabelOrder::new(&list, counted_by.as_deref());
+
+            let mut model: BTreeMap<&Labels, Vec<u32>> = BTreeMap::new();
+            labels.iter().zip(0..).for_each(|(labels, position)| model.entry(labels).or_default().push(position));
+            let sorted = Vec::from_iter(order.iter().map(|same| (&labels[same[0] as usize], same.to_vec())));
+            let shown = |labels: &Labels| counted_by.as_ref().map_or(labels.clone(), |names| labels.keep(names));
+            prop_assert_eq!(
+                Vec::from_iter(sorted.iter().map(|(labels, _)| shown(labels))),
+                Vec::from_iter(model.keys().map(|labels| shown(labels)))
+            );
+            prop_assert_eq!(BTreeMap::from_iter(sorted), model);
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Visits many series under their locks, for appends and for selects.
+
+use parking_lot::Mutex;
+
+use super::series::SeriesState;
+
+/// Series that `for_each_locked` locks at a time.
+const LOCKED_MAX: usize = 16;
+
+/// Calls `visit` with the position and the series of each cell, in order.
+///
+/// Locks several series at a time, because the processor finishes all memory accesses before it takes or releases a lock.
+/// This way it waits for the chunks of several series at once. It waits for a lock only while it has none.
+#[inline]
+pub(crate) fn for_each_locked<'a>(
+    cells: impl Iterator<Item = &'a Mutex<SeriesState>>,
+    mut visit: impl FnMut(usize, &mut SeriesState),
+) {
+    let (mut cells, mut at, mut locked) = (cells.peekable(), 0, Vec::with_capacity(LOCKED_MAX));
+    while let Some(first) = cells.next() {
+        locked.push(first.lock());
+        // Another thread may have the lock, or this group.
+        while locked.len() < LOCKED_MAX
+            && let Some(series) = cells.peek().copied().and_then(Mutex::try_lock)
+        {
+            locked.push(series);
+            cells.next();
+        }
+        locked.iter().for_each(|series| series.prefetch());
+        for series in &mut locked {
+            visit(at, series);
+            at += 1;
+        }
+        locked.clear();
+    }
+}
