@@ -147,7 +147,7 @@ impl Process {
             .collect();
         let waits = results.iter().any(|(_, r)| *r == ReplicaResult::Stored);
         if !waits || self.common.bug == Bug::AckBeforeSync {
-            self.send(from, Msg::Pushed { batch, results });
+            self.after_revocations(Effect::Send(from, Msg::Pushed { batch, results }));
             self.sync();
         } else {
             self.waiting.push((self.disk.next_lsn, Waiting::Push { to: from, batch, results }));
@@ -195,14 +195,18 @@ impl Process {
         for (_, w) in done {
             match w {
                 Waiting::Push { to, batch, results } if worked => {
-                    self.send(to, Msg::Pushed { batch, results })
+                    self.after_revocations(Effect::Send(to, Msg::Pushed { batch, results }));
                 }
                 Waiting::Push { to, batch, results } => {
                     let results = results.into_iter().map(|(i, _)| (i, ReplicaResult::Failed)).collect();
                     self.send(to, Msg::Pushed { batch, results });
                 }
                 Waiting::Scrape { target, key, due } if worked => {
-                    self.out.push(Effect::Note(NodeObservation::Scraped(key, due, value(key.0, due))));
+                    self.after_revocations(Effect::Note(NodeObservation::Scraped(
+                        key,
+                        due,
+                        value(key.0, due),
+                    )));
                     let steps = self.handover.scrape_stored(target, key.1, due);
                     self.handover_steps(steps);
                 }

@@ -12,6 +12,7 @@ mod disk;
 mod faults;
 mod gossip;
 mod ingest;
+mod leases;
 mod net;
 mod node;
 mod oracle;
@@ -63,6 +64,8 @@ pub struct Counts {
     pub adopted: u64,
     /// Number of time ranges that got a second copy in the bucket.
     pub copied: u64,
+    /// Number of times that a query left out a node because of a lease.
+    pub skipped: u64,
 }
 
 impl Counts {
@@ -76,6 +79,7 @@ impl Counts {
         self.blocks += other.blocks;
         self.adopted += other.adopted;
         self.copied += other.copied;
+        self.skipped += other.skipped;
     }
 }
 
@@ -138,6 +142,19 @@ pub fn killed_during_restart(seed: u64) -> Outcome {
     let mut world = World::drawn(seed, Shape { first: 3, nodes: 3, zones: 1 }, plan);
     world.oracle.demand =
         Some(Demand { asked: 170_000..395_000, since: 0, but: Vec::new(), is_for_rules: true });
+    finish(seed, world)
+}
+
+/// Simulates four to six nodes with random faults. Every few seconds a new series is queried, written, and queried again on
+/// the same node as soon as it is acknowledged.
+pub fn with_new_series(seed: u64, bug: Bug) -> Outcome {
+    let (mut rng, nodes) = (rng::Rng::new(seed), 4 + seed as usize % 3);
+    let shape = Shape { first: nodes, nodes, zones: rng.within(1, 4) as usize };
+    let plan = faults::plan(&mut rng, nodes);
+    let mut world = World::made(seed, rng, shape, plan, bug);
+    for series in workload::PUSHED..types::SCRAPED {
+        world.after(i64::from(series) * 4_500, world::Event::NewSeries(series));
+    }
     finish(seed, world)
 }
 

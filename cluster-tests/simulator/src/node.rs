@@ -2,7 +2,7 @@
 //!
 //! The process is a state machine: it gets events with the node's own clock times and returns effects. Real code:
 //! replica placement, quorum, scrape handover, ownership freeze, unloading, WAL recovery, second copies, the query plan and its
-//! rounds, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
+//! rounds, leases, completeness, reachability, the gossiped record, exact deduplication. Models: the head (maps), the WAL
 //! (`disk`), gossip (each node sends everything it knows to two peers), and the message types. The models follow the
 //! rules of the engine, see `docs/internals/decisions/simulator.md`.
 
@@ -19,6 +19,7 @@ use koios_placement::archived_wals::{ArchiveCoverage, WalOrigins};
 use koios_placement::scrape_handover::HandoverTarget;
 use koios_placement::wal_recovery::RecoveryWatcher;
 use koios_placement::{BlockUnload, ScrapeHandover, WalId};
+use koios_query::leases::{GrantedLeases, HeldLeases};
 use koios_store::CatalogueView;
 
 use super::copies::Copying;
@@ -47,6 +48,10 @@ pub enum Bug {
     NoArchive,
     /// What only one node holds is not copied.
     NoSecondCopies,
+    /// A node never tells its peers that it has a series which it said it lacks.
+    StaleSummary,
+    /// A node revokes its leases, and acknowledges a write without waiting for that.
+    AckBeforeRevocation,
 }
 
 /// Immutable data that all nodes of a simulation share.
@@ -165,6 +170,10 @@ pub struct Process {
     pub(super) finishing: BTreeSet<BlockId>,
     // queries
     pub(super) queries: BTreeMap<u64, Query>,
+    pub(super) granted: GrantedLeases,
+    pub(super) held: HeldLeases,
+    /// Effects that wait for the revocations up to a number.
+    pub(super) revoking: Vec<(u64, Effect)>,
 }
 
 /// Converts to nanoseconds, which the production logic uses.
@@ -188,13 +197,10 @@ impl Process {
         mono: Ms,
     ) -> Self {
         let (fresh, clock) = (disk.begin(generation), ManualClock::at(wall));
-        let record = Arc::new(NodeRecord { born: disk.born, ..first_record(&common, me, wall) });
         let book = disk.book.take().unwrap_or_else(|| PeerBook::open(Path::new("no-such-place")));
-        let tracker =
-            |ranges: &mut _| UnreplicatedTracker::from_ranges(PathBuf::new(), std::mem::take(ranges));
         Self {
             known: (0..common.names.len()).map(|_| None).collect(),
-            record,
+            record: Arc::new(NodeRecord { born: disk.born, ..first_record(&common, me, wall) }),
             beat: 0,
             new: fresh || !disk.recalled,
             known_by: vec![false; common.names.len()],
@@ -235,6 +241,9 @@ impl Process {
             deciding: false,
             finishing: BTreeSet::new(),
             queries: BTreeMap::new(),
+            granted: GrantedLeases::new(ns(mono)),
+            held: HeldLeases::default(),
+            revoking: Vec::new(),
             common,
             me,
             generation,
@@ -346,10 +355,22 @@ impl Process {
             Msg::Gossip(entries) => self.gossiped(from, &entries),
             Msg::Push { batch, items, one_zone } => self.push(from, batch, &items, one_zone),
             Msg::Pushed { batch, results } => self.pushed(from, batch, &results),
-            Msg::Ask { query, seq, generation, scope, series } => {
-                self.asked(from, query, seq, generation, &scope, &series)
+            Msg::Ask { query, seq, generations, scope, series } => {
+                self.asked(from, query, seq, generations, &scope, &series)
             }
-            Msg::Answered { query, seq, answer, moved } => self.answered(from, query, seq, answer, &moved),
+            Msg::Answered { query, seq, answer, moved, leases } => {
+                if let Some((node, asked)) = self.queries.get(&query).and_then(|q| q.request(from, seq)) {
+                    self.hold(&node, &leases, &moved, asked);
+                }
+                self.answered(from, query, seq, answer, &moved);
+            }
+            Msg::Revoke { generation, holder, number } => self.revoked(from, generation, holder, number),
+            Msg::Revoked { generation, number } => {
+                if generation == self.generation {
+                    self.granted.confirm(number);
+                    self.release();
+                }
+            }
             Msg::Covered { key, slot, since } => {
                 let steps = self.handover.covered_by_peer(key, slot, since);
                 self.handover_steps(steps);
@@ -393,6 +414,7 @@ impl Process {
             Timer::Tick => self.tick(),
             Timer::Batch(batch) => self.batch_timeout(batch),
             Timer::Query(query, round) => self.query_timeout(query, round),
+            Timer::Leases => self.release(),
             Timer::Scrape(key, slot, epoch, due) => self.scrape(key, slot, epoch, due),
         }
     }
@@ -453,6 +475,11 @@ impl Process {
         self.copying.oldest_since = Some(self.copying.oldest_since.map_or(t, |oldest| oldest.min(t)));
         self.head.entry(key).or_default().insert(t, v);
     }
+}
+
+/// A tracker that takes over the ranges on a disk.
+fn tracker(ranges: &mut Vec<koios_cluster::TimeRange>) -> UnreplicatedTracker {
+    UnreplicatedTracker::from_ranges(PathBuf::new(), std::mem::take(ranges))
 }
 
 fn first_record(common: &Common, me: usize, wall: Ms) -> NodeRecord {

@@ -34,6 +34,8 @@ struct Writing {
     items: Vec<SimSample>,
     since: Ms,
     turn: u32,
+    /// The node that is queried for the first item after the acknowledgement.
+    reader: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -86,10 +88,35 @@ impl World {
         if items.is_empty() {
             return;
         }
+        self.begin_write(items, None);
+    }
+
+    fn begin_write(&mut self, items: Vec<SimSample>, reader: Option<usize>) {
         self.work.next += 1;
         let id = self.work.next;
-        self.work.writing.insert(id, Writing { items, since: self.now, turn: 0 });
+        self.work.writing.insert(id, Writing { items, since: self.now, turn: 0, reader });
         self.write(id);
+    }
+
+    /// Queries a random node for a series that does not exist yet, so that it gets leases.
+    pub(super) fn new_series(&mut self, series: u16) {
+        let node = self.rng.below(self.machines.len() as u64) as usize;
+        self.ask_for_recent(node, series);
+        let pause = self.rng.within(0, 2_500);
+        self.after(pause, Event::FirstSample(series, node));
+    }
+
+    /// Writes the first sample of a series, for which `node` was queried.
+    pub(super) fn first_sample(&mut self, series: u16, node: usize) {
+        let t = EPOCH + self.now;
+        let sample = SimSample { key: (series, ReplicaSlot(0)), t, v: value(series, t) };
+        self.oracle.sends(&sample);
+        self.begin_write(vec![sample], Some(node));
+    }
+
+    /// Queries a node for the last two minutes of a series.
+    pub(super) fn ask_for_recent(&mut self, node: usize, series: u16) {
+        self.ask(node, vec![series], (EPOCH + self.now - 2 * KEEP_MS, EPOCH + self.now), 1);
     }
 
     /// Sends a batch to a random node.
@@ -127,10 +154,15 @@ impl World {
         let kept = |i: usize| !v.refused.iter().any(|(at, _)| *at as usize == i);
         let acked: Vec<SimSample> =
             w.items.iter().enumerate().filter(|(i, _)| kept(*i)).map(|(_, s)| *s).collect();
+        let read = w.reader.map(|node| (node, w.items[0].key.0));
         self.work.writing.remove(&id);
         self.oracle.counts.refused += u64::from(!v.refused.is_empty());
         self.oracle.acked(self.now, &acked, &self.plan);
         self.ack_seen();
+        if let Some((node, series)) = read {
+            // The oracle expects what was acknowledged in an earlier millisecond.
+            self.after(1, Event::Reread(series, node));
+        }
     }
 
     /// Sends a random query.

@@ -19,7 +19,7 @@ use super::node::{Bug, Clocks, Common, Process};
 use super::oracle::Oracle;
 use super::rng::Rng;
 use super::types::{Done, Effect, Ms, Msg, Op, SCRAPED, Tag, Timer};
-use super::workload::{PUSHED, Workload};
+use super::workload::Workload;
 
 /// Simulated time of the end of a run.
 pub const END: Ms = 600_000;
@@ -44,6 +44,9 @@ pub(super) enum Event {
     GiveUp(u64, u32),
     Impatient(u64),
     Reader,
+    NewSeries(u16),
+    FirstSample(u16, usize),
+    Reread(u16, usize),
     Look,
     Finale,
 }
@@ -121,7 +124,7 @@ impl World {
         let Shape { first, nodes, zones } = shape;
         let targets =
             (0..2).map(|_| HandoverTarget { key: rng.next_number(), interval_ms: 15_000 }).collect();
-        let series = (0..PUSHED).chain(SCRAPED..SCRAPED + 2);
+        let series = 0..SCRAPED + 2;
         let labels =
             series.map(|s| (s, Labels::from_pairs([("__name__", format!("s{s}").as_str())]))).collect();
         let common = Common {
@@ -242,6 +245,9 @@ impl World {
             Event::GiveUp(id, turn) => self.abandon(id, turn),
             Event::Impatient(id) => self.impatient(id),
             Event::Reader => self.reader(),
+            Event::NewSeries(series) => self.new_series(series),
+            Event::FirstSample(series, node) => self.first_sample(series, node),
+            Event::Reread(series, node) => self.ask_for_recent(node, series),
             Event::Look => {
                 self.oracle.flows(self.now, &self.plan, self.machines.len());
                 self.after(1_000, Event::Look);
@@ -393,7 +399,11 @@ impl Event {
             Event::Begin(i) | Event::End(i) => 160 + *i as u64,
             Event::Start(n) => 200 + *n as u64,
             Event::Heal | Event::Look | Event::Finale => 220,
-            Event::Writer | Event::Reader => 221,
+            Event::Writer
+            | Event::Reader
+            | Event::NewSeries(_)
+            | Event::FirstSample(..)
+            | Event::Reread(..) => 221,
             Event::Retry(id) | Event::GiveUp(id, _) | Event::Impatient(id) => 222 + *id,
         }
     }

@@ -7,7 +7,7 @@ use std::io::Write as _;
 
 use koios_simulator::{
     Bug, Counts, Outcome, asleep_for_five_minutes, killed_after_rolling_restart, killed_during_restart, run,
-    without_a_zone,
+    with_new_series, without_a_zone,
 };
 
 fn number(name: &str) -> Option<u64> {
@@ -181,6 +181,27 @@ fn a_refusal_of_partial_answers_is_found() {
 #[test]
 fn samples_that_stay_with_one_copy_are_found() {
     is_found(Bug::NoArchive, "P9", 300);
+}
+
+#[test]
+fn new_series_are_seen_at_once_although_nodes_are_left_out() {
+    let (mut all, seeds) = (Counts::default(), 12 * sweep_seeds());
+    for seed in 1..=seeds {
+        let o = with_new_series(seed, Bug::None);
+        assert!(o.violations.is_empty(), "{}", tell(&o));
+        all.add(o.counts);
+    }
+    assert!(all.skipped > 10 * seeds, "{all:?}");
+}
+
+#[test]
+fn a_stale_summary_is_found() {
+    for bug in [Bug::StaleSummary, Bug::AckBeforeRevocation] {
+        let found = (1..=300).map(|seed| with_new_series(seed, bug)).find(|o| !o.violations.is_empty());
+        let found = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+        println!("{bug:?}: seed {}: {}", found.seed, found.violations[0]);
+        assert!(found.violations[0].contains("lacks its sample"), "{bug:?}\n{}", tell(&found));
+    }
 }
 
 /// A WAL segment whose response was lost; disks that are lost before peers hear the end of an unreplicated range;

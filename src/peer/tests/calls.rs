@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::stream;
 use koios_cluster::{KeyRing, Liveness, Member, NodeRecord, Reachability};
 use koios_model::SystemClock;
 use koios_peer::{
-    Addressee, CallError, CallRefusal, ChannelPurpose, PeerCalls, PeerClients, PeerService, QueryService,
-    Replies, WithData,
+    Addressee, CallError, CallRefusal, CallStreams, ChannelPurpose, PeerCalls, PeerClients, PeerService,
+    QueryService, Replies, WithData,
 };
 use koios_proto::peer as pb;
 use koios_scheduler::request_admission::RequestAdmission;
@@ -23,6 +24,8 @@ koios_peer::peer_call! {
     HalveToText = Read("vote", u32) -> String;
     Part = Action("copy_part", WithData<usize>) -> ();
     Count = Action("count", usize) -> usize;
+    Repeat = Query("repeat", usize) -> String;
+    Hang = Query("hang", ()) -> ();
 }
 
 struct NoQueries;
@@ -100,6 +103,57 @@ async fn a_caller_can_tell_failures_apart() {
     assert!(matches!(peers.call::<HalveToText>(&b, &8, TIMEOUT).await, Err(CallError::Malformed(_))));
     let invalid = peers.call::<HalveText>(&b, &"8".to_owned(), TIMEOUT).await;
     assert!(matches!(invalid, Err(CallError::Refused(why)) if why.starts_with("b: invalid request: ")));
+}
+
+fn streams(calls: PeerCalls) -> (CallStreams, Member) {
+    let (peers, b) = serve(calls);
+    (CallStreams::new(Arc::new(peers), SystemClock::shared(), tokio::runtime::Handle::current()), b)
+}
+
+#[tokio::test]
+async fn batched_calls_get_their_own_responses_or_none() {
+    let calls = handlers();
+    calls.register::<Repeat, _>(|count| async move { Ok("x".repeat(count)) });
+    let (streams, b) = streams(calls);
+    // The first stream ends with its batch, and the next one stays open.
+    for _ in 0..3 {
+        let halves = join_all((0..100).map(|n| {
+            let (streams, b) = (&streams, &b);
+            async move { streams.call::<Halve>(b, &(2 * n), TIMEOUT).await }
+        }));
+        assert_eq!(halves.await, Vec::from_iter((0..100).map(|n| Ok((n > 0).then_some(n)))));
+    }
+    assert_eq!(streams.call::<Repeat>(&b, &2, TIMEOUT).await, Ok(Some("xx".to_owned())));
+    assert_eq!(streams.call::<Repeat>(&b, &(1 << 20), TIMEOUT).await, Ok(None), "too large");
+    assert_eq!(streams.call::<Hang>(&b, &(), TIMEOUT).await, Ok(None), "unknown");
+}
+
+#[tokio::test]
+async fn a_batched_call_that_hangs_holds_up_no_other_and_ends_with_its_caller() {
+    let (calls, (started, mut running)) = (handlers(), tokio::sync::mpsc::channel(1));
+    calls.register::<Hang, _>(move |()| {
+        let started = started.clone();
+        async move {
+            let (_alive, ended) = tokio::sync::oneshot::channel::<()>();
+            started.send(ended).await.unwrap();
+            std::future::pending().await
+        }
+    });
+    let (streams, b) = streams(calls);
+    for _ in 0..3 {
+        let others = async {
+            let ended = running.recv().await.unwrap();
+            assert_eq!(streams.call::<Halve>(&b, &8, TIMEOUT).await, Ok(Some(4)));
+            ended
+        };
+        let ended = tokio::select! {
+            response = streams.call::<Hang>(&b, &(), TIMEOUT) => panic!("{response:?}"),
+            ended = others => ended,
+        };
+        assert!(tokio::time::timeout(TIMEOUT, ended).await.expect("the handler is dropped").is_err());
+    }
+    let late = streams.call::<Hang>(&b, &(), Duration::from_millis(1)).await;
+    assert!(matches!(late, Err(CallError::Late(_))), "{late:?}");
 }
 
 #[tokio::test]

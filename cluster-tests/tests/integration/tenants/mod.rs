@@ -4,6 +4,7 @@ mod access;
 mod isolation;
 mod limits;
 mod random_requests;
+mod routing;
 mod storage;
 
 use std::path::Path;

@@ -25,3 +25,6 @@ const NODES_MIN: usize = 4;
 pub fn are_used(view: &ClusterView) -> bool {
     view.members.len() >= NODES_MIN
 }
+
+#[cfg(test)]
+mod tests;
