@@ -7,6 +7,7 @@ use koios_cluster_tests::api::now;
 use koios_cluster_tests::exporter::{Behaviour, Exporter};
 use koios_cluster_tests::push::{Push, ms, series};
 use koios_cluster_tests::{Api, Node, NodeSpec, scratch, until};
+use koios_proto::prometheus as v1;
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -56,6 +57,13 @@ async fn write(node: &Node, nth: usize, t: i64) {
     assert_eq!(reply.map(|r| r.status), Ok(204));
 }
 
+/// The number of series whose chunks a query reads from heads and blocks, without those that are evaluated where they are.
+async fn fetched(api: &Api, query: &str) -> Result<u64, String> {
+    let data = api.uncached().data("/api/v1/query", &[("query", query), ("stats", "all")]).await?;
+    let sources = data["stats"]["sources"].as_array().ok_or_else(|| format!("no sources in {data}"))?;
+    Ok(sources.iter().filter(|s| s["kind"] != "pushdown").filter_map(|s| s["series"].as_u64()).sum())
+}
+
 /// Number of blocks that the nodes copied to each other.
 async fn copies_made(nodes: &[Node]) -> Result<f64, String> {
     let mut made = 0.0;
@@ -63,6 +71,23 @@ async fn copies_made(nodes: &[Node]) -> Result<f64, String> {
         made += node.api().metric("koios_block_copies_total").await?;
     }
     Ok(made)
+}
+
+/// After one of the targets has failed, so that its series become stale in both slots.
+async fn check_failed_target(pushing: &Api, fetching: &Api) {
+    let fewer = async || match pushing.number("count(probe_value)", now()).await? {
+        n if n == ((TARGETS - 1) * SERIES) as f64 => Ok(()),
+        n => Err(format!("{n} series")),
+    };
+    until("the series of a failed target are gone", TIMEOUT, fewer).await;
+    compare(pushing, fetching, "sum(probe_value)", now() - 2.0).await;
+    let is_pushed = async || {
+        let before = pushing.metric("koios_query_pushdown_fragments_total").await?;
+        pushing.number("sum(probe_value)", now()).await?;
+        let after = pushing.metric("koios_query_pushdown_fragments_total").await?;
+        if after > before { Ok(()) } else { Err("all copies were fetched".to_owned()) }
+    };
+    until("a sum is pushed down beside the failed target", TIMEOUT, is_pushed).await;
 }
 
 #[tokio::test]
@@ -133,4 +158,49 @@ async fn each_series_counts_once_while_a_node_restarts() {
         compare(&pushing, &fetching, query, now() - 2.0).await;
     }
     assert_eq!(fetching.metric("koios_query_pushdown_fragments_total").await, Ok(0.0));
+    drop(targets.pop());
+    check_failed_target(&pushing, &fetching).await;
+}
+
+#[tokio::test]
+async fn a_late_sample_a_histogram_or_a_dead_node_does_not_fetch_all_copies() {
+    let dir = scratch();
+    let first = NodeSpec::new("n0", dir.path());
+    let specs = [NodeSpec::new("n1", dir.path()).join(&first), NodeSpec::new("n2", dir.path()).join(&first)];
+    let mut nodes = [first.start(), specs[0].start(), specs[1].start()];
+    let api = nodes[0].api();
+    for node in &nodes {
+        let api = node.api();
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
+        until("all has two copies", TIMEOUT, || api.has_two_copies()).await;
+    }
+    let (t, all) = (ms(), SERIES as u64);
+    let push = async |node: &Node, series| {
+        let reply = Push::v1(vec![series]).to(node.spec.http()).await;
+        assert_eq!(reply.map(|r| r.status), Ok(204));
+    };
+    // Waits until a query has this value and fetches the chunks of at most so many series. All copies are more.
+    let expect = async |query: &str, value: f64, series: u64| {
+        let is_so = async || match (api.number(query, now()).await?, fetched(&api, query).await?) {
+            (got, fetched) if got == value && fetched <= series => Ok(()),
+            got => Err(format!("{got:?} instead of {value} and {series}")),
+        };
+        until(query, TIMEOUT, is_so).await;
+    };
+    write(&nodes[0], 1, t).await;
+    let count = Some(v1::histogram::Count::CountFloat(0.0));
+    let histogram = v1::Histogram { count, sum: 6.0, timestamp: t, ..v1::Histogram::default() };
+    let labels = [("__name__", "written"), ("n", "histogram")];
+    push(&nodes[0], v1::TimeSeries { histograms: vec![histogram], ..series(&labels, &[]) }).await;
+    let samples = "sum(count_over_time(written[5m]))";
+    expect(samples, all as f64 + 1.0, all + 1).await;
+    expect("count(written > bool on (n) written offset 1ms)", all as f64, 2 * (all + 1)).await;
+
+    nodes[2].kill();
+    push(&nodes[0], series(&[("__name__", "written"), ("n", "5")], &[(t - 1000, 1.0)])).await;
+    expect(samples, all as f64 + 2.0, all + 1).await;
+    let _again = specs[1].start();
+    until("three ready nodes again", TIMEOUT, || api.all_ready(3)).await;
+    expect(samples, all as f64 + 2.0, all + 1).await;
+    expect("histogram_sum(sum by (n) (written))", 6.0, all + 1).await;
 }

@@ -23,6 +23,7 @@ pub mod traits;
 pub use coordinator::fragment_scheduler::FragmentScheduler;
 pub use coordinator::hedge::Hedger;
 pub use coordinator::prepared_query::{EvaluationSetup, PreparedQuery};
+pub use coordinator::pushdown::{FetchedInput, QueryInput};
 pub use coordinator::querier::{
     MetadataRequest, Querier, QuerierLimits, QueryRequest, QueryResponse, QueryTimings,
 };

@@ -2,8 +2,13 @@
 
 use std::sync::Arc;
 
+use koios_block::BlockMeta;
+use koios_block::meta::ThanosMeta;
 use koios_cluster::{ClusterView, Member};
+use koios_model::BlockId;
+use koios_promql::{PushdownPart, QueryParams};
 
+use crate::request::pushdown::PushdownRequest;
 use crate::{FragmentRequest, SelectParams};
 
 /// A ready member on a bucket.
@@ -22,4 +27,29 @@ pub fn scope() -> FragmentRequest {
 pub fn view(me: &str, members: Vec<Member>) -> ClusterView {
     let members = members.into_iter().map(|m| (m.name.clone(), Arc::new(m))).collect();
     ClusterView { seq: 1, me: me.into(), cluster: "test".into(), members, ..ClusterView::default() }
+}
+
+/// A request to evaluate a sum over the head.
+pub fn pushdown_request() -> PushdownRequest {
+    PushdownRequest {
+        tenant: None,
+        scope: FragmentRequest { own: true, ..scope() },
+        query: "sum(x)".into(),
+        params: QueryParams { lookback_ms: 7, ..QueryParams::range(1, 9, 2) },
+        what: PushdownPart { input: 3, place: (1, 5), partial: true },
+        heads: ["a/7".to_owned()].into(),
+    }
+}
+
+/// A block of the first ten milliseconds, which may be a copy of a head.
+pub fn block_meta(n: u64, copied: Option<&str>) -> (BlockId, Arc<BlockMeta>) {
+    let id = BlockId::from_parts(n, 1);
+    let text = format!(
+        r#"{{"ulid":"{id}","minTime":0,"maxTime":10,"stats":{{}},"compaction":{{"level":1,"sources":["{id}"]}},"version":1}}"#
+    );
+    let mut meta: BlockMeta = serde_json::from_str(&text).unwrap();
+    let mut thanos = ThanosMeta::default();
+    copied.into_iter().for_each(|head| thanos.set_copied_head(head));
+    meta.thanos = Some(thanos);
+    (id, Arc::new(meta))
 }

@@ -1,55 +1,52 @@
 //! Accumulators of the simple aggregations: one per group, with one value per step.
 //!
-//! Sums and means use Kahan-Neumaier compensation. A mean whose sum would overflow is computed incrementally.
-//! Variances use Welford's algorithm. If a step of `sum` or `avg` has both floats and histograms, it has no result.
+//! Sums and means are exact (`sums`, `histogram_sums`), so the order of the rows does not matter for them. Variances use
+//! Welford's algorithm. If a step of `sum` or `avg` has both floats and histograms, it has no result.
 
-use std::sync::Arc;
-
+use koios_model::FloatHistogram;
 use koios_model::histogram::HistogramSum;
-use koios_model::kahan::kahan_inc;
-use koios_model::{CounterReset, FloatHistogram};
 
-use crate::engine::{Annotations, CellRef, CellValue, Column, HistogramOperation, Row};
+use super::histogram_sums::HistogramSums;
+use super::sums::ExactSums;
+use crate::api::{WireReader, WireWriter};
+use crate::engine::{Annotations, CellRef, CellValue, Column, Row};
 use crate::syntax::ast::{AggOp, Span};
 
 /// State of one group.
 pub(super) struct GroupAccumulator {
     op: AggOp,
-    /// Number of elements per step. For `min` and `max`, whether there is any.
+    /// Number of floats per step. For `count` and `group`, of all elements.
     counts: Vec<f64>,
+    /// The extreme so far, or the sum of squared differences from `means`.
     values: Vec<f64>,
-    comps: Vec<f64>,
-    /// Steps whose mean is computed incrementally.
-    incremental: Option<Vec<bool>>,
-    hists: Option<Vec<Option<HistogramAccumulator>>>,
-    reconciled: bool,
-    collision: bool,
+    means: Vec<f64>,
+    /// Only for `sum` and `avg`, like `hists`.
+    sums: ExactSums,
+    /// By step. Empty until there is a histogram.
+    hists: Vec<Option<HistogramSums>>,
 }
 
-/// Sum of the histograms at one step.
-struct HistogramAccumulator {
-    sum: HistogramSum,
-    n: f64,
-    incremental: bool,
-    broken: bool,
-    seen_reset: bool,
-    seen_not_reset: bool,
-    only: Option<Arc<FloatHistogram>>,
+fn is_sum(op: AggOp) -> bool {
+    matches!(op, AggOp::Sum | AggOp::Avg)
 }
 
 impl GroupAccumulator {
     pub fn new(op: AggOp, steps: usize) -> Self {
-        let with_comps = matches!(op, AggOp::Sum | AggOp::Avg | AggOp::Stddev | AggOp::Stdvar);
+        let zeros = |is_used: bool| vec![0.0; if is_used { steps } else { 0 }];
+        let has_means = matches!(op, AggOp::Stddev | AggOp::Stdvar);
         Self {
             op,
-            counts: vec![0.0; steps],
-            values: vec![0.0; steps],
-            comps: if with_comps { vec![0.0; steps] } else { Vec::new() },
-            incremental: None,
-            hists: None,
-            reconciled: false,
-            collision: false,
+            counts: zeros(true),
+            values: zeros(has_means || matches!(op, AggOp::Min | AggOp::Max)),
+            means: zeros(has_means),
+            sums: ExactSums::new(if is_sum(op) { steps } else { 0 }),
+            hists: Vec::new(),
         }
+    }
+
+    /// Floats in memory beyond the three for each step that every group is charged. Sums of very different terms have them.
+    pub fn more_floats(&self) -> u64 {
+        self.sums.floats().saturating_sub(2 * self.counts.len()) as u64
     }
 
     pub fn add(&mut self, row: &Row, notes: &Annotations, span: Span) {
@@ -58,169 +55,99 @@ impl GroupAccumulator {
             notes.histogram_ignored(span, self.op.as_str());
         }
         if !row.col.has_hists() {
-            return self.add_floats(&row.col);
+            return self.add_floats(row.col.raw());
         }
         for (i, cell) in row.col.present() {
             match (self.op, cell) {
                 (AggOp::Count | AggOp::Group, _) => self.counts[i] += 1.0,
-                (_, CellRef::Hist(h)) if !ignored => {
-                    self.add_hist(i, h, notes, span, row.labels.metric_name())
-                }
+                (_, CellRef::Hist(h)) if !ignored => self.hists_at(i).add(h, row.labels.metric_name()),
                 (_, CellRef::Float(v)) => self.add_float(i, v),
                 _ => {}
             }
         }
     }
 
-    /// Merges a row that stands for several elements, as `partial` returns them. For `count` it has their number,
-    /// for `sum` and `avg` the values of `into_halves`.
-    pub fn merge_partial(&mut self, row: &Row) {
-        match self.op {
-            AggOp::Count => present(row.col.raw()).for_each(|(i, v)| self.counts[i] += v),
-            AggOp::Sum | AggOp::Avg => {
-                let (sums, rest) = row.col.raw().split_at(self.values.len());
-                for (i, v) in present(sums) {
-                    (self.values[i], self.comps[i]) = kahan_inc(*v, self.values[i], self.comps[i]);
-                    if self.op == AggOp::Avg {
-                        self.counts[i] += rest[i];
-                    } else {
-                        self.counts[i] = 1.0;
-                        (self.values[i], self.comps[i]) = kahan_inc(rest[i], self.values[i], self.comps[i]);
-                    }
-                }
-            }
-            _ => self.add_floats(&row.col),
-        }
+    fn hists_at(&mut self, step: usize) -> &mut HistogramSums {
+        self.hists.resize(self.counts.len(), None);
+        self.hists[step].get_or_insert_default()
     }
 
-    /// The partial result for `merge_partial`, with two values per step: the sum and its compensation for `sum`,
-    /// the sum and the number of elements for `avg`.
-    pub fn into_halves(self) -> Column {
-        let steps = self.values.len();
-        let mut col = Column::absent(2 * steps);
-        for i in (0..steps).filter(|i| self.counts[*i] > 0.0) {
-            let rest = if self.op == AggOp::Avg { self.counts[i] } else { self.comps[i] };
-            col.set_float(i, self.values[i]);
-            col.set_float(steps + i, rest);
+    /// The result for some of the series, as `PushdownRow::values` and `PushdownRow::encoded`.
+    pub fn into_partial(self, notes: &Annotations, span: Span) -> (Vec<f64>, Vec<u8>) {
+        if !is_sum(self.op) {
+            return (self.finish(notes, span).into_raw(), Vec::new());
         }
-        col
+        let mut w = WireWriter::default();
+        self.sums.write(&mut w);
+        for (step, sums) in self.hists.iter().enumerate().filter_map(|(i, sums)| Some((i, sums.as_ref()?))) {
+            w.number(step as u64);
+            sums.write(&mut w);
+        }
+        (self.counts, w.0)
+    }
+
+    /// Merges a result of `into_partial`, which has a value for each step. `None` if it is malformed.
+    pub fn merge_partial(&mut self, values: &[f64], encoded: &[u8]) -> Option<()> {
+        if is_sum(self.op) {
+            let (mut r, steps) = (WireReader::new(encoded), self.counts.len());
+            self.sums.merge(&ExactSums::read(&mut r, steps)?, |step| step);
+            while !r.is_empty() {
+                let step = r.number::<usize>().filter(|step| *step < steps)?;
+                self.hists_at(step).merge(&HistogramSums::read(&mut r)?);
+            }
+        }
+        match self.op {
+            AggOp::Count | AggOp::Sum | AggOp::Avg => present(values).for_each(|(i, v)| self.counts[i] += v),
+            _ => self.add_floats(values),
+        }
+        Some(())
     }
 
     /// Adds a row without histograms. The common operators have their own loops, for speed.
-    fn add_floats(&mut self, col: &Column) {
-        match self.op {
-            AggOp::Count | AggOp::Group => {
-                let counts = self.counts.iter_mut().zip(col.raw());
-                counts.for_each(|(count, v)| *count += if Column::is_present(*v) { 1.0 } else { 0.0 });
-            }
-            AggOp::Sum => self.add_sums(col.raw()),
-            _ => present(col.raw()).for_each(|(i, v)| self.add_float(i, *v)),
+    fn add_floats(&mut self, values: &[f64]) {
+        if !matches!(self.op, AggOp::Count | AggOp::Group | AggOp::Sum | AggOp::Avg) {
+            return present(values).for_each(|(i, v)| self.add_float(i, *v));
         }
-    }
-
-    /// `kahan_inc` for all steps. It selects between results instead of branching, so that the compiler can use vector
-    /// instructions.
-    fn add_sums(&mut self, values: &[f64]) {
-        let steps = self.values.iter_mut().zip(&mut self.comps).zip(&mut self.counts).zip(values);
-        for (((sum, comp), count), &v) in steps {
-            let (next, is_present) = (*sum + v, Column::is_present(v));
-            let (large, small) = if sum.abs() >= v.abs() { (*sum, v) } else { (v, *sum) };
-            let next_comp = if next.is_infinite() { 0.0 } else { *comp + ((large - next) + small) };
-            *sum = if is_present { next } else { *sum };
-            *comp = if is_present { next_comp } else { *comp };
-            *count = if is_present { 1.0 } else { *count };
+        let counts = self.counts.iter_mut().zip(values);
+        counts.for_each(|(count, v)| *count += if Column::is_present(*v) { 1.0 } else { 0.0 });
+        if is_sum(self.op) {
+            self.sums.add_row(values);
         }
     }
 
     fn add_float(&mut self, i: usize, v: f64) {
         self.counts[i] += 1.0;
-        let n = self.counts[i];
-        let value = &mut self.values[i];
+        if is_sum(self.op) {
+            return self.sums.add(i, v);
+        }
+        let (n, value) = (self.counts[i], &mut self.values[i]);
         match self.op {
-            AggOp::Sum => (*value, self.comps[i]) = kahan_inc(v, *value, self.comps[i]),
             AggOp::Min if n == 1.0 || v < *value || value.is_nan() => *value = v,
             AggOp::Max if n == 1.0 || v > *value || value.is_nan() => *value = v,
-            AggOp::Avg => self.add_mean(i, v),
             AggOp::Stddev | AggOp::Stdvar => {
-                // Here `comps` has the mean.
                 if n == 1.0 {
-                    self.comps[i] = v;
+                    self.means[i] = v;
                     *value = if v.is_finite() { 0.0 } else { f64::NAN };
                 } else {
-                    let delta = v - self.comps[i];
-                    self.comps[i] += delta / n;
-                    *value += delta * (v - self.comps[i]);
+                    let delta = v - self.means[i];
+                    self.means[i] += delta / n;
+                    *value += delta * (v - self.means[i]);
                 }
             }
             _ => {}
         }
     }
 
-    fn add_mean(&mut self, i: usize, v: f64) {
-        let n = self.counts[i];
-        let is_incremental = self.incremental.as_ref().is_some_and(|m| m[i]);
-        if n == 1.0 {
-            self.values[i] = v;
-            return;
-        }
-        if !is_incremental {
-            let (sum, c) = kahan_inc(v, self.values[i], self.comps[i]);
-            if !sum.is_infinite() {
-                (self.values[i], self.comps[i]) = (sum, c);
-                return;
-            }
-            let steps = self.values.len();
-            self.incremental.get_or_insert_with(|| vec![false; steps])[i] = true;
-            self.values[i] /= n - 1.0;
-            self.comps[i] /= n - 1.0;
-        }
-        let q = (n - 1.0) / n;
-        (self.values[i], self.comps[i]) = kahan_inc(v / n, q * self.values[i], q * self.comps[i]);
-    }
-
-    fn add_hist(&mut self, i: usize, h: &Arc<FloatHistogram>, notes: &Annotations, span: Span, metric: &str) {
-        let steps = self.values.len();
-        let hists = self.hists.get_or_insert_with(|| (0..steps).map(|_| None).collect());
-        let Some(slot) = &mut hists[i] else {
-            hists[i] = Some(HistogramAccumulator::new(h));
-            return;
-        };
-        if slot.broken {
-            return;
-        }
-        match slot.add(h, self.op == AggOp::Avg) {
-            Some(reconciled) => self.reconciled |= reconciled,
-            None => {
-                slot.broken = true;
-                notes.mixed_exponential_custom(span, metric);
-            }
-        }
-    }
-
-    pub fn finish(mut self, notes: &Annotations, span: Span) -> Column {
-        let mut col = Column::absent(self.values.len());
-        for i in 0..self.values.len() {
-            let slot = self.hists.as_mut().and_then(|h| h[i].take());
-            if let Some(slot) = slot {
-                if self.counts[i] > 0.0 {
-                    notes.mixed_floats_histograms_agg(span);
-                    continue;
+    pub fn finish(self, notes: &Annotations, span: Span) -> Column {
+        let mut col = Column::absent(self.counts.len());
+        for i in 0..self.counts.len() {
+            if let Some(Some(sums)) = self.hists.get(i) {
+                if let Some(h) = sums.finish(self.op == AggOp::Avg, self.counts[i] > 0.0, notes, span) {
+                    col.set(i, h.into());
                 }
-                self.collision |= slot.seen_reset && slot.seen_not_reset;
-                if !slot.broken {
-                    col.set(i, slot.finish(self.op == AggOp::Avg).into());
-                }
-                continue;
-            }
-            if let Some(v) = self.float_result(i) {
+            } else if let Some(v) = self.float_result(i) {
                 col.set(i, CellValue::Float(v));
             }
-        }
-        if self.collision {
-            notes.reset_collision(span, HistogramOperation::Agg);
-        }
-        if self.reconciled {
-            notes.mismatched_custom(span, HistogramOperation::Agg);
         }
         col
     }
@@ -230,16 +157,16 @@ impl GroupAccumulator {
         if n == 0.0 {
             return None;
         }
-        let v = self.values[i];
         Some(match self.op {
             AggOp::Count => n,
             AggOp::Group => 1.0,
-            AggOp::Sum => v + self.comps[i],
-            AggOp::Avg if self.incremental.as_ref().is_some_and(|m| m[i]) => v + self.comps[i],
-            AggOp::Avg => v / n + self.comps[i] / n,
-            AggOp::Stdvar => v / n,
-            AggOp::Stddev => (v / n).sqrt(),
-            _ => v,
+            AggOp::Sum => self.sums.sum(i),
+            AggOp::Avg => self.sums.mean(i, n),
+            AggOp::Stdvar => self.values[i] / n,
+            AggOp::Stddev => (self.values[i] / n).sqrt(),
+            // Which of several NaNs is left depends on their order.
+            _ if self.values[i].is_nan() => f64::NAN,
+            _ => self.values[i],
         })
     }
 }
@@ -247,43 +174,6 @@ impl GroupAccumulator {
 /// The values that exist, with their steps.
 fn present(values: &[f64]) -> impl Iterator<Item = (usize, &f64)> {
     values.iter().enumerate().filter(|(_, v)| Column::is_present(**v))
-}
-
-impl HistogramAccumulator {
-    fn new(h: &Arc<FloatHistogram>) -> Self {
-        let mut slot = Self {
-            sum: HistogramSum::new(h),
-            n: 1.0,
-            incremental: false,
-            broken: false,
-            seen_reset: false,
-            seen_not_reset: false,
-            only: Some(h.clone()),
-        };
-        slot.track(h);
-        slot
-    }
-
-    fn track(&mut self, h: &FloatHistogram) {
-        self.seen_reset |= h.reset_hint == CounterReset::Reset;
-        self.seen_not_reset |= h.reset_hint == CounterReset::NotReset;
-    }
-
-    /// Returns whether custom bounds had to be reconciled; `None` when the histograms cannot be combined.
-    fn add(&mut self, h: &FloatHistogram, mean: bool) -> Option<bool> {
-        self.track(h);
-        self.only = None;
-        add_to_sum(&mut self.sum, h, &mut self.n, &mut self.incremental, mean)
-    }
-
-    fn finish(self, mean: bool) -> FloatHistogram {
-        if let Some(h) = self.only {
-            let mut h = (*h).clone();
-            h.compact();
-            return h;
-        }
-        finish_sum(self.sum, self.n, self.incremental, mean)
-    }
 }
 
 /// Adds a histogram to a sum or a mean, which becomes incremental before it overflows. `n` is the number of
@@ -341,7 +231,7 @@ mod tests {
                     col.set_float(i, v);
                     by_values.add_float(i, v);
                 }
-                by_rows.add_floats(&col);
+                by_rows.add_floats(col.raw());
             }
             let sums = |of: &GroupAccumulator| format!("{:?}", Vec::from_iter((0..5).map(|i| of.float_result(i))));
             prop_assert_eq!(sums(&by_rows), sums(&by_values));

@@ -5,21 +5,23 @@
 
 mod accumulator;
 mod count_values;
+mod histogram_sums;
 mod limit;
 mod partial;
 mod quantile;
+mod sums;
 mod topk;
 
 use hashbrown::HashMap;
 use koios_model::{Labels, METRIC_NAME};
 
+use crate::api::MemoryCharge;
 use crate::engine::{Column, Ctx, LabelIndex, Res, Row, RowSink, Timeline, sorted};
 use crate::plan::{AggregateNode, MatrixArg, PlanNode};
 use crate::syntax::ast::AggOp;
 
 pub(crate) use accumulator::{add_to_sum, finish_sum};
 pub(crate) use count_values::check_label_name;
-pub(crate) use partial::has_halves;
 pub(crate) use quantile::{quantile, quantile_sorted};
 pub(crate) use topk::value_order;
 
@@ -104,37 +106,12 @@ impl Ctx<'_> {
     }
 
     fn fold_rows(&self, a: &AggregateNode, tl: &Timeline, sink: RowSink<'_>) -> Res<()> {
-        let mut groups: Groups<accumulator::GroupAccumulator> = Groups::new();
-        let partial = self.precomputed(&a.expr).is_some_and(|g| g.partial);
         let mut charge = self.budget.charge();
-        let (sorts, mut held) = (!partial && !a.expr.invariant && a.sorts_rows(), Vec::new());
-        let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));
-        let has_subquery = sorts && a.expr.find(&is_subquery).is_some();
-        self.rows(&a.expr, tl, &mut |row: Row| {
-            self.count_row_work(&row)?;
-            let before = groups.list.len();
-            let g = groups.find_group(&row, a, || accumulator::GroupAccumulator::new(a.op, tl.n));
-            if groups.list.len() > before {
-                charge.add(3 * tl.n as u64)?;
-                charge.add_bytes(2 * row.labels.heap_bytes() as u64)?;
-            }
-            if partial {
-                groups.list[g].2.merge_partial(&row);
-            } else if sorts {
-                // The operator that collected such rows has counted them. A subquery makes longer ones.
-                charge.add(if has_subquery { row.col.sample_count() } else { 0 })?;
-                held.push((g, row));
-            } else {
-                groups.list[g].2.add(&row, &self.notes, a.expr.span);
-            }
-            Ok(())
-        })?;
-        let longest = held.iter().map(|(_, row)| row.labels.heap_bytes()).max().unwrap_or(0);
-        for (g, row) in sorted(held, longest, self.control, |a, b| a.1.labels.cmp(&b.1.labels))? {
-            self.count_row_work(&row)?;
-            groups.list[g].2.add(&row, &self.notes, a.expr.span);
-        }
-        for (labels, drop_name, fold) in groups.list {
+        let groups = match self.precomputed(&a.expr).filter(|given| given.partial) {
+            Some(given) => self.merge_partial_rows(a, given, tl, &mut charge)?,
+            None => self.fold_groups(a, tl, &mut charge)?,
+        };
+        for (labels, drop_name, (_, fold)) in groups.list {
             self.count_work(labels.heap_bytes() + tl.n)?;
             let col = fold.finish(&self.notes, a.expr.span);
             if !col.is_empty() {
@@ -142,5 +119,55 @@ impl Ctx<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Adds all rows to the accumulators of their groups.
+    fn fold_groups(&self, a: &AggregateNode, tl: &Timeline, charge: &mut MemoryCharge) -> Res<FoldedGroups> {
+        let mut groups = FoldedGroups::new();
+        let (sorts, mut held) = (!a.expr.invariant && a.sorts_rows(), Vec::new());
+        let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));
+        let has_subquery = sorts && a.expr.find(&is_subquery).is_some();
+        self.rows(&a.expr, tl, &mut |row: Row| {
+            self.count_row_work(&row)?;
+            let g = groups.group_of(&row, a, tl, charge)?;
+            if sorts {
+                // The operator that collected such rows has counted them. A subquery makes longer ones.
+                charge.add(if has_subquery { row.col.sample_count() } else { 0 })?;
+                held.push((g, row));
+                return Ok(());
+            }
+            let fold = &mut groups.list[g].2.1;
+            let before = fold.more_floats();
+            fold.add(&row, &self.notes, a.expr.span);
+            if fold.more_floats() > before { charge.add(fold.more_floats() - before) } else { Ok(()) }
+        })?;
+        let longest = held.iter().map(|(_, row)| row.labels.heap_bytes()).max().unwrap_or(0);
+        for (g, row) in sorted(held, longest, self.control, |a, b| a.1.labels.cmp(&b.1.labels))? {
+            self.count_row_work(&row)?;
+            groups.list[g].2.1.add(&row, &self.notes, a.expr.span);
+        }
+        Ok(groups)
+    }
+}
+
+/// The accumulator of each group, after `Row::series` of its first row.
+type FoldedGroups = Groups<(Option<u32>, accumulator::GroupAccumulator)>;
+
+impl FoldedGroups {
+    /// Like `find_group`, and charges the memory of a new group.
+    fn group_of(
+        &mut self,
+        row: &Row,
+        a: &AggregateNode,
+        tl: &Timeline,
+        charge: &mut MemoryCharge,
+    ) -> Res<usize> {
+        let before = self.list.len();
+        let g = self.find_group(row, a, || (row.series, accumulator::GroupAccumulator::new(a.op, tl.n)));
+        if self.list.len() > before {
+            charge.add(3 * tl.n as u64)?;
+            charge.add_bytes(2 * row.labels.heap_bytes() as u64)?;
+        }
+        Ok(g)
     }
 }

@@ -11,7 +11,7 @@ mod params;
 mod pushdown;
 mod query_control;
 mod series_source;
-mod sums;
+mod wire;
 
 pub use error::EvalError;
 pub(crate) use float_points::ABSENT_BITS;
@@ -22,4 +22,4 @@ pub use params::{EngineOptions, EvalLimits, QueryParams, Select, SelectHints};
 pub use pushdown::{PushdownPart, PushdownRow, PushdownRows};
 pub use query_control::{MemoryCharge, QueryControl, QueryMemory};
 pub use series_source::{MemorySeries, MemorySet, SeriesReader, SeriesSet};
-pub use sums::SumBounds;
+pub use wire::{WireReader, WireWriter};

@@ -1,11 +1,11 @@
-//! Pushdown: parts of a query that are evaluated on the nodes that have the series.
+//! Pushdown: parts of a query that are evaluated on the nodes that have the series, and their results as bytes.
 
 use koios_model::Labels;
 
-use super::SumBounds;
+use super::{WireReader, WireWriter};
 
 /// A part of a plan that returns one row for each of its series, or for each group of them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PushdownPart {
     /// The only select that the part reads, by position in `QueryPlan::selects`.
     pub input: usize,
@@ -13,8 +13,6 @@ pub struct PushdownPart {
     pub place: (u64, u64),
     /// Whether the rows are partial results of the aggregation around the part.
     pub partial: bool,
-    /// Whether that aggregation is a mean.
-    pub mean: bool,
 }
 
 /// One row of a result.
@@ -28,6 +26,8 @@ pub struct PushdownRow {
     pub drop_name: bool,
     /// One value per step; a reserved NaN where there is none.
     pub values: Vec<f64>,
+    /// What one float per step cannot hold, for the engine: histograms, and exact sums.
+    pub encoded: Vec<u8>,
 }
 
 /// The result of a part for some of the series.
@@ -35,26 +35,49 @@ pub struct PushdownRow {
 pub struct PushdownRows {
     /// One for each series, or for each group of a partial aggregation.
     pub rows: Vec<PushdownRow>,
+    /// Warnings of the evaluation.
+    pub warnings: Vec<String>,
     /// Infos of the evaluation.
     pub infos: Vec<String>,
     /// See `QueryStats`.
     pub samples_read: u64,
     /// See `QueryStats`.
     pub samples_queryable: u64,
-    /// Bounds of partial sums and means.
-    pub sums: SumBounds,
 }
 
-impl PushdownPart {
-    /// The same part with one row per series, without partial aggregation.
-    pub fn whole(&self) -> Self {
-        Self { partial: false, ..self.clone() }
+/// Flags of an encoded row.
+const DROPS_NAME: u8 = 1;
+const HAS_KEY: u8 = 2;
+
+impl PushdownRows {
+    /// Encodes the result for another node.
+    pub fn write(&self, w: &mut WireWriter) {
+        w.list(&self.rows, |w, row| {
+            let has_key = row.key != row.labels;
+            w.0.push((u8::from(row.drop_name) * DROPS_NAME) | (u8::from(has_key) * HAS_KEY));
+            w.labels(&row.labels);
+            if has_key {
+                w.labels(&row.key);
+            }
+            w.floats(&row.values);
+            w.bytes(&row.encoded);
+        });
+        for notes in [&self.warnings, &self.infos] {
+            w.list(notes, |w, note| w.bytes(note.as_bytes()));
+        }
+        w.number(self.samples_read);
+        w.number(self.samples_queryable);
     }
 
-    /// Whether partial results can be combined to the same result as all series in their order. If not, use the
-    /// part from `whole`, for which it is always possible.
-    pub fn joins(&self, parts: &[PushdownRows]) -> bool {
-        let bounds = parts.iter().fold(SumBounds::default(), |all, part| all.join(part.sums));
-        !self.partial || if self.mean { bounds.is_plain() } else { bounds.is_exact() }
+    /// Decodes the result of another node. `None` if it is malformed.
+    pub fn read(r: &mut WireReader<'_>) -> Option<Self> {
+        let rows = r.list(|r| {
+            let (flags, labels) = (r.number::<u8>()?, r.labels()?);
+            let key = if flags & HAS_KEY == 0 { labels.clone() } else { r.labels()? };
+            let (values, encoded) = (r.floats()?, r.bytes()?.to_vec());
+            Some(PushdownRow { key, labels, drop_name: flags & DROPS_NAME != 0, values, encoded })
+        })?;
+        let (warnings, infos) = (r.list(WireReader::text)?, r.list(WireReader::text)?);
+        Some(Self { rows, warnings, infos, samples_read: r.number()?, samples_queryable: r.number()? })
     }
 }

@@ -175,9 +175,10 @@ impl Annotations {
         self.force((metric.to_owned(), place(span)), f);
     }
 
-    /// Adds an info text of another node.
-    pub fn add_info(&self, info: &str) {
-        self.infos.borrow_mut().insert(info.to_owned());
+    /// Adds the texts of another node.
+    pub fn add_texts(&self, warnings: &[String], infos: &[String]) {
+        self.warnings.borrow_mut().extend(warnings.iter().cloned());
+        self.infos.borrow_mut().extend(infos.iter().cloned());
     }
 
     /// Adds the annotations of another collector.

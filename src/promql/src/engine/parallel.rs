@@ -182,7 +182,10 @@ impl Ctx<'_> {
     /// and the order is the same.
     pub(super) fn single_select_input(&self, node: &PlanNode, levels: usize) -> Option<usize> {
         let levels = levels.checked_sub(1)?;
-        let keep_replicas = |kept: bool, e: &PlanNode| kept || self.stays_unique(e);
+        // If `e` is such a node too, its rows differ without their names when the series of its selector do.
+        let keep_replicas = |kept: bool, e: &PlanNode| {
+            kept || e.find(&|n| n.as_select().is_some()).is_some_and(|select| self.stays_unique(select))
+        };
         match &node.kind {
             PlanNodeKind::Select(s) => Some(s.input),
             PlanNodeKind::Paren(e) | PlanNodeKind::Unary(false, e) => self.single_select_input(e, levels),

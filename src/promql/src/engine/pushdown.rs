@@ -6,41 +6,53 @@
 //! get the same rows in the same order as without pushdown.
 //!
 //! Below some aggregations only partial results are transferred. `count`, `group`, `min`, `max`, `sum` and `avg`
-//! get one row per group, `topk` and `bottomk` only the rows that can be in the result. The result of the first
-//! four does not depend on how the elements are divided, except for which of several equal zeros or NaNs is
-//! returned. If there are such values, or histograms or warnings, the part is not pushed down. For sums and means,
-//! `SumBounds` tells whether the order could matter. In that case the rows of all series are requested.
+//! get one row per group, `topk` and `bottomk` only the rows that can be in the result. An operand in which the other
+//! operand only looks up its partners is reduced to the labels that are matched.
 
 use std::sync::Arc;
 
-use koios_model::Labels;
+use koios_model::{Labels, METRIC_NAME};
 
-use crate::aggregates::has_halves;
 use crate::api::{
     EvalError, MemorySet, PushdownPart, PushdownRow, PushdownRows, QueryControl, QueryMemory, SeriesSet,
-    SumBounds,
+    WireReader, WireWriter,
 };
-use crate::plan::{AggregateNode, PlanNode, PlanNodeKind, QueryPlan};
-use crate::syntax::ast::{AggOp, ValueType};
+use crate::plan::{AggregateNode, BinaryNode, PlanNode, PlanNodeKind, QueryPlan};
+use crate::syntax::ast::{AggOp, BinaryOp, MatchCardinality, ValueType};
 
 use super::parallel::{LEVELS, selects};
-use super::{Column, Ctx, Res, Row, SeriesSets, Timeline};
+use super::{CellRef, Column, Ctx, Res, Row, SeriesSets, Timeline};
 
 /// Rows of a part that other nodes evaluated.
 pub(crate) struct PrecomputedRows {
     node: usize,
     pub partial: bool,
-    rows: Vec<Row>,
-    infos: Vec<String>,
-    read: u64,
-    queryable: u64,
+    /// Whether the rows lack labels that only the text of an error would show.
+    pub is_reduced: bool,
+    /// Each with its encoded sums, if it is a partial result.
+    pub rows: Vec<(Row, Vec<u8>)>,
+    /// Annotations and statistics, without rows.
+    effects: Vec<PushdownRows>,
+}
+
+/// What uses the result of a node.
+#[derive(Clone, Copy)]
+enum Consumer<'p> {
+    /// Something that needs more than its rows.
+    Function,
+    /// Something that needs its rows in their order.
+    Rows,
+    /// An operator that finds rows by some of their labels, whatever their order.
+    Lookup,
+    /// An aggregation that can be computed from partial results.
+    Partial(&'p AggregateNode),
 }
 
 /// A part of a plan that can be pushed down.
 struct PushdownCandidate<'p> {
     what: PushdownPart,
     node: &'p PlanNode,
-    around: Option<&'p AggregateNode>,
+    consumer: Consumer<'p>,
 }
 
 /// The parts of a plan that can be pushed down.
@@ -52,7 +64,7 @@ fn pushdown_candidates(plan: &QueryPlan) -> Vec<PushdownCandidate<'_>> {
     let control = QueryControl::new();
     let ctx = Ctx::new(plan, Arc::default(), &control, QueryMemory::new(&plan.params.limits, &control));
     let mut spots = Vec::new();
-    ctx.find_spots(&plan.root, true, None, &mut spots);
+    ctx.find_spots(&plan.root, Consumer::Rows, &mut spots);
     spots.retain(|s| uses(&plan.root, s.what.input) == 1);
     spots
 }
@@ -66,39 +78,42 @@ fn uses(node: &PlanNode, input: usize) -> usize {
 }
 
 impl Ctx<'_> {
-    /// Finds the parts at or below `node`. `rows` tells whether the operators above use only the rows of `node`.
+    /// Finds the parts at or below `node`.
     fn find_spots<'p>(
         &self,
         node: &'p PlanNode,
-        rows: bool,
-        around: Option<&'p AggregateNode>,
+        consumer: Consumer<'p>,
         spots: &mut Vec<PushdownCandidate<'p>>,
     ) {
         if node.ty != ValueType::Vector {
             return;
         }
-        if rows
+        if !matches!(consumer, Consumer::Function)
             && (!node.invariant || !self.is_range())
             && let Some(input) = self.single_select_input(node, LEVELS)
         {
-            let around = around.filter(|a| is_divisible(a));
-            let mean = around.is_some_and(|a| a.op == AggOp::Avg);
             let place = (u64::from(node.span.line), u64::from(node.span.col));
-            spots.push(PushdownCandidate {
-                what: PushdownPart { input, place, partial: around.is_some(), mean },
-                node,
-                around,
-            });
-            return;
+            let what = PushdownPart { input, place, partial: matches!(consumer, Consumer::Partial(_)) };
+            return spots.push(PushdownCandidate { what, node, consumer });
         }
         match &node.kind {
-            PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => self.find_spots(e, rows, None, spots),
-            PlanNodeKind::Binary(b) => {
-                [&b.lhs, &b.rhs].into_iter().for_each(|e| self.find_spots(e, true, None, spots))
+            PlanNodeKind::Paren(e) | PlanNodeKind::Unary(_, e) => {
+                let is_in_function = matches!(consumer, Consumer::Function);
+                self.find_spots(e, if is_in_function { consumer } else { Consumer::Rows }, spots);
             }
-            PlanNodeKind::Aggregate(a) => self.find_spots(&a.expr, true, Some(a), spots),
-            // A function may use its arguments in another way than by their rows.
-            PlanNodeKind::Call(c) => c.args.iter().for_each(|e| self.find_spots(e, false, None, spots)),
+            PlanNodeKind::Binary(b) => {
+                for e in [&b.lhs, &b.rhs] {
+                    let is_looked_up = looked_up(b).is_some_and(|operand| std::ptr::eq(operand, e));
+                    self.find_spots(e, if is_looked_up { Consumer::Lookup } else { Consumer::Rows }, spots);
+                }
+            }
+            PlanNodeKind::Aggregate(a) if is_divisible(a) => {
+                self.find_spots(&a.expr, Consumer::Partial(a), spots)
+            }
+            PlanNodeKind::Aggregate(a) => self.find_spots(&a.expr, Consumer::Rows, spots),
+            PlanNodeKind::Call(c) => {
+                c.args.iter().for_each(|e| self.find_spots(e, Consumer::Function, spots))
+            }
             _ => {}
         }
     }
@@ -109,16 +124,31 @@ impl Ctx<'_> {
         self.given.iter().find(|g| g.node == at)
     }
 
+    /// Adds the annotations and statistics of the nodes that evaluated a part.
+    pub fn add_side_effects(&self, given: &PrecomputedRows) {
+        for part in &given.effects {
+            self.samples_read.set(self.samples_read.get().saturating_add(part.samples_read));
+            self.samples_queryable.set(self.samples_queryable.get().saturating_add(part.samples_queryable));
+            self.notes.add_texts(&part.warnings, &part.infos);
+        }
+    }
+
     /// Passes on rows that other nodes evaluated.
     pub(super) fn stream_precomputed(&self, given: &PrecomputedRows, sink: super::RowSink<'_>) -> Res<()> {
-        self.samples_read.set(self.samples_read.get() + given.read);
-        self.samples_queryable.set(self.samples_queryable.get() + given.queryable);
-        given.infos.iter().for_each(|text| self.notes.add_info(text));
-        given.rows.iter().try_for_each(|row| {
+        self.add_side_effects(given);
+        given.rows.iter().try_for_each(|(row, _)| {
             self.count_row_work(row)?;
             sink(row.clone())
         })
     }
+}
+
+/// The operand whose order and other labels do not reach the result of an operator with `on`.
+fn looked_up(b: &BinaryNode) -> Option<&PlanNode> {
+    let m = b.matching.as_ref().filter(|m| m.on && m.fill_left.is_none() && m.fill_right.is_none())?;
+    let are_vectors = b.lhs.ty == ValueType::Vector && b.rhs.ty == ValueType::Vector;
+    let operand = if m.card == MatchCardinality::OneToMany { &b.lhs } else { &b.rhs };
+    (are_vectors && b.op != BinaryOp::Or).then_some(operand)
 }
 
 /// Whether an aggregation can be computed from partial results.
@@ -133,13 +163,8 @@ fn is_ranking(a: &AggregateNode) -> bool {
     matches!(a.op, AggOp::Topk | AggOp::Bottomk)
 }
 
-/// Finds a part in a plan. With `partial` unset, it may be the one-row-per-series form of a part that has groups.
 fn find<'p>(plan: &'p QueryPlan, what: &PushdownPart) -> Option<PushdownCandidate<'p>> {
-    let is_meant = |s: &PushdownCandidate<'_>| (s.what.input, s.what.place) == (what.input, what.place);
-    let spot =
-        pushdown_candidates(plan).into_iter().find(is_meant).filter(|s| s.what.partial || !what.partial)?;
-    let around = spot.around.filter(|_| what.partial);
-    Some(PushdownCandidate { what: what.clone(), around, ..spot })
+    pushdown_candidates(plan).into_iter().find(|spot| spot.what == *what)
 }
 
 /// Evaluates a part of a plan over some of its series. `None` when the part cannot be pushed down for these series.
@@ -157,74 +182,98 @@ pub(crate) fn evaluate_part(
 
 impl Ctx<'_> {
     fn part_rows(self, spot: &PushdownCandidate<'_>) -> Res<Option<PushdownRows>> {
-        let done = self.rows_with_keys(spot)?;
+        let rows = self.rows_with_keys(spot)?;
         let (samples_read, samples_queryable) = (self.samples_read.get(), self.samples_queryable.get());
         let (warnings, infos) = self.notes.finish();
-        let done = done.filter(|_| warnings.is_empty());
-        Ok(done.map(|(rows, sums)| PushdownRows { rows, infos, samples_read, samples_queryable, sums }))
+        Ok(rows.map(|rows| PushdownRows { rows, warnings, infos, samples_read, samples_queryable }))
     }
 
-    /// The rows of a part, and the bounds of their sums. `None` when the part cannot be pushed down for these series.
-    fn rows_with_keys(&self, spot: &PushdownCandidate<'_>) -> Res<Option<(Vec<PushdownRow>, SumBounds)>> {
+    /// The rows of a part. `None` when the part cannot be pushed down for these series.
+    fn rows_with_keys(&self, spot: &PushdownCandidate<'_>) -> Res<Option<Vec<PushdownRow>>> {
         let (tl, input) = (self.timeline(), &self.inputs[spot.what.input]);
         let (mut rows, mut charge, mut reader) = (Vec::new(), self.budget.charge(), input.set.reader(None));
-        let mut has_hists = false;
-        let mut send = |row: Row| {
-            let number = row.series.expect("BUG: a row of a part without its series");
-            let key = reader.labels(input.position(number as usize))?;
+        let mut send = |row: Row, encoded: Vec<u8>| {
+            let key = match spot.consumer {
+                Consumer::Lookup => row.labels.clone(),
+                // The operators of a part remove no other labels than the name and those that go with it.
+                Consumer::Rows if row.labels.get(METRIC_NAME).is_some() => row.labels.clone(),
+                _ => {
+                    let number = row.series.expect("BUG: a row of a part without its series");
+                    reader.labels(input.position(number as usize))?
+                }
+            };
             charge.add(row.col.sample_count())?;
-            charge.add_bytes((key.heap_bytes() + row.labels.heap_bytes()) as u64)?;
-            has_hists |= row.col.has_hists();
-            rows.push(pushed(key, row));
+            charge.add_bytes((key.heap_bytes() + row.labels.heap_bytes() + encoded.len()) as u64)?;
+            rows.push(pushed(key, row, encoded));
             Ok(())
         };
-        let sums = match spot.around {
-            Some(a) if is_ranking(a) => {
-                self.aggregate_rows(a, &tl, &mut send).map(|()| Some(SumBounds::default()))?
+        let mut is_divisible = true;
+        match spot.consumer {
+            Consumer::Partial(a) if is_ranking(a) => {
+                self.aggregate_rows(a, &tl, &mut |row| send(row, Vec::new()))?
             }
-            Some(a) => self.partial_rows(a, &tl, &mut send)?,
-            None => {
+            Consumer::Partial(a) => is_divisible = self.partial_rows(a, &tl, &mut send)?,
+            Consumer::Lookup => self.raw_rows(spot.node, &tl, &mut |row| send(row, Vec::new()))?,
+            Consumer::Rows | Consumer::Function => {
                 let mut restore_labels = self.label_restorer(spot.node);
                 self.raw_rows(spot.node, &tl, &mut |mut row| {
-                    restore_labels(&mut row).and_then(|()| send(row))
+                    restore_labels(&mut row).and_then(|()| send(row, Vec::new()))
                 })?;
-                Some(SumBounds::default())
             }
-        };
-        Ok(sums.filter(|_| !has_hists).map(|sums| (rows, sums)))
+        }
+        Ok(is_divisible.then_some(rows))
     }
 }
 
-fn pushed(key: Labels, row: Row) -> PushdownRow {
-    PushdownRow { key, labels: row.labels, drop_name: row.drop_name, values: row.col.into_raw() }
+/// A row for another node. Its histograms are encoded, each after its step.
+fn pushed(key: Labels, row: Row, encoded: Vec<u8>) -> PushdownRow {
+    let mut w = WireWriter(encoded);
+    if row.col.has_hists() {
+        for (step, cell) in row.col.present() {
+            if let CellRef::Hist(h) = cell {
+                w.number(step as u64);
+                w.histogram(h);
+            }
+        }
+    }
+    PushdownRow {
+        key,
+        labels: row.labels,
+        drop_name: row.drop_name,
+        values: row.col.into_raw(),
+        encoded: w.0,
+    }
+}
+
+/// The reverse of `pushed`. `None` if the row is malformed.
+fn received(row: PushdownRow, steps: usize, is_partial: bool) -> Option<(Row, Vec<u8>)> {
+    let mut col = Some(Column::of_raw(row.values)).filter(|col| col.len() == steps)?;
+    let mut r = WireReader::new(if is_partial { &[] } else { &row.encoded });
+    while !r.is_empty() {
+        let step = r.number::<usize>().filter(|step| *step < steps)?;
+        col.set_hist(step, Arc::new(r.histogram()?));
+    }
+    Some((Row::new(row.labels, row.drop_name, col), if is_partial { row.encoded } else { Vec::new() }))
 }
 
 /// Merges the rows of all nodes in the order of their series.
 pub(crate) fn to_precomputed(
     plan: &QueryPlan,
     what: &PushdownPart,
-    parts: Vec<PushdownRows>,
+    mut parts: Vec<PushdownRows>,
 ) -> Res<PrecomputedRows> {
     let spot =
         find(plan, what).ok_or_else(|| EvalError::exec("rows for a part that the plan does not have"))?;
     let p = &plan.params;
     let steps = Timeline::new(p.start_ms, p.end_ms, p.step_ms).n;
-    let width = if spot.around.is_some_and(|a| has_halves(a.op)) { 2 * steps } else { steps };
-    let node = std::ptr::from_ref(spot.node).addr();
-    let (mut all, mut infos, mut read, mut queryable) = (Vec::new(), Vec::new(), 0, 0);
-    for part in parts {
-        all.extend(part.rows);
-        infos.extend(part.infos);
-        read += part.samples_read;
-        queryable += part.samples_queryable;
+    let mut all: Vec<PushdownRow> =
+        parts.iter_mut().flat_map(|part| std::mem::take(&mut part.rows)).collect();
+    let is_reduced = matches!(spot.consumer, Consumer::Lookup);
+    if !is_reduced {
+        all.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    all.sort_by(|a, b| a.key.cmp(&b.key));
-    let rows = all.into_iter().map(|r| {
-        if r.values.len() != width {
-            return Err(EvalError::exec(format!("a row of {} values instead of {width}", r.values.len())));
-        }
-        Ok(Row::new(r.labels, r.drop_name, Column::of_raw(r.values)))
-    });
-    let rows = rows.collect::<Res<Vec<Row>>>()?;
-    Ok(PrecomputedRows { node, partial: spot.what.partial, rows, infos, read, queryable })
+    let rows: Option<Vec<_>> = all.into_iter().map(|row| received(row, steps, what.partial)).collect();
+    let rows = rows.ok_or_else(|| EvalError::unreadable("the rows of a node are malformed"))?;
+    let node = std::ptr::from_ref(spot.node).addr();
+    Ok(PrecomputedRows { node, partial: what.partial, is_reduced, rows, effects: parts })
 }

@@ -92,12 +92,12 @@ impl AggregateNode {
     /// Whether rows are added in the order of their labels, because the order in which they come depends on the range.
     /// Only for operators on which the order has next to no effect, so that results stay those of Prometheus.
     pub(crate) fn sorts_rows(&self) -> bool {
-        matches!(self.op, AggOp::Sum | AggOp::Min | AggOp::Max) && !properties(&self.expr).is_ordered
+        matches!(self.op, AggOp::Min | AggOp::Max) && !properties(&self.expr).is_ordered
     }
 
     fn depends_on_range(&self) -> bool {
-        use AggOp::{Count, CountValues, Group, Max, Min, Sum};
-        let ignores_order = matches!(self.op, Sum | Min | Max | Count | Group | CountValues);
+        use AggOp::{Avg, Count, CountValues, Group, Max, Min, Sum};
+        let ignores_order = matches!(self.op, Sum | Avg | Min | Max | Count | Group | CountValues);
         // Parameters are checked by their least and greatest value.
         self.param.as_ref().is_some_and(|p| !p.invariant)
             || !(ignores_order || properties(&self.expr).is_ordered)

@@ -106,7 +106,8 @@ impl QueryPlan {
     /// one of the results.
     ///
     /// # Errors
-    /// See `EvalError`.
+    /// See `EvalError`. After `Source`, evaluate again without pushdown: rows were malformed, or lack labels that the text
+    /// of another error would show.
     pub fn evaluate_parallel(
         self: &Arc<Self>,
         inputs: Vec<Box<dyn SeriesSet>>,
@@ -116,10 +117,13 @@ impl QueryPlan {
     ) -> Result<QueryOutput, EvalError> {
         self.with_stack(|| {
             let given = pushed.into_iter().map(|(what, rows)| engine::to_precomputed(self, &what, rows));
-            let given = given.collect::<Result<_, _>>()?;
-            Ctx { given, ..Ctx::for_sets(self, inputs, control)? }
-                .with_helpers(self.clone(), helpers)
-                .output()
+            let given: Vec<_> = given.collect::<Result<_, _>>()?;
+            let is_reduced = given.iter().any(|rows| rows.is_reduced);
+            let ctx = Ctx { given, ..Ctx::for_sets(self, inputs, control)? };
+            match ctx.with_helpers(self.clone(), helpers).output() {
+                Err(EvalError::Execution(text)) if is_reduced => Err(EvalError::Source(text)),
+                output => output,
+            }
         })
     }
 

@@ -13,9 +13,9 @@ use std::sync::mpsc::{Sender, channel};
 use koios_model::histogram::Buckets;
 use koios_model::{FloatHistogram, Labels, SampleColumns};
 use koios_promql::{
-    EngineOptions, EvalError, Expr, HelperTask, HelperThreads, MemorySeries, MemorySet, PushdownPart,
+    EngineOptions, EvalError, Expr, HelperTask, HelperThreads, MemorySeries, MemorySet, PushdownRows,
     QueryControl, QueryOutput, QueryParams, QueryPlan, QueryValue, SampleValue, SeriesReader, SeriesSet,
-    parse,
+    WireReader, WireWriter, parse,
 };
 
 const START: i64 = 3_600_000;
@@ -364,28 +364,76 @@ fn in_parts(
     count: u64,
     pushes: &AtomicUsize,
 ) -> Result<QueryOutput, EvalError> {
-    let mut pushed = Vec::new();
+    let (mut pushed, all) = (Vec::new(), inputs.clone());
+    let sent = |rows: PushdownRows| {
+        let mut w = WireWriter::default();
+        rows.write(&mut w);
+        PushdownRows::read(&mut WireReader::new(&w.0)).expect("rows that were just written")
+    };
     for what in plan.pushdown_parts() {
-        let evaluate = |what: &PushdownPart| {
-            let parts = (0..count).map(|shard| {
-                let mut set = inputs[what.input].clone();
-                set.series.retain(|s| s.labels.hash64() % count == shard);
-                plan.evaluate_part(what, Box::new(set), &QueryControl::new())
-            });
-            parts.collect::<Result<Option<Vec<_>>, EvalError>>()
-        };
-        let (mut what, mut parts) = (what.clone(), evaluate(&what)?);
-        if parts.as_ref().is_some_and(|parts| !what.joins(parts)) {
-            what = what.whole();
-            parts = evaluate(&what)?;
-        }
-        if let Some(rows) = parts {
+        let parts = (0..count).map(|shard| {
+            let mut set = inputs[what.input].clone();
+            set.series.retain(|s| s.labels.hash64() % count == shard);
+            Ok(plan.evaluate_part(&what, Box::new(set), &QueryControl::new())?.map(sent))
+        });
+        if let Some(rows) = parts.collect::<Result<Option<Vec<_>>, EvalError>>()? {
             pushes.fetch_add(1, Ordering::Relaxed);
             inputs[what.input] = MemorySet::default();
             pushed.push((what, rows));
         }
     }
-    plan.evaluate_parallel(boxed(inputs), pushed, &QueryControl::new(), Arc::new(Alone))
+    match plan.evaluate_parallel(boxed(inputs), pushed, &QueryControl::new(), Arc::new(Alone)) {
+        Err(EvalError::Source(why)) => {
+            let failed = plan.evaluate(boxed(all), &QueryControl::new());
+            assert!(failed.is_err(), "only a query that fails is evaluated again: {why}");
+            failed
+        }
+        output => output,
+    }
+}
+
+#[test]
+fn sums_are_always_pushed_down_and_have_the_same_bits() {
+    let mut store = store();
+    let extremes = [1e100, 1.0, -1e100, f64::MAX, f64::MAX, -f64::MAX, 5e-324, f64::INFINITY, f64::NAN, -0.0];
+    for i in 0..24usize {
+        let (mut floats, mut histograms) = (SampleColumns::default(), SampleColumns::default());
+        for k in 0..480 {
+            floats.push(k as i64 * 15_000, extremes[(i * i + k / 9) % (6 + k % 5)] / (1 + i % 3) as f64);
+            let h = FloatHistogram {
+                schema: i as i32 % 3,
+                zero_threshold: [0.0, 0.001][i % 2],
+                count: (k + i) as f64 / 7.0,
+                sum: extremes[(i + k) % 7],
+                positive: Buckets::from_sorted([(i as i32 % 5, k as f64 / 7.0), (9, i as f64 / 7.0)]),
+                ..FloatHistogram::default()
+            };
+            histograms.push_histogram(k as i64 * 15_000, Arc::new(h));
+        }
+        for (name, columns) in [("extreme", floats), ("layouts", histograms)] {
+            let labels =
+                [("__name__", name.to_owned()), ("job", format!("j{}", i % 2)), ("i", i.to_string())];
+            store.push(Arc::new(MemorySeries { labels: Labels::from_pairs(labels), columns }));
+        }
+    }
+    let arguments =
+        ["extreme", "layouts", "rate(layouts[5m])", "{job=\"j1\"}", "rate(testmetric[7m]) * 1e-9"];
+    for (op, argument) in
+        ["sum", "avg", "sum by (job)", "avg by (__name__)"].iter().flat_map(|op| arguments.map(|a| (op, a)))
+    {
+        let expr = parse(&format!("{op} ({argument})")).unwrap();
+        for params in [QueryParams::instant(END), QueryParams::range(START, END, STEP)] {
+            let (whole, pushes) = (run_on(&store, &expr, &params, None), AtomicUsize::new(0));
+            assert!(whole.0.as_ref().is_ok_and(|rows| !rows.is_empty() || !whole.1.is_empty()), "{whole:?}");
+            for count in [1, 2, 3, 7] {
+                let parts =
+                    run_as(&store, &expr, &params, |plan, inputs| in_parts(plan, inputs, count, &pushes));
+                assert_eq!(parts, whole, "{op} ({argument}) in {count} parts");
+            }
+            assert_eq!(pushes.into_inner(), 4, "{op} ({argument})");
+            assert!(QueryPlan::new(&expr, &params).unwrap().pushdown_parts()[0].partial, "{op} ({argument})");
+        }
+    }
 }
 
 /// No helper threads.

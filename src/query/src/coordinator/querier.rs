@@ -16,12 +16,13 @@ use koios_promql::{
     EngineOptions, EvalLimits, PushdownPart, PushdownRows, QueryControl, QueryOutput, QueryParams, QueryPlan,
     Select, bare_notes, parse,
 };
-use koios_store::{ExternalLabelMode, PREFER_RAW, SeriesShard};
+use koios_store::{ExternalLabelMode, SeriesShard};
 use koios_tenant::Tenancy;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::coordinator::prepared_query::RunningQuery;
+use crate::coordinator::pushdown::{FetchedInput, QueryInput};
 use crate::coordinator::select::{Coordinator, SelectResult, SelectedSeries};
 use crate::coordinator::tenants::has_fetch_limits;
 use crate::request::error::QueryError;
@@ -246,33 +247,27 @@ impl Querier {
     ) -> Result<(QueryOutput, Vec<MissingRange>, u64), QueryError> {
         let timeout = Duration::from_nanos(run.deadline_ns.saturating_sub(self.clock.mono_ns()));
         let wants = self.select_params(run, timeout);
-        let work = async {
-            let pushed = self.push_down(run, &wants, form).await;
-            let is_pushed = |i: usize| pushed.iter().any(|(what, _)| what.input == i);
-            let fetch = wants.iter().enumerate().map(|(i, select)| (!is_pushed(i)).then(|| select.clone()));
-            let fetched = stream::iter(fetch.collect::<Vec<_>>())
-                .map(|select| async move {
-                    match select {
-                        Some(select) => self.coordinator.select(&run.view, &select, form).await.map(Some),
-                        None => Ok(None),
-                    }
-                })
-                .buffered(SELECTS_IN_FLIGHT)
-                .try_collect::<Vec<_>>();
-            fetched.await.map(|fetched| (fetched, pushed))
-        };
+        let parts = self.pushdown_parts(run, form);
+        let fetches = run.plan.selects().iter().zip(&wants);
+        let fetches: Vec<_> =
+            fetches.map(|(s, params)| self.fetch(run, s, params, parts.as_deref(), form)).collect();
+        let work = stream::iter(fetches).buffered(SELECTS_IN_FLIGHT).try_collect::<Vec<_>>();
         // Not dropped before the error is made: it names the running requests.
         let mut work = std::pin::pin!(work);
         let worked = tokio::time::timeout(timeout, &mut work).await;
-        let (fetched, pushed) = worked.map_err(|_| QueryError::timeout(&run.pending))??;
+        let fetched = worked.map_err(|_| QueryError::timeout(&run.pending))??;
 
-        let (mut inputs, mut gaps) = (Vec::with_capacity(fetched.len()), Vec::new());
+        let (mut inputs, mut gaps, mut pushed) = (Vec::with_capacity(fetched.len()), Vec::new(), Vec::new());
         let (mut thanos, mut warnings) = (run.options.named, Vec::new());
         let is_explicit = matches!(run.options.resolution, MaxResolution::Fixed(_));
         for ((select, params), selected) in run.plan.selects().iter().zip(&wants).zip(fetched) {
-            let Some(selected) = selected else {
-                inputs.push(SelectedSeries::List(MergedList::default()));
-                continue;
+            let selected = match selected {
+                FetchedInput::Series(selected) => selected,
+                FetchedInput::Rows(part, rows) => {
+                    pushed.push((part, rows));
+                    inputs.push(SelectedSeries::List(MergedList::default()));
+                    continue;
+                }
             };
             let SelectResult { series, content, gaps: more } =
                 self.without_outdated(selected, select, run.params.lookback_ms).await?;
@@ -375,33 +370,33 @@ impl Querier {
             .collect()
     }
 
-    /// Has other nodes evaluate parts of the query. Not after fetched data turned out to be damaged.
-    async fn push_down(
+    /// The parts of the query that other nodes can evaluate. `None` if all copies of all selects have to be fetched, as
+    /// after fetched data turned out to be damaged.
+    fn pushdown_parts(&self, run: &RunningQuery, form: SeriesForm) -> Option<Vec<PushdownPart>> {
+        let alone = run.view.members.values().all(|m| m.name == run.view.me || !m.can_answer());
+        (self.limits.push_down && form == SeriesForm::Lazy && !alone).then(|| run.plan.pushdown_parts())
+    }
+
+    /// Fetches one select of the query.
+    async fn fetch(
         &self,
         run: &RunningQuery,
-        wants: &[SelectParams],
+        select: &Select,
+        params: &SelectParams,
+        parts: Option<&[PushdownPart]>,
         form: SeriesForm,
-    ) -> Vec<(PushdownPart, Vec<PushdownRows>)> {
-        let alone = run.view.members.values().all(|m| m.name == run.view.me || !m.can_answer());
-        if !self.limits.push_down || form != SeriesForm::Lazy || alone {
-            return Vec::new();
-        }
-        let here = |what: &PushdownPart| {
-            let select = &wants[what.input];
-            select.max_resolution_ms <= PREFER_RAW
-                && select
-                    .reader
-                    .tenants
-                    .as_ref()
-                    .is_none_or(|scope| scope.single().is_some() && !has_fetch_limits(scope))
-                && !self.coordinator.needs_endpoints(select)
+    ) -> Result<FetchedInput, QueryError> {
+        let tenants = params.reader.tenants.as_ref();
+        let may_push = || {
+            tenants.is_none_or(|scope| scope.single().is_some() && !has_fetch_limits(scope))
+                && !self.coordinator.needs_endpoints(params)
         };
-        let pushes = run.plan.pushdown_parts().into_iter().filter(here).map(|what| async move {
-            let select = &wants[what.input];
-            self.coordinator.push_down(&run.view, &run.query, &run.params, &what, select).await
-        });
-        let pushes: Vec<_> = pushes.collect();
-        stream::iter(pushes).buffered(SELECTS_IN_FLIGHT).filter_map(std::future::ready).collect().await
+        let Some(parts) = parts.filter(|_| may_push()) else {
+            return self.coordinator.select(&run.view, params, form).await.map(FetchedInput::Series);
+        };
+        let part = parts.iter().find(|part| part.input == select.id);
+        let input = QueryInput { query: &run.query, params: &run.params, select, part };
+        Box::pin(self.coordinator.fetch_input(&run.view, input, params)).await
     }
 
     /// Label sets of matching series, sorted.

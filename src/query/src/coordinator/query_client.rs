@@ -3,7 +3,6 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use koios_cluster::{ClusterView, Member};
 use koios_model::{Matcher, MemoryUse, NoMemory};
@@ -18,8 +17,7 @@ use crate::leaf::small_selects::SmallSelect;
 use crate::leases::{Lease, are_used};
 use crate::request::fragment::{FragmentRequest, FragmentResponse, LabelValues};
 use crate::request::fragment_limits::query_limit_text;
-use crate::request::pushdown::{PushdownRequest, PushdownResult};
-use crate::request::{fragment_pb, pushdown_pb};
+use crate::request::fragment_pb;
 
 impl Coordinator {
     /// Like `select_at`, on the stream for small calls. `None` if the node does not serve the fragment in this way.
@@ -87,26 +85,6 @@ impl Coordinator {
                 async move { collect(&mut client.select(request).await?.into_inner(), scope, budget).await }
             })
             .await
-    }
-
-    /// Has `node` evaluate a part of a query. The inner error says why it declines.
-    ///
-    /// # Errors
-    /// Why there is no response.
-    pub(crate) async fn evaluate_at(
-        &self,
-        node: &Member,
-        ring_hash: u64,
-        part: &PushdownRequest,
-        timeout: Duration,
-    ) -> Result<PushdownResult, CallError> {
-        let scope = fragment_pb::scope_to_pb(&part.scope, node, ring_hash, timeout.as_millis() as u64);
-        let request = pushdown_pb::request_to_pb(part, scope);
-        self.peers.send(node, ChannelPurpose::Queries, timeout, |mut client| {
-            let request = self.peers.sign(request.clone(), timeout);
-            async move { collect_rows(&mut client.evaluate(request).await?.into_inner(), &part.scope).await }
-        })
-        .await
     }
 
     /// Label names or values of a fragment at `node`.
@@ -240,25 +218,4 @@ async fn collect(
     } else {
         Err(Status::unavailable("the connection closed before the response was complete"))
     }
-}
-
-/// Reads the rows of a part of a query. The inner error says why there are none.
-async fn collect_rows(
-    stream: &mut tonic::Streaming<pb::EvaluateReply>,
-    scope: &FragmentRequest,
-) -> Result<PushdownResult, Status> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    while let Some(reply) = stream.message().await? {
-        for row in reply.rows {
-            bytes += row.values.len() as u64;
-            rows.push(pushdown_pb::row_from_pb(row).map_err(Status::data_loss)?);
-        }
-        if bytes > scope.bytes_max || rows.len() as u64 > scope.series_max {
-            return Ok(Err("its result has too many rows".to_owned()));
-        }
-        if let Some(end) = reply.end {
-            return Ok(pushdown_pb::end_from_pb(end, rows));
-        }
-    }
-    Err(Status::unavailable("the connection closed before the response was complete"))
 }

@@ -211,7 +211,7 @@ impl Coordinator {
     }
 
     /// Runs `merge`, on the compute pool unless the change of thread would cost more.
-    async fn merge_responses(
+    pub(super) async fn merge_responses(
         &self,
         mut answers: Vec<FragmentResponse>,
         reader: SampleReader,

@@ -75,10 +75,12 @@ impl FragmentReader<'_> {
         };
         let keep = |labels: &Labels| !self.stop.is_set() && scope.shard.contains(labels);
         let (mut size, mut refused) = (FragmentSize::default(), None);
+        let is_over_limit =
+            |size: &FragmentSize| scope.shard == FragmentShard::WHOLE && size.series > scope.series_max;
         let mut add = |chunks: &[Chunk]| {
             size.add(chunks);
             refused = self.memory.add(size_of::<InternedSeries>() as u64 + chunk_memory_bytes(chunks)).err();
-            refused.is_none() && !self.stop.is_set()
+            refused.is_none() && !self.stop.is_set() && !is_over_limit(&size)
         };
         let read = if self.form == SeriesForm::Labels {
             head.series(&matchers, scope.mint, scope.maxt, &keep).map(|series| answer.series = series)
@@ -90,6 +92,9 @@ impl FragmentReader<'_> {
         }
         if self.stop.is_set() {
             return Err(StopReason::Cancelled);
+        }
+        if is_over_limit(&size) {
+            return size.check(scope, self.limits).map_err(StopReason::LimitExceeded);
         }
         match read {
             Ok(()) => answer.served.push(DataPart::NodeData),

@@ -1,142 +1,262 @@
-//! The leaf's side of a pushdown over heads: which copies of series its head has, and rows or chunks of the chosen
-//! ones.
+//! A holder's side of a pushdown: which copies of series it has in its head and in blocks.
 //!
-//! The series found are kept until the request ends. Declines whenever blocks of this node may have some of the data:
-//! then the head is not all that the node has.
+//! What was found is kept until the last step, which is in `evaluate`. A head drops samples only when they are in a
+//! block. So after each step the node checks that the blocks it answers for are still those that it has read, and names
+//! the blocks that were cut lately. Any failure is answered with `CopyAnswer::Declined`.
 
-use std::cell::Cell;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use koios_chunk::{SeriesChunks, SeriesCopy, Window};
-use koios_promql::{PushdownPart, QueryControl, QueryPlan, Select, SeriesSet};
+use hashbrown::HashMap;
+use koios_chunk::{InternedList, SeriesChunks, SeriesCopy, Times};
+use koios_model::{BlockId, Matcher, MemoryUse, cooperative};
+use koios_promql::{QueryPlan, parse};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::leaf::local_querier::LocalQuerier;
+use crate::request::copies::{
+    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy,
+    group_of,
+};
 use crate::request::error::QueryError;
-use crate::request::fragment::FragmentRequest;
-use crate::request::fragment_limits::FragmentSize;
-use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
-use crate::samples::head_series::{HeadSeries, sorted_list};
-use crate::samples::merge::{MergedList, show_to_tenants};
-use crate::samples::sample_reader::SampleReader;
+use crate::request::fragment::{FragmentRequest, SeriesForm};
+use crate::request::fragment_limits::{chunk_memory_bytes, memory_bytes};
+use crate::request::pushdown::{PushdownRequest, window};
 use crate::stats::count;
-use crate::traits::{FoundSeries, run_cancellable};
+use crate::traits::{CancelFlag, FoundSeries, run_cancellable};
 
-/// Typical memory of a series with some hours of samples, bytes.
-const SERIES_BYTES: u64 = 1024;
+/// Memory for a copy that was found and listed, without its samples, bytes.
+const COPY_BYTES: u64 = 128;
 
-/// Copies of matching series, and the request they belong to.
-pub(crate) struct HeldSeries {
-    pub copies: Vec<SeriesCopy>,
+/// The copies that this node has for a request.
+pub(crate) struct HeldCopies {
+    pub(super) request: Arc<PushdownRequest>,
+    pub(super) plan: QueryPlan,
+    matchers: Vec<Matcher>,
+    /// Those of the head, then those in blocks.
+    pub(super) copies: Vec<SeriesCopy>,
     found: Arc<dyn FoundSeries>,
-    plan: Arc<QueryPlan>,
-    what: PushdownPart,
-    scope: FragmentRequest,
+    /// The series of the last `copies`, in label order.
+    pub(super) in_blocks: Vec<SeriesChunks>,
+    /// The blocks that these were read from.
+    blocks: Vec<BlockId>,
+    pub(super) group_bits: u8,
+    /// The positions in `copies` of the list that was sent.
+    pub(super) listed: Vec<u32>,
+    pub(super) memory: Arc<MemoryUse>,
 }
 
-/// The samples that a select reads.
-pub(crate) fn window(select: &Select, lookback_ms: i64) -> Window {
-    let (mint, maxt) = (select.min_time_ms, select.max_time_ms);
-    let newest_at = (select.hints.range_ms == 0).then(|| mint.saturating_add(lookback_ms - 1));
-    Window { mint, maxt, newest_at }
+/// The error for a request that this node does not take part in.
+pub(super) fn declined(why: impl ToString) -> QueryError {
+    QueryError::Internal(why.to_string())
 }
 
 impl LocalQuerier {
-    /// Finds the copies of series that a part of a query reads. The inner error says why this node declines.
-    ///
-    /// # Errors
-    /// When the query is invalid or the compute pool is full.
-    pub(crate) async fn find_copies(
+    /// Does the next step of a request. `held` is what the step before has returned, and `finish` is applied to the reply
+    /// on the compute pool. Dropping the future stops the work.
+    pub(crate) async fn answer<T: Send + 'static>(
         &self,
-        request: &PushdownRequest,
-    ) -> Result<Result<HeldSeries, String>, QueryError> {
-        count(&self.served.fragments);
-        let plan = Arc::new(self.plan_of(request)?);
-        let what = request.what.clone();
-        let Some(select) = plan.selects().get(what.input) else { return Ok(Err("no such part".into())) };
-        let (matchers, window) = (request.matchers(select), window(select, request.params.lookback_ms));
-        let scope = FragmentRequest { mint: window.mint, maxt: window.maxt, ..request.scope.clone() };
-        let head = self.head.clone();
-        let found = run_cancellable(&*self.pool, move |_| head.find(&matchers, &window)).await?;
-        let (found, copies) = match found {
-            Ok(found) => found,
-            Err(error) => return Ok(Err(error.to_string())),
-        };
-        if self.has_blocks(request, &scope) {
-            return Ok(Err("blocks may have some of it".to_owned()));
-        }
-        if copies.iter().any(|c| c.slot.is_foreign()) {
-            return Ok(Err("another producer wrote some of it".to_owned()));
-        }
-        Ok(Ok(HeldSeries { copies, found, plan, what, scope }))
-    }
-
-    /// Evaluates some copies and returns the chunks of others, as chosen by the coordinator.
-    ///
-    /// # Errors
-    /// When a limit is exceeded or the compute pool is full.
-    pub(crate) async fn answer(
-        &self,
-        request: &PushdownRequest,
-        held: HeldSeries,
-        choice: CopyChoice,
-    ) -> Result<(PushdownResult, Vec<SeriesChunks>), QueryError> {
-        let (limits, scope) = (self.limits.clone(), held.scope.clone());
-        let (memory, tenant) = (Arc::new(self.memory.request()), request.tenant.clone());
-        let answer = run_cancellable(&*self.pool, move |stop| {
-            let read = |chosen: &dyn Fn(usize) -> bool| {
-                let refused = Cell::new(None);
-                let wanted = |at| {
-                    if refused.get().is_some() || !chosen(at) {
-                        return false;
-                    }
-                    refused.set(memory.add(SERIES_BYTES).err());
-                    true
-                };
-                let list = held.found.read(&wanted).map_err(|e| QueryError::Internal(e.to_string()))?;
-                refused.get().map_or(Ok(list), |e| Err(QueryError::from(e)))
+        request: &Arc<PushdownRequest>,
+        held: Option<HeldCopies>,
+        step: CopyStep,
+        finish: fn(CopyReply) -> T,
+    ) -> (Option<HeldCopies>, T) {
+        let work = async {
+            let mut held = match (held, &step) {
+                (None, CopyStep::Find(_)) => self.read_block_copies(request).await?,
+                (None, _) | (_, CopyStep::Find(_)) => return Err(declined("the steps are out of order")),
+                (Some(held), _) => held,
             };
-            let (sent, evaluated) = (read(&|at| choice.send.has(at))?, read(&|at| choice.evaluate.has(at))?);
-            let mut tally = FragmentSize::default();
-            for list in [&sent, &evaluated] {
-                list.series.iter().for_each(|series| tally.add(list.chunks_of(series)));
-            }
-            tally.check(&held.scope, &limits)?;
-            let mut sent: Vec<SeriesChunks> = sent.into_series().collect();
-            show_to_tenants(&mut sent, tenant.as_deref());
-            let is_as_stored = tenant.as_ref().is_none_or(|scope| scope.is_default());
-            let reader = SampleReader { tenants: tenant, ..SampleReader::default() };
-            let series = if is_as_stored { HeadSeries::new(evaluated, &reader) } else { Err(evaluated) };
-            let control = stop.control(memory.clone());
-            let rows = match series {
-                Ok(series) => rows(&held.plan, &held.what, series, &control),
-                Err(list) => {
-                    let list = MergedList::new(vec![sorted_list(list, &memory)?], reader);
-                    rows(&held.plan, &held.what, list, &control)
+            let querier = self.clone();
+            let job = move |stop: &CancelFlag| -> Result<_, QueryError> {
+                let is_last = matches!(step, CopyStep::Read(_));
+                let answer = held.answer(&querier, step, stop)?;
+                if querier.blocks_of(&held.request, &held.matchers)? != held.blocks {
+                    return Err(declined("a block appeared"));
                 }
+                let moved = querier.recently_cut_blocks(&held.request.scope);
+                Ok(((!is_last).then_some(held), finish(CopyReply { answer, moved })))
             };
-            Ok::<_, QueryError>((rows?, sent))
-        });
-        let (rows, sent) = answer.await??;
-        // What the head dropped while it was read is in a block by now.
-        let rows = if self.has_blocks(request, &scope) { Err("a block appeared".to_owned()) } else { rows };
-        Ok((rows, sent))
+            run_cancellable(&*self.pool, job).await?
+        };
+        let refusal =
+            |e: QueryError| CopyReply { answer: CopyAnswer::Declined(e.to_string()), moved: Vec::new() };
+        work.await.unwrap_or_else(|e| (None, finish(refusal(e))))
     }
 
-    fn has_blocks(&self, request: &PushdownRequest, scope: &FragmentRequest) -> bool {
-        let catalogue = self.catalogue.load();
-        !catalogue.was_read()
-            || !request.blocks_beside_heads(&catalogue, (scope.mint, scope.maxt)).is_empty()
-            || !catalogue.status().former_ranges(scope.mint, scope.maxt, koios_store::PREFER_RAW).is_empty()
+    /// The blocks that this node reads for a request.
+    fn blocks_of(&self, request: &PushdownRequest, matchers: &[Matcher]) -> Result<Vec<BlockId>, QueryError> {
+        let (catalogue, scope) = (self.catalogue.load(), &request.scope);
+        if !catalogue.status().former_ranges(scope.mint, scope.maxt, scope.max_resolution_ms).is_empty() {
+            return Err(declined("some of it is in a former bucket"));
+        }
+        if !scope.whole_bucket {
+            return Ok(scope.blocks.clone());
+        }
+        let own = request.raw_blocks(&catalogue, matchers);
+        own.ok_or_else(|| declined("its blocks are unknown, too many, downsampled or of another producer"))
+    }
+
+    /// The beginning of the first step: plans the query with the limits of this node, and reads blocks.
+    async fn read_block_copies(&self, request: &Arc<PushdownRequest>) -> Result<HeldCopies, QueryError> {
+        let mut params = request.params.clone();
+        (params.limits.bytes_max, params.limits.series_max) = (self.limits.bytes_max, self.limits.series_max);
+        let plan = QueryPlan::new(&parse(&request.query)?, &params)?;
+        let select = plan.selects().get(request.what.input);
+        let is_meant = |s: &&koios_promql::Select| {
+            (s.min_time_ms, s.max_time_ms) == (request.scope.mint, request.scope.maxt)
+        };
+        let matchers = request.matchers(select.filter(is_meant).ok_or_else(|| declined("no such select"))?);
+        let (blocks, mut in_blocks) = (self.blocks_of(request, &matchers)?, Vec::new());
+        if blocks.is_empty() {
+            count(&self.served.fragments);
+        } else {
+            let scope = FragmentRequest {
+                own: false,
+                whole_bucket: false,
+                blocks: blocks.clone(),
+                ..request.scope.clone()
+            };
+            let response = self.select(&scope, matchers.clone(), SeriesForm::Chunks).await?;
+            if let Some(missing) = response.missing.first() {
+                return Err(declined(format!("a block is missing: {}", missing.detail)));
+            }
+            in_blocks = response.series;
+        }
+        Ok(HeldCopies {
+            request: request.clone(),
+            plan,
+            matchers,
+            copies: Vec::new(),
+            found: Arc::new(InternedList::default()),
+            in_blocks,
+            blocks,
+            group_bits: 0,
+            listed: Vec::new(),
+            memory: Arc::new(self.memory.request()),
+        })
     }
 }
 
-/// Evaluates a part of a query over a set of series.
-pub(crate) fn rows(
-    plan: &QueryPlan,
-    what: &PushdownPart,
-    set: impl SeriesSet + 'static,
-    control: &QueryControl,
-) -> Result<PushdownResult, QueryError> {
-    let rows = plan.evaluate_part(what, Box::new(set), control)?;
-    Ok(rows.ok_or_else(|| "pushdown would lose series".to_owned()))
+impl HeldCopies {
+    fn answer(
+        &mut self,
+        querier: &LocalQuerier,
+        step: CopyStep,
+        stop: &CancelFlag,
+    ) -> Result<CopyAnswer, QueryError> {
+        Ok(match step {
+            CopyStep::Find(bits) => {
+                self.find(querier)?;
+                self.group_bits = bits.unwrap_or(0);
+                // Scraped series have no digest outside the first slot, and no two copies of them are equal.
+                if bits.is_some() && self.copies.iter().all(|copy| copy.digest.is_some()) {
+                    CopyAnswer::Groups(self.summarize())
+                } else {
+                    CopyAnswer::List(self.list(None))
+                }
+            }
+            CopyStep::List(groups) => CopyAnswer::List(self.list(Some(&groups))),
+            CopyStep::Send(listed) => CopyAnswer::Chunks(self.chunks(&listed)?),
+            CopyStep::Read(order) => self.read(order, &querier.limits, stop)?,
+        })
+    }
+
+    /// Finds the copies in the head, and makes one copy of all that the blocks have of a series and slot.
+    fn find(&mut self, querier: &LocalQuerier) -> Result<(), QueryError> {
+        let window = window(&self.plan.selects()[self.request.what.input], self.request.params.lookback_ms);
+        (self.found, self.copies) = querier.head.find(&self.matchers, &window).map_err(declined)?;
+        self.in_blocks.sort_by(|a, b| (&a.labels, a.slot).cmp(&(&b.labels, b.slot)));
+        self.in_blocks.dedup_by(|later, first| {
+            let is_same = later.slot == first.slot && later.labels == first.labels;
+            if is_same {
+                first.chunks.append(&mut later.chunks);
+            }
+            is_same
+        });
+        for series in &mut self.in_blocks {
+            cooperative::yield_now();
+            self.memory.add(memory_bytes(series))?;
+            series.chunks.sort_by_key(|chunk| (chunk.min_time, chunk.max_time));
+            series.chunks.dedup();
+            let digest = series.chunks.iter().fold(2, |digest, chunk| xxh3_64_with_seed(&chunk.data, digest));
+            let (hash, digest) = (series.labels.hash64(), NonZeroU64::new(digest));
+            self.copies.push(SeriesCopy { hash, slot: series.slot, times: Times::Unknown, digest });
+        }
+        if self.copies.iter().any(|copy| copy.slot.is_foreign()) {
+            return Err(declined("another producer wrote some of it"));
+        }
+        Ok(self.memory.add(COPY_BYTES * self.copies.len() as u64)?)
+    }
+
+    /// Number of the copies in the head.
+    pub(super) fn in_head(&self) -> usize {
+        self.copies.len() - self.in_blocks.len()
+    }
+
+    fn summarize(&self) -> CopyGroups {
+        let mut groups = vec![(0u32, 0u64); 1 << self.group_bits];
+        for copy in &self.copies {
+            let (count, sum) = &mut groups[group_of(copy.hash, self.group_bits)];
+            let words = [copy.hash, copy.digest.map_or(0, NonZeroU64::get)].map(u64::to_le_bytes);
+            *count += 1;
+            *sum = sum.wrapping_add(xxh3_64_with_seed(words.as_flattened(), copy.slot.0.into()));
+        }
+        CopyGroups { has_head: self.in_head() > 0, groups }
+    }
+
+    /// Lists the copies of some groups, or all.
+    fn list(&mut self, groups: Option<&CopyBits>) -> CopyList {
+        let (mut kinds, mut numbers, mut all) = (Vec::<CopyKind>::new(), HashMap::new(), Vec::new());
+        let (in_head, mut number) = (self.in_head(), 0);
+        let is_wanted =
+            |copy: &SeriesCopy| groups.is_none_or(|set| set.has(group_of(copy.hash, self.group_bits)));
+        for (at, copy) in self.copies.iter().enumerate().filter(|(_, copy)| is_wanted(copy)) {
+            let kind = CopyKind { slot: copy.slot, times: copy.times, is_in_blocks: at >= in_head };
+            // The series of one target are usually next to each other.
+            if kinds.get(number as usize) != Some(&kind) {
+                number = *numbers.entry(kind).or_insert_with(|| {
+                    kinds.push(kind);
+                    kinds.len() as u32 - 1
+                });
+            }
+            all.push((copy.hash, copy.digest.map_or(0, NonZeroU64::get), number, at as u32));
+        }
+        cooperative::yield_now();
+        all.sort_unstable_by_key(|copy| copy.0);
+        self.listed = all.iter().map(|copy| copy.3).collect();
+        CopyList {
+            copies: all
+                .into_iter()
+                .map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind })
+                .collect(),
+            kinds,
+        }
+    }
+
+    /// For each copy, whether it is one of these listed ones.
+    pub(super) fn by_position(&self, listed: &CopyBits) -> Vec<bool> {
+        let mut is_chosen = vec![false; self.copies.len()];
+        self.listed.iter().enumerate().for_each(|(n, at)| is_chosen[*at as usize] = listed.has(n));
+        is_chosen
+    }
+
+    /// The copies in the head at the positions that are wanted.
+    pub(super) fn read_head(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, QueryError> {
+        let list = self.found.read(wanted).map_err(declined)?;
+        self.memory.add(chunk_memory_bytes(&list.chunks))?;
+        Ok(list)
+    }
+
+    fn chunks(&self, listed: &CopyBits) -> Result<Vec<CopyChunks>, QueryError> {
+        let (is_chosen, in_head) = (self.by_position(listed), self.in_head());
+        let head = self.read_head(&|at| is_chosen[at])?;
+        let of_head = head.series.iter().map(|s| (s.hash, s.slot, head.chunks_of(s)));
+        let blocks = (in_head..).zip(&self.in_blocks).filter(|(at, _)| is_chosen[*at]);
+        let of_blocks = blocks.map(|(at, s)| (self.copies[at].hash, s.slot, &s.chunks[..]));
+        Ok(of_head
+            .chain(of_blocks)
+            .map(|(hash, slot, chunks)| CopyChunks { hash, slot, chunks: chunks.to_vec() })
+            .collect())
+    }
 }

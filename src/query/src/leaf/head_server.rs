@@ -1,78 +1,87 @@
-//! The gRPC side of `head_copies`: sends the copies that the head has, then the rows and chunks that the coordinator
-//! chose.
+//! The gRPC side of `head_copies`: reads the steps of a call and sends the reply to each.
+
+use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
+use koios_peer::protocol::overloaded_status;
 use koios_proto::peer as pb;
+use koios_scheduler::request_admission::RequestPermit;
 use tonic::{Status, Streaming};
 
-use crate::leaf::head_copies::HeldSeries;
+use crate::leaf::head_copies::HeldCopies;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::leaf::query_server::{row_batches, series_batches};
-use crate::request::copies_pb::copies_to_pb;
-use crate::request::pushdown::{CopyBits, CopyChoice, PushdownRequest};
-use crate::request::status::status;
-use koios_peer::protocol::overloaded_status;
-use koios_scheduler::request_admission::RequestPermit;
+use crate::request::copies::{CopyReply, CopyStep};
+use crate::request::copies_wire::frames;
+use crate::request::pushdown::PushdownRequest;
+use crate::request::pushdown_pb::{reply_frame, request_frame_from_pb};
 
-type Replies = Vec<Result<pb::HeadsReply, Status>>;
-
-/// Serves one call; its first message was read already. The permit is given up while the coordinator chooses.
-pub(crate) async fn serve(
-    local_querier: LocalQuerier,
-    part: PushdownRequest,
-    mut requests: Streaming<pb::HeadsRequest>,
+/// A call between two steps.
+struct Call {
+    querier: LocalQuerier,
+    request: Arc<PushdownRequest>,
+    requests: Streaming<pb::HeadsRequest>,
     permit: RequestPermit,
-) -> Result<impl Stream<Item = Result<pb::HeadsReply, Status>>, Status> {
-    let held = local_querier.find_copies(&part).await.map_err(|e| status(&e))?;
-    let copies = match &held {
-        Ok(held) => copies_to_pb(&held.copies),
-        Err(why) => vec![pb::SeriesCopies { declined: why.clone(), ..Default::default() }],
-    };
-    let copies = copies.into_iter().map(|c| Ok(pb::HeadsReply { copies: Some(c), ..Default::default() }));
-    let answer = async move {
-        let Ok(held) = held else { return (Vec::new(), None) };
-        let (permit, message) = match permit.pause_during(requests.message()).await {
-            Ok(resumed) => resumed,
-            Err(why) => return (vec![Err(overloaded_status(why.to_string()))], None),
-        };
-        let choice = match message {
-            Ok(Some(pb::HeadsRequest { choice: Some(c), .. })) => c,
-            Ok(_) => return (Vec::new(), None),
-            Err(e) => return (vec![Err(e)], None),
-        };
-        let choice = CopyChoice { evaluate: CopyBits(choice.evaluate), send: CopyBits(choice.send) };
-        match tokio::time::timeout(permit.time_left(), chosen(&local_querier, &part, held, choice)).await {
-            Ok(replies) => (replies, Some(permit)),
-            Err(_) => (vec![Err(Status::deadline_exceeded("the time of the request is over"))], None),
-        }
-    };
-    // The permit is held until everything is sent.
-    let answer = stream::once(answer).flat_map(|(replies, permit)| {
-        stream::iter(replies).map(move |reply| {
-            let _held = &permit;
-            reply
-        })
-    });
-    Ok(stream::iter(copies).chain(answer))
+    /// The first step, until it is done.
+    first: Option<Vec<u8>>,
+    held: Option<HeldCopies>,
 }
 
-/// The rows and chunks of the chosen copies.
-async fn chosen(
-    local_querier: &LocalQuerier,
-    part: &PushdownRequest,
-    held: HeldSeries,
-    choice: CopyChoice,
-) -> Replies {
-    match local_querier.answer(part, held, choice).await {
-        Ok((evaluated, series)) => {
-            let series = series_batches(series).map(|series| pb::HeadsReply { series, ..Default::default() });
-            let rows = row_batches(evaluated).map(|r| pb::HeadsReply {
-                rows: r.rows,
-                end: r.end,
-                ..Default::default()
-            });
-            series.chain(rows).map(Ok).collect()
-        }
-        Err(e) => vec![Err(status(&e))],
+/// Serves one call, whose first message has the request and the `first` step. The permit is held until a reply is sent,
+/// and given up while the coordinator decides on the next step.
+pub(crate) fn serve(
+    querier: LocalQuerier,
+    request: PushdownRequest,
+    first: Vec<u8>,
+    requests: Streaming<pb::HeadsRequest>,
+    permit: RequestPermit,
+) -> impl Stream<Item = Result<pb::HeadsReply, Status>> {
+    let call = Call { querier, request: Arc::new(request), requests, permit, first: Some(first), held: None };
+    stream::try_unfold(call, Call::next_reply).flat_map(|reply| match reply {
+        Ok(message) => stream::iter(frames(message).map(reply_frame).map(Ok)).left_stream(),
+        Err(status) => stream::iter([Err(status)]).right_stream(),
+    })
+}
+
+impl Call {
+    /// `None` when the call is over.
+    async fn next_reply(mut self) -> Result<Option<(Vec<u8>, Self)>, Status> {
+        let message = match self.first.take() {
+            Some(first) => first,
+            None if self.held.is_none() => return Ok(None),
+            None => {
+                let waited = self.permit.pause_during(receive(&mut self.requests, &self.querier)).await;
+                let (permit, message) = waited.map_err(|why| overloaded_status(why.to_string()))?;
+                self.permit = permit;
+                let Some(message) = message? else { return Ok(None) };
+                message
+            }
+        };
+        let step =
+            CopyStep::decode(message).ok_or_else(|| Status::invalid_argument("a step is malformed"))?;
+        let work = self.querier.answer(&self.request, self.held.take(), step, CopyReply::encode);
+        let done = tokio::time::timeout(self.permit.time_left(), work).await;
+        let (held, reply) = done.map_err(|_| Status::deadline_exceeded("the time of the request is over"))?;
+        self.held = held;
+        Ok(Some((reply, self)))
     }
+}
+
+/// The next step. `None` if the coordinator needs nothing more.
+async fn receive(
+    requests: &mut Streaming<pb::HeadsRequest>,
+    querier: &LocalQuerier,
+) -> Result<Option<Vec<u8>>, Status> {
+    let (mut message, memory) = (Vec::new(), querier.memory.request());
+    while let Some(request) = requests.message().await? {
+        let (data, is_last) = request_frame_from_pb(request);
+        memory.add(data.len() as u64).map_err(|e| overloaded_status(e.to_string()))?;
+        message.extend_from_slice(&data);
+        if message.len() as u64 > querier.limits.bytes_max {
+            return Err(Status::resource_exhausted("a step is larger than koios.query.fragment_max_bytes"));
+        }
+        if is_last {
+            return Ok(Some(message));
+        }
+    }
+    Ok(None)
 }

@@ -245,7 +245,7 @@ impl LocalQuerier {
     /// Blocks that were cut lately, for the response. Call it after the head was read, never before. A block
     /// that is no longer in the list was removed, by the retention, a deletion or an operator: nobody has to
     /// look for it.
-    fn recently_cut_blocks(&self, scope: &FragmentRequest) -> Vec<BlockId> {
+    pub(super) fn recently_cut_blocks(&self, scope: &FragmentRequest) -> Vec<BlockId> {
         if !scope.own {
             return Vec::new();
         }

@@ -22,7 +22,6 @@ use tonic::{Request, Status, Streaming};
 use crate::leaf::head_server;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::fragment::{FragmentRequest, FragmentResponse, SeriesForm};
-use crate::request::pushdown::PushdownResult;
 use crate::request::status::status;
 use crate::request::{fragment_pb, pushdown_pb};
 use crate::stats::count;
@@ -138,22 +137,9 @@ impl QueryService for QueryServer {
         Ok(Box::pin(futures::stream::iter(replies)))
     }
 
-    async fn evaluate(
-        &self,
-        request: Request<pb::EvaluateRequest>,
-    ) -> Result<Replies<pb::EvaluateReply>, Status> {
-        self.wait_until_caught_up().await.map_err(unavailable)?;
-        let (peer, mut request) = (sender(&request), request.into_inner());
-        let (scope, _, timeout) = self.decode_request(request.scope.take(), &[])?;
-        let part = pushdown_pb::request_from_pb(request, scope).map_err(Status::invalid_argument)?;
-        let permit = self.admit(peer, RequestKind::Blocks, timeout).await?;
-        let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark));
-        let evaluated = querier.evaluate(&part).await.map_err(|e| status(&e))?;
-        let replies = row_batches(evaluated).map(move |r| {
-            let _held = &permit;
-            Ok(r)
-        });
-        Ok(Box::pin(futures::stream::iter(replies)))
+    async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Result<Replies<pb::EvaluateReply>, Status> {
+        // Only nodes of version 0.1.0 call this. They fetch chunks instead.
+        Err(Status::unimplemented("this version has another pushdown"))
     }
 
     async fn evaluate_heads(
@@ -162,14 +148,20 @@ impl QueryService for QueryServer {
     ) -> Result<Replies<pb::HeadsReply>, Status> {
         self.wait_until_caught_up().await.map_err(unavailable)?;
         let (peer, mut requests) = (sender(&request), request.into_inner());
-        let first = requests.message().await?.and_then(|r| r.part);
-        let mut part = first.ok_or_else(|| Status::invalid_argument("no part of a query"))?;
+        let mut first = requests.message().await?.unwrap_or_default();
+        let mut part = first.part.take().ok_or_else(|| Status::invalid_argument("no part of a query"))?;
         let (scope, _, timeout) = self.decode_request(part.scope.take(), &[])?;
-        let part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
-        // Only selectors of many series are evaluated in this way.
-        let permit = self.admit(peer, RequestKind::Head, timeout).await?;
-        let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark));
-        Ok(Box::pin(head_server::serve(querier.into_owned(), part, requests, permit).await?))
+        let mut part = pushdown_pb::request_from_pb(part, scope).map_err(Status::invalid_argument)?;
+        // Only selectors of many series are read in this way.
+        let kind = match self.local_querier.request_kind(&part.scope, &[]) {
+            RequestKind::Small => RequestKind::Head,
+            kind => kind,
+        };
+        let permit = self.admit(peer, kind, timeout).await?;
+        part.scope.timeout = permit.time_left();
+        let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark)).into_owned();
+        let (step, _) = pushdown_pb::request_frame_from_pb(first);
+        Ok(Box::pin(head_server::serve(querier, part, step, requests, permit)))
     }
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {
@@ -186,26 +178,6 @@ impl QueryService for QueryServer {
     }
 }
 
-/// Splits rows into messages; the last one has the end marker.
-pub(crate) fn row_batches(evaluated: PushdownResult) -> impl Iterator<Item = pb::EvaluateReply> {
-    let (rows, end) = pushdown_pb::end_to_pb(evaluated);
-    let (mut rows, mut end) = (rows.into_iter().peekable(), Some(end));
-    std::iter::from_fn(move || {
-        end.as_ref()?;
-        let mut reply = pb::EvaluateReply::default();
-        let mut bytes = 0;
-        while bytes < BATCH_BYTES && reply.rows.len() < BATCH_SERIES {
-            let Some(row) = rows.next() else { break };
-            bytes += row.values.len() * 8 + 16;
-            reply.rows.push(pushdown_pb::row_to_pb(row));
-        }
-        if rows.peek().is_none() {
-            reply.end = end.take();
-        }
-        Some(reply)
-    })
-}
-
 /// Splits a response into messages; the last one has the trailer.
 fn response_messages(answer: FragmentResponse) -> impl Iterator<Item = pb::SelectReply> {
     let trailer = fragment_pb::trailer_to_pb(&answer.served, &answer.missing, &answer.moved, answer.warnings);
@@ -215,7 +187,7 @@ fn response_messages(answer: FragmentResponse) -> impl Iterator<Item = pb::Selec
 }
 
 /// Splits series into messages.
-pub(crate) fn series_batches(series: Vec<SeriesChunks>) -> impl Iterator<Item = Vec<pb::Series>> {
+fn series_batches(series: Vec<SeriesChunks>) -> impl Iterator<Item = Vec<pb::Series>> {
     let mut series = series.into_iter().peekable();
     std::iter::from_fn(move || {
         series.peek()?;

@@ -3,7 +3,8 @@
 //! Owns the parameters of a select and of a query, the fragment that one node answers, the part of a query that it evaluates,
 //! their limits and errors, and all of these as protobuf. Sends nothing and reads no data.
 
-pub(crate) mod copies_pb;
+pub(crate) mod copies;
+pub(crate) mod copies_wire;
 pub mod error;
 pub mod fragment;
 pub mod fragment_limits;

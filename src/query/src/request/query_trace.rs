@@ -48,15 +48,10 @@ impl SourceCost {
         }
     }
 
-    pub(crate) fn of_rows(rows: &PushdownRows, blocks: &[BlockId], micros: u64) -> Self {
-        Self {
-            blocks: blocks.iter().copied().collect(),
-            requests: 1,
-            series: rows.rows.len() as u64,
-            bytes: rows.rows.iter().map(|row| 8 * row.values.len() as u64).sum(),
-            micros,
-            error: None,
-        }
+    pub(crate) fn of_rows(parts: &[PushdownRows], micros: u64) -> Self {
+        let rows = || parts.iter().flat_map(|part| &part.rows);
+        let bytes = rows().map(|row| (8 * row.values.len() + row.encoded.len()) as u64).sum();
+        Self { requests: 1, series: rows().count() as u64, bytes, micros, ..Self::default() }
     }
 }
 
@@ -82,6 +77,12 @@ impl QueryTrace {
         sum.bytes += cost.bytes;
         sum.micros += cost.micros;
         sum.error = cost.error.or(sum.error.take());
+    }
+
+    /// Adds all that another trace has recorded.
+    pub(crate) fn add_all(&self, other: &Self) {
+        other.sources().into_iter().for_each(|((node, kind), cost)| self.add(&node, kind, cost));
+        self.has_replica_choice.fetch_or(other.has_replica_choice(), Ordering::Relaxed);
     }
 
     /// Records that a series has replicas with timestamps of their own, of which one is followed.

@@ -282,13 +282,19 @@ async fn results_are_those_of_plain_lists() {
             for what in plan.pushdown_parts().into_iter().filter(|_| !query.starts_with("topk by")) {
                 let set = node.inputs(&plan).await.0.swap_remove(what.input);
                 let rows = plan.evaluate_part(&what, set, &control).unwrap().map(|rows| vec![rows]);
-                if let Some(rows) = rows.filter(|rows| what.joins(rows)) {
+                if let Some(rows) = rows {
                     inputs[what.input] = Box::<MemorySet>::default();
                     parts.push((what, rows));
                 }
             }
             pushed += parts.len();
-            let got = plan.evaluate_parallel(inputs, parts, &control, Arc::new(Helper));
+            let got = match plan.evaluate_parallel(inputs, parts, &control, Arc::new(Helper)) {
+                // As the querier does, because the text of the error may name series.
+                Err(koios_promql::EvalError::Source(_)) => {
+                    plan.evaluate(node.inputs(&plan).await.0, &control)
+                }
+                got => got,
+            };
             assert_eq!(shown(got), want, "{query} with pushdown, seed {seed}");
         }
     }

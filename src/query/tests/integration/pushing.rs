@@ -5,9 +5,11 @@ use crate::nodes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use koios_chunk::{SeriesChunks, encode, encode_xor};
+use koios_model::{FloatHistogram, ReplicaSlot, SampleColumns};
 use koios_promql::{HelperTask, HelperThreads, QueryControl, QueryOutput, QueryParams, QueryPlan, parse};
 use koios_query::request::fragment::SeriesForm;
-use koios_query::{Coordinator, FragmentLimits, SelectParams};
+use koios_query::{Coordinator, FetchedInput, FragmentLimits, QueryInput, QueryTrace, SelectParams};
 use nodes::{Cluster, HOUR, Head, made, want};
 
 const EXPRESSIONS: [&str; 16] = [
@@ -45,36 +47,60 @@ fn select_want(plan: &QueryPlan, input: usize) -> SelectParams {
     SelectParams { mint: s.min_time_ms, maxt: s.max_time_ms, matchers: s.matchers.clone(), ..want(1) }
 }
 
-/// The answer as text, how many parts were evaluated elsewhere, and how many could have been.
+/// How the inputs of a query are fetched.
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    AllCopies,
+    /// By pushdown if possible, however small they are.
+    Pushdown,
+    /// As the querier does.
+    BySize,
+}
+
+/// The answer as text, how many inputs were read by pushdown, and how many there are.
 async fn answer(
     c: &Cluster,
     a: &Coordinator,
     query: &str,
     params: &QueryParams,
-    push: bool,
+    way: Way,
+) -> (String, usize, usize) {
+    traced(c, a, query, params, way, &QueryTrace::default()).await
+}
+
+async fn traced(
+    c: &Cluster,
+    a: &Coordinator,
+    query: &str,
+    params: &QueryParams,
+    way: Way,
+    trace: &QueryTrace,
 ) -> (String, usize, usize) {
     let plan = Arc::new(QueryPlan::new(&parse(query).unwrap(), params).unwrap());
-    let view = c.view("a");
-    let mut pushed = Vec::new();
-    let spots = plan.pushdown_parts();
-    for what in spots.iter().filter(|_| push) {
-        if let Some(rows) = a.push_down(&view, query, params, what, &select_want(&plan, what.input)).await {
-            pushed.push(rows);
-        }
+    let (view, parts) = (c.view("a"), plan.pushdown_parts());
+    let (mut pushed, mut inputs, mut count) = (Vec::new(), Vec::<Box<dyn koios_promql::SeriesSet>>::new(), 0);
+    for select in plan.selects() {
+        let want = SelectParams { trace: trace.clone(), ..select_want(&plan, select.id) };
+        let input =
+            QueryInput { query, params, select, part: parts.iter().find(|part| part.input == select.id) };
+        let fetched = match way {
+            Way::AllCopies => None,
+            Way::Pushdown => a.push_down(&view, input, &want, 500).await,
+            Way::BySize => Some(a.fetch_input(&view, input, &want).await.unwrap()),
+        };
+        count += usize::from(fetched.is_some());
+        inputs.push(match fetched {
+            Some(FetchedInput::Rows(part, rows)) => {
+                pushed.push((part, rows));
+                Box::<koios_promql::MemorySet>::default()
+            }
+            Some(FetchedInput::Series(selected)) => selected.series.into_series_set(),
+            None => a.select(&view, &want, SeriesForm::Chunks).await.unwrap().series.into_series_set(),
+        });
     }
-    let mut inputs: Vec<Box<dyn koios_promql::SeriesSet>> = Vec::new();
-    for i in 0..plan.selects().len() {
-        if pushed.iter().any(|(what, _)| what.input == i) {
-            inputs.push(Box::<koios_promql::MemorySet>::default());
-        } else {
-            let selected = a.select(&view, &select_want(&plan, i), SeriesForm::Chunks).await.unwrap();
-            inputs.push(selected.series.into_series_set());
-        }
-    }
-    let count = pushed.len();
     let output = plan.evaluate_parallel(inputs, pushed, &QueryControl::new(), Arc::new(Alone));
     let QueryOutput { value, warnings, infos, .. } = output.unwrap();
-    (format!("{value:?} {warnings:?} {infos:?}"), count, spots.len())
+    (format!("{value:?} {warnings:?} {infos:?}"), count, plan.selects().len())
 }
 
 /// Instant, coarse and fine.
@@ -99,13 +125,13 @@ async fn rows_and_chunks_give_the_same_bits() {
     let (mut pushed, mut possible) = (0, 0);
     for query in EXPRESSIONS {
         for params in moments() {
-            let chunks = answer(&c, &a, query, &params, false).await;
-            let rows = answer(&c, &a, query, &params, true).await;
+            let chunks = answer(&c, &a, query, &params, Way::AllCopies).await;
+            let rows = answer(&c, &a, query, &params, Way::Pushdown).await;
             assert_eq!(rows.0, chunks.0, "{query}");
             (pushed, possible) = (pushed + rows.1, possible + rows.2);
         }
     }
-    assert!(pushed * 3 > possible && pushed > 20, "{pushed} of {possible} parts");
+    assert!(pushed * 3 > possible * 2, "{pushed} of {possible} parts");
     assert_eq!(a.stats.pushed.load(Ordering::Relaxed), pushed as u64);
 }
 
@@ -114,16 +140,16 @@ async fn whatever_is_off_means_chunks() {
     let mut c = six_hours().await;
     let a = c.coordinator(0);
     let (query, params) = ("count by (job) (m)", moments()[0].clone());
-    let (right, pushed, _) = answer(&c, &a, query, &params, true).await;
+    let (right, pushed, _) = answer(&c, &a, query, &params, Way::Pushdown).await;
     assert_eq!(pushed, 1);
 
     c.heads_from = None;
-    let (got, pushed, _) = answer(&c, &a, query, &params, true).await;
-    assert_eq!((got, pushed), (right.clone(), 0), "heads may hold some of it");
+    let (got, pushed, _) = answer(&c, &a, query, &params, Way::Pushdown).await;
+    assert_eq!((got, pushed), (right.clone(), 1), "heads may hold some of it");
     c.heads_from = Some(100 * HOUR);
 
     c.nodes[2].pool.full.store(true, Ordering::SeqCst);
-    let (got, pushed, _) = answer(&c, &a, query, &params, true).await;
+    let (got, pushed, _) = answer(&c, &a, query, &params, Way::Pushdown).await;
     assert_eq!((got, pushed), (right.clone(), 0), "one has no room");
     c.nodes[2].pool.full.store(false, Ordering::SeqCst);
     assert!(a.stats.push_declined.load(Ordering::Relaxed) > 0);
@@ -135,9 +161,9 @@ async fn a_peer_of_before_is_asked_for_chunks() {
     c.heads_from = Some(100 * HOUR);
     let a = c.coordinator(0);
     for query in EXPRESSIONS {
-        let (got, pushed, _) = answer(&c, &a, query, &moments()[0], true).await;
+        let (got, pushed, _) = answer(&c, &a, query, &moments()[0], Way::Pushdown).await;
         assert_eq!(pushed, 0, "{query}");
-        assert_eq!(got, answer(&c, &a, query, &moments()[0], false).await.0);
+        assert_eq!(got, answer(&c, &a, query, &moments()[0], Way::AllCopies).await.0);
     }
     assert!(!a.peers.reachability().is_ejected("b", 1), "it is only old");
 }
@@ -148,7 +174,108 @@ async fn what_this_nodes_own_head_still_has_is_not_overlooked() {
     let mut c = Cluster::start(6, 12, FragmentLimits::default(), vec![head]).await;
     c.heads_from = Some(100 * HOUR);
     let a = c.coordinator(0);
-    let (got, pushed, _) = answer(&c, &a, "count(m)", &moments()[0], true).await;
-    assert_eq!(pushed, 0);
+    let (got, pushed, _) = answer(&c, &a, "count(m)", &moments()[0], Way::Pushdown).await;
+    assert_eq!(pushed, 1);
     assert!(got.contains("13.0"), "twelve in blocks, one in the head: {got}");
+}
+
+/// What a node has of series `n` in hour 2. `fate` decides on its slot and on what it lacks.
+fn copy_of(n: usize, fate: u64) -> SeriesChunks {
+    let (mut samples, slot) = (SampleColumns::default(), u8::from(fate % 8 == 1));
+    let lacks = |k: i64| fate % 8 > 5 && (k + (fate >> 8) as i64 % 60) % 60 < 12;
+    for k in (0..60).filter(|k| !lacks(*k)) {
+        let (t, v) = (2 * HOUR + k * 60_000, (n as i64 * 31 + k * k + i64::from(slot)) as f64 / 3.0);
+        if n % 20 == 19 {
+            samples.push_histogram(t, Arc::new(FloatHistogram { sum: v, ..FloatHistogram::default() }));
+        } else {
+            samples.push(t, if fate % 8 == 2 && k == 30 { koios_model::stale_nan() } else { v });
+        }
+    }
+    SeriesChunks { slot: ReplicaSlot(slot), chunks: encode(&samples, 25), ..made(n, 2) }
+}
+
+/// Two hours in blocks, then heads. One copy in `odd` of each head is missing or differs.
+async fn with_heads(seed: u64, series: usize, odd: u64) -> Cluster {
+    let head = |node: u64| {
+        let copy = |n: usize| {
+            let fate = xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), 3 * seed + node);
+            let fate = if (fate >> 32).is_multiple_of(odd) { fate } else { 0 };
+            // Scraped series have no groups, so only every other cluster has them.
+            let fate = if fate % 8 == 1 && seed.is_multiple_of(2) { 0 } else { fate };
+            (fate % 8 != 3).then(|| copy_of(n, fate))
+        };
+        Head { series: (6..6 + series).filter_map(copy).collect(), ..Head::default() }
+    };
+    Cluster::start(2, 12, FragmentLimits::default(), (0..3).map(head).collect()).await
+}
+
+/// In the heads, and partly in blocks.
+fn recent_moments() -> [QueryParams; 3] {
+    [
+        QueryParams::instant(2 * HOUR + 1_830_000),
+        QueryParams::range(2 * HOUR + 600_000, 3 * HOUR, 15_000),
+        QueryParams::range(HOUR, 3 * HOUR, 7 * 60_000),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn copies_that_differ_in_any_way_are_read_once_also_without_a_node() {
+    let check = async |seed: u64| {
+        let mut c = with_heads(seed, 60, [1, 1, 12, 12][seed as usize % 4]).await;
+        if seed >= 6 {
+            c.nodes[2].addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        }
+        let a = c.coordinator(0);
+        let more =
+            ["m", "m * on (n) group_left (job) m offset 1m", "max_over_time(m[20m:3m])", "min(m * -0)"];
+        for (query, params) in EXPRESSIONS.iter().chain(&more).flat_map(|q| recent_moments().map(|p| (q, p)))
+        {
+            let (got, pushed, inputs) = answer(&c, &a, query, &params, Way::Pushdown).await;
+            assert_eq!(pushed, inputs, "seed {seed}: {query}");
+            assert!(
+                got == answer(&c, &a, query, &params, Way::AllCopies).await.0,
+                "seed {seed}: {query} {params:?}"
+            );
+        }
+    };
+    futures::future::join_all((0..8).map(check)).await;
+}
+
+/// The series or rows that each node has sent, by the kind of source.
+fn sent(trace: &QueryTrace) -> Vec<(String, u64)> {
+    let sources = trace.sources().into_iter().filter(|(_, cost)| cost.series > 0);
+    sources.map(|((node, kind), cost)| (format!("{node} {kind}"), cost.series)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn the_size_of_the_whole_query_decides_and_only_what_differs_travels() {
+    let one = |n: usize, samples: i64| {
+        let mut columns = SampleColumns::default();
+        (0..samples).for_each(|k| columns.push(k * 60_000, n as f64 / 7.0));
+        SeriesChunks { chunks: encode_xor(&columns, 25), ..made(n, 0) }
+    };
+    let head = |series: usize, short: usize| Head {
+        series: (0..series).map(|n| one(n, if n == short { 2 } else { 3 })).collect(),
+        ..Head::default()
+    };
+    let all_equal = usize::MAX;
+    for (heads, query, want) in [
+        ([(0, all_equal), (50, all_equal), (50, all_equal)], "sum(m)", &[("b head", 50), ("c head", 50)][..]),
+        (
+            [(0, all_equal), (1500, all_equal), (1500, all_equal)],
+            "sum(m)",
+            &[("b pushdown", 1), ("c pushdown", 1)],
+        ),
+        ([(300, all_equal); 3], "m", &[("a head", 300)]),
+        ([(300, all_equal), (300, all_equal), (300, 7)], "sum(m)", &[("a pushdown", 2), ("c head", 1)]),
+        ([(11_000, all_equal); 3], "sum(m)", &[("a pushdown", 1), ("b pushdown", 1), ("c pushdown", 1)]),
+    ] {
+        let heads = heads.map(|(series, short)| head(series, short)).into();
+        let c = Cluster::start(0, 0, FragmentLimits::default(), heads).await;
+        let (a, params, trace) = (c.coordinator(0), QueryParams::instant(150_000), QueryTrace::default());
+        let (got, ..) = traced(&c, &a, query, &params, Way::BySize, &trace).await;
+        assert!(got == answer(&c, &a, query, &params, Way::AllCopies).await.0, "{query}");
+        assert_eq!(sent(&trace), Vec::from_iter(want.iter().map(|(source, n)| ((*source).to_owned(), *n))));
+        assert!(!trace.has_failures());
+    }
 }

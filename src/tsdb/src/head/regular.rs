@@ -1,7 +1,7 @@
 //! Tracks whether the newest samples of a series have a regular interval.
 //!
-//! Keeps two numbers per series, updated with each append: how many of its newest samples are floats at equal
-//! intervals, and the interval. A staleness marker or a histogram ends the run. Code that changes samples other
+//! Keeps two numbers per series, updated with each append: how many of its newest samples are at equal
+//! intervals, and the interval. A staleness marker ends the run. Code that changes samples other
 //! than by appending calls `end`; counting then starts again with the next sample.
 
 /// The newest samples of a series that have equal intervals.
@@ -13,7 +13,7 @@ pub(crate) struct Regular {
 }
 
 impl Regular {
-    /// Counts a float at `t`, whose predecessor is at `last`.
+    /// Counts a sample at `t`, whose predecessor is at `last`.
     #[inline]
     pub(crate) fn add(&mut self, last: Option<i64>, t: i64) {
         let step = last.and_then(|last| u32::try_from(t - last).ok());
@@ -26,7 +26,7 @@ impl Regular {
         }
     }
 
-    /// Starts again: another kind of sample came, or samples were changed.
+    /// Starts again: a staleness marker came, or samples were changed.
     pub(crate) fn end(&mut self) {
         *self = Self::default();
     }

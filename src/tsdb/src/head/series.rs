@@ -156,7 +156,11 @@ impl SeriesState {
         if let (HeadValue::Float(v), start) = v.split_start() {
             return self.append(t, *v, start, rule);
         }
-        self.regular.end();
+        match v.split_start().0 {
+            HeadValue::Histogram(h) if !is_stale(h.sum) => self.regular.add(self.last_time(), t),
+            HeadValue::FloatHistogram(h) if !h.is_stale() => self.regular.add(self.last_time(), t),
+            _ => self.regular.end(),
+        }
         let Some(next) = OpenChunk::append_histogram(self.open.as_mut(), t, v, rule) else { return 0 };
         self.close_open();
         self.open = Some(next);

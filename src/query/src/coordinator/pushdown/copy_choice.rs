@@ -1,61 +1,197 @@
-//! Chooses the copy of each series that is evaluated where it is.
+//! Chooses which holder reads which copy of each series.
 //!
-//! Pure. A copy can stand for its series if the query would see the same in the merged series. So for every sample of
-//! another copy that the query reads, this copy must have a value at the same time, and this copy must have the lower
-//! replica slot. Or all copies have the same digest. If neither times nor digests prove it, all copies are fetched and
-//! merged. So each series counts exactly once, whichever nodes have it and since when.
+//! Pure. A copy is not needed if another one has the same slot and digest. Nor is it if, for each of its samples that the
+//! query reads, another copy in a lower slot has a value at the same time. Usually one copy is left. If several are, one of
+//! their holders gets the others and merges them. So each series counts exactly once, whichever nodes have it and since
+//! when.
 
-use koios_chunk::{SeriesCopy, Times, Window};
+use std::cmp::Reverse;
 
-use crate::request::pushdown::{CopyBits, CopyChoice};
+use hashbrown::HashMap;
+use koios_chunk::{Times, Window};
+use koios_model::cooperative;
 
-/// A copy: hash of its labels, index of its node, position there.
-type HeldCopy = (u64, u32, u32);
+use crate::request::copies::{CopyBits, CopyGroups, CopyKind, CopyList, group_of};
 
-/// What each node does with its copies of series; `None` if there are more than `most` series.
-pub(crate) fn choose(window: &Window, holders: &[Vec<SeriesCopy>], most: u64) -> Option<Vec<CopyChoice>> {
-    let mut all: Vec<HeldCopy> = Vec::with_capacity(holders.iter().map(Vec::len).sum());
-    for (holder, copies) in (0..).zip(holders) {
-        all.extend((0..).zip(copies).map(|(at, copy)| (copy.hash, holder, at)));
-    }
-    all.sort_unstable();
-    let new =
-        |c: &Vec<SeriesCopy>| CopyChoice { evaluate: CopyBits::new(c.len()), send: CopyBits::new(c.len()) };
-    let mut choices: Vec<CopyChoice> = holders.iter().map(new).collect();
-    let mut copies: Vec<SeriesCopy> = Vec::new();
-    let mut series = 0;
-    for held in all.chunk_by(|a, b| a.0 == b.0) {
-        series += 1;
-        copies.clear();
-        copies.extend(held.iter().map(|(_, holder, at)| holders[*holder as usize][*at as usize]));
-        // Two copies in one slot of one node are two series with the same hash.
-        let twice =
-            held.windows(2).zip(copies.windows(2)).any(|(h, c)| h[0].1 == h[1].1 && c[0].slot == c[1].slot);
-        match (!twice).then(|| complete_copy(window, &copies)).flatten() {
-            Some(i) => choices[held[i].1 as usize].evaluate.set(held[i].2 as usize),
-            None => held.iter().for_each(|(_, holder, at)| choices[*holder as usize].send.set(*at as usize)),
-        }
-    }
-    (series <= most).then_some(choices)
+/// About this many copies are sorted at a time, which is fastest.
+const SORTED_COPIES: usize = 24;
+
+/// What the choice aims at.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wishes {
+    /// The holder that reads what it has. Without one, equal copies are divided evenly.
+    pub preferred: Option<usize>,
+    /// Whether all needed copies of a series have to meet on one holder.
+    pub gathers: bool,
 }
 
-/// The copy that can stand for all.
-fn complete_copy(window: &Window, copies: &[SeriesCopy]) -> Option<usize> {
-    if copies.len() == 1 {
-        return Some(0);
+/// What the holders do with their listed copies.
+#[derive(Debug, Default)]
+pub(super) struct CopyChoice {
+    /// By holder.
+    pub read: Vec<CopyBits>,
+    pub send: Vec<CopyBits>,
+    /// By the hash of a series, the holder for which copies are sent.
+    pub evaluators: HashMap<u64, usize>,
+    /// Number of series.
+    pub series: u64,
+}
+
+/// A listed copy: hash of its labels, its holder, position in the list of that.
+type Place = (u64, u32, u32);
+
+/// A copy of the series that is being decided.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    holder: usize,
+    at: usize,
+    digest: u64,
+    kind: &'a CopyKind,
+    /// The position of the first needed candidate that equals this one. `None` if it is covered.
+    class: Option<usize>,
+}
+
+/// Gives each group that is equal on all holders that have any of it to one of them. Returns the groups of each holder,
+/// and those that differ. All summaries that have groups must have the same number.
+pub(super) fn choose_groups(summaries: &[CopyGroups], preferred: Option<usize>) -> (Vec<CopyBits>, CopyBits) {
+    let (mut chosen, mut differing, mut holders) =
+        (vec![CopyBits::default(); summaries.len()], CopyBits::default(), Vec::new());
+    for g in 0..summaries.iter().map(|s| s.groups.len()).max().unwrap_or(0) {
+        let summary = |holder: usize| summaries[holder].groups.get(g).filter(|(copies, _)| *copies > 0);
+        holders.clear();
+        holders.extend((0..summaries.len()).filter(|holder| summary(*holder).is_some()));
+        let Some(&first) = holders.first() else { continue };
+        if holders.iter().all(|holder| summary(*holder) == summary(first)) {
+            chosen[preferred.filter(|own| holders.contains(own)).unwrap_or(holders[g % holders.len()])]
+                .set(g);
+        } else {
+            differing.set(g);
+        }
     }
-    if copies[0].digest.is_some() && copies.iter().all(|c| c.digest == copies[0].digest) {
-        // Any will do, so each node gets its share.
-        return Some((copies[0].hash % copies.len() as u64) as usize);
+    (chosen, differing)
+}
+
+/// Decides on the copies that were listed.
+pub(super) fn choose_copies(window: &Window, lists: &[CopyList], wishes: Wishes) -> CopyChoice {
+    let mut choice = CopyChoice::new(lists.len());
+    let total: usize = lists.iter().map(|list| list.copies.len()).sum();
+    let bits = (total / SORTED_COPIES.max(lists.len())).max(1).ilog2() as u8;
+    let (mut next, mut places, mut copies) = (vec![0; lists.len()], Vec::<Place>::new(), Vec::new());
+    // The lists are sorted, so they are merged a narrow range of hashes at a time.
+    for range in 0..1usize << bits {
+        if range.is_multiple_of(256) {
+            cooperative::yield_now();
+        }
+        places.clear();
+        for (holder, (list, next)) in (0..).zip(lists.iter().zip(&mut next)) {
+            while let Some(copy) = list.copies.get(*next).filter(|copy| group_of(copy.hash, bits) == range) {
+                places.push((copy.hash, holder, *next as u32));
+                *next += 1;
+            }
+        }
+        places.sort_unstable_by_key(|place| place.0);
+        for series in places.chunk_by(|a, b| a.0 == b.0) {
+            copies.clear();
+            copies.extend(series.iter().map(|&(_, holder, at)| {
+                let (holder, at) = (holder as usize, at as usize);
+                let (list, copy) = (&lists[holder], lists[holder].copies[at]);
+                Candidate {
+                    holder,
+                    at,
+                    digest: copy.digest,
+                    kind: &list.kinds[copy.kind as usize],
+                    class: Some(0),
+                }
+            }));
+            choice.add(window, series[0].0, &mut copies, wishes);
+        }
     }
-    (0..copies.len()).find(|i| {
-        let others = copies.iter().enumerate().filter(|(j, _)| j != i);
-        others.into_iter().all(|(_, other)| covers(window, &copies[*i], other))
-    })
+    choice
+}
+
+impl CopyChoice {
+    pub(super) fn new(holders: usize) -> Self {
+        let none = vec![CopyBits::default(); holders];
+        Self { read: none.clone(), send: none, ..Self::default() }
+    }
+
+    /// Decides on all copies of one series.
+    fn add(&mut self, window: &Window, hash: u64, copies: &mut [Candidate<'_>], wishes: Wishes) {
+        self.series += 1;
+        let twice = holder_of_twins(copies);
+        let is_one_class = copies[1..].iter().all(|copy| are_equal(copy, &copies[0]));
+        let classes = match twice {
+            None if is_one_class => 1,
+            _ => classify(window, copies, twice.is_some()),
+        };
+        // The first candidate is always needed.
+        if classes == 1 {
+            let one = pick(copies, 0, hash, wishes.preferred);
+            return self.read[one.holder].set(one.at);
+        }
+        let needed = || (0..copies.len()).filter(|at| copies[*at].class == Some(*at));
+        // What is probably largest stays where it is: blocks, or else the copy on which most holders agree.
+        let weight = |class: &usize| {
+            let holders = copies.iter().filter(|copy| copy.class == Some(*class)).count();
+            (copies[*class].kind.is_in_blocks, holders, Reverse(*class))
+        };
+        let largest = needed().max_by_key(weight).unwrap_or(0);
+        let evaluator = twice.unwrap_or(pick(copies, largest, hash, wishes.preferred).holder);
+        for class in needed() {
+            let one =
+                pick(copies, class, hash, if wishes.gathers { Some(evaluator) } else { wishes.preferred });
+            if wishes.gathers && one.holder != evaluator {
+                self.send[one.holder].set(one.at);
+                self.evaluators.insert(hash, evaluator);
+            } else {
+                self.read[one.holder].set(one.at);
+            }
+        }
+    }
+}
+
+/// A holder with two copies in one place. They may be two series with the same hash, which only that holder can tell.
+fn holder_of_twins(copies: &[Candidate<'_>]) -> Option<usize> {
+    let place = |copy: &Candidate<'_>| (copy.holder, copy.kind.slot, copy.kind.is_in_blocks);
+    (1..copies.len())
+        .find(|at| copies[..*at].iter().any(|other| place(other) == place(&copies[*at])))
+        .map(|at| copies[at].holder)
+}
+
+fn are_equal(a: &Candidate<'_>, b: &Candidate<'_>) -> bool {
+    a.digest != 0 && a.digest == b.digest && a.kind.slot == b.kind.slot
+}
+
+/// Sorts the copies so that none covers an earlier one, and sets their classes. Returns the number of these.
+fn classify(window: &Window, copies: &mut [Candidate<'_>], keeps_all: bool) -> usize {
+    copies.sort_unstable_by_key(|copy| match copy.kind.times {
+        Times::Regular { last, .. } => (Reverse(last), copy.kind.slot),
+        Times::Unknown => (Reverse(i64::MIN), copy.kind.slot),
+    });
+    let mut classes = 0;
+    for at in 0..copies.len() {
+        let copy = copies[at];
+        let needed = || (0..at).filter(|other| !keeps_all && copies[*other].class == Some(*other));
+        let class = match needed().find(|other| are_equal(&copies[*other], &copy)) {
+            None if needed().any(|other| covers(window, copies[other].kind, copy.kind)) => None,
+            equal => equal.or(Some(at)),
+        };
+        classes += usize::from(class == Some(at));
+        copies[at].class = class;
+    }
+    classes
+}
+
+/// One copy of a class: that of the preferred holder, or else one that depends on the series.
+fn pick<'a>(copies: &[Candidate<'a>], class: usize, hash: u64, preferred: Option<usize>) -> Candidate<'a> {
+    let members = || copies.iter().filter(|copy| copy.class == Some(class));
+    // The low bits of the hash choose the shard of blocks, and the high ones the group.
+    let by_hash = || members().nth((usize::from((hash >> 16) as u16) * members().count()) >> 16);
+    *members().find(|copy| Some(copy.holder) == preferred).or_else(by_hash).unwrap_or(&copies[class])
 }
 
 /// Whether a query sees the same in `copy` alone as in both.
-fn covers(window: &Window, copy: &SeriesCopy, other: &SeriesCopy) -> bool {
+fn covers(window: &Window, copy: &CopyKind, other: &CopyKind) -> bool {
     let (
         Times::Regular { first, last, step, more },
         Times::Regular { first: other_first, last: other_last, step: other_step, more: other_more },
@@ -93,6 +229,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::request::copies::ListedCopy;
 
     /// What a head would tell of samples at these times; `None` is a staleness marker.
     fn times_of(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> Option<Times> {
@@ -161,74 +298,104 @@ mod tests {
         })
     }
 
+    /// A list of one node. A copy is the hash of its series, its digest and its kind.
+    fn list(mut all: Vec<(u64, u64, CopyKind)>) -> CopyList {
+        all.sort_by_key(|copy| copy.0);
+        let copies =
+            (0..).zip(&all).map(|(kind, &(hash, digest, _))| ListedCopy { hash, digest, kind }).collect();
+        CopyList { copies, kinds: all.into_iter().map(|copy| copy.2).collect() }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
 
-        /// Whatever was scraped, failed and moved: the copy that is chosen shows what all copies together show.
+        /// Whatever was scraped, pushed, failed, moved and cut into blocks: the copies that are chosen show what all copies
+        /// together show, and meet on one node.
         #[test]
-        fn the_chosen_copy_shows_what_all_show(
-            copies in proptest::collection::vec(scraped(), 1..4),
-            mint in 0i64..60,
-            width in 0i64..20,
-            more in 0i64..20,
-            newest in any::<bool>(),
+        fn the_chosen_copies_show_what_all_show(
+            contents in proptest::collection::vec(scraped(), 1..4),
+            placed in proptest::collection::vec((0usize..3, 0usize..4, proptest::bool::weighted(0.2)), 1..6),
+            (mint, width, more, newest) in (0i64..60, 0i64..20, 0i64..20, any::<bool>()),
+            (hash, preferred, gathers) in (any::<u64>(), proptest::option::of(0usize..4), any::<bool>()),
         ) {
-            let newest_at = newest.then_some(mint + width);
-            let window = Window { mint, maxt: mint + width + more, newest_at };
-            let with = |(slot, samples): &(u8, BTreeMap<i64, Option<u8>>)| {
-                Some(SeriesCopy { hash: 7, slot: ReplicaSlot(*slot), times: times_of(samples, &window)?, digest: None })
-            };
-            let held: Vec<usize> = (0..copies.len()).filter(|i| with(&copies[*i]).is_some()).collect();
-            let holders: Vec<Vec<SeriesCopy>> = copies.iter().map(|c| with(c).into_iter().collect()).collect();
-            let choices = choose(&window, &holders, 1).unwrap();
-            let evaluated: Vec<usize> = (0..copies.len()).filter(|i| choices[*i].evaluate.has(0)).collect();
-            let sent: Vec<usize> = (0..copies.len()).filter(|i| choices[*i].send.has(0)).collect();
-            match &evaluated[..] {
-                [one] => {
-                    prop_assert!(sent.is_empty());
-                    prop_assert_eq!(seen(&copies[*one].1, &window), seen(&merged(&copies), &window));
-                }
-                _ => prop_assert!(evaluated.is_empty() && sent == held),
+            let window = Window { mint, maxt: mint + width + more, newest_at: newest.then_some(mint + width) };
+            let (mut listed, mut held) = (vec![Vec::new(); 4], vec![Vec::new(); 4]);
+            for (content, holder, is_in_blocks) in placed {
+                let number = content % contents.len();
+                let (slot, samples) = &contents[number];
+                let Some(times) = times_of(samples, &window) else { continue };
+                let times = if is_in_blocks { Times::Unknown } else { times };
+                let digest = if *slot == 0 || is_in_blocks { 1 + number as u64 } else { 0 };
+                listed[holder].push((hash, digest, CopyKind { slot: ReplicaSlot(*slot), times, is_in_blocks }));
+                held[holder].push(contents[number].clone());
             }
+            let lists: Vec<CopyList> = listed.into_iter().map(list).collect();
+            let choice = choose_copies(&window, &lists, Wishes { preferred, gathers });
+            let mut chosen = Vec::new();
+            for (holder, copies) in held.iter().enumerate() {
+                let is_chosen = |at: &usize| choice.read[holder].has(*at) || choice.send[holder].has(*at);
+                chosen.extend((0..copies.len()).filter(is_chosen).map(|at| copies[at].clone()));
+            }
+            prop_assert_eq!(seen(&merged(&chosen), &window), seen(&merged(&held.concat()), &window));
+            let readers: Vec<usize> = (0..4).filter(|holder| !choice.read[*holder].is_empty()).collect();
+            let is_sent = choice.send.iter().any(|bits| !bits.is_empty());
+            let is_as_wished = if gathers { readers.len() as u64 == choice.series } else { !is_sent };
+            prop_assert!(is_as_wished);
+            prop_assert_eq!(choice.evaluators.get(&hash), readers.first().filter(|_| is_sent));
         }
     }
 
-    fn copy(hash: u64, slot: u8, first: i64, last: i64) -> SeriesCopy {
-        SeriesCopy {
-            hash,
-            slot: ReplicaSlot(slot),
-            times: Times::Regular { first, last, step: 10, more: false },
-            digest: None,
-        }
+    const WINDOW: Window = Window { mint: 0, maxt: 100, newest_at: None };
+    const EVENLY: Wishes = Wishes { preferred: None, gathers: true };
+
+    fn kind(slot: u8, last: i64) -> CopyKind {
+        let times = Times::Regular { first: 0, last, step: 10, more: false };
+        CopyKind { slot: ReplicaSlot(slot), times, is_in_blocks: false }
+    }
+
+    fn positions(sets: &[CopyBits]) -> Vec<Vec<usize>> {
+        sets.iter().map(|bits| (0..8 * bits.0.len()).filter(|at| bits.has(*at)).collect()).collect()
     }
 
     #[test]
-    fn pushed_replicas_are_evaluated_once_if_all_are_equal() {
-        let window = Window { mint: 0, maxt: 100, newest_at: None };
-        let chosen = |hash, digests: [u64; 3]| {
-            let replica =
-                |digest| SeriesCopy { digest: std::num::NonZeroU64::new(digest), ..copy(hash, 0, 0, 100) };
-            complete_copy(&window, &digests.map(replica))
-        };
-        assert_eq!([3, 4, 5].map(|hash| chosen(hash, [7; 3])), [Some(0), Some(1), Some(2)]);
-        assert_eq!([[7, 7, 8], [7, 0, 7], [0; 3]].map(|digests| chosen(3, digests)), [None; 3]);
+    fn equal_copies_are_divided_evenly_and_only_one_that_differs_is_sent() {
+        let copy = |n: u64, digest| (xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()), digest, kind(0, 100));
+        let of_node = |node: u64| (0..6000).filter(move |n| (n + node) % 6 < 3);
+        let lists = Vec::from_iter((0..6).map(|node| {
+            list(of_node(node).map(|n| copy(n, if (n, node) == (12, 1) { 8 } else { 7 })).collect())
+        }));
+        let choice = choose_copies(&WINDOW, &lists, EVENLY);
+        let counts = |sets: &[CopyBits]| Vec::from_iter(positions(sets).iter().map(Vec::len));
+        assert!(counts(&choice.read).iter().all(|n| (900..1100).contains(n)), "{:?}", counts(&choice.read));
+        assert_eq!((choice.series, counts(&choice.read).iter().sum::<usize>()), (6000, 6000));
+        assert_eq!(counts(&choice.send), [0, 1, 0, 0, 0, 0]);
+        let own = choose_copies(&WINDOW, &lists, Wishes { preferred: Some(2), gathers: true });
+        assert_eq!(counts(&own.read)[2], 3000);
     }
 
     #[test]
-    fn whole_replicas_are_evaluated_once_and_the_rest_is_sent() {
-        let window = Window { mint: 0, maxt: 100, newest_at: None };
-        let bits = |b: &CopyBits| (0..4).filter(|i| b.has(*i)).collect::<Vec<_>>();
-        let a = vec![copy(1, 0, 0, 100), copy(2, 1, 0, 100), copy(3, 0, 0, 50)];
-        let b = vec![copy(1, 1, 0, 100), copy(3, 1, 0, 100), copy(2, 0, 0, 100), copy(4, 1, 0, 90)];
-        let choices = choose(&window, &[a, b], 4).unwrap();
-        assert_eq!((bits(&choices[0].evaluate), bits(&choices[1].evaluate)), (vec![0], vec![2, 3]));
+    fn a_whole_slot_is_read_alone_and_one_that_ended_early_is_merged() {
+        let a = list(vec![(1, 0, kind(0, 100)), (2, 0, kind(1, 100)), (3, 0, kind(0, 50))]);
+        let b =
+            list(vec![(1, 0, kind(1, 100)), (2, 0, kind(0, 100)), (3, 0, kind(1, 100)), (4, 0, kind(1, 90))]);
+        let choice = choose_copies(&WINDOW, &[a, b], EVENLY);
+        assert_eq!(positions(&choice.read), [vec![0], vec![1, 2, 3]]);
+        assert_eq!((positions(&choice.send), choice.evaluators[&3]), (vec![vec![2], vec![]], 1));
+        let collision = list(vec![(5, 7, kind(0, 100)), (5, 7, kind(0, 100))]);
+        assert_eq!(positions(&choose_copies(&WINDOW, &[collision], EVENLY).read), [[0, 1]]);
+    }
+
+    #[test]
+    fn groups_are_read_once_where_all_their_holders_agree() {
+        let summary = |groups: [(u32, u64); 5]| CopyGroups { has_head: true, groups: groups.into() };
+        let a = summary([(2, 7), (2, 8), (1, 9), (0, 0), (0, 0)]);
+        let b = summary([(2, 7), (2, 8), (1, 5), (3, 4), (0, 0)]);
+        let all = [a, CopyGroups::default(), b];
+        let (chosen, differing) = choose_groups(&all, None);
         assert_eq!(
-            (bits(&choices[0].send), bits(&choices[1].send)),
-            (vec![2], vec![1]),
-            "slot 0 ended early"
+            (positions(&chosen), positions(&[differing])),
+            (vec![vec![0], vec![], vec![1, 3]], vec![vec![2]])
         );
-        let collision = vec![copy(5, 0, 0, 100), copy(5, 0, 0, 100)];
-        assert_eq!(choose(&window, &[vec![copy(1, 0, 0, 100), copy(2, 0, 0, 100)]], 1), None);
-        assert_eq!(bits(&choose(&window, &[collision], 1).unwrap()[0].send), [0, 1]);
+        assert_eq!(positions(&choose_groups(&all, Some(0)).0), [vec![0, 1], vec![], vec![3]]);
     }
 }

@@ -1,143 +1,205 @@
-//! Pushdown over recent samples: the nodes whose heads hold them evaluate a part of a query.
+//! One attempt at a pushdown: compares the copies of all holders, and has each series read on one of them.
 //!
-//! Several heads have copies of a series. Each node first lists its copies and the times of their samples
-//! (`head_copies` in `leaf`). This node then chooses one copy of each series to be evaluated where it is, or has all
-//! copies sent if one alone is not enough (`copy_choice`); those it merges and evaluates itself. After any failure
-//! the chunks are fetched as usual. Limits: those of the query on series, and of each node on its fragment.
+//! 1. Each holder finds its copies and summarizes them in groups, or lists them.
+//! 2. The copies of groups that differ between holders are listed.
+//! 3. Of series for which no copy is enough, the other copies are fetched for the holder that evaluates them.
+//! 4. Each holder reads what `copy_choice` has given to it.
+//!
+//! Steps with nothing to do are left out. If this node has all that is needed, no other one reads anything.
 
-use std::sync::Arc;
+use koios_chunk::Window;
+use koios_promql::PushdownRows;
 
-use futures::channel::oneshot;
-use futures::future::{join, join_all};
-use koios_chunk::{SeriesChunks, SeriesCopy};
-use koios_cluster::{ClusterView, Member};
-use koios_promql::{PushdownRows, QueryPlan, parse};
-
-use super::copy_choice::choose;
-use crate::coordinator::completeness::missing_ranges;
-use crate::coordinator::fragment_plan;
-use crate::coordinator::select::Coordinator;
-use crate::leaf::head_copies::{rows, window};
-use crate::request::error::QueryError;
-use crate::request::pushdown::{CopyChoice, PushdownRequest, PushdownResult};
+use super::copy_choice::{CopyChoice, Wishes, choose_copies, choose_groups};
+use super::rounds::{Attempt, Link, Setback};
+use crate::request::copies::{
+    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyList, CopyStep, GROUP_BITS_MAX, ReadForm, ReadOrder,
+};
+use crate::request::fragment::FragmentResponse;
 use crate::request::query_trace::SourceCost;
-use crate::request::select_params::SelectParams;
-use crate::samples::merge::MergedList;
-use crate::traits::{run_cancellable, run_on_pool};
+use crate::traits::run_on_pool;
 
-/// With fewer matching series in the own head the chunks are fetched: that takes one request to each node instead of
-/// two.
-const COPIES_MIN: usize = 500;
+/// Series in a group. A write in progress makes few of such groups differ, and their summaries are small.
+const GROUP_SERIES: usize = 32;
+/// With up to this many copies on all nodes, this node evaluates those that it has itself: that costs less than asking.
+const UNDIVIDED_COPIES_MAX: usize = 30_000;
 
-/// The final response of a node: its rows, and the chunks it was asked for.
-pub(crate) type HeadAnswer = (PushdownResult, Vec<SeriesChunks>);
-
-/// Channels to the call to one node.
-pub(crate) struct HeadExchange {
-    pub copies: oneshot::Sender<Vec<SeriesCopy>>,
-    pub choice: oneshot::Receiver<CopyChoice>,
+/// The result of an attempt.
+pub(super) enum ReadCopies {
+    Rows(Vec<PushdownRows>),
+    Series(Vec<FragmentResponse>),
 }
 
-impl Coordinator {
-    /// Rows of a part of a query from all heads. The inner `None` means that it failed and chunks have to be fetched,
-    /// the outer one that it was not tried.
-    pub(super) async fn push_heads(
+/// What was learned about the copies of all holders.
+struct Comparison {
+    /// For each holder the groups that it reads.
+    groups: Vec<CopyBits>,
+    /// Number of copies that are read in these groups.
+    in_groups: u64,
+    /// For each holder its copies in the other groups.
+    lists: Vec<CopyList>,
+    wishes: Wishes,
+}
+
+impl Attempt<'_> {
+    /// Reads each series once. `series` is an estimate of their number.
+    pub(super) async fn read(
         &self,
-        view: &Arc<ClusterView>,
-        request: &PushdownRequest,
-        select: &SelectParams,
-    ) -> Option<Option<Vec<PushdownRows>>> {
-        // If this fails there must be time left to fetch chunks.
-        let (mint, maxt, timeout) = (select.mint, select.maxt, select.timeout / 2);
-        let avoid = |m: &Member| self.should_avoid(m);
-        let first = fragment_plan::plan_fragments(
-            view,
-            &self.local_querier.catalogue.load(),
-            &[],
-            &avoid,
-            (mint, maxt),
-        );
-        let others = || first.fragments.iter().filter(|f| f.node.name != view.me);
-        if others().next().is_none() || !missing_ranges(&first.absent, mint, maxt).is_empty() {
-            return None;
-        }
-        let declined =
-            |why: &str| tracing::debug!(reason = why, "pushdown not possible; fetching chunks instead");
-        if self.local_querier.head.matching(&select.matchers) < COPIES_MIN {
-            return None;
-        }
-        let (mut copy_lists, mut choices, mut exchanges) = (Vec::new(), Vec::new(), Vec::new());
-        for f in others() {
-            let (copies, copy_list) = oneshot::channel();
-            let (choice_made, choice) = oneshot::channel();
-            copy_lists.push(copy_list);
-            choices.push(choice_made);
-            let exchange = HeadExchange { copies, choice };
-            exchanges.push(self.evaluate_heads_at(&f.node, view.ring_hash(), request, exchange, timeout));
-        }
-        let (own_copies, own_list) = oneshot::channel();
-        let (own_made, own_choice) = oneshot::channel();
-        copy_lists.push(own_list);
-        choices.push(own_made);
-        let choosing = async {
-            let holders = join_all(copy_lists).await.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
-            let most = request.scope.series_max;
-            let window = part_window(request).ok()?;
-            let made = run_on_pool(&*self.local_querier.pool, move || choose(&window, &holders, most))
+        window: Window,
+        series: usize,
+        wants_rows: bool,
+    ) -> Result<ReadCopies, Setback> {
+        let links = &mut Vec::from_iter(self.holders.nodes.iter().map(|_| Link::default()));
+        let Comparison { groups, in_groups, lists, wishes } = self.compare(links, series, wants_rows).await?;
+        let choice = if lists.iter().all(|list| list.copies.is_empty()) {
+            CopyChoice::new(lists.len())
+        } else {
+            let pool = &*self.coordinator.local_querier.pool;
+            run_on_pool(pool, move || choose_copies(&window, &lists, wishes))
                 .await
-                .ok()??;
-            choices.into_iter().zip(made).try_for_each(|(to, choice)| to.send(choice)).ok()
+                .map_err(Setback::declined)?
         };
-        let own = async {
-            let mut held = self.local_querier.find_copies(request).await.map_err(|e| e.to_string())??;
-            let nothing = || "another holder declined".to_owned();
-            own_copies.send(std::mem::take(&mut held.copies)).map_err(|_| nothing())?;
-            let choice = own_choice.await.map_err(|_| nothing())?;
-            self.local_querier.answer(request, held, choice).await.map_err(|e| e.to_string())
-        };
-        let names: Vec<&String> = others().map(|f| &f.node.name).chain([&view.me]).collect();
-        let (exchanges, begun) = (join_all(exchanges), self.hedger.now_us());
-        let (_, (others, own)) = join(choosing, join(exchanges, own)).await;
-        let others = others.into_iter().map(|a| a.map_err(|e| e.message().to_owned()));
-        let answers: Result<Vec<HeadAnswer>, String> = others.chain([own]).collect();
-        let rows = match answers {
-            Ok(answers) => self.joined(request, answers).await,
-            Err(why) => Err(why),
-        };
-        for (name, rows) in names.into_iter().zip(rows.iter().flatten()) {
-            select.trace.add(name, "pushdown", SourceCost::of_rows(rows, &[], self.micros_since(begun)));
+        if in_groups + choice.series > self.select.series_max {
+            return Err(Setback::declined("there may be too many series"));
         }
-        Some(rows.map_err(|why| declined(&why)).ok())
+        let additions = self.fetch_additions(links, &choice).await?;
+        let reads = groups.into_iter().zip(choice.read).zip(additions);
+        let orders: Vec<ReadOrder> = reads
+            .map(|((groups, listed), additions)| ReadOrder {
+                groups,
+                listed,
+                additions,
+                form: ReadForm::Rows,
+            })
+            .collect();
+        let is_idle = |order: &ReadOrder| order.groups.is_empty() && order.listed.is_empty();
+        let is_all_here = |(at, order): (usize, &ReadOrder)| {
+            if self.is_own(at) { order.additions.is_empty() } else { is_idle(order) }
+        };
+        let as_rows = wants_rows && !orders.iter().enumerate().all(is_all_here);
+        let step = |(at, order): (usize, ReadOrder)| {
+            let form = if self.is_own(at) { ReadForm::Lazy } else { ReadForm::Chunks };
+            (!is_idle(&order))
+                .then(|| CopyStep::Read(if as_rows { order } else { ReadOrder { form, ..order } }))
+        };
+        let answers = self.round(links, orders.into_iter().enumerate().map(step).collect(), true).await?;
+        self.collect(answers, as_rows)
     }
 
-    /// Joins the rows of all nodes with those of the series that were sent.
-    async fn joined(
+    fn is_own(&self, at: usize) -> bool {
+        self.holders.nodes[at].0.name == self.view.me
+    }
+
+    /// Steps 1 and 2.
+    async fn compare(
         &self,
-        request: &PushdownRequest,
-        answers: Vec<HeadAnswer>,
-    ) -> Result<Vec<PushdownRows>, String> {
-        let (mut parts, mut sent) = (Vec::new(), Vec::new());
-        for (evaluated, series) in answers {
-            parts.push(evaluated?);
-            sent.extend(series);
+        links: &mut [Link],
+        series: usize,
+        wants_rows: bool,
+    ) -> Result<Comparison, Setback> {
+        let bits = ((series / GROUP_SERIES).max(1).ilog2() as u8).min(GROUP_BITS_MAX);
+        let find = CopyStep::Find(self.holders.may_have_equal_groups().then_some(bits));
+        let (mut summaries, mut lists) = (Vec::new(), Vec::new());
+        for answer in self.round(links, vec![Some(find); self.holders.nodes.len()], false).await? {
+            let (summary, list) = match answer {
+                Some(CopyAnswer::Groups(summary)) if summary.groups.len() == 1 << bits => {
+                    (summary, CopyList::default())
+                }
+                Some(CopyAnswer::List(list)) => (CopyGroups::default(), list),
+                _ => return Err(Setback::unexpected()),
+            };
+            summaries.push(summary);
+            lists.push(list);
         }
-        if !sent.is_empty() {
-            let (request, memory) = (request.clone(), Arc::new(self.local_querier.memory.request()));
-            let work = run_cancellable(&*self.local_querier.pool, move |stop| {
-                let plan = QueryPlan::new(&parse(&request.query)?, &request.params)?;
-                let merged = MergedList::new(vec![sent], Default::default());
-                rows(&plan, &request.what, merged, &stop.control(memory))
-            });
-            let rows = work.await.and_then(|rows| rows).map_err(|e| e.to_string())?;
-            parts.push(rows?);
+        let listed: usize = lists.iter().map(|list| list.copies.len()).sum();
+        let counted =
+            |summary: &CopyGroups| summary.groups.iter().map(|group| group.0 as usize).sum::<usize>();
+        let summarized: usize = summaries.iter().map(counted).sum();
+        // Every row or chunk of a series ends up here anyway.
+        let is_reduced = wants_rows && self.holders.nodes[0].1.what.partial;
+        let is_divided = is_reduced && listed + summarized > UNDIVIDED_COPIES_MAX;
+        let preferred = (0..lists.len()).find(|at| !is_divided && self.is_own(*at));
+        let wishes = Wishes { preferred, gathers: wants_rows };
+        let has_only_shards =
+            self.holders.has_shards && self.holders.others == 0 && summaries.iter().all(|s| !s.has_head);
+        let (groups, differing) = match listed {
+            0 if has_only_shards => {
+                (summaries.iter().map(|s| groups_with_copies(s).collect()).collect(), CopyBits::default())
+            }
+            0 => choose_groups(&summaries, preferred),
+            _ => (vec![CopyBits::default(); lists.len()], (0..1 << bits).collect()),
+        };
+        let read_there = |(summary, groups): (&CopyGroups, &CopyBits)| {
+            groups_with_copies(summary)
+                .filter(|g| groups.has(*g))
+                .map(|g| u64::from(summary.groups[g].0))
+                .sum::<u64>()
+        };
+        let in_groups = summaries.iter().zip(&groups).map(read_there).sum();
+        let step = |s: &CopyGroups| {
+            groups_with_copies(s).any(|g| differing.has(g)).then(|| CopyStep::List(differing.clone()))
+        };
+        let answers = self.round(links, summaries.iter().map(step).collect(), false).await?;
+        for (list, answer) in lists.iter_mut().zip(answers) {
+            match answer {
+                Some(CopyAnswer::List(more)) => *list = more,
+                Some(_) => return Err(Setback::unexpected()),
+                None => {}
+            }
         }
-        Ok(parts)
+        Ok(Comparison { groups, in_groups, lists, wishes })
+    }
+
+    /// Step 3. Returns the additions for each holder.
+    async fn fetch_additions(
+        &self,
+        links: &mut [Link],
+        choice: &CopyChoice,
+    ) -> Result<Vec<Vec<CopyChunks>>, Setback> {
+        let steps = choice.send.iter().map(|bits| (!bits.is_empty()).then(|| CopyStep::Send(bits.clone())));
+        let answers = self.round(links, steps.collect(), false).await?;
+        let mut additions = vec![Vec::new(); answers.len()];
+        for ((node, request), answer) in self.holders.nodes.iter().zip(answers) {
+            let Some(answer) = answer else { continue };
+            let CopyAnswer::Chunks(copies) = answer else { return Err(Setback::unexpected()) };
+            let bytes =
+                copies.iter().flat_map(|copy| &copy.chunks).map(|chunk| chunk.data.len() as u64).sum();
+            let cost =
+                SourceCost { requests: 1, series: copies.len() as u64, bytes, ..SourceCost::default() };
+            self.select.trace.add(&node.name, request.scope.source_kind(), cost);
+            for copy in copies {
+                additions[*choice.evaluators.get(&copy.hash).ok_or_else(Setback::unexpected)?].push(copy);
+            }
+        }
+        Ok(additions)
+    }
+
+    /// The result from the answers to step 4.
+    fn collect(&self, answers: Vec<Option<CopyAnswer>>, as_rows: bool) -> Result<ReadCopies, Setback> {
+        let (mut rows, mut responses) = (Vec::new(), Vec::new());
+        let micros = self.coordinator.micros_since(self.begun_us);
+        for ((node, request), answer) in self.holders.nodes.iter().zip(answers) {
+            let (kind, cost) = match answer {
+                None => ("pushdown", SourceCost::of_rows(&[], micros)),
+                Some(CopyAnswer::Rows(parts)) if as_rows => {
+                    let cost = SourceCost::of_rows(&parts, micros);
+                    rows.extend(parts);
+                    ("pushdown", cost)
+                }
+                Some(CopyAnswer::Series(response)) if !as_rows => {
+                    let cost = SourceCost::of_response(&response, micros);
+                    responses.push(*response);
+                    (request.scope.source_kind(), cost)
+                }
+                Some(_) => return Err(Setback::unexpected()),
+            };
+            let blocks = request.scope.blocks.iter().copied().collect();
+            self.select.trace.add(&node.name, kind, SourceCost { blocks, ..cost });
+        }
+        Ok(if as_rows { ReadCopies::Rows(rows) } else { ReadCopies::Series(responses) })
     }
 }
 
-fn part_window(request: &PushdownRequest) -> Result<koios_chunk::Window, QueryError> {
-    let plan = QueryPlan::new(&parse(&request.query)?, &request.params)?;
-    let select = plan.selects().get(request.what.input);
-    let select = select.ok_or_else(|| QueryError::Internal("no such part".into()))?;
-    Ok(window(select, request.params.lookback_ms))
+fn groups_with_copies(summary: &CopyGroups) -> impl Iterator<Item = usize> + '_ {
+    summary.groups.iter().enumerate().filter(|(_, (copies, _))| *copies > 0).map(|(g, _)| g)
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
-use koios_chunk::{Chunk, InternedList, SeriesChunks, encode_xor};
+use koios_chunk::{Chunk, InternedList, InternedSeries, SeriesChunks, SeriesCopy, Times, Window, encode_xor};
 use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
@@ -23,7 +24,7 @@ use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::Peer;
 use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
-use koios_query::traits::{CpuPool, HeadError, HeadReader};
+use koios_query::traits::{CpuPool, FoundCopies, HeadError, HeadReader};
 use koios_query::{
     Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
@@ -31,6 +32,7 @@ use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::EndpointSet;
 use koios_store::{BlockPool, CatalogueView};
 use tonic::{Request, Response, Status};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The external label of the cluster.
 pub const OWN_LABEL: (&str, &str) = ("region", "north");
@@ -86,6 +88,18 @@ impl HeadReader for Head {
                 && s.chunks.iter().any(|c| c.overlaps(mint, maxt))
         };
         Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
+    }
+
+    /// Like the real head, with digests for the first slot, but without times.
+    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
+        let found = self.select(matchers, window.mint, window.maxt, &mut |_| true)?;
+        let copy = |s: &InternedSeries| {
+            let digest = found.chunks_of(s).iter().fold(1, |digest, c| xxh3_64_with_seed(&c.data, digest));
+            let digest = NonZeroU64::new(digest).filter(|_| s.slot == ReplicaSlot::PUSHED);
+            SeriesCopy { hash: s.hash, slot: s.slot, times: Times::Unknown, digest }
+        };
+        let copies = found.series.iter().map(copy).collect();
+        Ok((Arc::new(found), copies))
     }
 
     fn label_names(
