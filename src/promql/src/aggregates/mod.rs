@@ -121,15 +121,21 @@ impl Ctx<'_> {
         Ok(())
     }
 
-    /// Adds all rows to the accumulators of their groups.
+    /// Adds all rows to the accumulators of their groups, which are returned in the order of their first series.
     fn fold_groups(&self, a: &AggregateNode, tl: &Timeline, charge: &mut MemoryCharge) -> Res<FoldedGroups> {
         let mut groups = FoldedGroups::new();
         let (sorts, mut held) = (!a.expr.invariant && a.sorts_rows(), Vec::new());
         let is_subquery = |n: &PlanNode| matches!(n.as_matrix(), Some(MatrixArg::Subquery(_)));
         let has_subquery = sorts && a.expr.find(&is_subquery).is_some();
+        let order = self.order_of(&a.expr).filter(|_| a.without || !a.grouping.is_empty());
         self.rows(&a.expr, tl, &mut |row: Row| {
             self.count_row_work(&row)?;
             let g = groups.group_of(&row, a, tl, charge)?;
+            if let (Some(order), Some(series), Some(first)) = (order, row.series, &mut groups.list[g].2.0)
+                && order.compare(series, *first).is_lt()
+            {
+                *first = series;
+            }
             if sorts {
                 // The operator that collected such rows has counted them. A subquery makes longer ones.
                 charge.add(if has_subquery { row.col.sample_count() } else { 0 })?;
@@ -146,6 +152,7 @@ impl Ctx<'_> {
             self.count_row_work(&row)?;
             groups.list[g].2.1.add(&row, &self.notes, a.expr.span);
         }
+        groups.list = self.in_order(&a.expr, groups.list, |(_, _, (first, _))| *first)?;
         Ok(groups)
     }
 }

@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use koios_model::Labels;
 
 use crate::api::{MemoryCharge, QueryMemory};
-use crate::engine::{Column, Ctx, Res, Row, RowSink, Timeline};
+use crate::engine::{Column, Ctx, Res, Row, RowSink, SeriesOrder, Timeline};
 use crate::plan::AggregateNode;
 use crate::syntax::ast::AggOp;
 
@@ -33,52 +33,62 @@ pub(crate) fn value_order(a: f64, b: f64, is_descending: bool) -> Ordering {
     order.unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }
 
-/// The order of the result. Rows are numbered in the order of their series.
-#[inline]
-fn rank_order(a: &RankedValue, b: &RankedValue, is_top: bool) -> Ordering {
-    value_order(a.0, b.0, is_top).then(a.1.cmp(&b.1))
+/// The order of the result.
+#[derive(Clone, Copy)]
+struct Ranking<'a> {
+    is_top: bool,
+    /// If set, rows are numbered by `Row::series`. If not, their numbers are in the order of their series.
+    series: Option<SeriesOrder<'a>>,
+}
+
+impl Ranking<'_> {
+    #[inline]
+    fn order(self, a: &RankedValue, b: &RankedValue) -> Ordering {
+        let of_rows = || self.series.map_or(a.1.cmp(&b.1), |series| series.compare(a.1, b.1));
+        value_order(a.0, b.0, self.is_top).then_with(of_rows)
+    }
 }
 
 /// The candidates of one step: at least the best `k` values so far, and at most twice as many.
 struct TopCandidates {
     kept: Vec<RankedValue>,
-    /// A value that ranks after this one or with it is not a candidate. NaN while every value is one.
-    worst: f64,
+    /// A value that ranks after this one is not a candidate. NaN while every value is one.
+    worst: RankedValue,
 }
 
 impl TopCandidates {
     #[inline]
-    fn refuses(&self, v: f64, is_top: bool) -> bool {
-        if is_top { v <= self.worst } else { v >= self.worst }
+    fn refuses(&self, new: RankedValue, ranking: Ranking<'_>) -> bool {
+        let is_no_better = if ranking.is_top { new.0 <= self.worst.0 } else { new.0 >= self.worst.0 };
+        is_no_better && (ranking.series.is_none() || ranking.order(&new, &self.worst).is_gt())
     }
 
-    fn add(&mut self, new: RankedValue, k: usize, is_top: bool) {
+    fn add(&mut self, new: RankedValue, k: usize, ranking: Ranking<'_>) {
         if k == 0 {
             return;
         }
         self.kept.push(new);
         if self.kept.len() >= 2 * k {
-            self.worst = self.kept.select_nth_unstable_by(k - 1, |a, b| rank_order(a, b, is_top)).1.0;
+            self.worst = *self.kept.select_nth_unstable_by(k - 1, |a, b| ranking.order(a, b)).1;
             self.kept.truncate(k);
         }
     }
 }
 
 /// State of one group.
-struct TopkGroup {
-    is_top: bool,
+struct TopkGroup<'a> {
+    ranking: Ranking<'a>,
     few: Vec<(u32, Column)>,
     best: Vec<TopCandidates>,
     held: MemoryCharge,
 }
 
-impl TopkGroup {
-    fn new(is_top: bool, budget: &Arc<QueryMemory>) -> Self {
-        Self { is_top, few: Vec::new(), best: Vec::new(), held: budget.charge() }
+impl<'a> TopkGroup<'a> {
+    fn new(ranking: Ranking<'a>, budget: &Arc<QueryMemory>) -> Self {
+        Self { ranking, few: Vec::new(), best: Vec::new(), held: budget.charge() }
     }
 
-    /// Adds the row with number `n`, and returns whether it may be in the result. If not, the next row can have that
-    /// number. `counts` has the parameter k of each step.
+    /// Adds the row with number `n`, and returns whether it may be in the result. `counts` has the parameter k of each step.
     fn add(&mut self, n: u32, col: Column, counts: &[usize]) -> Res<bool> {
         if self.best.is_empty() {
             let most = counts.iter().copied().max().unwrap_or(0);
@@ -89,7 +99,8 @@ impl TopkGroup {
             }
             let candidates: u64 = counts.iter().map(|k| 2 * *k as u64 + 3).sum();
             self.held.add(candidates)?;
-            self.best = counts.iter().map(|_| TopCandidates { kept: Vec::new(), worst: f64::NAN }).collect();
+            self.best =
+                counts.iter().map(|_| TopCandidates { kept: Vec::new(), worst: (f64::NAN, 0) }).collect();
             for (n, col) in std::mem::take(&mut self.few) {
                 self.rank(n, &col, counts);
             }
@@ -103,10 +114,10 @@ impl TopkGroup {
         let mut is_candidate = false;
         // The marks for a histogram and for no value are NaNs, which are never refused.
         for (step, (best, v)) in self.best.iter_mut().zip(col.raw()).enumerate() {
-            if !best.refuses(*v, self.is_top)
+            if !best.refuses((*v, n), self.ranking)
                 && let Some(v) = col.get(step).float()
             {
-                best.add((v, n), counts[step], self.is_top);
+                best.add((v, n), counts[step], self.ranking);
                 is_candidate = true;
             }
         }
@@ -119,7 +130,7 @@ impl TopkGroup {
             Some(best) => std::mem::take(&mut best.kept),
             None => self.few.iter().filter_map(|(n, col)| Some((col.get(step).float()?, *n))).collect(),
         };
-        let order = |a: &RankedValue, b: &RankedValue| rank_order(a, b, self.is_top);
+        let order = |a: &RankedValue, b: &RankedValue| self.ranking.order(a, b);
         if k > 0 && k < all.len() {
             all.select_nth_unstable_by(k - 1, order);
         }
@@ -137,8 +148,10 @@ impl Ctx<'_> {
         tl: &Timeline,
         sink: RowSink<'_>,
     ) -> Res<()> {
-        let mut groups: Groups<TopkGroup> = Groups::new();
-        let mut rows: Vec<(Labels, bool, Option<u32>)> = Vec::new();
+        let mut groups: Groups<TopkGroup<'_>> = Groups::new();
+        // The rows that may be in the result, by ascending number.
+        let mut rows: Vec<(u32, (Labels, bool, Option<u32>))> = Vec::new();
+        let (is_top, series_order) = (a.op == AggOp::Topk, self.order_of(&a.expr));
         let mut charge = self.budget.charge();
         self.rows(&a.expr, tl, &mut |row| {
             self.count_row_work(&row)?;
@@ -146,20 +159,22 @@ impl Ctx<'_> {
             if row.col.has_hists() {
                 self.notes.histogram_ignored(a.expr.span, a.op.as_str());
             }
-            let g = groups.find_group(&row, a, || TopkGroup::new(a.op == AggOp::Topk, &self.budget));
-            if groups.list[g].2.add(rows.len() as u32, row.col, counts)? {
+            let ranking = Ranking { is_top, series: row.series.and(series_order) };
+            let n = ranking.series.and(row.series).unwrap_or(rows.len() as u32);
+            let g = groups.find_group(&row, a, || TopkGroup::new(ranking, &self.budget));
+            if groups.list[g].2.add(n, row.col, counts)? {
                 charge.add_bytes(row.labels.heap_bytes() as u64)?;
-                rows.push((row.labels, row.drop_name, row.series));
+                rows.push((n, (row.labels, row.drop_name, row.series)));
             }
             Ok(())
         })?;
         // Most rows are among the best only at a few steps.
         let mut picked: HashMap<u32, Vec<(u32, f64)>> = HashMap::new();
         let mut order = Vec::new();
-        for (_, _, ranking) in &mut groups.list {
+        for (_, _, group) in &mut groups.list {
             for (step, k) in counts.iter().enumerate() {
-                self.count_work(RANK_WORK * (1 + ranking.few.len() + 2 * k))?;
-                for (v, n) in ranking.chosen(step, *k) {
+                self.count_work(RANK_WORK * (1 + group.few.len() + 2 * k))?;
+                for (v, n) in group.chosen(step, *k) {
                     charge.add(1)?;
                     let steps = picked.entry(n).or_default();
                     if steps.is_empty() {
@@ -168,7 +183,7 @@ impl Ctx<'_> {
                     steps.push((step as u32, v));
                 }
             }
-            (ranking.few, ranking.best) = (Vec::new(), Vec::new());
+            (group.few, group.best) = (Vec::new(), Vec::new());
         }
         // The order of the result matters only in an instant query.
         if tl.n > 1 {
@@ -177,7 +192,8 @@ impl Ctx<'_> {
         let mut restore_labels = self.label_restorer(&a.expr);
         for n in order {
             let Some(steps) = picked.remove(&n) else { continue };
-            let (labels, drop_name, series) = std::mem::take(&mut rows[n as usize]);
+            let at = rows.partition_point(|(number, _)| *number < n);
+            let (labels, drop_name, series) = std::mem::take(&mut rows[at].1);
             let mut row = Row { labels, drop_name, col: Column::absent(tl.n), series };
             steps.into_iter().for_each(|(step, v)| row.col.set_float(step as usize, v));
             restore_labels(&mut row)?;
@@ -194,7 +210,10 @@ mod tests {
 
     #[test]
     fn equal_values_rank_by_their_series() {
-        let mut group = TopkGroup::new(true, &QueryMemory::new(&EvalLimits::default(), &QueryControl::new()));
+        let mut group = TopkGroup::new(
+            Ranking { is_top: true, series: None },
+            &QueryMemory::new(&EvalLimits::default(), &QueryControl::new()),
+        );
         let kept = (0..1000).filter(|n| group.add(*n, Column::floats(vec![1.0]), &[3]).unwrap()).count();
         assert_eq!(kept, FEW + 3 * FEW_TIMES);
         assert_eq!(group.chosen(0, 3), [(1.0, 0), (1.0, 1), (1.0, 2)]);
@@ -207,16 +226,16 @@ mod tests {
             vec![f64::from(n * 7919 % 101), if n.is_multiple_of(7) { f64::NAN } else { f64::from(n % 5) }]
         };
         for (top, k) in [(true, 3), (false, 3), (true, 1), (false, 40), (true, 2000)] {
-            let mut ranking = TopkGroup::new(top, &budget);
+            let mut group = TopkGroup::new(Ranking { is_top: top, series: None }, &budget);
             for n in 0..1000 {
-                ranking.add(n, Column::floats(values(n)), &[k, k]).unwrap();
+                group.add(n, Column::floats(values(n)), &[k, k]).unwrap();
             }
-            assert_eq!(ranking.best.is_empty(), k == 2000);
+            assert_eq!(group.best.is_empty(), k == 2000);
             for step in 0..2 {
                 let mut want: Vec<RankedValue> = (0..1000).map(|n| (values(n)[step], n)).collect();
-                want.sort_by(|a, b| rank_order(a, b, top));
+                want.sort_by(|a, b| group.ranking.order(a, b));
                 want.truncate(k);
-                let got = ranking.chosen(step, k);
+                let got = group.chosen(step, k);
                 let rows = |r: &[RankedValue]| r.iter().map(|r| r.1).collect::<Vec<_>>();
                 assert_eq!(rows(&got), rows(&want), "top {top}, k {k}, step {step}");
             }

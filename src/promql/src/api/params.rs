@@ -111,12 +111,18 @@ pub struct Select {
     pub max_time_ms: i64,
     /// What the select is used for.
     pub hints: SelectHints,
+    /// Whether the series may come in any order. The engine then asks `SeriesSet::compare` where the order matters.
+    pub is_unordered: bool,
 }
 
 impl Select {
-    /// The grouping labels, if the series are only counted by them. Then their order within a group does not matter.
+    /// The labels by which the series must be ordered, if their order does not matter otherwise: the grouping labels if
+    /// they are only counted, and none if they are unordered.
     pub fn counted_by(&self) -> Option<&[String]> {
         let SelectHints { func, grouping, by, .. } = &self.hints;
+        if self.is_unordered {
+            return Some(&[]);
+        }
         (*by && matches!(func.as_str(), "count" | "group")).then_some(grouping)
     }
 

@@ -1,5 +1,6 @@
 //! The traits by which the engine reads the series of a select, and series in memory.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use koios_model::{Labels, SampleColumns};
@@ -19,6 +20,19 @@ pub trait SeriesSet: Send + Sync {
     /// Whether the series are sorted by labels. If not, the engine sorts their positions. Neighbours with the same values
     /// of `Select::counted_by` may be in any order.
     fn is_sorted(&self) -> bool;
+
+    /// The label order of the series at two positions of a sorted set. A set that leaves some series in any order, or that
+    /// contains such a set, must implement this.
+    fn compare(&self, a: usize, b: usize) -> Ordering {
+        a.cmp(&b)
+    }
+
+    /// Sorts series as `compare` does, and returns their indexes in `positions`. A set may have a faster way for many.
+    fn order(&self, positions: &[usize]) -> Vec<usize> {
+        let mut order = Vec::from_iter(0..positions.len());
+        order.sort_unstable_by(|a, b| self.compare(positions[*a], positions[*b]));
+        order
+    }
 
     /// A reader for one thread. Only the labels in `labels` are needed; `None` means all.
     fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a>;

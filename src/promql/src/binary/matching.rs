@@ -67,11 +67,19 @@ impl Ctx<'_> {
         let default = VectorMatching::default();
         let m = b.matching.as_ref().unwrap_or(&default);
         let (many_node, one_node) = b.many_and_one();
-        if b.is_only_grouped && m.include.is_empty() {
+        if b.streams_many() {
             let one = self.collect(one_node, tl)?;
             let mut matcher = VectorMatcher::new(self, b, m, span, tl, one.rows)?;
             matcher.is_streamed = true;
-            self.rows(many_node, tl, &mut |row| matcher.add_many(row, sink))?;
+            if matcher.one.has_overlap && self.order_of(many_node).is_some() {
+                // The error about duplicates names the first group in the order of this side.
+                let many = self.collect(many_node, tl)?;
+                for row in self.in_order(many_node, many.rows, |row| row.series)? {
+                    matcher.add_many(row, sink)?;
+                }
+            } else {
+                self.rows(many_node, tl, &mut |row| matcher.add_many(row, sink))?;
+            }
             return matcher.finish(sink);
         }
         let (left, right) = (self.collect(&b.lhs, tl)?, self.collect(&b.rhs, tl)?);
@@ -108,7 +116,11 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         // for the "many" side.
         let fill = |number: &Option<NumberLiteral>| number.as_ref().map(|n| n.value);
         let (fill_many, fill_one) = (fill(&m.fill_left), fill(&m.fill_right));
-        let one = OneSide::new(ctx, m, one)?;
+        let (mut one, one_node) = (OneSide::new(ctx, m, one)?, b.many_and_one().1);
+        if one.has_overlap && ctx.order_of(one_node).is_some() {
+            // The error about duplicates names the first rows.
+            one = OneSide::new(ctx, m, ctx.in_order(one_node, one.rows, |row| row.series)?)?;
+        }
         let tracks = fill_many.is_some() || m.card == MatchCardinality::OneToOne;
         Ok(Self {
             ctx,
@@ -149,7 +161,10 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
             }
             _ => self.step_by_step(&row, g)?,
         }
-        if self.is_streamed { self.out.pass_on(self.ctx, sink) } else { Ok(()) }
+        if !self.is_streamed {
+            return Ok(());
+        }
+        self.out.pass_on(self.ctx, &mut |result| sink(Row { series: row.series, ..result }))
     }
 
     /// Adds the results of `fill` for the "many" side, reports the first error, and passes on the results that are left.
@@ -236,7 +251,7 @@ impl<'a, 'c> VectorMatcher<'a, 'c> {
         }
         if self.is_streamed && self.m.include.is_empty() {
             // The aggregation above does not look at the metric name of floats.
-            return sink(Row::new(row.labels, false, row.col));
+            return sink(Row { drop_name: false, ..row });
         }
         let labels = self.result_labels(&row.labels, &other.labels);
         if self.is_streamed {

@@ -3,8 +3,7 @@
 //! A row has the values of one series at all steps. Rows are passed one at a time from selectors through functions
 //! to the operators above, so the result of a `rate` inside a `sum` is never in memory as a whole. Operators that
 //! need all rows at once collect them, which counts against the memory limit. The result does not depend on the
-//! order of the inputs, because every select is sorted by labels first, nor on the number of threads, see
-//! `parallel`.
+//! order of the inputs, see `sorted_input`, nor on the number of threads, see `parallel`.
 
 mod annotations;
 mod cancellation;
@@ -43,6 +42,7 @@ pub(crate) use label_index::LabelIndex;
 pub(crate) use pushdown::{PrecomputedRows, evaluate_part, pushdown_parts, to_precomputed};
 pub(crate) use rows::{METADATA_LABELS, drop_metadata, same_labelset};
 pub(crate) use scalar::{go_max, go_min};
+pub(crate) use sorted_input::SeriesOrder;
 pub(crate) use step_windows::{WindowBounds, WindowPiece};
 pub(crate) use timeline::Timeline;
 pub(crate) use window::{RangeSeries, SeriesSamples, Window};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use koios_model::{CounterReset, FloatHistogram, Labels, SampleColumns, is_stale};
 
-use crate::plan::{PlanNode, PlanNodeKind, SelectNode};
+use crate::plan::{PlanNode, SelectNode};
 use crate::syntax::ast::RangeEdges;
 
 use super::{CellValue, Column, Ctx, METADATA_LABELS, Res, Row, RowSink, Timeline, WindowBounds};
@@ -55,13 +55,10 @@ impl<'c> Ctx<'c> {
 
     /// Returns a function that gives a row of `node` all its labels. Its selector may have read only some of them.
     pub fn label_restorer<'s>(&'s self, node: &PlanNode) -> impl FnMut(&mut Row) -> Res<()> + use<'s, 'c> {
-        let select = match &node.unwrap_parens().kind {
-            PlanNodeKind::Call(c) => {
-                c.args.iter().find(|arg| arg.as_matrix().is_some()).and_then(PlanNode::as_select)
-            }
-            _ => node.as_select(),
-        };
-        let input = select.filter(|select| select.labels.is_some()).map(|select| &self.inputs[select.input]);
+        let input = node
+            .series_select()
+            .filter(|select| select.labels.is_some())
+            .map(|select| &self.inputs[select.input]);
         let mut source = input.map(|input| (input, input.set.reader(None)));
         move |row| {
             if let (Some((input, reader)), Some(number)) = (&mut source, row.series) {

@@ -20,7 +20,7 @@ use super::node::{
     AggregateNode, BinaryNode, CallNode, MatrixArg, PlanNode, PlanNodeKind, SelectNode, SubqueryNode,
     has_one_name,
 };
-use super::{TIME_MAX_MS, grouped_join};
+use super::{TIME_MAX_MS, grouped_join, series_order};
 
 /// Functions that support `anchored`, and those of them that also support `smoothed`.
 const ANCHORED: [&str; 5] = ["changes", "delta", "increase", "rate", "resets"];
@@ -58,6 +58,9 @@ pub(super) fn build(expr: &Expr, params: &QueryParams) -> Result<(PlanNode, Vec<
     let timeline = Timeline::new(params.start_ms, params.end_ms, step);
     b.check_steps(&timeline)?;
     let root = b.node(expr, &timeline)?;
+    if params.is_instant() {
+        series_order::mark(&root, &mut b.selects);
+    }
     Ok((root, b.selects))
 }
 
@@ -302,6 +305,7 @@ impl Builder<'_> {
             min_time_ms: min,
             max_time_ms: max,
             hints,
+            is_unordered: false,
         });
     }
 

@@ -8,6 +8,7 @@ mod division;
 mod duration;
 mod grouped_join;
 mod node;
+mod series_order;
 
 use std::sync::Arc;
 

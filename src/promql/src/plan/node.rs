@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use koios_model::{METRIC_NAME, MatchType, Matcher};
 
+use crate::functions::maps_windows;
 use crate::syntax::ast::{AggOp, BinaryOp, MatchCardinality, RangeEdges, Span, ValueType, VectorMatching};
 use crate::syntax::functions::Function;
 
@@ -140,6 +141,18 @@ impl PlanNode {
         }
     }
 
+    /// The selector to which `Row::series` refers in the rows of this node. Only for a selector, a range function of
+    /// one, and an operator that passes on the results of its "many" side one at a time.
+    pub fn series_select(&self) -> Option<&SelectNode> {
+        match &self.unwrap_parens().kind {
+            PlanNodeKind::Call(c) if maps_windows(c.func.name) => {
+                c.args.iter().find(|arg| arg.as_matrix().is_some()).and_then(PlanNode::as_select)
+            }
+            PlanNodeKind::Binary(b) if b.streams_many() => b.many_and_one().0.series_select(),
+            _ => self.as_select(),
+        }
+    }
+
     /// Returns the range vector argument, if the node is one.
     pub fn as_matrix(&self) -> Option<&MatrixArg> {
         match &self.unwrap_parens().kind {
@@ -150,6 +163,11 @@ impl PlanNode {
 }
 
 impl BinaryNode {
+    /// Whether it is known beforehand that no two rows of the "many" side give results with equal labels.
+    pub fn streams_many(&self) -> bool {
+        self.is_only_grouped && self.matching.as_ref().is_some_and(|m| m.include.is_empty())
+    }
+
     /// The operand that may have several elements in a match group, and the other one.
     pub fn many_and_one(&self) -> (&PlanNode, &PlanNode) {
         let is_swapped = self.matching.as_ref().is_some_and(|m| m.card == MatchCardinality::OneToMany);

@@ -83,12 +83,15 @@ fn store(n: &mut Numbers, pods: usize) -> Vec<Arc<MemorySeries>> {
             }
         }
     }
+    (1..all.len()).for_each(|at| all.swap(at, n.below(at + 1)));
     all
 }
 
 /// Series that give only the labels that are asked for, and count how often that left some out.
 struct Pruning {
     list: MemorySet,
+    /// Whether the engine is told that the series are sorted, although they are not.
+    is_unordered: bool,
     pruned: Arc<AtomicUsize>,
 }
 
@@ -100,7 +103,11 @@ impl SeriesSet for Pruning {
     }
 
     fn is_sorted(&self) -> bool {
-        self.list.is_sorted()
+        self.is_unordered || self.list.is_sorted()
+    }
+
+    fn compare(&self, a: usize, b: usize) -> std::cmp::Ordering {
+        self.list.series[a].labels.cmp(&self.list.series[b].labels)
     }
 
     fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
@@ -156,15 +163,20 @@ fn shown(output: Result<QueryOutput, EvalError>) -> String {
     )
 }
 
-/// Evaluates a query with a helper and with as few labels as it asks for.
+/// Evaluates a query with a helper, and with as few labels and as little order as it asks for.
 fn pruned(store: &[Arc<MemorySeries>], plan: &Arc<QueryPlan>, pruned: &Arc<AtomicUsize>) -> String {
     let inputs = plan.selects().iter().map(|select| {
         let series = store.iter().filter(|s| select.matches(&s.labels)).cloned().collect();
-        Box::new(Pruning { list: MemorySet { series, until_ms: None }, pruned: pruned.clone() }) as _
+        Box::new(Pruning {
+            list: MemorySet { series, until_ms: None },
+            is_unordered: select.is_unordered,
+            pruned: pruned.clone(),
+        }) as _
     });
     shown(plan.evaluate_parallel(inputs.collect(), Vec::new(), &QueryControl::new(), Arc::new(Helper)))
 }
 
+/// Evaluates a query over sorted series with all their labels.
 fn listed(store: &[Arc<MemorySeries>], plan: &QueryPlan) -> Result<QueryOutput, EvalError> {
     plan.evaluate(plan.inputs_from(store, None), &QueryControl::new())
 }
@@ -251,4 +263,30 @@ fn rankings_of_many_series_are_the_first_of_all_in_order() {
         }
     }
     assert!(count.load(Ordering::Relaxed) > 10_000);
+}
+
+#[test]
+fn unordered_series_give_what_sorted_ones_give() {
+    let (count, mut unordered, mut errors) = (Arc::new(AtomicUsize::new(0)), 0, 0);
+    for seed in 0..40 {
+        let n = &mut Numbers(seed << 32);
+        let store = store(n, [5, 60][seed as usize % 2]);
+        for _ in 0..40 {
+            let arg = n.pick(&["many", "(one)", "delta(many[1m])", "{id=\"1\"}", "many offset 1m"]);
+            let by = n.pick(&["", "by (ns)", "by (pod, Zone)", "without (id, pod)", "by (__name__)"]);
+            let on = n.pick(&["on (pod)", "on (ns)", "on (pod, id)", "ignoring (node)"]);
+            let query = match n.below(6) {
+                0..=2 => format!("{} {by} ({arg})", n.pick(&["sum", "avg", "count", "group"])),
+                3 => format!("{}({}, {arg})", n.pick(&["topk", "bottomk"]), 1 + n.below(4)),
+                _ => format!("one {} {on} {arg}", n.pick(&["and", "unless", "/", "<"])),
+            };
+            let params = params(n);
+            let plan = plan(&query, &QueryParams { end_ms: params.start_ms, step_ms: 0, ..params });
+            let want = shown(listed(&store, &plan));
+            assert_eq!(pruned(&store, &plan, &count), want, "{query}, seed {seed}");
+            unordered += plan.selects().iter().filter(|select| select.is_unordered).count();
+            errors += usize::from(want.starts_with("Err"));
+        }
+    }
+    assert!(unordered > 1200 && errors > 50, "{unordered} unordered selects, {errors} errors");
 }

@@ -64,6 +64,10 @@ impl SeriesSet for ShardSeries {
         self.all.is_sorted()
     }
 
+    fn compare(&self, a: usize, b: usize) -> std::cmp::Ordering {
+        self.all.compare(self.positions[a], self.positions[b])
+    }
+
     fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
         Box::new(ShardReader { all: self.all.reader(labels), positions: &self.positions })
     }

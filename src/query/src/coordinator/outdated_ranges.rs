@@ -76,7 +76,14 @@ mod tests {
         });
         let list = MergedList { series: series.collect(), ..MergedList::default() };
         let hints = SelectHints { range_ms, ..SelectHints::default() };
-        let select = Select { id: 0, matchers: Vec::new(), min_time_ms: 1, max_time_ms: 400, hints };
+        let select = Select {
+            id: 0,
+            matchers: Vec::new(),
+            min_time_ms: 1,
+            max_time_ms: 400,
+            hints,
+            is_unordered: false,
+        };
         let holders = vec!["a".to_owned()];
         let mut gaps = vec![MissingRange {
             from: 0,

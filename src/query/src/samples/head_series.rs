@@ -2,8 +2,9 @@
 //!
 //! The series are sorted, and their copies and replicas are found, by the numbers of their pairs. Labels are made only as
 //! far as the engine asks for them, or for series that no other source has. Owns that case; everything else is `merge`.
-//! Invariant: the engine reads the same series in the same order as from a list.
+//! Invariant: the engine reads the same series as from a list, and in the same order as far as it needs one.
 
+use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Range;
 
@@ -24,6 +25,8 @@ const PRELOADED: usize = 64;
 pub struct HeadSeries {
     list: InternedList,
     order: LabelOrder,
+    /// Whether `order` is that of all labels.
+    is_ordered: bool,
     /// As `HiddenLabels::replicas`.
     replicas: Vec<u32>,
     options: ReadOptions,
@@ -46,8 +49,9 @@ impl HeadSeries {
         counted_by: Option<&[String]>,
     ) -> Result<Self, InternedList> {
         let Some(hidden) = hide_labels(&mut list, reader) else { return Err(list) };
-        let order = LabelOrder::new(&list, counted_by.filter(|_| hidden.hashes_hold));
-        Ok(Self { list, order, replicas: hidden.replicas, options: reader.options.clone() })
+        let counted_by = counted_by.filter(|_| hidden.hashes_hold);
+        let (order, is_ordered) = (LabelOrder::new(&list, counted_by), counted_by.is_none());
+        Ok(Self { list, order, is_ordered, replicas: hidden.replicas, options: reader.options.clone() })
     }
 
     /// What the series are made of.
@@ -119,6 +123,12 @@ impl HeadSeries {
         &self.list.series[position as usize]
     }
 
+    /// The first of the series with the labels at a position of the set.
+    #[inline]
+    fn first_copy(&self, at: usize) -> &InternedSeries {
+        self.series(self.order.series_of(at..at + 1)[0])
+    }
+
     #[inline]
     fn chunks(&self, position: u32) -> &[Chunk] {
         self.list.chunks_of(self.series(position))
@@ -176,6 +186,25 @@ impl SeriesSet for HeadSeries {
         true
     }
 
+    fn compare(&self, a: usize, b: usize) -> Ordering {
+        if self.is_ordered {
+            return a.cmp(&b);
+        }
+        let ((table_a, a), (table_b, b)) =
+            (self.list.pairs_of(self.first_copy(a)), self.list.pairs_of(self.first_copy(b)));
+        let is_one_table = std::ptr::eq(table_a, table_b);
+        let others = a.iter().zip(b).filter(|(a, b)| !is_one_table || a != b);
+        let mut orders = others.map(|(a, b)| table_a.text(*a).cmp(&table_b.text(*b)));
+        orders.find(|order| order.is_ne()).unwrap_or(a.len().cmp(&b.len()))
+    }
+
+    fn order(&self, positions: &[usize]) -> Vec<usize> {
+        let series = positions.iter().map(|&at| *self.first_copy(at)).collect();
+        let (tables, lists) = (self.list.tables.clone(), self.list.lists.clone());
+        let order = LabelOrder::new(&InternedList { series, tables, lists, ..InternedList::default() }, None);
+        order.series_of(0..order.len()).iter().map(|&at| at as usize).collect()
+    }
+
     fn reader<'a>(&'a self, labels: Option<&'a [String]>) -> Box<dyn SeriesReader + 'a> {
         Box::new(HeadSeriesReader { set: self, maker: LabelMaker::new(&self.list, labels), preloaded: 0..0 })
     }
@@ -213,7 +242,7 @@ impl HeadSeriesReader<'_> {
 
 impl SeriesReader for HeadSeriesReader<'_> {
     fn labels(&mut self, at: usize) -> Result<Labels, EvalError> {
-        Ok(self.maker.labels_of(self.set.series(self.set.order.series_of(at..at + 1)[0])))
+        Ok(self.maker.labels_of(self.set.first_copy(at)))
     }
 
     fn read(

@@ -1,0 +1,87 @@
+//! Finds the selects of an instant query whose series need not be sorted.
+//!
+//! Sorting costs about as much for each series as one step does. Some operators depend on the order of their rows only
+//! for a few of them, which they compare by `SeriesSet::compare`:
+//!
+//! - `sum`, `avg`, `count` and `group`, for the order of their groups;
+//! - `topk` and `bottomk` without grouping, for equal values;
+//! - operators between vectors, for the series that an error names. This holds for the "one" side, and for the "many"
+//!   side if its rows go straight into one of those aggregations. The right side of `and` and `unless` has no order.
+
+use koios_model::METRIC_NAME;
+
+use crate::api::Select;
+use crate::syntax::ast::{AggOp, BinaryOp, ValueType};
+
+use super::{MatrixArg, PlanNode, PlanNodeKind};
+
+/// Sets `Select::is_unordered` where all uses of a select allow it. `root` must be that of an instant query.
+pub(super) fn mark(root: &PlanNode, selects: &mut [Select]) {
+    let mut ordered_uses = vec![0; selects.len()];
+    count_uses(root, true, &mut ordered_uses);
+    selects.iter_mut().zip(ordered_uses).for_each(|(select, uses)| select.is_unordered = uses == 0);
+}
+
+/// Adds, for each select, the number of its uses at or below `node` that need an order.
+fn count_uses(node: &PlanNode, has_one_step: bool, ordered_uses: &mut [usize]) {
+    if let Some(select) = node.as_select() {
+        ordered_uses[select.input] += 1;
+        return;
+    }
+    let has_one_step = has_one_step && !matches!(node.kind, PlanNodeKind::Matrix(MatrixArg::Subquery(_)));
+    node.children().for_each(|child| count_uses(child, has_one_step, ordered_uses));
+    if has_one_step && let Some(select) = unordered_argument(node).and_then(PlanNode::series_select) {
+        ordered_uses[select.input] -= 1;
+    }
+}
+
+/// The argument of an operator whose rows may come in any order.
+fn unordered_argument(node: &PlanNode) -> Option<&PlanNode> {
+    match &node.kind {
+        PlanNodeKind::Aggregate(a) => {
+            let is_free = match a.op {
+                // To divide series by their names costs less than to compare each of them.
+                AggOp::Count | AggOp::Group => a.without || a.grouping != [METRIC_NAME],
+                AggOp::Topk | AggOp::Bottomk => !a.without && a.grouping.is_empty(),
+                op => matches!(op, AggOp::Sum | AggOp::Avg),
+            };
+            is_free.then_some(&a.expr)
+        }
+        PlanNodeKind::Binary(b) if b.lhs.ty == ValueType::Vector && b.rhs.ty == ValueType::Vector => {
+            let fills = b.matching.as_ref().is_some_and(|m| m.fill_left.is_some() || m.fill_right.is_some());
+            (b.op != BinaryOp::Or && !fills).then(|| b.many_and_one().1)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{QueryParams, QueryPlan, parse};
+
+    #[test]
+    fn series_are_sorted_where_the_result_depends_on_it() {
+        let unordered = |query: &str, params: &QueryParams| {
+            let plan = QueryPlan::new(&parse(query).unwrap(), params).unwrap();
+            let selects = plan.selects().iter().filter(|select| select.is_unordered);
+            String::from_iter(selects.map(|select| select.matchers[0].value.as_str()))
+        };
+        for (query, want) in [
+            ("a", ""),
+            ("sum by (x) (rate(a[1m])) / count((b))", "ab"),
+            ("count by (__name__) (a) or max(b) or stddev(c) or sum(-d)", ""),
+            ("topk(3, a) + topk by (x) (3, b) + limitk(3, c)", "a"),
+            ("a / b", "b"),
+            ("a / a", ""),
+            ("a + fill (0) b", ""),
+            ("a * on (x) group_right () b", "a"),
+            ("sum(a * on (x) group_left () b)", "ab"),
+            ("sum(a * on (x) group_left (y) b)", "b"),
+            ("(a or b) and c unless d", "cd"),
+            ("sum(max_over_time(sum(a)[5m:]))", ""),
+        ] {
+            assert_eq!(unordered(query, &QueryParams::instant(0)), want, "{query}");
+            assert_eq!(unordered(query, &QueryParams::range(0, 10, 1)), "", "{query}");
+        }
+    }
+}
