@@ -75,7 +75,7 @@ impl HeadView {
         window: &Window,
         with_digests: bool,
     ) -> FoundSeries {
-        let mut chunks = Vec::new();
+        let mut scratch = Vec::new();
         loop {
             let reader = self.isolation.read();
             let (mut series, mut copies) = (Vec::new(), Vec::new());
@@ -86,7 +86,7 @@ impl HeadView {
                 let state = cell.lock();
                 let Some(mut times) = state.times(window, reader.sees) else { return Ok(()) };
                 let digest = if with_digests && indexed.slot == ReplicaSlot::PUSHED {
-                    self.digest(&state, window, reader.sees, &mut chunks)
+                    self.digest(&state, window, reader.sees, &mut scratch)
                 } else {
                     None
                 };
@@ -107,13 +107,13 @@ impl HeadView {
     }
 
     /// Hashes the newest sample if the query uses no other, else the chunks as they are stored. So equal samples in
-    /// different chunks have different digests, which only costs time. `chunks` is scratch space.
+    /// different chunks have different digests, which only costs time.
     fn digest(
         &self,
         series: &SeriesState,
         window: &Window,
         sees: VisibleBatches,
-        chunks: &mut Vec<Chunk>,
+        scratch: &mut Vec<u8>,
     ) -> Option<NonZeroU64> {
         // Only the chunks have the start timestamps.
         if let Some(first_evaluation) = window.newest_at
@@ -123,9 +123,10 @@ impl HeadView {
         {
             return NonZeroU64::new(xxh3_64_with_seed([t.to_le_bytes(), v.to_le_bytes()].as_flattened(), 0));
         }
-        chunks.clear();
-        series.read(window.mint, window.maxt, sees, self.rule(), chunks).ok()?;
-        NonZeroU64::new(chunks.iter().fold(1, |digest, chunk| xxh3_64_with_seed(&chunk.data, digest)))
+        let mut digest = 1;
+        let add = |data: &[u8]| digest = xxh3_64_with_seed(data, digest);
+        series.visit_data((window.mint, window.maxt), sees, self.rule(), scratch, add).ok()?;
+        NonZeroU64::new(digest)
     }
 }
 

@@ -190,6 +190,16 @@ impl OpenChunk {
         }
     }
 
+    /// Replaces the content of `out` by the data of `to_chunk`.
+    #[inline]
+    pub(crate) fn copy_data(&self, out: &mut Vec<u8>) {
+        out.clear();
+        match &self.samples {
+            OpenSamples::Xor(a) => a.copy_to(out),
+            _ => out.extend_from_slice(&self.to_chunk().data),
+        }
+    }
+
     pub(crate) fn to_chunk(&self) -> Chunk {
         let data = match &self.samples {
             OpenSamples::Xor(a) => a.to_bytes(),

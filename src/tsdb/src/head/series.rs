@@ -349,6 +349,35 @@ impl SeriesState {
         Ok(())
     }
 
+    /// Passes on the data of the chunks that `read` returns, usually without an allocation.
+    ///
+    /// # Errors
+    /// As `read`.
+    #[inline]
+    pub(crate) fn visit_data(
+        &self,
+        (mint, maxt): (i64, i64),
+        sees: VisibleBatches,
+        rule: ChunkRule,
+        scratch: &mut Vec<u8>,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<(), ChunkError> {
+        if self.late.is_some() || !sees.contains(self.last_batch) {
+            let mut chunks = Vec::new();
+            self.read(mint, maxt, sees, rule, &mut chunks)?;
+            chunks.iter().for_each(|chunk| visit(&chunk.data));
+        } else if let Some(open) = &self.open {
+            if mint < open.min_time {
+                self.closed.iter().filter(|c| c.overlaps(mint, maxt)).for_each(|c| visit(c.data()));
+            }
+            if open.min_time <= maxt && mint <= open.last_time() {
+                open.copy_data(scratch);
+                visit(scratch);
+            }
+        }
+        Ok(())
+    }
+
     fn read_in_order(
         &self,
         mint: i64,

@@ -3,8 +3,7 @@
 use super::*;
 use koios_model::SampleColumns;
 
-const RULE: ChunkRule =
-    ChunkRule { range_ms: 7_200_000, samples: 120, xor2: false, histograms_st: false };
+const RULE: ChunkRule = ChunkRule { range_ms: 7_200_000, samples: 120, xor2: false, histograms_st: false };
 
 fn chunks(s: &SeriesState, upto: u64) -> Vec<Chunk> {
     let upto = VisibleBatches::upto(upto);
@@ -54,6 +53,23 @@ fn batches_hide_until_committed() {
     assert_eq!(s.older.as_ref().unwrap().len(), 2);
     s.begin_batch(6, u64::MAX);
     assert!(s.older.is_none());
+}
+
+#[test]
+fn the_data_that_is_visited_is_that_which_is_read() {
+    let mut s = SeriesState::default();
+    for i in 0..300 {
+        s.begin_batch(i as u64 + 1, u64::MAX);
+        s.append(i * 15_000, i as f64, 0, RULE);
+    }
+    for sees in [VisibleBatches::ALL, VisibleBatches::upto(299)] {
+        for (from, to) in [(0, 299), (130, 140), (239, 240), (290, 400), (300, 400)] {
+            let (range, mut read, mut visited) = ((from * 15_000, to * 15_000), Vec::new(), Vec::new());
+            s.read(range.0, range.1, sees, RULE, &mut read).unwrap();
+            s.visit_data(range, sees, RULE, &mut Vec::new(), |data| visited.push(data.to_vec())).unwrap();
+            assert_eq!(visited, Vec::from_iter(read.iter().map(|chunk| chunk.data.to_vec())));
+        }
+    }
 }
 
 #[test]
