@@ -207,22 +207,18 @@ impl SharedListing {
         let own = [Some(self.storage.view().digest()), Some(listing.digest)];
         let Some(place) = seen.first_with_news(own, &peers) else { return false };
         let ((peer, learned), asked_ns) = (peers[place], self.storage.clock.mono_ns());
-        let told = if peer.is_alive() {
+        let listing = if peer.is_alive() {
             self.peers.call::<ListingCall>(peer, &(), CALL_TIMEOUT).await.ok()
         } else {
             None
         };
-        match told {
-            Some(told) => {
-                if catalogue.follow(told, asked_ns).await {
-                    seen.record(learned, &peers);
-                }
+        if let Some(listing) = listing {
+            if catalogue.follow(listing, asked_ns).await {
+                seen.record(learned, &peers);
             }
+        } else if catalogue.refresh().await.is_ok() {
             // A listing has the blocks of all peers.
-            None if catalogue.refresh().await.is_ok() => {
-                peers.iter().for_each(|peer| seen.record(peer.1, std::slice::from_ref(peer)));
-            }
-            None => {}
+            peers.iter().for_each(|peer| seen.record(peer.1, std::slice::from_ref(peer)));
         }
         true
     }

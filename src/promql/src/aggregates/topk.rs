@@ -25,6 +25,8 @@ const FEW_TIMES: usize = 8;
 
 /// A value and its row number.
 type RankedValue = (f64, u32);
+/// A row without its values: `labels`, `drop_name` and `series`.
+type Candidate = (Labels, bool, Option<u32>);
 
 /// The order of `sort` and `bottomk`, or of `sort_desc` and `topk`. NaN comes last in both.
 #[inline]
@@ -150,7 +152,7 @@ impl Ctx<'_> {
     ) -> Res<()> {
         let mut groups: Groups<TopkGroup<'_>> = Groups::new();
         // The rows that may be in the result, by ascending number.
-        let mut rows: Vec<(u32, (Labels, bool, Option<u32>))> = Vec::new();
+        let mut rows: Vec<(u32, Candidate)> = Vec::new();
         let (is_top, series_order) = (a.op == AggOp::Topk, self.order_of(&a.expr));
         let mut charge = self.budget.charge();
         self.rows(&a.expr, tl, &mut |row| {

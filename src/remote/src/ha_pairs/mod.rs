@@ -36,6 +36,9 @@ pub struct Sender {
     pub replica: String,
 }
 
+/// The position of the sender of a series among those of its batch, and that of its replica label.
+type SenderOfSeries = (usize, Option<u16>);
+
 /// Some series of a batch.
 #[derive(Debug, Default)]
 pub struct BatchPart {
@@ -68,8 +71,8 @@ impl HaLabels {
         Some((values, position))
     }
 
-    /// The senders of a batch, each once. For each series the position of its sender there, and that of `search`.
-    fn senders(&self, batch: &PushBatch) -> (Vec<Option<Sender>>, Vec<(usize, Option<u16>)>) {
+    /// The senders of a batch, each once, and that of each series.
+    fn senders(&self, batch: &PushBatch) -> (Vec<Option<Sender>>, Vec<SenderOfSeries>) {
         let (mut senders, mut by_sender, mut by_values) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let mut of_series = Vec::with_capacity(batch.series.len());
         for series in &batch.series {

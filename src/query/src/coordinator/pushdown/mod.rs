@@ -63,6 +63,7 @@ pub struct QueryInput<'a> {
 
 /// What the engine gets for a select.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one for each select of a query")]
 pub enum FetchedInput {
     /// Its series.
     Series(SelectResult),
@@ -156,7 +157,7 @@ impl Coordinator {
         let head = &self.local_querier.head;
         match head.matching_at_most(&select.matchers) {
             0 => 0,
-            ..=QUICK_SERIES_MAX => head.matching(&select.matchers),
+            1..=QUICK_SERIES_MAX => head.matching(&select.matchers),
             _ => {
                 let (head, matchers) = (head.clone(), select.matchers.clone());
                 run_on_pool(&*self.local_querier.pool, move || head.matching(&matchers)).await.unwrap_or(0)
