@@ -209,122 +209,33 @@ pub struct EvaluateRequest {
     pub column: u64,
     #[prost(bool, tag = "14")]
     pub partial: bool,
-    /// Decline when the chunks are smaller than the rows.
-    #[prost(bool, tag = "15")]
-    pub only_if_smaller: bool,
     /// Name and generation of the nodes whose heads are asked. Blocks that are copies of these heads may be left out.
     #[prost(string, repeated, tag = "16")]
     pub heads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// The last message has `end`.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct EvaluateReply {
-    #[prost(message, repeated, tag = "1")]
-    pub rows: ::prost::alloc::vec::Vec<PushedRow>,
-    #[prost(message, optional, tag = "2")]
-    pub end: ::core::option::Option<Evaluated>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PushedRow {
-    /// What the row is ordered by; name, value, name, value ... in name order.
-    #[prost(string, repeated, tag = "1")]
-    pub key: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, repeated, tag = "2")]
-    pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(bool, tag = "3")]
-    pub drop_name: bool,
-    /// A little-endian double for each step.
-    #[prost(bytes = "vec", tag = "4")]
-    pub values: ::prost::alloc::vec::Vec<u8>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Evaluated {
-    /// Not empty: why chunks have to be fetched instead.
-    #[prost(string, tag = "1")]
-    pub declined: ::prost::alloc::string::String,
-    #[prost(string, repeated, tag = "2")]
-    pub infos: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(uint64, tag = "3")]
-    pub samples_read: u64,
-    #[prost(uint64, tag = "4")]
-    pub samples_queryable: u64,
-    /// Of partial sums: what the amounts of their elements come to at most, the lowest power of two that all elements are
-    /// multiples of, and how many elements there are at most.
-    #[prost(double, tag = "5")]
-    pub sum_size: f64,
-    #[prost(sint32, tag = "6")]
-    pub sum_unit: i32,
-    #[prost(uint64, tag = "7")]
-    pub sum_elements: u64,
+    /// The tenants that are read, and the default tenant. Both are empty in a cluster without tenants.
+    #[prost(string, tag = "17")]
+    pub tenants: ::prost::alloc::string::String,
+    #[prost(string, tag = "18")]
+    pub default_tenant: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeadsRequest {
-    /// In the first message. Of its scope only the times and the limits count.
+    /// In the first message.
     #[prost(message, optional, tag = "1")]
     pub part: ::core::option::Option<EvaluateRequest>,
-    /// In the second and last message.
-    #[prost(message, optional, tag = "2")]
-    pub choice: ::core::option::Option<CopyChoice>,
-}
-/// A bit for each copy in the order in which the node named them, the lowest bit of a byte first.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CopyChoice {
-    #[prost(bytes = "vec", tag = "1")]
-    pub evaluate: ::prost::alloc::vec::Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    pub send: ::prost::alloc::vec::Vec<u8>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HeadsReply {
-    /// Before the choice.
-    #[prost(message, optional, tag = "1")]
-    pub copies: ::core::option::Option<SeriesCopies>,
-    /// After the choice; the last message has `end`.
-    #[prost(message, repeated, tag = "2")]
-    pub rows: ::prost::alloc::vec::Vec<PushedRow>,
-    #[prost(message, repeated, tag = "3")]
-    pub series: ::prost::alloc::vec::Vec<Series>,
-    #[prost(message, optional, tag = "4")]
-    pub end: ::core::option::Option<Evaluated>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SeriesCopies {
-    /// Eight bytes for each copy, little-endian: the hash of its labels.
-    #[prost(bytes = "vec", tag = "1")]
-    pub hashes: ::prost::alloc::vec::Vec<u8>,
-    /// For each copy the position in `times` of all messages together.
-    #[prost(uint32, repeated, tag = "2")]
-    pub times_of: ::prost::alloc::vec::Vec<u32>,
-    #[prost(message, repeated, tag = "3")]
-    pub times: ::prost::alloc::vec::Vec<CopyTimes>,
-    /// There are no more copies.
+    /// A frame of a step (`copies_wire.rs`), and whether it is the last one of that.
+    #[prost(bytes = "vec", tag = "3")]
+    pub frame: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "4")]
     pub last: bool,
-    /// Not empty: why chunks have to be fetched instead.
-    #[prost(string, tag = "5")]
-    pub declined: ::prost::alloc::string::String,
-    /// For each copy the hash of the samples that the query uses; 0 or absent if it is not known.
-    #[prost(fixed64, repeated, tag = "6")]
-    pub digests: ::prost::alloc::vec::Vec<u64>,
 }
-/// When a copy of a series has samples within the times that are asked for.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CopyTimes {
-    /// Replica slot.
-    #[prost(uint32, tag = "1")]
-    pub slot: u32,
-    /// Floats at `first`, `first + step` and so on to `last`; false when nothing is known.
-    #[prost(bool, tag = "2")]
-    pub regular: bool,
-    #[prost(sint64, tag = "3")]
-    pub first: i64,
-    #[prost(sint64, tag = "4")]
-    pub last: i64,
-    #[prost(uint32, tag = "5")]
-    pub step: u32,
-    /// There may be samples before `first`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeadsReply {
+    /// A frame of the reply to a step, and whether it is the last one of that.
+    #[prost(bytes = "vec", tag = "5")]
+    pub frame: ::prost::alloc::vec::Vec<u8>,
     #[prost(bool, tag = "6")]
-    pub more: bool,
+    pub last: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LabelsRequest {
@@ -564,33 +475,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("koios.peer.v1.Peer", "Select"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// A part of a query over the series of one fragment: its rows instead of chunks.
-        pub async fn evaluate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::EvaluateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::EvaluateReply>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/koios.peer.v1.Peer/Evaluate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("koios.peer.v1.Peer", "Evaluate"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// A part of a query over heads, where several nodes hold copies of a series. The node says which copies it has, is told which
-        /// of them it evaluates and which it sends, and answers with rows and series.
+        /// The steps of a pushdown: the node says which copies of series it has, and is told which of them it reads.
         pub async fn evaluate_heads(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::HeadsRequest>,
@@ -788,25 +673,13 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::SelectRequest>,
         ) -> std::result::Result<tonic::Response<Self::SelectStream>, tonic::Status>;
-        /// Server streaming response type for the Evaluate method.
-        type EvaluateStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::EvaluateReply, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// A part of a query over the series of one fragment: its rows instead of chunks.
-        async fn evaluate(
-            &self,
-            request: tonic::Request<super::EvaluateRequest>,
-        ) -> std::result::Result<tonic::Response<Self::EvaluateStream>, tonic::Status>;
         /// Server streaming response type for the EvaluateHeads method.
         type EvaluateHeadsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::HeadsReply, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// A part of a query over heads, where several nodes hold copies of a series. The node says which copies it has, is told which
-        /// of them it evaluates and which it sends, and answers with rows and series.
+        /// The steps of a pushdown: the node says which copies of series it has, and is told which of them it reads.
         async fn evaluate_heads(
             &self,
             request: tonic::Request<tonic::Streaming<super::HeadsRequest>>,
@@ -967,52 +840,6 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SelectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/koios.peer.v1.Peer/Evaluate" => {
-                    #[allow(non_camel_case_types)]
-                    struct EvaluateSvc<T: Peer>(pub Arc<T>);
-                    impl<
-                        T: Peer,
-                    > tonic::server::ServerStreamingService<super::EvaluateRequest>
-                    for EvaluateSvc<T> {
-                        type Response = super::EvaluateReply;
-                        type ResponseStream = T::EvaluateStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EvaluateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::evaluate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EvaluateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

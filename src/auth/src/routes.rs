@@ -150,7 +150,6 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/thanos.Exemplars/Exemplars", READ),
     ("/thanos.Status/TSDBStatistics", READ),
     ("/koios.peer.v1.Peer/Select", Rule::Nodes),
-    ("/koios.peer.v1.Peer/Evaluate", Rule::Nodes),
     ("/koios.peer.v1.Peer/EvaluateHeads", Rule::Nodes),
     ("/koios.peer.v1.Peer/Labels", Rule::Nodes),
     ("/koios.peer.v1.Peer/Report", Rule::Nodes),

@@ -22,7 +22,7 @@ pub struct Window {
 /// Times of the samples of a copy within a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Times {
-    /// Floats at `first`, `first + step` and so on until `last`, without staleness markers.
+    /// Samples at `first`, `first + step` and so on until `last`, without staleness markers.
     Regular {
         /// Time of the first sample, milliseconds.
         first: i64,

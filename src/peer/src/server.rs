@@ -36,13 +36,7 @@ pub trait QueryService: Send + Sync + 'static {
     /// The series of one fragment.
     async fn select(&self, request: Request<pb::SelectRequest>) -> Result<Replies<pb::SelectReply>, Status>;
 
-    /// A part of a query over one fragment.
-    async fn evaluate(
-        &self,
-        request: Request<pb::EvaluateRequest>,
-    ) -> Result<Replies<pb::EvaluateReply>, Status>;
-
-    /// A part of a query over the copies in the head.
+    /// The steps of a pushdown.
     async fn evaluate_heads(
         &self,
         request: Request<Streaming<pb::HeadsRequest>>,
@@ -128,7 +122,6 @@ pub fn sender<T>(request: &Request<T>) -> SocketAddr {
 #[async_trait]
 impl Peer for PeerService {
     type SelectStream = Replies<pb::SelectReply>;
-    type EvaluateStream = Replies<pb::EvaluateReply>;
     type EvaluateHeadsStream = Replies<pb::HeadsReply>;
     type CallBatchesStream = Replies<pb::CallBatch>;
 
@@ -138,14 +131,6 @@ impl Peer for PeerService {
     ) -> Result<Response<Replies<pb::SelectReply>>, Status> {
         self.authenticate(&request)?;
         self.queries.select(request).await.map(Response::new)
-    }
-
-    async fn evaluate(
-        &self,
-        request: Request<pb::EvaluateRequest>,
-    ) -> Result<Response<Replies<pb::EvaluateReply>>, Status> {
-        self.authenticate(&request)?;
-        self.queries.evaluate(request).await.map(Response::new)
     }
 
     async fn evaluate_heads(

@@ -36,10 +36,6 @@ impl QueryService for NoQueries {
         Err(Status::unimplemented(""))
     }
 
-    async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Result<Replies<pb::EvaluateReply>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
     async fn evaluate_heads(
         &self,
         _: Request<Streaming<pb::HeadsRequest>>,
@@ -144,11 +140,11 @@ async fn a_batched_call_that_hangs_holds_up_no_other_and_ends_with_its_caller() 
         let others = async {
             let ended = running.recv().await.unwrap();
             assert_eq!(streams.call::<Halve>(&b, &8, TIMEOUT).await, Ok(Some(4)));
-            ended
+            Some(ended)
         };
         let ended = tokio::select! {
             response = streams.call::<Hang>(&b, &(), TIMEOUT) => panic!("{response:?}"),
-            ended = others => ended,
+            Some(ended) = others => ended,
         };
         assert!(tokio::time::timeout(TIMEOUT, ended).await.expect("the handler is dropped").is_err());
     }

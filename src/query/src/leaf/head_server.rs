@@ -13,7 +13,6 @@ use crate::leaf::local_querier::LocalQuerier;
 use crate::request::copies::{CopyReply, CopyStep};
 use crate::request::copies_wire::frames;
 use crate::request::pushdown::PushdownRequest;
-use crate::request::pushdown_pb::{reply_frame, request_frame_from_pb};
 
 /// A call between two steps.
 struct Call {
@@ -37,7 +36,10 @@ pub(crate) fn serve(
 ) -> impl Stream<Item = Result<pb::HeadsReply, Status>> {
     let call = Call { querier, request: Arc::new(request), requests, permit, first: Some(first), held: None };
     stream::try_unfold(call, Call::next_reply).flat_map(|reply| match reply {
-        Ok(message) => stream::iter(frames(message).map(reply_frame).map(Ok)).left_stream(),
+        Ok(message) => {
+            stream::iter(frames(message).map(|(frame, last)| pb::HeadsReply { frame, last }).map(Ok))
+                .left_stream()
+        }
         Err(status) => stream::iter([Err(status)]).right_stream(),
     })
 }
@@ -72,8 +74,7 @@ async fn receive(
     querier: &LocalQuerier,
 ) -> Result<Option<Vec<u8>>, Status> {
     let (mut message, memory) = (Vec::new(), querier.memory.request());
-    while let Some(request) = requests.message().await? {
-        let (data, is_last) = request_frame_from_pb(request);
+    while let Some(pb::HeadsRequest { frame: data, last: is_last, .. }) = requests.message().await? {
         memory.add(data.len() as u64).map_err(|e| overloaded_status(e.to_string()))?;
         message.extend_from_slice(&data);
         if message.len() as u64 > querier.limits.bytes_max {

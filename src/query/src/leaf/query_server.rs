@@ -137,11 +137,6 @@ impl QueryService for QueryServer {
         Ok(Box::pin(futures::stream::iter(replies)))
     }
 
-    async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Result<Replies<pb::EvaluateReply>, Status> {
-        // Only nodes of version 0.1.0 call this. They fetch chunks instead.
-        Err(Status::unimplemented("this version has another pushdown"))
-    }
-
     async fn evaluate_heads(
         &self,
         request: Request<Streaming<pb::HeadsRequest>>,
@@ -160,8 +155,7 @@ impl QueryService for QueryServer {
         let permit = self.admit(peer, kind, timeout).await?;
         part.scope.timeout = permit.time_left();
         let querier = self.querier_for(part.tenant.as_deref().and_then(TenantScope::mark)).into_owned();
-        let (step, _) = pushdown_pb::request_frame_from_pb(first);
-        Ok(Box::pin(head_server::serve(querier, part, step, requests, permit)))
+        Ok(Box::pin(head_server::serve(querier, part, first.frame, requests, permit)))
     }
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Result<pb::LabelsReply, Status> {

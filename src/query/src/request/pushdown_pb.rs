@@ -1,4 +1,4 @@
-//! Pushdown requests and the frames of their steps as protobuf. Messages from a peer are checked.
+//! Pushdown requests as protobuf. Messages from a peer are checked.
 //!
 //! Nodes of version 0.1.0 have other steps, and sums that depend on their order. They never set `Scope::own` in a request
 //! and refuse one that has it. This version does the opposite, so that each falls back to fetching chunks from the other.
@@ -12,23 +12,13 @@ use crate::request::pushdown::PushdownRequest;
 /// Maximum length of a query from a peer, bytes.
 const QUERY_BYTES_MAX: usize = 1 << 20;
 
-/// For a tenant, the text of the query begins with this, the tenant, and the default tenant, each followed by a space. An
-/// older node would ignore a new field and read all tenants; this it cannot parse, so it declines.
-const FOR_TENANT: &str = "!tenant ";
-
-/// The tenant and the PromQL in the text of a request.
-fn split_tenant(text: &str) -> Option<(TenantScope, &str)> {
-    let mut words = text.strip_prefix(FOR_TENANT)?.splitn(3, ' ');
-    Some((TenantScope::new(words.next()?, words.next()?), words.next()?))
-}
-
 /// Encodes a request.
 pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::EvaluateRequest {
     let p = &part.params;
-    let prefix = part.tenant.as_ref().map(|scope| format!("{FOR_TENANT}{scope} {} ", scope.default_tenant()));
+    let tenant = part.tenant.as_deref();
     pb::EvaluateRequest {
         scope: Some(scope),
-        query: prefix.unwrap_or_default() + part.query.as_str(),
+        query: part.query.clone(),
         start: p.start_ms,
         end: p.end_ms,
         step: p.step_ms,
@@ -41,8 +31,9 @@ pub(crate) fn request_to_pb(part: &PushdownRequest, scope: pb::Scope) -> pb::Eva
         line: part.what.place.0,
         column: part.what.place.1,
         partial: part.what.partial,
-        only_if_smaller: false,
         heads: part.heads.to_vec(),
+        tenants: tenant.map(ToString::to_string).unwrap_or_default(),
+        default_tenant: tenant.map(|scope| scope.default_tenant().to_owned()).unwrap_or_default(),
     }
 }
 
@@ -74,35 +65,8 @@ pub(crate) fn request_from_pb(
     let (input, place) = (r.input as usize, (r.line, r.column));
     let what = PushdownPart { input, place, partial: r.partial };
     let heads = r.heads.into();
-    let (tenant, query) =
-        split_tenant(&r.query).map_or((None, &*r.query), |(scope, query)| (Some(scope.into()), query));
-    Ok(PushdownRequest { scope, tenant, query: query.to_owned(), params, what, heads })
-}
-
-/// A message with a frame of a step, and whether it is the last one of that.
-pub(crate) fn request_frame((data, is_last): (Vec<u8>, bool)) -> pb::HeadsRequest {
-    pb::HeadsRequest {
-        part: None,
-        choice: Some(pb::CopyChoice { evaluate: data, send: vec![1; is_last.into()] }),
-    }
-}
-
-/// The reverse of `request_frame`.
-pub(crate) fn request_frame_from_pb(request: pb::HeadsRequest) -> (Vec<u8>, bool) {
-    request.choice.map_or((Vec::new(), true), |frame| (frame.evaluate, !frame.send.is_empty()))
-}
-
-/// A message with a frame of a reply, and whether it is the last one of that.
-pub(crate) fn reply_frame((data, last): (Vec<u8>, bool)) -> pb::HeadsReply {
-    pb::HeadsReply {
-        copies: Some(pb::SeriesCopies { hashes: data, last, ..Default::default() }),
-        ..Default::default()
-    }
-}
-
-/// The reverse of `reply_frame`.
-pub(crate) fn reply_frame_from_pb(reply: pb::HeadsReply) -> (Vec<u8>, bool) {
-    reply.copies.map_or((Vec::new(), true), |frame| (frame.hashes, frame.last))
+    let tenant = (!r.tenants.is_empty()).then(|| TenantScope::new(&r.tenants, &r.default_tenant).into());
+    Ok(PushdownRequest { scope, tenant, query: r.query, params, what, heads })
 }
 
 #[cfg(test)]
@@ -112,7 +76,7 @@ mod tests {
 
     #[test]
     fn requests_survive_the_wire() {
-        let part = pushdown_request();
+        let part = PushdownRequest { tenant: Some(TenantScope::new("a", "b").into()), ..pushdown_request() };
         let back = request_from_pb(request_to_pb(&part, pb::Scope::default()), part.scope.clone()).unwrap();
         assert_eq!(format!("{back:?}"), format!("{part:?}"));
     }

@@ -14,7 +14,7 @@ use crate::coordinator::select::Coordinator;
 use crate::request::copies_wire::frames;
 use crate::request::fragment_pb;
 use crate::request::pushdown::PushdownRequest;
-use crate::request::pushdown_pb::{reply_frame_from_pb, request_frame, request_to_pb};
+use crate::request::pushdown_pb::request_to_pb;
 
 /// How long the end of a call is waited for. A call that is dropped before its end is reset, and a peer closes a
 /// connection with too many resets.
@@ -38,8 +38,7 @@ impl Coordinator {
     ) -> Result<(PeerCall, Vec<u8>), CallError> {
         let timeout = request.scope.timeout;
         let scope = fragment_pb::scope_to_pb(&request.scope, node, ring_hash, timeout.as_millis() as u64);
-        let first =
-            pb::HeadsRequest { part: Some(request_to_pb(request, scope)), ..request_frame((step, true)) };
+        let first = pb::HeadsRequest { part: Some(request_to_pb(request, scope)), frame: step, last: true };
         self.peers
             .send(node, ChannelPurpose::Queries, timeout, |mut client| {
                 let first = first.clone();
@@ -63,9 +62,9 @@ fn ended() -> Status {
 impl PeerCall {
     /// Sends a step and returns its reply.
     pub(super) async fn ask(&mut self, step: Vec<u8>, budget: &FetchBudget) -> Result<Vec<u8>, Status> {
-        for frame in frames(step) {
+        for (frame, last) in frames(step) {
             // The reply says why the peer has stopped reading.
-            if self.requests.feed(request_frame(frame)).await.is_err() {
+            if self.requests.feed(pb::HeadsRequest { part: None, frame, last }).await.is_err() {
                 break;
             }
         }
@@ -75,7 +74,8 @@ impl PeerCall {
     async fn receive(&mut self, budget: &FetchBudget) -> Result<Vec<u8>, Status> {
         let mut message = Vec::new();
         loop {
-            let (data, is_last) = reply_frame_from_pb(self.replies.message().await?.ok_or_else(ended)?);
+            let pb::HeadsReply { frame: data, last: is_last } =
+                self.replies.message().await?.ok_or_else(ended)?;
             if !budget.charge(data.len() as u64) {
                 return Err(Status::resource_exhausted("the replies are too large"));
             }

@@ -137,7 +137,6 @@ type Streamed<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl Peer for Old {
     type SelectStream = <PeerService as Peer>::SelectStream;
-    type EvaluateStream = <PeerService as Peer>::EvaluateStream;
     type EvaluateHeadsStream = <PeerService as Peer>::EvaluateHeadsStream;
     type CallBatchesStream = <PeerService as Peer>::CallBatchesStream;
 
@@ -154,10 +153,6 @@ impl Peer for Old {
 
     async fn labels(&self, request: Request<pb::LabelsRequest>) -> Streamed<pb::LabelsReply> {
         self.service()?.labels(request).await
-    }
-
-    async fn evaluate(&self, _: Request<pb::EvaluateRequest>) -> Streamed<Self::EvaluateStream> {
-        Err(Status::unimplemented(""))
     }
 
     async fn call(&self, _: Request<pb::CallRequest>) -> Result<Response<pb::CallReply>, Status> {
