@@ -141,7 +141,7 @@ impl WalRecovery {
             let mut memory = state.clone().lock_owned().await;
             if let Some(scan) = self.due(&memory) {
                 let this = self.clone();
-                let work = async move { this.look(scan, &mut memory).await };
+                let work = async move { this.run_scan(scan, &mut memory).await };
                 let outcome = match self.storage.net.spawn(work).await {
                     Ok(outcome) => outcome,
                     Err(panic) => {
@@ -174,7 +174,7 @@ impl WalRecovery {
         memory.schedule.due(now_ns, self.silence_ns, self.occasion(), is_lister, is_urgent)
     }
 
-    async fn look(&self, scan: Scan, memory: &mut RecoveryState) -> Result<(), StorageError> {
+    async fn run_scan(&self, scan: Scan, memory: &mut RecoveryState) -> Result<(), StorageError> {
         let now_ns = self.storage.clock.mono_ns();
         if scan == Scan::Decisions
             && let Ok(decided) = decisions::list_decisions(&self.storage.bucket).await

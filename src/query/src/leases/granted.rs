@@ -1,4 +1,4 @@
-//! The leases that this node has granted, and when a write may be acknowledged. Pure; `keeper` carries it out.
+//! The leases that this node has granted, and when a write may be acknowledged. Pure; `exchange` carries it out.
 //!
 //! Invariant: when `blocked_until` gives `None` for the number after a call of `revoke`, no holder uses a lease whose
 //! promise was broken at that call. It has confirmed the revocation, or the lease has run out.

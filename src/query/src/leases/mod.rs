@@ -1,20 +1,20 @@
 //! What lets a query leave out a node: a promise that the node keeps before it acknowledges a write.
 //!
 //! A node that has nothing for a query says so with a lease. Before it acknowledges a write that breaks the promise, it
-//! revokes the lease, or waits until that has run out. `granted` and `held` are the two sides, and pure. `keeper` sends
+//! revokes the lease, or waits until that has run out. `granted` and `held` are the two sides, and pure. `exchange` sends
 //! their messages. `old_samples` keeps the promise that the time range in gossip makes. See
 //! `docs/internals/decisions/routing.md`.
 
+mod exchange;
 mod granted;
 mod held;
-mod keeper;
 mod old_samples;
 
 use koios_cluster::ClusterView;
 
+pub use exchange::Leases;
 pub use granted::{GrantedLeases, Holder, Promise, Revocation};
 pub use held::{HeldLeases, Lease, LeaseTime, can_be_leased, names_label};
-pub use keeper::Leases;
 
 /// How long a lease lasts, nanoseconds. A holder that cannot be reached delays a write by at most this.
 pub const TERM_NS: u64 = 2_000_000_000;

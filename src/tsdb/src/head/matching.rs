@@ -72,7 +72,7 @@ struct BoundedPostings<'a> {
 struct TooCostly;
 
 impl BoundedPostings<'_> {
-    fn pay(&self, cost: usize) -> Result<(), TooCostly> {
+    fn charge(&self, cost: usize) -> Result<(), TooCostly> {
         self.cost_left.set(self.cost_left.get().checked_sub(cost).ok_or(TooCostly)?);
         Ok(())
     }
@@ -84,7 +84,7 @@ impl BoundedPostings<'_> {
         for pair in tested {
             let list = pair.map(|id| self.index.postings(id));
             let len = list.map_or(0, <[u32]>::len);
-            self.pay(VALUE_COST + len)?;
+            self.charge(VALUE_COST + len)?;
             lists.extend(list);
             count += len;
         }
@@ -118,7 +118,7 @@ impl PostingsSource for BoundedPostings<'_> {
 
     fn equal(&self, name: &str, value: &str) -> Result<Vec<u32>, TooCostly> {
         let list = self.index.having(name, value);
-        self.pay(list.len()).map(|()| list.to_vec())
+        self.charge(list.len()).map(|()| list.to_vec())
     }
 
     fn any_of(&self, name: &str, test: &ValueTest<'_>) -> Result<Vec<u32>, TooCostly> {
