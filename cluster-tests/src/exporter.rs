@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// What the target responds.
 #[derive(Clone, Debug)]
@@ -45,9 +45,12 @@ impl Exporter {
         let scrapes = Arc::new(AtomicU64::new(0));
         let (counter, name) = (scrapes.clone(), name.to_owned());
         let task = tokio::spawn(async move {
+            // Dropping the set closes the connections, too.
+            let mut connections = JoinSet::new();
             loop {
                 let Ok((stream, _)) = listener.accept().await else { return };
-                tokio::spawn(answer(stream, name.clone(), behaviour.clone(), counter.clone()));
+                while connections.try_join_next().is_some() {}
+                connections.spawn(answer(stream, name.clone(), behaviour.clone(), counter.clone()));
             }
         });
         Self { addr, scrapes, task }
