@@ -113,7 +113,6 @@ async fn hangs_and_goes_on() {
 #[ignore = "needs root"]
 async fn all_nodes_of_an_idle_cluster_find_the_unreachable_one() {
     let lab = Lab::start(6, 73);
-    lab.configure("{job_name: none}");
     let nodes = lab.whole().await;
     for is_cut in [true, false] {
         if is_cut {
