@@ -107,7 +107,7 @@ impl Ctx<'_> {
                     self.find_spots(e, if is_looked_up { Consumer::Lookup } else { Consumer::Rows }, spots);
                 }
             }
-            PlanNodeKind::Aggregate(a) if is_divisible(a) => {
+            PlanNodeKind::Aggregate(a) if is_divisible(a) && !self.shows_order_of_groups(a) => {
                 self.find_spots(&a.expr, Consumer::Partial(a), spots)
             }
             PlanNodeKind::Aggregate(a) => self.find_spots(&a.expr, Consumer::Rows, spots),
@@ -116,6 +116,11 @@ impl Ctx<'_> {
             }
             _ => {}
         }
+    }
+
+    /// Whether a ranking returns its groups in the order of their first series, which its best rows do not tell.
+    fn shows_order_of_groups(&self, a: &AggregateNode) -> bool {
+        is_ranking(a) && (a.without || !a.grouping.is_empty()) && self.timeline().n == 1
     }
 
     /// The rows of a node that was pushed down.

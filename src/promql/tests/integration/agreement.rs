@@ -475,3 +475,28 @@ fn parts_that_are_evaluated_elsewhere_give_the_same() {
     let pushes = pushes.into_inner();
     assert!(compared > 2000 && pushes > 1000, "{compared} compared, {pushes} parts were evaluated elsewhere");
 }
+
+#[test]
+fn the_groups_of_a_ranking_keep_their_order_in_parts() {
+    let (store, params, pushes) = (store(), QueryParams::instant(END), AtomicUsize::new(0));
+    for name in NAMES.into_iter().filter(|name| *name != "testhistogram") {
+        for query in [format!("topk by (le) (1, {name})"), format!("bottomk without (i, job) (1, {name})")] {
+            let plan = Arc::new(QueryPlan::new(&parse(&query).unwrap(), &params).unwrap());
+            let series = store.iter().filter(|m| plan.selects()[0].matches(&m.labels)).cloned().collect();
+            let inputs = vec![MemorySet { series, until_ms: None }];
+            let order = |output: Result<QueryOutput, EvalError>| match output.unwrap().value {
+                QueryValue::Vector(samples) => Vec::from_iter(samples.into_iter().map(|s| s.labels)),
+                other => panic!("{other:?}"),
+            };
+            let whole = order(plan.evaluate(boxed(inputs.clone()), &QueryControl::new()));
+            for count in [1, 2, 3, 7] {
+                assert_eq!(
+                    order(in_parts(&plan, inputs.clone(), count, &pushes)),
+                    whole,
+                    "{query} in {count}"
+                );
+            }
+        }
+    }
+    assert!(pushes.into_inner() > 0);
+}

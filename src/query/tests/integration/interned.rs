@@ -278,8 +278,7 @@ async fn results_are_those_of_plain_lists() {
             assert_eq!(shown(got), want, "{query}, seed {seed}");
 
             let (mut inputs, mut parts) = (node.inputs(&plan).await.0, Vec::new());
-            // Groups of a ranking are ordered by their best series then.
-            for what in plan.pushdown_parts().into_iter().filter(|_| !query.starts_with("topk by")) {
+            for what in plan.pushdown_parts() {
                 let set = node.inputs(&plan).await.0.swap_remove(what.input);
                 let rows = plan.evaluate_part(&what, set, &control).unwrap().map(|rows| vec![rows]);
                 if let Some(rows) = rows {
