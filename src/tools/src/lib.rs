@@ -11,6 +11,7 @@ mod check_config;
 mod cli;
 mod client;
 mod commands;
+pub mod progress;
 mod rule_backfill;
 mod rule_files;
 mod safe_to_stop;
