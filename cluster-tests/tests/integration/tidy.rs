@@ -19,6 +19,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("chunk", 1, &[]),
     ("block", 1, &["chunk"]),
     ("relabel", 1, &[]),
+    ("flags", 1, &[]),
     ("tls", 1, &[]),
     ("tenant", 1, &[]),
     ("template", 1, &[]),

@@ -19,14 +19,14 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
 
-use settings::{cli, flags, status_flags};
+use settings::{cli, status_flags};
 
 #[global_allocator]
 static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;
 
 fn main() -> ExitCode {
     let definition = cli::Cli::command();
-    let line = match flags::accept(std::env::args_os().collect(), &definition) {
+    let line = match koios_flags::accept(std::env::args_os().collect(), &definition) {
         Ok(accepted) => accepted,
         Err(why) => {
             eprintln!("koios: {why}");

@@ -1,13 +1,14 @@
 //! The settings of a node. Priority: flag, environment variable, configuration file, default.
 //!
-//! `cli` defines the flags, with those of single subjects in files of their own. `flags` translates command lines of
-//! Prometheus and Thanos, and `status_flags` lists the flags for the API. This module has the checks that need both
-//! flags and file.
+//! `cli` defines the flags, with those of single subjects in files of their own. `koios_flags` translates command
+//! lines of Prometheus and Thanos, and `status_flags` lists the flags for the API. This module has the checks that need
+//! both flags and file.
 
 pub mod alerting;
 pub mod cli;
 pub mod features;
-pub mod flags;
+#[cfg(test)]
+mod flags_tests;
 pub mod operator_objects;
 pub mod pages;
 pub mod query_frontend;

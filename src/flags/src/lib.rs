@@ -5,11 +5,9 @@
 //! something is never ignored: the start ends with the reason. All unknown flags are reported at once. A test keeps
 //! docs/reference/compatible-flags.md equal to the tables.
 
-mod prometheus;
-mod table;
-#[cfg(test)]
-mod tests;
-mod thanos;
+pub mod prometheus;
+pub mod table;
+pub mod thanos;
 mod thanos_defaults;
 
 use std::ffi::{OsStr, OsString};
@@ -92,7 +90,8 @@ fn split_flag(arg: &OsStr) -> Option<Flag> {
     Some((name, parts.next().map(|value| OsStr::from_bytes(value).to_owned())))
 }
 
-fn names(arg: &clap::Arg) -> impl Iterator<Item = &str> {
+/// The long name of a flag and its aliases.
+pub fn names(arg: &clap::Arg) -> impl Iterator<Item = &str> {
     arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default())
 }
 

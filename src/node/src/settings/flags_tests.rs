@@ -1,8 +1,11 @@
 //! Command lines as they are translated, and the tables against the command line of Koios and the documentation.
 
-use clap::{CommandFactory, Parser};
+use std::ffi::{OsStr, OsString};
 
-use super::*;
+use clap::{CommandFactory, Parser};
+use koios_flags::table::{self, Program, Treatment};
+use koios_flags::{accept, names, prometheus, thanos};
+
 use crate::settings::cli::{Cli, RunArgs};
 
 fn read(line: &str) -> Result<(String, usize), String> {

@@ -6,7 +6,8 @@ use super::table::{FlagGroup, Program};
 
 const ALL: &[Program] = &[Sidecar, Store, Query];
 
-pub(super) const FLAGS: &[FlagGroup] = &[
+/// The flags, in the order of the reference page.
+pub const FLAGS: &[FlagGroup] = &[
     (
         ALL,
         "grpc-server-tls-cert= grpc-server-tls-client-ca= grpc-server-tls-key= help log.format= log.level= \

@@ -2,17 +2,22 @@
 
 /// A program whose command line Koios takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Program {
+pub enum Program {
+    /// `prometheus`
     Prometheus,
+    /// `thanos sidecar`
     Sidecar,
+    /// `thanos store`
     Store,
+    /// `thanos query`
     Query,
+    /// `thanos query-frontend`
     QueryFrontend,
 }
 
 /// How Koios treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Treatment {
+pub enum Treatment {
     /// Koios has a flag of this name.
     Own,
     /// It stands for this flag of Koios, unless that is given too. A switch may stand for `name=value`.
@@ -25,19 +30,23 @@ pub(super) enum Treatment {
 
 /// The programs that have some flags, the names of the flags, and their treatment. Names are separated by spaces, and
 /// end with `=` if the flag takes a value.
-pub(super) type FlagGroup = (&'static [Program], &'static str, Treatment);
+pub type FlagGroup = (&'static [Program], &'static str, Treatment);
 
 /// One flag of the tables.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PeerFlag {
+pub struct PeerFlag {
+    /// The programs that have it.
     pub programs: &'static [Program],
+    /// Its name without dashes.
     pub name: &'static str,
+    /// False for a switch.
     pub takes_value: bool,
+    /// What Koios does with it.
     pub treatment: Treatment,
 }
 
 /// All flags. A name occurs more than once if programs differ in it.
-pub(super) fn all() -> impl Iterator<Item = PeerFlag> {
+pub fn all() -> impl Iterator<Item = PeerFlag> {
     super::prometheus::FLAGS.iter().chain(super::thanos::FLAGS).flat_map(|&(programs, names, treatment)| {
         names.split(' ').map(move |name| PeerFlag {
             programs,

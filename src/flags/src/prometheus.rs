@@ -4,7 +4,8 @@ use super::table::FlagGroup;
 use super::table::Program::Prometheus;
 use super::table::Treatment::{NoEffect, Own, Renamed};
 
-pub(super) const FLAGS: &[FlagGroup] = &[
+/// The flags, in the order of the reference page.
+pub const FLAGS: &[FlagGroup] = &[
     (
         &[Prometheus],
         "config.file= enable-feature= help log.format= log.level= query.lookback-delta= \
@@ -130,7 +131,7 @@ pub(super) const FLAGS: &[FlagGroup] = &[
 ];
 
 /// Values of `--enable-feature` that only older versions of Prometheus and Thanos have, and why they have no effect.
-pub(super) const OLD_FEATURES: [(&str, &str); 8] = [
+pub const OLD_FEATURES: [(&str, &str); 8] = [
     ("agent", "Koios has no agent mode"),
     ("auto-gomaxprocs", "there is no Go runtime to tune"),
     ("auto-gomemlimit", "there is no Go runtime to tune"),
