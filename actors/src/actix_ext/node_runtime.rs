@@ -21,6 +21,7 @@ const COMPUTE_QUEUE: usize = 1024;
 struct StartedActor {
     name: &'static str,
     depth: Box<dyn Fn() -> usize + Send>,
+    bound: usize,
     supervisor: Supervisor,
 }
 
@@ -69,12 +70,22 @@ impl NodeRuntime {
         let supervisor = Supervisor::start(&self.tasks, mailbox.clone(), arbiter, factory);
         let observed = mailbox.clone();
         let depth = Box::new(move || observed.depth());
-        self.actors.lock().push(StartedActor { name: mailbox.name(), depth, supervisor });
+        self.actors.lock().push(StartedActor {
+            name: mailbox.name(),
+            depth,
+            bound: mailbox.bound(),
+            supervisor,
+        });
     }
 
     /// Messages that wait for the actors with this name or are being handled.
     pub fn mailbox_depth(&self, name: &str) -> usize {
         self.actors.lock().iter().filter(|actor| actor.name == name).map(|actor| (actor.depth)()).sum()
+    }
+
+    /// Most messages that the actors with this name take at a time; 0 for loops, and for actors that others have started.
+    pub fn mailbox_capacity(&self, name: &str) -> usize {
+        self.actors.lock().iter().filter(|actor| actor.name == name).map(|actor| actor.bound).sum()
     }
 
     /// Stops each actor after its last message.

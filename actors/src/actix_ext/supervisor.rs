@@ -17,12 +17,14 @@ use super::mailbox::Mailbox;
 /// A field of every supervised actor; its drop tells the supervisor that the actor ended.
 #[derive(Debug)]
 pub struct ExitGuard {
-    on_end: mpsc::Sender<()>,
+    /// Gets the message of the panic, if there was one.
+    on_end: mpsc::Sender<Option<String>>,
 }
 
 impl Drop for ExitGuard {
     fn drop(&mut self) {
-        let _ = self.on_end.try_send(());
+        let _ =
+            self.on_end.try_send(koios_telemetry::take_panic_message().filter(|_| std::thread::panicking()));
     }
 }
 
@@ -47,17 +49,17 @@ impl Supervisor {
         let counter = restarts.clone();
         tasks.net().spawn(async move {
             loop {
-                let is_stopped = tokio::select! {
+                let (is_stopped, panic) = tokio::select! {
                     biased;
-                    () = until_stopped(launcher.stopped.clone()) => true,
-                    _ = ended.recv() => false,
+                    () = until_stopped(launcher.stopped.clone()) => (true, None),
+                    panic = ended.recv() => (false, panic.flatten()),
                 };
                 launcher.mailbox.set_address(None);
                 if is_stopped {
                     return;
                 }
                 counter.fetch_add(1, Ordering::Relaxed);
-                instance.wait_before_restart().await;
+                instance.wait_before_restart(panic).await;
                 ended = launcher.launch(&instance);
             }
         });
@@ -92,7 +94,7 @@ where
     F: Fn(ExitGuard) -> A + Send + Sync + 'static,
 {
     /// Starts an actor behind the mailbox. The result gets a message when the actor ends.
-    fn launch(&self, instance: &Instance) -> mpsc::Receiver<()> {
+    fn launch(&self, instance: &Instance) -> mpsc::Receiver<Option<String>> {
         let (on_end, ended) = mpsc::channel(1);
         let factory = self.factory.clone();
         let bound = self.mailbox.bound();

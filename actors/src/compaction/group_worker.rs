@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_block::{Block, BlockError, BlockMeta};
@@ -20,6 +21,7 @@ use koios_model::{BlockId, Clock, RequestMemory, failpoint};
 use koios_objstore::Bucket;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark, requests_data_removal};
 
+use super::activity::{StepProgress, backlog};
 use super::shared_bucket::publish::list_block_objects;
 
 use crate::store::{StorageError, objects};
@@ -196,6 +198,7 @@ pub struct GroupWorker<B> {
     pub failed: BTreeSet<BlockId>,
     /// What was done so far.
     pub did: WorkReport,
+    pub(super) progress: Arc<StepProgress>,
 }
 
 impl<B: CompactionBackend> GroupWorker<B> {
@@ -206,7 +209,7 @@ impl<B: CompactionBackend> GroupWorker<B> {
         blocks: BTreeMap<BlockId, BlockState>,
         failed: BTreeSet<BlockId>,
     ) -> Self {
-        Self { backend, policy, blocks, failed, did: WorkReport::default() }
+        Self { backend, policy, blocks, failed, did: WorkReport::default(), progress: Arc::default() }
     }
 
     /// Runs steps until there are none. `on_step` is called before each step.
@@ -236,7 +239,9 @@ impl<B: CompactionBackend> GroupWorker<B> {
         let now_ms = self.backend.clock().now_ms();
         let Some(step) = self.policy.next_step(&self.blocks, &self.failed, now_ms) else { return Ok(None) };
         on_step(&step);
-        self.backend.start_job(&step, self.series_of(&step));
+        let series = self.series_of(&step);
+        self.backend.start_job(&step, series);
+        self.progress.begin(&step, series, backlog(self.blocks.values()), self.backend.clock().mono_ns());
         let before = self.did.samples;
         self.run_step(&step).await?;
         self.backend.add_samples(self.did.samples - before);
@@ -311,7 +316,15 @@ impl<B: CompactionBackend> GroupWorker<B> {
     ) -> Result<Option<Result<Vec<BlockMeta>, CompactError>>, WorkStopped> {
         self.wait_for_memory(estimate.as_ref().map_or(0, |e| e.memory_bytes)).await?;
         let known = self.blocks.keys().chain(&self.failed).copied().collect();
-        let order = OutputOrder { step, write: Box::new(how), estimate, known };
+        let progress = self.progress.clone();
+        let write: WriteBlocks = Box::new(move |sources, merge| {
+            let stop = || {
+                progress.series.fetch_add(1, Ordering::Relaxed);
+                (merge.stop)()
+            };
+            how(sources, MergeOptions { stop: &stop, ..merge })
+        });
+        let order = OutputOrder { step, write, estimate, known };
         match self.backend.make(order).await? {
             StepOutput::Existing(meta) => {
                 self.blocks.insert(meta.ulid, BlockState::unmarked(meta));

@@ -21,6 +21,7 @@ use koios_store::CatalogueView;
 use koios_store::block_visibility::deletion_mark_time;
 use koios_store::write_marks::BlockMark;
 
+use super::activity::{Run, own_group};
 use super::group_worker::{CompactionBackend, GroupWorker, OutputOrder, StepOutput, WorkStopped};
 use super::local_bucket::LocalBucket;
 use crate::store::StorageError;
@@ -57,11 +58,17 @@ impl LocalBucket {
         let failed = self.failed.lock().iter().chain(view.damaged_blocks().keys()).copied().collect();
         let backend = LocalBackend { local: self.clone(), may_stop, replaced: Vec::new(), made: Vec::new() };
         let mut worker = GroupWorker::over(backend, policy.clone(), blocks, failed);
+        let run = Run { node: self.storage.node.clone(), group: own_group(&self.storage.node), term: None };
+        self.activity.show(&run, &worker.progress);
         let step = match worker.take_step(&|step| tracing::debug!(%step, "compaction")).await {
             Ok(Some(step)) => step,
             Ok(None) | Err(WorkStopped::Stopped | WorkStopped::LeaseLost) => return Ok(None),
-            Err(WorkStopped::Failed(why)) => return Err(why),
+            Err(WorkStopped::Failed(why)) => {
+                self.activity.tell_failure(&run, self.storage.clock.now_ms(), why.to_string());
+                return Err(why);
+            }
         };
+        self.activity.tell_result(&run, self.storage.clock.now_ms(), &worker.did);
         let (sources, failed) = (step.sources().to_vec(), !worker.did.passed_over.is_empty());
         Ok(Some(LocalStep { sources, made: worker.backend.made, failed }))
     }

@@ -20,6 +20,7 @@ use koios_store::CatalogueView;
 use koios_store::disk_room::FileSystemRoom;
 use parking_lot::Mutex;
 
+use super::activity::CompactionActivity;
 use super::local_compactor::{BOUND, LocalCompactor};
 use crate::actix_ext::Mailbox;
 use crate::store::catalogue::WithdrawBlocks;
@@ -75,6 +76,7 @@ pub struct LocalBucket {
     pub(crate) compactor: Mailbox<LocalCompactor>,
     /// Counters.
     pub stats: LocalBucketStats,
+    pub(crate) activity: CompactionActivity,
     /// Allows one change at a time.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
     /// Number of changes that wait for the lock. A running merge stops for them.
@@ -95,6 +97,7 @@ impl LocalBucket {
             setup,
             compactor: Mailbox::new("compactor", BOUND),
             stats: LocalBucketStats::default(),
+            activity: CompactionActivity::default(),
             change_lock: tokio::sync::Mutex::default(),
             waiting: AtomicUsize::new(0),
             stopped: AtomicBool::new(false),

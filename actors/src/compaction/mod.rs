@@ -7,6 +7,7 @@
 //!
 //! The status of the compactions is published in `CompactionStats`, and read without a message.
 
+pub(crate) mod activity;
 mod group_worker;
 mod local_backend;
 pub mod local_bucket;

@@ -10,6 +10,7 @@ pub struct EngineMetrics {
     clock: Arc<dyn Clock>,
     concurrent_max: usize,
     queries: Gauge,
+    begun: Counter,
     samples: Counter,
     queue: Summary,
     prepare: Summary,
@@ -37,13 +38,19 @@ impl Drop for CountedQuery {
 impl EngineMetrics {
     /// The metrics of a node that runs at most `concurrent_max` queries at a time.
     pub fn new(concurrent_max: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (queries, samples, queue, prepare, eval) = Default::default();
-        Arc::new(Self { clock, concurrent_max, queries, samples, queue, prepare, eval })
+        let (queries, begun, samples, queue, prepare, eval) = Default::default();
+        Arc::new(Self { clock, concurrent_max, queries, begun, samples, queue, prepare, eval })
     }
 
     pub(super) fn begin_query(self: &Arc<Self>) -> CountedQuery {
         self.queries.inc();
+        self.begun.inc();
         CountedQuery { metrics: self.clone(), since_ns: self.clock.mono_ns() }
+    }
+
+    /// Number of queries that have begun, and of those that run or wait now.
+    pub(crate) fn query_counts(&self) -> (f64, f64) {
+        (self.begun.get(), self.queries.get())
     }
 
     pub(super) fn record_answer(&self, fetch_ns: u64, eval_ns: u64, samples: u64) {

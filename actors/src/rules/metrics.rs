@@ -80,6 +80,13 @@ impl RuleMetrics {
     }
 }
 
+impl super::NodeRules {
+    /// Number of groups that this node evaluates.
+    pub(crate) fn group_count(&self) -> usize {
+        self.running.load().values().filter(|group| group.stopped_ns.is_none()).count()
+    }
+}
+
 fn export_groups(e: &mut MetricWriter, running: &RunningGroups) {
     let read = |s: &GroupStatus| {
         (format!("{};{}", s.loaded.group.file, s.loaded.group.name), OF_GROUPS.map(|(_, _, value)| value(s)))

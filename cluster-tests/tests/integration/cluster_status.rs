@@ -223,7 +223,9 @@ async fn everything_is_explained() {
     let nodes = api.data("/api/v1/cluster/nodes", &[]).await.expect("nodes");
     assert!(nodes["nodes"].as_array().is_some_and(|n| n.iter().all(|n| n["reachable"] == true)), "{nodes}");
 
-    command(&c, &["status"], &["all 3 nodes are ready", "n2"]).await;
+    command(&c, &["status"], &["all 3 nodes are ready", "n2", "who holds which time"]).await;
+    let time = koios_cluster_tests::api::now().to_string();
+    command(&c, &["status", "--node=n3", "--time", &time], &["actors of n3", "who would answer for"]).await;
     command(
         &c,
         &["explain", "--query", "probe_value"],
@@ -264,10 +266,10 @@ async fn html(c: &Cluster) {
     let policy = page.headers()["content-security-policy"].to_str().expect("text").to_owned();
     assert!(policy.contains("default-src 'none'") && policy.contains("script-src 'self'"), "{policy}");
     let text = page.text().await.expect("a page");
-    assert!(text.contains("all 3 nodes are ready") && text.contains("class=strip"), "{text}");
+    assert!(text.contains("all 3 nodes are ready") && text.contains("data of the last 24 h"), "{text}");
     assert!(!text.contains("http://") && !text.contains("https://"), "{text}");
     let part = get("/cluster?part=1").await.text().await.expect("a part");
-    assert!(part.starts_with("<p class=") && part.contains("<h2>Events</h2>"), "{part}");
+    assert!(part.starts_with("<pre ") && part.contains("events, newest first"), "{part}");
     let script = get("/cluster/live.js").await;
     assert_eq!(script.headers()["content-type"], "text/javascript; charset=utf-8");
     assert!(page_text(c).await.contains("served by n2"));

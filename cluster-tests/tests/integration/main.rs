@@ -8,6 +8,7 @@ mod balance;
 mod blocks;
 mod bucket_away;
 mod changed_labels;
+mod cluster_overview;
 mod cluster_status;
 mod command_lines;
 mod compacting;

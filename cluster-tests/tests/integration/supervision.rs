@@ -21,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What runs in every cluster that scrapes and alerts.
 const ALWAYS: &str = "active-queries alert-sender backfill bucket-identity catalogue config-follower config-loader \
-    departure discovery endpoints event-watcher gossip grpc-health ha-tracker health-calls limit-watcher membership memory \
-    missed-deletions node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-desk query-log \
+    departure discovery endpoints event-recorder event-watcher gossip grpc-health ha-tracker health-calls limit-watcher \
+    load-recorder membership memory missed-deletions node-removal operator-rules peer-checks peer-sidecars query-cache-expiry query-desk query-log \
     rule-assigner rules scrape-pool scraper second-copies security-review self-check shard shared-listing \
     snapshots store uploader wal-sync";
 

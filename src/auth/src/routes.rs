@@ -107,6 +107,7 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/cluster/live.js", "GET", SEE_NODES),
     ("/api/v1/cluster", "GET", SEE_NODES),
     ("/api/v1/cluster/nodes", "GET", SEE_NODES),
+    ("/api/v1/cluster/overview", "GET", SEE_NODES),
     ("/api/v1/cluster/coverage", "GET", SEE_NODES),
     ("/api/v1/cluster/events", "GET", SEE_NODES),
     ("/api/v1/cluster/events/stream", "GET", SEE_NODES),

@@ -31,6 +31,16 @@ pub fn file_system_bytes(path: &Path) -> std::io::Result<u64> {
     Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
 }
 
+/// Used bytes of the file system that holds `path`, and those that this process may still write.
+///
+/// # Errors
+/// The operating system's.
+pub fn used_and_available_bytes(path: &Path) -> std::io::Result<(u64, u64)> {
+    let stat = rustix::fs::statvfs(path)?;
+    let used = stat.f_blocks.saturating_sub(stat.f_bfree);
+    Ok((used.saturating_mul(stat.f_frsize), stat.f_bavail.saturating_mul(stat.f_frsize)))
+}
+
 /// Whether the file system that holds `path` has room for another `bytes` of copied blocks.
 ///
 /// # Errors

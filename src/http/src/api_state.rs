@@ -152,8 +152,10 @@ pub struct ApiState {
     pub pages: crate::pages::PageState,
     /// Counts and durations of requests.
     pub request_metrics: RequestMetrics,
-    /// Recent events of the cluster.
+    /// The events that this process has seen.
     pub events: Arc<EventLog>,
+    /// Asks all nodes for their load, data and events.
+    pub node_reports: Arc<koios_status::overview::collector::ReportCollector>,
     /// Number of replica slots per target.
     pub replicas: u8,
     /// The members on which scrape assignments are based. They stay unchanged if half of the peers disappear

@@ -126,6 +126,7 @@ fn query_routes(config: &mut web::ServiceConfig) {
     config
         .service(web::resource("/cluster/queries").get(api::cluster::queries::list))
         .service(web::resource("/cluster/queries/{id}").delete(api::cluster::queries::stop))
+        .service(web::resource("/cluster/overview").get(api::cluster::overview::handle))
         .service(web::resource("/cluster/query_stats").get(api::cluster::queries::statistics));
 }
 
@@ -171,11 +172,13 @@ async fn around_api(
         });
     let state = request.app_data::<web::Data<ApiState>>().cloned();
     let starting = state.as_ref().is_some_and(|s| s.readiness() == Readiness::Starting);
+    // The page `/cluster` is about this node, also if another server answers the API.
+    let downstream = state.as_ref().filter(|_| request.path() != "/api/v1/cluster/overview");
     let mut response = if request.method() == Method::OPTIONS {
         request.into_response(HttpResponse::NoContent().finish())
     } else if starting && !always_answers(request.path()) {
         request.into_response(lifecycle::not_ready(Readiness::Starting))
-    } else if let Some(downstream) = state.as_ref().and_then(|s| s.downstream.as_ref()) {
+    } else if let Some(downstream) = downstream.and_then(|s| s.downstream.as_ref()) {
         let answer = downstream.pass_on(&mut request).await;
         request.into_response(answer.unwrap_or_else(HttpResponse::from_error))
     } else {

@@ -221,7 +221,6 @@ impl RunningNode {
             peers: api.peers.clone(),
         }
         .start(&components.runtime.tasks);
-        components.start_watchers(gossip, &peers, &events);
         let state = web::Data::new(self.api_state(&api, frontend, receiver)?);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
         self.start_grpc(grpc, caught_up, replica_writer, &state)?;
@@ -237,6 +236,7 @@ impl RunningNode {
         let Self { components, settings, .. } = self;
         Ok(ApiState {
             querier: frontend.querier().clone(),
+            node_reports: components.start_status(api, frontend.querier(), self.me.generation.restarted),
             frontend,
             downstream: crate::settings::query_frontend::downstream(settings)?,
             node: api.clone(),

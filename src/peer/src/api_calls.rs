@@ -1,6 +1,6 @@
 //! The calls with which the HTTP API collects the parts of its responses from all nodes.
 //!
-//! They are declared here because their handlers are in crates beside and above the HTTP crate. Responses are JSON text.
+//! They are declared here because their handlers are in crates beside and above the HTTP crate. Most responses are JSON text.
 //! The handlers of `Configurations`, `Security` and `Jobs` must be registered with `register_blocking`, because the API
 //! calls them with `call_blocking`.
 
@@ -37,6 +37,8 @@ crate::peer_call! {
     pub Security = Read("security", ()) -> Raw;
     /// Compaction groups of the shared bucket with pending work.
     pub Jobs = Read("jobs", ()) -> Raw;
+    /// The text of `/metrics`.
+    pub Metrics = Read("metrics", ()) -> Raw;
     /// Removes deleted samples from the blocks of a node.
     pub CleanTombstones = Action("clean_tombstones", ()) -> ();
 }

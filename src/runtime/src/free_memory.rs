@@ -89,6 +89,11 @@ impl FreeMemory {
         available
     }
 
+    /// The memory of the machine, or the lowest limit of a control group if that is less, in bytes.
+    pub fn limit(&self) -> Option<u64> {
+        self.groups.iter().filter_map(MemoryGroup::limit).chain(machine().map(|left| left.total)).min()
+    }
+
     fn by_resource_limits(&self) -> Option<MemoryLeft> {
         let (data, space) = (getrlimit(Resource::Data).current, getrlimit(Resource::As).current);
         if data.is_none() && space.is_none() {

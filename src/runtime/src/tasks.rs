@@ -17,6 +17,8 @@ const RESTART_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// After an instance has run this long, the pause before its next restart is short again.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// Maximum length of the message of a panic that is kept, characters.
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// The state of all loops or actors with one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +35,7 @@ pub struct TaskStatus {
 struct Counters {
     running: AtomicUsize,
     restarts: AtomicU64,
+    last_failure: Mutex<Option<(Instant, String)>>,
     panic_requests: Notify,
 }
 
@@ -120,7 +123,12 @@ impl Tasks {
                     }
                 });
                 match set.join_next().await {
-                    Some(Err(error)) if error.is_panic() => instance.wait_before_restart().await,
+                    Some(Err(error)) if error.is_panic() => {
+                        let panic = error.into_panic();
+                        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+                        let message = text.or_else(|| panic.downcast().ok().map(|text: Box<String>| *text));
+                        instance.wait_before_restart(message).await;
+                    }
                     _ => return,
                 }
             }
@@ -143,6 +151,12 @@ impl Tasks {
             restarts: counters.restarts.load(Ordering::Relaxed),
         };
         self.by_name.lock().iter().map(status).collect()
+    }
+
+    /// How long ago an instance with this name last failed, and why.
+    pub fn last_failure(&self, name: &str) -> Option<(Duration, String)> {
+        let (at, why) = self.by_name.lock().get(name)?.last_failure.lock().clone()?;
+        Some((at.elapsed(), why))
     }
 
     /// Makes one instance with this name panic. For tests.
@@ -175,8 +189,12 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Counts and logs a failure. The pause grows while failures follow each other quickly.
-    pub async fn wait_before_restart(&mut self) {
+    /// Counts and logs a failure, with the message of its panic. The pause grows while failures follow each other quickly.
+    pub async fn wait_before_restart(&mut self, panic: Option<String>) {
+        let why = panic.map_or("it ended unexpectedly".to_owned(), |message| {
+            "panic: ".chars().chain(message.chars().take(MESSAGE_CHARS_MAX)).collect()
+        });
+        *self.counters.last_failure.lock() = Some((Instant::now(), why));
         if let Some(started) = self.started.take() {
             self.counters.running.fetch_sub(1, Ordering::Relaxed);
             if started.elapsed() > STABLE_AFTER {
@@ -227,6 +245,7 @@ mod tests {
         tasks.request_panic("loop");
         starts.recv().await.unwrap();
         assert_eq!(tasks.statuses(), [TaskStatus { name: "loop", running: 1, restarts: 1 }]);
+        assert_eq!(tasks.last_failure("loop").unwrap().1, "panic: failpoint loop: this task panics here");
         handle.stop();
         assert_eq!(starts.recv().await, None);
         assert_eq!(tasks.statuses()[0].running, 0);

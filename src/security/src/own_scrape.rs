@@ -9,15 +9,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_cluster::{Gossip, Protection};
-use koios_peer::{PeerCalls, PeerClients, Raw};
+use koios_peer::api_calls::Metrics;
+use koios_peer::{PeerCalls, PeerClients};
 use koios_scrape::Target;
 use koios_scrape::fetcher::DirectFetch;
 use parking_lot::Mutex;
-
-koios_peer::peer_call! {
-    /// The text of `/metrics`.
-    pub(crate) Metrics = Read("metrics", ()) -> Raw;
-}
 
 /// Returns the function that scrapes a target of the built-in job without HTTP, if the target is a protected node.
 pub fn fetcher(

@@ -17,7 +17,7 @@ use koios_tls::Certificate;
 use serde_json::{Value, json};
 
 use super::excluded_nodes::REVOKED;
-use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, own_scrape, peers};
+use super::{LOGINS_BYPASSED, NodeSecurity, SET_SECRET, peers};
 use crate::args::SecurityArgs;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ impl NodeSecurity {
         let security = self.clone();
         calls.register_blocking::<api_calls::Security>(move |()| Raw::json(&security.report()));
         let registry = registry.clone();
-        calls.register_blocking::<own_scrape::Metrics>(move |()| Ok(registry.render_text().into()));
+        calls.register_blocking::<api_calls::Metrics>(move |()| Ok(registry.render_text().into()));
         if let Some(certificates) = &self.peers.certificates {
             certificates.start_renewal(tasks, gossip.clone());
         }

@@ -122,6 +122,11 @@ pub fn compute(input: &StatusInput<'_>, window_ms: i64, columns: usize) -> Cover
     Coverage { columns: (0..columns).map(column).collect(), weak }
 }
 
+/// The time ranges that are not covered within `range`: the missing ones first.
+pub(crate) fn uncovered(input: &StatusInput<'_>, range: (i64, i64)) -> Vec<UncoveredRange> {
+    uncovered_ranges(input, range, &stored_ranges(input))
+}
+
 /// Time ranges for which any node or the bucket claims to have data.
 fn stored_ranges(input: &StatusInput<'_>) -> Vec<(i64, i64)> {
     let blocks = input.catalogue.active_blocks().map(|m| (m.min_time, m.max_time - 1));

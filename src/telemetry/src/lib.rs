@@ -20,8 +20,8 @@ mod summary;
 
 pub use logging::{LogError, LogFormat, init_logging};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
-pub use panics::{install_panic_hook, panic_count};
-pub use process::process_collector;
+pub use panics::{install_panic_hook, panic_count, take_panic_message};
+pub use process::{cpu_seconds, process_collector, resident_bytes};
 pub use registry::{CounterVec, HistogramVec, Registry};
 pub use render::MetricWriter;
 pub use summary::Summary;

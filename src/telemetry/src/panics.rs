@@ -1,11 +1,16 @@
 //! Panics are logged with their source location and counted. A panic hook belongs to the process, so this is the
 //! only process-wide state of this crate. A node exports the count through a collector.
 
+use std::cell::Cell;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 static INSTALLED: Once = Once::new();
+
+thread_local! {
+    static LAST_MESSAGE: Cell<Option<String>> = const { Cell::new(None) };
+}
 
 /// Installs the panic hook. Further calls have no effect. The default hook, which prints to standard error, runs
 /// only when no log subscriber receives the event.
@@ -14,6 +19,7 @@ pub fn install_panic_hook() {
         let default = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             PANICS.fetch_add(1, Ordering::Relaxed);
+            let _ = LAST_MESSAGE.try_with(|last| last.set(info.payload_as_str().map(str::to_owned)));
             if !tracing::enabled!(tracing::Level::ERROR) {
                 return default(info);
             }
@@ -27,6 +33,11 @@ pub fn install_panic_hook() {
             tracing::error!(place, thread, backtrace, "panic: {}", text.unwrap_or("of unknown type"));
         }));
     });
+}
+
+/// Takes the message of the last panic of this thread. It is for what is dropped by a panic and cannot catch it.
+pub fn take_panic_message() -> Option<String> {
+    LAST_MESSAGE.try_with(Cell::take).ok().flatten()
 }
 
 /// Number of panics since the hook was installed.

@@ -13,6 +13,16 @@ pub fn process_collector(registry: &Registry) {
     registry.collector(collect);
 }
 
+/// CPU time of the process so far.
+pub fn cpu_seconds() -> Option<f64> {
+    stat().map(|(cpu, _)| cpu)
+}
+
+/// Resident memory of the process.
+pub fn resident_bytes() -> Option<f64> {
+    kilobytes(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
+}
+
 fn collect(e: &mut MetricWriter) {
     if let Some((cpu, started)) = stat() {
         e.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], cpu);

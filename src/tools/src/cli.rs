@@ -90,6 +90,15 @@ pub enum CheckCommand {
 pub enum ClusterCommand {
     /// Show the health of the cluster, problems and how to fix them, and all nodes.
     Status {
+        /// Show it again every 2 s, until interrupted.
+        #[arg(long)]
+        watch: bool,
+        /// Show only this node, with its graphs and actors.
+        #[arg(long)]
+        node: Option<String>,
+        /// Also show who would answer for this time, in seconds or RFC 3339.
+        #[arg(long)]
+        time: Option<String>,
         /// A node's HTTP address.
         #[arg(long, default_value = "http://127.0.0.1:9090")]
         url: String,

@@ -78,7 +78,15 @@ fn run_async(command: impl Future<Output = ToolResult<bool>>) -> ExitCode {
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {
     let (method, url, path, params) = match what {
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
-        ClusterCommand::Status { url } => (Method::GET, url, "/cluster", Vec::new()),
+        ClusterCommand::Status { url, watch, node, time } => {
+            let params = Vec::from_iter(
+                [("node", node), ("time", time)].into_iter().filter_map(|(n, v)| Some((n, v?))),
+            );
+            if watch {
+                return crate::cluster_watch::run(&url, &params, client).await;
+            }
+            (Method::GET, url, "/cluster", params)
+        }
         ClusterCommand::Forget { name, url } => {
             (Method::POST, url, "/api/v1/cluster/forget", vec![("name", name)])
         }

@@ -10,6 +10,7 @@ mod certs;
 mod check_config;
 mod cli;
 mod client;
+mod cluster_watch;
 mod commands;
 pub mod progress;
 mod rule_backfill;

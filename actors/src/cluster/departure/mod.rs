@@ -16,7 +16,7 @@ use actix::{Actor, Context, Handler, Message, MessageResult, ResponseFuture};
 use koios_cluster::Gossip;
 use koios_cluster::view::departure::Departure;
 use koios_peer::{CallRefusal, PeerCalls, PeerClients};
-use koios_placement::stop_permission::{self, Vote, VoteRequest, Voter};
+use koios_placement::stop_permission::{self, Vote, VoteIntent, VoteRequest, Voter};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -230,6 +230,14 @@ impl DepartureHandle {
             .ok()
             .flatten()
             .unwrap_or(StopAnswer::Unknown)
+    }
+
+    /// The node that has this node's vote to stop, if the actor tells within `timeout`.
+    pub async fn vote_holder(&self, timeout: Duration) -> Option<String> {
+        // No node has an empty name, so this releases nothing.
+        let request = VoteRequest { node: String::new(), generation: 0, round: 0, wish: VoteIntent::Release };
+        let vote = self.ask(CastVote(request), timeout).await.ok()?;
+        Some(vote.holder).filter(|holder| !holder.is_empty())
     }
 
     /// Waits until this node may leave. Returns the time limit for `hand_over_blocks`, if its blocks are to be copied.

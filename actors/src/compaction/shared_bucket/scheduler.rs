@@ -20,6 +20,7 @@ use koios_compact::coordination::lease::{self, LeaseWatcher};
 use koios_compact::coordination::thanos_streams::ThanosStreams;
 use koios_model::BlockId;
 use koios_peer::{PeerCalls, Raw, api_calls};
+use koios_status::overview::compaction::{self as shown, Backlog, GroupList, GroupState};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -27,8 +28,9 @@ use super::bucket_scanner::{BucketScanner, BucketSnapshot};
 use super::cleanup::remove_partial_uploads;
 use super::compactor::SharedCompactorSetup;
 use super::shared_backend::{SharedBackend, WorkerContext};
+use crate::compaction::activity::{CompactionActivity, Run, backlog, shared_group, step_summary};
 use crate::compaction::group_worker::{GroupWorker, WorkReport, WorkStopped};
-use crate::store::{CatalogueHandle, StorageError};
+use crate::store::StorageError;
 
 /// Most groups per round.
 const GROUPS_MAX: usize = 10_000;
@@ -85,6 +87,27 @@ pub struct CompactionJob {
     pub next: String,
     /// Why this node does not work on the group, if no node does.
     pub waits: String,
+    /// Holder of the last lease, also if it has released that.
+    #[serde(skip)]
+    pub last_leader: String,
+}
+
+impl CompactionJob {
+    /// The group as `/cluster` shows it.
+    fn shown(&self, next: &CompactionStep, backlog: Backlog) -> shown::CompactionGroup {
+        let is_led = !self.leader.is_empty();
+        shown::CompactionGroup {
+            name: shared_group(&self.about),
+            state: if is_led { GroupState::Running } else { GroupState::Waiting },
+            leader: is_led.then(|| self.leader.clone()),
+            term: (self.term > 0).then_some(self.term),
+            step: Some(step_summary(next)),
+            percent: self.percent.filter(|_| is_led),
+            remaining_ms: self.remaining_ms.filter(|_| is_led),
+            waits: (!is_led).then(|| "no node has taken it yet".to_owned()),
+            backlog,
+        }
+    }
 }
 
 /// Status and counters of the compaction on a node.
@@ -92,6 +115,9 @@ pub struct CompactionJob {
 pub struct CompactionStats {
     /// Groups with pending steps at the last scan.
     pub jobs: ArcSwap<Vec<CompactionJob>>,
+    /// The groups at the last scan, also those without work; `None` before the first.
+    pub(crate) groups: Mutex<Option<GroupList>>,
+    pub(crate) activity: CompactionActivity,
     /// What this node has done since its start.
     pub did: Mutex<WorkReport>,
     /// Number of runs that ended with an error.
@@ -244,10 +270,19 @@ impl CompactionScheduler {
         if self.setup.config.others.is_none() {
             self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }
-        let (mut jobs, mut chains) = (Vec::new(), None);
+        let (mut jobs, mut listed, mut chains) = (Vec::new(), Vec::new(), None);
         for mut group in groups {
             group.policy.clean = clean;
-            let Some(step) = group.policy.next_step(&group.blocks, &snapshot.short, now_ms) else { continue };
+            let backlog = backlog(group.blocks.values());
+            let Some(step) = group.policy.next_step(&group.blocks, &snapshot.short, now_ms) else {
+                let idle = shown::CompactionGroup {
+                    name: shared_group(&group.about),
+                    backlog,
+                    ..Default::default()
+                };
+                listed.extend((backlog.blocks > 0).then_some(idle));
+                continue;
+            };
             if chains.is_none() {
                 chains = Some(self.setup.leases.list_terms().await?);
             }
@@ -265,8 +300,12 @@ impl CompactionScheduler {
                 }
                 self.start_group(group, snapshot.short.clone(), place, term, &mut job).await?;
             }
+            listed.push(job.shown(&step, backlog));
             jobs.push(job);
         }
+        listed.sort_by_key(|group| group.state);
+        let omitted = listed.split_off(listed.len().min(shown::GROUPS_MAX)).len();
+        *self.setup.stats.groups.lock() = Some(GroupList { at: now_ms, groups: listed, omitted });
         let known = |group: &String| group == CLEANUP_GROUP || jobs.iter().any(|j| j.group == *group);
         self.watches.retain(|group, _| known(group));
         self.setup.stats.jobs.store(Arc::new(jobs));
@@ -309,6 +348,7 @@ impl CompactionScheduler {
         let seen = self.setup.leases.read_state(group, terms).await?;
         if let Some(seen) = &seen {
             let beat = seen.beat.clone().unwrap_or_default();
+            job.last_leader.clone_from(&seen.lease.owner);
             if !beat.released {
                 job.leader.clone_from(&seen.lease.owner);
             }
@@ -362,12 +402,27 @@ impl CompactionScheduler {
         let Some(guard) = self.setup.leases.try_acquire(&group.id, term, &group.about).await? else {
             return Ok(());
         };
+        let run = Run {
+            node: self.setup.leases.owner.clone(),
+            group: shared_group(&group.about),
+            term: Some(term),
+        };
+        let activity = &self.setup.stats.activity;
+        if !job.last_leader.is_empty() && job.last_leader != run.node {
+            activity.tell_new_leader(
+                &run,
+                self.setup.worker.clock.now_ms(),
+                &job.last_leader,
+                job.leader.is_empty(),
+            );
+        }
         (job.leader, job.term, job.waits) = (self.setup.leases.owner.clone(), term, String::new());
         let turn = GroupPermit::begin(&self.running, &group.id, place);
         let work = GroupWorker::new(self.setup.worker.clone(), group.policy, guard, group.blocks, short)?;
+        activity.show(&run, &work.progress);
         let setup = self.setup.clone();
         self.setup.leases.net.spawn(async move {
-            run_group(work, &group.about, &setup.stats, &setup.catalogue).await;
+            run_group(work, &run, &setup).await;
             drop(turn);
         });
         Ok(())
@@ -421,24 +476,24 @@ impl Drop for GroupPermit {
     }
 }
 
-async fn run_group(
-    mut work: GroupWorker<SharedBackend>,
-    about: &str,
-    stats: &CompactionStats,
-    catalogue: &CatalogueHandle,
-) {
+async fn run_group(mut work: GroupWorker<SharedBackend>, run: &Run, setup: &SharedCompactorSetup) {
+    let (about, stats, catalogue) = (run.group.as_str(), &setup.stats, &setup.catalogue);
     let on_step = |step: &CompactionStep| {
         tracing::debug!(group = about, %step, "compaction");
         // By the step before this one.
         catalogue.role.note_changed_blocks();
     };
-    match work.run(&on_step).await {
+    let outcome = work.run(&on_step).await;
+    // Before a failure is told, because the last event of a group says how its run has ended.
+    stats.activity.tell_result(run, setup.worker.clock.now_ms(), &work.did);
+    match outcome {
         Ok(()) | Err(WorkStopped::Stopped) => {}
         Err(WorkStopped::LeaseLost) => {
             tracing::info!(group = about, "another node took over this compaction group")
         }
         Err(WorkStopped::Failed(why)) => {
             stats.failures.fetch_add(1, Ordering::Relaxed);
+            stats.activity.tell_failure(run, setup.worker.clock.now_ms(), why.to_string());
             tracing::warn!(group = about, err = %why, "compaction of a group failed, will retry");
         }
     }

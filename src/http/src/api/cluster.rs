@@ -8,6 +8,7 @@ mod field_names;
 pub mod forget;
 pub mod jobs;
 pub mod nodes;
+pub mod overview;
 pub mod ownership;
 pub mod queries;
 
@@ -28,11 +29,16 @@ pub const HOUR_MS: i64 = 3_600_000;
 
 /// Answers GET, even if the node is not ready.
 pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
-    let mut data = koios_status::with_status_input(&state.querier, state.clock.now_ms(), describe);
-    data["configuration"] = configuration::of(&state);
-    data["security"] = security(&state);
+    let data = koios_status::with_status_input(&state.querier, state.clock.now_ms(), describe);
+    field_names::answer(with_own_state(&state, data), ResponseNotes::default())
+}
+
+/// Adds what only this node knows of itself.
+fn with_own_state(state: &ApiState, mut data: Value) -> Value {
+    data["configuration"] = configuration::of(state);
+    data["security"] = security(state);
     data["lastEvent"] = Value::from(state.events.last_seq());
-    field_names::answer(data, ResponseNotes::default())
+    data
 }
 
 /// How this node and its connections to peers are protected. `lines` says the same for people.

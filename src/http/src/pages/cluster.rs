@@ -1,31 +1,29 @@
-//! `/cluster`: the data of `/api/v1/cluster` as an HTML page for browsers, or as text for terminals.
-//!
-//! `ClusterPage` has the data for both. `html` creates the page, and `live.js` keeps it current. It needs
-//! no JavaScript to be read. All texts from the network are escaped.
-
-mod html;
+//! `/cluster`: the data of `/api/v1/cluster/overview` as text for terminals. A browser gets the document of all pages,
+//! with the same text for when it runs no JavaScript.
 
 use actix_web::http::header::{self, ContentType};
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_cluster::Member;
-use koios_cluster::view::events::ClusterEvent;
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
+use koios_status::overview::Overview;
+use koios_status::overview::events::{HEALTH, KINDS};
 use koios_status::{ClusterHealth, Coverage, StatusInput, ViewAgreement};
 
 use super::app;
-use crate::api::cluster::{HOUR_MS, HOURS, configuration, jobs, security};
+use crate::api::cluster::overview::{read_request, with_overview};
+use crate::api::cluster::{HOUR_MS, HOURS, configuration, security};
 use crate::api_state::ApiState;
+use crate::codec::params::Params;
+use crate::codec::response::ApiError;
 
-/// Columns of the timeline in the text and on the page.
+/// Columns of the strip of the last hours.
 const COLUMNS: usize = 72;
-/// Maximum number of events, and of time ranges with problems.
-const EVENTS_SHOWN: usize = 12;
+/// Maximum number of time ranges with problems.
 const WEAK_SHOWN: usize = 10;
-/// Maximum number of compaction groups with pending work.
-const JOBS_SHOWN: usize = 20;
+const HEAD: &str = "<noscript><meta http-equiv=refresh content=5></noscript>";
 
-/// All data of the page.
+/// What the text has beside the overview.
 struct ClusterPage {
     cluster: String,
     me: String,
@@ -39,41 +37,48 @@ struct ClusterPage {
     configuration: Vec<String>,
     /// Certificates of this node, and which of its connections are encrypted.
     security: Vec<String>,
-    /// Compactions of the shared bucket, one line per group.
-    jobs: Vec<String>,
-    /// Recent events, newest first.
-    events: Vec<ClusterEvent>,
 }
 
 /// Answers GET.
 pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpResponse {
-    let mut events = state.events.events_since(state.events.last_seq().saturating_sub(EVENTS_SHOWN as u64));
-    events.reverse();
-    let jobs = jobs::list_jobs(&state).iter().take(JOBS_SHOWN).map(jobs::line).collect();
-    let configuration = configuration::lines(&configuration::of(&state));
-    let security = serde_json::from_value(security(&state)["lines"].take()).unwrap_or_default();
-    let shown = koios_status::with_status_input(&state.querier, state.clock.now_ms(), |status| ClusterPage {
-        security,
-        ..ClusterPage::of(status, configuration, jobs, events)
-    });
+    let text = current_text(&state, &request).await;
     if !app::is_browser(&request) {
-        return HttpResponse::Ok().content_type(ContentType::plaintext()).body(text(&shown));
+        return text.map_or_else(
+            |e| e.plain(),
+            |text| HttpResponse::Ok().content_type(ContentType::plaintext()).body(text),
+        );
     }
-    let part = request.query_string().split('&').any(|p| p == "part=1");
-    app::html_response(if part {
-        html::live_part(&shown)
+    let text = format!("<pre class=terminal>{}</pre>", app::escape(&text.unwrap_or_else(|e| e.message)));
+    // Open pages of version c2685d54 ask for their content in this way.
+    let is_part = request.query_string().split('&').any(|p| p == "part=1");
+    app::html_response(if is_part {
+        text
     } else {
-        app::document(&state.pages, html::HEAD, &html::page(&shown))
+        app::document(&state.pages, HEAD, &format!("<noscript>{text}</noscript>"))
     })
 }
 
-/// Answers GET with the page's script.
+async fn current_text(state: &web::Data<ApiState>, request: &HttpRequest) -> Result<String, ApiError> {
+    let mut request = read_request(&Params::from_url(request)?)?;
+    // Scripts search the text for the present health and its causes, so earlier ones appear only on request.
+    if request.events.kinds.is_empty() {
+        request.events.kinds = KINDS.into_iter().filter(|kind| *kind != HEALTH).map(str::to_owned).collect();
+    }
+    let configuration = configuration::lines(&configuration::of(state));
+    let security = serde_json::from_value(security(state)["lines"].take()).unwrap_or_default();
+    with_overview(state, request, |status, overview| {
+        text(&ClusterPage::of(status, overview, configuration, security), overview)
+    })
+    .await
+}
+
+/// Answers GET with the script that a page of version c2685d54 loads, when a load balancer sends that request here.
 pub async fn script() -> HttpResponse {
     HttpResponse::Ok()
         .content_type("text/javascript; charset=utf-8")
         .insert_header((header::CACHE_CONTROL, "no-cache"))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-        .body(include_str!("cluster/live.js"))
+        .body("setTimeout(() => location.reload(), 5000);\n")
 }
 
 fn mark(state: &str) -> &'static str {
@@ -136,11 +141,12 @@ impl NodeRow {
 impl ClusterPage {
     fn of(
         status: &StatusInput<'_>,
+        overview: &Overview,
         configuration: Vec<String>,
-        jobs: Vec<String>,
-        events: Vec<ClusterEvent>,
+        security: Vec<String>,
     ) -> Self {
-        let mut rows: Vec<NodeRow> = status.view.members.values().map(|m| NodeRow::of(status, m)).collect();
+        let members = status.view.members.values().filter(|m| overview.nodes.contains_key(&m.name));
+        let mut rows: Vec<NodeRow> = members.map(|m| NodeRow::of(status, m)).collect();
         rows.sort_by(|a, b| (&a.zone, &a.name).cmp(&(&b.zone, &b.name)));
         Self {
             cluster: status.view.cluster.clone(),
@@ -152,9 +158,7 @@ impl ClusterPage {
             coverage: koios_status::coverage::compute(status, HOURS * HOUR_MS, COLUMNS),
             rows,
             configuration,
-            security: Vec::new(),
-            jobs,
-            events,
+            security,
         }
     }
 
@@ -181,14 +185,8 @@ impl ClusterPage {
     }
 }
 
-/// An event as one line.
-fn event_line(e: &ClusterEvent) -> String {
-    let why = if e.details.why.is_empty() { String::new() } else { format!(" ({})", e.details.why) };
-    format!("{}  {}{why}", rfc3339(e.at_ms), e.details.what)
-}
-
-/// The page as plain text: summary, timeline, one line per node, events.
-fn text(s: &ClusterPage) -> String {
+/// The page as plain text: summary, one line per node, their load, data and compactions, events.
+fn text(s: &ClusterPage, overview: &Overview) -> String {
     let colour = s.health.level.colour();
     let mut out = format!(
         "{}  {} {}: {}\n{}  membership version {}  served by {}\n",
@@ -226,20 +224,16 @@ fn text(s: &ClusterPage) -> String {
             r.roles
         ));
     }
+    out.push_str(&overview.load_text(s.rows.iter().map(|row| row.name.as_str())));
+    out.push_str(&overview.holdings_text(s.now));
+    out.push_str(&overview.compaction_text());
     if let Some((from, further)) = s.configuration.split_first() {
         out.push_str(&format!("\nconfiguration of {}: {from}\n", s.me));
         further.iter().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
     out.push_str(&format!("\nsecurity of {}\n", s.me));
     s.security.iter().for_each(|line| out.push_str(&format!("  {line}\n")));
-    if !s.jobs.is_empty() {
-        out.push_str("\ncompaction of the shared bucket\n");
-        s.jobs.iter().for_each(|line| out.push_str(&format!("  {line}\n")));
-    }
-    if !s.events.is_empty() {
-        out.push_str("\nevents, newest first\n");
-        s.events.iter().for_each(|e| out.push_str(&format!("  {}\n", event_line(e))));
-    }
+    out.push_str(&overview.events_text());
     // Names can contain control characters, which a terminal would execute.
     out.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
 }
@@ -248,10 +242,12 @@ fn text(s: &ClusterPage) -> String {
 mod tests {
     use super::*;
     use koios_cluster::ClusterView;
-    use koios_cluster::view::events::{EventDetails, EventKind};
-    use koios_status::StatusInput;
+    use koios_status::overview::OverviewRequest;
+    use koios_status::overview::compaction::CompactionGroup;
+    use koios_status::overview::events::{Event, EventFilter, EventHistory};
 
-    fn shown() -> ClusterPage {
+    #[test]
+    fn the_text_says_everything_and_obeys_nobody() {
         let view = ClusterView { cluster: "<script>\u{1b}[2J".into(), ..ClusterView::default() };
         let catalogue = Default::default();
         let status = StatusInput {
@@ -263,32 +259,21 @@ mod tests {
             problems: &[],
             now_ms: 0,
         };
-        let evil = |t: &str| format!("<img src=x onerror=\"{t}\">'&");
-        let details =
-            EventDetails { kind: EventKind::Member, node: evil("n"), what: evil("w"), why: evil("y") };
-        ClusterPage::of(
-            &status,
-            vec![evil("c"), evil("d")],
-            vec![evil("j")],
-            vec![ClusterEvent { seq: 1, at_ms: 0, details }],
-        )
-    }
-
-    #[test]
-    fn names_are_escaped() {
-        let page = html::page(&shown());
-        assert!(!page.contains("<script>") && !page.contains("<img"), "{page}");
-        assert!(page.contains("&lt;img src=x onerror=&quot;w&quot;&gt;&#39;&amp;"), "{page}");
-        assert!(page.contains("<script src=\"cluster/live.js\""));
-        assert!(!html::live_part(&shown()).contains("<html"));
-    }
-
-    #[test]
-    fn the_text_says_everything_and_obeys_nobody() {
-        let text = text(&shown());
+        let evil = |t: &str| format!("<img src=x onerror=\"{t}\">'&\u{1b}");
+        let history = EventHistory::open(std::path::Path::new("absent"), 0);
+        history.add([Event { what: evil("w"), why: evil("y"), ..Event::default() }], 0);
+        let request =
+            OverviewRequest { events: EventFilter { limit: 1, ..Default::default() }, ..Default::default() };
+        let mut overview = Overview::new(&status, &Default::default(), &history, &request);
+        overview.compaction.groups.push(CompactionGroup { name: evil("j"), ..Default::default() });
+        let text =
+            text(&ClusterPage::of(&status, &overview, vec![evil("c"), evil("d")], Vec::new()), &overview);
         assert!(text.contains("no node is ready") && text.contains("has not been read yet"), "{text}");
-        assert!(text.contains("compaction of the shared bucket\n  <img"), "{text}");
+        assert!(text.contains("who compacts what") && text.contains("onerror=\"j\""), "{text}");
         assert!(text.contains("configuration of : <img"), "{text}");
         assert!(text.contains("events, newest first") && !text.contains('\u{1b}'), "{text}");
+        let page = app::escape(&text);
+        assert!(!page.contains("<script>") && !page.contains("<img"), "{page}");
+        assert!(page.contains("&lt;img src=x onerror=&quot;w&quot;&gt;&#39;&amp;"), "{page}");
     }
 }

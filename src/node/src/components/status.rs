@@ -2,15 +2,22 @@
 
 use std::sync::Arc;
 
-use koios_actors::status::{EventWatcher, LimitWatcher};
-use koios_cluster::{EventLog, Gossip};
-use koios_peer::PeerClients;
+use koios_actors::status::{EventWatcher, LimitWatcher, NodeReporter, ReportSources};
+use koios_query::Querier;
+use koios_status::overview::collector::ReportCollector;
 
 use super::NodeComponents;
+use crate::node_api::NodeApiHandler;
 
 impl NodeComponents {
-    /// Starts the event watcher and the limit watcher.
-    pub fn start_watchers(&self, gossip: &Arc<Gossip>, peers: &Arc<PeerClients>, events: &Arc<EventLog>) {
+    /// Starts the watchers and the reporter. Returns what asks all nodes for their reports.
+    pub fn start_status(
+        &self,
+        api: &NodeApiHandler,
+        querier: &Arc<Querier>,
+        is_restarted: bool,
+    ) -> Arc<ReportCollector> {
+        let NodeApiHandler { gossip, peers, events, .. } = api;
         let event_watcher = EventWatcher {
             gossip: gossip.clone(),
             peers: peers.clone(),
@@ -31,5 +38,20 @@ impl NodeComponents {
             problems: self.queries.problems.clone(),
         };
         limit_watcher.start(&self.runtime.tasks);
+        let sources = ReportSources {
+            runtime: self.runtime.clone(),
+            storage: self.blocks.storage.clone(),
+            querier: querier.clone(),
+            queries: self.queries.metrics.clone(),
+            targets: self.ingest.target_registry.clone(),
+            rules: api.rules.rules.clone(),
+            departure: api.departure.actor.clone(),
+            own_bucket: self.blocks.compaction.own().cloned(),
+            shared_compaction: self.blocks.shared_compaction.clone(),
+            log: events.clone(),
+            is_restarted,
+        };
+        let history = NodeReporter::start(sources, &self.cluster.calls).history.clone();
+        ReportCollector::new(querier.clone(), self.cluster.calls.clone(), self.runtime.clock.clone(), history)
     }
 }

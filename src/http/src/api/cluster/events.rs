@@ -1,4 +1,4 @@
-//! `/api/v1/cluster/events?after=` lists the recent events that this node saw.
+//! `/api/v1/cluster/events?after=` lists the recent events that this process saw. `overview` has those of the whole cluster.
 //! `/api/v1/cluster/events/stream` (old path: `/api/v1/cluster/live`) sends new events as server-sent events.
 //!
 //! A stream starts after the event number in `Last-Event-ID` or `after`, or else with the next event. A

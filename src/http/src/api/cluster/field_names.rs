@@ -40,7 +40,7 @@ pub fn answer(mut data: Value, notes: ResponseNotes) -> HttpResponse {
     success(&data.to_string(), notes)
 }
 
-fn add_new_names(value: &mut Value) {
+pub(super) fn add_new_names(value: &mut Value) {
     match value {
         Value::Array(list) => list.iter_mut().for_each(add_new_names),
         Value::Object(fields) => {
