@@ -30,6 +30,8 @@ pub struct ApiServerState {
     pub cuts: usize,
     /// Close all connections without an answer.
     pub is_away: bool,
+    /// A proxy answers all requests with this status.
+    pub proxy_status: Option<u16>,
     /// The status for paths that contain a text.
     pub refusals: Vec<(&'static str, u16)>,
     /// Number of lists that were begun.
@@ -66,12 +68,19 @@ impl ApiServerState {
 
     /// `None` for a watch.
     fn answer(&mut self, request: &ApiRequest) -> Option<(u16, Value)> {
+        if let Some(status) = self.proxy_status {
+            return Some((status, json!({ "message": "no route" })));
+        }
         let refusal = self.refusals.iter().find(|(text, _)| request.url.path().contains(text));
         if let Some(code) = refusal.map(|(_, code)| *code).or((!request.has_token).then_some(401)) {
             return Some((code, json!({ "kind": "Status", "code": code, "message": "refused" })));
         }
         if !request.key[2].is_empty() {
-            return Some(self.objects.get(&request.key).map_or((404, json!({})), |o| (200, (**o).clone())));
+            return Some(
+                self.objects
+                    .get(&request.key)
+                    .map_or((404, json!({ "kind": "Status" })), |o| (200, (**o).clone())),
+            );
         }
         if !request.parameter("watch").is_empty() {
             return None;

@@ -4,13 +4,12 @@
 //! response goes into the same view as gossip (`koios_cluster::gossip::peer_record`). If an address does not respond,
 //! its name is looked up again. The list may contain this node itself, which is recognized by its name.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use koios_cluster::gossip::peer_record;
-use koios_cluster::{Gossip, Liveness, Member, NodeRecord};
+use koios_cluster::{Gossip, Liveness, Member, NodeRecord, join};
 use koios_peer::PeerClients;
 use koios_runtime::Tasks;
 
@@ -42,53 +41,60 @@ impl StaticPeers {
         }
     }
 
+    /// Each peer has its own pace, so that a slow lookup does not make the records of the others old.
     async fn run(self) {
-        let Self { addresses, interval, gossip, peers } = self;
-        let mut found: HashMap<String, SocketAddr> = HashMap::new();
-        let mut faults: HashMap<String, String> = HashMap::new();
-        let mut ticker = tokio::time::interval(interval);
+        futures::future::join_all(self.addresses.iter().take(PEERS_MAX).map(|peer| self.follow(peer))).await;
+    }
+
+    async fn follow(&self, peer: &str) {
+        let (mut known, mut fault) = (None, None);
+        let mut ticker = tokio::time::interval(self.interval);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticker.tick().await;
-            let requests = addresses
-                .iter()
-                .take(PEERS_MAX)
-                .map(|peer| request_record(peer, found.get(peer).copied(), &peers));
-            for (peer, response) in addresses.iter().zip(futures::future::join_all(requests).await) {
-                match response {
-                    Ok((address, peer_record)) => {
-                        found.insert(peer.clone(), address);
-                        if faults.remove(peer).is_some() {
-                            tracing::info!(peer, node = peer_record.name, "static peer responds");
-                        }
-                        gossip.add_peer_record(peer_record);
+            match self.find_record(peer, known.take()).await {
+                Ok((address, peer_record)) => {
+                    known = Some(address);
+                    if fault.take().is_some() {
+                        tracing::info!(peer, node = peer_record.name, "static peer responds");
                     }
-                    Err(why) => {
-                        found.remove(peer);
-                        if faults.get(peer) != Some(&why) {
-                            tracing::warn!(peer, err = why, "static peer does not respond");
-                            faults.insert(peer.clone(), why);
-                        }
-                    }
+                    self.gossip.add_peer_record(peer_record);
+                }
+                Err(why) if fault.as_ref() == Some(&why) => {}
+                Err(why) => {
+                    tracing::warn!(peer, err = why, "static peer does not respond");
+                    fault = Some(why);
                 }
             }
         }
+    }
+
+    /// From the first address of the peer that responds.
+    async fn find_record(
+        &self,
+        peer: &str,
+        known: Option<SocketAddr>,
+    ) -> Result<(SocketAddr, peer_record::PeerRecord), String> {
+        let addresses = match known {
+            Some(address) => vec![address],
+            None => join::resolve(peer).await?,
+        };
+        let mut failure = None;
+        for address in addresses {
+            match request_record(peer, address, &self.peers).await {
+                Ok(record) => return Ok((address, record)),
+                Err(why) => failure = failure.or(Some(why)),
+            }
+        }
+        Err(failure.unwrap_or_default())
     }
 }
 
 async fn request_record(
     peer: &str,
-    known: Option<SocketAddr>,
+    address: SocketAddr,
     peers: &PeerClients,
-) -> Result<(SocketAddr, peer_record::PeerRecord), String> {
-    let address = match known {
-        Some(address) => address,
-        None => {
-            let found = tokio::time::timeout(RESPONSE_TIMEOUT, tokio::net::lookup_host(peer)).await;
-            let found = found.map_err(|_| "the name lookup timed out".to_owned())?;
-            found.map_err(|e| e.to_string())?.next().ok_or("the host name does not resolve")?
-        }
-    };
+) -> Result<peer_record::PeerRecord, String> {
     // Only its address is known.
     let unknown = Member {
         name: peer.to_owned(),
@@ -99,5 +105,5 @@ async fn request_record(
     };
     let response =
         peers.call::<Record>(&unknown, &(), RESPONSE_TIMEOUT).await.map_err(|e| e.message().to_owned())?;
-    Ok((address, peer_record::decode(&response.0).map_err(|e| e.to_string())?))
+    peer_record::decode(&response.0).map_err(|e| e.to_string())
 }

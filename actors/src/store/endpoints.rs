@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Member};
+use koios_cluster::{Gossip, Member, NodeProblems, Problem};
 use koios_runtime::Tasks;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
@@ -14,11 +14,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MEET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refreshes the endpoints until the runtime ends.
-pub fn start(tasks: &Tasks, endpoints: &Arc<EndpointSet>, gossip: &Arc<Gossip>) {
-    tasks.supervise("endpoints", endpoints.clone(), |endpoints| async move {
+pub fn start(
+    tasks: &Tasks,
+    endpoints: &Arc<EndpointSet>,
+    gossip: &Arc<Gossip>,
+    problems: &Arc<NodeProblems>,
+) {
+    tasks.supervise("endpoints", (endpoints.clone(), problems.clone()), |(endpoints, problems)| async move {
         loop {
             if !endpoints.is_empty() {
                 endpoints.refresh().await;
+                let advice =
+                    "check the name, the name servers or the file. Queries go to the known endpoints";
+                problems.set("endpoint lookup", Problem::first_of(&endpoints.lookup_problems(), advice));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

@@ -16,7 +16,10 @@ use koios_model::Clock;
 use koios_tls::ClientTls;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Client, ClientBuilder, Identity, NoProxy, Proxy, RequestBuilder, Url, redirect, retry, tls};
+use reqwest::{
+    Client, ClientBuilder, Identity, NoProxy, Proxy, Request, RequestBuilder, Response, Url, redirect, retry,
+    tls,
+};
 
 use crate::credentials::CredentialCache;
 use crate::oauth2;
@@ -193,19 +196,47 @@ fn retries() -> retry::Builder {
             true
         }
     }
-    // The texts of hyper and of the operating system, and those of h2 for requests that the server has not begun.
-    const CLOSED: [&str; 3] =
-        ["connection closed before message completed", "Connection reset by peer", "Broken pipe"];
+    // The texts of h2 for requests that the server has not begun.
     const NOT_BEGUN: [&str; 2] = ["connection error received: not a result of an error", "refused stream"];
     // One more attempt than there are idle connections, so the last one opens a new connection.
     retry::for_host(AnyHost).no_budget().max_retries_per_request(IDLE_PER_HOST as u32).classify_fn(
         |attempt| {
             let why = attempt.error().map(innermost).unwrap_or_default();
-            let is = |texts: &[&str]| texts.iter().any(|text| why.contains(text));
-            let may_repeat = is(&NOT_BEGUN) || (is(&CLOSED) && attempt.method() == reqwest::Method::GET);
+            let may_repeat = NOT_BEGUN.iter().any(|text| why.contains(text))
+                || (is_closed_connection(&why) && attempt.method() == reqwest::Method::GET);
             if may_repeat { attempt.retryable() } else { attempt.success() }
         },
     )
+}
+
+/// Whether the text of an error says that the server has closed the connection.
+pub fn is_closed_connection(why: &str) -> bool {
+    // The texts of hyper, of rustls and of the operating system.
+    const CLOSED: [&str; 4] = [
+        "connection closed before message completed",
+        "peer closed connection without sending tls close_notify",
+        "connection reset by peer",
+        "broken pipe",
+    ];
+    let why = why.to_ascii_lowercase();
+    CLOSED.iter().any(|text| why.contains(text))
+}
+
+/// Sends a request that does no harm if it arrives twice. Whatever its method, it is repeated at once like a GET if its
+/// connection turns out to be closed.
+///
+/// # Errors
+/// There is no response.
+pub async fn execute_repeatable(client: &Client, request: Request) -> reqwest::Result<Response> {
+    let repeats = if request.method() == reqwest::Method::GET { 0 } else { IDLE_PER_HOST };
+    for _ in 0..repeats {
+        let Some(copy) = request.try_clone() else { break };
+        match client.execute(copy).await {
+            Err(error) if is_closed_connection(&innermost(&error)) => {}
+            result => return result,
+        }
+    }
+    client.execute(request).await
 }
 
 fn innermost(mut at: &(dyn std::error::Error + 'static)) -> String {
@@ -412,6 +443,32 @@ mod tests {
         let request = client.request(reqwest::Method::GET, "http://u:hunter2@127.0.0.1:99999/");
         let why = futures::FutureExt::now_or_never(request).unwrap().unwrap_err().to_string();
         assert!(why.ends_with("\"http://u:<secret>@127.0.0.1:99999/\": invalid port number"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn a_repeatable_post_gets_a_new_connection_if_the_idle_one_is_closed() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        // It answers one request on each connection, and closes it when the next one arrives.
+        let server = async {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                let _ = stream.read(&mut [0; 1024]).await;
+            }
+        };
+        let http = HttpClient::new(HttpClientConfig::default(), koios_model::ManualClock::at(0));
+        let requests = async {
+            for _ in 0..3 {
+                let (client, request) =
+                    http.request(reqwest::Method::POST, &url).await.unwrap().build_split();
+                assert_eq!(execute_repeatable(&client, request.unwrap()).await.unwrap().status(), 204);
+                // Lets the connection return to the pool.
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! { () = server => panic!("the server has ended"), () = requests => {} }
     }
 
     #[tokio::test]

@@ -17,11 +17,11 @@ mod peer_checks;
 pub mod received_calls;
 mod seed_calls;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use koios_dns::Address;
 
 use crate::error::{ClusterError, JoinProblem};
 use crate::gossip::key_ring::KeyRing;
@@ -36,8 +36,8 @@ pub const DEFAULT_PORT: u16 = 7946;
 
 /// Maximum number of addresses of one seed that are contacted.
 pub const ADDRESSES_MAX: usize = 32;
-/// Time limit for resolving a name.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit for resolving a name. It lets two name servers be silent before the third one answers.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Result of the handshake with one address of a seed.
 pub type SeedResponse = (SocketAddr, Result<HandshakeResponse, JoinProblem>);
@@ -68,19 +68,23 @@ impl Contacts {
 /// # Errors
 /// `JoinProblem::Resolve` when it has no address.
 pub async fn call(seed: &str, caller: &Caller, keys: &KeyRing) -> Result<Vec<SeedResponse>, JoinProblem> {
-    let resolve = |detail: String| JoinProblem::Resolve { seed: seed.to_owned(), detail };
-    let target = with_port(seed);
-    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(target.as_str())).await;
-    let found =
-        found.map_err(|_| resolve("no answer within 3s".into()))?.map_err(|e| resolve(e.to_string()))?;
-    let addresses: BTreeSet<SocketAddr> = found.take(ADDRESSES_MAX).collect();
-    if addresses.is_empty() {
-        return Err(resolve("the host name does not resolve".into()));
-    }
+    let addresses = resolve(&with_port(seed))
+        .await
+        .map_err(|detail| JoinProblem::Resolve { seed: seed.to_owned(), detail })?;
     let calls = addresses
         .into_iter()
         .map(|addr| async move { (addr, handshake::handshake(addr, seed, caller, keys).await) });
     Ok(join_all(calls).await)
+}
+
+/// The addresses of a seed or static peer: at least one, and at most `ADDRESSES_MAX`.
+///
+/// # Errors
+/// Why there is none.
+pub async fn resolve(name: &str) -> Result<Vec<SocketAddr>, String> {
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, koios_dns::socket_addresses(name)).await;
+    let found = found.map_err(|_| format!("no answer within {RESOLVE_TIMEOUT:?}"))?;
+    Ok(found.map_err(|e| e.to_string())?.into_iter().take(ADDRESSES_MAX).collect())
 }
 
 /// Whether a seed is an IP address, which cannot resolve to further nodes later.
@@ -92,13 +96,13 @@ pub fn is_address(seed: &str) -> bool {
 /// set (`koios-0` of `koios`), whose common name does not resolve before one of them is ready.
 pub fn names_host(seed: &str, hostname: &str, in_kubernetes: bool) -> bool {
     let first = |name: &str| name.split(['.', ':']).next().unwrap_or("").to_ascii_lowercase();
-    let (seed, host) = (first(seed), first(hostname));
+    let (seed, host) = (first(&Address::parse(seed).name), first(hostname));
     let is_first = host.strip_suffix("-0").is_some_and(|set| in_kubernetes || seed.starts_with(set));
     let is_other = seed.rsplit_once('-').is_some_and(|(_, n)| n.parse::<u32>().is_ok());
     !seed.is_empty() && (seed == host || (is_first && !is_other))
 }
 
-/// Adds the default port to a seed that has none.
+/// Adds the default port to a seed that has none, unless SRV records give it.
 pub fn with_port(seed: &str) -> String {
     let has_port = match seed.rfind(':') {
         Some(i) => {
@@ -108,7 +112,7 @@ pub fn with_port(seed: &str) -> String {
         }
         None => false,
     };
-    if has_port {
+    if has_port || Address::parse(seed).is_srv() {
         return seed.to_owned();
     }
     if seed.contains(':') && !seed.starts_with('[') {
@@ -142,6 +146,8 @@ mod tests {
             ("::1", "[::1]:7946"),
             ("[::1]", "[::1]:7946"),
             ("[::1]:5", "[::1]:5"),
+            ("dns+host", "dns+host:7946"),
+            ("dnssrv+_cluster._tcp.host", "dnssrv+_cluster._tcp.host"),
         ] {
             assert_eq!(with_port(seed), want);
         }

@@ -1,17 +1,36 @@
 //! Azure: one target per virtual machine, also of scale sets, at the private address of its primary interface.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
 use koios_client::api::{Api, Paging, concurrently};
 use koios_client::credentials::{Token, env, metadata_client, or_env, read_file};
 use koios_client::document::Document;
 use koios_config::StaticGroup;
+use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
 const API_VERSION: &str = "2023-09-01";
 /// Interfaces of scale sets have no later version.
 const SCALE_SET_INTERFACE_VERSION: &str = "2018-10-01";
+
+/// An interface is requested again after this many refresh intervals and up to three more, as in Prometheus. One
+/// request for each machine and refresh would exceed the rate limit of a large subscription.
+const INTERFACE_REFRESHES: u64 = 10;
+
+/// By the ids of machine and interface, each with the end of its use in monotonic nanoseconds.
+pub(crate) type InterfaceCache = Mutex<HashMap<(String, String), (Interface, u64)>>;
+
+/// The addresses of a primary interface. They are empty for any other.
+#[derive(Clone, Default)]
+pub(crate) struct Interface {
+    private_ip: String,
+    public_ip: String,
+}
 
 const CLOUDS: &str = "AzurePublicCloud, AzureChinaCloud or AzureUSGovernment";
 
@@ -39,7 +58,7 @@ fn cloud(name: &str) -> Result<(&'static str, &'static str)> {
     }
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let config = &provider.config;
     let (authority, manager) = cloud(config.text("environment"))?;
     let api = provider
@@ -54,11 +73,15 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     // The machines of flexible scale sets are ordinary ones.
     let uniform = scale_sets.iter().filter(|set| set.text("properties.orchestrationMode") != "Flexible");
     groups.extend(uniform.map(|set| (set.text("name"), set.text("id"))));
-    let mut targets = Vec::new();
+    let (mut targets, now_ns) = (Vec::new(), provider.clock.mono_ns());
+    provider.azure_interfaces.lock().retain(|_, (_, until_ns)| now_ns < *until_ns);
     for (scale_set, path) in groups {
         let machines = list(&api, &format!("{path}/virtualMachines")).await?;
-        let found =
-            concurrently(machines.iter().map(|machine| target(provider, &api, machine, &scale_set))).await?;
+        let found = concurrently(machines.iter().map(|machine| async {
+            let found = target(provider, &api, machine, &scale_set).await.map(Vec::from_iter);
+            Ok(last.part("__meta_azure_machine_id", &machine.text("id"), found))
+        }))
+        .await?;
         targets.extend(found.into_iter().flatten());
     }
     Ok(targets)
@@ -77,14 +100,9 @@ async fn target(
 ) -> Result<Option<StaticGroup>> {
     let version = if scale_set.is_empty() { API_VERSION } else { SCALE_SET_INTERFACE_VERSION };
     for id in machine.texts("properties.networkProfile.networkInterfaces", "id") {
-        let reply = api
-            .get(&id, &[("api-version", version), ("$expand", "IPConfigurations/PublicIPAddress")])
-            .await?;
-        let interface = if reply.is_not_found() { Value::Null } else { reply.object()? };
-        let addresses = interface.at("properties.ipConfigurations.0.properties");
-        if let Some(host) =
-            addresses.first_text(&["privateIPAddress"]).filter(|_| interface.flag("properties.primary"))
-        {
+        let Interface { private_ip: host, public_ip } =
+            interface(provider, api, machine, id, version).await?;
+        if !host.is_empty() {
             let labels = MetaLabels::new("azure")
                 .fields(machine, LABELS)
                 .set("subscription_id", provider.config.text("subscription_id"))
@@ -92,11 +110,48 @@ async fn target(
                 .set("machine_resource_group", machine.text("id").split('/').nth(4).unwrap_or_default())
                 .set("machine_scale_set", scale_set)
                 .set("machine_private_ip", &host)
-                .set("machine_public_ip", addresses.text("publicIPAddress.properties.ipAddress"));
+                .set("machine_public_ip", public_ip);
             return Ok(Some(labels.target(&host, provider.port())));
         }
     }
     Ok(None)
+}
+
+async fn interface(
+    provider: &Provider,
+    api: &Api<'_>,
+    machine: &Value,
+    id: String,
+    version: &str,
+) -> Result<Interface> {
+    // A machine that is made again has the old path, but a new `vmId`.
+    let key = (machine.text("properties.vmId"), id);
+    if let Some((interface, _)) = provider.azure_interfaces.lock().get(&key) {
+        return Ok(interface.clone());
+    }
+    let reply =
+        api.get(&key.1, &[("api-version", version), ("$expand", "IPConfigurations/PublicIPAddress")]).await?;
+    if reply.status() == 404 && reply.error_code().is_some_and(|code| code.ends_with("NotFound")) {
+        return Ok(Interface::default());
+    }
+    let properties = reply.object_with("properties")?["properties"].take();
+    let addresses = if properties.flag("primary") {
+        properties.at("ipConfigurations.0.properties")
+    } else {
+        &Value::Null
+    };
+    let interface = Interface {
+        private_ip: addresses.text("privateIPAddress"),
+        public_ip: addresses.text("publicIPAddress.properties.ipAddress"),
+    };
+    // That of a deallocated machine lacks this field. It is not kept, so that the machine is found as soon as it starts.
+    if properties["primary"].is_boolean() {
+        let refreshes = INTERFACE_REFRESHES + RandomState::new().hash_one(&key) % 4;
+        let lifetime_ns = provider.config.refresh_ms.unsigned_abs().saturating_mul(refreshes * 1_000_000);
+        let until_ns = provider.clock.mono_ns().saturating_add(lifetime_ns);
+        provider.azure_interfaces.lock().insert(key, (interface.clone(), until_ns));
+    }
+    Ok(interface)
 }
 
 /// The method `SDK` takes the first of these that the environment has: secret, workload identity, managed identity.

@@ -10,6 +10,7 @@ use koios_client::document::Document;
 use koios_config::{BasicAuth, HttpClientConfig, ProviderConfig, Secret, SecretSource, StaticGroup};
 use serde_json::Value;
 
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets, Watch};
 
@@ -74,37 +75,54 @@ async fn get(api: &Api<'_>, config: &ProviderConfig, path: &str, query: &Query<'
     api.get(path, &all).await
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let (config, api) = (&provider.config, api(provider)?);
     let (mut names, tags, filter) = (config.texts("services"), config.texts("tags"), config.text("filter"));
     let reply = get(&api, config, CATALOG, &[("filter", filter)]).await?;
     let catalog;
     if names.is_empty() || !filter.is_empty() {
         catalog = reply.object()?;
+        if !catalog.entries("").iter().all(|(_, tags)| tags.is_array() || tags.is_null()) {
+            return Err(reply.unexpected("a catalog of services"));
+        }
         let selected = catalog.entries("").into_iter().filter(|(name, known_tags)| {
             (names.is_empty() || names.contains(&name.as_str()))
                 && tags.iter().all(|tag| known_tags.items("").iter().any(|known| known == tag))
         });
         names = selected.map(|(name, _)| name.as_str()).collect();
+        check_if_empty(&reply, names.is_empty())?;
     }
-    let targets = concurrently(names.iter().map(|name| instances(&api, config, name))).await?;
+    let targets = concurrently(names.iter().map(|name| async {
+        Ok(last.part("__meta_consul_service", name, instances(&api, config, name).await))
+    }))
+    .await?;
     let version = non_empty(reply.header("x-consul-index"))
         .map(|index| CatalogVersion { index, services: names.len() });
     *provider.watch.lock() = version.map(Watch::Consul);
     Ok(targets.concat())
 }
 
+/// Any server may answer with `{}` or `[]`, but only Consul adds the index.
+fn check_if_empty(reply: &Reply, is_empty: bool) -> Result<()> {
+    if is_empty && reply.header("x-consul-index").is_empty() {
+        Err(reply.unexpected("from Consul"))
+    } else {
+        Ok(())
+    }
+}
+
 async fn instances(api: &Api<'_>, config: &ProviderConfig, service: &str) -> Targets {
     let mut query = vec![("filter", config.text("health_filter"))];
     query.extend(config.texts("tags").into_iter().map(|tag| ("tag", tag)));
-    let instances =
-        get(api, config, &format!("/v1/health/service/{}", encode(service)), &query).await?.list()?;
+    let reply = get(api, config, &format!("/v1/health/service/{}", encode(service)), &query).await?;
+    let instances = reply.list_with("Node.Node")?;
+    check_if_empty(&reply, instances.is_empty())?;
     let named = non_empty(config.text("datacenter"))
         .or_else(|| instances.iter().find_map(|i| i.first_text(&["Node.Datacenter"])));
     // Asking the agent needs one more permission, so it comes last.
     let datacenter = match named {
         None if !instances.is_empty() => {
-            api.get("/v1/agent/self", &[]).await?.object()?.text("Config.Datacenter")
+            api.get("/v1/agent/self", &[]).await?.object_with("Config.Datacenter")?.text("Config.Datacenter")
         }
         named => named.unwrap_or_default(),
     };

@@ -28,19 +28,22 @@ const LABELS: &Fields = &[
     ("network", "networkInterfaces.0.network"),
     ("subnetwork", "networkInterfaces.0.subnetwork"),
     ("private_ip", "networkInterfaces.0.networkIP"),
-    ("public_ip", "networkInterfaces.0.accessConfigs.0.natIP"),
 ];
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
     let config = &provider.config;
     let token = provider.token.get_or(login(provider)).await?;
     let api = provider.api("https://compute.googleapis.com/compute/v1").header("authorization", token);
+    let api = api.list_marks(&[("kind", "compute#instanceList")]);
     let path = format!("/projects/{}/zones/{}/instances", config.text("project"), config.text("zone"));
     let paging = Paging::Token("nextPageToken", "pageToken");
     let instances = api.pages(&path, &[("filter", config.text("filter"))], "items", paging).await?;
     let target = |instance: &Value| {
         let interfaces = instance.items("networkInterfaces");
+        let access = Some(instance.at("networkInterfaces.0.accessConfigs.0"))
+            .filter(|a| a["type"] == "ONE_TO_ONE_NAT");
         let labels = MetaLabels::new("gce")
+            .set("public_ip", access.map(|access| access.text("natIP")).unwrap_or_default())
             .set("project", config.text("project"))
             .fields(instance, LABELS)
             .list("tags", &instance.texts("tags.items", ""), config.text("tag_separator"))

@@ -3,7 +3,8 @@
 //! Each mechanism is one function that lists all targets. They share `koios_client` for requests and responses,
 //! and `target` for labels. The caller decides when to refresh, and keeps the last list when a refresh fails.
 //!
-//! Invariants: a list is whole, or the refresh fails. Equal targets give equal lists. No error contains a secret.
+//! Invariants: only a clear answer of the service itself removes a target. After any other, the refresh fails or the
+//! affected part keeps its last targets. Equal targets give equal lists. No error contains a secret.
 
 mod aws;
 mod azure;
@@ -13,6 +14,7 @@ mod dns;
 mod docker;
 mod gce;
 mod hosting;
+mod last_targets;
 mod openstack;
 mod registries;
 mod target;
@@ -34,6 +36,7 @@ use koios_model::Clock;
 use parking_lot::Mutex;
 
 pub use counters::counters;
+use last_targets::LastTargets;
 
 /// Time for all requests of one refresh.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,6 +46,15 @@ const REQUEST_TIMEOUT_MS: (i64, i64) = (10_000, 120_000);
 type Result<T> = std::result::Result<T, ApiError>;
 type Targets = Result<Vec<StaticGroup>>;
 
+/// The result of a refresh.
+#[derive(Debug)]
+pub struct Refresh {
+    /// All targets.
+    pub targets: Vec<StaticGroup>,
+    /// Why some of them are the last ones instead of the current ones.
+    pub problem: Option<String>,
+}
+
 /// One source of targets, with what it keeps between refreshes.
 pub struct Provider {
     config: ProviderConfig,
@@ -51,7 +63,7 @@ pub struct Provider {
     /// Value of `Authorization` from a token endpoint.
     token: CredentialCache<String>,
     signer: std::sync::OnceLock<Signer>,
-    dns_answers: dns::LastAnswers,
+    azure_interfaces: azure::InterfaceCache,
     /// Left by the last refresh, if its server can report changes.
     watch: Mutex<Option<Watch>>,
 }
@@ -72,7 +84,7 @@ impl Provider {
             token: CredentialCache::new(clock.clone()),
             clock,
             signer: std::sync::OnceLock::new(),
-            dns_answers: Mutex::default(),
+            azure_interfaces: Mutex::default(),
             watch: Mutex::default(),
         }
     }
@@ -82,25 +94,29 @@ impl Provider {
         &self.config
     }
 
-    /// All current targets, sorted, each in a group of its own.
+    /// All current targets, sorted, each in a group of its own. `last` is the list that is in force.
     ///
     /// # Errors
     /// Which request failed and why, as a log message.
-    pub async fn refresh(&self) -> Targets {
-        let listed = tokio::time::timeout(REFRESH_TIMEOUT, self.list()).await;
+    pub async fn refresh(&self, last: &[StaticGroup]) -> Result<Refresh> {
+        let last = LastTargets::new(last);
+        let listed = tokio::time::timeout(REFRESH_TIMEOUT, self.list(&last)).await;
         let listed = listed
             .unwrap_or_else(|_| Err(format!("no whole list within {} s", REFRESH_TIMEOUT.as_secs()).into()));
-        let mut targets = listed.inspect_err(|_| {
+        let refresh = listed.and_then(|mut targets| {
+            targets.sort_by(|a, b| (&a.targets, &a.labels).cmp(&(&b.targets, &b.labels)));
+            targets.dedup();
+            last.finish(targets)
+        });
+        if !matches!(refresh, Ok(Refresh { problem: None, .. })) {
             counters::count_failure(self.config.mechanism);
             // The credentials may have been revoked.
             self.token.clear();
             if let Some(signer) = self.signer.get() {
                 signer.forget_credentials();
             }
-        })?;
-        targets.sort_by(|a, b| (&a.targets, &a.labels).cmp(&(&b.targets, &b.labels)));
-        targets.dedup();
-        Ok(targets)
+        }
+        refresh
     }
 
     /// Returns when the server reports a change since the last refresh. Only Consul and ZooKeeper do, and never if the
@@ -117,15 +133,15 @@ impl Provider {
         }
     }
 
-    fn list(&self) -> BoxFuture<'_, Targets> {
+    fn list<'a>(&'a self, last: &'a LastTargets<'a>) -> BoxFuture<'a, Targets> {
         match if self.config.mechanism == "aws" { self.config.text("role") } else { self.config.mechanism } {
-            "azure" => azure::targets(self).boxed(),
-            "consul" => consul::targets(self).boxed(),
+            "azure" => azure::targets(self, last).boxed(),
+            "consul" => consul::targets(self, last).boxed(),
             "digitalocean" => hosting::digitalocean::targets(self).boxed(),
-            "dns" => dns::targets(self).boxed(),
+            "dns" => dns::targets(self, last).boxed(),
             "docker" => docker::containers::targets(self).boxed(),
             "dockerswarm" => docker::swarm::targets(self).boxed(),
-            "ec2" => aws::ec2::targets(self).boxed(),
+            "ec2" => aws::ec2::targets(self, last).boxed(),
             "eureka" => registries::eureka::targets(self).boxed(),
             "gce" => gce::targets(self).boxed(),
             "hetzner" => hosting::hetzner::targets(self).boxed(),
@@ -138,9 +154,9 @@ impl Provider {
             "nomad" => registries::nomad::targets(self).boxed(),
             "openstack" => openstack::targets(self).boxed(),
             "outscale" => hosting::outscale::targets(self).boxed(),
-            "ovhcloud" => hosting::ovhcloud::targets(self).boxed(),
+            "ovhcloud" => hosting::ovhcloud::targets(self, last).boxed(),
             "puppetdb" => registries::puppetdb::targets(self).boxed(),
-            "scaleway" => hosting::scaleway::targets(self).boxed(),
+            "scaleway" => hosting::scaleway::targets(self, last).boxed(),
             "serverset" => zookeeper::targets(self, zookeeper::serverset).boxed(),
             "stackit" => hosting::stackit::targets(self).boxed(),
             "triton" => hosting::triton::targets(self).boxed(),

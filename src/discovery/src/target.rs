@@ -8,7 +8,8 @@ use koios_model::Labels;
 use serde_json::Value;
 
 /// A table of label names, each with the path of its value in an answer. A list becomes `,a,b,`. A name that ends in
-/// `*` stands for one label per entry of an object.
+/// `*` stands for one label per entry of an object. `|` after a path gives the value for a missing field, because
+/// Prometheus shows a missing number as `0`.
 pub(crate) type Fields = [(&'static str, &'static str)];
 
 /// The address of `10.0.0.1/24`.
@@ -58,7 +59,10 @@ impl MetaLabels {
                 .iter()
                 .fold(labels, |labels, (key, value)| labels.set(&format!("{prefix}{key}"), value.text(""))),
             None if object.at(path).is_array() => labels.list(name, &object.texts(path, ""), ","),
-            None => labels.set(name, object.text(path)),
+            None => {
+                let (path, default) = path.split_once('|').unwrap_or((path, ""));
+                labels.set(name, object.first_text(&[path]).as_deref().unwrap_or(default))
+            }
         })
     }
 

@@ -1,7 +1,8 @@
-"""Answers for the APIs of providers on loopback: ports 80 and 443, and docker.sock. Reads script.json.
+"""Answers for the APIs of providers on loopback: ports 80, 443 and 2181, and docker.sock. Reads script.json.
 
 A request gets the first route with its `url` whose `needs` all occur in it. So Koios and its peer get an answer only if
 both send the same credentials and filters. Signatures of AWS and OVHcloud are checked: the secret of key K is K-secret.
+The number of each route that answers is added to requests.log. fault.json may name one, and what to send instead.
 """
 
 import base64
@@ -10,8 +11,10 @@ import http.server
 import json
 import pathlib
 import re
+import socket
 import socketserver
 import ssl
+import struct
 import subprocess
 import sys
 import threading
@@ -26,7 +29,53 @@ SCRIPT = json.loads(pathlib.Path("script.json").read_text())
 ROUTES = [route for part in SCRIPT for route in part["routes"]]
 
 
+def with_fault(route):
+    """The route as it answers now."""
+    if route.get("silence"):
+        return route
+    number, path = ROUTES.index(route), pathlib.Path("fault.json")
+    with open("requests.log", "a") as log:
+        print(number, file=log)
+    order = json.loads(path.read_text()) if path.exists() else {"route": None}
+    if order["route"] not in (number, "all"):
+        return route
+    return route | order["fault"] if "cut" in order["fault"] else order["fault"]
+
+
+def content_of(route):
+    if "xmlrpc" in route:
+        return xmlrpc.client.dumps((route["xmlrpc"],), methodresponse=True).encode()
+    return route.get("text", json.dumps(route.get("json"))).encode() * route.get("repeat", 1)
+
+
+class ZooKeeper(socketserver.StreamRequestHandler):
+    """Every node has the value of the route zookeeper.test, and no children. A fault replaces the reply with the value."""
+
+    def handle(self):
+        def framed(data):
+            return struct.pack(">i", len(data)) + data
+
+        while size := self.rfile.read(4):
+            request = self.rfile.read(*struct.unpack(">i", size))
+            head = request[:4] + bytes(12)
+            if struct.unpack(">i", request[4:8]) != (4,):
+                self.wfile.write(framed(head + bytes(20)))
+                continue
+            route = with_fault(next(route for route in ROUTES if route["url"] == "zookeeper.test"))
+            reply = framed(head + framed(content_of(route))) if "url" in route else content_of(route)
+            if route.get("silence"):
+                self.rfile.read()
+            elif not route.get("close"):
+                self.wfile.write(reply[: len(reply) // 2] if route.get("cut") else reply)
+            if route not in ROUTES:
+                return
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    # One packet for a response. With two, each would wait for a delayed acknowledgement.
+    wbufsize = 1 << 16
+
     def has_valid_signature(self, body):
         headers, url = self.headers, f"https://{self.headers['host']}{self.path}"
         if "x-ovh-signature" in headers:
@@ -59,15 +108,23 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if route is None:
             print("no route:", request, file=sys.stderr)
             route = {"status": 400}
-        if route.get("once"):
+        elif route.get("once"):
             ROUTES.remove(route)
-        if "xmlrpc" in route:
-            content = xmlrpc.client.dumps((route["xmlrpc"],), methodresponse=True).encode()
         else:
-            content = route.get("text", json.dumps(route.get("json"))).encode() * route.get("repeat", 1)
+            route = with_fault(route)
+        if route.get("silence"):
+            self.rfile.read()
+        if route.get("silence") or route.get("close"):
+            self.close_connection = True
+            return
+        content = content_of(route)
         self.send_response_only(route.get("status", 200))
         kind = "application/json" if "json" in route else "text/xml"
-        for name, value in {"Content-Type": kind, "Content-Length": len(content), **route.get("headers", {})}.items():
+        length = {"Content-Length": len(content)}
+        if route.get("cut"):
+            # Without a length, only the content shows that something is missing.
+            content, length = content[: len(content) // 2], {"Connection": "close"}
+        for name, value in {"Content-Type": kind, **length, **route.get("headers", {})}.items():
             self.send_header(name, value)
         self.end_headers()
         if self.command != "HEAD":
@@ -93,7 +150,9 @@ def main():
     tls.load_cert_chain("api.pem", "api.key")
     secure = socketserver.ThreadingTCPServer(("127.0.0.1", 443), Handler)
     secure.socket = tls.wrap_socket(secure.socket, server_side=True, do_handshake_on_connect=False)
-    for server in [secure, socketserver.ThreadingUnixStreamServer("docker.sock", Handler)]:
+    secure.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    zookeeper = socketserver.ThreadingTCPServer(("127.0.0.1", 2181), ZooKeeper)
+    for server in [secure, zookeeper, socketserver.ThreadingUnixStreamServer("docker.sock", Handler)]:
         threading.Thread(target=server.serve_forever).start()
     socketserver.ThreadingTCPServer(("127.0.0.1", 80), Handler).serve_forever()
 

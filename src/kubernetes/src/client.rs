@@ -12,11 +12,10 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use http::header::{ACCEPT, HeaderMap, HeaderValue, USER_AGENT};
 use http_body_util::BodyExt;
 use koios_client::HttpClient;
-use koios_client::http_client::reason;
+use koios_client::http_client::{is_closed_connection, reason};
 use koios_config::{KubernetesConnection, KubernetesRole, KubernetesSd};
 use koios_model::Clock;
 use kube::client::AuthError;
-use kube::config::{Kubeconfig, KubeconfigError};
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -33,7 +32,14 @@ const ERROR_MAX: usize = 8 << 10;
 
 pub(crate) type ResponseBody = BoxStream<'static, Result<Bytes, String>>;
 
+/// The API server adds this header to every response. It writes some errors as plain text, as proxies do.
+const AUDIT_ID: &str = "audit-id";
+
+/// The status, whether the header `AUDIT_ID` is there, and the body.
+type Response = (u16, bool, ResponseBody);
+
 pub(crate) struct RequestError {
+    /// `None` unless the API server itself has answered. The status of a proxy says nothing about objects.
     pub status: Option<u64>,
     pub message: String,
 }
@@ -76,22 +82,33 @@ impl ApiClient {
 
     /// The body of a successful response, as it arrives.
     pub(crate) async fn open(&self, path: &str) -> Result<ResponseBody, RequestError> {
-        let response = in_time(self.send(path)).await;
-        let status = response.as_ref().ok().map(|(status, _)| *status);
+        let mut response = in_time(self.send(path)).await;
+        if response.as_ref().is_err_and(|why| is_closed_connection(why)) {
+            // A new client has no idle connections.
+            *self.kube.lock().await = None;
+            response = in_time(self.send(path)).await;
+        }
+        let status = response.as_ref().ok().map(|(status, ..)| *status);
         *self.metrics.requests.lock().entry(status).or_default() += 1;
         if matches!(status, None | Some(401)) {
             // The files may have a new address or new credentials by now.
             *self.kube.lock().await = None;
         }
-        let (status, body) = response?;
+        let (status, has_audit_id, body) = response?;
         if status == 200 {
             return Ok(body);
         }
         let json = serde_json::from_slice(&read_all(body, ERROR_MAX).await.unwrap_or_default());
-        Err(RequestError::of_status(status.into(), &json.unwrap_or_default()))
+        let json: Value = json.unwrap_or_default();
+        if has_audit_id || json["kind"] == "Status" {
+            Err(RequestError::of_status(status.into(), &json))
+        } else {
+            Err(format!("status {status}, but not from the API server. Check its address and any proxy")
+                .into())
+        }
     }
 
-    async fn send(&self, path: &str) -> Result<(u16, ResponseBody), String> {
+    async fn send(&self, path: &str) -> Result<Response, String> {
         let headers =
             [(ACCEPT, "application/json"), (USER_AGENT, concat!("Koios/", env!("CARGO_PKG_VERSION")))];
         let headers =
@@ -100,13 +117,16 @@ impl ApiClient {
             let request = self.direct.request(http::Method::GET, &format!("{}{path}", server.reveal())).await;
             let request = request.map_err(|e| e.to_string())?;
             let response = request.headers(headers).send().await.map_err(|e| reason(&e))?;
-            return Ok((response.status().as_u16(), response.bytes_stream().map_err(|e| reason(&e)).boxed()));
+            let (status, has_audit_id) =
+                (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
+            return Ok((status, has_audit_id, response.bytes_stream().map_err(|e| reason(&e)).boxed()));
         }
         let mut request =
             http::Request::get(path).body(kube::client::Body::empty()).map_err(|e| e.to_string())?;
         *request.headers_mut() = headers;
         let response = self.kube_client().await?.send(request).await.map_err(describe)?;
-        Ok((response.status().as_u16(), response.into_body().into_data_stream().map_err(describe).boxed()))
+        let (status, has_audit_id) = (response.status().as_u16(), response.headers().contains_key(AUDIT_ID));
+        Ok((status, has_audit_id, response.into_body().into_data_stream().map_err(describe).boxed()))
     }
 
     async fn kube_client(&self) -> Result<kube::Client, String> {
@@ -123,11 +143,7 @@ impl ApiClient {
 
 fn connect(kubeconfig: Option<&Path>) -> Result<kube::Client, String> {
     let mut config = match kubeconfig {
-        Some(path) => Kubeconfig::read_from(path).and_then(kube::Config::try_from).map_err(|e| match e {
-            // The message of the parser quotes the file.
-            KubeconfigError::Parse(_) => format!("{} is not valid; check it with `kubectl config view`", path.display()),
-            other => format!("{}: {other}", path.display()),
-        })?,
+        Some(path) => crate::kubeconfig::read(path)?,
         None => kube::Config::incluster().map_err(|e| {
             format!("Koios does not run in a pod with a service account ({e}). Name an API server or a kubeconfig file")
         })?,

@@ -181,8 +181,8 @@ impl GroupBuilder<'_> {
         for (target, backend) in object.targets.iter().filter_map(|t| Some((t, t.backend.as_ref()?))) {
             let mut labels = vec![target.labels.clone(), self.labels(Resource::Node, &backend.node)];
             if let Some(pod) = pods.entry(&backend.pod).or_insert_with(|| self.backend_pod(&backend.pod)) {
-                let container = pod.ports.iter().rfind(|port| port_number(port) == backend.port);
-                labels.extend(container.into_iter().chain([&pod.labels]).cloned());
+                labels.extend(pod.port_labels(&target.labels, &backend.port));
+                labels.push(pod.labels.clone());
                 pod.other_ports.retain(|port| port_number(port) != backend.port);
             }
             targets.push(merge(&labels));
@@ -214,6 +214,18 @@ struct BackendPod {
     other_ports: Vec<Labels>,
 }
 
+impl BackendPod {
+    /// Of ports with one number, Prometheus takes the first in the last container that has one. The role `endpoints`
+    /// gives it the protocol of the endpoint.
+    fn port_labels(&self, endpoint: &Labels, number: &str) -> Option<Labels> {
+        let mut ports = self.ports.iter().filter(|port| port_number(port) == number);
+        let container = meta(ports.clone().next_back()?, "pod_container_name");
+        let port = ports.find(|port| meta(port, "pod_container_name") == container)?;
+        let protocol = meta(endpoint, "endpoint_port_protocol");
+        Some(merge([&MetaLabels::default().set("pod_container_port_protocol", protocol).build(), port]))
+    }
+}
+
 fn port_number(port: &Labels) -> &str {
     meta(port, "pod_container_port_number")
 }
@@ -221,4 +233,73 @@ fn port_number(port: &Labels) -> &str {
 /// A pod has none while it starts and after an eviction.
 fn has_address(pod: &Object) -> bool {
     !meta(&pod.labels, "pod_ip").is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use koios_config::KubernetesRole;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A label of the targets of a role.
+    fn values(role: KubernetesRole, objects: &[(Resource, Value)], name: &str) -> Vec<String> {
+        let (connection, namespaces, selectors, attach) = Default::default();
+        let config = KubernetesSd { role, connection, namespaces, own_namespace: false, selectors, attach };
+        let mut view = TargetView::new(&config, "", |scope| {
+            let of_scope = objects.iter().filter(|(resource, _)| *resource == scope.resource);
+            let list = of_scope.map(|(resource, json)| crate::roles::reduce(*resource, json)).collect();
+            let collection = Collection { scope, state: Arc::default() };
+            collection.state.lock().store.replace(list);
+            collection.into()
+        });
+        let groups = view.groups().unwrap();
+        groups.iter().flat_map(|group| &group.targets).map(|target| meta(target, name).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_port_number_that_a_pod_has_several_times() {
+        let port =
+            |name, protocol| json!({ "name": name, "port": 53, "containerPort": 53, "protocol": protocol });
+        let (metadata, ports) = (json!({ "name": "a" }), [port("dns", "UDP"), port("dns-tcp", "TCP")]);
+        let containers =
+            json!([{ "name": "first", "ports": [port("other", "TCP")] }, { "name": "last", "ports": ports }]);
+        let endpoint =
+            json!({ "ip": "::1", "addresses": ["::1"], "targetRef": { "kind": "Pod", "name": "a" } });
+        let objects = [
+            (Resource::Pod, json!({ "metadata": metadata, "spec": { "containers": containers } })),
+            (
+                Resource::Endpoints,
+                json!({ "metadata": metadata, "subsets": [{ "ports": ports, "addresses": [endpoint] }] }),
+            ),
+            (
+                Resource::EndpointSlice,
+                json!({ "metadata": metadata, "ports": ports, "endpoints": [endpoint] }),
+            ),
+        ];
+        for (role, protocols) in
+            [(KubernetesRole::Endpoints, ["UDP", "TCP"]), (KubernetesRole::EndpointSlice, ["UDP"; 2])]
+        {
+            assert_eq!(values(role, &objects, "pod_container_port_name"), ["dns"; 2]);
+            assert_eq!(values(role, &objects, "pod_container_port_protocol"), protocols);
+        }
+    }
+
+    #[test]
+    fn a_load_balancer_has_its_assigned_addresses_else_the_requested_one() {
+        let service = |name, kind, ingress| {
+            let spec = json!({ "type": kind, "loadBalancerIP": "::1", "ports": [{ "port": 1 }] });
+            let status = json!({ "loadBalancer": { "ingress": ingress } });
+            (Resource::Service, json!({ "metadata": { "name": name }, "spec": spec, "status": status }))
+        };
+        let objects = [
+            service("a", "LoadBalancer", json!([{ "ip": "::2" }, { "hostname": "h" }, { "ip": "::3" }])),
+            service("b", "LoadBalancer", json!([{ "hostname": "h" }])),
+            service("c", "ClusterIP", json!([{ "ip": "::2" }])),
+        ];
+        assert_eq!(
+            values(KubernetesRole::Service, &objects, "service_loadbalancer_ip"),
+            ["::2,::3", "::1", ""]
+        );
+    }
 }

@@ -4,7 +4,7 @@
 //! and after any error the objects are listed again; until that succeeds the store stays as it is.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,14 +77,15 @@ impl Collection {
     pub async fn watch(self, client: Arc<ApiClient>) {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
-            let Err(error) = self.list_and_watch(&client, &mut backoff).await;
-            match error.status {
-                Some(410) => {}
+            match self.list_and_watch(&client, &mut backoff).await {
+                Ok(()) | Err(RequestError { status: Some(410), .. }) => {}
                 // The custom resource is not installed.
-                Some(404) if Resource::OF_OPERATOR.contains(&self.scope.resource) => {
+                Err(RequestError { status: Some(404), .. })
+                    if Resource::OF_OPERATOR.contains(&self.scope.resource) =>
+                {
                     self.take_list(BTreeMap::new())
                 }
-                _ => {
+                Err(error) => {
                     client.metrics.failures.inc();
                     self.state.lock().health = WatchHealth::Failed(error.message);
                 }
@@ -93,11 +94,8 @@ impl Collection {
         }
     }
 
-    async fn list_and_watch(
-        &self,
-        client: &ApiClient,
-        backoff: &mut Backoff,
-    ) -> Result<Infallible, RequestError> {
+    /// Returns `Ok` after a watch that ends at once without an event. Only a list can tell whether that was the API server.
+    async fn list_and_watch(&self, client: &ApiClient, backoff: &mut Backoff) -> Result<(), RequestError> {
         let mut version = String::new();
         loop {
             // Without a version a watch would miss deletions.
@@ -105,10 +103,17 @@ impl Collection {
                 version = self.list(client).await?;
             }
             let (next_watch, before) = (sleep(PAUSE_MIN), version.clone());
-            let ended = self.watch_once(client, &mut version).await;
-            if ended.is_ok() || version != before {
-                backoff.reset();
+            let (ended, was_short) = {
+                let mut watch = pin!(self.watch_once(client, &mut version));
+                match timeout(PAUSE_MIN, &mut watch).await {
+                    Ok(ended) => (ended, true),
+                    Err(_) => (watch.await, false),
+                }
+            };
+            if version == before && (was_short || ended.is_err()) {
+                return ended;
             }
+            backoff.reset();
             ended?;
             next_watch.await;
         }
@@ -122,6 +127,9 @@ impl Collection {
             let body = client.get(&self.scope.with(&[("limit", PAGE_OBJECTS), ("continue", &token)])).await?;
             let page = tokio::task::spawn_blocking(move || list_page::parse(resource, &body)).await;
             let page = page.map_err(|e| e.to_string())??;
+            if !page.metadata.is_object() || page.objects.iter().any(|(key, _)| key.is_empty()) {
+                return Err("the response is no list of Kubernetes objects".to_owned().into());
+            }
             bytes += page.objects.iter().map(|(_, object)| object.bytes()).sum::<usize>();
             check_size(bytes)?;
             objects.extend(page.objects);

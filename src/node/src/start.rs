@@ -311,7 +311,8 @@ impl RunningNode {
             security,
             components.cluster.peer_bytes.clone(),
         )?;
-        endpoints::start(&components.runtime.tasks, &components.queries.endpoints, &self.gossiping.gossip);
+        let (queries, gossip) = (&components.queries, &self.gossiping.gossip);
+        endpoints::start(&components.runtime.tasks, &queries.endpoints, gossip, &queries.problems);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use koios_client::HttpClient;
 use koios_client::aws::Signer;
 use koios_client::body::read_body;
-use koios_client::http_client::reason;
+use koios_client::http_client::{execute_repeatable, reason};
 use koios_config::AlertmanagerConfig;
 use koios_model::Clock;
 use koios_runtime::Backoff;
@@ -74,7 +74,8 @@ impl AlertClient {
             // The default service of Prometheus: Amazon's managed one.
             signer.sign(&mut request, "aps").await.map_err(|e| SendError::Temporary(e.to_string()))?;
         }
-        let response = client.execute(request).await.map_err(|e| SendError::Temporary(reason(&e)))?;
+        let response =
+            execute_repeatable(&client, request).await.map_err(|e| SendError::Temporary(reason(&e)))?;
         let status = response.status();
         let text = read_body(response, RESPONSE_MAX).await.unwrap_or_default();
         let why = || format!("HTTP status {status} {}", String::from_utf8_lossy(&text).trim());

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use koios_config::{AlertmanagerConfig, ScrapeConfig};
+use koios_dns::{Address, AddressBook, Resolved};
 use koios_model::LabelsBuilder;
 use koios_scrape::TargetGroup;
 use koios_scrape::target::ADDRESS;
-use koios_store::endpoints::resolve::resolve;
-use koios_store::endpoints::spec::EndpointSpec;
 use tokio::sync::watch;
 
 use super::discovery::DiscoverySetup;
@@ -31,7 +30,7 @@ struct DiscoveredSet {
     sources: JobSources,
     last: DiscoveredGroups,
     /// Results by address with prefix. A lookup task ends after its receiver.
-    lookups: BTreeMap<String, watch::Receiver<Vec<String>>>,
+    lookups: BTreeMap<String, watch::Receiver<Resolved>>,
 }
 
 impl AlertmanagerDiscovery {
@@ -69,6 +68,10 @@ impl AlertmanagerDiscovery {
                 setup.pool.target_registry.metrics.record_discovered(NOTIFY, name, found.count(), now_ms);
             }
             set.last = found;
+            for (address, lookup) in &set.lookups {
+                let warning = |why| format!("cannot look up all Alertmanagers of {address}: {why}");
+                warnings.extend(lookup.borrow().problem.as_ref().map(warning));
+            }
         }
     }
 }
@@ -88,7 +91,7 @@ impl DiscoveredSet {
                 }
                 let lookup = self.lookups.entry(address.to_owned()).or_insert_with(|| {
                     old.remove(address).unwrap_or_else(|| {
-                        let (results, receiver) = watch::channel(Vec::new());
+                        let (results, receiver) = watch::channel(Resolved::default());
                         let interval = Duration::from_millis(self.config.lookup_interval_ms as u64);
                         let address = address.to_owned();
                         setup.pool.tasks.supervise("alertmanager-lookup", results, move |results| {
@@ -98,20 +101,17 @@ impl DiscoveredSet {
                     })
                 });
                 let at = |address: &String| LabelsBuilder::from_labels(&target).set(ADDRESS, address).build();
-                group.targets.extend(lookup.borrow_and_update().iter().map(at));
+                group.targets.extend(lookup.borrow_and_update().addresses.iter().map(at));
             }
         }
         groups
     }
 }
 
-async fn repeat_lookup(address: String, interval: Duration, results: watch::Sender<Vec<String>>) {
+async fn repeat_lookup(address: String, interval: Duration, results: watch::Sender<Resolved>) {
+    let book = AddressBook::default();
     while !results.is_closed() {
-        let lookup = async { resolve(&EndpointSpec::parse(&address, false)?).await };
-        match lookup.await {
-            Ok(found) => drop(results.send_replace(found)),
-            Err(err) => tracing::warn!(address, %err, "cannot look up Alertmanagers; keeping the last ones"),
-        }
+        results.send_replace(book.resolve(vec![Address::parse(&address)]).await.remove(0));
         tokio::time::sleep(interval).await;
     }
 }

@@ -7,13 +7,13 @@
 //! its targets from here. The pool of a removed job stays until other nodes that know its targets have taken them
 //! over. Bound: 8 messages. After a panic it starts again with the configuration that was applied last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler, Message};
-use koios_cluster::ClusterView;
 use koios_cluster::view::known_targets::TargetKeys;
+use koios_cluster::{ClusterView, NodeProblems, Problem};
 use koios_config::{GlobalConfig, ScrapeConfig};
 use koios_kubernetes::operator::{OperatorObjects, OperatorOptions};
 use koios_model::Labels;
@@ -55,6 +55,8 @@ pub struct DiscoverySetup {
     pub knowledge: Arc<TargetKnowledge>,
     /// Gets the discovered Alertmanagers.
     pub notifier: Arc<Notifier>,
+    /// Gets the failures of sources, for `/cluster`.
+    pub problems: Arc<NodeProblems>,
 }
 
 /// The jobs of a configuration.
@@ -188,7 +190,7 @@ impl Discovery {
             self.apply(&jobs);
         }
         let view = self.setup.pool.views.borrow().clone();
-        let mut warnings = self.operator.iter().flat_map(OperatorObjects::warnings).collect();
+        let mut warnings = self.operator.iter().flat_map(OperatorObjects::failures).collect();
         self.setup.sources.poll();
         self.setup.pool.scrape_load.rebalance(&view, self.setup.pool.replicas, &self.setup.pool.peers);
         let mut changed = self.end_jobs();
@@ -204,12 +206,26 @@ impl Discovery {
             }
             changed |= job.post(found, &self.setup.pool);
         }
-        self.setup.pool.target_registry.set_warnings(warnings);
+        self.report(warnings);
         if changed {
             let keys: TargetKeys = self.jobs.values().flat_map(|job| job.keys.iter().copied()).collect();
             self.setup.knowledge.set_own(keys);
         }
         self.setup.knowledge.update();
+    }
+
+    /// Shows the failures of sources and the invalid objects of the operator on `/cluster` and `/targets`.
+    fn report(&self, mut failures: BTreeSet<String>) {
+        let advice =
+            "check that server or file, and its entry in the configuration. /targets lists all failures";
+        self.setup.problems.set("service discovery", Problem::first_of(&failures, advice));
+        // Such an object belongs to one team, and says nothing about the health of the cluster.
+        let invalid = Vec::from_iter(self.operator.iter().flat_map(OperatorObjects::invalid_objects));
+        let note =
+            Problem::first_of(&invalid, "correct the object").map(|p| Problem::note(&p.cause, p.advice));
+        self.setup.problems.set("operator objects", note);
+        failures.extend(invalid);
+        self.setup.pool.target_registry.set_warnings(failures);
     }
 
     /// Removes jobs that left the configuration and have no scrapers here any more. Returns whether there

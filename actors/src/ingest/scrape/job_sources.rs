@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use koios_config::ScrapeConfig;
+use koios_scrape::file_sd::FileProblem;
 use koios_scrape::{FileDiscovery, FileWatch, GroupList, group_list, source_key, static_groups};
 
 use super::discovery::DiscoverySetup;
@@ -48,6 +49,8 @@ pub(super) struct JobSources {
     static_groups: GroupList,
     files: FileDiscovery,
     file_groups: GroupList,
+    /// The files that exist and could not be read last time.
+    file_problems: Vec<FileProblem>,
     _watch: Option<FileWatch>,
     touched: Arc<AtomicBool>,
     next_read_ns: u64,
@@ -79,6 +82,7 @@ impl JobSources {
             config,
             files,
             file_groups: GroupList::default(),
+            file_problems: Vec::new(),
             _watch: watch.and_then(Result::ok),
             touched,
             next_read_ns: 0,
@@ -96,26 +100,28 @@ impl JobSources {
             self.read_files(setup);
         }
         let (config, polled) = (&self.config, &setup.sources.polled);
-        let http: Vec<_> = config
-            .http_sd_configs
-            .iter()
-            .map(|sd| polled.targets(source_key(sd)).0.unwrap_or_default())
-            .collect();
         let mut found = DiscoveredGroups {
-            over_http: (!http.is_empty()).then(|| count_targets(&http)),
-            lists: [self.static_groups.clone(), self.file_groups.clone()].into_iter().chain(http).collect(),
-            is_pending: false,
+            lists: vec![self.static_groups.clone(), self.file_groups.clone()],
+            ..DiscoveredGroups::default()
         };
+        let name = &config.job_name;
+        warnings.extend(self.file_problems.iter().map(|FileProblem { path, cause }| {
+            format!("{kind} {name:?} keeps its last targets from the file {}: {cause}", path.display())
+        }));
         let mut add =
             |mechanism: &str, (list, error): (Option<GroupList>, Option<String>)| {
                 let result = if list.is_some() { "keeps its last" } else { "has no" };
                 found.is_pending |= list.is_none() && error.is_none();
                 found.lists.extend(list);
-                let name = &config.job_name;
                 warnings.extend(error.map(|why| {
                     format!("{kind} {name:?} {result} targets from `{mechanism}_sd_configs`: {why}")
                 }));
             };
+        for sd in &config.http_sd_configs {
+            let (list, error) = polled.targets(source_key(sd));
+            *found.over_http.get_or_insert(0) += count_targets(list.as_slice());
+            add("http", (list, error.map(|why| format!("{}: {why}", sd.url))));
+        }
         provider_keys(config).for_each(|(key, provider)| add(provider.mechanism, polled.targets(key)));
         for entry in &self.kubernetes {
             match entry {
@@ -137,10 +143,9 @@ impl JobSources {
         self.next_read_ns = now_ns + self.files.refresh_ms().max(1000) as u64 * 1_000_000;
         let metrics = &setup.pool.target_registry.metrics;
         let update = metrics.file_scan_seconds.time(|| self.files.poll());
-        for p in update.problems {
-            metrics.file_errors.inc_by(u64::from(p.path.exists()));
-            tracing::warn!(file = %p.path.display(), err = p.cause, "cannot read target file; keeping its last targets");
-        }
+        // As in Prometheus, a file that does not exist is one without targets.
+        self.file_problems = update.problems.into_iter().filter(|problem| problem.path.exists()).collect();
+        metrics.file_errors.inc_by(self.file_problems.len() as u64);
         if update.changed {
             self.file_groups = group_list(update.groups);
         }

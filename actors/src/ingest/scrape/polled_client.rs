@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use koios_config::{ProviderConfig, ScrapeConfig, StaticGroup};
-use koios_discovery::Provider;
+use koios_discovery::{Provider, Refresh};
 use koios_model::Clock;
+use koios_scrape::file_sd::parse_json;
 use koios_scrape::{GroupList, HttpSdClient, group_list, source_key};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -65,12 +66,15 @@ impl PolledClient {
         matches!(self, Self::Provider(provider) if provider.config().is_local())
     }
 
-    pub async fn fetch(&self) -> Result<Vec<StaticGroup>, String> {
-        let groups = match self {
-            Self::Http(client) => client.fetch_groups().await,
-            Self::Provider(provider) => provider.refresh().await,
+    /// `last` is the current list as text, or empty.
+    pub async fn fetch(&self, last: &str) -> Result<Refresh, String> {
+        let refresh = match self {
+            Self::Http(client) => {
+                client.fetch_groups().await.map(|targets| Refresh { targets, problem: None })
+            }
+            Self::Provider(provider) => provider.refresh(&parse_json(last).unwrap_or_default()).await,
         };
-        groups.map_err(|e| e.to_string())
+        refresh.map_err(|e| e.to_string())
     }
 
     /// Returns when the server reports a change. Most never do.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use koios_cluster::ClusterView;
 use koios_cluster::join::identity::replace_file;
 use koios_config::{ScrapeConfig, StaticGroup};
+use koios_discovery::Refresh;
 use koios_peer::{CallError, CallRefusal};
 use koios_placement::sd_leadership::{PollAction, SdLeadership};
 use koios_scrape::file_sd::parse_json;
@@ -175,9 +176,9 @@ impl PolledSources {
             match entry.next_action(key, now_ns, &view) {
                 PollAction::Wait => continue,
                 PollAction::PollSource => {
-                    let source = entry.source.clone();
+                    let (source, last) = (entry.source.clone(), entry.list.text().clone());
                     // A task of its own, so that a panic is only a failed refresh.
-                    let fetch = self.setup.tasks.net().spawn(async move { source.fetch().await });
+                    let fetch = self.setup.tasks.net().spawn(async move { source.fetch(&last).await });
                     self.setup.tasks.net().spawn(async move {
                         let response = fetch.await.unwrap_or_else(|e| Err(e.to_string()));
                         me.handle_source_response(key, now_ns, response);
@@ -197,7 +198,7 @@ impl PolledSources {
         }
     }
 
-    fn handle_source_response(&self, key: u64, start_ns: u64, response: Result<Vec<StaticGroup>, String>) {
+    fn handle_source_response(&self, key: u64, start_ns: u64, response: Result<Refresh, String>) {
         let now_ns = self.setup.clock.mono_ns();
         let mut all = self.all.lock();
         let Some(entry) = all.get_mut(&key) else { return };
@@ -205,21 +206,15 @@ impl PolledSources {
         entry.metrics.requests.inc();
         entry.metrics.seconds.observe((now_ns - start_ns) as f64 / 1e9);
         entry.leadership.record_source_poll(now_ns, response.is_ok());
-        entry.error = response.as_ref().err().cloned();
-        match response {
-            Ok(groups) => {
+        entry.metrics.failures.inc_by(u64::from(response.is_err()));
+        entry.error = match response {
+            Ok(Refresh { targets, problem }) => {
                 entry.change.spawn(entry.source.clone().wait_for_change());
-                self.update(key, entry, &groups);
+                self.update(key, entry, &targets);
+                problem
             }
-            Err(err) => {
-                entry.metrics.failures.inc();
-                // The errors of providers are warnings of their jobs.
-                if let PolledClient::Http(client) = &*entry.source {
-                    let url = client.config().url.to_string();
-                    tracing::warn!(url, err, "HTTP service discovery failed; keeping the last targets");
-                }
-            }
-        }
+            Err(why) => Some(why),
+        };
     }
 
     fn handle_leader_response(&self, key: u64, response: Result<SourceResponse, CallError>) {

@@ -5,6 +5,7 @@ mod failures;
 mod labels;
 mod objects;
 mod operator;
+mod proxies;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

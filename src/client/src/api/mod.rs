@@ -17,10 +17,11 @@ use url::{Url, form_urlencoded};
 
 use crate::body::read_body;
 use crate::document::Document;
+use crate::http_client::execute_repeatable;
 use crate::{HttpClient, Result};
 
 pub use error::ApiError;
-pub use reply::Reply;
+pub use reply::{ListMarks, Reply};
 
 /// Maximum size of one decompressed response, bytes.
 pub const ANSWER_MAX: u64 = 64 << 20;
@@ -43,6 +44,7 @@ pub struct Api<'a> {
     base: String,
     headers: Vec<(&'static str, String)>,
     timeout: Duration,
+    list_marks: &'static ListMarks,
     received: AtomicU64,
 }
 
@@ -67,7 +69,14 @@ impl<'a> Api<'a> {
             ("accept", "application/json".into()),
             ("accept-encoding", "gzip".into()),
         ];
-        Self { client, base: base.into(), headers, timeout: DEFAULT_TIMEOUT, received: AtomicU64::new(0) }
+        Self {
+            client,
+            base: base.into(),
+            headers,
+            timeout: DEFAULT_TIMEOUT,
+            list_marks: &[],
+            received: AtomicU64::new(0),
+        }
     }
 
     /// Sets a header of all requests, unless the value is empty.
@@ -79,6 +88,11 @@ impl<'a> Api<'a> {
     /// Sets the time limit of each request.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// For an API that leaves out empty lists: how `pages` knows its answers without one.
+    pub fn list_marks(self, list_marks: &'static ListMarks) -> Self {
+        Self { list_marks, ..self }
     }
 
     /// The URL of a path below the base.
@@ -141,7 +155,8 @@ impl<'a> Api<'a> {
         let request = request?;
         let url = request.url();
         let place = format!("{} {}{}", request.method(), url.origin().ascii_serialization(), url.path());
-        let response = client.execute(request).await.map_err(|e| ApiError::from(e).context(&place))?;
+        let response =
+            execute_repeatable(&client, request).await.map_err(|e| ApiError::from(e).context(&place))?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = read_body(response, ANSWER_MAX).await.map_err(|e| ApiError::from(e).context(&place))?;
         if self.received.fetch_add(body.len() as u64, Ordering::Relaxed) + body.len() as u64 > RECEIVED_MAX {
@@ -166,7 +181,11 @@ impl<'a> Api<'a> {
     ) -> Result<Vec<Value>> {
         let (mut url, mut items, mut cursor) = (self.url(path, query)?, Vec::new(), Cursor::default());
         loop {
-            let mut page = self.send(self.request(Method::GET, url.clone()).await?).await?.object()?;
+            let reply = self.send(self.request(Method::GET, url.clone()).await?).await?;
+            let mut page = reply.page(list, self.list_marks)?;
+            if matches!(paging, Paging::PageCount(field) if page[field].is_null()) {
+                return Err(reply.unexpected("a page of a list"));
+            }
             let number = cursor.pages + 2;
             let next = match paging {
                 Paging::Link(field) => {

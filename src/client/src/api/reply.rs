@@ -1,4 +1,7 @@
 //! The answer to a request: its body in the expected format, or a message that says what is wrong.
+//!
+//! Proxies and other services also answer with JSON and status 200. So a reader names a field that the real answer
+//! always has, and an answer without it is an error instead of an empty list.
 
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
@@ -6,6 +9,9 @@ use serde_json::Value;
 
 use crate::document::{Document, parse_xml};
 use crate::{ApiError, Result};
+
+/// Fields with their values, any of which shows that an answer comes from the right API.
+pub type ListMarks = [(&'static str, &'static str)];
 
 /// Its readers fail unless the status is a success.
 pub struct Reply {
@@ -17,15 +23,9 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Whether the status is 404.
-    pub fn is_not_found(&self) -> bool {
-        self.status == StatusCode::NOT_FOUND
-    }
-
-    /// For what an account may not be allowed to read: a refusal gives an empty value. A passing failure stays an
-    /// error, because it must not change the targets.
-    pub fn optional<T: Default>(&self, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
-        if self.status.is_client_error() && !self.is_throttled() { Ok(T::default()) } else { read(self) }
+    /// The status of the response.
+    pub fn status(&self) -> u16 {
+        self.status.as_u16()
     }
 
     pub(super) fn is_throttled(&self) -> bool {
@@ -74,7 +74,8 @@ impl Reply {
         Ok(String::from_utf8_lossy(self.bytes()?).trim().to_owned())
     }
 
-    fn unexpected(&self, expected: &str) -> ApiError {
+    /// The error for a body of the wrong kind.
+    pub fn unexpected(&self, expected: &str) -> ApiError {
         format!("{}: the answer is not {expected}; check the address of the server", self.place).into()
     }
 
@@ -83,11 +84,33 @@ impl Reply {
         serde_json::from_slice(self.bytes()?).map(Value::Object).map_err(|_| self.unexpected("a JSON object"))
     }
 
-    /// Servers written in Go send `null` for an empty list.
-    pub fn list(&self) -> Result<Vec<Value>> {
-        serde_json::from_slice(self.bytes()?)
-            .map(Option::unwrap_or_default)
-            .map_err(|_| self.unexpected("a JSON list"))
+    /// The body as a JSON object that has `field`.
+    pub fn object_with(&self, field: &str) -> Result<Value> {
+        let object = Some(self.object()?).filter(|object| !object.at(field).is_null());
+        object.ok_or_else(|| self.unexpected(&format!("a JSON object with {field:?}")))
+    }
+
+    /// The body as a JSON object whose field `list` is a list of objects. Only with one of `marks` it may lack that field.
+    pub fn page(&self, list: &str, marks: &ListMarks) -> Result<Value> {
+        let page = self.object()?;
+        let is_page = match page.get(list) {
+            Some(Value::Array(items)) => items.iter().all(Value::is_object),
+            Some(other) => other.is_null(),
+            None => marks.iter().any(|(field, value)| page[field] == *value),
+        };
+        if is_page {
+            Ok(page)
+        } else {
+            Err(self.unexpected(&format!("a JSON object with the list {list:?}")))
+        }
+    }
+
+    /// The body as a JSON list whose items all have a text or number at `path`. Servers written in Go send `null` for an
+    /// empty list.
+    pub fn list_with(&self, path: &str) -> Result<Vec<Value>> {
+        let list = serde_json::from_slice(self.bytes()?).map(Option::<Vec<Value>>::unwrap_or_default).ok();
+        let list = list.filter(|items| items.iter().all(|item| !item.text(path).is_empty()));
+        list.ok_or_else(|| self.unexpected("a JSON list of the expected items"))
     }
 
     /// The content of the root element, which must have this name.

@@ -75,11 +75,9 @@ pub fn choose_for(known: &KnownAddresses, current: Option<IpAddr>, ring: &KeyRin
 
 /// Looks up the current addresses of other nodes.
 pub async fn lookup(names: impl Iterator<Item = String>) -> Vec<SocketAddr> {
-    let mut out = Vec::new();
-    for name in names.take(join::duplicate_name::ASKED_MAX) {
-        out.extend(tokio::net::lookup_host(name).await.into_iter().flatten());
-    }
-    out
+    let names = Vec::from_iter(names.take(join::duplicate_name::ASKED_MAX));
+    let found = futures::future::join_all(names.iter().map(|name| join::resolve(name))).await;
+    found.into_iter().flatten().flatten().collect()
 }
 
 /// The addresses of gossip after `limit_exposure`.

@@ -39,6 +39,18 @@ impl Problem {
         Self { is_failing: false, cause: format!("{NOTE}{cause}"), advice }
     }
 
+    /// The first of some causes of one kind, which refuse nothing; `None` if there is none.
+    pub fn first_of<'a>(causes: impl IntoIterator<Item = &'a String>, advice: &str) -> Option<Self> {
+        // Problems travel with every health call.
+        const CAUSE_CHARS_MAX: usize = 500;
+        let mut causes = causes.into_iter();
+        let mut cause: String = causes.next()?.chars().take(CAUSE_CHARS_MAX).collect();
+        if let more @ 1.. = causes.count() {
+            cause += &format!(" (and {more} more)");
+        }
+        Some(Self { is_failing: false, cause, advice: advice.to_owned() })
+    }
+
     /// Whether it is a `note`.
     pub fn is_note(&self) -> bool {
         self.cause.starts_with(NOTE)

@@ -1,11 +1,14 @@
 //! EC2: one target per instance, at its private IPv4 address, else at its first IPv6 address.
 
+use std::collections::HashMap;
+
 use koios_client::api::{Cursor, Reply};
-use koios_client::document::{Document, parse_xml};
+use koios_client::document::Document;
 use koios_config::StaticGroup;
 use serde_json::Value;
 
 use super::Service;
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
@@ -36,11 +39,10 @@ async fn call(
     service.send(service.api.form("", &fields).await?).await
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let service = Service::of(provider, "ec2").await?;
-    let reply = call(&service, "DescribeAvailabilityZones", &[], "").await?;
-    let zones = reply.optional(|reply| Ok(parse_xml(reply.bytes()?).unwrap_or_default()))?;
-    let zones = &zones["DescribeAvailabilityZonesResponse"];
+    let zones = zones(&service).await.inspect_err(|error| last.report(error)).unwrap_or_default();
+    let mut zone_ids = HashMap::new();
     let mut parameters = vec![("MaxResults".to_owned(), "1000".to_owned())];
     for (i, (name, values)) in (1..).zip(provider.config.filters("filters")) {
         parameters.push((format!("Filter.{i}.Name"), name.clone()));
@@ -55,11 +57,11 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         for reservation in page.items("reservationSet.item") {
             for instance in reservation.items("instancesSet.item") {
                 let zone = instance.text("placement.availabilityZone");
-                let zone = zones.item_with("availabilityZoneInfo.item", "zoneName", &zone);
+                let id = zone_ids.entry(zone).or_insert_with_key(|zone| zone_id(&zones, last, zone));
                 let labels = MetaLabels::new("ec2")
                     .set("region", service.region)
                     .set("owner_id", reservation.text("ownerId"))
-                    .set("availability_zone_id", zone.text("zoneId"));
+                    .set("availability_zone_id", id);
                 targets.extend(target(labels, instance, provider.port()));
             }
         }
@@ -67,6 +69,21 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
             return Ok(targets);
         }
     }
+}
+
+/// Null if the account may not list them. As in Prometheus, that permission is optional.
+async fn zones(service: &Service<'_>) -> Result<Value> {
+    let reply = call(service, "DescribeAvailabilityZones", &[], "").await?;
+    if reply.status() == 403 { Ok(Value::Null) } else { reply.xml("DescribeAvailabilityZonesResponse") }
+}
+
+/// The id of a zone never changes, so the last targets have it when `zones` does not.
+fn zone_id(zones: &Value, last: &LastTargets<'_>, name: &str) -> String {
+    let listed = zones.item_with("availabilityZoneInfo.item", "zoneName", name).first_text(&["zoneId"]);
+    let known = last.with("__meta_ec2_availability_zone", name).next();
+    listed
+        .or_else(|| Some(known?.labels.value("__meta_ec2_availability_zone_id").to_owned()))
+        .unwrap_or_default()
 }
 
 fn target(mut labels: MetaLabels, instance: &Value, port: u64) -> Option<StaticGroup> {

@@ -26,7 +26,7 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     loop {
         let request = service.api.post("").await?.header("x-amz-target", "Lightsail_20161128.GetInstances");
         let request = request.header("content-type", "application/x-amz-json-1.1");
-        let page = service.send(request.body(body.to_string())).await?.object()?;
+        let page = service.send(request.body(body.to_string())).await?.page("instances", &[])?;
         for instance in page.items("instances") {
             let labels = MetaLabels::new("lightsail")
                 .set("region", service.region)

@@ -13,6 +13,8 @@ const MODE: &str = "HostConfig.NetworkMode";
 
 const LABELS: &Fields = &[
     ("container_id", "Id"),
+    ("container_image", "Image"),
+    ("container_image_id", "ImageID"),
     ("container_name", "Names.0"),
     ("container_network_mode", MODE),
     ("container_label_*", "Labels"),

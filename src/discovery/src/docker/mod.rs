@@ -25,14 +25,15 @@ async fn list(provider: &Provider, path: &str, filters: &[(String, Vec<String>)]
     }
     let filters = if sets.is_null() { String::new() } else { sets.to_string() };
     let query = [("filters", &*filters)];
+    let id = if matches!(path, "/containers/json" | "/networks") { "Id" } else { "ID" };
     let host = provider.config.text("host");
     let Some(socket) = host.strip_prefix("unix://") else {
-        return provider.api(host.replacen("tcp://", "http://", 1)).get(path, &query).await?.list();
+        return provider.api(host.replacen("tcp://", "http://", 1)).get(path, &query).await?.list_with(id);
     };
     let client = provider.http.through_socket(Path::new(socket));
     let mut api = provider.api("http://localhost");
     api.client = &client;
-    api.get(path, &query).await.and_then(|reply| reply.list()).map_err(|why| why.context(host))
+    api.get(path, &query).await.and_then(|reply| reply.list_with(id)).map_err(|why| why.context(host))
 }
 
 fn with_network(labels: MetaLabels, network: &Value) -> MetaLabels {

@@ -30,7 +30,7 @@ const DATABASE_LABELS: &Fields = &[
     ("status", "status"),
     ("region", "region"),
     ("size", "size"),
-    ("num_nodes", "num_nodes"),
+    ("num_nodes", "num_nodes|0"),
     ("host", "connection.host"),
     ("private_host", "private_connection.host"),
 ];

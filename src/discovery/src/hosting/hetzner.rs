@@ -7,12 +7,13 @@ use serde_json::Value;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Targets};
 
+/// Prometheus writes a missing address as `<nil>`, and relabel rules test for that.
 const CLOUD_LABELS: &Fields = &[
     ("server_id", "id"),
     ("server_name", "name"),
     ("server_status", "status"),
-    ("public_ipv4", "public_net.ipv4.ip"),
-    ("public_ipv6_network", "public_net.ipv6.ip"),
+    ("public_ipv4", "public_net.ipv4.ip|<nil>"),
+    ("public_ipv6_network", "public_net.ipv6.ip|<nil>"),
     ("hcloud_image_name", "image.name"),
     ("hcloud_image_description", "image.description"),
     ("hcloud_image_os_flavor", "image.os_flavor"),
@@ -35,7 +36,7 @@ const ROBOT_LABELS: &Fields = &[
     ("server_status", "status"),
     ("public_ipv4", "server_ip"),
     ("robot_product", "product"),
-    ("robot_cancelled", "cancelled"),
+    ("robot_cancelled", "cancelled|false"),
 ];
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
@@ -60,14 +61,15 @@ async fn cloud(provider: &Provider) -> Targets {
                 labels = labels.set(&format!("hcloud_private_ipv4_{name}"), private.text("ip"));
             }
         }
-        labels.target(&server.text("public_net.ipv4.ip"), provider.port())
+        labels
+            .target(server.first_text(&["public_net.ipv4.ip"]).as_deref().unwrap_or("<nil>"), provider.port())
     };
     Ok(servers.iter().map(target).collect())
 }
 
 async fn robot(provider: &Provider) -> Targets {
     let reply = provider.api("https://robot-ws.your-server.de").get("/server", &[]).await?;
-    if reply.is_not_found() && reply.error_code().as_deref() == Some("SERVER_NOT_FOUND") {
+    if reply.status() == 404 && reply.error_code().as_deref() == Some("SERVER_NOT_FOUND") {
         return Ok(Vec::new());
     }
     let target = |entry: &Value| {
@@ -82,5 +84,5 @@ async fn robot(provider: &Provider) -> Targets {
             .set("public_ipv6_network", ipv6.unwrap_or_default())
             .target(&server.text("server_ip"), provider.port())
     };
-    Ok(reply.list()?.iter().map(target).collect())
+    Ok(reply.list_with("server.server_number")?.iter().map(target).collect())
 }

@@ -24,7 +24,8 @@ const LABELS: &Fields = &[
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
     let collection = format!("{}/servers", provider.config.text("datacenter_id"));
-    let api = provider.api("https://api.ionos.com/cloudapi/v6/datacenters");
+    let api =
+        provider.api("https://api.ionos.com/cloudapi/v6/datacenters").list_marks(&[("type", "collection")]);
     let servers =
         api.pages(&format!("/{collection}"), &[("depth", "3")], "items", Paging::Link("_links.next")).await?;
     let target = |server: &Value| {

@@ -17,8 +17,8 @@ const LABELS: &Fields = &[
     ("status", "status"),
     ("group", "group"),
     ("hypervisor", "hypervisor"),
-    ("gpus", "specs.gpus"),
-    ("specs_vcpus", "specs.vcpus"),
+    ("gpus", "specs.gpus|0"),
+    ("specs_vcpus", "specs.vcpus|0"),
 ];
 
 async fn list(api: &Api<'_>, path: &str) -> Result<Vec<Value>> {
@@ -53,7 +53,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         for (name, ip) in
             [("public_ipv4", public), ("private_ipv4", private), ("public_ipv6", addresses.get(&ipv6))]
         {
-            labels = labels.set(name, ip.text("address")).set(&format!("{name}_rdns"), ip.text("rdns"));
+            let rdns = ip.first_text(&["rdns"]).filter(|rdns| rdns != "null").unwrap_or_default();
+            labels = labels.set(name, ip.text("address")).set(&format!("{name}_rdns"), rdns);
         }
         for size in ["disk", "memory", "transfer"] {
             labels = labels.set(&format!("specs_{size}_bytes"), instance["specs"].number(size) << 20);

@@ -30,7 +30,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let signature = Signature { credentials, region, service: "oapi", now_ms: provider.clock.now_ms() };
     let (mut targets, mut cursor, mut body) = (Vec::new(), Cursor::default(), json!({}));
     loop {
-        let page = api.send(signature.signed(api.post("/ReadVms").await?.json(&body))?).await?.object()?;
+        let page =
+            api.send(signature.signed(api.post("/ReadVms").await?.json(&body))?).await?.page("Vms", &[])?;
         for vm in page.items("Vms") {
             let Some(host) = vm.first_text(&["PrivateIp", "PublicIp"]) else { continue };
             let labels = MetaLabels::new("outscale_vm").set("region", region).fields(vm, LABELS);

@@ -9,41 +9,44 @@ use koios_client::document::Document;
 use koios_config::StaticGroup;
 use reqwest::Method;
 
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
 const VPS_LABELS: &Fields = &[
     ("cluster", "cluster"),
-    ("disk", "model.disk"),
+    ("disk", "model.disk|0"),
     ("display_name", "displayName"),
-    ("keymap", "keymap"),
-    ("maximum_additional_ip", "model.maximumAdditionnalIp"),
-    ("memory", "model.memory"),
-    ("memory_limit", "memoryLimit"),
+    ("maximum_additional_ip", "model.maximumAdditionnalIp|0"),
+    ("memory", "model.memory|0"),
+    ("memory_limit", "memoryLimit|0"),
     ("model_name", "model.name"),
-    ("model_vcore", "model.vcore"),
+    ("model_vcore", "model.vcore|0"),
     ("name", "name"),
     ("netboot_mode", "netbootMode"),
     ("offer", "model.offer"),
     ("offer_type", "offerType"),
     ("state", "state"),
-    ("vcore", "vcore"),
+    ("vcore", "vcore|0"),
     ("version", "model.version"),
     ("zone", "zone"),
 ];
 const DEDICATED_LABELS: &Fields = &[
     ("commercial_range", "commercialRange"),
     ("datacenter", "datacenter"),
-    ("link_speed", "linkSpeed"),
+    ("link_speed", "linkSpeed|0"),
     ("name", "name"),
-    ("no_intervention", "noIntervention"),
+    ("no_intervention", "noIntervention|false"),
     ("os", "os"),
     ("rack", "rack"),
     ("reverse", "reverse"),
-    ("server_id", "serverId"),
+    ("server_id", "serverId|0"),
     ("state", "state"),
     ("support_level", "supportLevel"),
 ];
+
+/// The status of OVHcloud for a service that has expired.
+const EXPIRED: u16 = 460;
 
 struct Client<'a> {
     provider: &'a Provider,
@@ -52,7 +55,7 @@ struct Client<'a> {
     ahead_s: i64,
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let endpoint = provider.config.text("endpoint");
     let url = match endpoint.split_once('-') {
         Some(("ovh", "us")) => "https://api.us.ovhcloud.com/1.0".to_owned(),
@@ -69,10 +72,12 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let time: u32 = time.parse().map_err(|_| "/auth/time gave no time; check `endpoint`")?;
     let client = Client { provider, api, ahead_s: i64::from(time) - provider.clock.now_ms() / 1000 };
     let path = if provider.config.text("service") == "vps" { "/vps" } else { "/dedicated/server" };
-    let names = client.get(path).await?.list()?;
-    let targets =
-        concurrently(names.iter().map(|name| client.target(format!("{path}/{}", encode(&name.text(""))))))
-            .await?;
+    let names = Vec::from_iter(client.get(path).await?.list_with("")?.iter().map(|name| name.text("")));
+    let targets = concurrently(names.iter().map(|name| async {
+        let found = client.target(format!("{path}/{}", encode(name))).await;
+        Ok(last.part("instance", name, found.map(Vec::from_iter)))
+    }))
+    .await?;
     Ok(targets.into_iter().flatten().collect())
 }
 
@@ -89,12 +94,12 @@ impl Client<'_> {
 
     async fn target(&self, path: String) -> Result<Option<StaticGroup>> {
         // Expired servers stay in the list, but their details are refused.
-        let server = self.get(&path).await?.optional(Reply::object)?;
-        let ips = self.get(&format!("{path}/ips")).await?.optional(Reply::list)?;
-        if server.is_null() || ips.is_empty() {
-            tracing::warn!(%path, "a server of OVHcloud is left out: it has expired, or the key may not read it");
+        let reply = self.get(&path).await?;
+        if reply.status() == EXPIRED {
             return Ok(None);
         }
+        let server = reply.object_with("name")?;
+        let ips = self.get(&format!("{path}/ips")).await?.list_with("")?;
         let ips = ips.iter().filter_map(|ip| ip.text("").trim_end_matches("/32").parse::<IpAddr>().ok());
         let last = |is_ipv4| {
             ips.clone().rfind(|ip| ip.is_ipv4() == is_ipv4 && !ip.is_unspecified()).map(|ip| ip.to_string())

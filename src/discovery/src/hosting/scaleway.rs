@@ -1,11 +1,12 @@
 //! Scaleway: one target per instance or bare metal server. Private IPv4 comes before public IPv4, and that before IPv6.
 
-use koios_client::api::{Api, Paging, Query, Reply, concurrently};
+use koios_client::api::{Api, Paging, Query, concurrently};
 use koios_client::credentials::non_empty;
 use koios_client::document::{Document, Index};
 use koios_config::StaticGroup;
 use serde_json::Value;
 
+use crate::last_targets::LastTargets;
 use crate::target::{Fields, MetaLabels, without_prefix_length};
 use crate::{Provider, Result, Targets};
 
@@ -47,15 +48,18 @@ async fn list(api: &Api<'_>, base: &str, name: &str, query: &Query<'_>) -> Resul
     api.pages(&format!("{base}/{name}"), &[query, &[size]].concat(), name, Paging::FullPages(PAGE_SIZE)).await
 }
 
-pub(crate) async fn targets(provider: &Provider) -> Targets {
+pub(crate) async fn targets(provider: &Provider, last: &LastTargets<'_>) -> Targets {
     let config = &provider.config;
     let api = provider.api(config.text("api_url")).header("x-auth-token", provider.secret("secret_key")?);
     let base = format!("/{}/v1/zones/{}", config.text("role"), config.text("zone"));
     let (name, tags) = (("name", config.text("name_filter")), config.texts("tags_filter"));
     if config.text("role") == "instance" {
         let servers = list(&api, &base, "servers", &[name, ("tags", &tags.join(","))]).await?;
-        let targets =
-            concurrently(servers.iter().map(|server| instance(&api, server, provider.port()))).await?;
+        let targets = concurrently(servers.iter().map(|server| async {
+            let found = instance(&api, server, provider.port()).await.map(Vec::from_iter);
+            Ok(last.part("__meta_scaleway_instance_id", &server.text("id"), found))
+        }))
+        .await?;
         return Ok(targets.into_iter().flatten().collect());
     }
     let query: Vec<_> = tags.into_iter().map(|tag| ("tags", tag)).chain([name]).collect();
@@ -83,11 +87,14 @@ async fn instance(api: &Api<'_>, server: &Value, port: u64) -> Result<Option<Sta
     let (mut private, public) =
         (server.first_text(&["private_ip"]), server.first_text(&["public_ip.address", "ipv6.address"]));
     // Addresses in private networks are known only to the address management.
-    if let (None, None, Some(interface)) = (&private, &public, server.first_text(&["private_nics.0.id"])) {
+    for interface in server.texts("private_nics", "id") {
+        if private.is_some() || public.is_some() {
+            break;
+        }
         let query =
             [("resource_id", &*interface), ("resource_type", "instance_private_nic"), ("is_ipv6", "false")];
         let reply = api.get(&format!("/ipam/v1/regions/{region}/ips"), &query).await?;
-        private = non_empty(without_prefix_length(&reply.optional(Reply::object)?.text("ips.0.address")));
+        private = non_empty(without_prefix_length(&reply.page("ips", &[])?.text("ips.0.address")));
     }
     let (ipv6, ipv4): (Vec<_>, Vec<_>) =
         server.texts("public_ips", "address").into_iter().partition(|ip| ip.contains(':'));

@@ -15,7 +15,6 @@ const LABELS: &Fields = &[
     ("status", "status"),
     ("power_status", "powerStatus"),
     ("type", "machineType"),
-    ("label_*", "labels"),
 ];
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
@@ -27,14 +26,19 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
         api = api.header("authorization", provider.token.get_or(login(provider)).await?);
     }
     let path = format!("/v1/projects/{}/servers", config.text("project"));
-    let answer = api.get(&path, &[("details", "true")]).await?.object()?;
+    let answer = api.get(&path, &[("details", "true")]).await?.page("items", &[])?;
     let target = |server: &Value| {
         let first = |field| server.texts("nics", field).into_iter().find_map(non_empty);
+        let texts = server.entries("labels").into_iter().filter(|(_, value)| value.is_string());
+        let texts = Value::from_iter(texts.map(|(name, value)| (name.clone(), value.clone())));
+        let with_ipv4 =
+            Vec::from_iter(server.items("nics").iter().filter(|nic| !nic.text("ipv4").is_empty()).cloned());
         let labels = MetaLabels::new("stackit")
             .set("project", config.text("project"))
             .fields(server, LABELS)
-            .present("labelpresent_", &server["labels"])
-            .pairs("private_ipv4_", server.items("nics"), "networkName", "ipv4")
+            .fields(&texts, &[("label_*", "")])
+            .present("labelpresent_", &texts)
+            .pairs("private_ipv4_", &with_ipv4, "networkName", "ipv4")
             .set("public_ipv4", first("publicIp").unwrap_or_default());
         Some(labels.target(&first("publicIp").or(first("ipv4"))?, provider.port()))
     };

@@ -23,7 +23,7 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     };
     let api =
         provider.api(format!("https://{}:{port}/v{}", config.text("endpoint"), config.number("version")));
-    let answer = api.get(path, &[("groups", &config.texts("groups").join(","))]).await?.object()?;
+    let answer = api.get(path, &[("groups", &config.texts("groups").join(","))]).await?.page(list, &[])?;
     let target = |machine: &Value| {
         let host = format!("{}.{}", machine.text(id), config.text("dns_suffix"));
         MetaLabels::new("triton")

@@ -11,7 +11,7 @@ const LABELS: &Fields = &[
     ("id", "id"),
     ("label", "label"),
     ("os", "os"),
-    ("os_id", "os_id"),
+    ("os_id", "os_id|0"),
     ("region", "region"),
     ("plan", "plan"),
     ("main_ip", "main_ip"),
@@ -21,10 +21,10 @@ const LABELS: &Fields = &[
     ("tags", "tags"),
     ("hostname", "hostname"),
     ("server_status", "server_status"),
-    ("vcpu_count", "vcpu_count"),
-    ("ram_mb", "ram"),
-    ("disk_gb", "disk"),
-    ("allowed_bandwidth_gb", "allowed_bandwidth"),
+    ("vcpu_count", "vcpu_count|0"),
+    ("ram_mb", "ram|0"),
+    ("disk_gb", "disk|0"),
+    ("allowed_bandwidth_gb", "allowed_bandwidth|0"),
 ];
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {

@@ -22,7 +22,11 @@ impl<'a> Session<'a> {
         let api = provider.api(without_version(&endpoint));
         let reply =
             api.send(api.post("/v3/auth/tokens").await?.json(&json!({ "auth": login(provider)? }))).await?;
-        Ok(Self { provider, answer: reply.object()?, token: reply.header("x-subject-token").to_owned() })
+        Ok(Self {
+            provider,
+            answer: reply.object_with("token")?,
+            token: reply.header("x-subject-token").to_owned(),
+        })
     }
 
     /// All pages of the collection `name` of a service.

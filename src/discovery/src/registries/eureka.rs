@@ -18,9 +18,7 @@ const LABELS: &Fields = &[
     ("instance_secure_vip_address", "secureVipAddress"),
     ("instance_status", "status"),
     ("instance_port", "port"),
-    ("instance_port_enabled", "port.@enabled"),
     ("instance_secure_port", "securePort"),
-    ("instance_secure_port_enabled", "securePort.@enabled"),
     ("instance_datacenterinfo_name", "dataCenterInfo.name"),
 ];
 
@@ -44,6 +42,11 @@ fn target(application: &Value, instance: &Value) -> StaticGroup {
             instance.entries(path).into_iter().filter(|(name, _)| !name.starts_with(['@', '#']))
         {
             labels = labels.set(&format!("instance_{prefix}_{name}"), value.text(""));
+        }
+    }
+    for (name, port) in [("port", &instance["port"]), ("secure_port", &instance["securePort"])] {
+        if !port.is_null() {
+            labels = labels.set(&format!("instance_{name}_enabled"), port.flag("@enabled"));
         }
     }
     let port = if instance["port"].is_null() { 80 } else { instance.number("port") };

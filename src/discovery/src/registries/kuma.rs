@@ -20,7 +20,10 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     // A request without a version is answered at once, with all assignments.
     let request = api.post("/v3/discovery:monitoringassignments").await?;
     let body = json!({ "node": { "id": id }, "type_url": RESOURCE_TYPE });
-    let answer = api.send(request.json(&body)).await?.object()?;
+    let answer = api
+        .send(request.json(&body))
+        .await?
+        .page("resources", &[("typeUrl", RESOURCE_TYPE), ("type_url", RESOURCE_TYPE)])?;
     let mut targets = Vec::new();
     for assignment in answer.items("resources") {
         for proxy in assignment.items("targets") {

@@ -16,7 +16,8 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let mut failures = Vec::new();
     for server in provider.config.texts("servers") {
         let api = provider.api(server).header("authorization", &token);
-        match api.get("/v2/apps/", &[("embed", "apps.tasks")]).await.and_then(|reply| reply.object()) {
+        match api.get("/v2/apps/", &[("embed", "apps.tasks")]).await.and_then(|reply| reply.page("apps", &[]))
+        {
             Ok(answer) => return Ok(answer.items("apps").iter().flat_map(app_targets).collect()),
             Err(why) => failures.push(why.to_string()),
         }

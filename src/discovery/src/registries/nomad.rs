@@ -9,6 +9,8 @@ use serde_json::Value;
 use crate::target::{Fields, MetaLabels};
 use crate::{Provider, Result, Targets};
 
+const SERVICES: &str = "/v1/services";
+
 const LABELS: &Fields = &[
     ("address", "Address"),
     ("dc", "Datacenter"),
@@ -17,14 +19,15 @@ const LABELS: &Fields = &[
     ("service", "ServiceName"),
     ("service_address", "Address"),
     ("service_id", "ID"),
-    ("service_port", "Port"),
+    ("service_port", "Port|0"),
 ];
 
 async fn list(api: &Api<'_>, config: &ProviderConfig, path: String, namespace: String) -> Result<Vec<Value>> {
     let stale = if config.flag("allow_stale") { "true" } else { "" };
+    let field = if path == SERVICES { "Namespace" } else { "ServiceName" };
     api.get(&path, &[("namespace", &namespace), ("region", config.text("region")), ("stale", stale)])
         .await?
-        .list()
+        .list_with(field)
 }
 
 pub(crate) async fn targets(provider: &Provider) -> Targets {
@@ -32,7 +35,7 @@ pub(crate) async fn targets(provider: &Provider) -> Targets {
     let token = env("NOMAD_TOKEN").filter(|_| config.http.authorization.is_none()).unwrap_or_default();
     let api = provider.api(with_scheme("http", config.text("server"))).header("x-nomad-token", token);
     let mut requests = Vec::new();
-    for namespace in list(&api, config, "/v1/services".into(), config.text("namespace").into()).await? {
+    for namespace in list(&api, config, SERVICES.into(), config.text("namespace").into()).await? {
         for name in namespace.texts("Services", "ServiceName") {
             let path = format!("/v1/service/{}", encode(&name));
             requests.push(list(&api, config, path, namespace.text("Namespace")));

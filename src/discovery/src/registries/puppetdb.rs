@@ -20,8 +20,10 @@ const LABELS: &Fields = &[
 pub(crate) async fn targets(provider: &Provider) -> Targets {
     let config = &provider.config;
     let (api, query) = (provider.api(config.text("url")), config.text("query"));
-    let resources =
-        api.send(api.post("/pdb/query/v4").await?.json(&json!({ "query": query }))).await?.list()?;
+    let resources = api
+        .send(api.post("/pdb/query/v4").await?.json(&json!({ "query": query })))
+        .await?
+        .list_with("certname")?;
     let target = |resource: &Value| {
         let mut labels = MetaLabels::new("puppetdb")
             .set("query", query)

@@ -22,7 +22,7 @@ const BYTES_MAX: usize = 256 << 20;
 type Format = fn(&str, &Value) -> Option<StaticGroup>;
 
 pub(crate) fn nerve(path: &str, member: &Value) -> Option<StaticGroup> {
-    let fields = &[("endpoint_host", "host"), ("endpoint_port", "port"), ("endpoint_name", "name")];
+    let fields = &[("endpoint_host", "host"), ("endpoint_port", "port|0"), ("endpoint_name", "name")];
     let labels = MetaLabels::new("nerve").set("path", path).fields(member, fields);
     Some(labels.target(&member.first_text(&["host"])?, member.number("port")))
 }
@@ -33,7 +33,7 @@ pub(crate) fn serverset(path: &str, member: &Value) -> Option<StaticGroup> {
         .set("path", path)
         .set("status", member.text("status"))
         .set("shard", member.number("shard"))
-        .fields(main, &[("endpoint_host", "host"), ("endpoint_port", "port")]);
+        .fields(main, &[("endpoint_host", "host"), ("endpoint_port", "port|0")]);
     for (name, endpoint) in member.entries("additionalEndpoints") {
         labels = labels
             .set(&format!("endpoint_host_{name}"), endpoint.text("host"))

@@ -81,7 +81,8 @@ routes:
       - {name: nic0, network: net, subnetwork: sub, networkIP: 127.1.0.1, accessConfigs: [{type: ONE_TO_ONE_NAT, natIP: 127.2.0.1}]}
       - {name: nic1, networkIP: 127.1.0.2}
 - url: compute.googleapis.com/compute/v1/projects/p/zones/z/instances
-  json: {nextPageToken: next, items: [{id: '1'}, {id: '2', networkInterfaces: [{name: nic0, networkIP: 127.1.0.3}]}]}
+  json: {nextPageToken: next, items: [{id: '1'}, {id: '2', networkInterfaces: [{name: nic0, networkIP: 127.1.0.3,
+    accessConfigs: [{type: DIRECT_IPV6, natIP: 127.2.0.3}]}]}]}
 
 - url: lightsail.eu-west-1.amazonaws.com
   needs: [Lightsail_20161128.GetInstances, /eu-west-1/lightsail/, application/x-amz-json-1.1]

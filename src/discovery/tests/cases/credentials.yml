@@ -55,21 +55,21 @@ routes:
     <AssumeRoleResponse><AssumeRoleResult><Credentials>
       <AccessKeyId>r</AccessKeyId><SecretAccessKey>r-secret</SecretAccessKey><SessionToken>s</SessionToken>
     </Credentials></AssumeRoleResult></AssumeRoleResponse>
-- {url: lightsail.host.amazonaws.com, needs: [Credential=h/, 'security-token: s'], json: {}}
-- {url: lightsail.env.amazonaws.com, needs: [Credential=e/, 'security-token: s'], json: {}}
-- {url: lightsail.pod.amazonaws.com, needs: [Credential=p/, 'security-token: s'], json: {}}
-- {url: lightsail.role.amazonaws.com, needs: [Credential=r/, 'security-token: s'], json: {}}
+- {url: lightsail.host.amazonaws.com, needs: [Credential=h/, 'security-token: s'], json: {instances: []}}
+- {url: lightsail.env.amazonaws.com, needs: [Credential=e/, 'security-token: s'], json: {instances: []}}
+- {url: lightsail.pod.amazonaws.com, needs: [Credential=p/, 'security-token: s'], json: {instances: []}}
+- {url: lightsail.role.amazonaws.com, needs: [Credential=r/, 'security-token: s'], json: {instances: []}}
 
 - {url: 127.0.0.1/computeMetadata/v1/instance/service-accounts/default/token, needs: ['flavor: Google'], json: {access_token: host}}
 - {url: oauth2.googleapis.com/token, needs: [refresh_token=r, client_secret=s], json: &token {access_token: granted}}
 - {url: google.test/sts, needs: [subject_token=proof, audience=a], json: {access_token: federated}}
 - {url: google.test/impersonate, needs: [Bearer federated], json: {accessToken: granted}}
-- {url: compute.googleapis.com/compute/v1/projects/host/zones/z/instances, needs: [Bearer host], json: {}}
-- {url: compute.googleapis.com/compute/v1/projects/file/zones/z/instances, needs: [Bearer granted], json: {}}
+- {url: compute.googleapis.com/compute/v1/projects/host/zones/z/instances, needs: [Bearer host], json: {kind: 'compute#instanceList'}}
+- {url: compute.googleapis.com/compute/v1/projects/file/zones/z/instances, needs: [Bearer granted], json: {kind: 'compute#instanceList'}}
 
 - {url: 127.0.0.1/metadata/identity/oauth2/token, needs: ['metadata: true', client_id=host], json: *token}
 - {url: 127.0.0.1/app, needs: ['x-identity-header: h'], json: *token}
 - {url: login.microsoftonline.com/t/oauth2/v2.0/token, needs: [client_id=c, client_assertion=proof], json: *token}
 - {url: login.microsoftonline.com/t/oauth2/v2.0/token, needs: [client_id=c, client_secret=x], json: *token}
-- {url: management.azure.com/subscriptions/s/providers/Microsoft.Compute/virtualMachines, needs: [Bearer granted], json: {}}
-- {url: management.azure.com/subscriptions/s/providers/Microsoft.Compute/virtualMachineScaleSets, json: {}}
+- {url: management.azure.com/subscriptions/s/providers/Microsoft.Compute/virtualMachines, needs: [Bearer granted], json: {value: []}}
+- {url: management.azure.com/subscriptions/s/providers/Microsoft.Compute/virtualMachineScaleSets, json: {value: []}}

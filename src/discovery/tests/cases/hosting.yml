@@ -2,7 +2,7 @@
 cases:
 - {targets: 1, config: {digitalocean_sd_configs: [{authorization: {credentials_file: token}}]}}
 - config: {hetzner_sd_configs: [{role: hcloud, bearer_token: t}]}
-  targets: 1
+  targets: 2
   changed: {__meta_hetzner_datacenter: null, __meta_hetzner_hcloud_location: fsn1, __meta_hetzner_hcloud_location_network_zone: eu}
 - config: {hetzner_sd_configs: [{role: robot, basic_auth: {username: u, password: p}}]}
   targets: 1
@@ -45,6 +45,8 @@ routes:
        private_net: [{network: 7, ip: 127.1.0.1}], datacenter: {name: dc, location: {name: fsn1, network_zone: eu}},
        server_type: {name: cx, cores: 2, cpu_type: shared, memory: 4.0, disk: 40},
        image: {name: debian-12, description: Debian, os_flavor: debian, os_version: '12'}}
+    - {id: 2, name: private, public_net: {ipv4: null, ipv6: null}, datacenter: {name: dc, location: {name: fsn1, network_zone: eu}},
+       server_type: {name: cx, cores: 2, cpu_type: shared, memory: 4.0, disk: 40}}
 - {url: api.hetzner.cloud/v1/servers, json: {servers: [], meta: {pagination: {page: 1, next_page: 2}}}}
 - {url: api.hetzner.cloud/v1/networks, json: {networks: [{id: 7, name: my-net}]}}
 - url: robot-ws.your-server.de/server
@@ -79,7 +81,7 @@ routes:
 - {url: ca.api.kimsufi.com/1.0/dedicated/server, json: [d]}
 - {url: ca.api.kimsufi.com/1.0/dedicated/server/d/ips, json: [127.2.0.1/32, '2001:db8::/64']}
 - url: ca.api.kimsufi.com/1.0/dedicated/server/d
-  json: {name: d, state: ok, commercialRange: a, linkSpeed: 1000, rack: r, noIntervention: false, os: debian, supportLevel: pro,
+  json: {name: d, state: ok, commercialRange: a, linkSpeed: null, rack: r, noIntervention: false, os: debian, supportLevel: pro,
     serverId: 5, reverse: d.test, datacenter: bhs}
 
 - {url: api.scaleway.com/instance/v1/zones/fr-par-1/servers, needs: [page=2], json: {servers: []}}

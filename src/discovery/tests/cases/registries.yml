@@ -23,7 +23,7 @@ routes:
           <dataCenterInfo class="a.B"><name>Amazon</name><metadata><ami-id>ami</ami-id></metadata></dataCenterInfo>
           <metadata><management.port>8081</management.port></metadata>
         </instance>
-        <instance><hostName>b.test</hostName><metadata class="java.util.Collections$EmptyMap"/></instance>
+        <instance><hostName>b.test</hostName><port>81</port><metadata class="java.util.Collections$EmptyMap"/></instance>
       </application>
       <application><name>EMPTY</name></application>
     </applications>

@@ -11,7 +11,8 @@ cases:
      __meta_digitalocean_db_engine: pg, __meta_digitalocean_db_num_nodes: '2', __meta_digitalocean_db_tag_live: 'true'}
 - config: {docker_sd_configs: [{host: 'http://docker.test'}]}
   labels:
-  - &owner {__address__: '[::1]:80', __meta_docker_network_ip: '::1', __meta_docker_container_id: a, __meta_docker_container_name: /a}
+  - &owner {__address__: '[::1]:80', __meta_docker_network_ip: '::1', __meta_docker_container_id: a, __meta_docker_container_name: /a,
+            __meta_docker_container_image: 'shop:1', __meta_docker_container_image_id: 'sha256:1'}
   - &guest {<<: *owner, __meta_docker_container_id: b, __meta_docker_container_network_mode: 'container:a'}
 - config: {docker_sd_configs: [{host: 'http://docker.test', match_first_network: false}]}
   labels:
@@ -31,7 +32,7 @@ cases:
 - config: {scaleway_sd_configs: [{role: instance, project_id: p, access_key: k, secret_key: s}]}
   labels:
   - {__address__: '127.1.0.1:80', __meta_scaleway_instance_private_ipv4: 127.1.0.1, __meta_scaleway_instance_zone: fr-par-1,
-     __meta_scaleway_instance_region: fr-par}
+     __meta_scaleway_instance_region: fr-par, __meta_scaleway_instance_id: s}
   - {__address__: '127.2.0.2:80', __meta_scaleway_instance_public_ipv4: 127.2.0.2}
 - config: {stackit_sd_configs: [{project: p, service_account_key_path: account.json}]}
   labels:
@@ -62,8 +63,9 @@ routes:
 - {url: docker.test/networks, json: []}
 - url: docker.test/containers/json
   json:
-  - {Id: a, Names: [/a], NetworkSettings: {Networks: {z: {IPAddress: 127.1.0.1}, a: null, b: {GlobalIPv6Address: '::1'}}}}
-  - {Id: b, Names: [/a], HostConfig: {NetworkMode: 'container:a'}}
+  - {Id: a, <<: &image {Image: 'shop:1', ImageID: 'sha256:1'}, Names: [/a],
+     NetworkSettings: {Networks: {z: {IPAddress: 127.1.0.1}, a: null, b: {GlobalIPv6Address: '::1'}}}}
+  - {Id: b, <<: *image, Names: [/a], HostConfig: {NetworkMode: 'container:a'}}
   - {Id: cycle, Names: [/c], HostConfig: {NetworkMode: 'container:cycle'}}
 - url: os.test/v3/auth/tokens
   needs: ['{"domain": {"name": "d"}, "name": "u", "password": "x"}']
@@ -82,12 +84,13 @@ routes:
 - url: api.eu-west-2.outscale.com/api/v1/ReadVms
   needs: [Credential=k/]
   json: {Vms: [{VmId: i, PublicIp: 127.2.0.1, Tags: [{Key: a.b, Value: c}]}, {VmId: stopped}]}
-- {url: api.scaleway.com/instance/v1/zones/fr-par-1/servers, json: {servers: [{zone: fr-par-1, private_nics: [{id: nic}]}, {public_ip: {address: 127.2.0.2}}]}}
+- {url: api.scaleway.com/instance/v1/zones/fr-par-1/servers, json: {servers: [{id: s, zone: fr-par-1, private_nics: [{id: six}, {id: nic}]}, {public_ip: {address: 127.2.0.2}}]}}
 - {url: api.scaleway.com/ipam/v1/regions/fr-par/ips, needs: [resource_id=nic], json: {ips: [{address: 127.1.0.1/22}]}}
+- {url: api.scaleway.com/ipam/v1/regions/fr-par/ips, needs: [resource_id=six], json: {ips: []}}
 - {url: service-account.api.stackit.cloud/token, needs: [RS512, '"iss":"i"', '"sub":"s"', '"aud":"a"'], json: {access_token: granted}}
 - url: iaas.api.eu01.stackit.cloud/v1/projects/p/servers
   needs: [details=true, Bearer granted]
-  json: {items: [{id: s, labels: {a: b}, nics: [{networkName: my-net, ipv4: 127.1.0.1, publicIp: 127.2.0.1}]}, {id: unconnected}]}
-- {url: consul.test/c/v1/catalog/services, needs: [Basic dTpw, ns=a, partition=b, filter=f], json: {other: []}}
+  json: {items: [{id: s, labels: {a: b, c: 1}, nics: [{networkName: my-net, ipv4: 127.1.0.1, publicIp: 127.2.0.1}, {networkName: my-net}]}, {id: unconnected}]}
+- {url: consul.test/c/v1/catalog/services, needs: [Basic dTpw, ns=a, partition=b, filter=f], headers: {X-Consul-Index: 1}, json: {other: []}}
 - {url: api.hetzner.cloud/v1/servers, needs: [label_selector=a=b], json: {servers: []}}
 - {url: api.hetzner.cloud/v1/networks, json: {networks: []}}

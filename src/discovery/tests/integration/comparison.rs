@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use koios_config::ScrapeConfig;
 use koios_discovery::Provider;
 use koios_model::SystemClock;
 use serde_json::{Value, json};
@@ -28,15 +29,20 @@ fn job(name: usize, case: &Value) -> Value {
     job
 }
 
-pub fn provider(case: &Value) -> Provider {
-    let config =
+pub fn scrape_config(case: &Value) -> ScrapeConfig {
+    let mut config =
         koios_config::parse(&json!({ "scrape_configs": [job(0, case)] }).to_string(), "koios.yml").unwrap();
     assert_eq!(config.scrape_configs[0].discovery_warning(), None);
-    Provider::new(&config.scrape_configs[0].providers[0], SystemClock::shared())
+    config.scrape_configs.remove(0)
+}
+
+pub fn provider(case: &Value) -> Provider {
+    Provider::new(&scrape_config(case).providers[0], SystemClock::shared())
 }
 
 pub async fn refresh(provider: &Provider) -> Result<Targets, String> {
-    let groups = provider.refresh().await.map_err(|e| e.to_string())?;
+    let refresh = provider.refresh(&[]).await.map_err(|e| e.to_string())?;
+    let groups = refresh.problem.map_or(Ok(refresh.targets), Err)?;
     let labels = groups.iter().map(|group| group.labels.iter().chain([("__address__", &*group.targets[0])]));
     Ok(labels.map(|pairs| pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()).collect())
 }

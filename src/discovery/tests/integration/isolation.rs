@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use koios_testing::{require, require_namespaces, search_path};
 
+/// Set to 1, it adds the cases that take long.
+pub const ALL_CASES: &str = "KOIOS_TEST_ALL_CASES";
 const INSIDE: &str = "KOIOS_TEST_ISOLATED";
 const NAMESPACES: [&str; 7] =
     ["--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
@@ -52,12 +54,14 @@ pub fn isolated(programs: &[&str], test: impl Future<Output = ()>) {
     let output = command
         .env_clear()
         .envs(ENVIRONMENT)
+        .envs(env::var(ALL_CASES).ok().filter(|value| value == "1").map(|value| (ALL_CASES, value)))
         .env("PATH", search_path())
         .env("HOME", dir.path())
         .output()
         .unwrap();
     let log = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-    assert!(output.status.success() && log.contains("1 passed"), "{log}");
+    println!("{log}");
+    assert!(output.status.success() && log.contains("1 passed"));
 }
 
 /// Runs a shell command, and returns its output.

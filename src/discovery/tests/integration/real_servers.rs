@@ -12,7 +12,7 @@ use crate::isolation::{Server, eventually, isolated, run};
 const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 
 async fn count(provider: &Provider) -> Option<usize> {
-    provider.refresh().await.ok().map(|targets| targets.len())
+    refresh(provider).await.ok().map(|targets| targets.len())
 }
 
 /// The provider waits while nothing changes, and returns once `command` has added a target.
@@ -50,15 +50,19 @@ fn dns_records() {
         let want = json!([{"__address__": "ns.test:4", "__meta_dns_name": "zone.test", "__meta_dns_ns_record_target": "ns.test."}]);
         assert_eq!(json!(name_servers.unwrap()), want);
 
-        let two_names = provider(&cases[0]);
-        assert_eq!(count(&two_names).await, Some(2));
+        let last = provider(&cases[0]).refresh(&[]).await.unwrap().targets;
+        assert_eq!(last.len(), 2);
         drop(dns);
-        // dnsmasq refuses names outside of its local domains.
-        for (options, want) in
-            [(records, Some(2)), ("", None), ("--local=/test/", Some(1)), ("--local=/test/example/", Some(0))]
-        {
+        // dnsmasq refuses names outside of its local domains. Each provider is new, as after a restart.
+        for (options, want) in [
+            (records, Some((2, true))),
+            ("", None),
+            ("--local=/test/", Some((1, true))),
+            ("--local=/test/example/", Some((0, false))),
+        ] {
             let _dns = Server::dns(options).await;
-            assert_eq!(count(&two_names).await, want, "{options}");
+            let refresh = provider(&cases[0]).refresh(&last).await.ok();
+            assert_eq!(refresh.map(|r| (r.targets.len(), r.problem.is_some())), want, "{options}");
         }
     });
 }
@@ -102,7 +106,7 @@ fn consul_services() {
         assert_eq!(count(&filtered).await, Some(1));
         notices(&all, &register("n3", "Service: new", "")).await;
         drop(consul);
-        let why = all.refresh().await.unwrap_err().to_string();
+        let why = all.refresh(&[]).await.unwrap_err().to_string();
         assert!(why.contains("http://localhost:8500/v1/catalog/services"), "{why}");
         assert!(
             koios_discovery::counters().iter().any(|(name, _, value)| name.contains("consul") && *value > 0)
@@ -182,7 +186,7 @@ fn zookeeper_members() {
         let nerve = provider(&cases[0]);
         notices(&nerve, &create(&[r#"/later {"host":"d.test","port":1}"#])).await;
         drop(zookeeper);
-        assert!(nerve.refresh().await.unwrap_err().to_string().contains("ZooKeeper 127.0.0.1"));
+        assert!(nerve.refresh(&[]).await.unwrap_err().to_string().contains("ZooKeeper 127.0.0.1"));
     });
 }
 

@@ -12,7 +12,7 @@ const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
 const CASE: &str = "KOIOS_TEST_CASE";
 
 /// Starts the servers, and returns the cases of these files.
-async fn serve(names: &[&str]) -> ([Server; 2], Vec<Value>) {
+pub async fn serve(names: &[&str]) -> ([Server; 2], Vec<Value>) {
     let read = |name| yaml(&std::fs::read_to_string(format!("{TESTS}/cases/{name}.yml")).unwrap());
     let files: Vec<Value> = names.iter().map(read).collect();
     std::fs::write("script.json", serde_json::to_vec(&files).unwrap()).unwrap();

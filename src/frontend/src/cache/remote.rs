@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_memcached::AsciiProtocol;
+use koios_dns::AddressBook;
 use koios_model::Clock;
-use koios_store::endpoints::resolve::resolve;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{IntoConnectionInfo, RedisConnectionInfo, RedisError};
@@ -48,6 +48,7 @@ pub(super) struct RemoteCache {
     config: RemoteConfig,
     clock: Arc<dyn Clock>,
     state: Mutex<ServerState>,
+    address_book: AddressBook,
     requests: tokio::sync::Semaphore,
 }
 
@@ -92,7 +93,13 @@ async fn find_master(config: &RedisConfig, name: &str, sentinels: &[String]) -> 
 
 impl RemoteCache {
     pub fn new(config: RemoteConfig, clock: Arc<dyn Clock>) -> Self {
-        Self { config, clock, state: Mutex::default(), requests: tokio::sync::Semaphore::new(REQUESTS_MAX) }
+        Self {
+            config,
+            clock,
+            state: Mutex::default(),
+            address_book: AddressBook::default(),
+            requests: tokio::sync::Semaphore::new(REQUESTS_MAX),
+        }
     }
 
     pub fn name(&self) -> &'static str {
@@ -138,9 +145,13 @@ impl RemoteCache {
 
     async fn server(&self, key: CacheKey) -> CallResult<String> {
         if self.clock.mono_ns() >= self.state.lock().resolved_until_ns {
-            let mut addresses = Vec::new();
-            for spec in &self.config.addresses {
-                addresses.extend(resolve(spec).await?);
+            let names = self.config.addresses.iter().map(|spec| spec.dns_address()).collect();
+            let found = self.address_book.resolve(names).await;
+            let mut addresses = Vec::from_iter(found.iter().flat_map(|name| name.addresses.clone()));
+            if let Some(problem) =
+                found.into_iter().find_map(|name| name.problem).filter(|_| addresses.is_empty())
+            {
+                return Err(problem.into());
             }
             if let Some(redis @ RedisConfig { master_name: Some(name), .. }) = &self.config.redis
                 && !addresses.is_empty()

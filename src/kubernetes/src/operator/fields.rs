@@ -37,8 +37,8 @@ const RENAMED: [(&str, &str); 14] = [
 
 /// Fields that select targets or set their labels. `jobs` reads them itself.
 const NOT_COPIED: &str = "attachMetadata endpoints filterRunning jobLabel jobName module namespaceSelector \
-    podMetricsEndpoints podTargetLabels port portNumber prober selector selectorMechanism serviceDiscoveryRole \
-    targetLabels targetPort targets url";
+    podMetricsEndpoints podTargetLabels port portNumber prober scrapeClass selector selectorMechanism \
+    serviceDiscoveryRole targetLabels targetPort targets url";
 
 pub(super) type ReadSecret<'a> = dyn FnMut(KeyReference<'_>) -> Result<String, String> + 'a;
 
@@ -48,10 +48,14 @@ pub(super) struct FieldConverter<'a> {
 }
 
 impl FieldConverter<'_> {
-    /// The fields of a job from those of the parts of an object.
-    pub fn job(&mut self, parts: &[&Value]) -> Result<Value, String> {
-        let fields = parts.iter().flat_map(|part| entries(part));
-        self.mapping(&mut fields.filter(|(key, _)| !NOT_COPIED.split(' ').any(|own| own == *key)))
+    /// The fields of a job from those of the parts of an object, and of its scrape class. A later part wins.
+    pub fn job(&mut self, parts: &[&Value], class: &Value) -> Result<Value, String> {
+        let fields = parts.iter().flat_map(|part| entries(part)).filter(|(key, value)| {
+            !value.is_null() && *value != "" && !NOT_COPIED.split(' ').any(|own| own == *key)
+        });
+        let mut job = Value::from_iter(fields.map(|(key, value)| (key.clone(), value.clone())));
+        super::scrape_class::apply(class, &mut job);
+        self.mapping(&mut entries(&job))
     }
 
     fn mapping(&mut self, fields: &mut dyn Iterator<Item = (&String, &Value)>) -> Result<Value, String> {
@@ -73,11 +77,6 @@ impl FieldConverter<'_> {
         Ok(match (key, value) {
             // The operator has no such field. The file could name a program to run.
             ("kubeconfig_file", _) => return Err("a kubeconfig file cannot be named in an object".to_owned()),
-            ("scrape_class", _) if value != "" => {
-                return Err(
-                    "scrape classes are not supported. Write their settings into the object".to_owned()
-                );
-            }
             // Their keys are the user's.
             ("labels" | "params" | "endpoint_params" | "node_meta", _) => value.clone(),
             ("proxy_connect_header", _) => {

@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 
 use super::fields::{FieldConverter, ReadSecret};
+use super::prometheus_spec::{PrometheusSpec, uses_slices};
 use super::relabel_rules::{RelabelRules, Requirement};
 use crate::labels::{entries, items, text};
 use crate::scope::Resource;
@@ -13,30 +14,37 @@ pub(super) fn generate<'a>(
     resource: Resource,
     key: &'a str,
     spec: &'a Value,
+    prometheus: &'a PrometheusSpec,
     read_secret: &'a mut ReadSecret<'a>,
 ) -> Result<Vec<Value>, String> {
     let namespace = key.split('/').next().unwrap_or_default();
     let (mut fields, name) =
         (FieldConverter { namespace, read_secret }, format!("{}/{key}", resource.name()));
-    let builder = |job| JobBuilder { namespace, spec, job, rules: RelabelRules::new() };
+    let class = prometheus.class_of(spec)?;
+    let builder = |job| JobBuilder { namespace, spec, prometheus, class, job, rules: RelabelRules::new() };
     let endpoints = match resource {
         Resource::ServiceMonitor => &spec["endpoints"],
         Resource::PodMonitor => &spec["podMetricsEndpoints"],
         Resource::Probe => {
             let targets = spec["targets"].get("staticConfig").unwrap_or(&spec["targets"]["ingress"]);
             let relabelings = json!({ "relabelings": targets["relabelingConfigs"] });
-            let job =
-                builder(fields.job(&[&json!({ "path": "/probe" }), spec, &spec["prober"], &relabelings])?);
+            let job = builder(
+                fields.job(&[&json!({ "path": "/probe" }), spec, &spec["prober"], &relabelings], class)?,
+            );
             return Ok(vec![job.probe()?.finish(name)]);
         }
         _ => {
-            let mut job = builder(fields.job(&[spec])?);
-            job.rules.set("job", &text(&spec["jobName"]));
-            return Ok(vec![job.finish(name)]);
+            // Here the operator sets the name after the rules of the class.
+            let set_name = json!({ "targetLabel": "job", "replacement": spec["jobName"] });
+            let set_name = Some(&set_name).filter(|_| !text(&spec["jobName"]).is_empty());
+            let rules = Vec::from_iter(set_name.into_iter().chain(items(&spec["relabelings"])));
+            return Ok(vec![
+                builder(fields.job(&[spec, &json!({ "relabelings": rules })], class)?).finish(name),
+            ]);
         }
     };
     let jobs = items(endpoints).enumerate().map(|(i, endpoint)| {
-        let job = builder(fields.job(&[spec, endpoint])?);
+        let job = builder(fields.job(&[spec, endpoint], class)?);
         let job = if resource == Resource::PodMonitor {
             job.pod_monitor(key, endpoint)
         } else {
@@ -50,12 +58,15 @@ pub(super) fn generate<'a>(
 struct JobBuilder<'a> {
     namespace: &'a str,
     spec: &'a Value,
+    prometheus: &'a PrometheusSpec,
+    /// Null without a scrape class.
+    class: &'a Value,
     job: Value,
     rules: RelabelRules,
 }
 
 impl JobBuilder<'_> {
-    /// The user's relabel rules come last.
+    /// The relabel rules of the scrape class and of the object come last.
     fn finish(mut self, name: String) -> Value {
         self.rules.0.extend(items(&self.job["relabel_configs"]).cloned());
         self.job["relabel_configs"] = self.rules.0.into();
@@ -71,10 +82,14 @@ impl JobBuilder<'_> {
             0 => json!([self.namespace]),
             _ => namespaces["matchNames"].clone(),
         };
-        let mut sd = json!({ "role": roles[0], "namespaces": { "names": names }, "attach_metadata": selection["attachMetadata"] });
+        let attach = match &selection["attachMetadata"] {
+            Value::Null if roles[0] != "ingress" => &self.class["attachMetadata"],
+            own => own,
+        };
+        let mut sd = json!({ "role": roles[0], "namespaces": { "names": names }, "attach_metadata": attach });
         let requirements = Requirement::all_of(&selection["selector"])?;
         if selection["selectorMechanism"] == "RoleSelector" {
-            let label = requirements.iter().map(Requirement::to_selector).collect::<Vec<_>>().join(",");
+            let label = Requirement::to_selector(&requirements);
             sd["selectors"] = roles.iter().map(|role| json!({ "role": role, "label": label })).collect();
         } else {
             requirements
@@ -109,10 +124,11 @@ impl JobBuilder<'_> {
         for (role, field) in [("service", "targetLabels"), ("pod", "podTargetLabels")] {
             items(&self.spec[field]).for_each(|key| self.rules.copy_label(role, key, None));
         }
+        items(&self.prometheus.pod_target_labels).for_each(|key| self.rules.copy_label("pod", key, None));
     }
 
     fn service_monitor(mut self, endpoint: &Value) -> Result<Self, String> {
-        let (role, prefix) = if self.spec["serviceDiscoveryRole"] == "EndpointSlice" {
+        let (role, prefix) = if uses_slices(self.spec)?.unwrap_or(self.prometheus.uses_slices) {
             ("endpointslice", "endpointslice")
         } else {
             ("endpoints", "endpoint")

@@ -5,7 +5,9 @@
 
 mod fields;
 mod jobs;
+mod prometheus_spec;
 mod relabel_rules;
+mod scrape_class;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -21,6 +23,7 @@ use crate::client::ApiClient;
 use crate::object::Object;
 use crate::scope::{Resource, Scope};
 use crate::watch::Collection;
+pub use prometheus_spec::{PrometheusSpec, PrometheusSpecError};
 use secrets::{SecretCache, SecretData};
 
 /// Default of `keep_dropped_targets`. Each of these jobs drops nearly all pods of its namespaces.
@@ -33,8 +36,10 @@ pub struct OperatorOptions {
     pub connection: KubernetesConnection,
     /// Empty for all.
     pub namespaces: BTreeSet<String>,
-    /// Label selector; empty for all.
+    /// Label selector for the kinds that have none in `prometheus`; empty for all.
     pub selector: String,
+    /// What applies to all objects.
+    pub prometheus: PrometheusSpec,
 }
 
 #[derive(Default)]
@@ -50,6 +55,7 @@ struct ObjectJobs {
 pub struct OperatorObjects {
     collections: Vec<Arc<Collection>>,
     connection: KubernetesConnection,
+    prometheus: PrometheusSpec,
     secrets: SecretCache,
     /// What the jobs were made from.
     revisions: Vec<Option<u64>>,
@@ -69,11 +75,13 @@ impl OperatorObjects {
     ) -> Self {
         let namespaces =
             options.namespaces.iter().map(String::as_str).chain(options.namespaces.is_empty().then_some(""));
+        let selector = |resource| options.prometheus.selectors.get(&resource).unwrap_or(&options.selector);
         let scopes =
-            namespaces.flat_map(|n| Resource::OF_OPERATOR.map(|r| Scope::new(r, n, &options.selector, "")));
+            namespaces.flat_map(|n| Resource::OF_OPERATOR.map(|r| Scope::new(r, n, selector(r), "")));
         Self {
             collections: scopes.map(open).collect(),
             connection: options.connection.clone(),
+            prometheus: options.prometheus.clone(),
             secrets: SecretCache::new(client, tasks),
             revisions: Vec::new(),
             global: GlobalConfig::default(),
@@ -118,7 +126,7 @@ impl OperatorObjects {
     fn make_jobs(&mut self, resource: Resource, key: &str, entry: &mut ObjectJobs) {
         let spec = serde_json::from_str(&entry.object.spec).unwrap_or_default();
         let (mut used, mut is_waiting) = (Vec::new(), false);
-        let generated = jobs::generate(resource, key, &spec, &mut |reference| {
+        let generated = jobs::generate(resource, key, &spec, &self.prometheus, &mut |reference| {
             let data = self.secrets.open(&reference);
             used.push(data.clone());
             data.value(&reference).unwrap_or_else(|| {
@@ -155,15 +163,18 @@ impl OperatorObjects {
         &self.rule_files
     }
 
-    /// Messages about objects that cannot be read or used.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let unread = self
-            .collections
+    /// Messages about kinds of objects that cannot be read.
+    pub fn failures(&self) -> impl Iterator<Item = String> {
+        self.collections
             .iter()
-            .filter_map(|c| Some(format!("objects of the Prometheus operator: {}", c.error()?)));
-        unread.chain(self.jobs.iter().filter_map(|(name, entry)| {
+            .filter_map(|c| Some(format!("objects of the Prometheus operator: {}", c.error()?)))
+    }
+
+    /// Messages about objects that cannot be used.
+    pub fn invalid_objects(&self) -> impl Iterator<Item = String> {
+        self.jobs.iter().filter_map(|(name, entry)| {
             let result = if entry.jobs.is_empty() { "is not used" } else { "is used in its last valid form" };
             Some(format!("{name} {result}: {}", entry.error.as_ref()?))
-        }))
+        })
     }
 }

@@ -34,7 +34,11 @@ impl Requirement {
     }
 
     /// In the syntax of the API server.
-    pub fn to_selector(&self) -> String {
+    pub fn to_selector(all: &[Self]) -> String {
+        Vec::from_iter(all.iter().map(Self::to_term)).join(",")
+    }
+
+    fn to_term(&self) -> String {
         match (&self.values, self.is_negated) {
             (Some(values), false) => format!("{} in ({})", self.key, values.join(",")),
             (Some(values), true) => format!("{} notin ({})", self.key, values.join(",")),

@@ -84,10 +84,12 @@ impl SecretCache {
 async fn refresh(client: Arc<ApiClient>, path: String, data: Weak<SecretData>, changed: Arc<AtomicBool>) {
     while data.strong_count() > 0 {
         let response = client.get(&path).await;
-        let is_final = response.as_ref().err().is_none_or(|e| matches!(e.status, Some(403 | 404)));
-        let json = response
-            .map_err(|e| e.message)
-            .and_then(|body| serde_json::from_slice(&body).map_err(|e| e.to_string()));
+        let is_refused = response.as_ref().is_err_and(|e| matches!(e.status, Some(403 | 404)));
+        let json = response.map_err(|e| e.message).and_then(|body| {
+            let json = serde_json::from_slice(&body).ok().filter(|json: &Value| json["metadata"].is_object());
+            json.ok_or_else(|| "the response is no Kubernetes object".to_owned())
+        });
+        let is_final = is_refused || json.is_ok();
         let pause = if json.is_ok() { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         let new = Some(json.map(|json: Value| json["data"].clone()));
         if let Some(data) = data.upgrade() {

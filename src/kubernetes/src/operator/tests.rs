@@ -6,8 +6,13 @@ use super::*;
 
 /// The first job of an object in the namespace `ns`. The content of a key is its own path.
 fn job(resource: Resource, spec: &Value) -> Result<ScrapeConfig, String> {
-    let jobs =
-        jobs::generate(resource, "ns/a", spec, &mut |r| Ok([r.kind, r.namespace, r.name, r.key].join("/")))?;
+    job_under(&PrometheusSpec::default(), resource, spec)
+}
+
+fn job_under(prometheus: &PrometheusSpec, resource: Resource, spec: &Value) -> Result<ScrapeConfig, String> {
+    let jobs = jobs::generate(resource, "ns/a", spec, prometheus, &mut |r| {
+        Ok([r.kind, r.namespace, r.name, r.key].join("/"))
+    })?;
     ScrapeConfig::parse(&jobs[0].to_string(), &GlobalConfig::default()).map_err(|e| e.to_string())
 }
 
@@ -69,9 +74,86 @@ fn invalid_objects_are_refused_with_the_cause() {
             json!({ "endpoints": [{}], "selector": { "matchExpressions": [{}] } }),
             "NotIn",
         ),
-        (Resource::ScrapeConfig, json!({ "scrapeClass": "mesh" }), "scrape classes"),
+        (Resource::ScrapeConfig, json!({ "scrapeClass": "mesh" }), "\"mesh\" does not exist"),
         (Resource::ScrapeConfig, json!({ "kubernetesSDConfigs": [{ "kubeconfigFile": "a" }] }), "kubeconfig"),
     ] {
         assert!(job(resource, &spec).unwrap_err().contains(cause), "{spec}");
     }
+}
+
+const CLASSES: &str = "
+serviceDiscoveryRole: EndpointSlice
+podTargetLabels: [team]
+scrapeClasses:
+- {name: plain, default: true, relabelings: [{targetLabel: class, replacement: plain}]}
+- name: mesh
+  tlsConfig: {caFile: /ca, certFile: /cert, keyFile: /key, insecureSkipVerify: true}
+  authorization: {credentialsFile: /token}
+  fallbackScrapeProtocol: PrometheusText0.0.4
+  attachMetadata: {node: true}
+  metricRelabelings: [{action: LabelDrop, regex: a}]";
+
+#[test]
+fn an_object_with_a_scrape_class_is_one_with_the_settings_of_the_class() {
+    let (prometheus, none) = (PrometheusSpec::parse(CLASSES).unwrap(), PrometheusSpec::default());
+    let yaml = |text: String| serde_saphyr::from_str::<Value>(&text).unwrap();
+    let mesh = "fallbackScrapeProtocol: PrometheusText0.0.4, attachMetadata: {node: true}";
+    let (tls, drop) = ("caFile: /ca, certFile: /cert, keyFile: /key", "{action: LabelDrop, regex: a}");
+    let (secret, class) = ("{name: s, key: k}", "{targetLabel: class, replacement: plain}");
+    for (short, long) in [
+        (
+            "endpoints: [{relabelings: [{targetLabel: b}]}]".to_owned(),
+            format!("endpoints: [{{relabelings: [{class}, {{targetLabel: b}}]}}]"),
+        ),
+        (
+            "scrapeClass: mesh, endpoints: [{bearerTokenSecret: {key: ''}, metricRelabelings: [{targetLabel: b}]}]".to_owned(),
+            format!(
+                "{mesh}, endpoints: [{{tlsConfig: {{{tls}, insecureSkipVerify: true}}, \
+                 authorization: {{credentialsFile: /token}}, metricRelabelings: [{drop}, {{targetLabel: b}}]}}]"
+            ),
+        ),
+        (
+            format!("scrapeClass: mesh, endpoints: [{{bearerTokenFile: /own, tlsConfig: {{ca: {{secret: {secret}}}, cert: {{}}}}}}]"),
+            format!(
+                "{mesh}, endpoints: [{{bearerTokenFile: /own, metricRelabelings: [{drop}], \
+                 tlsConfig: {{ca: {{secret: {secret}}}, certFile: /cert, keyFile: /key}}}}]"
+            ),
+        ),
+    ] {
+        let long = yaml(format!("{{{long}, serviceDiscoveryRole: EndpointSlice, podTargetLabels: [team]}}"));
+        let got = job_under(&prometheus, Resource::ServiceMonitor, &yaml(format!("{{{short}}}"))).unwrap();
+        assert_eq!(got, job_under(&none, Resource::ServiceMonitor, &long).unwrap(), "{short}");
+    }
+    let own_role = json!({ "serviceDiscoveryRole": "Endpoints", "endpoints": [{}] });
+    let job = job_under(&prometheus, Resource::ServiceMonitor, &own_role).unwrap();
+    assert_eq!(job.kubernetes_sd_configs[0].role, koios_config::KubernetesRole::Endpoints);
+    for (resource, mut spec) in [
+        (Resource::PodMonitor, json!({ "podMetricsEndpoints": [{}] })),
+        (Resource::Probe, json!({ "prober": { "url": "a:1" }, "targets": { "ingress": {} } })),
+        (Resource::ScrapeConfig, json!({})),
+    ] {
+        spec["scrapeClass"] = "mesh".into();
+        let job = job_under(&prometheus, resource, &spec).unwrap();
+        assert!(job.http.authorization.is_some() && job.metric_relabel_configs.len() == 1, "{spec}");
+    }
+}
+
+#[test]
+fn mistakes_in_the_prometheus_spec_are_named() {
+    for (yaml, cause) in [
+        ("scrapeClass: []", "unknown field \"scrapeClass\""),
+        ("- a", "expected a mapping"),
+        ("scrapeClasses: {name: a}", "must be a list"),
+        ("serviceDiscoveryRole: Pod", "EndpointSlice"),
+        ("ruleSelector: {release: a}", "`ruleSelector`: unknown field"),
+        ("scrapeClasses: [{default: true}]", "needs a `name`"),
+        ("scrapeClasses: [{name: a, default: true}, {name: b, default: true}]", "only one"),
+        ("scrapeClasses: [{name: a, relabelings: [{regex: (}]}]", "scrape class \"a\""),
+    ] {
+        let why = PrometheusSpec::parse(yaml).unwrap_err();
+        assert!(why.contains(cause), "{yaml}: {why}");
+    }
+    assert!(!PrometheusSpec::parse("").unwrap().uses_slices);
+    let spec = PrometheusSpec::parse("{ruleSelector: {matchLabels: {a: b}}, probeSelector: {}}").unwrap();
+    assert_eq!(Vec::from_iter(spec.selectors.values()), ["a in (b)", ""]);
 }

@@ -22,7 +22,10 @@ pub(super) fn reduce(labels: MetaLabels, endpoints: &Value) -> Object {
                         .fields("endpoint_", address, PLACE)
                         .set("endpoint_ready", is_ready)
                         .build();
-                    targets.push(ObjectTarget { labels, backend: Some(backend(address, port).into()) });
+                    // Unlike in a slice, `nodeName` comes before a reference to a node.
+                    let mut backend = backend(address, port);
+                    backend.node = address["nodeName"].as_str().map_or(backend.node, str::to_owned);
+                    targets.push(ObjectTarget { labels, backend: Some(backend.into()) });
                 }
             }
         }

@@ -241,6 +241,7 @@ impl IngestComponents {
             rule_files: self.operator_rules.clone(),
             knowledge,
             notifier: components.notifier.clone(),
+            problems: components.queries.problems.clone(),
         };
         let mailbox = Mailbox::new("discovery", discovery::BOUND);
         // A thread of its own, because relabelling a large job takes seconds.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use koios_config::KubernetesConnection;
-use koios_kubernetes::operator::OperatorOptions;
+use koios_kubernetes::operator::{OperatorOptions, PrometheusSpec};
 
 /// Flags for objects of the Prometheus operator.
 #[derive(Args, Clone, Debug, Default)]
@@ -27,6 +27,14 @@ pub struct OperatorArgs {
         requires = "operator_objects"
     )]
     operator_selector: Option<String>,
+    /// A file with these fields of a Prometheus object: scrapeClasses, serviceDiscoveryRole, podTargetLabels, and the selector of each kind.
+    #[arg(
+        long = "kubernetes.operator-objects.prometheus-spec",
+        value_name = "FILE",
+        value_parser = |path: &str| PrometheusSpec::read(path.as_ref()),
+        requires = "operator_objects"
+    )]
+    operator_prometheus_spec: Option<PrometheusSpec>,
     /// The kubeconfig file for these objects and their targets. Default: the service account of the pod.
     #[arg(long = "kubernetes.kubeconfig", value_name = "FILE", requires = "operator_objects")]
     operator_kubeconfig: Option<PathBuf>,
@@ -38,6 +46,7 @@ impl OperatorArgs {
             connection: KubernetesConnection::from_kubeconfig(self.operator_kubeconfig.clone()),
             namespaces: self.operator_namespaces.iter().cloned().collect(),
             selector: self.operator_selector.clone().unwrap_or_default(),
+            prometheus: self.operator_prometheus_spec.clone().unwrap_or_default(),
         })
     }
 }

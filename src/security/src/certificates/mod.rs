@@ -130,11 +130,7 @@ impl NodeCertificates {
         if !known.is_empty() {
             return known;
         }
-        let mut found = Vec::new();
-        for name in self.static_peers.iter().take(koios_cluster::join::duplicate_name::ASKED_MAX) {
-            found.extend(tokio::net::lookup_host(name).await.into_iter().flatten());
-        }
-        found
+        koios_cluster::join::advertised_addresses::lookup(self.static_peers.clone().into_iter()).await
     }
 
     /// Lets a starting node with a join token ask these peers.

@@ -17,10 +17,10 @@ pub enum EndpointError {
     /// A file of targets is invalid.
     #[error("{}", .0.without_snippet())]
     Targets(#[source] Box<serde_saphyr::Error>),
-    /// An address, a DNS name or a file cannot be used.
+    /// An address or a file cannot be used.
     #[error("{name}: {source}")]
     Unusable {
-        /// The address, name or path.
+        /// The address or path.
         name: String,
         /// What is wrong with it.
         source: Box<dyn std::error::Error + Send + Sync>,

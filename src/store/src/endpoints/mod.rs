@@ -1,6 +1,6 @@
 //! Endpoints that are queried in addition to the cluster: Thanos components, other Koios clusters, and sidecars.
 //!
-//! Owns the list of endpoints (`spec`, resolved by `resolve`), their last descriptions, and the decision which of them
+//! Owns the list of endpoints (`spec`), their addresses, their last descriptions, and the decision which of them
 //! are asked. Every `CHECK_INTERVAL` each endpoint is asked for its description. One that did not answer the last check
 //! gets no queries. It is reported as missing if it is strict or answered within the last `REMEMBER_MISSING_MS`. The
 //! sidecars of this cluster's nodes (`sidecars`) are endpoints too, and always strict. Does no gossip: the data of this
@@ -9,16 +9,16 @@
 //! loop.
 
 mod error;
-pub mod resolve;
 pub mod sidecars;
 pub mod spec;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use koios_dns::AddressBook;
 use koios_model::Clock;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -76,8 +76,12 @@ pub type EndpointMap = BTreeMap<String, Arc<Endpoint>>;
 #[derive(Default)]
 struct ResolvedNames {
     looked_up_ms: Option<i64>,
-    /// Resolved addresses of each entry, kept when resolving fails.
+    /// The last valid entries of each file.
+    of_files: BTreeMap<PathBuf, Vec<EndpointSpec>>,
+    /// Resolved addresses of each entry.
     behind: BTreeMap<EndpointSpec, Vec<String>>,
+    /// Why entries or addresses may be missing or outdated.
+    problems: BTreeSet<String>,
 }
 
 /// The endpoints of this node, with their state.
@@ -88,6 +92,7 @@ pub struct EndpointSet {
     files: Vec<PathBuf>,
     default_tls: Option<EndpointTls>,
     names: Mutex<ResolvedNames>,
+    address_book: AddressBook,
     sidecars: SidecarRegistry,
     /// Allows one refresh at a time.
     change_lock: tokio::sync::Mutex<()>,
@@ -109,6 +114,7 @@ impl EndpointSet {
             files,
             default_tls: None,
             names: Mutex::default(),
+            address_book: AddressBook::default(),
             sidecars: SidecarRegistry::default(),
             change_lock: tokio::sync::Mutex::default(),
             view: watch::Sender::default(),
@@ -221,31 +227,32 @@ impl EndpointSet {
         if self.names.lock().looked_up_ms.is_some_and(|at| now.saturating_sub(at) < LOOKUP_INTERVAL_MS) {
             return;
         }
-        let mut specs = self.fixed.clone();
+        let (mut of_files, mut problems) = (self.names.lock().of_files.clone(), BTreeSet::new());
         for file in &self.files {
-            let text = std::fs::read_to_string(file).map_err(|e| e.to_string());
+            let text = koios_model::read_text(file).map_err(String::from);
             match text.and_then(|text| read_targets(&text).map_err(|e| e.to_string())) {
-                Ok(found) => specs.extend(found),
-                Err(e) => {
-                    tracing::warn!(file = %file.display(), err = %e, "cannot read the file of endpoints; keeping the last list");
-                    specs.extend(self.names.lock().behind.keys().cloned());
+                Ok(found) => _ = of_files.insert(file.clone(), found),
+                Err(why) => {
+                    _ = problems.insert(format!("{} keeps its last endpoints: {why}", file.display()))
                 }
             }
         }
-        specs.sort();
-        specs.dedup();
+        let specs = BTreeSet::from_iter(self.fixed.iter().chain(of_files.values().flatten()).cloned());
+        let addresses = specs.iter().map(EndpointSpec::dns_address).collect();
         let mut behind = BTreeMap::new();
-        for spec in specs {
-            let found = match resolve::resolve(&spec).await {
-                Ok(found) => found,
-                Err(e) => {
-                    tracing::warn!(err = %e, "DNS lookup of an endpoint failed; keeping the last addresses");
-                    self.names.lock().behind.get(&spec).cloned().unwrap_or_default()
-                }
-            };
-            behind.insert(spec, found);
+        for (spec, found) in specs.into_iter().zip(self.address_book.resolve(addresses).await) {
+            problems
+                .extend(found.problem.map(|why| format!("lookup of the endpoint {}: {why}", spec.address)));
+            behind.insert(spec, found.addresses);
         }
-        *self.names.lock() = ResolvedNames { looked_up_ms: Some(now), behind };
+        let mut names = self.names.lock();
+        problems.difference(&names.problems).for_each(|problem| tracing::warn!("{problem}"));
+        *names = ResolvedNames { looked_up_ms: Some(now), of_files, behind, problems };
+    }
+
+    /// Why endpoints may be missing or outdated. Each cause is logged when it begins.
+    pub fn lookup_problems(&self) -> BTreeSet<String> {
+        self.names.lock().problems.clone()
     }
 
     async fn check(

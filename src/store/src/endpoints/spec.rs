@@ -1,27 +1,13 @@
 //! Configuration of endpoints: their addresses, and Thanos' YAML format for them.
 //!
-//! An address is `host:port`, or a name with a prefix for its lookup: `dns+` (the addresses of a name), `dnssrv+`
-//! (names and ports from SRV records, then their addresses) and `dnssrvnoa+` (SRV records, with their names
-//! unresolved). Parsing is strict.
+//! An address is `host:port`, or a name with a prefix for its lookup (`koios_dns::Address`). Parsing is strict.
 
 use std::path::{Path, PathBuf};
 
+use koios_dns::{Address, DnsLookup};
 use serde::Deserialize;
 
 use crate::endpoints::EndpointError;
-
-/// How an address is resolved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DnsLookup {
-    /// Not resolved; used as it is.
-    NoLookup,
-    /// All addresses of the name.
-    Dns,
-    /// SRV records, then the addresses of their names.
-    DnsSrv,
-    /// SRV records only.
-    DnsSrvNoA,
-}
 
 /// One configured endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,14 +42,7 @@ impl EndpointSpec {
     /// # Errors
     /// What is wrong, and the correct form.
     pub fn parse(text: &str, strict: bool) -> Result<Self, EndpointError> {
-        let prefixes = [
-            ("dnssrvnoa+", DnsLookup::DnsSrvNoA),
-            ("dnssrv+", DnsLookup::DnsSrv),
-            ("dnsdualstack+", DnsLookup::Dns),
-            ("dns+", DnsLookup::Dns),
-        ];
-        let found = prefixes.iter().find_map(|(p, lookup)| Some((text.strip_prefix(p)?, *lookup)));
-        let (address, lookup) = found.unwrap_or((text, DnsLookup::NoLookup));
+        let Address { lookup, name: address } = Address::parse(text);
         let needs_port = matches!(lookup, DnsLookup::NoLookup | DnsLookup::Dns);
         let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
         if address.is_empty()
@@ -75,7 +54,12 @@ impl EndpointSpec {
         if strict && lookup != DnsLookup::NoLookup {
             return Err(EndpointError::StrictLookup(text.to_owned()));
         }
-        Ok(Self { address: address.to_owned(), lookup, strict, tls: None })
+        Ok(Self { address, lookup, strict, tls: None })
+    }
+
+    /// What the resolver takes.
+    pub fn dns_address(&self) -> Address {
+        Address { lookup: self.lookup, name: self.address.clone() }
     }
 }
 

@@ -1,0 +1,138 @@
+//! The settings of the operator's Prometheus object that decide which objects are read and what jobs they become.
+//!
+//! They come from a file with those fields of its `spec`, because the object itself goes away with the Prometheus.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use koios_config::{GlobalConfig, ScrapeConfig};
+use serde_json::{Value, json};
+
+use super::jobs;
+use super::relabel_rules::Requirement;
+use crate::labels::{entries, items, text};
+use crate::scope::Resource;
+
+const SELECTORS: [(&str, Resource); 5] = [
+    ("ruleSelector", Resource::PrometheusRule),
+    ("serviceMonitorSelector", Resource::ServiceMonitor),
+    ("podMonitorSelector", Resource::PodMonitor),
+    ("probeSelector", Resource::Probe),
+    ("scrapeConfigSelector", Resource::ScrapeConfig),
+];
+const CLASS_FIELDS: [&str; 8] = [
+    "name",
+    "default",
+    "attachMetadata",
+    "authorization",
+    "fallbackScrapeProtocol",
+    "metricRelabelings",
+    "relabelings",
+    "tlsConfig",
+];
+
+/// Why the file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct PrometheusSpecError(String);
+
+/// What applies to all objects. The default is that of the operator.
+#[derive(Clone, Debug, Default)]
+pub struct PrometheusSpec {
+    /// `serviceDiscoveryRole` is `EndpointSlice`.
+    pub(super) uses_slices: bool,
+    pub(super) pod_target_labels: Value,
+    /// In the syntax of the API server.
+    pub(super) selectors: BTreeMap<Resource, String>,
+    classes: Vec<Value>,
+}
+
+impl PrometheusSpec {
+    /// Reads a file in YAML or JSON.
+    ///
+    /// # Errors
+    /// It cannot be read, or has an unknown field or a wrong value.
+    pub fn read(path: &Path) -> Result<Self, PrometheusSpecError> {
+        let text = koios_model::read_text(path).map_err(String::from);
+        text.and_then(|text| Self::parse(&text)).map_err(PrometheusSpecError)
+    }
+
+    pub(super) fn parse(yaml: &str) -> Result<Self, String> {
+        let file: Value = serde_saphyr::from_str(yaml).map_err(|e| e.without_snippet().to_string())?;
+        let known = ["serviceDiscoveryRole", "scrapeClasses", "podTargetLabels"];
+        check_fields(&file, &[&known[..], &SELECTORS.map(|(field, _)| field)].concat())?;
+        if let Some(field) = known[1..].iter().find(|field| !file[field].is_array() && !file[field].is_null())
+        {
+            return Err(format!("`{field}` must be a list"));
+        }
+        let mut spec = Self {
+            uses_slices: uses_slices(&file)?.unwrap_or(false),
+            pod_target_labels: file["podTargetLabels"].clone(),
+            selectors: BTreeMap::new(),
+            classes: items(&file["scrapeClasses"]).cloned().collect(),
+        };
+        for (field, resource) in SELECTORS.into_iter().filter(|(field, _)| !file[field].is_null()) {
+            let selector = &file[field];
+            let requirements = check_fields(selector, &["matchLabels", "matchExpressions"])
+                .and_then(|()| Requirement::all_of(selector))
+                .map_err(|why| format!("`{field}`: {why}"))?;
+            spec.selectors.insert(resource, Requirement::to_selector(&requirements));
+        }
+        for class in &spec.classes {
+            spec.check_class(class)
+                .map_err(|why| format!("scrape class {:?}: {why}", text(&class["name"])))?;
+        }
+        Ok(spec)
+    }
+
+    /// A mistake would otherwise show only in each object that uses the class.
+    fn check_class(&self, class: &Value) -> Result<(), String> {
+        check_fields(class, &CLASS_FIELDS)?;
+        let count = |field: &str| self.classes.iter().filter(|other| other[field] == class[field]).count();
+        if text(&class["name"]).is_empty() || count("name") > 1 {
+            return Err("each class needs a `name` of its own".to_owned());
+        }
+        if class["default"] == true && count("default") > 1 {
+            return Err("only one class can be the default".to_owned());
+        }
+        let object = json!({ "scrapeClass": class["name"] });
+        let jobs =
+            jobs::generate(Resource::ScrapeConfig, "a/b", &object, self, &mut |_| Ok("secret".to_owned()))?;
+        ScrapeConfig::parse(&jobs[0].to_string(), &GlobalConfig::default())
+            .map(drop)
+            .map_err(|e| e.to_string())
+    }
+
+    /// The scrape class that an object names, else the default one, else null.
+    pub(super) fn class_of(&self, object: &Value) -> Result<&Value, String> {
+        let name = text(&object["scrapeClass"]);
+        if name.is_empty() {
+            return Ok(self.classes.iter().find(|class| class["default"] == true).unwrap_or(&Value::Null));
+        }
+        self.classes.iter().find(|class| text(&class["name"]) == name).ok_or_else(|| {
+            format!(
+                "the scrape class {name:?} does not exist. Add it to `scrapeClasses` in the file of \
+                 --kubernetes.operator-objects.prometheus-spec"
+            )
+        })
+    }
+}
+
+/// What `serviceDiscoveryRole` says, if it is set.
+pub(super) fn uses_slices(spec: &Value) -> Result<Option<bool>, String> {
+    match &*text(&spec["serviceDiscoveryRole"]).to_ascii_lowercase() {
+        "" => Ok(None),
+        "endpoints" => Ok(Some(false)),
+        "endpointslice" => Ok(Some(true)),
+        _ => Err("`serviceDiscoveryRole` must be Endpoints or EndpointSlice".to_owned()),
+    }
+}
+
+fn check_fields(mapping: &Value, known: &[&str]) -> Result<(), String> {
+    let fix = format!("The fields are {}", known.join(", "));
+    match entries(mapping).find(|(field, _)| !known.contains(&field.as_str())) {
+        Some((field, _)) => Err(format!("unknown field {field:?}. {fix}")),
+        None if mapping.is_object() || mapping.is_null() => Ok(()),
+        None => Err(format!("expected a mapping. {fix}")),
+    }
+}
