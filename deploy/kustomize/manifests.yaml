@@ -90,7 +90,7 @@ rules:
   - get
 - nonResourceURLs:
   - /metrics
-  - /metrics/slis
+  - /metrics/*
   verbs:
   - get
 ---

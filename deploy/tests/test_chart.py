@@ -49,9 +49,9 @@ class Manifests(unittest.TestCase):
         for arg in pod["containers"][0]["args"]:
             self.assertIn(arg.split("=")[0], usage)
 
-    def test_five_sets_of_values(self):
+    def test_six_sets_of_values(self):
         files = sorted(DEPLOY.glob("helm/koios/ci/*-values.yaml"))
-        self.assertEqual(len(files), 5)
+        self.assertEqual(len(files), 6)
         for values in files:
             with self.subTest(values.name):
                 run("helm", "lint", "--strict", CHART, "-f", values)
@@ -63,6 +63,46 @@ class Manifests(unittest.TestCase):
         manifests = run("helm", "template", "trial", CHART, f"--set-file=config={file}")
         self.assertIn("sample_limit: 5000000", manifests)
         self.validate(manifests)
+
+    def test_remote_write_as_the_operator_has_it(self):
+        def key(name):
+            return {"name": "login", "key": name}
+
+        entry = {
+            "url": "https://a.test/write", "messageVersion": "V2.0", "enableHTTP2": False, "headers": {"X-Scope-OrgID": "a"},
+            "basicAuth": {"username": key("u"), "password": key("p")},
+            "tlsConfig": {"ca": {"configMap": key("ca")}, "cert": {"secret": key("crt")}, "keySecret": key("key")},
+            "queueConfig": {"capacity": 5000000, "retryOnRateLimit": True, "maxRetries": 3, "minShards": 0},
+            "writeRelabelConfigs": [{"action": "Replace", "sourceLabels": ["a"], "targetLabel": "b", "replacement": ""}],
+        }
+        spec = {"remoteWrite": [entry], "secrets": ["login", "etcd"], "sampleLimit": 7, "additionalScrapeConfigs": "- job_name: own"}
+        text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps({"prometheusSpec": spec}))
+        objects = {item["kind"]: item for item in yaml.safe_load_all(text) if item}
+        config, secret = yaml.safe_load(objects["ConfigMap"]["data"]["koios.yml"]), "/etc/prometheus/secrets/login"
+        self.assertEqual(config["remote_write"], [{
+            "url": "https://a.test/write", "protobuf_message": "io.prometheus.write.v2.Request", "enable_http2": False,
+            "headers": {"X-Scope-OrgID": "a"}, "basic_auth": {"username_file": f"{secret}/u", "password_file": f"{secret}/p"},
+            "tls_config": {"ca_file": "/etc/prometheus/configmaps/login/ca", "cert_file": f"{secret}/crt", "key_file": f"{secret}/key"},
+            "queue_config": {"capacity": 5000000, "retry_on_http_429": True},
+            "write_relabel_configs": [{"action": "replace", "source_labels": ["a"], "target_label": "b", "replacement": ""}],
+        }])
+        self.assertEqual((config["global"]["sample_limit"], config["scrape_configs"][0]), (7, {"job_name": "own"}))
+        mounts = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+        paths = ["/etc/prometheus/configmaps/login", "/etc/prometheus/secrets/etcd", secret]
+        self.assertEqual([mount["mountPath"] for mount in mounts[3:]], paths)
+        run("kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f-", input=text)
+
+    def test_only_jobs_that_need_it_get_the_proxy_of_nodes(self):
+        rule = {"target_label": "__metrics_path__", "replacement": "/api/v1/nodes/${1}/proxy/metrics"}
+        config = {"scrape_configs": [{"job_name": "kubelet", "relabel_configs": [rule]}]}
+        extra = {"apiGroups": [""], "resources": ["nodes/proxy"], "verbs": ["get"]}
+        for values, is_allowed in [
+            ({}, False), ({"config": config}, True), ({"config": config, "rbac": {"nodeProxy": False}}, False),
+            ({"rbac": {"nodeProxy": True}}, True), ({"rbac": {"extraRules": [extra]}}, True),
+        ]:
+            text = run("helm", "template", "trial", CHART, "-f-", input=json.dumps(values))
+            [role] = [item for item in yaml.safe_load_all(text) if item and item["kind"] == "ClusterRole"]
+            self.assertEqual(extra in role["rules"], is_allowed, values)
 
     def test_wrong_values_are_named(self):
         for wrong in ["replica=3", "antiAffinity=hard", "retention=15 days"]:
@@ -153,9 +193,13 @@ class Release(unittest.TestCase):
         budget = "/apis/policy/v1/namespaces/monitoring/poddisruptionbudgets/koios"
         until("one allowed eviction", lambda: plane.call("GET", budget)["status"]["disruptionsAllowed"] == 1)
 
-        node = self.deploy(3, operatorObjects={"enabled": True}, serviceMonitor={"enabled": True})
+        role = {"sourceLabels": ["__meta_kubernetes_endpointslice_address_type"], "targetLabel": "family"}
+        spec = {"serviceDiscoveryRole": "EndpointSlice", "scrapeClasses": [{"name": "a", "default": True, "relabelings": [role]}]}
+        node = self.deploy(3, operatorObjects={"enabled": True}, serviceMonitor={"enabled": True}, prometheusSpec=spec)
         self.stopped_in_order(first, with_copies=False)
-        until("the targets of the ServiceMonitor", lambda: len(query(node, 'up{job="koios-headless"} == 1')) == 3)
+        until("the targets of the ServiceMonitor", lambda: len(query(node, 'up{job="koios-headless",family="IPv4"} == 1')) == 3)
+        # The other kinds are not installed, which is no error.
+        self.assertNotIn("Prometheus operator", json.dumps(api(node, "cluster")))
         until("the rules of the mixin", lambda: api(node, "rules")["groups"])
         self.assert_nothing_lost(since_ms)
 

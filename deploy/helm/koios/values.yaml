@@ -26,6 +26,11 @@ operatorObjects:
   selector: ""           # by label, e.g. release=monitoring
   readSecrets: false     # for objects that refer to credentials; allows reading all Secrets of these namespaces
 
+# Settings of the operator's Prometheus object, written as under prometheus.prometheusSpec of kube-prometheus-stack:
+# intervals, limits, externalLabels, serviceDiscoveryRole, scrapeClasses, selectors, remoteWrite, additionalScrapeConfigs
+# and more. values.schema.json lists all. They win over `config`, and their lists are added to those of `config`.
+prometheusSpec: {}
+
 mixin:
   rules: true            # alerts and recording rules for Koios itself
   dashboards: false      # a ConfigMap with the label grafana_dashboard, for the sidecar of Grafana
@@ -52,6 +57,10 @@ cluster:
 rbac:
   create: true
   clusterWide: true      # false: only the namespace of the release
+  # Allow scraping kubelets through the API server (nodes/proxy). That also allows running commands in all pods, so "auto"
+  # allows it only if a job of the configuration has a path below /api/v1/nodes/.
+  nodeProxy: auto        # auto, true or false
+  extraRules: []         # further rules for the role of discovery, e.g. for a target behind kube-rbac-proxy
 serviceAccount:
   create: true
   name: ""

@@ -3,8 +3,8 @@ operatorObjects: {enabled: true, readSecrets: true}
 serviceMonitor: {enabled: true}
 scrape: {self: false, annotatedPods: false}
 mixin: {dashboards: true}
+prometheusSpec: {evaluationInterval: 30s, serviceDiscoveryRole: EndpointSlice}
 config:
-  global: {evaluation_interval: 30s}
   alerting:
     alertmanagers:
       - dns_sd_configs:

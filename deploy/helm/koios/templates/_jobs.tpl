@@ -39,10 +39,11 @@
 {{- end }}
 {{- end }}
 
-{{/* `config` with the jobs and rule files of the chart. A job of the user replaces one with the same name. */}}
+{{/* `config` with `prometheusSpec`, and with the jobs and rule files of the chart. A job of the user replaces one with the same name. */}}
 {{- define "koios.config" -}}
 {{- $config := include "koios.file" (.Values.config | default dict) | fromYaml }}
 {{- with $config.Error }}{{ fail (printf "config is not valid YAML: %s" .) }}{{ end }}
+{{- include "koios.addPrometheusSpec" (list . $config) }}
 {{- $jobs := $config.scrape_configs | default list }}
 {{- $names := list }}
 {{- range $jobs }}{{ $names = append $names .job_name }}{{ end }}

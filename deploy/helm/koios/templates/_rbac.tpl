@@ -34,7 +34,14 @@ subjects:
 {{- if .Values.rbac.clusterWide }}
 - {apiGroups: [""], resources: [nodes, namespaces], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [nodes/metrics], verbs: [get]}
-- {nonResourceURLs: [/metrics, /metrics/slis], verbs: [get]}
+- {nonResourceURLs: [/metrics, /metrics/*], verbs: [get]}
+{{- $proxy := toString .Values.rbac.nodeProxy }}
+{{- if or (eq $proxy "true") (and (eq $proxy "auto") (contains "/api/v1/nodes/" (include "koios.config" .))) }}
+- {apiGroups: [""], resources: [nodes/proxy], verbs: [get]}
+{{- end }}
+{{- end }}
+{{- with .Values.rbac.extraRules }}
+{{ toYaml . }}
 {{- end }}
 {{- end }}
 

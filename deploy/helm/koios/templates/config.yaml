@@ -1,9 +1,10 @@
 {{- $files := dict "koios.yml" (include "koios.config" .) }}
+{{- with include "koios.operatorSpec" . }}{{ $_ := set $files "prometheus-spec" . }}{{ end }}
 {{- if .Values.mixin.rules }}
 {{- $files = merge $files ((.Files.Glob "mixin/rules/*.yml").AsConfig | fromYaml) }}
 {{- end }}
 {{- range $name, $content := .Values.ruleFiles }}
-{{- if eq $name "koios.yml" }}{{ fail "ruleFiles: koios.yml is the name of the configuration. Choose another name" }}{{ end }}
+{{- if has $name (list "koios.yml" "prometheus-spec") }}{{ fail (printf "ruleFiles: %s is the name of a configuration file. Choose another name" $name) }}{{ end }}
 {{- $_ := set $files $name (include "koios.file" $content) }}
 {{- end }}
 apiVersion: v1

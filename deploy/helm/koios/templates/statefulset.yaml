@@ -1,5 +1,6 @@
 {{- $name := include "koios.name" . }}
 {{- $hasObjectStore := or .Values.objectStore.config .Values.objectStore.existingSecret }}
+{{- $mounts := (include "koios.remotes" . | fromJson).mounts | keys | sortAlpha }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -73,6 +74,9 @@ spec:
             {{- with .Values.operatorObjects.selector }}
             - {{ print "--kubernetes.operator-objects.selector=" . | quote }}
             {{- end }}
+            {{- if include "koios.operatorSpec" . }}
+            - --kubernetes.operator-objects.prometheus-spec=/etc/koios/config/prometheus-spec
+            {{- end }}
             {{- end }}
             {{- with .Values.extraArgs }}{{ toYaml . | nindent 12 }}{{ end }}
           env:
@@ -123,6 +127,9 @@ spec:
             {{- if $hasObjectStore }}
             - {name: objstore, mountPath: /etc/koios/objstore, readOnly: true}
             {{- end }}
+            {{- range $i, $directory := $mounts }}
+            - {name: prometheus-{{ $i }}, mountPath: {{ print "/etc/prometheus/" $directory | quote }}, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
@@ -138,6 +145,14 @@ spec:
         {{- end }}
         {{- if not .Values.persistence.enabled }}
         - {name: data, emptyDir: {}}
+        {{- end }}
+        {{- range $i, $directory := $mounts }}
+        - name: prometheus-{{ $i }}
+          {{- if eq (dir $directory) "secrets" }}
+          secret: {secretName: {{ base $directory | quote }}}
+          {{- else }}
+          configMap: {name: {{ base $directory | quote }}}
+          {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   {{- if .Values.persistence.enabled }}
