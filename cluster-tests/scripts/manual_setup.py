@@ -44,6 +44,24 @@ def old_block(terminal: Terminal) -> None:
     terminal.run(has_samples("last_over_time(orders[1d])"))
 
 
+def prometheus_with_orders(terminal: Terminal) -> None:
+    """Starts a Prometheus on port 9091 that has two series of the last two hours."""
+    times = range(int(time.time()) - 7200, int(time.time()), 60)
+    samples = "".join(f'orders{{shop="{shop}"}} {value} {t}\n' for shop, value in [("a", 5), ("b", 7)] for t in times)
+    terminal.write("old.txt", samples + "# EOF\n")
+    terminal.write("old.yml", "")
+    run(
+        "promtool tsdb create-blocks-from openmetrics old.txt old",
+        "prometheus --config.file=old.yml --storage.tsdb.path=old --web.listen-address=:9091",
+        "curl -s localhost:9091/-/ready | grep Ready",
+    )(terminal)
+
+
+def import_one_shop(terminal: Terminal) -> None:
+    prometheus_with_orders(terminal)
+    run("koios --web.enable-admin-api", """koios import localhost:9091 --match='{shop="a"}'""")(terminal)
+
+
 def kill_third_node(terminal: Terminal) -> None:
     terminal.servers.pop(9092).kill()
     terminal.run("curl -s localhost:9090/cluster | grep 'koios-3 is dead'")
@@ -79,6 +97,8 @@ CERTIFICATE = (
 SETUP: dict[str, dict[str, Setup]] = {
     "README.md": {"": run("koios")},
     "docs/migrate/from-prometheus.md": {"Replace the program": run(has_samples("go_goroutines"))},
+    "docs/migrate/compare.md": {"": import_one_shop},
+    "docs/migrate/import-and-export.md": {"": prometheus_with_orders},
     "docs/migrate/from-thanos.md": {"": thanos_installation},
     "docs/use/federation.md": {"": run(ONE_NODE)},
     "docs/use/querying.md": {"": run(ONE_NODE)},

@@ -9,6 +9,7 @@ mod replication;
 mod seeded;
 mod storage;
 mod texts;
+mod transfer;
 
 /// A parser, and what is done with its result.
 pub struct FuzzTarget {
@@ -21,7 +22,7 @@ pub struct FuzzTarget {
 }
 
 /// All targets.
-pub static TARGETS: [FuzzTarget; 12] = [
+pub static TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "http_request", seeds: http_request::seeds, run: http_request::run },
     FuzzTarget { name: "gossip", seeds: messages::gossip_seeds, run: messages::gossip },
     FuzzTarget { name: "protobuf", seeds: messages::protobuf_seeds, run: messages::protobuf },
@@ -32,6 +33,10 @@ pub static TARGETS: [FuzzTarget; 12] = [
     FuzzTarget { name: "promql", seeds: texts::promql_seeds, run: texts::promql },
     FuzzTarget { name: "template", seeds: texts::template_seeds, run: texts::template },
     FuzzTarget { name: "rule_file", seeds: texts::rule_file_seeds, run: texts::rule_file },
+    FuzzTarget { name: "import_text", seeds: transfer::text_seeds, run: transfer::text },
+    FuzzTarget { name: "import_part", seeds: transfer::part_seeds, run: transfer::part },
+    FuzzTarget { name: "server_response", seeds: transfer::response_seeds, run: transfer::response },
+    FuzzTarget { name: "query_file", seeds: transfer::query_file_seeds, run: transfer::query_file },
     FuzzTarget { name: "index", seeds: storage::index_seeds, run: storage::index },
     FuzzTarget { name: "chunk", seeds: storage::chunk_seeds, run: storage::chunk },
 ];

@@ -5,7 +5,7 @@ use koios_promql::{QueryParams, QueryPlan};
 use koios_scrape::parse::{ExpositionFormat, ParseOptions, ParsedSample, labels_of_series, parse};
 use koios_template::{AlertData, Environment, Sample, SampleValue, Template};
 
-fn bytes(texts: &[&str]) -> Vec<Vec<u8>> {
+pub fn bytes(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 

@@ -3,11 +3,9 @@
 //! The samples get the evaluation times of the rule's group. Times that have a sample are left out, so a request can
 //! be repeated.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use koios_block::{BlockEntry, BlockError, BlockMetaExtras, BlockWriter};
-use koios_model::{BlockId, Labels, ReplicaSlot, SampleColumns};
+use koios_model::{Labels, SampleColumns};
 use koios_promql::{MatrixSeries, QueryValue};
 use koios_query::QueryRequest;
 use koios_rules::RuleQuery;
@@ -18,10 +16,7 @@ use serde_json::{Value, json};
 
 use super::query::to_request;
 use super::{NodeRules, RuleApiError};
-use crate::cluster::UnreplicatedRanges;
-use crate::store::StorageError;
-use crate::upload::BlockImporter;
-use crate::upload::block_uploader::block_id;
+use crate::upload::SeriesImporter;
 
 /// As in the head.
 const CHUNK_SAMPLES: usize = 120;
@@ -30,10 +25,8 @@ const CHUNK_SAMPLES: usize = 120;
 pub struct RuleBackfill {
     /// The rules that can be evaluated.
     pub rules: Arc<NodeRules>,
-    /// Puts blocks into the bucket. Locked for a whole request.
-    pub importer: tokio::sync::Mutex<BlockImporter>,
-    /// Time ranges of which only this node or its zone has a copy.
-    pub unreplicated: UnreplicatedRanges,
+    /// Puts series into the bucket. Locked for a whole request.
+    pub importer: tokio::sync::Mutex<SeriesImporter>,
 }
 
 impl RuleBackfill {
@@ -77,7 +70,7 @@ impl RuleBackfill {
             series += missing.len();
             samples += missing.iter().map(|(_, columns)| columns.len()).sum::<usize>();
             if !dry_run && !missing.is_empty() {
-                self.publish(&importer, missing, range).await?;
+                self.publish(&importer, missing).await?;
             }
         }
         Ok(json!({ "series": series, "samples": samples }))
@@ -98,40 +91,15 @@ impl RuleBackfill {
 
     async fn publish(
         &self,
-        importer: &BlockImporter,
+        importer: &SeriesImporter,
         series: Vec<(Labels, SampleColumns)>,
-        range: BackfillRange,
-    ) -> Result<(), StorageError> {
-        let (mint, maxt) = (range.first_ms, range.last_ms + 1);
-        importer.storage.bucket.check_writable()?;
+    ) -> Result<(), RuleApiError> {
         let clock = &self.rules.clock;
         let origin = format!("{} {} {}", importer.storage.node, clock.now_ms(), clock.mono_ns());
-        let id = block_id(&origin, ReplicaSlot(0), (mint, maxt), 0);
-        let dir = importer.staging.join("new");
-        std::fs::create_dir_all(&dir).map_err(StorageError::file(&dir))?;
-        importer.import(importer.on_pool(move || write_block(&dir, id, &series, mint, maxt)).await?).await?;
-        importer.storage.catalogue.refresh().await?;
-        if importer.storage.own_bucket {
-            // Only this node has the block. The declaration has it copied to another.
-            self.unreplicated.node.lock().add_range(mint, maxt);
-            self.unreplicated.node.lock().save().map_err(StorageError::other)?;
-            self.unreplicated.publish(&self.rules.gossip);
-        }
-        Ok(())
+        let encode = |(labels, columns): (Labels, SampleColumns)| {
+            (labels, koios_chunk::encode(&columns, CHUNK_SAMPLES))
+        };
+        let series = self.rules.querier.run_on_pool(move || series.into_iter().map(encode).collect()).await?;
+        Ok(importer.import(&origin, None, series).await?)
     }
-}
-
-fn write_block(
-    dir: &Path,
-    id: BlockId,
-    series: &[(Labels, SampleColumns)],
-    mint: i64,
-    maxt: i64,
-) -> Result<BlockEntry, BlockError> {
-    let mut writer = BlockWriter::create(dir, id)?;
-    for (labels, columns) in series {
-        writer.add_series(labels, &koios_chunk::encode(columns, CHUNK_SAMPLES))?;
-    }
-    writer.finish(mint, maxt, BlockMetaExtras::default())?;
-    Ok(BlockEntry { id, path: dir.join(id.to_string()) })
 }

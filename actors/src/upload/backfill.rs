@@ -2,22 +2,29 @@
 //!
 //! A block is verified, gets the labels of this cluster and goes into the bucket. The original is not changed. A block
 //! that still grows is left for later, and a damaged one until it changes. Every step can be repeated after a crash.
+//! `series_importer` sends series the same way, for the backfill of rules and for `koios import` (`history_import`).
 
+mod history_import;
 mod imported_blocks;
+mod series_importer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_block::meta::ThanosMeta;
 use koios_block::{Block, BlockEntry, BlockMeta, link_block};
 use koios_compact::disk_usage::dir_bytes;
 use koios_model::{BlockId, ReplicaSlot};
 use koios_runtime::Tasks;
+use koios_tenant::BLOCK_LABEL;
 use koios_tsdb::prometheus_import::import_block;
 use tokio::sync::{Mutex, Notify};
 
+pub use self::history_import::{HistoryImport, HistoryImportError};
 pub use self::imported_blocks::ImportedBlocks;
+pub use self::series_importer::SeriesImporter;
 use super::block_uploader::block_id;
 use super::prometheus_import::thanos_section;
 use crate::compaction::shared_bucket::publish::{BlockOrigin, PublishOutcome, publish};
@@ -95,7 +102,7 @@ impl Backfill {
                 self.damaged.insert(block.id, size);
                 continue;
             }
-            if let Err(why) = self.importer.import(block.clone()).await {
+            if let Err(why) = self.importer.import(block.clone(), None).await {
                 result = Err(StorageError::context(format!("block {}", block.id), why));
                 continue;
             }
@@ -111,18 +118,25 @@ impl Backfill {
     }
 }
 
+/// The Thanos section of an imported block. `None` is the default tenant.
+fn block_description(storage: &NodeStorage, tenant: Option<&str>) -> ThanosMeta {
+    let mut thanos = thanos_section(&storage.external.get());
+    thanos.labels.extend(tenant.map(|tenant| (BLOCK_LABEL.to_owned(), tenant.to_owned())));
+    thanos
+}
+
 impl BlockImporter {
-    /// Puts a block into the bucket. Queries see it after the next refresh of the catalogue.
+    /// Puts a block of this tenant into the bucket. Queries see it after the next refresh of the catalogue.
     ///
     /// # Errors
     /// The error of the disk or the bucket. It is safe to repeat the call.
-    pub async fn import(&self, block: BlockEntry) -> Result<(), StorageError> {
-        let copied = self.copy_to_bucket(block).await;
+    pub async fn import(&self, block: BlockEntry, tenant: Option<&str>) -> Result<(), StorageError> {
+        let copied = self.copy_to_bucket(block, tenant).await;
         let _ = std::fs::remove_dir_all(&self.staging);
         copied
     }
 
-    async fn copy_to_bucket(&self, block: BlockEntry) -> Result<(), StorageError> {
+    async fn copy_to_bucket(&self, block: BlockEntry, tenant: Option<&str>) -> Result<(), StorageError> {
         let id = block.id;
         let staging = self.staging.clone();
         let mut view = self.storage.view();
@@ -132,7 +146,7 @@ impl BlockImporter {
         if view.contains_samples_of(id) {
             return Ok(());
         }
-        let mut thanos = thanos_section(&self.storage.external.get());
+        let mut thanos = block_description(&self.storage, tenant);
         let meta = BlockMeta::read(&block.path)?;
         // Imported blocks may overlap each other, and the list of the bucket may not have the last one yet.
         self.storage.own_blocks().describe(

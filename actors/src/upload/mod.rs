@@ -19,7 +19,7 @@ pub mod wal_archive;
 pub mod wal_archiver;
 pub mod wal_recovery;
 
-pub use backfill::{BlockImporter, ImportedBlocks};
+pub use backfill::{BlockImporter, HistoryImport, ImportedBlocks, SeriesImporter};
 pub use block_uploader::{BlockUploader, BlockUploaderSetup, CutAll, CutReport};
 pub use former_buckets::{FormerBuckets, FormerBucketsSetup, FormerSource};
 pub use wal_archive::metrics::WalArchivingStats;

@@ -91,5 +91,6 @@ mod thanos_bucket;
 mod tidy;
 mod tidy_structure;
 mod tidy_tests;
+mod transfer;
 mod troubles;
 mod wal_recovery;

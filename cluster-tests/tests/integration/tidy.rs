@@ -41,6 +41,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("store", 5, &[]),
     ("rules", 5, &[]),
     ("remote", 5, &[]),
+    ("transfer", 6, &[]),
     ("query", 6, &[]),
     ("frontend", 7, &[]),
     ("sidecar", 7, &[]),
@@ -74,7 +75,21 @@ const LIBRARIES: [(&str, &[&str]); 6] = [
     ("actix-web", &["http", "security", "node"]),
     ("chitchat", &["cluster"]),
     ("object_store", &["objstore"]),
-    ("tonic", &["proto", "peer", "store", "query", "sidecar", "http", "security", "node", "cluster-tests"]),
+    (
+        "tonic",
+        &[
+            "proto",
+            "peer",
+            "store",
+            "transfer",
+            "query",
+            "sidecar",
+            "http",
+            "security",
+            "node",
+            "cluster-tests",
+        ],
+    ),
 ];
 
 /// Texts that may appear only below these paths.

@@ -126,6 +126,7 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/api/v1/admin/tsdb/delete_series", "POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/clean_tombstones", "POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/snapshot", "POST PUT", ADMIN),
+    ("/api/v1/admin/tsdb/import", "POST", ADMIN),
     ("/api/v1/admin/rules/backfill", "POST", ADMIN),
     ("/api/v1/admin/silences", "POST", ADMIN),
     ("/config/v1/rules/{namespace}", "POST DELETE", ADMIN),

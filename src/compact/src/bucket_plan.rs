@@ -371,12 +371,17 @@ impl CompactionPolicy {
         None
     }
 
-    fn next_expired(&self, state: &BlockState, now_ms: i64) -> Option<CompactionStep> {
-        let labels = state.meta.external_labels();
+    /// `retention_ms` for blocks with these external labels.
+    pub fn retention_for(&self, labels: &BTreeMap<String, String>) -> &[i64; 3] {
         let all = |(set, _): &&(Vec<Matcher>, _)| {
             set.iter().all(|m| m.matches(labels.get(&m.name).map_or("", String::as_str)))
         };
-        let kept = self.retention_of.iter().find(all).map_or(&self.retention_ms, |(_, kept)| kept);
+        self.retention_of.iter().find(all).map_or(&self.retention_ms, |(_, kept)| kept)
+    }
+
+    fn next_expired(&self, state: &BlockState, now_ms: i64) -> Option<CompactionStep> {
+        let labels = state.meta.external_labels();
+        let kept = self.retention_for(&labels);
         let keep = match state.meta.resolution() {
             0 => kept[0],
             FIVE_MINUTES => kept[1],

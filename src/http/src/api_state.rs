@@ -12,6 +12,7 @@ use koios_model::{Clock, Labels, Reloadable};
 use koios_peer::{PeerCall, PeerCalls, Raw};
 use koios_query::Querier;
 use koios_remote::Receiver;
+use koios_remote::import::ImportRequest;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -96,6 +97,8 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Copies the local data of this node into a new directory and returns its name. `head` means that the
     /// samples of the head are included.
     async fn snapshot(&self, head: bool) -> Result<String, ApiError>;
+    /// Stores a part of an import. Returns `data` and `warnings` of the response. Belongs on the network runtime.
+    async fn import(&self, request: ImportRequest) -> Result<(serde_json::Value, Vec<String>), ApiError>;
     /// First, last and current segment of the WAL replay.
     fn wal_replay(&self) -> (u64, u64, u64);
 }

@@ -79,6 +79,7 @@ fn api_routes(config: &mut web::ServiceConfig) {
     config.service(post_and_put("/admin/tsdb/delete_series", api::admin_tsdb::delete_series));
     config.service(post_and_put("/admin/tsdb/clean_tombstones", api::admin_tsdb::clean_tombstones));
     config.service(post_and_put("/admin/tsdb/snapshot", api::admin_tsdb::snapshot));
+    config.service(web::resource(koios_remote::import::PATH).post(api::admin_tsdb::import::handle));
     config.service(post_and_put("/cluster/forget", api::cluster::forget::handle));
     config.service(get_and_post("/query", api::query::handle));
     config.service(get_and_post("/query_range", api::query_range::handle));

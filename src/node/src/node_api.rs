@@ -17,6 +17,7 @@ use koios_http::NodeApi;
 use koios_http::api_state::{DeletionRequest, Refusal, RuntimeInfo};
 use koios_http::codec::response::ApiError;
 use koios_peer::PeerClients;
+use koios_remote::import::ImportRequest;
 use koios_telemetry::Registry;
 use tokio::sync::Notify;
 
@@ -37,6 +38,7 @@ pub struct NodeApiHandler {
     pub discovery: Mailbox<Discovery>,
     pub loader: ConfigLoaderHandle,
     pub rules: Arc<RuleComponents>,
+    pub history: koios_actors::upload::HistoryImport,
     /// Notified when a shutdown is requested over HTTP.
     pub drain_requested: Notify,
     pub events: Arc<EventLog>,
@@ -124,6 +126,11 @@ impl NodeApi for NodeApiHandler {
             .snapshot(head)
             .await
             .map_err(|e| ApiError::internal(&format!("create snapshot: {e}")))
+    }
+
+    async fn import(&self, request: ImportRequest) -> Result<(serde_json::Value, Vec<String>), ApiError> {
+        let imported = self.history.import(request).await;
+        imported.map_err(|e| ApiError { code: koios_model::HasErrorCode::code(&e), message: e.to_string() })
     }
 
     fn wal_replay(&self) -> (u64, u64, u64) {

@@ -209,6 +209,7 @@ impl RunningNode {
             loader: start_loader(settings, components, gossip, &peers, &frontend, &rules.rules, &discovery),
             discovery,
             rules,
+            history: components.history_import(settings, gossip),
             drain_requested: Notify::new(),
             events: events.clone(),
             configuration: settings.configuration.clone(),

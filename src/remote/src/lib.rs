@@ -23,6 +23,7 @@ pub mod encode_v2;
 pub mod fingerprint;
 pub mod ha_pairs;
 mod histogram;
+pub mod import;
 mod inflight_memory;
 mod labels;
 pub mod limits;

@@ -43,6 +43,16 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Import history of any age into a running cluster, from OpenMetrics files or from a running Prometheus, Mimir,
+    /// Thanos or VictoriaMetrics. The same command goes on after an interruption. The node needs
+    /// --web.enable-admin-api.
+    Import(crate::transfer::ImportArgs),
+    /// Write the samples of a running cluster as OpenMetrics text. With --output, the same command goes on after an
+    /// interruption.
+    Export(crate::transfer::ExportArgs),
+    /// Ask two servers the same queries and list the differences. The exit status is 0 if all answers are equal, 1 if
+    /// some differ, and 2 if not all could be compared.
+    Compare(crate::transfer::CompareArgs),
     /// Create and renew the certificates of nodes.
     Certs(crate::certs::CertsArgs),
     /// Run test files.

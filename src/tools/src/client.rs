@@ -17,7 +17,7 @@ use crate::ToolResult;
 pub struct ClientArgs {
     /// File with credentials and TLS settings, as for promtool: basic_auth, authorization, oauth2, tls_config.
     #[arg(long = "http.config.file", env = "KOIOS_HTTP_CONFIG_FILE", value_name = "FILE", global = true)]
-    http_config_file: Option<PathBuf>,
+    pub(crate) http_config_file: Option<PathBuf>,
 }
 
 /// Sends requests to a node, with the credentials of `--http.config.file`.
@@ -26,15 +26,24 @@ pub struct ToolClient(HttpClient);
 impl ClientArgs {
     /// Reads the file. Without one, `uses_proxy` says whether the proxy variables apply.
     pub(crate) fn open(&self, uses_proxy: bool) -> ToolResult<ToolClient> {
-        let mut config = HttpClientConfig::default();
-        config.proxy.from_environment = uses_proxy;
-        if let Some(path) = &self.http_config_file {
-            let text =
-                FileReader::default().text(path).map_err(|why| format!("--http.config.file: {why}"))?;
-            config = koios_config::parse_http_client(&text, &path.to_string_lossy())?;
-        }
+        let config = read_config(self.http_config_file.as_deref(), "--http.config.file", uses_proxy)?;
         Ok(ToolClient(HttpClient::new(config, SystemClock::shared())))
     }
+}
+
+/// Reads the file that `flag` names. Without one, `uses_proxy` says whether the proxy variables apply.
+pub(crate) fn read_config(
+    file: Option<&std::path::Path>,
+    flag: &str,
+    uses_proxy: bool,
+) -> ToolResult<HttpClientConfig> {
+    let mut config = HttpClientConfig::default();
+    config.proxy.from_environment = uses_proxy;
+    if let Some(path) = file {
+        let text = FileReader::default().text(path).map_err(|why| format!("{flag}: {why}"))?;
+        config = koios_config::parse_http_client(&text, &path.to_string_lossy())?;
+    }
+    Ok(config)
 }
 
 impl ToolClient {

@@ -18,6 +18,7 @@ mod rule_files;
 mod safe_to_stop;
 #[cfg(test)]
 mod testing;
+mod transfer;
 mod tsdb;
 mod unsupported_config;
 

@@ -14,7 +14,9 @@ impl Progress {
             Some(total) => (ProgressBar::new(total), "{prefix} {bar:30} {percent:>3}% {eta} left {wide_msg}"),
             None => (ProgressBar::new_spinner(), "{spinner} {prefix} {elapsed} {wide_msg}"),
         };
-        bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
+        bar.set_style(
+            ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()),
+        );
         bar.set_prefix(what.to_owned());
         bar.enable_steady_tick(Duration::from_millis(200));
         Self(bar.with_finish(ProgressFinish::AndClear))
@@ -34,6 +36,11 @@ impl Progress {
     /// Sets the text behind the bar.
     pub fn set_message(&self, message: String) {
         self.0.set_message(message);
+    }
+
+    /// Prints a line to standard output without tearing the bar. A reader that has left is no error.
+    pub fn print_result(&self, line: &str) {
+        self.0.suspend(|| drop(crate::write_line(&mut std::io::stdout(), line)));
     }
 
     /// Prints a line to standard error without tearing the bar.

@@ -77,7 +77,7 @@ fn show(what: TsdbCommand, out: &mut dyn Write) -> ToolResult {
     }
 }
 
-fn selected(selector: &str) -> ToolResult<Vec<Matcher>> {
+pub(crate) fn selected(selector: &str) -> ToolResult<Vec<Matcher>> {
     koios_promql::parse_selector(selector).map_err(|e| format!("--match {selector}: {e}").into())
 }
 

@@ -3,6 +3,8 @@
 //! Every node of the cluster deletes and cleans. If a node fails, the error names it.
 //! A snapshot contains only the data of the node that received the request.
 
+pub mod import;
+
 use std::time::Duration;
 
 use actix_web::http::StatusCode;

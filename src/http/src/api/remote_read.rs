@@ -23,7 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api_state::ApiState;
 use crate::codec::missing_header;
-use crate::codec::params::Params;
+use crate::codec::params::{Params, invalid};
 use crate::codec::response::ApiError;
 use crate::tenants::REMOTE_READS_MAX;
 
@@ -44,14 +44,16 @@ async fn answer(
     request: &HttpRequest,
     body: web::Payload,
 ) -> Result<HttpResponse, ApiError> {
-    let partial = Params::from_url(request)?.partial()?;
-    let partial = partial.unwrap_or(state.querier.limits().partial_response);
+    let params = Params::from_url(request)?;
+    let is_labelled = params.boolean("external_labels").map_err(|why| invalid("external_labels", &why))?;
+    let partial = params.partial()?.unwrap_or(state.querier.limits().partial_response);
     let bad = |e: ReadError| ApiError::bad_data(e.to_string());
     let (body, tenants) = (collect(body).await?, crate::tenants::scope(request));
     crate::tenants::share(request).iter().try_for_each(|share| share.take_memory(body.len()))?;
     let place = acquire_permit(state, tenants.as_ref()).await?;
     let ReadRequest { queries, kind } = on_pool(state, move || ReadRequest::open(&body).map_err(bad)).await?;
-    let (querier, external) = (state.querier.clone(), state.node_info.external.get());
+    let external = if is_labelled == Some(false) { Labels::empty() } else { state.node_info.external.get() };
+    let querier = state.querier.clone();
     let timeout = request_timeout(state);
     let fetching = async move {
         let selecting = select(&querier, queries, &external, partial, tenants.as_ref());

@@ -55,8 +55,9 @@ const READS: [&str; 12] = [
 ];
 
 /// Routes for exactly one tenant.
-const OF_ONE: [&str; 10] = [
+const OF_ONE: [&str; 11] = [
     "/api/v1/admin/tsdb/delete_series",
+    "/api/v1/admin/tsdb/import",
     "/api/v1/alerts",
     "/api/v1/cluster/rules",
     "/api/v1/push",

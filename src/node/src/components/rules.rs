@@ -53,11 +53,8 @@ impl RuleComponents {
             accepts_changes: settings.args.web_enable_admin_api,
         };
         let rules = NodeRules::start(&components.runtime, setup, &settings.config, registry);
-        let backfill = RuleBackfill {
-            rules: rules.clone(),
-            importer: components.blocks.importer("rule-backfill").into(),
-            unreplicated: components.cluster.unreplicated.clone(),
-        };
+        let importer = components.series_importer("rule-backfill", gossip).into();
+        let backfill = RuleBackfill { rules: rules.clone(), importer };
         Arc::new(Self { rules, backfill })
     }
 }

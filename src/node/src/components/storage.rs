@@ -8,13 +8,13 @@ use koios_actors::store::bucket_memory::KnownBucket;
 use koios_actors::store::{NodeBucket, NodeBucketSetup, StorageError, metrics};
 use koios_actors::upload::former_buckets::start::{FormerReaders, copier_rank};
 use koios_actors::upload::prometheus_import;
-use koios_actors::upload::{BlockImporter, FormerBucketsSetup, backfill};
+use koios_actors::upload::{BlockImporter, FormerBucketsSetup, HistoryImport, SeriesImporter, backfill};
 use koios_cluster::Gossip;
 use koios_model::Clock;
 use koios_telemetry::MetricWriter;
 use tokio::runtime::Handle;
 
-use super::{BlockComponents, shard_options};
+use super::{BlockComponents, NodeComponents, shard_options};
 use crate::settings::Settings;
 
 /// Opens the configured bucket, or leaves it closed if it is away.
@@ -73,5 +73,18 @@ impl BlockComponents {
     pub async fn start_backfill(&self, settings: &Settings) {
         let sidecar_dir = settings.args.sidecar.prometheus_data_dir.as_deref();
         backfill::start(&self.runtime.tasks, self.importer("backfill"), sidecar_dir).await;
+    }
+}
+
+impl NodeComponents {
+    /// An importer that uses the directory `staging` below the storage path.
+    pub fn series_importer(&self, staging: &str, gossip: &Arc<Gossip>) -> SeriesImporter {
+        SeriesImporter::new(self.blocks.importer(staging), self.cluster.unreplicated.clone(), gossip.clone())
+    }
+
+    /// What takes the parts of `koios import`.
+    pub fn history_import(&self, settings: &Settings, gossip: &Arc<Gossip>) -> HistoryImport {
+        let (importer, retention) = (self.series_importer("history-import", gossip), &self.blocks.retention);
+        HistoryImport::new(importer, &settings.config, retention.clone(), settings.tenant_retention())
     }
 }

@@ -113,6 +113,11 @@ impl FrameReader {
         Ok(self.bytes - before)
     }
 
+    /// Removes and returns the series that have arrived. The last one may go on in the next frame.
+    pub fn take(&mut self) -> Vec<SeriesChunks> {
+        std::mem::take(&mut self.found)
+    }
+
     /// Returns the series after the whole response has arrived.
     ///
     /// # Errors
@@ -187,7 +192,7 @@ fn chunked(frame: &Bytes, message: &[u8]) -> Result<SeriesChunks, ReadResponseEr
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
-            1 => labels.push(label(value)?),
+            1 if labels.len() <= LABELS_MAX => labels.push(label(value)?),
             2 => chunks.push(chunk(frame, value.bytes()?)?),
             _ => {}
         }

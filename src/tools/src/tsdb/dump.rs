@@ -12,11 +12,12 @@ use clap::{Args, ValueEnum};
 use koios_block::{Block, BlockError};
 use koios_chunk::StoredValue;
 use koios_compact::{CompactError, for_each_series};
-use koios_model::format::{float_f, float_g};
-use koios_model::{Labels, METRIC_NAME, Matcher};
+use koios_model::format::{float_g, go_quote};
+use koios_model::{Labels, Matcher};
 use koios_store::served_block::override_external_labels;
+use koios_transfer::openmetrics::{self, SampleCounts};
 
-use crate::{ToolResult, output_error, write_line};
+use crate::{ToolResult, output_error};
 
 #[derive(Args, Debug)]
 pub struct DumpArgs {
@@ -57,11 +58,17 @@ pub(super) fn run(args: &DumpArgs, out: &mut dyn Write) -> ToolResult {
             streams.entry(meta.external_labels()).or_default().push(block);
         }
     }
+    let mut counts = SampleCounts::default();
     for (external, blocks) in &streams {
         let external = Labels::from_pairs(external.iter().filter(|_| streams.len() > 1));
-        write_stream(blocks, &external, &sets, args, out)?;
+        write_stream(blocks, &external, &sets, args, out, &mut counts)?;
     }
-    if args.format == Format::Openmetrics { write_line(out, "# EOF") } else { Ok(()) }
+    counts.left_out().inspect(|text| eprintln!("koios: warning: {text}"));
+    if args.format == Format::Openmetrics {
+        out.write_all(openmetrics::END).map_err(output_error)
+    } else {
+        Ok(())
+    }
 }
 
 /// Writes the series that satisfy all matchers of one set; without a set, all series.
@@ -71,6 +78,7 @@ fn write_stream(
     sets: &[Vec<Matcher>],
     args: &DumpArgs,
     out: &mut dyn Write,
+    counts: &mut SampleCounts,
 ) -> ToolResult {
     // Several sets are tested here: a series may satisfy more than one and is shown once.
     let single = if let [only] = sets { &only[..] } else { &[] };
@@ -79,44 +87,38 @@ fn write_stream(
         if sets.len() > 1 && !sets.iter().any(fits) {
             return Ok(());
         }
-        let head = line_head(&override_external_labels(external, labels), args.format);
+        let labels = override_external_labels(external, labels);
+        if args.format == Format::Openmetrics {
+            return Ok(openmetrics::write_series(
+                out,
+                &labels,
+                &chunks,
+                (args.min_time, args.max_time),
+                counts,
+            )?);
+        }
+        let head = line_head(&labels);
         for chunk in chunks.iter().filter(|chunk| chunk.overlaps(args.min_time, args.max_time)) {
             let samples = chunk.stored_values().map_err(|source| BlockError::Chunk { reference: 0, source });
             let mut samples = samples.map_err(CompactError::source_error(id))?;
             samples.retain(|(t, _)| (args.min_time..=args.max_time).contains(t));
-            samples
-                .iter()
-                .try_for_each(|(t, v)| line(&head, *t, v, args.format, out))
-                .map_err(output_error)?;
+            samples.iter().try_for_each(|(t, v)| line(&head, *t, v, out)).map_err(output_error)?;
         }
         Ok(())
     })
 }
 
-fn line_head(labels: &Labels, format: Format) -> String {
-    if format == Format::Openmetrics {
-        let rest = quoted(labels.iter().filter(|(n, _)| *n != METRIC_NAME));
-        return format!("{}{rest}", labels.metric_name());
-    }
-    quoted(labels.iter())
-}
-
-fn quoted<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let quote = koios_model::format::go_quote;
-    let name = |n: &str| if koios_model::labels::is_legacy_label_name(n) { n.to_owned() } else { quote(n) };
-    let pairs: Vec<String> = pairs.map(|(n, v)| format!("{}={}", name(n), quote(v))).collect();
+fn line_head(labels: &Labels) -> String {
+    let name =
+        |n: &str| if koios_model::labels::is_legacy_label_name(n) { n.to_owned() } else { go_quote(n) };
+    let pairs: Vec<String> = labels.iter().map(|(n, v)| format!("{}={}", name(n), go_quote(v))).collect();
     format!("{{{}}}", pairs.join(", "))
 }
 
-fn line(head: &str, t: i64, v: &StoredValue, format: Format, out: &mut dyn Write) -> std::io::Result<()> {
-    match (format, v) {
-        (Format::Openmetrics, StoredValue::Float(v)) => {
-            let (s, ms) = (t.div_euclid(1000), t.rem_euclid(1000));
-            writeln!(out, "{head} {} {s}.{ms:03}", float_f(*v))
-        }
-        (Format::Openmetrics, _) => Ok(()),
-        (_, StoredValue::Float(v)) => writeln!(out, "{head} {} {t}", float_g(*v)),
-        (_, StoredValue::Histogram(h)) => writeln!(out, "{head} {} {t}", h.to_float()),
-        (_, StoredValue::FloatHistogram(h)) => writeln!(out, "{head} {h} {t}"),
+fn line(head: &str, t: i64, v: &StoredValue, out: &mut dyn Write) -> std::io::Result<()> {
+    match v {
+        StoredValue::Float(v) => writeln!(out, "{head} {} {t}", float_g(*v)),
+        StoredValue::Histogram(h) => writeln!(out, "{head} {} {t}", h.to_float()),
+        StoredValue::FloatHistogram(h) => writeln!(out, "{head} {h} {t}"),
     }
 }

@@ -84,6 +84,21 @@ fn dump_list_and_analyze_say_what_promtool_says() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
+fn promtool_makes_the_same_blocks_of_an_openmetrics_dump() {
+    let (dir, again) = (blocks(), tempfile::tempdir().unwrap());
+    let series =
+        [&[("__name__", "a")][..], &[("__name__", "b"), ("x", "\t\u{a0}"), ("y", "} 1 2 #")]].map(|pairs| {
+            (Labels::from_pairs(pairs.iter().copied()), encode_floats((1000..1100).map(|t| (t, 1.0)), 120))
+        });
+    write_block(dir.path(), 4, 0..2000, BlockMetaExtras::default(), &series);
+    let file = dir.path().join("dump.om");
+    std::fs::write(&file, koios(&["dump", "--format=openmetrics"], dir.path())).unwrap();
+    promtool(&["create-blocks-from", "openmetrics", file.to_str().unwrap()], again.path());
+    same(&koios(&["dump"], again.path()), &koios(&["dump"], dir.path()));
+}
+
+#[test]
 fn a_dump_has_each_selected_sample_once() {
     let dir = blocks();
     let (own, part) = (koios(&["dump"], dir.path()), koios(&ONE_RANGE, dir.path()));

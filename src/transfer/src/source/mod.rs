@@ -1,0 +1,158 @@
+//! Reads raw samples from a running server, by the API that it has.
+//!
+//! | server | API |
+//! |---|---|
+//! | Prometheus, Mimir, Koios | remote read (`remote_read`) |
+//! | Thanos | StoreAPI (`store_api`) |
+//! | VictoriaMetrics | `/api/v1/export` (`victoria_metrics`) |
+//!
+//! Invariant: a window is complete or an error. Servers are asked not to answer with a part of their data.
+
+mod remote_read;
+mod store_api;
+pub mod victoria_metrics;
+
+use koios_chunk::{Chunk, ChunkPacker};
+use koios_model::Labels;
+use koios_model::timestamp::rfc3339;
+use koios_remote::import::{ImportError, sample_times};
+use koios_remote::read::chunked_response::can_be_sent;
+
+use self::remote_read::RemoteRead;
+use self::store_api::StoreApi;
+use crate::selection::selector_text;
+use crate::server::Server;
+use crate::sorter::{MEMORY_BYTES, Record, Sorter};
+use crate::text::{CHUNK_SAMPLES, SLICE_MS};
+use crate::{Fault, Reporter, Result, Selection, ServerAddress};
+
+/// The time from which the oldest sample is searched, milliseconds. For VictoriaMetrics, 0 means the last minutes.
+const SEARCH_MS_MIN: i64 = 1000;
+
+enum Api {
+    RemoteRead(RemoteRead),
+    Store(StoreApi),
+    VictoriaMetrics,
+}
+
+/// A server with samples.
+pub(crate) struct Source {
+    server: Server,
+    api: Api,
+}
+
+/// Takes the series of one window from a server.
+struct Collector<'a> {
+    selection: &'a Selection,
+    /// First and last time, inclusive.
+    range: (i64, i64),
+    sorter: Sorter,
+}
+
+impl Collector<'_> {
+    /// Keeps the samples in the range. Servers send whole chunks, and the end of an open one may be a guess.
+    fn add(&mut self, labels: Labels, sent: Vec<Chunk>) -> Result {
+        let (range, mut chunks) = (self.range.0..=self.range.1, Vec::with_capacity(sent.len()));
+        for chunk in sent {
+            let times = sample_times(&chunk).map_err(|why| ImportError::series(&labels, why))?;
+            let Some((min_time, max_time)) = times else { continue };
+            let chunk = Chunk { min_time, max_time, ..chunk };
+            if range.contains(&min_time)
+                && range.contains(&max_time)
+                && can_be_sent(std::slice::from_ref(&chunk))
+            {
+                chunks.push(chunk);
+            } else if chunk.overlaps(self.range.0, self.range.1) {
+                let samples = chunk.stored_values().map_err(|why| ImportError::series(&labels, why))?;
+                let mut packer = ChunkPacker::new(2 * CHUNK_SAMPLES as u16);
+                samples.iter().filter(|(t, _)| range.contains(t)).for_each(|(t, v)| packer.push(*t, v));
+                chunks.extend(packer.finish());
+            }
+        }
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        let (labels, replica) = self.selection.rename(labels);
+        self.sorter.push(Record { slice: 0, labels, replica, chunks })
+    }
+}
+
+impl Source {
+    /// Finds out which API the server has.
+    pub async fn open(
+        address: ServerAddress,
+        selection: &Selection,
+        reporter: &dyn Reporter,
+    ) -> Result<Self> {
+        let server = Server::new(address);
+        let api = if server.address.url.starts_with("grpc") {
+            Api::Store(StoreApi::open(&server, selection, reporter).await?)
+        } else if victoria_metrics::is_server(&server).await? {
+            Api::VictoriaMetrics
+        } else {
+            Api::RemoteRead(RemoteRead::open(&server, selection, reporter).await?)
+        };
+        Ok(Self { server, api })
+    }
+
+    /// The selected samples in an inclusive time range.
+    pub async fn read(
+        &self,
+        selection: &Selection,
+        range: (i64, i64),
+        reporter: &dyn Reporter,
+    ) -> Result<Sorter> {
+        let mut collector = Collector { selection, range, sorter: Sorter::new(MEMORY_BYTES) };
+        for matchers in selection.server_selectors() {
+            match &self.api {
+                Api::RemoteRead(api) => api.read(&self.server, matchers, &mut collector).await?,
+                Api::Store(api) => api.read(&self.server, &matchers, &mut collector, reporter).await?,
+                Api::VictoriaMetrics => {
+                    victoria_metrics::read(&self.server, &matchers, &mut collector).await?
+                }
+            }
+        }
+        Ok(collector.sorter)
+    }
+
+    /// A time from `start` on before which the server has no selected sample. It may be after `end`.
+    pub async fn first_time(&self, selection: &Selection, start: Option<i64>, end: i64) -> Result<i64> {
+        let unknown =
+            || self.server.error(Fault::Permanent, "it does not tell its oldest sample. Set --start");
+        match &self.api {
+            Api::Store(api) => return start.or(api.oldest_ms).ok_or_else(unknown),
+            Api::RemoteRead(api) if !api.has_exact_labels => return start.ok_or_else(unknown),
+            _ => {}
+        }
+        let mut first = start.unwrap_or(0);
+        if first < 0 {
+            return Ok(first);
+        }
+        // A server may say that a long range has series although no part of it has, so this is no bisection.
+        let mut step_ms = end.saturating_sub(first) / 2;
+        while step_ms >= SLICE_MS && first <= end {
+            match self.may_have_series(selection, first.max(SEARCH_MS_MIN), first + step_ms).await {
+                Ok(false) => first += step_ms,
+                Ok(true) => step_ms /= 2,
+                Err(error) if error.fault() == Fault::Refused => step_ms /= 2,
+                Err(_) if start.is_some() => break,
+                Err(error) => return Err(error.advise("Set --start")),
+            }
+        }
+        Ok(first)
+    }
+
+    async fn may_have_series(&self, selection: &Selection, first: i64, last: i64) -> Result<bool> {
+        let mut params = vec![("start", rfc3339(first)), ("end", rfc3339(last)), ("limit", "1".to_owned())];
+        // The label names of VictoriaMetrics are those of all times, and the series of Prometheus 2 have no limit.
+        let path = if let Api::VictoriaMetrics = self.api {
+            params.extend(selection.server_selectors().iter().map(|set| ("match[]", selector_text(set))));
+            "/series"
+        } else {
+            "/labels"
+        };
+        let reply = self.server.json(self.server.get(path, &params).await?).await?;
+        let is_empty = |list: &str| reply[list].as_array().is_none_or(Vec::is_empty);
+        Ok(!is_empty("data") || !is_empty("warnings") || reply["isPartial"] == true)
+    }
+}
