@@ -82,13 +82,24 @@ pub struct HttpClient {
     token: CredentialCache<String>,
     /// All connections go to this socket, whatever the host of the URL.
     unix_socket: Option<PathBuf>,
+    /// Settings beyond those of the configuration.
+    settings: Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>,
 }
 
 impl HttpClient {
     /// A client that reads files and connects at its first request.
     pub fn new(config: HttpClientConfig, clock: Arc<dyn Clock>) -> Self {
         let token = CredentialCache::keeping(clock.clone(), |lifetime| lifetime.saturating_sub(TOKEN_MARGIN));
-        Self { config, clock, built: Mutex::new(None), token, unix_socket: None }
+        Self { config, clock, built: Mutex::new(None), token, unix_socket: None, settings: Box::new(|b| b) }
+    }
+
+    /// Changes the settings of the connections, after those of the configuration.
+    #[must_use]
+    pub fn with_settings(
+        self,
+        change: impl Fn(ClientBuilder) -> ClientBuilder + Send + Sync + 'static,
+    ) -> Self {
+        Self { settings: Box::new(change), ..self }
     }
 
     /// A client with the same configuration that connects to a Unix socket.
@@ -139,7 +150,7 @@ impl HttpClient {
         if let Some(path) = &self.unix_socket {
             b = b.unix_socket(path.as_path());
         }
-        let client = finish(b)?;
+        let client = finish((self.settings)(b))?;
         *self.built.lock() = Some((client.clone(), stamp));
         Ok(client)
     }

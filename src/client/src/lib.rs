@@ -1,18 +1,21 @@
-//! Outgoing HTTP: the client for `http_config`, and the logins of OAuth 2.0, AWS and Google.
+//! Outgoing HTTP: the client for `http_config`, and the logins of OAuth 2.0, AWS, Azure and Google.
 //!
 //! `http_client` creates requests and `body` reads responses within limits. `api` adds pages, retries and error messages
-//! for the API of a provider, whose responses `document` reads. `aws` and `google` get credentials.
+//! for the API of a provider, whose responses `document` reads. `aws` and `tokens` get credentials.
 //!
 //! Has no tasks. Invariant: no error message contains a secret.
 
 pub mod api;
 pub mod aws;
+pub mod azure;
 pub mod body;
 pub mod credentials;
 pub mod document;
 pub mod google;
+mod google_login;
 pub mod http_client;
 pub mod oauth2;
+pub mod tokens;
 
 pub use api::ApiError;
 pub use http_client::{HttpClient, HttpError};

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use koios_client::api::{Api, Paging, concurrently};
-use koios_client::credentials::{Token, env, metadata_client, or_env, read_file};
+use koios_client::azure::{CHINA_AUTHORITY, GOVERNMENT_AUTHORITY, Login, PUBLIC_AUTHORITY, Proof};
+use koios_client::credentials::{Token, env};
 use koios_client::document::Document;
 use koios_config::StaticGroup;
 use parking_lot::Mutex;
@@ -48,11 +49,11 @@ const LABELS: &Fields = &[
 fn cloud(name: &str) -> Result<(&'static str, &'static str)> {
     match &*name.to_ascii_lowercase() {
         "azurepubliccloud" | "azurecloud" | "azuregermancloud" => {
-            Ok(("https://login.microsoftonline.com", "https://management.azure.com"))
+            Ok((PUBLIC_AUTHORITY, "https://management.azure.com"))
         }
-        "azurechinacloud" => Ok(("https://login.chinacloudapi.cn", "https://management.chinacloudapi.cn")),
+        "azurechinacloud" => Ok((CHINA_AUTHORITY, "https://management.chinacloudapi.cn")),
         "azureusgovernment" | "azureusgovernmentcloud" => {
-            Ok(("https://login.microsoftonline.us", "https://management.usgovcloudapi.net"))
+            Ok((GOVERNMENT_AUTHORITY, "https://management.usgovcloudapi.net"))
         }
         _ => Err(format!("unknown `environment` {name:?}: use {CLOUDS}").into()),
     }
@@ -155,46 +156,25 @@ async fn interface(
 }
 
 /// The method `SDK` takes the first of these that the environment has: secret, workload identity, managed identity.
-async fn login(provider: &Provider, authority: &str, resource: &str) -> Result<Token> {
-    let config = &provider.config;
-    let client_id = or_env(config.text("client_id"), "AZURE_CLIENT_ID");
-    let secret = or_env(provider.secret("client_secret")?, "AZURE_CLIENT_SECRET");
-    let scope = format!("{resource}/.default");
-    let assertion;
-    let mut fields = match (config.text("authentication_method"), env("AZURE_FEDERATED_TOKEN_FILE")) {
-        ("OAuth" | "SDK", _) if !secret.is_empty() => vec![("client_secret", &*secret)],
-        ("WorkloadIdentity" | "SDK", Some(file)) => {
-            assertion = read_file(&file)?;
-            vec![
-                ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
-                ("client_assertion", &*assertion),
-            ]
-        }
-        ("WorkloadIdentity", None) => {
-            return Err("WorkloadIdentity needs the variable AZURE_FEDERATED_TOKEN_FILE".into());
-        }
-        ("SDK", None) => return managed_identity(provider, resource, &client_id).await,
-        _ => return managed_identity(provider, resource, config.text("client_id")).await,
+async fn login(provider: &Provider, authority: &'static str, resource: &str) -> Result<Token> {
+    let (config, secret) = (&provider.config, provider.secret("client_secret")?);
+    let method = config.text("authentication_method");
+    let proof = match (method, Proof::of_environment(secret)) {
+        ("SDK", proof) | ("OAuth", proof @ Proof::Secret(_)) => proof,
+        ("WorkloadIdentity", _) => Proof::TokenFile(
+            env("AZURE_FEDERATED_TOKEN_FILE")
+                .ok_or("WorkloadIdentity needs the variable AZURE_FEDERATED_TOKEN_FILE")?,
+        ),
+        _ => Proof::ManagedIdentity,
     };
-    fields.extend([("grant_type", "client_credentials"), ("client_id", &client_id), ("scope", &scope)]);
-    let authority = env("AZURE_AUTHORITY_HOST").unwrap_or_else(|| authority.into());
-    let tenant = or_env(config.text("tenant_id"), "AZURE_TENANT_ID");
-    provider
-        .token_by_form(&format!("{}/{tenant}/oauth2/v2.0/token", authority.trim_end_matches('/')), &fields)
-        .await
-}
-
-/// Without a client id, the identity is the one that the system has assigned.
-async fn managed_identity(provider: &Provider, resource: &str, client_id: &str) -> Result<Token> {
-    let client = metadata_client(&provider.clock);
-    let (api, version) = if let Some((url, secret)) = env("IDENTITY_ENDPOINT").zip(env("IDENTITY_HEADER")) {
-        (Api::new(&client, url).header("x-identity-header", secret), "2019-08-01")
-    } else {
-        let host =
-            env("AZURE_POD_IDENTITY_AUTHORITY_HOST").unwrap_or_else(|| "http://169.254.169.254".into());
-        let url = format!("{host}/metadata/identity/oauth2/token");
-        (Api::new(&client, url).header("metadata", "true"), "2018-02-01")
+    let uses_environment = method == "SDK" || !matches!(proof, Proof::ManagedIdentity);
+    let login = Login {
+        authority,
+        scope: format!("{resource}/.default"),
+        resource: format!("{resource}/"),
+        client_id: config.text("client_id").to_owned(),
+        tenant_id: config.text("tenant_id").to_owned(),
+        proof,
     };
-    let query = [("api-version", version), ("resource", &format!("{resource}/")), ("client_id", client_id)];
-    api.get("", &query).await?.token()
+    provider.tokens().azure(&if uses_environment { login.with_ids_of_environment() } else { login }).await
 }

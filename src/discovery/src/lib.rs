@@ -18,7 +18,6 @@ mod last_targets;
 mod openstack;
 mod registries;
 mod target;
-mod tokens;
 mod zookeeper;
 
 use std::sync::Arc;
@@ -30,6 +29,7 @@ use koios_client::api::Api;
 use koios_client::aws::Signer;
 use koios_client::credentials::CredentialCache;
 use koios_client::http_client::read_secret;
+use koios_client::tokens::TokenClient;
 use koios_client::{ApiError, HttpClient};
 use koios_config::{ProviderConfig, StaticGroup};
 use koios_model::Clock;
@@ -167,8 +167,17 @@ impl Provider {
     }
 
     fn api(&self, base: impl Into<String>) -> Api<'_> {
-        let timeout_ms = self.config.refresh_ms.clamp(REQUEST_TIMEOUT_MS.0, REQUEST_TIMEOUT_MS.1);
-        Api::new(&self.http, base).timeout(Duration::from_millis(timeout_ms.unsigned_abs()))
+        Api::new(&self.http, base).timeout(self.request_timeout())
+    }
+
+    fn tokens(&self) -> TokenClient<'_> {
+        TokenClient { http: &self.http, clock: &self.clock, timeout: self.request_timeout() }
+    }
+
+    fn request_timeout(&self) -> Duration {
+        Duration::from_millis(
+            self.config.refresh_ms.clamp(REQUEST_TIMEOUT_MS.0, REQUEST_TIMEOUT_MS.1).unsigned_abs(),
+        )
     }
 
     fn port(&self) -> u64 {

@@ -60,7 +60,7 @@ async fn login(provider: &Provider) -> Result<Token> {
     };
     let url = env("STACKIT_TOKEN_BASEURL")
         .unwrap_or_else(|| "https://service-account.api.stackit.cloud/token".into());
-    provider.token_by_jwt(&url, account.text("sub"), jwt).await
+    provider.tokens().by_jwt(&url, account.text("sub"), jwt).await
 }
 
 /// From the configuration, the environment or the credentials file.

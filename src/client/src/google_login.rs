@@ -1,0 +1,86 @@
+//! Google's application default credentials: a JSON file, else the service account of the host.
+
+use std::path::Path;
+
+use koios_config::{JwtGrant, Secret, SecretSource};
+use serde_json::{Value, json};
+
+use crate::Result;
+use crate::api::Api;
+use crate::credentials::{Token, env, in_home, metadata_client, parse_json, read_file};
+use crate::document::Document;
+use crate::google::{ExternalAccount, LIFETIME_S, PLATFORM_SCOPE, impersonate};
+use crate::tokens::TokenClient;
+
+/// Lifetime of a federated token for which the server states none.
+const UNSTATED_LIFETIME_S: u64 = 60;
+
+impl TokenClient<'_> {
+    /// A token for `scope`, by the credentials in `file`, else by the application default credentials.
+    pub async fn google(&self, file: Option<String>, scope: &str) -> Result<Token> {
+        let of_gcloud = Some(in_home(".config/gcloud/application_default_credentials.json"))
+            .filter(|path| Path::new(path).exists());
+        let Some(path) = file.or_else(|| env("GOOGLE_APPLICATION_CREDENTIALS")).or(of_gcloud) else {
+            let fix = "no Google credentials: set GOOGLE_APPLICATION_CREDENTIALS, or give the host a service account";
+            return self.token_of_host(scope).await.map_err(|why| format!("{fix} ({why})").into());
+        };
+        let file = parse_json(&read_file(&path)?, &path)?;
+        let Some(url) = file.first_text(&["service_account_impersonation_url"]) else {
+            return self.token_of_file(&file, scope).await;
+        };
+        let source = file.get("source_credentials").unwrap_or(&file);
+        let (authorization, _) = self.token_of_file(source, PLATFORM_SCOPE).await?;
+        let body = json!({ "scope": [scope], "delegates": file.items("delegates") });
+        let token = impersonate(self, &url, &authorization, &body).await.map_err(|e| e.to_string())?;
+        Ok((format!("Bearer {token}"), LIFETIME_S))
+    }
+
+    async fn token_of_host(&self, scope: &str) -> Result<Token> {
+        let client = metadata_client(self.clock);
+        let host = env("GCE_METADATA_HOST").unwrap_or_else(|| "169.254.169.254".into());
+        let api = Api::new(&client, format!("http://{host}/computeMetadata/v1"))
+            .header("metadata-flavor", "Google");
+        api.get("/instance/service-accounts/default/token", &[("scopes", scope)]).await?.token()
+    }
+
+    async fn token_of_file(&self, file: &Value, scope: &str) -> Result<Token> {
+        let url = &file
+            .first_text(&["token_uri", "token_url"])
+            .unwrap_or_else(|| "https://oauth2.googleapis.com/token".into());
+        let field = |name: &'static str| (name, file[name].as_str().unwrap_or_default());
+        match &*file.text("type") {
+        "service_account" => {
+            let jwt = JwtGrant {
+                key: Some(SecretSource::Inline(Secret::new(file.text("private_key")))),
+                key_id: file.first_text(&["private_key_id"]),
+                algorithm: "RS256",
+                issuer: None,
+                audience: None,
+                claims: [("scope".to_owned(), scope.into())].into_iter().collect(),
+            };
+            self.by_jwt(url, file.text("client_email"), jwt).await
+        }
+        "authorized_user" => {
+            let mut fields = vec![("grant_type", "refresh_token")];
+            fields.extend(["refresh_token", "client_id", "client_secret"].map(field));
+            self.by_form(url, &fields).await
+        }
+        "external_account" => {
+            // Unlike a bucket, this login accepts a file without these fields.
+            let mut complete = file.clone();
+            complete["token_url"] = url.as_str().into();
+            for name in ["audience", "subject_token_type"] {
+                complete[name] = file.text(name).into();
+            }
+            let account = ExternalAccount::parse(complete).map_err(|e| format!("external_account: {e}"))?;
+            let (token, lifetime) = account.exchange(self, scope).await.map_err(|e| e.to_string())?;
+            Ok((format!("Bearer {token}"), lifetime.unwrap_or(UNSTATED_LIFETIME_S)))
+        }
+        other => Err(format!(
+            "Google credentials of type {other:?} cannot be used: use service_account, authorized_user, or \
+             external_account with a token file"
+        )
+        .into()),
+    }
+    }
+}
