@@ -17,6 +17,7 @@ pub mod configuration;
 pub mod ingest;
 pub mod query;
 pub mod rules;
+pub mod sending;
 pub mod status;
 pub mod store;
 pub mod tenants;

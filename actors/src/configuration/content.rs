@@ -105,9 +105,19 @@ impl ConfigurationContent {
         let mut taken = Vec::new();
         let of_sets = || config.alerting.alertmanagers.iter().flat_map(|set| set.targets.paths()).collect();
         let alerting = part.alerting.iter().map(|section| (section, of_sets(), section.name.clone()));
+        let of_queues = || {
+            config
+                .remote_write
+                .clone()
+                .iter_mut()
+                .flat_map(|queue| queue.paths_mut())
+                .map(|path| path.clone())
+                .collect()
+        };
+        let queues = part.remote_write.iter().map(|section| (section, of_queues(), section.name.clone()));
         let jobs = part.jobs.iter().zip(&config.scrape_configs);
         let jobs = jobs.map(|(job, read)| (job, read.paths(), format!("job {}", job.name)));
-        for (job, named, what) in jobs.chain(alerting) {
+        for (job, named, what) in jobs.chain(alerting).chain(queues) {
             if job.has_secret && !is_encrypted {
                 refuse(what, "it contains a secret", NEEDS_SECRET);
             } else if !named.is_empty() && !is_encrypted {

@@ -114,6 +114,8 @@ impl ConfigurationDir {
     pub fn config(&self, content: &ConfigurationContent) -> Result<Config, String> {
         let mut config = koios_config::parse(&content.text, "").map_err(|e| e.to_string())?;
         config.koios.security.paths_mut().into_iter().for_each(|path| *path = self.place(path));
+        let of_queues = config.remote_write.iter_mut().flat_map(|queue| queue.paths_mut());
+        of_queues.for_each(|path| *path = self.place(path));
         let sets = config.alerting.alertmanagers.iter_mut().map(|set| &mut set.targets);
         for job in config.scrape_configs.iter_mut().chain(sets) {
             job.replace_paths(&mut |path| self.place(path));

@@ -5,7 +5,7 @@
 //! of returning incomplete data.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use koios_chunk::{Chunk, InternedList, SeriesChunks, Window};
@@ -13,6 +13,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, TextSet};
 use koios_query::traits::{FoundCopies, FoundSeries};
 use koios_query::{HeadError, HeadReader};
+use koios_sender::ArrivalLog;
 use koios_tsdb::{self as tsdb, HeadStats, HeadView, SeriesExemplars};
 
 use super::head_metrics::WalMetrics;
@@ -34,6 +35,8 @@ impl From<ShardNotOpen> for HeadError {
 /// Views by shard number.
 pub struct HeadViews {
     pub(crate) wal_metrics: WalMetrics,
+    /// Gets what the shards accept, for remote write. It is set before they open.
+    pub(crate) arrivals: OnceLock<Arc<ArrivalLog>>,
     places: Vec<ArcSwapOption<HeadView>>,
 }
 
@@ -42,6 +45,7 @@ impl HeadViews {
     pub fn new(shards: usize) -> Self {
         Self {
             wal_metrics: WalMetrics::default(),
+            arrivals: OnceLock::new(),
             places: (0..shards).map(|_| ArcSwapOption::empty()).collect(),
         }
     }
@@ -49,6 +53,11 @@ impl HeadViews {
     /// Publishes the view of a shard.
     pub fn publish(&self, shard: usize, view: Arc<HeadView>) {
         self.places[shard].store(Some(view));
+    }
+
+    /// The view of one shard, if that is open.
+    pub(crate) fn of_shard(&self, shard: usize) -> Option<Arc<HeadView>> {
+        self.places.get(shard)?.load_full()
     }
 
     /// Number of shards.

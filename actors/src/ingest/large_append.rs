@@ -91,6 +91,9 @@ impl ShardActor {
             }
             Ok(step?)
         });
+        if !matches!(step, Ok(false)) {
+            self.log_arrival(&large.batch, &large.done);
+        }
         match step {
             Ok(false) => self.large.0.push_front(large),
             Ok(true) => drop(large.reply.send(Ok(large.done))),

@@ -14,10 +14,11 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, WrapFuture};
 use koios_model::metadata::MetricMetadata;
 use koios_runtime::Tasks;
+use koios_sender::ArrivalLog;
 use koios_telemetry::Summary;
 use koios_tsdb::{
-    AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, HeadDeletion, Shard,
-    SyncMode, TruncateReport, TsdbError, WalSyncer,
+    AppendBatch, AppendResult, CheckpointJob, ExemplarAppendResult, ExemplarEntry, HeadDeletion, SeriesKey,
+    Shard, SyncMode, TruncateReport, TsdbError, WalSyncer,
 };
 
 use super::error::IngestError;
@@ -39,6 +40,7 @@ pub struct ShardActor {
     syncs: Summary,
     tasks: Tasks,
     pub(super) large: LargeAppends,
+    arrivals: Option<Arc<ArrivalLog>>,
     _exit_guard: ExitGuard,
 }
 
@@ -63,7 +65,23 @@ impl ShardActor {
         if let Err(why) = &shard {
             tracing::error!(shard = number, err = why, "cannot open a shard of the head; writes to it fail");
         }
-        Self { number, shard, syncs, tasks, large: LargeAppends::default(), _exit_guard: exit_guard }
+        let arrivals = heads.arrivals.get().cloned();
+        Self {
+            number,
+            shard,
+            syncs,
+            tasks,
+            large: LargeAppends::default(),
+            arrivals,
+            _exit_guard: exit_guard,
+        }
+    }
+
+    /// Passes samples that have become readable on to remote write.
+    pub(super) fn log_arrival(&self, batch: &AppendBatch, result: &AppendResult) {
+        if let Some(log) = &self.arrivals {
+            log.add_samples(self.number as u16, &batch.entries, result);
+        }
     }
 
     /// After a failed sync: writes the WAL again on a separate thread, and retries later if that fails. Reads
@@ -168,7 +186,10 @@ impl Handler<BoundedMessage<Append>> for ShardActor {
             .map(|(shard, committer)| (shard.sync_mode() == SyncMode::Batch).then(|| committer.clone()));
         let appended = match m.body.0 {
             large if part_len(&large.entries) < large.entries.len() => Err(self.append_in_parts(large, ctx)),
-            batch => Ok(self.open_shard().and_then(|(shard, _)| Ok(shard.append(&batch)?))),
+            batch => {
+                let appended = self.open_shard().and_then(|(shard, _)| Ok(shard.append(&batch)?));
+                Ok(appended.inspect(|result| self.log_arrival(&batch, result)))
+            }
         };
         Box::pin(async move {
             let (wait, appended) = match appended {
@@ -218,7 +239,17 @@ impl Handler<BoundedMessage<AppendExemplars>> for ShardActor {
 
     fn handle(&mut self, m: BoundedMessage<AppendExemplars>, _: &mut Context<Self>) -> Self::Result {
         let (shard, _) = self.open_shard()?;
-        Ok(shard.append_exemplars(&m.body.0)?)
+        let (result, view) = (shard.append_exemplars(&m.body.0)?, shard.view());
+        if let Some(log) = self.arrivals.as_ref().filter(|log| log.is_on() && result.stored > 0) {
+            let is_accepted = |at: &usize| result.rejected.binary_search_by_key(at, |(at, _)| *at).is_err();
+            let accepted = m.body.0.into_iter().enumerate().filter(|(at, _)| is_accepted(at));
+            let with_labels = accepted.filter_map(|(_, entry)| match entry.series {
+                SeriesKey::Ref(reference) => Some((view.series(reference)?.1, entry.exemplar)),
+                SeriesKey::New(_, labels) => Some((labels, entry.exemplar)),
+            });
+            log.add_exemplars(&Vec::from_iter(with_labels));
+        }
+        Ok(result)
     }
 }
 

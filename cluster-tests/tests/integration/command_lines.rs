@@ -57,7 +57,7 @@ const PROMETHEUS: [UsualLine; 6] = [
     (
         "agent",
         "",
-        3,
+        1,
         "--agent --config.file=p.yml --storage.agent.path=$DATA --no-auto-gomaxprocs --log.format=json",
     ),
 ];

@@ -75,6 +75,7 @@ mod resource_limits;
 mod restarts;
 mod rules;
 mod security;
+mod sending;
 mod shared_compaction;
 mod shared_with_thanos;
 mod sidecar;

@@ -43,6 +43,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("remote", 5, &[]),
     ("transfer", 6, &[]),
     ("query", 6, &[]),
+    ("sender", 6, &[]),
     ("frontend", 7, &[]),
     ("sidecar", 7, &[]),
     ("status", 7, &[]),

@@ -1,5 +1,5 @@
 //! The part of a configuration that belongs to the cluster and not to one node: scrape jobs, rule files,
-//! `alerting`, `global`, `koios.scrape`, `koios.security`.
+//! `alerting`, `remote_write`, `global`, `koios.scrape`, `koios.security`.
 //!
 //! Renders this part as YAML that has the same meaning on every node: included files are merged, environment
 //! variables are expanded, and paths are those of the node that has the file. Name, zone, addresses, storage
@@ -24,7 +24,7 @@ pub(crate) struct Marks {
     pub(crate) paths: Vec<(YamlSpan, PathBuf)>,
 }
 
-/// A scrape job, or the section `alerting`, that other nodes may use.
+/// A scrape job, or the section `alerting` or `remote_write`, that other nodes may use.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SharedJob {
     /// `job_name`.
@@ -51,6 +51,8 @@ pub struct ClusterPart {
     pub jobs: Vec<SharedJob>,
     /// The section `alerting`, unless it is empty.
     pub alerting: Option<SharedJob>,
+    /// The section `remote_write`, unless it is empty.
+    pub remote_write: Option<SharedJob>,
     /// `koios.security`, indented as a field of `koios`.
     security: Option<SharedJob>,
 }
@@ -75,6 +77,7 @@ impl ClusterPart {
         };
         let security = |node| SharedJob::of("koios.security", node, marks, |n| field_text("security", n, 2));
         let alerting = |node| SharedJob::of("alerting", node, marks, |n| field_text("alerting", n, 0));
+        let writers = |node| SharedJob::of("remote_write", node, marks, |n| field_text("remote_write", n, 0));
         Self {
             head: head(expanded),
             shown_head: head(written),
@@ -83,11 +86,13 @@ impl ClusterPart {
             jobs: jobs(root, &config.scrape_configs, marks),
             security: of_koios("security").map(security),
             alerting: root.get("alerting").filter(|node| !node.is_empty()).map(alerting),
+            remote_write: root.get("remote_write").filter(|node| !node.is_empty()).map(writers),
         }
     }
 
     /// Name and text of each part, as written and without secrets. Two configurations are equal if all their
-    /// parts are equal. `alerting` is none of them, so that nodes of versions that do not share it agree.
+    /// parts are equal. `alerting` and `remote_write` are none of them, so that nodes of versions that do not share
+    /// them agree.
     pub fn shown(&self) -> impl Iterator<Item = (String, &str)> {
         let first = [("global".to_owned(), &*self.shown_head), ("rule_files".to_owned(), &*self.shown_rules)];
         let jobs = self.jobs.iter().map(|j| (format!("job {}", j.name), &*j.shown));
@@ -95,7 +100,7 @@ impl ClusterPart {
         first.into_iter().filter(|(_, text)| !text.is_empty()).chain(security).chain(jobs)
     }
 
-    /// YAML that contains secrets. It has the jobs and `alerting` where `takes` is true, and the rule files
+    /// YAML that contains secrets. It has the jobs and sections where `takes` is true, and the rule files
     /// if `with_rules` is set.
     pub fn text(&self, with_rules: bool, takes: &dyn Fn(&SharedJob) -> bool) -> String {
         let mut out = self.head.clone();
@@ -110,7 +115,9 @@ impl ClusterPart {
             let files = self.rule_files.iter().map(|p| scalar(p.to_string_lossy().into_owned(), false));
             write_map(&mut out, &[entry("rule_files", YamlKind::Seq(files.collect()))], 0);
         }
-        out.extend(self.alerting.iter().filter(|a| takes(a)).map(|a| a.text.reveal()));
+        out.extend(
+            self.alerting.iter().chain(&self.remote_write).filter(|a| takes(a)).map(|a| a.text.reveal()),
+        );
         out.push_str("scrape_configs:\n");
         self.jobs.iter().filter(|j| takes(j)).for_each(|j| out.push_str(j.text.reveal()));
         out

@@ -13,6 +13,7 @@
 //! allocated based on a size that the file claims.
 
 mod alerting;
+mod cloud_logins;
 mod cluster_part;
 mod compaction;
 mod config_file;
@@ -38,6 +39,7 @@ mod thanos_alerting;
 mod web;
 
 pub use alerting::{AlertingConfig, AlertmanagerConfig};
+pub use cloud_logins::{AzureAd, AzureCloud, AzureMethod, GoogleIam};
 pub use cluster_part::{ClusterPart, SharedJob};
 pub use compaction::CompactSection;
 pub use config_file::{Config, load, parse, parse_with_env};

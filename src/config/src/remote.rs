@@ -1,5 +1,9 @@
 //! `remote_write:` and `remote_read:`.
 
+use std::path::PathBuf;
+
+use crate::cloud_logins::{AzureAd, GoogleIam, azure_ad, google_iam};
+use crate::cluster_part::secret_sources;
 use crate::http_client::{HttpClientConfig, SecretSource, check_header, source, url};
 use crate::name_schemes::NameScheme;
 use crate::reader::section_reader::Section;
@@ -90,13 +94,15 @@ pub struct MetadataConfig {
     pub max_samples_per_send: u64,
 }
 
-/// One entry of `remote_write:`. It receives all ingested samples.
+/// One entry of `remote_write:`. It receives all samples of one tenant.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RemoteWriteConfig {
     /// URL of the endpoint.
     pub url: MaskedUrl,
     /// Unique name for metrics and log messages.
     pub name: Option<String>,
+    /// Whose samples are sent; `None` for the default tenant.
+    pub tenant: Option<String>,
     /// Message type.
     pub protocol: RemoteWriteProtocol,
     /// Timeout of one request, milliseconds.
@@ -109,16 +115,31 @@ pub struct RemoteWriteConfig {
     pub send_exemplars: bool,
     /// Whether requests include native histograms beside floats.
     pub send_native_histograms: bool,
-    /// Resolve the host name again for each connection.
+    /// Whether each connection goes to a random address of the host.
     pub round_robin_dns: bool,
     /// AWS signing.
     pub sigv4: Option<SigV4>,
+    /// Login to Azure.
+    pub azure_ad: Option<AzureAd>,
+    /// Login to Google Cloud.
+    pub google_iam: Option<GoogleIam>,
     /// HTTP client settings. HTTP/2 is disabled by default.
     pub http: HttpClientConfig,
     /// Settings of the queue.
     pub queue: QueueConfig,
     /// Settings for sending metadata.
     pub metadata: MetadataConfig,
+}
+
+impl RemoteWriteConfig {
+    /// The path of every file with a certificate or a secret. The token of an Azure workload identity is not among them: it
+    /// belongs to one pod, and is replaced often.
+    pub fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
+        let of_aws = self.sigv4.iter_mut().filter_map(|sigv4| sigv4.secret_key.as_mut());
+        let of_google = self.google_iam.iter_mut().filter_map(|google| google.credentials_file.as_mut());
+        let sources = secret_sources(&mut self.http).into_iter().chain(of_aws);
+        sources.filter_map(SecretSource::path_mut).chain(of_google).collect()
+    }
 }
 
 /// One entry of `remote_read:`, a source of samples for queries.
@@ -187,12 +208,23 @@ fn write(s: &mut Section<'_>, scheme: NameScheme, seen: &mut Vec<(String, YamlSp
     let (url, name) = endpoint(s, seen);
     let mut http = HttpClientConfig::read(s);
     http.enable_http2 = s.flag("enable_http2");
-    // Nothing is sent, so these logins are not needed.
-    s.skip("azuread");
-    s.skip("google_iam");
+    const LOGINS: [&str; 8] = [
+        "sigv4",
+        "azuread",
+        "google_iam",
+        "basic_auth",
+        "authorization",
+        "oauth2",
+        "bearer_token",
+        "bearer_token_file",
+    ];
+    for (at, cloud) in LOGINS[..3].iter().enumerate() {
+        LOGINS[at + 1..].iter().for_each(|other| s.exclusive(cloud, other));
+    }
     RemoteWriteConfig {
         url,
         name,
+        tenant: s.parsed("tenant", 1208, tenant),
         protocol: s.one_of("protobuf_message", PROTOCOLS).unwrap_or_default(),
         remote_timeout_ms: s.nonzero_duration("remote_timeout").unwrap_or(30_000),
         headers: plain_headers(s),
@@ -201,10 +233,23 @@ fn write(s: &mut Section<'_>, scheme: NameScheme, seen: &mut Vec<(String, YamlSp
         send_native_histograms: s.flag("send_native_histograms"),
         round_robin_dns: s.flag("round_robin_dns"),
         sigv4: s.nested("sigv4", sigv4),
+        azure_ad: s.nested("azuread", azure_ad),
+        google_iam: s.nested("google_iam", google_iam),
         http,
         queue: s.nested("queue_config", queue).unwrap_or_default(),
         metadata: s.nested("metadata_config", metadata).unwrap_or_default(),
     }
+}
+
+fn tenant(name: &str) -> Result<String, (String, String)> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+    if (1..=150).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(name.to_owned());
+    }
+    Err((
+        format!("{name:?} is not the name of a tenant"),
+        "use up to 150 letters, digits, `_`, `.` and `-`".to_owned(),
+    ))
 }
 
 impl Default for QueueConfig {

@@ -184,6 +184,8 @@ impl ArgumentReader<'_> {
         for feature in list.split(',') {
             match prometheus::OLD_FEATURES.iter().find(|(old, _)| *old == feature.trim()) {
                 Some((old, why)) => self.ignore(&format!("enable-feature={old}"), why),
+                // Prometheus 2 has no flag for it.
+                None if feature.trim() == "agent" => self.kept.push(("agent".to_owned(), None)),
                 None => self.kept.push(("enable-feature".to_owned(), Some(feature.into()))),
             }
         }

@@ -18,14 +18,16 @@ pub const FLAGS: &[FlagGroup] = &[
     (&[Prometheus], "help-long help-man", Renamed("help")),
     (&[Prometheus], "storage.tsdb.retention=", Renamed("storage.tsdb.retention.time")),
     (&[Prometheus], "web.config.file=", Own),
+    (&[Prometheus], "agent storage.remote.flush-deadline=", Own),
+    (&[Prometheus], "storage.agent.path=", Renamed("storage.path")),
+    (&[Prometheus], "storage.agent.retention.max-time=", Renamed("storage.tsdb.retention.time")),
     (
         &[Prometheus],
-        "agent storage.agent.checkpoint-batch-size= storage.agent.checkpoint-from-in-memory-series \
-         storage.agent.no-lockfile storage.agent.path= storage.agent.retention.max-time= \
-         storage.agent.retention.min-time= storage.agent.use-lockfile storage.agent.wal-compression \
-         storage.agent.wal-compression-type= storage.agent.wal-segment-size= \
+        "storage.agent.checkpoint-batch-size= storage.agent.checkpoint-from-in-memory-series \
+         storage.agent.no-lockfile storage.agent.retention.min-time= storage.agent.use-lockfile \
+         storage.agent.wal-compression storage.agent.wal-compression-type= storage.agent.wal-segment-size= \
          storage.agent.wal-truncate-frequency=",
-        NoEffect("Koios stores the samples itself and has no agent mode"),
+        NoEffect("an agent has the same storage as other nodes"),
     ),
     (
         &[Prometheus],
@@ -60,11 +62,6 @@ pub const FLAGS: &[FlagGroup] = &[
         &[Prometheus],
         "scrape.name-escaping-scheme=",
         NoEffect("`metric_name_escaping_scheme` in the configuration does that"),
-    ),
-    (
-        &[Prometheus],
-        "storage.remote.flush-deadline=",
-        NoEffect("sending samples by remote write is not implemented"),
     ),
     (
         &[Prometheus],
@@ -131,8 +128,7 @@ pub const FLAGS: &[FlagGroup] = &[
 ];
 
 /// Values of `--enable-feature` that only older versions of Prometheus and Thanos have, and why they have no effect.
-pub const OLD_FEATURES: [(&str, &str); 8] = [
-    ("agent", "Koios has no agent mode"),
+pub const OLD_FEATURES: [(&str, &str); 7] = [
     ("auto-gomaxprocs", "there is no Go runtime to tune"),
     ("auto-gomemlimit", "there is no Go runtime to tune"),
     ("expand-external-labels", "variables in external labels are always expanded"),

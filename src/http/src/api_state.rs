@@ -151,6 +151,8 @@ pub struct ApiState {
     pub lifecycle: bool,
     /// Whether `/api/v1/admin` is enabled.
     pub admin: bool,
+    /// Whether the node only scrapes and sends, and refuses queries.
+    pub is_agent: bool,
     /// What only the pages need.
     pub pages: crate::pages::PageState,
     /// Counts and durations of requests.

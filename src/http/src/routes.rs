@@ -7,9 +7,10 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::{Error, FromRequest, Handler, HttpResponse, Resource, Responder, web};
 
-use koios_model::Regexp;
+use koios_model::{ErrorCode, Regexp};
 
 use crate::api_state::{ApiState, Readiness};
+use crate::codec::response::ApiError;
 use crate::{api, drain, lifecycle, pages};
 
 /// The origins whose web pages may read the API.
@@ -162,6 +163,13 @@ fn always_answers(path: &str) -> bool {
     ALWAYS.contains(&path) || path == "/api/v1/cluster" || path.starts_with("/api/v1/cluster/")
 }
 
+/// Whether a path below `/api/v1` reads samples or rules, which Prometheus refuses in agent mode.
+fn is_refused_by_agents(path: &str) -> bool {
+    let first = path.trim_start_matches("/api/v1/").split('/').next().unwrap_or_default();
+    first.starts_with("query")
+        || ["series", "labels", "label", "search", "read", "rules", "alerts"].contains(&first)
+}
+
 async fn around_api(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
@@ -179,6 +187,9 @@ async fn around_api(
         request.into_response(HttpResponse::NoContent().finish())
     } else if starting && !always_answers(request.path()) {
         request.into_response(lifecycle::not_ready(Readiness::Starting))
+    } else if state.as_ref().is_some_and(|s| s.is_agent) && is_refused_by_agents(request.path()) {
+        let message = "unavailable with Prometheus Agent: this node was started with --agent".to_owned();
+        request.into_response(HttpResponse::from_error(ApiError { code: ErrorCode::Execution, message }))
     } else if let Some(downstream) = downstream.and_then(|s| s.downstream.as_ref()) {
         let answer = downstream.pass_on(&mut request).await;
         request.into_response(answer.unwrap_or_else(HttpResponse::from_error))

@@ -35,6 +35,7 @@ pub struct NodeApiHandler {
     pub registry: Arc<Registry>,
     pub gossip: Arc<Gossip>,
     pub peers: Arc<PeerClients>,
+    pub queues: Arc<koios_actors::sending::RemoteWriteQueues>,
     pub discovery: Mailbox<Discovery>,
     pub loader: ConfigLoaderHandle,
     pub rules: Arc<RuleComponents>,

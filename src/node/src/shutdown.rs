@@ -1,8 +1,8 @@
 //! The shutdown sequence of a node after SIGTERM.
 //!
 //! Steps: wait until no other node is leaving (`DepartureHandle`), release the compaction of a shared
-//! bucket, notify the peers, hand over the targets, stop scraping and writes, and write the head to blocks
-//! and upload them. Then delete the WAL archive or copy the blocks to the remaining nodes,
+//! bucket, notify the peers, hand over the targets, stop scraping and writes, wait for remote write, and write
+//! the head to blocks and upload them. Then delete the WAL archive or copy the blocks to the remaining nodes,
 //! announce the exit, stop serving, sync the WAL, and replace it with
 //! checkpoints, which the next start reads faster. Each step has a timeout, and a failed step does not stop
 //! the rest. A second signal ends the process immediately. While the node waits, it already copies finished
@@ -22,6 +22,7 @@ use koios_actors::compaction::shared_bucket::CompactionStop;
 use koios_actors::ingest::scrape::StopAllJobs;
 use koios_actors::ingest::scrape::discovery::Discovery;
 use koios_actors::ingest::{Checkpoint, ShardRouter, SyncWal};
+use koios_actors::sending::RemoteWriteQueues;
 use koios_actors::upload::{BlockUploader, CutAll, FinishArchive, WalArchiver};
 use koios_cluster::{EventLog, Gossip, NodeState};
 use koios_http::Readiness;
@@ -36,6 +37,7 @@ pub struct DrainContext {
     pub gossip_interval: Duration,
     pub membership: Mailbox<Membership>,
     pub discovery: Mailbox<Discovery>,
+    pub queues: Arc<RemoteWriteQueues>,
     pub uploader: Mailbox<BlockUploader>,
     /// `None` if there is no WAL archive.
     pub archiver: Option<Mailbox<WalArchiver>>,
@@ -66,6 +68,7 @@ impl DrainContext {
         let news = if alone { Duration::ZERO } else { self.gossip_interval * 2 };
         run_step("tell peers", STEP_TIMEOUT, self.announce(NodeState::Draining, news)).await;
         run_step("stop scraping", STEP_TIMEOUT, self.stop_scraping()).await;
+        run_step("send the waiting samples", CUT_TIMEOUT, self.queues.stop().map(Ok)).await;
         run_step("write the head to a block and upload it", CUT_TIMEOUT, self.upload_head()).await;
         if let Some(archiver) = &self.archiver {
             let finish = async { Ok(archiver.ask(FinishArchive, STEP_TIMEOUT).await??) };

@@ -188,6 +188,9 @@ impl RunningNode {
             WritePath::start(settings, components, gossip, &peers, &registry);
         let rules =
             RuleComponents::start(settings, components, gossip, &peers, &frontend, distributor, &registry);
+        let generation = self.me.generation.value;
+        let queues =
+            remote_write::start_queues(settings, components, gossip, &querier, generation, &registry);
         let sources = components.ingest.sources(settings, gossip, &peers);
         self.metric_sources(&receiver, &frontend, &sources).register(&registry);
         let departure = DepartureComponents::start(settings, &self.me, components, gossip, &peers);
@@ -206,7 +209,8 @@ impl RunningNode {
             registry,
             gossip: gossip.clone(),
             peers: peers.clone(),
-            loader: start_loader(settings, components, gossip, &peers, &frontend, &rules.rules, &discovery),
+            loader: start_loader(settings, components, gossip, &frontend, &rules.rules, &discovery, &queues),
+            queues,
             discovery,
             rules,
             history: components.history_import(settings, gossip),
@@ -249,6 +253,7 @@ impl RunningNode {
             request_metrics: RequestMetrics::register(&api.registry),
             lifecycle: settings.args.web_enable_lifecycle,
             admin: settings.args.web_enable_admin_api,
+            is_agent: settings.args.sending.agent,
             pages: crate::settings::pages::state(settings, components, self.gossiping.gossip.record().http),
             events: components.events.clone(),
             replicas: settings.config.koios.scrape.replicas,
@@ -345,6 +350,7 @@ impl RunningNode {
                 &components.blocks,
             ),
             discovery: api.discovery.clone(),
+            queues: api.queues.clone(),
             uploader: components.blocks.open_uploader(&self.me.log_id(settings)?, gossip),
             archiver: components.blocks.open_wal_archive(settings, &self.me, gossip),
             shared_compaction: components.blocks.start_compaction(settings, gossip),

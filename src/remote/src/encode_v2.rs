@@ -119,7 +119,8 @@ fn put_exemplar<'a>(symbols: &mut SymbolTable<'a>, e: &'a Exemplar, out: &mut Ve
     put_bytes(out, 4, &message);
 }
 
-pub(crate) fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
+/// Appends the fields of a histogram with integer counts, but for its timestamps. Both versions have the same.
+pub fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
     put_int(out, 1, h.count);
     put_double(out, 3, h.sum);
     put_int(out, 4, zigzag(i64::from(h.schema)));
@@ -136,7 +137,8 @@ pub(crate) fn put_int_histogram(out: &mut Vec<u8>, h: &IntHistogram) {
     put_custom(out, h.schema, &h.custom_values);
 }
 
-pub(crate) fn put_float_histogram(out: &mut Vec<u8>, h: &FloatHistogram) {
+/// As `put_int_histogram`, for float counts.
+pub fn put_float_histogram(out: &mut Vec<u8>, h: &FloatHistogram) {
     // These two fields select between integer and float, so they are written even when they are 0.
     put_double(out, 2, h.count);
     put_double(out, 3, h.sum);
@@ -166,17 +168,23 @@ fn put_spans(out: &mut Vec<u8>, field: u64, spans: &[BucketSpan]) {
     }
 }
 
-pub(crate) fn put_int(out: &mut Vec<u8>, field: u64, v: u64) {
+/// Appends a protobuf field with a varint.
+#[inline]
+pub fn put_int(out: &mut Vec<u8>, field: u64, v: u64) {
     put_uvarint(out, field << 3);
     put_uvarint(out, v);
 }
 
-pub(crate) fn put_double(out: &mut Vec<u8>, field: u64, v: f64) {
+/// Appends a protobuf field with a float.
+#[inline]
+pub fn put_double(out: &mut Vec<u8>, field: u64, v: f64) {
     put_uvarint(out, field << 3 | 1);
     out.extend_from_slice(&v.to_bits().to_le_bytes());
 }
 
-pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
+/// Appends a protobuf field with a text or a message.
+#[inline]
+pub fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
     put_uvarint(out, field << 3 | 2);
     put_uvarint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

@@ -93,7 +93,8 @@ struct HistogramCells {
 pub const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 impl Histogram {
-    pub(crate) fn new(bounds: Arc<[f64]>) -> Self {
+    /// A histogram with these ascending upper bounds that no registry knows, for a collector.
+    pub fn new(bounds: Arc<[f64]>) -> Self {
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self(Arc::new(HistogramCells { bounds, counts, sum: AtomicU64::new(0) }))
     }

@@ -9,11 +9,6 @@ use koios_config::{Config, MinTlsVersion, OtlpConfig, ScrapeConfig};
 pub fn unsupported_settings(config: &Config) -> Vec<String> {
     let without_effect = [
         (
-            "remote_write",
-            !config.remote_write.is_empty(),
-            "sending samples by remote write is not implemented",
-        ),
-        (
             "remote_read",
             !config.remote_read.is_empty(),
             "remote read from other servers is not implemented; see --endpoint and --prometheus.url",
@@ -69,7 +64,7 @@ mod tests {
                     alerting: {alertmanagers: [{static_configs: [{targets: ['a:1']}]}]}\n\
                     global: {query_log_file: q, scrape_failure_log_file: s}\nruntime: {gogc: -1}\n\
                     scrape_configs: [{job_name: a, dns_sd_configs: [{}], tls_config: {min_version: TLS10}}]";
-        let all = "remote_write remote_read otlp tracing \
+        let all = "remote_read otlp tracing \
                    runtime.gogc dns_sd_configs TLS10";
         assert_eq!(names(text), all.split(' ').collect::<Vec<_>>());
     }

@@ -30,7 +30,10 @@ const METRIC_GROUPS: &[Group] = &[
     ("Cluster", &["koios_cluster_", "koios_gossip_", "koios_peer_", "koios_safe_to_stop"]),
     ("Scraping", &["koios_scrape_", "prometheus_target_"]),
     ("Service discovery", &["koios_sd_", "prometheus_sd_"]),
-    ("Remote write", &["koios_remote_write_", "koios_ha_", "prometheus_api_remote_write_"]),
+    (
+        "Remote write",
+        &["koios_remote_write_", "koios_ha_", "prometheus_api_remote_write_", "prometheus_remote_storage_"],
+    ),
     ("Head and WAL", &["koios_head_", "koios_wal_", "prometheus_tsdb_"]),
     (
         "Blocks and buckets",
@@ -120,6 +123,7 @@ async fn busy_node(dir: &Path, target: &Exporter, kubernetes: &ApiServer, other:
             "eureka_sd_configs": [{ "server": format!("http://{}", other.addr) }],
             "kubernetes_sd_configs": [kubernetes.entry(json!({ "role": "service" }))],
         }],
+        "remote_write": [{ "url": format!("http://{}", other.addr) }],
         "koios": { "receive": { "accept_ha_samples": true } },
     });
     let limits = json!({ "limits": { "max_global_series_per_user": 1 } });

@@ -28,7 +28,8 @@ pub fn is_preferred(a: f64, b: f64, is_up: bool) -> bool {
     wins((ReplicaSlot(0), a), (ReplicaSlot(0), b), is_up)
 }
 
-fn wins(a: (ReplicaSlot, f64), b: (ReplicaSlot, f64), is_up: bool) -> bool {
+/// Whether the sample `a` is kept where `b` has the same timestamp. Each is a slot and a value.
+pub fn wins(a: (ReplicaSlot, f64), b: (ReplicaSlot, f64), is_up: bool) -> bool {
     if is_stale(a.1) != is_stale(b.1) {
         return is_stale(b.1);
     }

@@ -31,7 +31,7 @@ use koios_model::{ReplicaSlot, SampleColumns};
 use crate::{Aggregate, Chunk, ChunkError, Encoding};
 pub use counter::CounterTotals;
 pub use downsampled::{ChunkAggregate, FIVE_MINUTES, HOUR, window_end, window_start};
-pub use exact::is_preferred;
+pub use exact::{is_preferred, wins};
 
 /// Samples in a chunk that is encoded again, as in the head.
 const SAMPLES_PER_CHUNK: usize = 120;

@@ -43,7 +43,8 @@ fn it_reads_the_same_wherever_it_is_read() {
     );
     assert_eq!((there.global.query_log_file, there.koios.scrape.replicas), (None, 3));
     assert_eq!((there.koios.node.name, there.koios.cluster.secret_file), (None, None));
-    assert!(there.remote_write.is_empty() && there.koios.storage == Config::default().koios.storage);
+    assert_eq!(there.remote_write, config.remote_write);
+    assert_eq!(there.koios.storage, Config::default().koios.storage);
 }
 
 #[test]

@@ -12,13 +12,13 @@ use koios_actors::configuration::{
 use koios_actors::ingest::scrape::discovery::ScrapeJobs;
 use koios_actors::ingest::scrape::{ApplyConfig, Discovery};
 use koios_actors::rules::NodeRules;
+use koios_actors::sending::RemoteWriteQueues;
 use koios_cluster::{EventLog, Gossip, KeyRing};
 use koios_compact::retention::Retention;
 use koios_config::Config;
 use koios_frontend::Frontend;
 use koios_model::{Labels, Reloadable};
 use koios_notifier::Notifier;
-use koios_peer::PeerClients;
 use koios_security::NodeSecurity;
 
 use super::{IngestComponents, NodeComponents};
@@ -34,10 +34,10 @@ pub fn start_loader(
     settings: &Settings,
     components: &NodeComponents,
     gossip: &Arc<Gossip>,
-    peers: &Arc<PeerClients>,
     frontend: &Arc<Frontend>,
     rules: &Arc<NodeRules>,
     discovery: &Mailbox<Discovery>,
+    queues: &Arc<RemoteWriteQueues>,
 ) -> ConfigLoaderHandle {
     let events = &components.events;
     let setup = ConfigLoaderSetup {
@@ -55,11 +55,12 @@ pub fn start_loader(
             retention: components.blocks.retention.clone(),
             subquery_step_ms: components.queries.subquery_step_ms.clone(),
             discovery: discovery.clone(),
+            queues: queues.clone(),
             events: events.clone(),
         }),
         rules: rules.clone(),
         gossip: gossip.clone(),
-        peers: peers.clone(),
+        peers: frontend.querier().coordinator().peers.clone(),
         calls: components.cluster.calls.clone(),
         events: events.clone(),
         clock: components.runtime.clock.clone(),
@@ -81,6 +82,7 @@ struct ConfiguredComponents {
     retention: Reloadable<Retention>,
     subquery_step_ms: Reloadable<i64>,
     discovery: Mailbox<Discovery>,
+    queues: Arc<RemoteWriteQueues>,
     events: Arc<EventLog>,
 }
 
@@ -94,6 +96,7 @@ impl ConfiguredComponents {
         self.args.tenants.check(config)?;
         self.security.apply(config);
         self.notifier.apply(crate::settings::alerting::notifier_config(&self.args, config)?);
+        self.queues.apply(config);
         self.apply_jobs(jobs::configured(config)).await?;
         self.external_labels.set(config.external_labels().clone());
         let step_ms = self.args.subquery_step_or(config.global.evaluation_interval_ms);
@@ -139,6 +142,7 @@ impl ConfigurableNode for ConfiguredComponents {
     }
 
     async fn scrape_own_nodes(&self) -> Result<(), ApplyError> {
+        self.queues.apply(&Config::default());
         self.apply_jobs(jobs::built_in(self.args.replaces_thanos)).await
     }
 }

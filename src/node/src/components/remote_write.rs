@@ -1,15 +1,19 @@
-//! Connects the path of pushed samples: receiver, HA pairs, distributor, and the shards of this node.
+//! Connects the path of pushed samples: receiver, HA pairs, distributor, and the shards of this node. Starts the
+//! queues that send samples.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
 use koios_actors::ingest::ha_tracker::HaElections;
 use koios_actors::ingest::partition_guard::PartitionGuard;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplicaWriter, write_limits};
+use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
 use koios_peer::PeerClients;
 use koios_peer::ReplicaWriter;
+use koios_query::Querier;
 use koios_remote::{Receiver, SeriesCache, WriteBackend, WriteProtocol};
 use koios_telemetry::Registry;
 
@@ -95,6 +99,30 @@ impl WritePath {
         });
         Self { distributor, receiver, replica_writer }
     }
+}
+
+/// Starts the queues of `remote_write:`, before the shards open.
+pub fn start_queues(
+    settings: &Settings,
+    components: &NodeComponents,
+    gossip: &Arc<Gossip>,
+    querier: &Arc<Querier>,
+    generation: u64,
+    registry: &Registry,
+) -> Arc<RemoteWriteQueues> {
+    let setup = SendingSetup {
+        gossip: gossip.clone(),
+        generation,
+        peers: querier.coordinator().peers.clone(),
+        calls: components.cluster.calls.clone(),
+        querier: querier.clone(),
+        heads: components.ingest.heads.clone(),
+        targets: components.ingest.target_registry.clone(),
+        problems: components.queries.problems.clone(),
+        storage: settings.args.storage_path.clone(),
+        flush_deadline: Duration::from_millis(settings.args.sending.flush_deadline_ms.unsigned_abs()),
+    };
+    RemoteWriteQueues::start(&components.runtime, setup, &settings.config, registry)
 }
 
 /// Whether flag and role enable remote write on this node.

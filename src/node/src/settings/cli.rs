@@ -108,8 +108,14 @@ pub struct RunArgs {
     /// File with the shared secret of the cluster. It must be the same on every node.
     #[arg(long = "cluster.secret-file", env = "KOIOS_CLUSTER_SECRET_FILE", value_name = "FILE")]
     pub cluster_secret_file: Option<PathBuf>,
-    /// Data directory of this node.
-    #[arg(long = "storage.path", alias = "storage.tsdb.path", default_value = "./data", value_name = "DIR")]
+    /// Data directory of this node. With --agent, the default is ./data-agent.
+    #[arg(
+        long = "storage.path",
+        alias = "storage.tsdb.path",
+        default_value = "./data",
+        default_value_if("agent", "true", "./data-agent"),
+        value_name = "DIR"
+    )]
     pub storage_path: PathBuf,
     /// How long to keep samples in local storage. Default: 15d, or no limit if a size is set. 0: no limit.
     #[arg(long = "storage.tsdb.retention.time", value_name = "DURATION")]
@@ -239,6 +245,8 @@ pub struct RunArgs {
     pub web_remote_write_messages: Vec<String>,
     #[command(flatten)]
     pub rules: crate::settings::rules::RuleArgs,
+    #[command(flatten)]
+    pub sending: crate::settings::agent::SendingArgs,
     /// The sidecar role.
     #[command(flatten)]
     pub sidecar: koios_sidecar::SidecarArgs,

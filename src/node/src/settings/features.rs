@@ -37,7 +37,7 @@ const FLAGS: [(&str, FeatureEffect); 32] = [
     ("fast-startup", Missing),
     ("histograms-st-encoding", FeatureEffect::HistogramStartEncoding),
     ("memory-snapshot-on-shutdown", Missing),
-    ("metadata-wal-records", Missing),
+    ("metadata-wal-records", Always),
     ("native-histograms", Always),
     ("old-ui", Missing),
     ("ooo-native-histograms", Always),

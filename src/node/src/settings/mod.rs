@@ -4,6 +4,7 @@
 //! lines of Prometheus and Thanos, and `status_flags` lists the flags for the API. This module has the checks that need
 //! both flags and file.
 
+pub mod agent;
 pub mod alerting;
 pub mod cli;
 pub mod features;
@@ -86,6 +87,7 @@ impl Settings {
     pub fn read(args: RunArgs) -> Result<Self, String> {
         let mut config = read_config(args.config_file.as_deref()).map_err(|e| e.to_string())?;
         let found = NodeConfiguration::select(&mut config, &args.storage_path);
+        args.sending.agent.then(|| agent::apply(&mut config)).transpose()?;
         let k = &config.koios;
         // Kubernetes sets a variable for a label that the pod lacks to the empty text.
         let zone = args.zone.clone().filter(|zone| !zone.is_empty());

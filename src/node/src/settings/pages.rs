@@ -40,6 +40,8 @@ pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr)
     let mut features = vec![
         ("promql", "delayed_name_removal", engine.delayed_name_removal),
         ("promql", "type_and_unit_labels", engine.type_and_unit_labels),
+        ("prometheus", "agent_mode", settings.args.sending.agent),
+        ("prometheus", "server_mode", !settings.args.sending.agent),
         ("rules", "concurrent_rule_eval", settings.features.concurrent_rules),
         ("tsdb", "st_storage", encodings.start_timestamps),
         ("tsdb", "histograms_st_encoding", encodings.histograms_st),

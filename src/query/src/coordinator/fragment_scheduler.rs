@@ -42,7 +42,7 @@ impl SelectParams {
             series_max: self.series_max,
             bytes_max: self.bytes_max,
             samples_max: self.samples_max,
-            shard: FragmentShard::WHOLE,
+            shard: self.shard,
             may_split: false,
             max_resolution_ms: self.max_resolution_ms,
             label_mode: self.label_mode,
@@ -97,7 +97,8 @@ impl SelectParams {
         for ids in fragment_plan::group_by_time(&f.blocks, &start) {
             scopes.extend(self.block_fragments(cover, ids));
         }
-        scopes.into_iter().map(|s| (f.node.clone(), FragmentRequest { may_split: true, ..s })).collect()
+        let may_split = self.shard == FragmentShard::WHOLE;
+        scopes.into_iter().map(|s| (f.node.clone(), FragmentRequest { may_split, ..s })).collect()
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use koios_model::Matcher;
 use koios_store::ExternalLabelMode;
 
+use crate::request::fragment::FragmentShard;
 use crate::request::pending_requests::PendingRequests;
 use crate::request::query_options::EndpointOptions;
 use crate::request::query_trace::QueryTrace;
@@ -21,6 +22,8 @@ pub struct SelectParams {
     pub maxt: i64,
     /// Label matchers.
     pub matchers: Vec<Matcher>,
+    /// Which of the matching series the nodes read. It does not apply to endpoints.
+    pub shard: FragmentShard,
     /// Maximum number of series.
     pub series_max: u64,
     /// Maximum size of all chunks, bytes.
@@ -53,6 +56,7 @@ impl Default for SelectParams {
             mint: i64::MIN,
             maxt: i64::MAX,
             matchers: Vec::new(),
+            shard: FragmentShard::WHOLE,
             series_max: u64::MAX,
             bytes_max: u64::MAX,
             samples_max: u64::MAX,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use koios_chunk::{Chunk, InternedList, SeriesChunks};
 use koios_model::metadata::MetricMetadata;
-use koios_model::{Matcher, ReplicaSlot, cooperative};
+use koios_model::{Labels, Matcher, ReplicaSlot, cooperative};
 use parking_lot::{Mutex, RwLock};
 
 use super::changes::HeadChanges;
@@ -24,7 +24,7 @@ use super::totals::HeadTotals;
 use crate::encodings::HeadEncodings;
 use crate::error::TsdbError;
 use crate::options::ShardOptions;
-use crate::types::{ExemplarStats, SeriesExemplars};
+use crate::types::{ExemplarStats, SeriesExemplars, SeriesRef};
 
 /// Series that are read while the index lock is held once.
 pub(super) const PIECE: usize = 512;
@@ -160,6 +160,13 @@ impl HeadView {
             out.series.truncate(series_before);
             out.chunks.truncate(chunks_before);
         }
+    }
+
+    /// Slot and labels of the series with this reference, while the shard has it.
+    pub fn series(&self, reference: SeriesRef) -> Option<(ReplicaSlot, Labels)> {
+        let index = self.index.read();
+        let series = index.series.get(index.position_after(reference.0).checked_sub(1)?)?;
+        (series.id == reference.0 && series.cell != NO_CELL).then(|| (series.slot, index.labels(series)))
     }
 
     /// Replica slots that have series, ascending.

@@ -1,0 +1,130 @@
+//! Connects the senders of queues to the cluster: calls to the logs of all nodes, and selects of stored samples.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use koios_cluster::{ClusterView, Gossip, Member};
+use koios_model::metadata::MetricMetadata;
+use koios_model::{Exemplar, Labels, Matcher, ReplicaSlot};
+use koios_peer::{CallError, PeerCalls, PeerClients, WithData};
+use koios_query::request::fragment::{FragmentShard, SeriesForm};
+use koios_query::request::query_options::ADDRESS_LABEL;
+use koios_query::{EndpointOptions, Querier, QueryError, SelectParams};
+use koios_sender::messages::{LogReply, LogRequest};
+use koios_sender::queue::{NoReply, SelectError, StoredSelect, StoredSeries};
+use koios_sender::{ArrivalLog, Cluster, Head, TimeRange};
+use koios_tenant::STORED_LABEL;
+use koios_tsdb::SeriesRef;
+
+use crate::ingest::HeadViews;
+use crate::ingest::scrape::TargetRegistry;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most bytes of chunks in one select of a backlog.
+const SELECT_BYTES_MAX: u64 = 256 << 20;
+
+koios_peer::peer_call! {
+    /// What the sender of a remote write queue needs of a node.
+    ReadArrivals = Read("remote_write_log", LogRequest) -> WithData<LogReply>;
+}
+
+/// The head of this node, with the metadata of its targets.
+pub(super) struct LocalHead {
+    pub heads: Arc<HeadViews>,
+    pub targets: Arc<TargetRegistry>,
+}
+
+impl LocalHead {
+    /// Answers the senders of all nodes, also that of this one.
+    pub fn register(self, log: Arc<ArrivalLog>, calls: &PeerCalls) {
+        calls.register_blocking::<ReadArrivals>(move |request| {
+            let (header, data) = log.answer(request, &self);
+            Ok(WithData { header, data })
+        });
+    }
+}
+
+impl Head for LocalHead {
+    fn series(&self, shard: u16, id: SeriesRef) -> Option<(ReplicaSlot, Labels)> {
+        self.heads.of_shard(shard.into())?.series(id)
+    }
+
+    fn exemplars(&self, (from, until): TimeRange) -> Vec<(Labels, Exemplar)> {
+        let all = self.heads.exemplars(&[Vec::new()], from, until).unwrap_or_default().into_iter();
+        all.flat_map(|series| series.exemplars.into_iter().map(move |e| (series.labels.clone(), e))).collect()
+    }
+
+    fn metadata(&self) -> Vec<(String, MetricMetadata)> {
+        let scraped = self.targets.metadata(None, usize::MAX, 1).into_iter();
+        // A target must not give its families to a tenant by their names.
+        let scraped = scraped.filter(|(family, _)| !family.starts_with(STORED_LABEL));
+        let scraped = scraped.filter_map(|(family, mut entries)| Some((family, entries.pop_first()?)));
+        scraped.chain(self.heads.metadata(None).unwrap_or_default()).collect()
+    }
+}
+
+/// The cluster as this node sees it.
+pub(super) struct NodeCluster {
+    pub gossip: Arc<Gossip>,
+    pub peers: Arc<PeerClients>,
+    pub calls: PeerCalls,
+    pub querier: Arc<Querier>,
+}
+
+impl NodeCluster {
+    pub fn can_answer(&self, view: &ClusterView, node: &Member) -> bool {
+        node.name == view.me
+            || node.can_answer() && !self.peers.reachability().is_ejected(&node.name, node.generation)
+    }
+}
+
+#[async_trait]
+impl Cluster for NodeCluster {
+    fn nodes(&self) -> Vec<(String, bool)> {
+        let view = self.gossip.view();
+        view.members.values().map(|node| (node.name.clone(), self.can_answer(&view, node))).collect()
+    }
+
+    async fn ask(&self, node: &str, request: &LogRequest) -> Result<(LogReply, Vec<u8>), NoReply> {
+        let view = self.gossip.view();
+        let reply = if node == view.me {
+            self.calls.call::<ReadArrivals>(request).await.map_err(|_| NoReply::Away)
+        } else {
+            let node = view.members.get(node).ok_or(NoReply::Away)?;
+            self.peers.call::<ReadArrivals>(node, request, CALL_TIMEOUT).await.map_err(|error| match error {
+                CallError::Unknown(_) => NoReply::NoLog,
+                _ => NoReply::Away,
+            })
+        };
+        reply.map(|reply| (reply.header, reply.data))
+    }
+
+    async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError> {
+        let params = SelectParams {
+            query_id: "remote-write".to_owned(),
+            mint: select.times.0,
+            maxt: select.times.1,
+            // The limits of the tenant's queries do not apply.
+            matchers: vec![Matcher::equal(STORED_LABEL, select.tenant.unwrap_or_default())],
+            shard: FragmentShard { index: select.shard, count: select.shards },
+            series_max: select.series_max,
+            bytes_max: SELECT_BYTES_MAX,
+            // No endpoint has this address.
+            outside: EndpointOptions {
+                stores: [vec![Matcher::equal(ADDRESS_LABEL, "")]].into(),
+                via: Vec::new(),
+            },
+            ..SelectParams::default()
+        };
+        let view = self.querier.view();
+        let selected = self.querier.coordinator().select_unmerged(&view, &params, SeriesForm::Chunks).await;
+        let (mut series, gaps) = selected.map_err(|error| match error {
+            QueryError::Limit(_) | QueryError::NoMemory(_) => SelectError::TooLarge(error.to_string()),
+            _ => SelectError::Failed(error.to_string()),
+        })?;
+        // Blocks of other producers never were in a head of this cluster.
+        series.retain(|series| !series.slot.is_foreign());
+        Ok(StoredSeries { series, missing: gaps.first().map(|gap| (gap.reason_text(), gap.advice())) })
+    }
+}

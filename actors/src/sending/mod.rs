@@ -1,0 +1,259 @@
+//! The queues of `remote_write:` on this node. The crate `koios_sender` does the work.
+//!
+//! Each queue has a loop, which sends while this node is the queue's sender. A sender stays as long as it answers. When it
+//! does not, the first in rendezvous order of the ready nodes that have the queue goes on. Nodes name their queues in a
+//! report. One more loop keeps the log of arrived samples small, saves the progress, and tells `/cluster` what fails.
+
+mod cluster;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use koios_cluster::ownership::ranked;
+use koios_cluster::{Gossip, Member, NodeProblems, Problem};
+use koios_config::Config;
+use koios_model::Clock;
+use koios_peer::{PeerCalls, PeerClients, Report};
+use koios_query::Querier;
+use koios_runtime::{TaskHandle, Tasks};
+use koios_sender::request::HttpReceiver;
+use koios_sender::{ArrivalLog, Process, Queue, QueueStatus, Session, Trouble};
+use koios_telemetry::Registry;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use crate::actix_ext::NodeRuntime;
+use crate::ingest::HeadViews;
+use crate::ingest::scrape::TargetRegistry;
+use cluster::{LocalHead, NodeCluster};
+
+/// Time between two checks whether this node is to send a queue.
+const STANDBY_INTERVAL: Duration = Duration::from_millis(250);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks whether a node that stops has nothing left to send.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
+const STATE_FILE: &str = "remote-write.json";
+
+/// The ids of the queues that a node would send.
+#[derive(Serialize, Deserialize)]
+struct QueuesReport(BTreeSet<u64>);
+
+impl Report for QueuesReport {
+    const NAME: &'static str = "remote_write_queues";
+}
+
+/// What the queues need of their node.
+pub struct SendingSetup {
+    /// Who is in the cluster.
+    pub gossip: Arc<Gossip>,
+    /// The generation of this process.
+    pub generation: u64,
+    /// Clients of all peers.
+    pub peers: Arc<PeerClients>,
+    /// The calls that this node answers.
+    pub calls: PeerCalls,
+    /// Reads backlogs.
+    pub querier: Arc<Querier>,
+    /// The shards, which must not be open yet.
+    pub heads: Arc<HeadViews>,
+    /// Has the metadata of scraped families.
+    pub targets: Arc<TargetRegistry>,
+    /// What `/cluster` shows.
+    pub problems: Arc<NodeProblems>,
+    /// The storage directory.
+    pub storage: PathBuf,
+    /// How long a node that stops waits for its samples to be sent.
+    pub flush_deadline: Duration,
+}
+
+/// The remote write queues of this node.
+pub struct RemoteWriteQueues {
+    log: Arc<ArrivalLog>,
+    cluster: Arc<NodeCluster>,
+    problems: Arc<NodeProblems>,
+    flush_deadline: Duration,
+    tasks: Tasks,
+    clock: Arc<dyn Clock>,
+    /// By id.
+    running: Mutex<BTreeMap<u64, (Arc<Queue>, TaskHandle)>>,
+    /// Ends the pauses between steps.
+    hurry: Notify,
+}
+
+impl RemoteWriteQueues {
+    /// Opens the log of this node, and starts the queues of a configuration.
+    pub fn start(
+        runtime: &NodeRuntime,
+        setup: SendingSetup,
+        config: &Config,
+        registry: &Registry,
+    ) -> Arc<Self> {
+        let SendingSetup {
+            gossip,
+            generation,
+            peers,
+            calls,
+            querier,
+            heads,
+            targets,
+            problems,
+            storage,
+            flush_deadline,
+        } = setup;
+        let me = Process { node: gossip.view().me.clone(), generation };
+        let open = || Arc::new(ArrivalLog::open(me, storage.join(STATE_FILE), runtime.clock.clone()));
+        let log = heads.arrivals.get_or_init(open).clone();
+        LocalHead { heads, targets }.register(log.clone(), &calls);
+        let queues = Arc::new(Self {
+            log,
+            cluster: Arc::new(NodeCluster { gossip, peers, calls, querier }),
+            problems,
+            flush_deadline,
+            tasks: runtime.tasks.clone(),
+            clock: runtime.clock.clone(),
+            running: Mutex::default(),
+            hurry: Notify::new(),
+        });
+        queues.apply(config);
+        runtime.tasks.supervise("remote-write-log", queues.clone(), Self::maintain);
+        let exported = queues.clone();
+        registry.collector(move |out| {
+            exported.log.export(out);
+            exported.queues().iter().for_each(|queue| queue.export(&exported.log, out));
+        });
+        queues
+    }
+
+    /// Applies `remote_write` and the external labels. A queue that has changed goes on from its progress.
+    pub fn apply(self: &Arc<Self>, config: &Config) {
+        let default_tenant = self.cluster.querier.tenancy().map(|tenancy| tenancy.default_tenant.as_str());
+        let default_tenant = default_tenant.unwrap_or(koios_tenant::DEFAULT_TENANT);
+        let (ids, mut running) = (Queue::ids(&config.remote_write), self.running.lock());
+        self.announce(ids.iter().copied().collect());
+        let mut before = std::mem::take(&mut *running);
+        for (id, entry) in ids.into_iter().zip(&config.remote_write) {
+            let status = match before.remove(&id) {
+                Some(same)
+                    if same.0.config == *entry && same.0.external_labels == *config.external_labels() =>
+                {
+                    running.insert(id, same);
+                    continue;
+                }
+                Some((changed, task)) => {
+                    task.stop();
+                    changed.status.clone()
+                }
+                None => Arc::new(QueueStatus::new(id, entry.name.as_deref())),
+            };
+            let queue = Arc::new(Queue {
+                id,
+                config: entry.clone(),
+                tenant: entry.tenant.clone().filter(|tenant| tenant != default_tenant),
+                external_labels: config.external_labels().clone(),
+                receiver: Box::new(HttpReceiver::new(entry, self.clock.clone())),
+                status,
+                clock: self.clock.clone(),
+            });
+            let state = (self.clone(), queue.clone());
+            let task = self.tasks.supervise("remote-write-queue", state, |(queues, queue)| queues.run(queue));
+            running.insert(id, (queue, task));
+        }
+        before.values().for_each(|(_, task)| task.stop());
+    }
+
+    /// For a node that takes no more samples: waits until its samples are sent, but not for a receiver that fails. Then it
+    /// leaves its queues to other nodes. What is not sent by then becomes backlog.
+    pub async fn stop(self: &Arc<Self>) {
+        let flush = async {
+            while !self.log.is_sent() && !self.queues().iter().any(|queue| queue.status.is_retrying()) {
+                self.hurry.notify_waiters();
+                tokio::time::sleep(FLUSH_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(self.flush_deadline, flush).await;
+        self.apply(&Config::default());
+        let log = self.log.clone();
+        let _ = self.tasks.net().spawn_blocking(move || log.close()).await;
+    }
+
+    fn announce(&self, ids: BTreeSet<u64>) {
+        self.log.set_queues(ids.clone());
+        self.cluster.calls.reports().publish(Some(&QueuesReport(ids)));
+    }
+
+    fn queues(&self) -> Vec<Arc<Queue>> {
+        self.running.lock().values().map(|(queue, _)| queue.clone()).collect()
+    }
+
+    fn queues_of(&self, node: &Member) -> Option<BTreeSet<u64>> {
+        self.cluster.calls.reports().get::<QueuesReport>(node).map(|report| report.0)
+    }
+
+    async fn run(self: Arc<Self>, queue: Arc<Queue>) {
+        queue.status.set_sender(false);
+        loop {
+            if self.is_next_sender(queue.id)
+                && let Some(mut session) =
+                    Session::begin(queue.clone(), self.cluster.clone(), self.log.process()).await
+            {
+                tracing::info!(queue = queue.status.name, "this node sends a remote write queue");
+                queue.status.set_sender(true);
+                while let Some(pause) = session.step().await {
+                    let _ = tokio::time::timeout(pause, self.hurry.notified()).await;
+                }
+                queue.status.set_sender(false);
+                tracing::info!(queue = queue.status.name, "another node has taken over a remote write queue");
+            }
+            tokio::time::sleep(STANDBY_INTERVAL).await;
+        }
+    }
+
+    /// Whether this node should try to become the sender. `Session::begin` asks the other nodes before it does.
+    fn is_next_sender(&self, queue: u64) -> bool {
+        let (view, me) = (self.cluster.gossip.view(), self.log.process());
+        if let Some(sender) = self.log.progress(queue).map(|progress| progress.sender) {
+            let sends = |node: &Arc<Member>| {
+                node.generation == sender.generation
+                    && self.cluster.can_answer(&view, node)
+                    && self.queues_of(node).is_none_or(|queues| queues.contains(&queue))
+            };
+            if sender == *me || view.members.get(&sender.node).is_some_and(sends) {
+                return sender == *me;
+            }
+        }
+        let has_queue = |node: &Member| {
+            node.name == me.node || self.queues_of(node).is_some_and(|all| all.contains(&queue))
+        };
+        let ready =
+            view.members.values().filter(|node| node.is_ready() && self.cluster.can_answer(&view, node));
+        let candidates = Vec::from_iter(ready.filter(|node| has_queue(node)).cloned());
+        ranked(&candidates, queue).first().is_some_and(|first| first.name == me.node)
+    }
+
+    async fn maintain(self: Arc<Self>) {
+        loop {
+            if self.log.is_on() {
+                let (view, log) = (self.cluster.gossip.view(), self.log.clone());
+                let of_peers =
+                    view.living_peers().filter_map(|peer| self.queues_of(peer)).flatten().collect();
+                let work = move || {
+                    log.maintain(&of_peers);
+                    log.file_error()
+                };
+                let unsaved =
+                    self.tasks.net().spawn_blocking(work).await.ok().flatten().map(|error| Trouble {
+                        cause: format!("the progress of remote write cannot be saved: {error}"),
+                        advice: "make room on the disk, or repair it".to_owned(),
+                    });
+                let trouble = self.queues().iter().find_map(|queue| queue.trouble(&self.log)).or(unsaved);
+                let problem =
+                    trouble.map(|Trouble { cause, advice }| Problem { is_failing: false, cause, advice });
+                self.problems.set("remote write", problem);
+            }
+            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The sender of one queue: reads the samples of all nodes, and decides which of them to send.
+//!
+//! A `Session` takes steps. Each reads the logs (`logs`) or a part of the backlog (`backlog`), removes what was sent
+//! before (`series_table`, `selection`, `sent_times`), waits until the receiver has answered for the rest, and gives all
+//! nodes the new progress. So the samples of a series leave in order, and memory holds one step.
+
+mod backlog;
+mod logs;
+mod metadata;
+pub(crate) mod selection;
+mod sent_times;
+pub(crate) mod series_table;
+mod session;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use koios_chunk::SeriesChunks;
+use koios_config::{RemoteWriteConfig, RemoteWriteProtocol};
+use koios_model::{Clock, Labels};
+use xxhash_rust::xxh64::xxh64;
+
+use crate::messages::{LogReply, LogRequest};
+use crate::request::Receiver;
+use crate::{QueueStatus, TimeRange};
+pub(crate) use metadata::FamilyMetadata;
+pub use session::Session;
+
+/// One entry of `remote_write:`, ready to be sent.
+pub struct Queue {
+    /// The same on all nodes, and after a reload.
+    pub id: u64,
+    /// The entry.
+    pub config: RemoteWriteConfig,
+    /// Whose samples are sent; `None` is the default tenant.
+    pub tenant: Option<String>,
+    /// Added to series that lack them.
+    pub external_labels: Labels,
+    /// Takes the requests.
+    pub receiver: Box<dyn Receiver>,
+    /// Counters and failures.
+    pub status: Arc<QueueStatus>,
+    /// Source of the current time.
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Queue {
+    /// The id of each entry. It follows from the tenant and the name. An entry without a name has its URL instead, without
+    /// a password, and its position among the entries that are equal so far.
+    pub fn ids(entries: &[RemoteWriteConfig]) -> Vec<u64> {
+        let key = |entry: &RemoteWriteConfig| {
+            let name = entry.name.clone().unwrap_or_else(|| entry.url.to_string());
+            format!("{}\n{name}", entry.tenant.as_deref().unwrap_or_default())
+        };
+        let keys = Vec::from_iter(entries.iter().map(key));
+        let earlier = |at: usize| keys[..at].iter().filter(|key| **key == keys[at]).count() as u64;
+        (0..keys.len()).map(|at| xxh64(keys[at].as_bytes(), earlier(at))).collect()
+    }
+
+    pub(crate) fn is_v2(&self) -> bool {
+        self.config.protocol == RemoteWriteProtocol::V2
+    }
+
+    /// About how many samples one step holds in memory.
+    fn step_samples(&self) -> usize {
+        let queue = &self.config.queue;
+        queue.capacity.saturating_mul(queue.max_shards).clamp(10_000, 200_000) as usize
+    }
+}
+
+/// Why a node did not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoReply {
+    /// It is down or cannot be reached.
+    Away,
+    /// It runs a version that has no log.
+    NoLog,
+}
+
+/// Which stored samples are read.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredSelect<'a> {
+    /// `None` is the default tenant.
+    pub tenant: Option<&'a str>,
+    /// The times of the samples.
+    pub times: TimeRange,
+    /// The series whose hash leaves this remainder.
+    pub shard: u32,
+    /// The divisor of the hash, at most 64.
+    pub shards: u32,
+    /// More series are `SelectError::TooLarge`.
+    pub series_max: u64,
+}
+
+/// The cluster's own samples.
+#[derive(Debug, Default)]
+pub struct StoredSeries {
+    /// With their stored labels, and sorted by them.
+    pub series: Vec<SeriesChunks>,
+    /// Why some may be missing, and what helps.
+    pub missing: Option<(String, String)>,
+}
+
+/// Why the storage gave no samples.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectError {
+    /// A smaller select may succeed.
+    #[error("{0}")]
+    TooLarge(String),
+    /// The same select may succeed later.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// What a sender needs of its cluster.
+#[async_trait]
+pub trait Cluster: Send + Sync {
+    /// The names of all nodes, this one included, each with whether it seems able to answer.
+    fn nodes(&self) -> Vec<(String, bool)>;
+
+    /// `ArrivalLog::answer` of a node, within a few seconds.
+    async fn ask(&self, node: &str, request: &LogRequest) -> Result<(LogReply, Vec<u8>), NoReply>;
+
+    /// Reads heads and blocks.
+    async fn select(&self, select: StoredSelect<'_>) -> Result<StoredSeries, SelectError>;
+}
+
+/// Runs work on about `items` samples. While it takes long, other tasks move to another thread.
+fn compute<T>(items: usize, work: impl FnOnce() -> T) -> T {
+    if items > 2_000 { tokio::task::block_in_place(work) } else { work() }
+}

@@ -1,0 +1,143 @@
+//! The time in which one node sends a queue: how it begins, what a step is, and how it ends.
+//!
+//! A node begins a new term when the sender of the newest progress does not answer. Every request to a log carries the
+//! progress, so a sender learns of a later term before it sends its next step. Nodes that cannot reach each other both
+//! send, which repeats samples and loses none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::backlog::BacklogReader;
+use super::series_table::SeriesTable;
+use super::{Cluster, FamilyMetadata, NoReply, Queue, compute};
+use crate::messages::{LogReply, LogRequest, Wanted};
+use crate::records::Sample;
+use crate::request::Delivery;
+use crate::{Process, Progress, TimeRanges};
+
+/// How long a doubtful sample waits for the other replica slot, milliseconds: the default of `scrape_timeout`.
+const HOLD_MS: i64 = 10_000;
+/// The last sender may have sent unconfirmed samples that are this much older than its progress, milliseconds.
+const REPEATED_BEFORE_MS: i64 = 60_000;
+
+/// Another node sends the queue now.
+pub(super) struct Replaced;
+
+/// The name of a node, its reply, and the data.
+pub(super) type NodeReply = (String, LogReply, Vec<u8>);
+
+/// The sender of a queue.
+pub struct Session {
+    pub(super) queue: Arc<Queue>,
+    pub(super) cluster: Arc<dyn Cluster>,
+    pub(super) progress: Progress,
+    pub(super) table: SeriesTable,
+    pub(super) delivery: Delivery,
+    pub(super) backlog: BacklogReader,
+    pub(super) metadata: FamilyMetadata,
+    /// Times that become backlog when the logs are read next.
+    pub(super) lost: TimeRanges,
+}
+
+impl Session {
+    /// Makes the process `me` the sender, unless another one is.
+    pub async fn begin(queue: Arc<Queue>, cluster: Arc<dyn Cluster>, me: &Process) -> Option<Self> {
+        // Also nodes that seem to be down: this one may have been paused.
+        let nodes = Vec::from_iter(cluster.nodes().into_iter().map(|(name, _)| name));
+        let inquiry = LogRequest { queue: queue.id, progress: None, wanted: Wanted::Nothing };
+        let (replies, _) = ask(&*cluster, nodes, &inquiry).await;
+        let known = replies.iter().filter_map(|(_, reply, _)| reply.newer.as_ref());
+        let newest = known.reduce(|a, b| if b.is_newer_than(a) { b } else { a }).cloned();
+        let is_sender = |(node, reply, _): &NodeReply, sender: &Process| {
+            reply.has_queue && *node == sender.node && reply.generation == sender.generation
+        };
+        if newest.as_ref().is_some_and(|p| p.sender != *me && replies.iter().any(|r| is_sender(r, &p.sender)))
+        {
+            let _ = cluster.ask(&me.node, &LogRequest { progress: newest, ..inquiry }).await;
+            return None;
+        }
+        let now_ms = queue.clock.now_ms();
+        let repeated_from = newest.as_ref().map(|last| last.reached_ms().saturating_sub(REPEATED_BEFORE_MS));
+        let last = newest.unwrap_or(Progress { since_ms: now_ms, read_ms: now_ms, ..Progress::default() });
+        let mut session = Self {
+            cluster,
+            lost: last.held.clone(),
+            progress: Progress { term: last.term + 1, sender: me.clone(), step: 0, ..last },
+            table: SeriesTable::new(queue.clone()),
+            delivery: Delivery::new(queue.clone(), repeated_from),
+            backlog: BacklogReader::default(),
+            metadata: FamilyMetadata::new(&queue),
+            queue,
+        };
+        session.ask_all(Wanted::Nothing).await.ok()?;
+        session.read_sent().await.ok()?;
+        Some(session)
+    }
+
+    /// Sends the next samples, which takes as long as the receiver fails. Returns the pause before the next step, or `None`
+    /// if another node has become the sender.
+    pub async fn step(&mut self) -> Option<Duration> {
+        let before = self.progress.clone();
+        let pause = if self.progress.stored_ranges().next().is_some() {
+            self.send_backlog().await.ok()?
+        } else {
+            self.send_logs().await.ok()?
+        };
+        self.progress.held = self.table.held_times();
+        self.progress.held.extend(self.lost.iter());
+        if self.progress != before {
+            self.progress.step += 1;
+            self.ask_all(Wanted::Nothing).await.ok()?;
+        }
+        self.send_metadata().await;
+        Some(pause)
+    }
+
+    /// Sends those of the samples that were not sent before, and returns their number.
+    pub(super) async fn send(&mut self, samples: Vec<Sample>) -> usize {
+        let is_alone = self.cluster.nodes().len() < 2;
+        let hold_after = if is_alone { i64::MAX } else { self.queue.clock.now_ms() - HOLD_MS };
+        let selection = compute(samples.len(), || self.table.select(samples, hold_after));
+        self.update_metadata().await;
+        let newest = self.delivery.send(&selection, &self.table, &self.metadata).await;
+        self.progress.newest_sent_ms = self.progress.newest_sent_ms.max(newest);
+        selection.in_order.len()
+    }
+
+    pub(super) fn request(&self, wanted: Wanted) -> LogRequest {
+        LogRequest { queue: self.queue.id, progress: Some(self.progress.clone()), wanted }
+    }
+
+    /// Gives the progress to the nodes that can answer. Returns their replies, and whether one has no log.
+    pub(super) async fn ask_all(&self, wanted: Wanted) -> Result<(Vec<NodeReply>, bool), Replaced> {
+        let (replies, lacks_log) = ask(&*self.cluster, self.answering(), &self.request(wanted)).await;
+        if replies.iter().any(|(_, reply, _)| reply.newer.is_some()) {
+            return Err(Replaced);
+        }
+        Ok((replies, lacks_log))
+    }
+
+    /// The data of the nodes that answer a request that concerns no log.
+    pub(super) async fn collect(&self, wanted: Wanted) -> Vec<Vec<u8>> {
+        let request = LogRequest { queue: self.queue.id, progress: None, wanted };
+        let (replies, _) = ask(&*self.cluster, self.answering(), &request).await;
+        replies.into_iter().map(|(_, _, data)| data).collect()
+    }
+
+    pub(super) fn answering(&self) -> Vec<String> {
+        self.cluster.nodes().into_iter().filter_map(|(name, can_answer)| can_answer.then_some(name)).collect()
+    }
+}
+
+/// The replies of the nodes that answer, and whether a node has no log.
+async fn ask(cluster: &dyn Cluster, nodes: Vec<String>, request: &LogRequest) -> (Vec<NodeReply>, bool) {
+    let results = join_all(Vec::from_iter(nodes.iter().map(|node| cluster.ask(node, request)))).await;
+    let lacks_log = results.iter().any(|result| matches!(result, Err(NoReply::NoLog)));
+    let replies = nodes.into_iter().zip(results).filter_map(|(node, result)| {
+        let (reply, data) = result.ok()?;
+        Some((node, reply, data))
+    });
+    (replies.collect(), lacks_log)
+}

@@ -1,0 +1,98 @@
+//! What a response means for the samples of its request, and what a user can do about it.
+//!
+//! As the specification demands, a request is repeated without a response and after status 5xx, after 429 only if that is
+//! configured, and never after another status.
+
+use std::time::Duration;
+
+use super::{PostError, Response};
+use crate::Trouble;
+use crate::queue::Queue;
+
+/// How Prometheus begins the response when it refuses a whole request of version 1.0 because of one sample.
+const REFUSED_AS_A_WHOLE: [&str; 4] =
+    ["out of order sample", "duplicate sample for timestamp", "too old sample", "out of bounds"];
+/// How receivers say that they have a later or an equal time of the series.
+const OF_ORDER: [&str; 4] = ["out of order", "out-of-order", "duplicate sample", "too old sample"];
+/// The longest text of a receiver in a message, characters.
+const TEXT_CHARS_MAX: usize = 200;
+
+pub(super) enum Outcome {
+    Stored,
+    /// With the pause that the receiver asks for.
+    Retry(Trouble, Option<Duration>),
+    Refused(Refusal),
+}
+
+pub(super) struct Refusal {
+    pub trouble: Trouble,
+    /// Numbers of floats, histograms and exemplars that the receiver has stored nevertheless.
+    pub written: [u64; 3],
+    /// Whether the other samples would be stored without the one that the receiver objects to.
+    pub is_for_one_sample: bool,
+    /// Whether the cause may be that the samples were sent before.
+    pub is_of_order: bool,
+}
+
+fn trouble(cause: String, advice: &str) -> Trouble {
+    Trouble { cause, advice: advice.to_owned() }
+}
+
+pub(super) fn of(result: Result<Response, PostError>, queue: &Queue) -> Outcome {
+    let response = match result {
+        Ok(response) => response,
+        Err(PostError::Login(why)) => {
+            let advice = "correct the login or tls_config of the entry in remote_write, and reload";
+            return Outcome::Retry(trouble(format!("cannot log in: {why}"), advice), None);
+        }
+        Err(PostError::Transport(why)) => {
+            let advice = "start the receiver, or correct its url in remote_write. The samples are sent when it answers";
+            return Outcome::Retry(trouble(format!("cannot reach its receiver: {why}"), advice), None);
+        }
+    };
+    let is_of_order = OF_ORDER.iter().any(|text| response.text.contains(text));
+    let advice = match response.status {
+        200..300 if !queue.is_v2() || response.written.is_some_and(|counts| counts != [0; 3]) => {
+            return Outcome::Stored;
+        }
+        status if status >= 500 || status == 429 && queue.config.queue.retry_on_http_429 => {
+            let advice =
+                "see the log and the limits of the receiver. The samples are sent when it takes them";
+            return Outcome::Retry(
+                trouble(format!("gets {}", describe(&response)), advice),
+                response.retry_after,
+            );
+        }
+        200..300 | 415 => {
+            "the receiver does not seem to know this version of remote write: change protobuf_message"
+        }
+        300..=399 | 404 | 405 => "correct the url in remote_write, or enable remote write in the receiver",
+        401 | 403 | 407 => "correct the login of the entry in remote_write",
+        413 => "lower queue_config.max_samples_per_send",
+        429 => "set queue_config.retry_on_http_429, or raise the limits of the receiver",
+        _ if is_of_order => {
+            "allow out-of-order samples in the receiver, and give each sender of the same series other external_labels"
+        }
+        _ => {
+            "see the log of the receiver, and drop or change the series that it refuses with write_relabel_configs"
+        }
+    };
+    let is_whole = REFUSED_AS_A_WHOLE.iter().any(|text| response.text.starts_with(text));
+    Outcome::Refused(Refusal {
+        trouble: trouble(format!("loses samples, because it gets {}", describe(&response)), advice),
+        written: response.written.filter(|_| queue.is_v2()).unwrap_or_default(),
+        is_for_one_sample: response.status == 400 && !queue.is_v2() && is_whole,
+        is_of_order,
+    })
+}
+
+/// The status, with the text where that is about samples. Other texts may repeat a secret of the request.
+fn describe(response: &Response) -> String {
+    let line = response.text.lines().next().unwrap_or_default().trim();
+    let text = String::from_iter(line.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX));
+    match response.status {
+        status @ 200..300 => format!("HTTP status {status} without a count of written samples"),
+        status @ (400 | 409 | 413 | 422 | 429) if !text.is_empty() => format!("HTTP status {status}: {text}"),
+        status => format!("HTTP status {status}"),
+    }
+}
