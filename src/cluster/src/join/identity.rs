@@ -29,7 +29,7 @@ pub fn check_name(what: &'static str, value: &str) -> Result<(), ClusterError> {
     if ok { Ok(()) } else { Err(ClusterError::BadName { what, value: value.to_owned() }) }
 }
 
-/// The node's name stored in `dir`, or a new one like `n-7f3a91`, which is stored from now on.
+/// The node's name stored in `dir`, or a new one like `host-7f3a91`, which is stored from now on.
 ///
 /// # Errors
 /// When the directory cannot be read or written, or holds an invalid name.
@@ -42,9 +42,17 @@ pub fn node_name(dir: &Path) -> Result<String, ClusterError> {
     let mut random = [0u8; 3];
     aws_lc_rs::rand::fill(&mut random)
         .map_err(|_| state_error(&path, "the operating system provides no random numbers"))?;
-    let name = format!("n-{}", hex(&random));
+    let name = name_for_host(&hostname(), &hex(&random));
     replace_file(&path, &name)?;
     Ok(name)
+}
+
+/// The suffix keeps two nodes on one host apart.
+fn name_for_host(host: &str, suffix: &str) -> String {
+    let allowed = |c: char| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' };
+    let host: String = host.chars().map(allowed).take(NAME_CHARS_MAX - 1 - suffix.len()).collect();
+    let host = host.trim_matches(['.', '-']);
+    format!("{}-{suffix}", if host.is_empty() { "n" } else { host })
 }
 
 /// The name of this machine.
@@ -147,6 +155,24 @@ mod tests {
         let second = next_generation(dir.path(), &*clock).unwrap();
         assert!(!first.restarted && second.restarted);
         assert_eq!(second.value, first.value + 1);
+    }
+
+    #[test]
+    fn a_new_name_begins_with_that_of_the_host_and_an_old_one_stays() {
+        let long = "h".repeat(64);
+        for (host, start) in [("db-1.eu", "db-1.eu"), ("(none)", "none"), ("主机", "n"), (&long, &long[..56])]
+        {
+            let name = name_for_host(host, "7f3a91");
+            assert!(name == format!("{start}-7f3a91") && check_name("node name", &name).is_ok(), "{name}");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        assert!(
+            node_name(dir.path())
+                .unwrap()
+                .starts_with(name_for_host(&hostname(), "7f3a91").trim_end_matches("7f3a91"))
+        );
+        fs::write(dir.path().join("node-name"), "n-7f3a91").unwrap();
+        assert_eq!(node_name(dir.path()).unwrap(), "n-7f3a91");
     }
 
     #[test]
