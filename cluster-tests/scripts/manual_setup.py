@@ -100,6 +100,7 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/migrate/compare.md": {"": import_one_shop},
     "docs/migrate/import-and-export.md": {"": prometheus_with_orders},
     "docs/migrate/from-thanos.md": {"": thanos_installation},
+    "docs/use/command-line.md": {"": run(ONE_NODE)},
     "docs/use/federation.md": {"": run(ONE_NODE)},
     "docs/use/querying.md": {"": run(ONE_NODE)},
     "docs/operate/backup-and-restore.md": {
@@ -110,6 +111,7 @@ SETUP: dict[str, dict[str, Setup]] = {
         "Restore a snapshot": lose_disk,
     },
     "docs/operate/certificates.md": {"": run("ln -s koios-ca/cluster-secret koios-ca/join-token .")},
+    "docs/operate/diagnosis.md": {"": run(ONE_NODE)},
     "docs/operate/maintenance.md": {"": run(node(1), node(2), node(3)), "When a node is lost": kill_third_node},
     "docs/operate/monitoring.md": {
         "": run("mkdir deploy", copy("deploy/mixin", "deploy"), "koios --rule-file='deploy/mixin/rules/*.yml'")

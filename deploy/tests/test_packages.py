@@ -55,6 +55,8 @@ class DebianPackage(unittest.TestCase):
             print(f"apt install to the first sample in a query: {time.monotonic() - begun:.1f} s", flush=True)
             self.assertTrue(enabled.is_symlink())
             self.assertEqual(self.inside("dpkg", "--verify", "koios"), "")
+            for name in ("man/man1/koios.1.gz", "man/man1/koios-doctor.1.gz", "bash-completion/completions/koios"):
+                self.assertIn(f"/usr/share/{name}", self.inside("dpkg", "--listfiles", "koios").split())
             self.assertEqual(self.inside("stat", "-c", "%U:%G %a", "/etc/koios/secret"), "root:koios 640")
             until("the rules of the mixin", lambda: api(LOCAL, "rules")["groups"])
             push(LOCAL, ["before_upgrade"], int(time.time() * 1000))
@@ -103,6 +105,7 @@ class Archives(unittest.TestCase):
         stripped, symbols = (run("readelf", "-SnW", home / name) for name in ("koios", "koios.debug"))
         self.assertNotRegex(stripped, r"\.symtab|\.debug_info")
         self.assertIn(".symtab", symbols)
+        self.assertTrue((home / "share/man/man1/koios.1.gz").is_file())
         self.assertIn(stripped.split("Build ID: ")[1].split()[0], symbols)
         with Process("./koios", cwd=home):
             print(f"ready to the first sample in a query: {first_answer():.1f} s", flush=True)

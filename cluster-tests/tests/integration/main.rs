@@ -85,6 +85,7 @@ mod start_timestamps;
 mod stopping;
 mod store_api;
 mod store_api_faults;
+mod subcommands;
 mod supervision;
 mod surplus_copies;
 mod tenants;

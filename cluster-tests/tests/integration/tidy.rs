@@ -34,6 +34,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("objstore", 2, &["client"]),
     ("client", 2, &[]),
     ("scheduler", 2, &[]),
+    ("profile", 2, &[]),
     ("cluster", 3, &[]),
     ("notifier", 3, &[]),
     ("placement", 4, &[]),

@@ -121,6 +121,10 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/-/drain", "POST PUT", STOP_NODES),
     ("/-/quit", "POST PUT", STOP_NODES),
     ("/api/v1/cluster/forget", "POST PUT", STOP_NODES),
+    // Profiles and logs, which have texts of all tenants.
+    ("/debug/pprof", "GET", ADMIN),
+    ("/debug/pprof/{name:.*}", "GET", ADMIN),
+    ("/debug/node/{name}", "GET", ADMIN),
     // Administration.
     ("/-/reload", "POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/delete_series", "POST PUT", ADMIN),

@@ -37,13 +37,7 @@ pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLin
         Some("store") => Program::Store,
         Some("query-frontend") => Program::QueryFrontend,
         // `koios query instant` is a subcommand.
-        Some("query")
-            if word(2).is_some_and(|w| {
-                w.starts_with("--") && w != "--help" && !w.starts_with("--http.config.file")
-            }) =>
-        {
-            Program::Query
-        }
+        Some("query") if word(2).is_some_and(|w| is_of_thanos_query(&w, command)) => Program::Query,
         Some(other) if !other.starts_with('-') => {
             return Ok(CommandLine { args, notes: Vec::new(), is_of_thanos: false });
         }
@@ -79,6 +73,13 @@ pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLin
         Vec::from_iter([format!("--{name}").into()].into_iter().chain(value)).join(OsStr::new("="))
     }));
     Ok(CommandLine { args, notes: reader.notes, is_of_thanos })
+}
+
+/// Whether a word after `koios query` is a flag that the subcommand of that name does not have.
+fn is_of_thanos_query(word: &str, command: &clap::Command) -> bool {
+    let own = command.find_subcommand("query").into_iter().flat_map(clap::Command::get_arguments);
+    split_flag(word.as_ref())
+        .is_some_and(|(flag, _)| own.flat_map(names).chain(["help"]).all(|name| name != flag))
 }
 
 /// A name without dashes, and the value.

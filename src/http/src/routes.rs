@@ -50,6 +50,7 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
         .route("/version", web::get().to(api::status::buildinfo::version))
         .route("/federate", web::get().to(api::federate::handle))
         .route("/metrics", web::get().to(lifecycle::metrics))
+        .configure(crate::debug::configure)
         .configure(pages::configure)
         .service(
             web::scope("/api/v1")

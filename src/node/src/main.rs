@@ -25,28 +25,36 @@ use settings::{cli, status_flags};
 static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::allocator::ReserveAllocator;
 
 fn main() -> ExitCode {
-    let definition = cli::Cli::command();
-    let line = match koios_flags::accept(std::env::args_os().collect(), &definition) {
-        Ok(accepted) => accepted,
+    let args = Vec::from_iter(std::env::args_os());
+    let definition = koios_tools::help::arrange(cli::Cli::command(), &args);
+    let cli = match parse(args, &definition) {
+        Ok(cli) => cli,
         Err(why) => {
             eprintln!("koios: {why}");
             return ExitCode::from(2);
         }
     };
-    let matches = definition.clone().get_matches_from(line.args);
-    let mut cli =
-        cli::Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.format(&mut definition.clone()).exit());
-    cli.run.listed_flags = status_flags::from_command_line(&definition, &matches);
-    cli.run.ignored_flags = line.notes;
-    cli.run.replaces_thanos = line.is_of_thanos;
     servers::open_files::raise_limit();
     koios_runtime::allocator::prepare();
     #[cfg(debug_assertions)]
     koios_model::failpoint::arm_from_environment();
     // Two crypto providers may be compiled in through dependencies; without a default rustls would panic.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let doctor_setup = &|args| Ok(settings::Settings::read(parse(args, &definition)?.run)?.doctor_setup());
+    let program = koios_tools::Program { version: version::VERSION, definition: &definition, doctor_setup };
     match cli.command {
-        Some(command) => koios_tools::run(command, version::VERSION),
+        Some(command) => koios_tools::run(command, &program),
         None => start::run(cli.run),
     }
+}
+
+fn parse(args: Vec<std::ffi::OsString>, definition: &clap::Command) -> Result<cli::Cli, String> {
+    let line = koios_flags::accept(args, definition)?;
+    let matches = definition.clone().get_matches_from(line.args);
+    let mut cli =
+        cli::Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.format(&mut definition.clone()).exit());
+    cli.run.listed_flags = status_flags::from_command_line(definition, &matches);
+    cli.run.ignored_flags = line.notes;
+    cli.run.replaces_thanos = line.is_of_thanos;
+    Ok(cli)
 }

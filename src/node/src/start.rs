@@ -227,6 +227,8 @@ impl RunningNode {
         }
         .start(&components.runtime.tasks);
         let state = web::Data::new(self.api_state(&api, frontend, receiver)?);
+        koios_http::debug::register(&state);
+        components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
         self.start_grpc(grpc, caught_up, replica_writer, &state)?;
         Ok(NodeServers { http, api })

@@ -121,6 +121,17 @@ impl BucketState {
     }
 }
 
+async fn prefixed_store(
+    config: &BucketConfig,
+    may_create: bool,
+) -> Result<Arc<dyn ObjectStore>, ObjstoreError> {
+    let mut store = hedged_store::open(config, may_create).await?;
+    if !config.prefix.is_empty() {
+        store = Arc::new(PrefixStore::new(store, Path::from(config.prefix.as_str())));
+    }
+    Ok(store)
+}
+
 fn identity_path() -> String {
     format!("{KOIOS_FOLDER}/{IDENTITY}")
 }
@@ -137,6 +148,23 @@ impl Bucket {
             _ => None,
         };
         Self { local_root, state: BucketState::new(Some(config), known_id) }
+    }
+
+    /// Opens the store for `test_rights`, without reading or creating an identity. Failed requests are not repeated.
+    ///
+    /// # Errors
+    /// What is wrong with the settings or the directory.
+    pub async fn open_for_test(mut config: BucketConfig) -> Result<Self, ObjstoreError> {
+        match &mut config.provider {
+            Provider::Filesystem(_) => {}
+            Provider::S3(c) => c.http.retries_max = 0,
+            Provider::Gcs(c) => c.http.retries_max = 0,
+            Provider::Azure(c) => c.http.retries_max = 0,
+        }
+        let store = prefixed_store(&config, false).await?;
+        let bucket = Self::closed(config, "");
+        let _ = bucket.state.open.set(OpenBucket::new(store, String::new(), false));
+        Ok(bucket)
     }
 
     /// Opens the bucket, unless it is open, and tests whether it can be written. Call it again after an
@@ -171,11 +199,7 @@ impl Bucket {
         {
             return Err(self.missing());
         }
-        let mut store = hedged_store::open(config, is_new).await?;
-        if !config.prefix.is_empty() {
-            store = Arc::new(PrefixStore::new(store, Path::from(config.prefix.as_str())));
-        }
-        self.identify(store, how).await
+        self.identify(prefixed_store(config, is_new).await?, how).await
     }
 
     /// Reads or creates the identity in an open store, and uses the store if it is the right one.

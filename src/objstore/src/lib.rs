@@ -23,6 +23,7 @@ mod listing_filter;
 mod multipart;
 mod open_store;
 mod read_race;
+pub mod rights;
 mod s3;
 mod small_request;
 

@@ -39,6 +39,8 @@ crate::peer_call! {
     pub Jobs = Read("jobs", ()) -> Raw;
     /// The text of `/metrics`.
     pub Metrics = Read("metrics", ()) -> Raw;
+    /// What `koios doctor` finds on a node.
+    pub DoctorChecks = Read("doctor_checks", ()) -> Raw;
     /// Removes deleted samples from the blocks of a node.
     pub CleanTombstones = Action("clean_tombstones", ()) -> ();
 }

@@ -76,6 +76,7 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
 pub fn init_logging(format: LogFormat, level: &str, node: &str) -> Result<(), LogError> {
     let filter = filter(level)?;
     let write = |line: &str| {
+        crate::recent_logs::remember(line);
         // Errors of standard error are ignored, for example when it is closed.
         let _ = std::io::stderr().lock().write_all(line.as_bytes());
     };

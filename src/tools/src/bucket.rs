@@ -149,7 +149,7 @@ struct ListedBlock {
 
 /// Runs a command.
 pub(crate) fn run(what: BlocksCommand) -> ToolResult {
-    let mut out = BufWriter::new(std::io::stdout().lock());
+    let mut out = BufWriter::new(crate::output::Printer);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let result = runtime.block_on(work(what, &*SystemClock::shared(), &mut out));
     out.flush().map_err(output_error)?;

@@ -10,7 +10,7 @@ use crate::client::ClientArgs;
 /// Subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Check files without running anything.
+    /// Check files, metrics and service discovery, or whether a node is ready.
     Check {
         /// The subcommand.
         #[command(subcommand)]
@@ -25,15 +25,8 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Run a PromQL query on a running node.
-    Query {
-        /// The subcommand.
-        #[command(subcommand)]
-        what: QueryCommand,
-        /// How to connect to the node.
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    /// Ask a running node for samples, series or labels.
+    Query(crate::query::QueryArgs),
     /// Work with the rules of a running cluster.
     Rules {
         /// The subcommand.
@@ -76,6 +69,40 @@ pub enum Command {
     },
     /// Benchmark scraping, ingestion and queries on this machine. Compares with Prometheus if it is installed.
     Bench(BenchArgs),
+    /// Try Koios: three nodes on this machine, with a month of made-up data. The keys 1, 2 and 3 kill and restart a node.
+    /// Everything is deleted at the end.
+    Demo(crate::demo::DemoArgs),
+    /// Check ports, clocks, disks, limits, bucket rights and Alertmanagers, and say how to fix what is wrong. Give the
+    /// flags of a node to check this machine before a start, or --url to check all nodes of a running cluster. The exit
+    /// status is 1 if a check fails.
+    Doctor(crate::doctor::DoctorArgs),
+    /// Collect what helps to find a fault.
+    Debug {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: crate::debug_bundle::DebugCommand,
+        /// How to connect to the node.
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Work with PromQL expressions.
+    Promql {
+        /// The subcommand.
+        #[command(subcommand)]
+        what: PromqlCommand,
+    },
+    /// Print the version.
+    Version,
+    /// Print the script that completes commands and flags in a shell.
+    Completion {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Print the manual page, or write the pages of all commands to a directory.
+    Man {
+        /// The directory. It is created.
+        directory: Option<PathBuf>,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -88,6 +115,15 @@ pub enum CheckCommand {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
+    /// Check metrics in a text format for errors and unusual names. The exit status is 1 for an error, and 3 for other
+    /// findings.
+    Metrics(crate::check::metrics::MetricsArgs),
+    /// Ask the service discovery of a job once, and print its targets before and after relabelling as JSON.
+    ServiceDiscovery(crate::check::discovery::DiscoveryArgs),
+    /// Check whether a node is ready. The exit status is 0 if it is.
+    Ready(crate::check::ProbeArgs),
+    /// Check whether the process of a node answers. The exit status is 0 if it does.
+    Healthy(crate::check::ProbeArgs),
     /// Check configuration files.
     Config {
         /// Files.
@@ -106,9 +142,9 @@ pub enum ClusterCommand {
         /// Show only this node, with its graphs and actors.
         #[arg(long)]
         node: Option<String>,
-        /// Also show who would answer for this time, in seconds or RFC 3339.
-        #[arg(long)]
-        time: Option<String>,
+        /// Also show who would answer for this time: a duration before now like 1d, RFC 3339, or seconds.
+        #[arg(long, value_parser = crate::times::time, allow_hyphen_values = true)]
+        time: Option<i64>,
         /// A node's HTTP address.
         #[arg(long, default_value = "http://127.0.0.1:9090")]
         url: String,
@@ -124,12 +160,12 @@ pub enum ClusterCommand {
         /// URL, instance or hash of a target.
         #[arg(long)]
         target: Option<String>,
-        /// First time of the query, seconds or RFC 3339.
-        #[arg(long)]
-        start: Option<String>,
+        /// First time of the query: a duration before now like 1h, RFC 3339, or seconds.
+        #[arg(long, value_parser = crate::times::time, allow_hyphen_values = true)]
+        start: Option<i64>,
         /// Last time of the query. Default: now.
-        #[arg(long)]
-        end: Option<String>,
+        #[arg(long, value_parser = crate::times::time, allow_hyphen_values = true)]
+        end: Option<i64>,
     },
     /// Forget a dead node that never comes back. The other nodes copy what it shared with them. The running node needs
     /// --web.enable-lifecycle.
@@ -147,34 +183,14 @@ pub enum ClusterCommand {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum QueryCommand {
-    /// Run an instant query.
-    Instant {
-        /// A node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-        /// Evaluation time, seconds or RFC 3339. Default: now.
-        #[arg(long)]
-        time: Option<String>,
-        /// PromQL.
-        expr: String,
-    },
-    /// Run a range query.
-    Range {
-        /// A node's HTTP address.
-        #[arg(long, default_value = "http://127.0.0.1:9090")]
-        url: String,
-        /// First time.
-        #[arg(long)]
-        start: String,
-        /// Last time.
-        #[arg(long)]
-        end: String,
-        /// Step, seconds or a duration.
-        #[arg(long, default_value = "15s")]
-        step: String,
-        /// PromQL.
-        expr: String,
+pub enum PromqlCommand {
+    /// Print an expression in the standard layout.
+    Format {
+        /// Has no effect. promtool needs it.
+        #[arg(long = "experimental", hide = true)]
+        _experimental: bool,
+        /// PromQL. Default: standard input.
+        expr: Option<String>,
     },
 }
 

@@ -1,6 +1,5 @@
 //! `koios cluster status --watch`: shows the text of `/cluster` again and again, until it is interrupted.
 
-use std::io::Write;
 use std::time::Duration;
 
 use console::{Term, truncate_str};
@@ -30,12 +29,10 @@ pub(crate) async fn run(url: &str, params: &[(&str, String)], client: &ClientArg
             || format!("{text}\n"),
             |(rows, columns)| screen(&text, rows.into(), columns.into()),
         );
-        let mut out = std::io::stdout().lock();
-        if out.write_all(shown.as_bytes()).and_then(|()| out.flush()).is_err() {
-            // The reader of the pipe has ended.
+        print!("{shown}");
+        if crate::output::is_closed() {
             return Ok(true);
         }
-        drop(out);
         tokio::time::sleep(INTERVAL).await;
     }
 }

@@ -9,22 +9,51 @@ use crate::ToolResult;
 use crate::bench;
 use crate::bucket;
 use crate::check_config;
-use crate::cli::{CheckCommand, ClusterCommand, Command, QueryCommand, TestCommand};
+use crate::cli::{CheckCommand, ClusterCommand, Command, PromqlCommand, TestCommand};
 use crate::client::ClientArgs;
 use crate::tsdb;
+use crate::{check, debug_bundle, demo, doctor, help, output, query, times};
 use crate::{rule_backfill, rule_files, safe_to_stop};
 
 /// Timeout for the response of a node.
-const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(150);
+pub(crate) const RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(150);
 
-/// Runs a subcommand. `version` is the release of the program.
-pub fn run(command: Command, version: &str) -> ExitCode {
+/// What subcommands need to know of the program that has them.
+pub struct Program<'a> {
+    /// The release.
+    pub version: &'a str,
+    /// The whole command line.
+    pub definition: &'a clap::Command,
+    /// Reads the command line of a node, which begins with the name of the program.
+    pub doctor_setup: &'a dyn Fn(Vec<std::ffi::OsString>) -> Result<doctor::NodeSetup, String>,
+}
+
+/// Runs a subcommand.
+pub fn run(command: Command, program: &Program<'_>) -> ExitCode {
+    output::finish(dispatch(command, program))
+}
+
+fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
+    let version = program.version;
     match command {
+        Command::Version => exit_code(help::version(program.definition)),
+        Command::Completion { shell } => exit_code(help::completion(program.definition, shell)),
+        Command::Man { directory } => exit_code(help::man(program.definition, directory.as_deref())),
+        Command::Demo(args) => run_async(demo::run(&args)),
+        Command::Doctor(args) => run_async(doctor::run(args, program)),
+        Command::Debug { what, client } => run_async(debug_bundle::run(what, &client)),
+        Command::Promql { what: PromqlCommand::Format { expr, .. } } => exit_code(format_promql(expr)),
+        Command::Check { what: CheckCommand::Metrics(args) } => check::metrics::run(&args),
+        Command::Check { what: CheckCommand::ServiceDiscovery(args) } => {
+            run_async(check::discovery::run(&args))
+        }
+        Command::Check { what: CheckCommand::Ready(args) } => run_async(check::probe(&args, "/-/ready")),
+        Command::Check { what: CheckCommand::Healthy(args) } => run_async(check::probe(&args, "/-/healthy")),
         Command::Check { what: CheckCommand::Config { files } } => check_config::run(&files),
         Command::Check { what: CheckCommand::WebConfig { files } } => check_config::web(&files),
         Command::Certs(args) => exit_code(crate::certs::run(args).map(|()| true)),
         Command::Cluster { what, client } => run_async(cluster(what, &client)),
-        Command::Query { what, client } => run_async(query(what, &client)),
+        Command::Query(args) => run_async(query::run(args)),
         Command::Test { what: TestCommand::Promql { files } } => test_promql(&files),
         Command::Test { what: TestCommand::Rules(args) } => rule_files::test(&args),
         Command::Check { what: CheckCommand::Rules(args) } => rule_files::check(&args),
@@ -69,13 +98,19 @@ fn test_promql(files: &[PathBuf]) -> ExitCode {
 
 /// `Ok(false)` is a failure that the command has reported itself.
 fn exit_code(result: ToolResult<bool>) -> ExitCode {
+    let result = result.or_else(|why| if why.is::<output::ReaderLeft>() { Ok(true) } else { Err(why) });
     let succeeded = result.inspect_err(|why| eprintln!("koios: {why}")).unwrap_or(false);
     if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn run_async(command: impl Future<Output = ToolResult<bool>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    exit_code(runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(command)))
+    exit_code(runtime.map_err(Into::into).and_then(|runtime| {
+        let result = runtime.block_on(command);
+        // A lookup of a name that has timed out would delay the end.
+        runtime.shutdown_background();
+        result
+    }))
 }
 
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {
@@ -83,7 +118,9 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url, watch, node, time } => {
             let params = Vec::from_iter(
-                [("node", node), ("time", time)].into_iter().filter_map(|(n, v)| Some((n, v?))),
+                [("node", node), ("time", time.map(times::api_time))]
+                    .into_iter()
+                    .filter_map(|(n, v)| Some((n, v?))),
             );
             if watch {
                 return crate::cluster_watch::run(&url, &params, client).await;
@@ -94,6 +131,7 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
             (Method::POST, url, "/api/v1/cluster/forget", vec![("name", name)])
         }
         ClusterCommand::Explain { url, query, target, start, end } => {
+            let (start, end) = (start.map(times::api_time), end.map(times::api_time));
             let given = [("query", query), ("target", target), ("start", start), ("end", end)];
             let params = given.into_iter().filter_map(|(n, v)| Some((n, v?))).collect();
             (Method::GET, url, "/api/v1/cluster/explain", params)
@@ -104,21 +142,13 @@ async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> 
     Ok(status.is_success())
 }
 
-async fn query(what: QueryCommand, client: &ClientArgs) -> ToolResult<bool> {
-    let (url, path, params) = match what {
-        QueryCommand::Instant { url, time, expr } => {
-            (url, "/api/v1/query", [("query", expr)].into_iter().chain(time.map(|t| ("time", t))).collect())
-        }
-        QueryCommand::Range { url, start, end, step, expr } => (
-            url,
-            "/api/v1/query_range",
-            vec![("query", expr), ("start", start), ("end", end), ("step", step)],
-        ),
-    };
-    let (status, text) =
-        client.open(true)?.request(Method::GET, &url, path, &params, RESPONSE_TIMEOUT).await?;
-    println!("{}", text.trim_end());
-    Ok(status.is_success())
+fn format_promql(expr: Option<String>) -> ToolResult<bool> {
+    let text = expr.map_or_else(
+        || koios_model::decode_text(check::read_input("-".as_ref())?).map_err(Into::into),
+        ToolResult::Ok,
+    )?;
+    println!("{}", koios_promql::prettify(&koios_promql::parse(&text)?));
+    Ok(true)
 }
 
 /// The lines of a JSON response, or its error.

@@ -33,14 +33,21 @@ impl Progress {
         self.0.set_position(done);
     }
 
+    /// Counts the step before as done, and shows the one that begins. `total` is then the number of steps.
+    pub fn begin_step(&self, description: String) {
+        self.0.inc(u64::from(!self.0.message().is_empty()));
+        self.set_message(description);
+    }
+
     /// Sets the text behind the bar.
     pub fn set_message(&self, message: String) {
-        self.0.set_message(message);
+        let line = Vec::from_iter(message.split_whitespace()).join(" ");
+        self.0.set_message(crate::output::printable(&line));
     }
 
     /// Prints a line to standard output without tearing the bar. A reader that has left is no error.
     pub fn print_result(&self, line: &str) {
-        self.0.suspend(|| drop(crate::write_line(&mut std::io::stdout(), line)));
+        self.0.suspend(|| println!("{line}"));
     }
 
     /// Prints a line to standard error without tearing the bar.

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use koios_model::SystemClock;
-use koios_model::duration::{format_duration, parse_duration};
-use koios_model::timestamp::{parse_time, rfc3339};
+use koios_model::duration::format_duration;
+use koios_model::timestamp::rfc3339;
 use koios_rules::backfill::PART_MS;
 use serde_json::Value;
 
 use crate::ToolResult;
 use crate::client::{ClientArgs, ToolClient};
+use crate::progress::Progress;
 
 /// Timeout for one part.
 const PART_TIMEOUT: Duration = Duration::from_secs(600);
@@ -44,10 +45,7 @@ pub struct BackfillArgs {
 }
 
 fn past_time(text: &str) -> Result<i64, String> {
-    let now_ms = SystemClock::shared().now_ms();
-    let time = parse_time(text).or_else(|| parse_duration(text).ok().map(|ago| now_ms - ago));
-    time.map(|t| t.clamp(0, now_ms))
-        .ok_or_else(|| "write seconds, RFC 3339, or a duration like 30d".to_owned())
+    crate::times::time(text).map(|t| t.clamp(0, *crate::times::NOW_MS))
 }
 
 /// Runs the command.
@@ -96,15 +94,13 @@ impl BackfillArgs {
             );
         }
         for name in names.iter().filter(|_| !self.dry_run) {
-            let mut written = 0;
-            for (part, done) in parts.iter().zip(1..) {
+            let (progress, mut written) = (Progress::new(name, Some(parts.len() as u64)), 0);
+            for part in &parts {
+                progress.begin_step(format!("at {}, {written} samples written", rfc3339(part.start)));
                 written += self.fill(&client, name, part, false).await?.1;
-                println!(
-                    "{name}: {done} of {}, until {}: {written} samples written",
-                    parts.len(),
-                    rfc3339(part.end)
-                );
             }
+            drop(progress);
+            println!("{name}: until {}: {written} samples written", rfc3339(self.end));
         }
         Ok(())
     }

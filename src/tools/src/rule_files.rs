@@ -11,7 +11,7 @@ use koios_rules::{RuleText, UnitReport, read_rules};
 use quick_xml::escape::escape;
 
 /// promtool's exit code for files whose only faults are found by `--lint`.
-const LINT_FAILED: u8 = 3;
+pub(crate) const LINT_FAILED: u8 = 3;
 
 #[derive(Args, Debug)]
 pub struct CheckRulesArgs {

@@ -8,6 +8,7 @@ use reqwest::{Method, StatusCode};
 
 use crate::ToolResult;
 use crate::client::ClientArgs;
+use crate::progress::Progress;
 
 /// Timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,8 +35,14 @@ pub struct SafeToStopArgs {
     statefulset: bool,
 }
 
-/// Prints each new response. Returns whether the node may stop.
+/// Prints the last response, and the first if the command waits. Returns whether the node may stop.
 pub(crate) async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<bool> {
+    let (may_stop, text) = ask(args, client).await?;
+    println!("{}", text.trim_end());
+    Ok(may_stop)
+}
+
+async fn ask(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<(bool, String)> {
     let limit = args.wait.as_deref().map(koios_model::duration::parse_duration).transpose();
     let limit_ms =
         limit.map_err(|e| format!("--wait: {e}. Write a duration like 5m"))?.unwrap_or(0).max(0) as u64;
@@ -43,37 +50,43 @@ pub(crate) async fn run(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResul
     let client = client.open(!args.statefulset)?;
     let clock = SystemClock::shared();
     let begun_ns = clock.mono_ns();
-    let mut last = String::new();
+    let (mut progress, mut last_problem) = (None, None);
     // Until the API server has answered, a pod counts as leaving: needless copies do less harm than missing ones.
     let mut restart = args.restart && !args.statefulset;
     loop {
         if args.statefulset {
             match own_pod::after_stop(&koios_cluster::join::identity::hostname()).await {
                 Ok(AfterStop::NoOtherPod) => {
-                    println!("yes: the StatefulSet keeps no other pod to wait for");
-                    return Ok(true);
+                    return Ok((true, "yes: the StatefulSet keeps no other pod to wait for".to_owned()));
                 }
                 Ok(next) => restart = args.restart && next == AfterStop::Recreated,
                 // Also when the account was deleted together with the StatefulSet. Then no pod should wait.
                 Err(LookupError::Refused(why)) => return Err(format!("--statefulset: {why}").into()),
-                Err(LookupError::Unavailable(why)) => eprintln!("koios: --statefulset: {why}"),
+                Err(LookupError::Unavailable(why)) => {
+                    let problem = format!("koios: --statefulset: {why}");
+                    if last_problem.replace(problem.clone()).is_none_or(|last| last != problem) {
+                        eprintln!("{problem}");
+                    }
+                }
             }
         }
         let params = Vec::from_iter(restart.then(|| ("restart", "true".to_owned())));
         let (status, text) =
             client.request(Method::GET, &args.url, "/-/safe-to-stop", &params, RESPONSE_TIMEOUT).await?;
-        if text != last {
-            println!("{}", text.trim_end());
-        }
         let waited_ms = clock.mono_ns().saturating_sub(begun_ns) / 1_000_000;
         // A node that is still starting does no work that others must take over.
         let is_starting = status == StatusCode::SERVICE_UNAVAILABLE;
         let restarts_anyway =
             args.statefulset && restart && (is_starting || waited_ms >= POD_RESTART_WAIT_MS);
         if status.is_success() || restarts_anyway || waited_ms >= limit_ms {
-            return Ok(status.is_success());
+            return Ok((status.is_success(), text));
         }
-        last = text;
+        let begin_waiting = || {
+            // A log, such as that of a pod, shows no bar, and should say why the command waits.
+            println!("{}", text.trim_end());
+            Progress::new("waiting", None)
+        };
+        progress.get_or_insert_with(begin_waiting).set_message(text.clone());
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

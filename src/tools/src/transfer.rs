@@ -6,16 +6,14 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use koios_model::duration::parse_duration;
-use koios_model::timestamp::parse_time;
-use koios_model::{Labels, SystemClock};
+use koios_model::Labels;
 use koios_transfer::export::Export;
 use koios_transfer::import::{Import, ImportInput};
 use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress};
 
 pub use self::compare::CompareArgs;
 use crate::ToolResult;
-use crate::client::{ClientArgs, read_config};
+use crate::client::{ClientArgs, has_port, node_url, read_config};
 use crate::progress::Progress;
 
 #[derive(Args, Debug)]
@@ -85,10 +83,7 @@ struct SelectionArgs {
 }
 
 fn given_time(text: &str) -> Result<GivenTime, String> {
-    let ago =
-        || parse_duration(text.trim_start_matches('-')).ok().map(|ms| SystemClock::shared().now_ms() - ms);
-    let ms = parse_time(text).or_else(ago).ok_or("write seconds, RFC 3339, or a duration like 30d")?;
-    Ok(GivenTime { text: text.to_owned(), ms })
+    Ok(GivenTime { text: text.to_owned(), ms: crate::times::time(text)? })
 }
 
 fn name_and_value(text: &str) -> Result<(String, String), String> {
@@ -104,13 +99,18 @@ fn address(
     flag: &'static str,
     tenant: Option<String>,
 ) -> ToolResult<ServerAddress> {
-    let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-    Ok(ServerAddress { url, config: read_config(file, flag, true)?, config_flag: flag, tenant })
+    Ok(ServerAddress {
+        url: node_url(url),
+        config: read_config(file, flag, true)?,
+        config_flag: flag,
+        tenant,
+    })
 }
 
 impl NodeArgs {
     fn address(self) -> ToolResult<ServerAddress> {
-        address(&self.url, self.client.http_config_file.as_deref(), "--http.config.file", self.tenant)
+        let (url, config) = (node_url(&self.url), self.client.config(true)?);
+        Ok(ServerAddress { url, config, config_flag: "--http.config.file", tenant: self.tenant })
     }
 }
 
@@ -134,8 +134,7 @@ impl SelectionArgs {
 /// Whether a source is a URL, or `HOST:PORT` without a file of that name.
 fn is_server(source: &str) -> bool {
     let host = source.split('/').next().unwrap_or_default();
-    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    source.contains("://") || (has_port && !Path::new(source).exists())
+    source.contains("://") || (has_port(host) && !Path::new(source).exists())
 }
 
 impl ImportArgs {

@@ -6,6 +6,7 @@
 //! coordinate: parsing, relabelling and staleness handling are in the scrape crate.
 
 mod alertmanager_discovery;
+pub mod discover_once;
 pub mod discovery;
 pub mod failure_log;
 pub mod first_scrapes;

@@ -8,34 +8,8 @@ use std::time::Duration;
 use koios_cluster_tests::{NodeSpec, binary, scratch};
 
 use super::literals;
-use super::page::{Group, Page, Row, code, grouped_tables, markdown, table};
+use super::page::{Page, Row, code, markdown, table};
 use crate::tidy_structure::product_sources;
-
-const FLAG_GROUPS: &[Group] = &[
-    ("General flags", &["-"]),
-    ("Cluster flags", &["--cluster.", "--join", "--node.", "--roles", "--zone"]),
-    ("HTTP flags", &["--web."]),
-    ("gRPC flags", &["--grpc"]),
-    (
-        "Storage flags",
-        &[
-            "--storage.",
-            "--objstore.",
-            "--consistency-",
-            "--ignore-deletion-",
-            "--index-cache-",
-            "--max-time",
-            "--min-time",
-            "--selector.",
-        ],
-    ),
-    ("Query flags", &["--query", "--no-query", "--labels.", "--store.limits."]),
-    ("Endpoint flags", &["--endpoint", "--grpc-client-", "--store.sd-"]),
-    ("Rule and alert flags", &["--rule", "--alert", "--eval-"]),
-    ("Kubernetes flags", &["--kubernetes."]),
-    ("Tenant flags", &["--tenants."]),
-    ("Sidecar flags", &["--prometheus.", "--shipper.", "--tsdb."]),
-];
 
 /// Beginnings of texts in the sources that look like environment variables, and that a release build does not read.
 const NOT_VARIABLES: [&str; 11] = [
@@ -58,8 +32,8 @@ struct Help {
     about: String,
     usage: String,
     subcommands: Vec<String>,
-    /// Flags and arguments as they are written, each with its text.
-    flags: Vec<(String, String)>,
+    /// Flags and arguments as they are written, each with its text and its heading.
+    flags: Vec<(String, String, String)>,
 }
 
 impl Help {
@@ -83,7 +57,7 @@ impl Help {
             }
         }
         help.subcommands.retain(|name| name != "help");
-        help.flags.retain(|(flag, _)| !flag.contains("--help"));
+        help.flags.retain(|(flag, ..)| !flag.contains("--help"));
         help
     }
 
@@ -94,8 +68,9 @@ impl Help {
         if section == "Commands:" {
             self.subcommands.extend(is_entry.then(|| name.to_owned()));
         } else if is_entry {
-            self.flags.push((name.to_owned(), text.trim().to_owned()));
-        } else if let Some((_, text)) = self.flags.last_mut() {
+            let heading = section.trim_end_matches(':').replace("Options", "General flags");
+            self.flags.push((name.to_owned(), text.trim().to_owned(), heading));
+        } else if let Some((_, text, _)) = self.flags.last_mut() {
             // Values that have a text of their own are a list below that of the flag.
             let more = match line.trim().strip_prefix("- ").and_then(|item| item.split_once(':')) {
                 Some((value, meaning)) => format!(" `{value}`: {}.", meaning.trim()),
@@ -108,7 +83,7 @@ impl Help {
 
     /// The rows of the flags. Adds the variables that they name, each with its flag.
     fn rows(&self, variables: &mut BTreeMap<String, String>) -> Vec<Row> {
-        let row = |(flag, text): &(String, String)| {
+        let row = |(flag, text, _): &(String, String, String)| {
             let mut text = text.clone();
             let [variable, default, values] =
                 ["env", "default", "possible values"].map(|name| take_note(&mut text, name));
@@ -177,8 +152,12 @@ fn variables_in_sources() -> BTreeSet<String> {
 #[test]
 fn the_page_has_every_command_flag_and_variable() {
     let (mut page, node, mut variables) = (Page::open("command-line.md"), Help::of("koios"), BTreeMap::new());
-    let flags = node.rows(&mut variables);
-    page.fill("flags", &grouped_tables(FLAG_GROUPS, &["flag", "meaning"], &flags));
+    let flags = Vec::from_iter(node.flags.iter().map(|flag| &flag.2).zip(node.rows(&mut variables)));
+    let group = |flags: &[(&String, Row)]| {
+        let rows = Vec::from_iter(flags.iter().map(|(_, row)| row.clone()));
+        format!("### {}\n\n{}\n", flags[0].0, table(&["flag", "meaning"], &rows))
+    };
+    page.fill("flags", &String::from_iter(flags.chunk_by(|a, b| a.0 == b.0).map(group)));
     page.fill_described("features", &["feature", "effect"], features());
 
     let (mut overview, mut sections) = (Vec::new(), String::new());

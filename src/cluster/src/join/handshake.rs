@@ -129,6 +129,9 @@ pub struct HandshakeResponse {
     /// Its gRPC port, if it accepts only nodes with a certificate. Left out when addresses were tested, for lack of room.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_port: Option<u16>,
+    /// Its clock in Unix milliseconds, for `koios doctor`. Left out like `tls_port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub now: Option<i64>,
     proof: String,
 }
 
@@ -200,6 +203,7 @@ async fn respond(stream: TcpStream, host: &Host) -> Option<()> {
         tried: is_peer && request.addresses.is_some(),
         unreached,
         tls_port: (host.tls_port)().filter(|_| request.addresses.is_none()),
+        now: request.addresses.is_none().then(|| host.callers.clock.now_ms()),
         proof: ring.proof(&[b"doorbell", request.nonce.as_bytes(), host.node.as_bytes()]),
     };
     let mut text = serde_json::to_string(&answer).ok()?;
@@ -387,10 +391,21 @@ mod tests {
             tried: false,
             unreached: Some(wide),
             tls_port: None,
+            now: None,
             proof: request.proof.clone(),
         };
-        let lengths =
-            [serde_json::to_string(&request).unwrap().len(), serde_json::to_string(&answer).unwrap().len()];
+        let untested = HandshakeResponse {
+            unreached: None,
+            tls_port: Some(u16::MAX),
+            now: Some(i64::MAX >> 20),
+            ..answer.clone()
+        };
+        let lines = [
+            serde_json::to_string(&request),
+            serde_json::to_string(&answer),
+            serde_json::to_string(&untested),
+        ];
+        let lengths = lines.map(|line| line.unwrap().len());
         assert!(lengths.iter().all(|l| *l < LINE_BYTES_MAX as usize), "{lengths:?}");
     }
 

@@ -32,7 +32,7 @@ pub struct ReceivedCall {
 
 /// The recent callers.
 pub struct Callers {
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     calls: Mutex<BTreeMap<String, (ReceivedCall, u64)>>,
 }
 

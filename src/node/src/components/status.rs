@@ -10,6 +10,12 @@ use super::NodeComponents;
 use crate::node_api::NodeApiHandler;
 
 impl NodeComponents {
+    /// Answers `koios doctor --url`.
+    pub fn register_doctor(&self, settings: &crate::settings::Settings) {
+        let (bucket, notifier) = (self.blocks.storage.bucket.clone(), self.notifier.clone());
+        koios_tools::doctor::register(&self.cluster.calls, settings.doctor_setup(), bucket, notifier);
+    }
+
     /// Starts the watchers and the reporter. Returns what asks all nodes for their reports.
     pub fn start_status(
         &self,

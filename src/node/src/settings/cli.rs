@@ -12,9 +12,8 @@ use koios_model::Regexp;
 #[command(
     name = "koios",
     version = crate::version::describe(),
-    about,
+    about = "Metrics server with the functions of Prometheus and Thanos in one program",
     after_help = "Command lines of Prometheus work, and those of Thanos as `koios sidecar`, `koios store`, `koios query` and `koios query-frontend`.",
-    disable_help_subcommand = true,
     args_conflicts_with_subcommands = true
 )]
 pub struct Cli {
@@ -64,7 +63,7 @@ pub struct RunArgs {
         value_delimiter = ','
     )]
     pub static_peers: Vec<String>,
-    /// Name of this node. Default: a generated name that is kept in the storage directory.
+    /// Name of this node. Default: the host name with a random suffix, which is kept in the storage directory.
     #[arg(long = "node.name", env = "KOIOS_NODE_NAME", value_name = "NAME")]
     pub node_name: Option<String>,
     /// Availability zone of this node. Copies of data go to different zones.

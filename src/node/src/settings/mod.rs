@@ -171,6 +171,24 @@ impl Settings {
         self.tenancy.as_ref().map(|tenancy| tenancy.retention()).unwrap_or_default()
     }
 
+    /// What `koios doctor` checks.
+    pub fn doctor_setup(&self) -> koios_tools::doctor::NodeSetup {
+        let args = &self.args;
+        koios_tools::doctor::NodeSetup {
+            web: args.web_listen.clone(),
+            grpc: args.grpc_listen,
+            cluster: args.cluster_listen,
+            url: self.url(koios_tools::doctor::local_address(args.web_listen[0])),
+            storage: args.storage_path.clone(),
+            bucket: (!self.own_bucket).then(|| self.bucket.clone()),
+            ring: self.ring.clone(),
+            seeds: self.join.clone(),
+            static_peers: self.peers.clone(),
+            alertmanagers: self.notifier.sets.clone(),
+            has_rules: !self.config.rule_files.is_empty(),
+        }
+    }
+
     /// Prefix of all HTTP paths.
     pub fn route_prefix(&self) -> RoutePrefix {
         RoutePrefix::new(self.args.web_route_prefix.as_deref(), self.args.web_external_url.as_deref())

@@ -7,7 +7,6 @@
 //! the group to it. Limits: one step at a time, 100,000 steps per group.
 
 pub(crate) mod maintenance;
-mod progress;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -35,8 +34,8 @@ use tokio::runtime::Handle;
 
 use crate::ToolResult;
 use crate::bucket::{self, BucketArgs};
+use crate::progress::Progress;
 use crate::write_line;
-use progress::Progress;
 
 /// Maximum number of steps in the output.
 const STEPS_MAX: usize = 100_000;
@@ -196,11 +195,11 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         by: leases.owner.clone(),
         stop,
     };
-    let progress = Progress::new(steps.len());
+    let progress = Progress::new("compacting", Some(steps.len() as u64));
     let before = snapshot.blocks.len();
     let done = run_groups(&policy, &context, &leases, snapshot, &progress).await;
     signal.abort();
-    progress.end();
+    drop(progress);
     let cleaned = match (job.removes_partial_uploads, &done) {
         (true, Ok(_)) => {
             cleanup::remove_partial_uploads(&leases, &context.scratch, PARTIAL_UPLOAD_AGE_MS).await
@@ -264,7 +263,7 @@ async fn run_groups(
         let lease = take_lease(leases, &family.id(), &family.text()).await?;
         let failed = snapshot.short.clone();
         let mut work = GroupWorker::new(context.clone(), policy.clone(), lease, blocks, failed)?;
-        let done = work.run(&|step| progress.step(&step.to_string())).await;
+        let done = work.run(&|step| progress.begin_step(step.to_string())).await;
         left += alive(&work.blocks);
         report.add(work.finish().await);
         done.map_err(|halt| halt.to_string())?;

@@ -15,6 +15,7 @@ use koios_objstore::{Bucket, block_transfer};
 
 use super::{ListedBlock, MarkArg};
 use crate::ToolResult;
+use crate::progress::Progress;
 use crate::write_line;
 
 /// Writes one line per problem.
@@ -30,11 +31,14 @@ pub(super) async fn run(
 ) -> ToolResult {
     let mut issues: Vec<String> =
         damaged.into_iter().map(|(id, why)| format!("damaged {id}: {why}")).collect();
+    let progress = Progress::new("verifying", Some(found.len() as u64));
     for block in found {
+        progress.begin_step(block.meta.ulid.to_string());
         if let Err(why) = verify_block(bucket, scratch, block.meta.ulid).await {
             issues.push(format!("damaged {}: {why}", block.meta.ulid));
         }
     }
+    drop(progress);
     let _ = std::fs::remove_dir(scratch);
     let kept = found.iter().filter(|block| !block.marks.contains(MarkArg::Deletion.file()));
     issues.extend(overlaps(kept.map(|block| &*block.meta)));

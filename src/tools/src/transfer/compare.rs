@@ -98,7 +98,7 @@ impl CompareArgs {
         let summary = format!(
             "{equal} equal ({empty} of them empty), {different} different, {not_compared} not compared"
         );
-        let _ = crate::write_line(&mut std::io::stdout(), &summary);
+        println!("{summary}");
         match (different, not_compared) {
             (0, 0) => ExitCode::SUCCESS,
             (0, _) => NOT_COMPARED.into(),

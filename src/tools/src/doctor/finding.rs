@@ -1,0 +1,133 @@
+//! The result of one check, and how all are printed.
+
+use serde::{Deserialize, Serialize};
+
+use crate::output::printable;
+
+/// The subjects in the order in which they are printed.
+const SUBJECTS: [&str; 9] =
+    ["settings", "cluster", "ports", "seeds", "clock", "disk", "limits", "bucket", "alertmanagers"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Level {
+    Ok,
+    Skipped,
+    /// The node works, but is at risk.
+    Warning,
+    /// The node does not start, or fails at a part of its work.
+    Failure,
+}
+
+/// Nodes send it as JSON, and `--json` prints it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Finding {
+    pub level: Level,
+    pub subject: String,
+    /// Empty before a start, and for the whole cluster.
+    pub node: String,
+    pub message: String,
+    /// Empty if nothing is wrong.
+    pub fix: String,
+}
+
+impl Finding {
+    pub fn new(level: Level, subject: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self {
+            level,
+            subject: subject.to_owned(),
+            node: String::new(),
+            message: message.into(),
+            fix: fix.into(),
+        }
+    }
+
+    pub fn ok(subject: &str, message: impl Into<String>) -> Self {
+        Self::new(Level::Ok, subject, message, "")
+    }
+
+    pub fn skipped(subject: &str, message: impl Into<String>) -> Self {
+        Self::new(Level::Skipped, subject, message, "")
+    }
+
+    pub fn warning(subject: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self::new(Level::Warning, subject, message, fix)
+    }
+
+    pub fn failure(subject: &str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self::new(Level::Failure, subject, message, fix)
+    }
+
+    /// From an error whose first sentence is the cause, and whose others are the fix.
+    pub fn of_error(level: Level, subject: &str, error: &dyn std::error::Error) -> Self {
+        let text = error.to_string();
+        let (cause, fix) = text.split_once(". ").unwrap_or((&text, ""));
+        Self::new(level, subject, cause, fix)
+    }
+
+    /// A clock that is `ahead_ms` ahead of that of `other`. A cluster keeps its guarantees up to 5 s.
+    pub fn of_clock(ahead_ms: i64, other: &str) -> Self {
+        let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
+        let message =
+            format!("the clock is {:.1} s {side} that of {other}", ahead_ms.unsigned_abs() as f64 / 1000.0);
+        let fix = "synchronize the clocks with NTP, e.g. `timedatectl set-ntp true`";
+        match ahead_ms.unsigned_abs() {
+            0..=1000 => Self::ok("clock", format!("the clock agrees with that of {other}")),
+            1001..=5000 => Self::warning("clock", message, fix),
+            _ => Self::failure("clock", message, fix),
+        }
+    }
+}
+
+/// How far this clock is at least ahead of another one, which was read as `theirs` between `before` and `after`.
+pub(super) fn clock_lead(before: i64, theirs: i64, after: i64) -> i64 {
+    theirs.clamp(before, after.max(before)).saturating_sub(theirs)
+}
+
+/// The problems of a subject, or that it has none.
+pub(super) fn or_ok(mut problems: Vec<Finding>, subject: &str, message: String) -> Vec<Finding> {
+    if problems.is_empty() {
+        problems.push(Finding::ok(subject, message));
+    }
+    problems
+}
+
+/// Returns whether no check has failed.
+pub(super) fn print(mut findings: Vec<Finding>, is_json: bool) -> bool {
+    findings.sort_by_key(|finding| SUBJECTS.iter().position(|subject| *subject == finding.subject));
+    let count = |level| findings.iter().filter(|finding| finding.level == level).count();
+    let (failures, warnings) = (count(Level::Failure), count(Level::Warning));
+    if is_json {
+        println!("{:#}", serde_json::json!(findings));
+        return failures == 0;
+    }
+    for Finding { level, subject, node, message, fix } in &findings {
+        let mark = match level {
+            Level::Ok => console::style("ok  ").green(),
+            Level::Skipped => console::style("skip").dim(),
+            Level::Warning => console::style("WARN").yellow(),
+            Level::Failure => console::style("FAIL").red().bold(),
+        };
+        let node = if node.is_empty() { String::new() } else { format!("{node}: ") };
+        let lines = Vec::from_iter(format!("{node}{message}").lines().map(printable));
+        println!("{mark}  {:<13}  {}", printable(subject), lines.join(&format!("\n{:21}", "")));
+        if !fix.is_empty() {
+            println!("{:21}fix: {}", "", printable(fix));
+        }
+    }
+    let counted = |count: usize, word: &str| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
+    println!("\n{}, {}", counted(failures, "failure"), counted(warnings, "warning"));
+    failures == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_answer_is_no_wrong_clock() {
+        assert_eq!([0, 100, 9000, 10_000].map(|theirs| clock_lead(100, theirs, 9000)), [100, 0, 0, -1000]);
+        let levels = [-1000, 1001, -5001].map(|ms| Finding::of_clock(ms, "a").level);
+        assert_eq!(levels, [Level::Ok, Level::Warning, Level::Failure]);
+    }
+}
