@@ -130,11 +130,11 @@ tracing:
   sampling_fraction: 0.1
   insecure: true
   tls_config: {insecure_skip_verify: true}
-  headers: {a: b}
+  headers: {Authorization: hunter2}
   compression: gzip
   timeout: 5s
 koios:
-  node: {name: n1, roles: [all], reserved_memory: 256MiB}
+  node: {name: n1, roles: [all], reserved_memory: 256MiB, log_level: warn}
   cluster: {name: c, zone: z, join: ['a', 'b:7946', '[::1]:7946'], static_peers: ['a:10901', '[::1]:10901'], secret_file: s, gossip_interval: 500ms, dead_node_retention: 10m}
   scrape: {replicas: 3}
   storage: {block_range: 30m, wal_sync: interval, wal_sync_interval: 2s, out_of_order_window: 1h, retention: 0, objstore_config_file: bucket.yml, wal_archive: always, wal_archive_interval: 30s, max_head_series: 1000000}

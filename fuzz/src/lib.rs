@@ -4,6 +4,7 @@
 
 mod http_request;
 mod messages;
+mod otlp;
 mod replication;
 #[cfg(test)]
 mod seeded;
@@ -27,6 +28,7 @@ pub static TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "gossip", seeds: messages::gossip_seeds, run: messages::gossip },
     FuzzTarget { name: "protobuf", seeds: messages::protobuf_seeds, run: messages::protobuf },
     FuzzTarget { name: "remote_write", seeds: messages::write_seeds, run: messages::remote_write },
+    FuzzTarget { name: "otlp", seeds: otlp::seeds, run: otlp::run },
     FuzzTarget { name: "replication", seeds: replication::seeds, run: replication::run },
     FuzzTarget { name: "remote_read", seeds: messages::read_seeds, run: messages::remote_read },
     FuzzTarget { name: "exposition", seeds: texts::exposition_seeds, run: texts::exposition },

@@ -34,7 +34,10 @@ pub async fn run_step(
     };
     match &outcome {
         StepOutcome::Done => tracing::info!(step = name, "shutdown step finished"),
-        bad => tracing::warn!(step = name, outcome = ?bad, "shutdown step failed or timed out"),
+        StepOutcome::Failed(err) => tracing::warn!(step = name, err, "shutdown step failed"),
+        StepOutcome::TimedOut => {
+            tracing::warn!(step = name, timeout_s = timeout.as_secs(), "shutdown step timed out")
+        }
     }
     outcome
 }

@@ -188,7 +188,7 @@ impl CompactionBackend for LocalBackend {
         }
         local.retire_superseded(&view);
         tracing::info!(
-            block = %id, sources = self.replaced.len().max(1), level = meta.compaction.level,
+            block = %id, sources = self.replaced.len().max(1), compaction_level = meta.compaction.level,
             resolution_ms = meta.resolution(), series = meta.stats.num_series,
             samples = meta.stats.num_samples,
             "blocks compacted"

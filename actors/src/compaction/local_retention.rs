@@ -45,15 +45,15 @@ impl LocalBucket {
             })
             .await??;
         for (id, why) in &gone {
-            let counter = match why {
-                ExpiryReason::Time => &self.stats.expired_by_time,
-                ExpiryReason::Size => &self.stats.expired_by_size,
+            let (counter, reason) = match why {
+                ExpiryReason::Time => (&self.stats.expired_by_time, "time"),
+                ExpiryReason::Size => (&self.stats.expired_by_size, "size"),
             };
             counter.fetch_add(1, Ordering::Relaxed);
             tracing::info!(
                 block = %id,
-                reason = ?why,
-                "deleting a block because of the retention (time or size)"
+                reason,
+                "deleting a block because of the retention"
             );
         }
         self.retire(&gone.iter().map(|(id, _)| *id).collect::<Vec<_>>()).await?;

@@ -117,7 +117,11 @@ impl ConfigurationContent {
         let queues = part.remote_write.iter().map(|section| (section, of_queues(), section.name.clone()));
         let jobs = part.jobs.iter().zip(&config.scrape_configs);
         let jobs = jobs.map(|(job, read)| (job, read.paths(), format!("job {}", job.name)));
-        for (job, named, what) in jobs.chain(alerting).chain(queues) {
+        let of_tracing = config.tracing.as_ref().map(|tracing| tracing.http.files()).unwrap_or_default();
+        let sections = [(&part.otlp, Vec::new()), (&part.tracing, of_tracing)].into_iter();
+        let sections =
+            sections.filter_map(|(section, named)| section.as_ref().map(|s| (s, named, s.name.clone())));
+        for (job, named, what) in jobs.chain(alerting).chain(queues).chain(sections) {
             if job.has_secret && !is_encrypted {
                 refuse(what, "it contains a secret", NEEDS_SECRET);
             } else if !named.is_empty() && !is_encrypted {

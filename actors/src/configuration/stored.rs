@@ -116,6 +116,11 @@ impl ConfigurationDir {
         config.koios.security.paths_mut().into_iter().for_each(|path| *path = self.place(path));
         let of_queues = config.remote_write.iter_mut().flat_map(|queue| queue.paths_mut());
         of_queues.for_each(|path| *path = self.place(path));
+        config
+            .tracing
+            .iter_mut()
+            .flat_map(|tracing| tracing.paths_mut())
+            .for_each(|path| *path = self.place(path));
         let sets = config.alerting.alertmanagers.iter_mut().map(|set| &mut set.targets);
         for job in config.scrape_configs.iter_mut().chain(sets) {
             job.replace_paths(&mut |path| self.place(path));

@@ -165,8 +165,9 @@ impl Distributor {
         match outcome.rejected.iter().filter(waits).count() {
             0 => Ok(outcome),
             n => Err(unavailable(format!(
-                "{n} samples of new series are not stored: the maximum number of series is reached \
-                 (koios.storage.max_head_series). /cluster says which metric has most of them. Retry later"
+                "{} of new series cannot be stored: the maximum number of series is reached \
+                 (koios.storage.max_head_series). /cluster says which metric has most of them. Retry later",
+                koios_model::format::counted(n, "sample")
             ))),
         }
     }
@@ -184,7 +185,7 @@ impl Distributor {
         let (is_me, source, permits) = (node.name == me, source.clone(), self.permits.clone());
         let (local, peers) = (self.setup.local.clone(), self.setup.peers.clone());
         let pending = self.setup.pending.begin();
-        self.setup.net.spawn(async move {
+        let write = async move {
             let _pending = pending;
             let outcome = match permits.acquire(&node.name, || source.batch.memory_bytes(), TIMEOUT / 2).await
             {
@@ -193,7 +194,8 @@ impl Distributor {
                 Err(why) => Err(unavailable(why)),
             };
             ReplicaResponse { node, samples, outcome }
-        })
+        };
+        self.setup.net.spawn(tracing::Instrument::in_current_span(write))
     }
 }
 

@@ -485,10 +485,13 @@ impl WalRecovery {
                 for deletion in &deletions {
                     shard.apply_deletion(deletion)?;
                 }
-                if report.lost_data() {
+                for d in &report.damaged {
                     tracing::error!(
-                        damaged = ?report.damaged,
-                        "parts of an archived WAL are corrupted and skipped"
+                        file = d.file,
+                        offset = d.offset,
+                        problem = d.what,
+                        bytes = d.bytes,
+                        "a part of an archived WAL is corrupted and skipped"
                     );
                 }
                 Ok((shard, !report.lost_data()))

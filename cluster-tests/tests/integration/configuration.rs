@@ -70,7 +70,7 @@ async fn a_node_without_a_file_follows_keeps_and_passes_on() {
     a.ready().await;
     let mut b = NodeSpec::new("b", root.path()).join(&first).start();
     b.ready().await;
-    assert!(b.log().contains("config   the cluster's, from a"));
+    assert!(b.log().contains("config=\"the cluster's, from a"));
     until("b has it", TIMEOUT, || has(&b, "job_name: open")).await;
     // Without encryption, everything that needs a secret or a file stays on the node that has it, and both nodes report
     // that.

@@ -116,6 +116,11 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/api/v1/write", "POST", WRITE),
     ("/api/v1/push", "POST", WRITE),
     ("/api/v1/receive", "POST", WRITE),
+    // OTLP.
+    ("/api/v1/otlp/v1/metrics", "POST", WRITE),
+    ("/api/v1/otlp", "POST", WRITE),
+    ("/otlp/v1/metrics", "POST", WRITE),
+    ("/v1/metrics", "POST", WRITE),
     // Stopping nodes. The question takes the permission to stop from all other nodes.
     ("/-/safe-to-stop", "GET", STOP_NODES),
     ("/-/drain", "POST PUT", STOP_NODES),
@@ -127,6 +132,7 @@ pub const HTTP_ROUTES: &[(&str, &str, Rule)] = &[
     ("/debug/node/{name}", "GET", ADMIN),
     // Administration.
     ("/-/reload", "POST PUT", ADMIN),
+    ("/-/log-level", "GET POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/delete_series", "POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/clean_tombstones", "POST PUT", ADMIN),
     ("/api/v1/admin/tsdb/snapshot", "POST PUT", ADMIN),
@@ -155,6 +161,7 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/thanos.Metadata/MetricMetadata", READ),
     ("/thanos.Exemplars/Exemplars", READ),
     ("/thanos.Status/TSDBStatistics", READ),
+    ("/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", WRITE),
     ("/koios.peer.v1.Peer/Select", Rule::Nodes),
     ("/koios.peer.v1.Peer/EvaluateHeads", Rule::Nodes),
     ("/koios.peer.v1.Peer/Labels", Rule::Nodes),

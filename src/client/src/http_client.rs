@@ -82,6 +82,8 @@ pub struct HttpClient {
     token: CredentialCache<String>,
     /// All connections go to this socket, whatever the host of the URL.
     unix_socket: Option<PathBuf>,
+    /// HTTP/2 is used without asking the server, also without TLS.
+    is_only_http2: bool,
     /// Settings beyond those of the configuration.
     settings: Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>,
 }
@@ -90,7 +92,21 @@ impl HttpClient {
     /// A client that reads files and connects at its first request.
     pub fn new(config: HttpClientConfig, clock: Arc<dyn Clock>) -> Self {
         let token = CredentialCache::keeping(clock.clone(), |lifetime| lifetime.saturating_sub(TOKEN_MARGIN));
-        Self { config, clock, built: Mutex::new(None), token, unix_socket: None, settings: Box::new(|b| b) }
+        Self {
+            config,
+            clock,
+            built: Mutex::new(None),
+            token,
+            unix_socket: None,
+            is_only_http2: false,
+            settings: Box::new(|b| b),
+        }
+    }
+
+    /// A client for gRPC, which speaks only HTTP/2.
+    #[must_use]
+    pub fn only_http2(self) -> Self {
+        Self { is_only_http2: true, ..self }.with_settings(ClientBuilder::http2_prior_knowledge)
     }
 
     /// Changes the settings of the connections, after those of the configuration.
@@ -161,7 +177,7 @@ impl HttpClient {
         let found = tokio::net::lookup_host((host, url.port_or_known_default().unwrap_or(443))).await;
         let addresses: Vec<_> =
             found.map_err(|e| HttpError::Config(format!("lookup {host}: {e}")))?.collect();
-        let config = HttpClientConfig { enable_http2: false, ..self.config.clone() };
+        let config = HttpClientConfig { enable_http2: self.is_only_http2, ..self.config.clone() };
         let plain = builder(&config.tls, &config.proxy, &config)?;
         finish(plain.resolve_to_addrs(name, &addresses))
     }

@@ -1,5 +1,5 @@
 //! The part of a configuration that belongs to the cluster and not to one node: scrape jobs, rule files,
-//! `alerting`, `remote_write`, `global`, `koios.scrape`, `koios.security`.
+//! `alerting`, `remote_write`, `otlp`, `tracing`, `global`, `koios.scrape`, `koios.security`.
 //!
 //! Renders this part as YAML that has the same meaning on every node: included files are merged, environment
 //! variables are expanded, and paths are those of the node that has the file. Name, zone, addresses, storage
@@ -24,7 +24,7 @@ pub(crate) struct Marks {
     pub(crate) paths: Vec<(YamlSpan, PathBuf)>,
 }
 
-/// A scrape job, or the section `alerting` or `remote_write`, that other nodes may use.
+/// A scrape job, or a section such as `alerting`, that other nodes may use.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SharedJob {
     /// `job_name`.
@@ -53,6 +53,10 @@ pub struct ClusterPart {
     pub alerting: Option<SharedJob>,
     /// The section `remote_write`, unless it is empty.
     pub remote_write: Option<SharedJob>,
+    /// The section `otlp`, unless it is empty. Without it a node would give the same metrics other names.
+    pub otlp: Option<SharedJob>,
+    /// The section `tracing`.
+    pub tracing: Option<SharedJob>,
     /// `koios.security`, indented as a field of `koios`.
     security: Option<SharedJob>,
 }
@@ -76,8 +80,10 @@ impl ClusterPart {
             map_text(&Vec::from_iter(kept.map(|(name, fields)| entry(name, YamlKind::Map(fields)))))
         };
         let security = |node| SharedJob::of("koios.security", node, marks, |n| field_text("security", n, 2));
-        let alerting = |node| SharedJob::of("alerting", node, marks, |n| field_text("alerting", n, 0));
-        let writers = |node| SharedJob::of("remote_write", node, marks, |n| field_text("remote_write", n, 0));
+        let section = |name: &str| {
+            let node = root.get(name).filter(|node| !node.is_empty())?;
+            Some(SharedJob::of(name, node, marks, |n| field_text(name, n, 0)))
+        };
         Self {
             head: head(expanded),
             shown_head: head(written),
@@ -85,14 +91,16 @@ impl ClusterPart {
             shown_rules: root.get("rule_files").map(|n| field_text("rule_files", n, 0)).unwrap_or_default(),
             jobs: jobs(root, &config.scrape_configs, marks),
             security: of_koios("security").map(security),
-            alerting: root.get("alerting").filter(|node| !node.is_empty()).map(alerting),
-            remote_write: root.get("remote_write").filter(|node| !node.is_empty()).map(writers),
+            alerting: section("alerting"),
+            remote_write: section("remote_write"),
+            otlp: section("otlp"),
+            tracing: section("tracing"),
         }
     }
 
     /// Name and text of each part, as written and without secrets. Two configurations are equal if all their
-    /// parts are equal. `alerting` and `remote_write` are none of them, so that nodes of versions that do not share
-    /// them agree.
+    /// parts are equal. `alerting`, `remote_write`, `otlp` and `tracing` are none of them, so that nodes of versions
+    /// that do not share them agree.
     pub fn shown(&self) -> impl Iterator<Item = (String, &str)> {
         let first = [("global".to_owned(), &*self.shown_head), ("rule_files".to_owned(), &*self.shown_rules)];
         let jobs = self.jobs.iter().map(|j| (format!("job {}", j.name), &*j.shown));
@@ -115,9 +123,8 @@ impl ClusterPart {
             let files = self.rule_files.iter().map(|p| scalar(p.to_string_lossy().into_owned(), false));
             write_map(&mut out, &[entry("rule_files", YamlKind::Seq(files.collect()))], 0);
         }
-        out.extend(
-            self.alerting.iter().chain(&self.remote_write).filter(|a| takes(a)).map(|a| a.text.reveal()),
-        );
+        let sections = [&self.alerting, &self.remote_write, &self.otlp, &self.tracing].into_iter().flatten();
+        out.extend(sections.filter(|section| takes(section)).map(|section| section.text.reveal()));
         out.push_str("scrape_configs:\n");
         self.jobs.iter().filter(|j| takes(j)).for_each(|j| out.push_str(j.text.reveal()));
         out
@@ -133,7 +140,7 @@ pub(crate) fn jobs(root: &YamlNode, read: &[ScrapeConfig], marks: &Marks) -> Vec
 }
 
 impl SharedJob {
-    fn of(name: &str, node: &YamlNode, marks: &Marks, render: fn(&YamlNode) -> String) -> Self {
+    fn of(name: &str, node: &YamlNode, marks: &Marks, render: impl Fn(&YamlNode) -> String) -> Self {
         let (mut shown, mut text) = (node.clone(), node.clone());
         mask_node(&mut shown, &marks.secrets);
         resolve(&mut text, &marks.paths);

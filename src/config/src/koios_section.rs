@@ -20,6 +20,8 @@ pub struct NodeSection {
     /// Memory that queries and other requests leave for the node itself, bytes; 0 means a sixteenth of the
     /// memory.
     pub reserved_memory: u64,
+    /// Level of the log, unless `--log.level` is given.
+    pub log_level: Option<&'static str>,
 }
 
 /// `koios.cluster`
@@ -310,6 +312,8 @@ fn node(s: &mut Section<'_>) -> NodeSection {
         name: s.non_empty("name"),
         roles: s.strings("roles"),
         reserved_memory: s.size("reserved_memory").unwrap_or(0),
+        log_level: s
+            .one_of("log_level", &["error", "warn", "info", "debug", "trace"].map(|level| (level, level))),
     }
 }
 

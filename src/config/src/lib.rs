@@ -73,6 +73,6 @@ pub use security::{
 };
 pub use service_discovery::{FileSd, HttpSd, StaticGroup, parse_target_groups};
 pub use storage::{StorageConfig, TsdbConfig};
-pub use telemetry::{OtlpConfig, RuntimeConfig, TracingConfig};
+pub use telemetry::{OtlpConfig, RuntimeConfig, TracingConfig, parse_thanos_tracing};
 pub use thanos_alerting::parse_thanos_alertmanagers;
 pub use web::{ClientAuth, RateLimit, ServerTlsConfig, WebConfig};

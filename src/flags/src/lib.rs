@@ -9,11 +9,13 @@ pub mod prometheus;
 pub mod table;
 pub mod thanos;
 mod thanos_defaults;
+mod unused;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use table::{PeerFlag, Program, Treatment};
+pub use unused::unused_flags;
 
 /// A command line that has only flags of Koios.
 #[derive(Debug)]

@@ -104,7 +104,7 @@ pub const FLAGS: &[FlagGroup] = &[
          web.search.max-limit= web.user-assets=",
         Own,
     ),
-    (&[Prometheus], "web.enable-otlp-receiver", NoEffect("OTLP is not received yet")),
+    (&[Prometheus], "web.enable-otlp-receiver", Own),
     (&[Prometheus], "web.local-assets= web.ui-build-path=", NoEffect("the pages are part of the program")),
     (
         &[Prometheus],
@@ -134,6 +134,6 @@ pub const OLD_FEATURES: [(&str, &str); 7] = [
     ("expand-external-labels", "variables in external labels are always expanded"),
     ("new-service-discovery-manager", "there is one implementation of service discovery"),
     ("no-default-scrape-port", "no port is ever added to a target"),
-    ("otlp-write-receiver", "OTLP is not received yet"),
+    ("otlp-write-receiver", "the receiver is on unless --web.enable-otlp-receiver is false"),
     ("query-pushdown", "`koios.query.push_down` does that"),
 ];

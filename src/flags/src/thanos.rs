@@ -20,7 +20,7 @@ pub const FLAGS: &[FlagGroup] = &[
     (ALL, "http.config=", Renamed("web.config.file")),
     (ALL, "grpc-server-tls-ciphers= grpc-server-tls-curves= grpc-server-tls-min-version=", Own),
     (ALL, "auto-gomemlimit.ratio= enable-auto-gomemlimit", NoEffect("there is no Go runtime to tune")),
-    (ALL, "tracing.config= tracing.config-file=", NoEffect("traces are not sent yet")),
+    (ALL, "tracing.config= tracing.config-file=", Own),
     (
         ALL,
         "log.request.decision= request.logging-config= request.logging-config-file=",

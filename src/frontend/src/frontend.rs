@@ -10,6 +10,7 @@ use koios_query::{PreparedQuery, Querier, QueryError, QueryRequest, QueryRespons
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
+use tracing::Instrument;
 
 use crate::cache::ResultCache;
 use crate::caller::{Caller, RecentCallers};
@@ -20,6 +21,9 @@ use crate::records::query_log::QueryLog;
 use crate::records::running::{QueryKind, RunningQueries};
 use crate::records::statistics::Statistics;
 use crate::settings::FrontendSettings;
+
+/// Most bytes of a query in its span.
+const TRACED_BYTES_MAX: usize = 2048;
 
 /// Longest wait for a version, an estimate or a cached result of a peer. The query then goes on without.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -160,7 +164,8 @@ impl Frontend {
         let tenant = query.request.options.tenants.as_ref().map(ToString::to_string).unwrap_or_default();
         let caller =
             Caller { tenant, rule_file: file.to_owned(), rule_group: group.to_owned(), ..Caller::default() };
-        Ok(self.answer(query, QueryKind::Rule, caller).await?.response)
+        let span = koios_telemetry::requests::begin_trace("rule");
+        Ok(self.answer(query, QueryKind::Rule, caller).instrument(span).await?.response)
     }
 
     async fn answer(
@@ -174,7 +179,14 @@ impl Frontend {
         let mut record = self.begin(kind, text, &normalized, (*start_ms, *end_ms, *step_ms), caller);
         let running = record.query.clone();
         let mut execution = Execution::new(self, query, &running);
-        let response = record.until_stopped(execution.run(&normalized)).await?;
+        let span = koios_telemetry::child_span!(
+            "query",
+            query = &text[..text.floor_char_boundary(TRACED_BYTES_MAX)],
+            start_ms,
+            end_ms,
+            step_ms
+        );
+        let response = record.until_stopped(execution.run(&normalized)).instrument(span).await?;
         let QueryResponse { output, timings, .. } = &response;
         self.querier.admission().record_answer(
             timings.fetch_ns,

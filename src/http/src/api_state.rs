@@ -168,6 +168,8 @@ pub struct ApiState {
     pub ownership_view: watch::Receiver<Arc<ClusterView>>,
     /// The remote write receiver; `None` if it is disabled.
     pub receiver: Option<Arc<Receiver>>,
+    /// The OTLP receiver; `None` if it is disabled.
+    pub otlp: Option<Arc<koios_otlp::OtlpReceiver>>,
     /// What the requests of each tenant may take.
     pub shares: Arc<crate::tenants::RequestShares>,
 }

@@ -17,6 +17,7 @@ pub mod drain;
 pub mod lifecycle;
 pub mod pages;
 pub mod raw_urls;
+pub mod request_ids;
 pub mod request_metrics;
 pub mod resource_source;
 pub mod route_prefix;

@@ -1,10 +1,11 @@
-//! Management endpoints: `/-/healthy`, `/-/ready`, `/-/reload`, `/metrics`.
+//! Management endpoints: `/-/healthy`, `/-/ready`, `/-/reload`, `/-/log-level`, `/metrics`.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
 
 use crate::api_state::{ApiState, Readiness};
+use crate::codec::params::Params;
 use crate::codec::response::plain_text;
 use crate::tenants::{self, visible};
 
@@ -45,6 +46,22 @@ pub async fn reload(state: web::Data<ApiState>) -> HttpResponse {
         Err(why) => {
             plain_text(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to reload config: {why}\n"))
         }
+    }
+}
+
+/// GET `/-/log-level`: the level of this node's log.
+pub async fn log_level() -> HttpResponse {
+    plain_text(StatusCode::OK, koios_telemetry::log_level() + "\n")
+}
+
+/// POST `/-/log-level`: changes it until the next reload of the configuration.
+pub async fn set_log_level(state: web::Data<ApiState>, params: Params) -> HttpResponse {
+    if !state.lifecycle {
+        return plain_text(StatusCode::FORBIDDEN, "Lifecycle API is not enabled.");
+    }
+    match koios_telemetry::set_log_level(params.first("level").unwrap_or_default()) {
+        Ok(()) => log_level().await,
+        Err(why) => plain_text(StatusCode::BAD_REQUEST, format!("parameter level: {why}\n")),
     }
 }
 

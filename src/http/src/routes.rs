@@ -38,12 +38,16 @@ fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
     if has_admin_api {
         api::admin_rules::configure(config);
     }
+    for path in api::otlp::OTHER_PATHS {
+        config.service(web::resource(path).post(api::otlp::handle));
+    }
     config
         .route("/-/healthy", web::get().to(lifecycle::healthy))
         .route("/-/healthy", web::head().to(lifecycle::healthy))
         .route("/-/ready", web::get().to(lifecycle::ready))
         .route("/-/ready", web::head().to(lifecycle::ready))
         .service(post_and_put("/-/reload", lifecycle::reload).default_service(web::to(lifecycle::only_post)))
+        .service(post_and_put("/-/log-level", lifecycle::set_log_level).get(lifecycle::log_level))
         .route("/-/safe-to-stop", web::get().to(drain::safe_to_stop))
         .service(post_and_put("/-/drain", drain::drain).default_service(web::to(lifecycle::only_post)))
         .service(post_and_put("/-/quit", drain::quit).default_service(web::to(lifecycle::only_post)))
@@ -95,6 +99,9 @@ fn api_routes(config: &mut web::ServiceConfig) {
     config.service(web::resource("/read").post(api::remote_read::handle));
     for path in api::remote_write::PATHS {
         config.service(web::resource(path).post(api::remote_write::handle));
+    }
+    for path in api::otlp::API_PATHS {
+        config.service(web::resource(path).post(api::otlp::handle));
     }
     config
         .service(web::resource("/metadata").get(api::metadata::handle))

@@ -253,6 +253,12 @@ const PLAIN_IN_JSON: [bool; 256] = {
     table
 };
 
+/// A number with its noun, whose plural ends in `s`: `1 target`, `2 targets`.
+pub fn counted(number: impl std::fmt::Display, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
 /// Appends a JSON string literal. `<`, `>`, `&` and the line separators are escaped as Go's encoder does.
 pub fn push_json_string(out: &mut String, text: &str) {
     out.push('"');

@@ -3,6 +3,8 @@
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 
+use koios_model::format::counted;
+
 /// Contents of the startup message.
 pub struct Banner {
     pub version: &'static str,
@@ -16,42 +18,45 @@ pub struct Banner {
     pub ready_nodes: usize,
     /// Whether remote write is accepted.
     pub receives: bool,
+    /// Whether OTLP is accepted.
+    pub receives_otlp: bool,
     pub data: String,
     pub config: Option<String>,
     pub warnings: Vec<String>,
 }
 
 impl Banner {
-    /// Prints plain text on a terminal, and log lines otherwise. The content is the same.
+    /// Prints a table on a terminal. A log gets the same content as fields of one line, and a line for each warning.
     pub fn print(&self) {
+        let Self { version, cluster, node, zone, http, data, .. } = self;
         let config = self.config.as_deref().unwrap_or("none; only the nodes of the cluster are scraped");
-        let plural = if self.ready_nodes == 1 { "" } else { "s" };
-        let lines = [
-            format!(
-                "koios {} ready in {:.2} s     cluster {:?}   node {}   zone {}",
-                self.version, self.seconds, self.cluster, self.node, self.zone
-            ),
-            format!("  pages    {}/query", self.http),
-            format!("  query    {}/api/v1/query", self.http),
-            if self.receives {
-                format!("  write    {}/api/v1/write (remote write 1.0 and 2.0), and by scraping", self.http)
-            } else {
-                "  write    remote write is off (by flag or role); data comes from scraping only".to_owned()
-            },
-            format!(
-                "  cluster  {}/cluster ({} node{plural}; start others with: koios --join {})",
-                self.http, self.ready_nodes, self.gossip
-            ),
-            format!("  data     {}", self.data),
-            format!("  config   {config}"),
-        ];
-        let warnings = self.warnings.iter().map(|w| format!("  warn     {w}"));
-        if std::io::stderr().is_terminal() {
-            lines.into_iter().chain(warnings).for_each(|l| eprintln!("{l}"));
-        } else {
-            for line in lines.into_iter().chain(warnings) {
-                tracing::info!("{}", line.trim());
-            }
+        let (nodes, seconds) = (counted(self.ready_nodes, "node"), format!("{:.2}", self.seconds));
+        let members = format!("({nodes}; start others with: koios --join {})", self.gossip);
+        let write = self.receives.then(|| format!("{http}/api/v1/write"));
+        let otlp = self.receives_otlp.then(|| format!("{http}/v1/metrics"));
+        if !std::io::stderr().is_terminal() {
+            tracing::info!(
+                version,
+                seconds,
+                cluster,
+                zone,
+                url = http,
+                write,
+                otlp,
+                data,
+                config,
+                "ready {members}"
+            );
+            return self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         }
+        eprintln!("koios {version} ready in {seconds} s     cluster {cluster:?}   node {node}   zone {zone}");
+        eprintln!("  pages    {http}/query\n  query    {http}/api/v1/query");
+        match write {
+            Some(url) => eprintln!("  write    {url} (remote write 1.0 and 2.0), and by scraping"),
+            None => eprintln!("  write    remote write is off (by flag or role)"),
+        }
+        otlp.iter().for_each(|url| eprintln!("  otlp     {url}, and on the gRPC port"));
+        eprintln!("  cluster  {http}/cluster {members}\n  data     {data}\n  config   {config}");
+        self.warnings.iter().for_each(|warning| eprintln!("  warn     {warning}"));
     }
 }

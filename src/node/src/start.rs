@@ -92,7 +92,8 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
     let start_ns = clock.mono_ns();
     let me = Identity::acquire(&settings, &*clock)?;
     let format = if settings.args.log_format == "json" { LogFormat::Json } else { LogFormat::Logfmt };
-    init_logging(format, &settings.args.log_level, &me.name).map_err(|e| e.to_string())?;
+    init_logging(format, settings.log_level(), &me.name, koios_traces::layer()).map_err(|e| e.to_string())?;
+    settings.args.tracing.apply(&settings.config);
     install_panic_hook();
     log_unused_settings(&settings);
     settings.features.apply_float_encoding(&settings.config);
@@ -142,7 +143,9 @@ async fn node(mut settings: Settings, net: Handle) -> Result<(), String> {
 fn log_unused_settings(settings: &Settings) {
     let notes = koios_tools::unsupported_settings(&settings.config);
     settings.features.notes.iter().chain(&notes).for_each(|note| tracing::warn!("{note}"));
-    settings.args.ignored_flags.iter().for_each(|note| tracing::info!("{note}"));
+    let retention =
+        crate::settings::storage::unused_retention(&settings.args, &settings.config, settings.own_bucket);
+    settings.args.ignored_flags.iter().chain(&retention).for_each(|note| tracing::info!("{note}"));
     settings.bucket.ignored.iter().for_each(
         |name| tracing::info!(option = %name, "this option of the object store configuration is not supported and is ignored"),
     );
@@ -176,6 +179,7 @@ impl RunningNode {
         components.ingest.router.keep_leases(querier.coordinator().leases.clone());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
         let registry = Registry::new();
+        koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
         components.cluster.security.start(
             &components.runtime.tasks,
             gossip,
@@ -184,7 +188,7 @@ impl RunningNode {
             &components.queries.problems,
         );
         let events = components.events.clone();
-        let WritePath { distributor, receiver, replica_writer } =
+        let WritePath { distributor, receiver, otlp, replica_writer } =
             WritePath::start(settings, components, gossip, &peers, &registry);
         let rules =
             RuleComponents::start(settings, components, gossip, &peers, &frontend, distributor, &registry);
@@ -226,7 +230,7 @@ impl RunningNode {
             peers: api.peers.clone(),
         }
         .start(&components.runtime.tasks);
-        let state = web::Data::new(self.api_state(&api, frontend, receiver)?);
+        let state = web::Data::new(self.api_state(&api, frontend, receiver, otlp)?);
         koios_http::debug::register(&state);
         components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
@@ -239,6 +243,7 @@ impl RunningNode {
         api: &Arc<NodeApiHandler>,
         frontend: Arc<Frontend>,
         receiver: Option<Arc<Receiver>>,
+        otlp: Option<Arc<koios_otlp::OtlpReceiver>>,
     ) -> Result<ApiState, String> {
         let Self { components, settings, .. } = self;
         Ok(ApiState {
@@ -261,6 +266,7 @@ impl RunningNode {
             replicas: settings.config.koios.scrape.replicas,
             ownership_view: components.cluster.ownership_view.subscribe(),
             receiver,
+            otlp,
             shares: koios_http::tenants::RequestShares::new(
                 crate::servers::open_files::http_connections_max(),
                 components.runtime.pool.clone(),
@@ -310,6 +316,7 @@ impl RunningNode {
             },
             querier: state.querier.clone(),
             shares: state.shares.clone(),
+            otlp: koios_otlp::MetricsService(state.otlp.clone()),
         };
         let security = components.cluster.security.clone();
         servers::grpc::start(
@@ -422,7 +429,7 @@ impl RunningNode {
     async fn drain(&mut self, drain: DrainContext) {
         tracing::info!("shutting down. Send the signal again to exit immediately");
         tokio::select! {
-            () = drain.run() => {}
+            () = async { drain.run().await; koios_traces::flush().await } => {}
             () = self.signals.stop() => tracing::warn!("second signal received: exiting without a clean shutdown"),
         }
         self.components.runtime.arbiters.stop();
@@ -489,6 +496,7 @@ impl RunningNode {
             gossip: self.gossiping.gossip.advertised(),
             ready_nodes: view.members.values().filter(|m| m.is_ready()).count().max(1),
             receives: remote_write::is_receiver(&self.settings),
+            receives_otlp: remote_write::is_otlp_receiver(&self.settings),
             data: self.settings.args.storage_path.display().to_string(),
             config: Some(self.settings.configuration.described()),
             warnings,

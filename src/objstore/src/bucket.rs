@@ -182,6 +182,7 @@ impl Bucket {
     /// # Errors
     /// `NotFound`, `TooLarge`, or errors of the store.
     pub async fn get(&self, path: &str) -> Result<Bytes, ObjstoreError> {
+        let _span = koios_telemetry::child_span!("bucket get", otel.kind = "client", path);
         let path = Path::from(path);
         let store = &self.state.opened()?.store;
         let found = store.get(&path).await.map_err(|e| ObjstoreError::store("get", &path, e))?;
@@ -217,6 +218,8 @@ impl Bucket {
     /// # Errors
     /// `NotFound`, or errors of the store; fewer bytes than requested are an error.
     pub async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, ObjstoreError> {
+        let bytes = (range.end - range.start) as i64;
+        let _span = koios_telemetry::child_span!("bucket get range", otel.kind = "client", path, bytes);
         let path = Path::from(path);
         let found = self.state.opened()?.store.get_range(&path, range.clone()).await;
         let bytes = found.map_err(|e| ObjstoreError::store("get", &path, e))?;

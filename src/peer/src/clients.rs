@@ -332,8 +332,18 @@ impl PeerClients {
         let mut request = Request::new(message);
         request.set_timeout(timeout);
         peer_auth::sign(&self.ring, self.clock.now_ms(), request.metadata_mut());
+        continue_request(request.metadata_mut());
         request
     }
+}
+
+/// Adds the id and the trace of the current request to a call, if there is one.
+pub fn continue_request(metadata: &mut tonic::metadata::MetadataMap) {
+    koios_telemetry::requests::pass_on(|name, value| {
+        if let Ok(value) = value.parse() {
+            metadata.insert(name, value);
+        }
+    });
 }
 
 /// Sends a request again if its connection ended.

@@ -48,7 +48,7 @@ mod server;
 pub use call::{Body, CallKind, CallRefusal, PeerCall, Raw, WithData};
 pub use call_batches::CallStreams;
 pub use channels::ChannelPurpose;
-pub use clients::{CallError, PeerClients};
+pub use clients::{CallError, PeerClients, continue_request};
 pub use registry::{Frames, PeerCalls};
 pub use reports::{NodeReports, Report};
 pub use server::{Addressee, PeerService, QueryService, ReplicaWriter, Replies, WRITES_MAX, sender};

@@ -91,7 +91,11 @@ fn bad_snappy(why: &str) -> DecompressError {
     DecompressError::Corrupt { encoding: "snappy", why: why.to_owned() }
 }
 
-fn zstd(
+/// Decompresses Zstandard frames.
+///
+/// # Errors
+/// As `read_all`.
+pub fn zstd(
     body: &[u8],
     limits: &WriteLimits,
     held: &mut InflightReservation,
@@ -99,6 +103,20 @@ fn zstd(
     let corrupt = |e: std::io::Error| DecompressError::Corrupt { encoding: "zstd", why: e.to_string() };
     let mut decoder = zstd::stream::read::Decoder::with_buffer(body).map_err(corrupt)?;
     decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(corrupt)?;
+    read_all(decoder, "zstd", limits, held)
+}
+
+/// Reads all that a decoder of this encoding gives, and adds its memory to `held`.
+///
+/// # Errors
+/// The input is damaged, or the output exceeds a limit.
+pub fn read_all(
+    mut decoder: impl Read,
+    encoding: &'static str,
+    limits: &WriteLimits,
+    held: &mut InflightReservation,
+) -> Result<Vec<u8>, DecompressError> {
+    let corrupt = |e: std::io::Error| DecompressError::Corrupt { encoding, why: e.to_string() };
     let mut out = Vec::new();
     loop {
         if !held.reserve(PIECE) {

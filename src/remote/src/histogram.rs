@@ -169,11 +169,19 @@ impl HistogramMessage {
             negative: self.negative.deltas,
             custom_values,
         };
-        h.validate()?;
-        check(&h.to_float())?;
-        check_sum(&h)?;
+        check_histogram(&h)?;
         Ok(PushValue::Histogram(Arc::new(h)))
     }
+}
+
+/// Checks a pushed histogram that is no staleness marker.
+///
+/// # Errors
+/// What contradicts what.
+pub fn check_histogram(h: &IntHistogram) -> Result<(), String> {
+    h.validate()?;
+    check(&h.to_float())?;
+    check_sum(h)
 }
 
 /// Checks that apply to integer and float histograms.

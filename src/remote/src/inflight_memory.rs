@@ -30,7 +30,7 @@ impl InflightBytes {
 
 /// The memory reserved by one request; released on drop.
 #[derive(Debug)]
-pub(crate) struct InflightReservation {
+pub struct InflightReservation {
     inflight: Arc<InflightBytes>,
     bytes: CapacityUse,
     shared: MemoryUse,
@@ -46,7 +46,7 @@ impl InflightReservation {
     }
 
     /// Reserves more memory; `false` when the limit does not allow it.
-    pub(crate) fn reserve(&mut self, bytes: usize) -> bool {
+    pub fn reserve(&mut self, bytes: usize) -> bool {
         let bytes = bytes as u64;
         if self.shared.add(bytes).is_err() {
             self.inflight.memory.count_failure();
@@ -56,7 +56,7 @@ impl InflightReservation {
     }
 
     /// Releases everything.
-    pub(crate) fn release(&mut self) {
+    pub fn release(&mut self) {
         self.bytes.release();
     }
 }

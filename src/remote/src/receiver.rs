@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use koios_model::RequestMemory;
+use koios_tenant::Limit;
 
 use crate::batch::PushBatch;
 use crate::batch_builder::{DecodeError, DecodedWrite, InvalidSeriesPolicy};
@@ -18,7 +19,7 @@ use crate::rejections::{PushRejectReason, Rejections, display_labels};
 use crate::request_body::{RequestBody, SpareBuffers};
 use crate::series_cache::SeriesCache;
 use crate::tenant_write::TenantWrite;
-use crate::write_backend::{PushOutcome, WriteBackend};
+use crate::write_backend::{PushError, PushOutcome, WriteBackend};
 use crate::write_response::{WriteResponse, WrittenCounts};
 use crate::{decode_v1, decode_v2, decompress};
 
@@ -95,6 +96,33 @@ impl Receiver {
         self.inflight.reserved_bytes()
     }
 
+    /// The limits of its requests. They hold for other protocols too.
+    pub fn limits(&self) -> &WriteLimits {
+        &self.limits
+    }
+
+    /// An empty reservation in the memory that all pushed requests share.
+    pub fn reservation(&self, tenant: Option<&TenantWrite>) -> InflightReservation {
+        InflightReservation::empty(&self.inflight, tenant.map(|tenant| &tenant.scope))
+    }
+
+    /// Stores a batch that was decoded from `bytes` bytes. Also returns the limits of the tenant that have refused parts of it.
+    ///
+    /// # Errors
+    /// When there is no result for each sample.
+    pub async fn store<'t>(
+        &self,
+        batch: &Arc<PushBatch>,
+        tenant: Option<&'t TenantWrite>,
+        bytes: usize,
+    ) -> Result<(PushOutcome, Vec<&'t Limit>), PushError> {
+        match tenant {
+            _ if batch.is_empty() => Ok(Default::default()),
+            Some(tenant) => tenant.push(&*self.backend, batch, Some(bytes)).await,
+            None => self.backend.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
+        }
+    }
+
     /// Starts a request, of a tenant if the node has tenants.
     ///
     /// # Errors
@@ -107,7 +135,7 @@ impl Receiver {
         let head = WriteFormat::read(headers, &self.accepted).inspect_err(|_| {
             add(&self.counters.unsupported, 1);
         })?;
-        let held = InflightReservation::empty(&self.inflight, tenant.as_ref().map(|tenant| &tenant.scope));
+        let held = self.reservation(tenant.as_ref());
         Ok(IncomingWrite { head, body: Vec::new(), held, tenant })
     }
 
@@ -211,12 +239,7 @@ impl Receiver {
             }
         }
         let (batch, mut faults) = (Arc::new(decoded.batch), decoded.faults);
-        let pushed = match &tenant {
-            _ if batch.is_empty() => Ok(Default::default()),
-            Some(tenant) => tenant.push(&*self.backend, &batch, Some(bytes)).await,
-            None => self.backend.push(batch.clone()).await.map(|outcome| (outcome, Vec::new())),
-        };
-        let (outcome, limits) = match pushed {
+        let (outcome, limits) = match self.store(&batch, tenant.as_ref(), bytes).await {
             Ok(outcome) => outcome,
             Err(e) => return WriteResponse::from_push_error(&head, e),
         };

@@ -138,8 +138,9 @@ impl ComputePool {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ComputeError> {
         let (sender, mut result) = oneshot::channel();
+        let span = tracing::Span::current();
         let job = move |turn: EndOnDrop| {
-            let done = with_turn(Some(turn.0.clone()), job);
+            let done = span.in_scope(|| with_turn(Some(turn.0.clone()), job));
             drop(turn);
             let _ = sender.send(done);
         };

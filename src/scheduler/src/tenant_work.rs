@@ -13,6 +13,7 @@ use koios_model::cooperative::with_turn;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use tracing::{Instrument, Span};
 
 use crate::compute_pool::{ComputeError, ComputePool};
 use crate::tenant_use::{TenantId, tenant_id};
@@ -25,11 +26,12 @@ pub(crate) fn current_tenant() -> Option<TenantId> {
     CURRENT.try_with(|work| work.tenant).ok()
 }
 
-/// Spawns a future that works for the same tenant as the current task, if that has one.
+/// Spawns a future that works for the same tenant and request as the current task, if that has one.
 pub fn spawn<F>(net: &Handle, future: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
+    let future = future.in_current_span();
     match TenantWork::current() {
         Some(tenant) => net.spawn(tenant.run(future)),
         None => net.spawn(future),
@@ -44,7 +46,10 @@ where
 pub async fn compute<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, ComputeError> {
     match TenantWork::current() {
         Some(work) => work.pool.run_unbounded(Some(work.tenant), job).await,
-        None => tokio::task::spawn_blocking(job).await.map_err(|_| ComputeError::Panicked),
+        None => {
+            let span = Span::current();
+            tokio::task::spawn_blocking(move || span.in_scope(job)).await.map_err(|_| ComputeError::Panicked)
+        }
     }
 }
 

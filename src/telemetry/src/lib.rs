@@ -1,7 +1,7 @@
 //! Telemetry: the metrics registry of a node, logging, and the panic hook.
 //!
 //! Owns counters, gauges, summaries and classic histograms with a limited number of series, their text format for `/metrics`,
-//! the `process_*` metrics, the format of log lines, and the panic hook.
+//! the `process_*` metrics, the format and level of log lines, the ids of requests, and the panic hook.
 //!
 //! There is no global registry, because many nodes run in one process in tests, and no label without a limit.
 //!
@@ -17,9 +17,10 @@ mod process;
 mod recent_logs;
 mod registry;
 mod render;
+pub mod requests;
 mod summary;
 
-pub use logging::{LogError, LogFormat, init_logging};
+pub use logging::{LogError, LogFormat, SpanLayer, init_logging, log_level, set_log_level};
 pub use metrics::{Counter, DURATION_BUCKETS, Gauge, Histogram};
 pub use panics::{install_panic_hook, panic_count, take_panic_message};
 pub use process::{cpu_seconds, process_collector, resident_bytes};

@@ -1,28 +1,42 @@
 //! Log lines: logfmt or JSON on standard error. The keys `ts level msg component node` come first and in that
 //! order, as in Prometheus 3, then the fields of the event, then those of its spans.
 //!
-//! Invariant: each event is one line, whatever its fields contain.
+//! Invariants: each event is one line, whatever its fields contain. No key occurs twice in a line: a field `node` names another
+//! node, so it becomes `peer`, and any other key that is taken gets a number, as in `level_2`.
 
+use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 use std::io::Write as _;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use koios_model::timestamp::rfc3339;
 use koios_model::{Clock, SystemClock};
 use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Subscriber};
+use tracing::subscriber::Interest;
+use tracing::{Event, Level, Metadata, Span, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer};
+use tracing_subscriber::{Layer, Registry};
+
+use crate::requests::TRACE_TARGET;
 
 /// Crates of which only warnings and errors are logged.
 const QUIET: &[&str] =
     &["hyper", "hyper_util", "h2", "reqwest", "rustls", "tower", "tonic", "chitchat", "actix", "mio"];
 /// Maximum size of one field value, bytes.
 const VALUE_MAX: usize = 16 << 10;
+const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
+
+/// The level of the process.
+static LEVEL: LazyLock<LevelLayer> = LazyLock::new(LevelLayer::default);
+
+/// Something else than the log that gets the spans.
+pub type SpanLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,21 +74,81 @@ pub enum LogError {
     Twice,
 }
 
-fn filter(level: &str) -> Result<EnvFilter, LogError> {
-    let parsed = Level::from_str(level).map_err(|_| LogError::Level(level.to_owned()))?;
-    let mut text = parsed.to_string().to_lowercase();
-    for name in QUIET {
-        let _ = write!(text, ",{name}={}", if parsed == Level::ERROR { "error" } else { "warn" });
+/// Hides events above a level, which can change. Clones share it.
+#[derive(Clone, Default)]
+struct LevelLayer(Arc<AtomicUsize>);
+
+impl LevelLayer {
+    fn get(&self) -> Level {
+        LEVELS[self.0.load(Ordering::Relaxed)]
     }
-    EnvFilter::try_new(text).map_err(|_| LogError::Level(level.to_owned()))
+
+    fn set(&self, name: &str) -> Result<(), LogError> {
+        let level =
+            Level::from_str(name.trim()).ok().and_then(|level| LEVELS.iter().position(|l| *l == level));
+        self.0.store(level.ok_or_else(|| LogError::Level(name.to_owned()))?, Ordering::Relaxed);
+        // Each call site keeps whether it is enabled.
+        tracing::callsite::rebuild_interest_cache();
+        Ok(())
+    }
+
+    fn shows(&self, metadata: &Metadata<'_>) -> bool {
+        let (target, level) = (metadata.target(), *metadata.level());
+        match target.starts_with("koios") {
+            // The span of a library would hide that of the request from `requests::is_traced`.
+            false if metadata.is_span() => false,
+            false if QUIET.iter().any(|name| target.starts_with(name)) => {
+                level <= self.get().min(Level::WARN)
+            }
+            _ => level <= self.get(),
+        }
+    }
+}
+
+impl<S: Subscriber> Layer<S> for LevelLayer {
+    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
+        if self.shows(metadata) { Interest::always() } else { Interest::never() }
+    }
+
+    fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
+        self.shows(metadata)
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(self.get().into())
+    }
+}
+
+/// The level of the log, as `--log.level` takes it.
+pub fn log_level() -> String {
+    LEVEL.get().as_str().to_lowercase()
+}
+
+/// Changes the level of the log, and logs that at the more detailed of both levels.
+///
+/// # Errors
+/// An unknown level.
+pub fn set_log_level(name: &str) -> Result<(), LogError> {
+    let (before, after) =
+        (LEVEL.get(), Level::from_str(name.trim()).map_err(|_| LogError::Level(name.to_owned()))?);
+    let lowercase = |level: Level| level.as_str().to_lowercase();
+    let report = || tracing::info!(from = lowercase(before), to = lowercase(after), "log level changed");
+    if after < before {
+        report();
+    }
+    LEVEL.set(name)?;
+    if after > before {
+        report();
+    }
+    Ok(())
 }
 
 /// Starts logging to standard error. `node` is this node's name, which every line has.
 ///
 /// # Errors
 /// An unknown level, or logging was started before.
-pub fn init_logging(format: LogFormat, level: &str, node: &str) -> Result<(), LogError> {
-    let filter = filter(level)?;
+pub fn init_logging(format: LogFormat, level: &str, node: &str, spans: SpanLayer) -> Result<(), LogError> {
+    LEVEL.set(level)?;
     let write = |line: &str| {
         crate::recent_logs::remember(line);
         // Errors of standard error are ignored, for example when it is closed.
@@ -82,7 +156,22 @@ pub fn init_logging(format: LogFormat, level: &str, node: &str) -> Result<(), Lo
     };
     let lines =
         LogLineLayer { format, node: node.to_owned(), clock: SystemClock::shared(), write: Box::new(write) };
-    tracing_subscriber::registry().with(filter).with(lines).try_init().map_err(|_| LogError::Twice)
+    Registry::default().with(spans).with(lines).with(LEVEL.clone()).try_init().map_err(|_| LogError::Twice)
+}
+
+/// The value that log lines in a span get for a field.
+pub(crate) fn span_field(span: &Span, name: &str) -> Option<String> {
+    span.with_subscriber(|(id, dispatch)| {
+        dispatch.downcast_ref::<Registry>()?.span(id)?.scope().find_map(|span| {
+            let extensions = span.extensions();
+            extensions
+                .get::<Fields>()?
+                .pairs
+                .iter()
+                .find(|(key, _)| *key == name)
+                .map(|(_, value)| value.clone())
+        })
+    })?
 }
 
 type WriteLine = Box<dyn Fn(&str) + Send + Sync>;
@@ -126,7 +215,7 @@ impl Fields {
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLineLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
-        if let Some(span) = context.span(id) {
+        if let Some(span) = context.span(id).filter(|span| span.metadata().target() != TRACE_TARGET) {
             let mut fields = Fields::default();
             attributes.record(&mut fields);
             span.extensions_mut().insert(fields);
@@ -144,7 +233,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogLineLayer {
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let mut line = Line { format: self.format, text: String::with_capacity(256) };
+        let mut line = Line { format: self.format, text: String::with_capacity(256), keys: Vec::new() };
         let metadata = event.metadata();
         line.pair("ts", &rfc3339(self.clock.now_ms()));
         line.pair("level", &metadata.level().to_string().to_lowercase());
@@ -181,10 +270,21 @@ fn component(target: &str) -> &str {
 struct Line {
     format: LogFormat,
     text: String,
+    keys: Vec<Cow<'static, str>>,
 }
 
 impl Line {
-    fn pair(&mut self, key: &str, value: &str) {
+    fn pair(&mut self, name: &'static str, value: &str) {
+        let is_taken = |key: &str| self.keys.iter().any(|taken| taken == key);
+        let name = if name == "node" && is_taken(name) { "peer" } else { name };
+        let numbered = (2..).map(|number| Cow::Owned(format!("{name}_{number}")));
+        let key =
+            [Cow::Borrowed(name)].into_iter().chain(numbered).find(|key| !is_taken(key)).unwrap_or_default();
+        self.write(&key, value);
+        self.keys.push(key);
+    }
+
+    fn write(&mut self, key: &str, value: &str) {
         if self.format == LogFormat::Json {
             self.text.push(if self.text.is_empty() { '{' } else { ',' });
             quote(&mut self.text, key);
@@ -231,13 +331,21 @@ mod tests {
     use koios_model::ManualClock;
     use parking_lot::Mutex;
 
+    fn filter(level: &str) -> Result<LevelLayer, LogError> {
+        let layer = LevelLayer::default();
+        layer.set(level).map(|()| layer)
+    }
+
     fn logged(format: LogFormat, level: &str, run: impl FnOnce()) -> String {
+        // Call sites keep for the whole process whether they are enabled.
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let _turn = ONE_AT_A_TIME.lock();
         let lines = Arc::new(Mutex::new(String::new()));
         let sink = lines.clone();
         let write = Box::new(move |line: &str| sink.lock().push_str(line));
         let clock = ManualClock::at(1_435_781_451_781);
         let layer = LogLineLayer { format, node: "n1".to_owned(), clock, write };
-        let subscriber = tracing_subscriber::registry().with(filter(level).unwrap()).with(layer);
+        let subscriber = Registry::default().with(layer).with(filter(level).unwrap());
         tracing::subscriber::with_default(subscriber, run);
         lines.lock().clone()
     }
@@ -267,6 +375,34 @@ mod tests {
                     \"node\":\"n1\",\"count\":\"3\",\"reason\":\"a \\\"b\\\"\\nc\",\"job\":\"node\",\"late\":\"7\"}";
         assert_eq!(all.lines().next().unwrap(), want);
         assert_eq!(all.lines().count(), 2);
+    }
+
+    #[test]
+    fn no_key_occurs_twice() {
+        let line = logged(LogFormat::Logfmt, "info", || {
+            let _inside = tracing::info_span!("job", job = "outer", peer = "c").entered();
+            tracing::info!(node = "b", level = 3, job = "inner", job = "again", "m");
+        });
+        let want = " level=info msg=m component=telemetry node=n1 peer=b level_2=3 job=inner job_2=again job_3=outer peer_2=c\n";
+        assert!(line.ends_with(want), "{line}");
+    }
+
+    #[test]
+    fn lines_and_calls_have_the_id_of_their_request_at_any_level() {
+        use crate::requests::{Origin, REQUEST_ID_HEADER, ServedRequest, pass_on};
+        for (sent, is_kept) in [("a-1", true), ("a b", false), ("", false)] {
+            let mut passed = Vec::new();
+            let line = logged(LogFormat::Logfmt, "error", || {
+                let request =
+                    ServedRequest::begin(|name| (name == REQUEST_ID_HEADER).then_some(sent), Origin::Client);
+                let _inside = request.span.enter();
+                tracing::error!("m");
+                pass_on(|_, value| passed.push(value.to_owned()));
+                passed.extend(request.headers().map(|(_, value)| value.to_owned()));
+            });
+            assert_eq!((passed.len(), &passed[0], passed[0] == sent), (2, &passed[1], is_kept));
+            assert!(line.ends_with(&format!(" request_id={}\n", passed[0])), "{line}");
+        }
     }
 
     #[test]

@@ -46,8 +46,8 @@ pub enum CopyError {
     Storage(#[from] StorageError),
     /// No node accepted some blocks of a node that leaves.
     #[error(
-        "{blocks} blocks are only on this node: {first}. Restart it with its data directory if query results are \
-         incomplete"
+        "no other node has {}: {first}. Restart this node with its data directory if query results are incomplete",
+        koios_model::format::counted(.blocks, "block")
     )]
     NotPlaced {
         /// Number of such blocks.

@@ -35,6 +35,17 @@ pub enum StopAnswer {
     AllStop,
 }
 
+impl std::fmt::Display for StopAnswer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Granted => f.write_str("this node may stop"),
+            Self::Held(node) => write!(f, "{node} stops first"),
+            Self::Unknown => f.write_str("too few nodes respond"),
+            Self::AllStop => f.write_str("all other nodes are stopping"),
+        }
+    }
+}
+
 impl DepartureState {
     /// Requests the permission for an operator. `returns`: the node will restart with its data directory.
     pub(super) async fn request_for_operator(&self, returns: bool) -> StopAnswer {
@@ -139,12 +150,12 @@ impl DepartureState {
                 StopAnswer::Unknown => UNKNOWN_TIMEOUT,
             };
             if is_over(limit) {
-                tracing::warn!(answer = ?answer, "no permission to stop within the time limit; shutting down anyway");
+                tracing::warn!(reason = %answer, "no permission to stop within the time limit; shutting down anyway");
                 return true;
             }
             if last.as_ref() != Some(&answer) {
                 tracing::info!(
-                    answer = ?answer,
+                    reason = %answer,
                     at_most_s = limit.as_secs(),
                     "waiting for the permission to stop; scraping and queries continue"
                 );

@@ -201,7 +201,10 @@ impl Scraper {
                 report.up = false;
                 let notice = self.setup.router.series_notice();
                 let why = notice.map_or_else(|| why.to_string(), |notice| notice.to_string());
-                report.error = Some(format!("{samples} samples were not stored: {why}"));
+                report.error = Some(format!(
+                    "{} could not be stored: {why}",
+                    koios_model::format::counted(samples, "sample")
+                ));
             }
         }
         if let (Some(log), Some(error)) = (&self.job.failure_log, &report.error) {

@@ -11,7 +11,7 @@ use super::page::{Group, Page, Row, code, code_list, grouped_tables, markdown, t
 const ROUTE_GROUPS: &[Group] = &[
     ("Queries", &["/query", "/format_query", "/parse_query"]),
     ("Series, labels and metadata", &["/series", "/label", "/search", "/metadata"]),
-    ("Remote write and remote read", &["/write", "/read"]),
+    ("Remote write, remote read and OTLP", &["/write", "/read", "/otlp"]),
     ("Targets, rules and alerts", &["/targets", "/scrape_pools", "/rules", "/alert"]),
     ("Status of a node", &["/"]),
     ("Cluster", &["/cluster"]),

@@ -34,6 +34,7 @@ const METRIC_GROUPS: &[Group] = &[
         "Remote write",
         &["koios_remote_write_", "koios_ha_", "prometheus_api_remote_write_", "prometheus_remote_storage_"],
     ),
+    ("OTLP", &["koios_otlp_"]),
     ("Head and WAL", &["koios_head_", "koios_wal_", "prometheus_tsdb_"]),
     (
         "Blocks and buckets",

@@ -174,7 +174,9 @@ async fn every_route_and_method_admits_its_roles_and_no_others() {
 
 #[test]
 fn every_grpc_method_has_a_rule() {
-    let mut methods = BTreeSet::new();
+    // This service is not generated, so it has no descriptor.
+    let mut methods =
+        BTreeSet::from(["/opentelemetry.proto.collector.metrics.v1.MetricsService/Export".to_owned()]);
     for file in prost_types::FileDescriptorSet::decode(koios_proto::DESCRIPTORS).unwrap().file {
         for service in &file.service {
             methods.extend(

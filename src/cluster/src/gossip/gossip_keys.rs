@@ -320,6 +320,11 @@ impl NodeRecord {
         self.version != "0.1.0"
     }
 
+    /// Whether the node can hold totals of OTLP deltas. Version 0.1.0 does not know the call.
+    pub fn holds_delta_totals(&self) -> bool {
+        self.version != "0.1.0"
+    }
+
     /// The record as key/value pairs for gossip.
     pub fn encode(&self) -> Vec<(&'static str, String)> {
         let (unreplicated, holes) = (ranges_text(&self.head.unreplicated), ranges_text(&self.head.holes));

@@ -163,7 +163,8 @@ impl GossipTask {
                 Some(seed) = self.channels.greet_rx.recv() => greetings.push((seed, GREETINGS)),
                 Some(peer_record) = self.channels.peer_record_rx.recv() => self.add_peer_record(peer_record),
                 why = &mut ended => {
-                    tracing::error!(err = ?why, "gossip task ended; starting it again with a new generation");
+                    let err = why.err().map(|e| e.to_string());
+                    tracing::error!(err, "gossip task ended; starting it again with a new generation");
                     self.health.restarts.fetch_add(1, Ordering::Relaxed);
                     self.wait_before_restart().await;
                     self.restart().await;

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use koios_model::format::counted;
 use koios_model::{ErrorCode, HasErrorCode, Labels};
 use xxhash_rust::xxh64::xxh64;
 
@@ -107,8 +108,9 @@ impl ReplicaPlacement {
 /// Too few nodes or zones accept writes. A retry may succeed later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{usable} of {ring} receivers in {zones} zones accept writes, but a write needs {quorum} receivers in \
-         {zones_needed} zones. Retry later; /cluster shows which nodes are missing"
+    "writes are accepted by {usable} of {} in {}, but a write needs {} in {}. Retry later; /cluster shows which nodes are \
+     missing",
+    counted(.ring, "receiver"), counted(.zones, "zone"), counted(.quorum, "receiver"), counted(.zones_needed, "zone")
 )]
 pub struct QuorumUnavailable {
     /// Number of nodes in the ring.

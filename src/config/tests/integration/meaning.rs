@@ -64,10 +64,10 @@ fn full_file_is_read_field_by_field() {
 #[test]
 fn secrets_are_never_shown() {
     let c = good("full.yml");
-    assert_eq!(fs::read_to_string(c.file.as_ref().unwrap()).unwrap().matches("hunter2").count(), 11);
+    assert_eq!(fs::read_to_string(c.file.as_ref().unwrap()).unwrap().matches("hunter2").count(), 12);
     let shown = c.redacted_yaml();
     assert!(!shown.contains("hunter2"), "{shown}");
-    assert_eq!(shown.matches("<secret>").count(), 11, "{shown}");
+    assert_eq!(shown.matches("<secret>").count(), 12, "{shown}");
     let debug = format!("{c:?}");
     assert!(!debug.contains("hunter2"), "{debug}");
     let proxy = c.scrape_configs[0].http.proxy.url.as_ref().unwrap();

@@ -92,6 +92,7 @@ pub async fn handle(state: web::Data<ApiState>) -> HttpResponse {
         "promql_functions": enabled(FUNCTIONS.iter().map(|f| f.name)),
         "promql_operators": enabled(OPERATORS),
     });
+    data["api"]["otlp_write_receiver"] = state.otlp.is_some().into();
     for (category, present) in FIXED {
         present.split_whitespace().for_each(|name| data[category][name] = true.into());
     }

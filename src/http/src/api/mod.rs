@@ -13,6 +13,7 @@ pub mod labels;
 pub mod metadata;
 pub mod notifications;
 pub mod openapi;
+pub mod otlp;
 pub mod parse_query;
 pub mod query;
 pub mod query_cost;

@@ -54,23 +54,28 @@ const READS: [&str; 12] = [
     "/api/v1/series",
 ];
 
-/// Routes for exactly one tenant.
-const OF_ONE: [&str; 11] = [
+/// Routes for exactly one tenant, beside `WRITES`.
+const OF_ONE: [&str; 8] = [
     "/api/v1/admin/tsdb/delete_series",
     "/api/v1/admin/tsdb/import",
     "/api/v1/alerts",
     "/api/v1/cluster/rules",
-    "/api/v1/push",
-    "/api/v1/receive",
     "/api/v1/rules",
-    "/api/v1/write",
     "/config/v1/rules",
     "/config/v1/rules/{namespace}",
     "/config/v1/rules/{namespace}/{group}",
 ];
 
-/// Those of them that take samples.
-const WRITES: [&str; 3] = ["/api/v1/push", "/api/v1/receive", "/api/v1/write"];
+/// Routes that take the samples of exactly one tenant.
+const WRITES: [&str; 7] = [
+    "/api/v1/otlp",
+    "/api/v1/otlp/v1/metrics",
+    "/api/v1/push",
+    "/api/v1/receive",
+    "/api/v1/write",
+    "/otlp/v1/metrics",
+    "/v1/metrics",
+];
 
 /// The refusal of everything else, also over gRPC.
 pub const ONLY_OPERATORS: &str = "this concerns the whole cluster, so it is not answered for a tenant. Send no tenant header, \
@@ -125,7 +130,7 @@ impl From<TenantError> for ApiError {
 }
 
 fn is_for_tenants(route: &str) -> bool {
-    [&READS[..], &OF_ONE, &PARSERS].iter().any(|routes| routes.contains(&route))
+    [&READS[..], &OF_ONE, &WRITES, &PARSERS].iter().any(|routes| routes.contains(&route))
 }
 
 fn admit(request: &ServiceRequest) -> Result<Option<TenantWork>, ApiError> {
@@ -191,13 +196,13 @@ fn find_tenants(
     if PARSERS.contains(&route) {
         return Ok(access.ok());
     }
-    let access = access?;
+    let (access, is_of_one) = (access?, OF_ONE.contains(&route) || WRITES.contains(&route));
     match route {
         route if READS.contains(&route) => tenancy.iter().for_each(|t| t.count_read(&access.scope)),
-        route if OF_ONE.contains(&route) && access.scope.single().is_none() => {
+        _ if is_of_one && access.scope.single().is_none() => {
             return Err(ApiError::bad_data("this is for one tenant. Name only one in the header".to_owned()));
         }
-        route if OF_ONE.contains(&route) || access.is_operator => {}
+        _ if is_of_one || access.is_operator => {}
         "" => return Err(ApiError { code: ErrorCode::NotFound, message: "404 page not found".to_owned() }),
         _ => return Err(TenantError::Denied(ONLY_OPERATORS.to_owned()).into()),
     }

@@ -68,18 +68,23 @@ impl RequestShares {
         Ok(RequestShare { _connection: connection, memory: Mutex::new((self.memory.begin(scope), 0)) })
     }
 
-    /// Runs a gRPC call in the shares of its tenants. It counts as a read.
+    /// Runs a gRPC call in the shares of its tenants.
     ///
     /// # Errors
     /// `unavailable` if they have too many requests in progress.
-    pub async fn run_call<F>(&self, scope: Option<TenantScope>, call: F) -> Result<F::Output, ApiError>
+    pub async fn run_call<F>(
+        &self,
+        scope: Option<TenantScope>,
+        is_write: bool,
+        call: F,
+    ) -> Result<F::Output, ApiError>
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let Some(work) = scope.as_ref().and_then(|scope| self.work(scope, false)) else {
+        let Some(work) = scope.as_ref().and_then(|scope| self.work(scope, is_write)) else {
             return Ok(call.await);
         };
-        let _share = self.admit(scope.as_ref(), false)?;
+        let _share = self.admit(scope.as_ref(), is_write)?;
         Ok(work.run(call).await)
     }
 
@@ -144,7 +149,7 @@ mod tests {
         let taken = Vec::from_iter(std::iter::from_fn(|| shares.admit(scope("a").as_ref(), false).ok()));
         assert_eq!(taken.len(), 5);
         for (scope, is_served) in [(scope("a"), false), (scope("b"), true), (None, true)] {
-            assert_eq!(shares.run_call(scope, async {}).await.is_ok(), is_served);
+            assert_eq!(shares.run_call(scope, false, async {}).await.is_ok(), is_served);
         }
     }
 }

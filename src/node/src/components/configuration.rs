@@ -54,6 +54,7 @@ pub fn start_loader(
             external_labels: components.blocks.storage.external.clone(),
             retention: components.blocks.retention.clone(),
             subquery_step_ms: components.queries.subquery_step_ms.clone(),
+            otlp: components.otlp.clone(),
             discovery: discovery.clone(),
             queues: queues.clone(),
             events: events.clone(),
@@ -81,6 +82,7 @@ struct ConfiguredComponents {
     external_labels: Reloadable<Labels>,
     retention: Reloadable<Retention>,
     subquery_step_ms: Reloadable<i64>,
+    otlp: Reloadable<koios_config::OtlpConfig>,
     discovery: Mailbox<Discovery>,
     queues: Arc<RemoteWriteQueues>,
     events: Arc<EventLog>,
@@ -101,6 +103,8 @@ impl ConfiguredComponents {
         self.external_labels.set(config.external_labels().clone());
         let step_ms = self.args.subquery_step_or(config.global.evaluation_interval_ms);
         self.subquery_step_ms.set(step_ms);
+        self.otlp.set(self.args.otlp.apply(&config.otlp));
+        self.args.tracing.apply(config);
         Ok(())
     }
 
@@ -126,8 +130,10 @@ impl ConfigurableNode for ConfiguredComponents {
         if settings.config.file.is_some() {
             self.apply_file(&settings).await?;
         } else {
-            self.notifier.apply(settings.notifier);
+            self.notifier.apply(settings.notifier.clone());
+            self.args.tracing.apply(&settings.config);
         }
+        koios_telemetry::set_log_level(settings.log_level()).map_err(|e| e.to_string())?;
         if let Some((running, reloaded)) = self.ingest.tenancy.as_ref().zip(settings.tenancy) {
             running.limits.set(reloaded.limits.get());
         }

@@ -51,6 +51,8 @@ pub struct NodeComponents {
     pub blocks: BlockComponents,
     pub cluster: ClusterComponents,
     pub queries: QueryComponents,
+    /// The section `otlp` in force.
+    pub otlp: koios_model::Reloadable<koios_config::OtlpConfig>,
 }
 
 impl NodeComponents {
@@ -74,6 +76,7 @@ impl NodeComponents {
             ingest,
             cluster: ClusterComponents::open(settings, runtime.clone(), security.clone()),
             queries: QueryComponents::open(settings, runtime.clone(), security.peers.clone()),
+            otlp: settings.args.otlp.apply(&settings.config.otlp).into(),
             runtime,
         }
     }

@@ -2,6 +2,7 @@
 //! queues that send samples.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
@@ -11,6 +12,8 @@ use koios_actors::ingest::tenant_series::SeriesLimitedPush;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplicaWriter, write_limits};
 use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
+use koios_http::Readiness;
+use koios_otlp::{DeltaTotals, OtlpReceiver, OtlpSetup, Translation};
 use koios_peer::PeerClients;
 use koios_peer::ReplicaWriter;
 use koios_query::Querier;
@@ -26,6 +29,8 @@ pub struct WritePath {
     pub distributor: Arc<dyn WriteBackend>,
     /// Takes remote write requests, if flag and role enable that.
     pub receiver: Option<Arc<Receiver>>,
+    /// Takes OTLP requests, if flag and role enable that.
+    pub otlp: Option<Arc<OtlpReceiver>>,
     /// Stores copies for peers, on a node with the role `receive`.
     pub replica_writer: Option<Arc<dyn ReplicaWriter>>,
 }
@@ -79,13 +84,15 @@ impl WritePath {
             catalogue: blocks.storage.catalogue.clone(),
             gossip: gossip.clone(),
         });
-        let receiver = is_receiver(settings).then(|| {
-            let messages = settings.push_messages.clone();
-            Arc::new(
-                Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone())
-                    .with_cache(cache),
-            )
-        });
+        let messages = settings.push_messages.clone();
+        let writes = Arc::new(
+            Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone()).with_cache(cache),
+        );
+        let receiver = is_receiver(settings).then(|| writes.clone());
+        let totals =
+            DeltaTotals::start(&cluster.calls, peers.clone(), gossip.subscribe(), runtime.clock.clone());
+        let otlp = is_otlp_receiver(settings)
+            .then(|| Arc::new(OtlpReceiver::new(otlp_setup(settings, components, writes, totals), registry)));
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
                 local,
@@ -97,7 +104,7 @@ impl WritePath {
                 memory: runtime.memory.clone(),
             })
         });
-        Self { distributor, receiver, replica_writer }
+        Self { distributor, receiver, otlp, replica_writer }
     }
 }
 
@@ -123,6 +130,35 @@ pub fn start_queues(
         flush_deadline: Duration::from_millis(settings.args.sending.flush_deadline_ms.unsigned_abs()),
     };
     RemoteWriteQueues::start(&components.runtime, setup, &settings.config, registry)
+}
+
+fn otlp_setup(
+    settings: &Settings,
+    components: &NodeComponents,
+    writes: Arc<Receiver>,
+    totals: Arc<DeltaTotals>,
+) -> OtlpSetup {
+    let (features, readiness) = (&settings.features, components.runtime.readiness.clone());
+    let (deltas, type_and_unit_labels) = (features.otlp_deltas, features.engine.type_and_unit_labels);
+    OtlpSetup {
+        writes,
+        translation: Translation {
+            deltas,
+            type_and_unit_labels,
+            lookback_ms: settings.lookback_ms,
+            ..Default::default()
+        },
+        config: components.otlp.clone(),
+        totals,
+        tenancy: settings.tenancy.clone(),
+        is_starting: Box::new(move || readiness.load(Ordering::Acquire) == Readiness::Starting as u8),
+        clock: components.runtime.clock.clone(),
+    }
+}
+
+/// Whether flag and role enable OTLP on this node.
+pub fn is_otlp_receiver(settings: &Settings) -> bool {
+    settings.accepts_otlp() && settings.roles.has("receive")
 }
 
 /// Whether flag and role enable remote write on this node.

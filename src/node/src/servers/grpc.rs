@@ -71,6 +71,8 @@ pub struct GrpcServices {
     pub querier: Arc<Querier>,
     /// The shares of tenants, which hold for HTTP and gRPC together.
     pub shares: Arc<koios_http::tenants::RequestShares>,
+    /// Takes OpenTelemetry metrics.
+    pub otlp: koios_otlp::MetricsService,
 }
 
 /// Serves until the runtime ends.
@@ -109,6 +111,7 @@ pub fn start(
             inner,
         }))
         .add_service(services.peer)
+        .add_service(services.otlp)
         .add_service(SnappyService(StoreService::new(services.sources.clone()).into_server()))
         .add_service(SnappyService(InfoService::new(services.sources).into_server()))
         .add_service(SnappyService(resources.rules()))

@@ -77,6 +77,7 @@ pub fn start(
             .wrap(middleware::Compress::default())
             .wrap(from_fn(request_metrics::measure))
             .wrap(from_fn(mark_busy))
+            .wrap(from_fn(koios_http::request_ids::identify))
             .configure(|config| koios_http::configure(config, state.clone()));
         let shares = state.shares.clone();
         let http = HttpService::build()

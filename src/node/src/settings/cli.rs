@@ -243,18 +243,22 @@ pub struct RunArgs {
     )]
     pub web_remote_write_messages: Vec<String>,
     #[command(flatten)]
+    pub otlp: koios_otlp::OtlpArgs,
+    #[command(flatten)]
     pub rules: crate::settings::rules::RuleArgs,
     #[command(flatten)]
     pub sending: crate::settings::agent::SendingArgs,
     /// The sidecar role.
     #[command(flatten)]
     pub sidecar: koios_sidecar::SidecarArgs,
-    /// error, warn, info, debug or trace.
-    #[arg(long = "log.level", default_value = "info", value_name = "LEVEL")]
-    pub log_level: String,
+    /// error, warn, info, debug or trace. Default: `koios.node.log_level`, or info.
+    #[arg(long = "log.level", value_name = "LEVEL")]
+    pub log_level: Option<String>,
     /// logfmt or json.
     #[arg(long = "log.format", default_value = "logfmt", value_name = "FORMAT")]
     pub log_format: String,
+    #[command(flatten)]
+    pub tracing: koios_traces::TracingArgs,
     /// Messages for the log about flags of Prometheus and Thanos without effect.
     #[arg(skip)]
     pub ignored_flags: Vec<String>,

@@ -5,6 +5,7 @@
 //! not implement is logged as a warning.
 
 use koios_config::Config;
+use koios_otlp::DeltaMode;
 use koios_promql::EngineOptions;
 use koios_tsdb::HeadEncodings;
 
@@ -20,6 +21,7 @@ enum FeatureEffect {
     StartStorage,
     HistogramStartEncoding,
     Xor2Encoding,
+    OtlpDeltas(DeltaMode),
     /// Not implemented.
     Missing,
 }
@@ -41,8 +43,8 @@ const FLAGS: [(&str, FeatureEffect); 32] = [
     ("native-histograms", Always),
     ("old-ui", Missing),
     ("ooo-native-histograms", Always),
-    ("otlp-deltatocumulative", Missing),
-    ("otlp-native-delta-ingestion", Missing),
+    ("otlp-deltatocumulative", FeatureEffect::OtlpDeltas(DeltaMode::Cumulative)),
+    ("otlp-native-delta-ingestion", FeatureEffect::OtlpDeltas(DeltaMode::Native)),
     ("promql-at-modifier", Always),
     ("promql-binop-fill-modifiers", Always),
     ("promql-delayed-name-removal", FeatureEffect::DelayedNameRemoval),
@@ -69,6 +71,8 @@ pub struct Features {
     pub engine: EngineOptions,
     /// Independent rules of a group are evaluated at the same time.
     pub concurrent_rules: bool,
+    /// What happens to OTLP metrics with delta temporality.
+    pub otlp_deltas: DeltaMode,
     /// What the head writes.
     pub encodings: HeadEncodings,
     /// The default of `storage.tsdb.chunk_encoding.floats` is `xor2`.
@@ -100,6 +104,12 @@ impl Features {
                 FeatureEffect::StartStorage => out.encodings.start_timestamps = true,
                 FeatureEffect::HistogramStartEncoding => out.encodings.histograms_st = true,
                 FeatureEffect::Xor2Encoding => out.xor2_by_default = true,
+                FeatureEffect::OtlpDeltas(mode) if [DeltaMode::Refuse, *mode].contains(&out.otlp_deltas) => {
+                    out.otlp_deltas = *mode
+                }
+                FeatureEffect::OtlpDeltas(_) => {
+                    return Err("--enable-feature: give only one of otlp-deltatocumulative and otlp-native-delta-ingestion".into());
+                }
                 FeatureEffect::TypeAndUnitLabels => {
                     out.engine.type_and_unit_labels = true;
                     out.notes.push(format!(

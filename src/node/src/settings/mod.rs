@@ -155,6 +155,16 @@ impl Settings {
         })
     }
 
+    /// The level of the log at the start and after a reload.
+    pub fn log_level(&self) -> &str {
+        self.args.log_level.as_deref().or(self.config.koios.node.log_level).unwrap_or("info")
+    }
+
+    /// Whether the flags allow OTLP. Who has turned remote write off does not want other pushed samples either.
+    pub fn accepts_otlp(&self) -> bool {
+        self.args.otlp.otlp_receiver.unwrap_or(self.args.web_enable_remote_write_receiver)
+    }
+
     /// Whether range queries use downsampled blocks by default.
     pub fn auto_downsampling(&self) -> bool {
         self.args.query_auto_downsampling || self.config.koios.query.auto_downsampling

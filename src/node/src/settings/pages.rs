@@ -43,6 +43,16 @@ pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr)
         ("prometheus", "agent_mode", settings.args.sending.agent),
         ("prometheus", "server_mode", !settings.args.sending.agent),
         ("rules", "concurrent_rule_eval", settings.features.concurrent_rules),
+        (
+            "otlp_receiver",
+            "delta_conversion",
+            settings.features.otlp_deltas == koios_otlp::DeltaMode::Cumulative,
+        ),
+        (
+            "otlp_receiver",
+            "native_delta_ingestion",
+            settings.features.otlp_deltas == koios_otlp::DeltaMode::Native,
+        ),
         ("tsdb", "st_storage", encodings.start_timestamps),
         ("tsdb", "histograms_st_encoding", encodings.histograms_st),
     ];

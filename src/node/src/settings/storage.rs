@@ -49,6 +49,24 @@ impl SelectorArgs {
     }
 }
 
+fn has_retention(config: &Config) -> bool {
+    let file = &config.storage.tsdb;
+    file.retention_time_ms.is_some() || file.retention_size.is_some() || file.retention_percentage.is_some()
+}
+
+/// A message for each flag for the retention that has no effect.
+pub fn unused_retention(args: &RunArgs, config: &Config, own_bucket: bool) -> Vec<String> {
+    let in_file = has_retention(config).then_some("the file has `storage.tsdb.retention`");
+    // With a shared bucket the size still limits the cache of blocks.
+    let shared = (!own_bucket).then_some("`koios.compact` has the retention of a shared bucket");
+    let flags = [("time", &args.retention_time, shared.or(in_file)), ("size", &args.retention_size, in_file)];
+    let note = |name, why| format!("--storage.tsdb.retention.{name} has no effect here, because {why}");
+    flags
+        .into_iter()
+        .filter_map(|(name, value, why)| value.as_ref().and(why).map(|why| note(name, why)))
+        .collect()
+}
+
 /// The retention from flags and configuration file. As in Prometheus 3, `storage.tsdb.retention` in the file replaces the
 /// flags, also those that it does not set. Then come the flags, `koios.storage.retention` and 15 days. If only a size is
 /// set, there is no limit of time.
@@ -57,10 +75,7 @@ impl SelectorArgs {
 /// An error message for the terminal.
 pub fn retention(args: &RunArgs, config: &Config) -> Result<Retention, String> {
     let file = &config.storage.tsdb;
-    if file.retention_time_ms.is_some()
-        || file.retention_size.is_some()
-        || file.retention_percentage.is_some()
-    {
+    if has_retention(config) {
         return Ok(Retention {
             time_ms: file.retention_time_ms.unwrap_or(0),
             bytes: file.retention_size.unwrap_or(0),

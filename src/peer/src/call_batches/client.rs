@@ -152,6 +152,10 @@ impl CallStreams {
         request: &C::Request,
         timeout: Duration,
     ) -> Result<Option<C::Response>, CallError> {
+        // Only a call of its own has a header for the trace.
+        if koios_telemetry::requests::is_traced() {
+            return Ok(None);
+        }
         let work = async {
             let body = request.encode().ok().filter(|body| body.len() <= REQUEST_BYTES_MAX)?;
             let (call, response) = self.enqueue(node, C::NAME, body)?;
@@ -211,7 +215,9 @@ impl CallStreams {
         }
         let (ending, queue, clock) = (EndOnDrop(shared.clone()), shared.clone(), self.clock.clone());
         let batches = futures::stream::poll_fn(move |cx| queue.lock().poll_batch(cx));
-        let request = self.peers.sign(batches, STREAM_TIMEOUT);
+        let mut request = self.peers.sign(batches, STREAM_TIMEOUT);
+        // The stream belongs to no single request.
+        request.metadata_mut().remove(koios_telemetry::requests::REQUEST_ID_HEADER);
         let mut client = self.peers.client(node, ChannelPurpose::Queries);
         self.net.spawn(async move {
             let ending = ending;

@@ -18,6 +18,7 @@ use futures::future::{BoxFuture, Either, join_all, select};
 use futures::stream::{self, StreamExt};
 use koios_cluster::Member;
 use koios_model::BlockId;
+use tracing::Instrument;
 
 use crate::coordinator::fragment_scheduler::{FragmentRequests, FragmentScheduler};
 use crate::coordinator::hedge::{Hedger, RequestClass};
@@ -218,7 +219,13 @@ impl<T: Send> FanOut<'_, '_, T> {
     ) -> FragmentResult<T> {
         let begun = self.hedger.now_us();
         let name = node.name.clone();
-        let answer = self.send_patiently(node, scope).await;
+        let span = koios_telemetry::child_span!(
+            "fragment",
+            peer = name,
+            head = scope.own,
+            blocks = scope.blocks.len() as i64
+        );
+        let answer = self.send_patiently(node, scope).instrument(span).await;
         if answer.is_ok() {
             self.hedger.record_latency(&name, class, begun);
         }

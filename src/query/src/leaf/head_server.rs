@@ -7,6 +7,7 @@ use koios_peer::protocol::overloaded_status;
 use koios_proto::peer as pb;
 use koios_scheduler::request_admission::RequestPermit;
 use tonic::{Status, Streaming};
+use tracing::Instrument;
 
 use crate::leaf::head_copies::HeldCopies;
 use crate::leaf::local_querier::LocalQuerier;
@@ -35,12 +36,16 @@ pub(crate) fn serve(
     permit: RequestPermit,
 ) -> impl Stream<Item = Result<pb::HeadsReply, Status>> {
     let call = Call { querier, request: Arc::new(request), requests, permit, first: Some(first), held: None };
-    stream::try_unfold(call, Call::next_reply).flat_map(|reply| match reply {
-        Ok(message) => {
-            stream::iter(frames(message).map(|(frame, last)| pb::HeadsReply { frame, last }).map(Ok))
-                .left_stream()
+    // The steps come after the handler has returned.
+    let span = tracing::Span::current();
+    stream::try_unfold(call, move |call| call.next_reply().instrument(span.clone())).flat_map(|reply| {
+        match reply {
+            Ok(message) => {
+                stream::iter(frames(message).map(|(frame, last)| pb::HeadsReply { frame, last }).map(Ok))
+                    .left_stream()
+            }
+            Err(status) => stream::iter([Err(status)]).right_stream(),
         }
-        Err(status) => stream::iter([Err(status)]).right_stream(),
     })
 }
 

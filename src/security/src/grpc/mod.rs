@@ -4,6 +4,7 @@
 //! clients. Without an access policy the Thanos APIs are open, unless that would bypass the logins of the HTTP port or
 //! the certificates of nodes.
 
+mod request_ids;
 mod tenants;
 
 use std::io;
@@ -121,7 +122,7 @@ impl NodeSecurity {
                 self.refusals.count("grpc", "unauthenticated");
                 return Err(status);
             }
-            Err(_) => match self.admit_client(rule, metadata, client).await {
+            Err(_) => match self.admit_client(path, rule, metadata, client).await {
                 Ok(principal) => return Ok(principal),
                 Err(refusal) => refusal,
             },
@@ -136,6 +137,7 @@ impl NodeSecurity {
 
     async fn admit_client(
         &self,
+        path: &str,
         rule: Rule,
         metadata: &MetadataMap,
         client: &GrpcClient,
@@ -162,7 +164,9 @@ impl NodeSecurity {
         if let Some(certificate) = certificate {
             return Ok(Principal::unrestricted(&certificate.identities()[0]));
         }
-        let web = if self.replaces_thanos { Arc::default() } else { web()? };
+        // The logins of a Thanos component are for HTTP only. But it takes OTLP only there, so gRPC must not be a way around them.
+        let web =
+            if self.replaces_thanos && path != koios_otlp::GRPC_METHOD { Arc::default() } else { web()? };
         let has_password = sent.authorization.is_some() && !web.users.is_empty();
         let needs_certificate = web.tls.as_ref().is_some_and(|tls| tls.verifies_all_clients());
         if needs_certificate
@@ -216,6 +220,8 @@ where
                 Ok(admitted) => admitted,
                 Err(status) => return Ok(status.into_http()),
             };
+            let served = request_ids::begin(path, &metadata, principal.is_node);
+            let is_write = Rule::of_grpc(path) == Rule::AnyOf(&[koios_auth::Role::Write]);
             head.extensions.insert(Arc::new(principal));
             let scope = access.as_ref().map(|access| access.scope.clone());
             if let Some(access) = access {
@@ -223,8 +229,12 @@ where
             }
             head.extensions.insert(connection.addresses);
             head.headers = metadata.into_headers();
-            let called = shares.run_call(scope, inner.call(Request::from_parts(head, body))).await;
-            called.unwrap_or_else(|refusal| Ok(Status::unavailable(refusal.message).into_http()))
+            let call = async move {
+                let called =
+                    shares.run_call(scope, is_write, inner.call(Request::from_parts(head, body))).await;
+                called.unwrap_or_else(|refusal| Ok(Status::unavailable(refusal.message).into_http()))
+            };
+            request_ids::serve(served, call).await
         })
     }
 }

@@ -11,7 +11,8 @@ use tonic::metadata::MetadataMap;
 /// Health and reflection show no data. Only nodes may call peers, and their requests are restricted already.
 const WITHOUT_TENANTS: [&str; 2] = ["/grpc.", "/koios.peer."];
 /// Services that keep tenants apart.
-const FOR_TENANTS: [&str; 3] = ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/"];
+const FOR_TENANTS: [&str; 4] =
+    ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/", koios_otlp::GRPC_METHOD];
 
 /// The tenants of a call; `None` if it has none.
 ///
@@ -30,6 +31,8 @@ pub fn access(
     let grant = grant(principal, Rule::of_grpc(path));
     let found = match tenancy {
         _ if is_in(&WITHOUT_TENANTS) => Ok(None),
+        // The samples of a sender without a header are those of one tenant, as over HTTP.
+        Some(tenancy) if path == koios_otlp::GRPC_METHOD => tenancy.of_http(&grant, &headers).map(Some),
         Some(tenancy) => tenancy.of_grpc(&grant, &headers).map(Some),
         None => grant
             .check_without_tenants()

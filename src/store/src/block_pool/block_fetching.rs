@@ -12,6 +12,7 @@ use futures::future::join_all;
 use koios_model::BlockId;
 use koios_objstore::ObjstoreError;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::block_opening::opened;
 use super::{BlockPool, PooledBlock, QUARANTINE_NS};
@@ -47,8 +48,12 @@ impl BlockPool {
         }
         let caller = Arc::new(());
         let (pool, needed, id, block) = (self.clone(), Arc::downgrade(&caller), block.id(), block.clone());
+        let span = koios_telemetry::child_span!("fetch from block", block = %id);
         let task = tokio::spawn(async move {
-            let fetched = pool.fetch_parts(block, &Arc::new(plan), &|| needed.strong_count() > 0).await;
+            let fetched = pool
+                .fetch_parts(block, &Arc::new(plan), &|| needed.strong_count() > 0)
+                .instrument(span)
+                .await;
             pool.silent.record(id, &fetched);
             fetched
         });

@@ -15,6 +15,7 @@ use koios_model::BlockId;
 use koios_objstore::ObjstoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::{BlockPool, QUARANTINE_NS};
 use crate::error::{StoreError, blocking, joined};
@@ -94,11 +95,11 @@ impl BlockPool {
         if let Some(opening) = openings.get(&id) {
             return opening.clone();
         }
-        let pool = self.clone();
+        let (pool, span) = (self.clone(), koios_telemetry::child_span!("open block", block = %id));
         let task = tokio::spawn(async move {
             // Not made before: a runtime that is shutting down drops the task here, while the lock is held.
             let _guard = OpeningGuard(pool.opening.clone(), id);
-            pool.open_once(id).await.map_err(Arc::new)
+            pool.open_once(id).instrument(span).await.map_err(Arc::new)
         });
         let opening = task.map(move |done| joined(id, done)?).boxed().shared();
         openings.insert(id, opening.clone());

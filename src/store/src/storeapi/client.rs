@@ -251,6 +251,7 @@ impl EndpointClient {
         if matches!(self.transport, EndpointTransport::SidecarOfPeer(_)) {
             call.metadata_mut().insert(SIDECAR_HEADER, MetadataValue::from_static("1"));
         }
+        koios_peer::continue_request(call.metadata_mut());
         if let Some(signer) = &self.signer {
             signer(call.metadata_mut());
         }

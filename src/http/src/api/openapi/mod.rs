@@ -54,7 +54,7 @@ fn describe(operation: &Operation, method: &str) -> Value {
     if !form.is_null() {
         let schema = json!({ "type": "object", "properties": form, "required": required });
         described["requestBody"]["content"]["application/x-www-form-urlencoded"]["schema"] = schema;
-    } else if ["/read", "/write"].contains(&path) {
+    } else if ["/read", "/write", "/otlp/v1/metrics"].contains(&path) {
         described["requestBody"]["content"]["application/x-protobuf"] = json!({});
     }
     described

@@ -72,6 +72,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route("get", "/blocks", &["view limit"], "Object", "Blocks of the bucket with their marks"),
     route("post", "/read", &[], "application/x-protobuf", "Remote read"),
     route("post", "/write", &[], "", "Remote write 1.0 and 2.0"),
+    route("post", "/otlp/v1/metrics", &[], "application/x-protobuf", "OTLP metrics, as protobuf or JSON"),
     route(ADMIN, "/admin/tsdb/delete_series", &["match[]! start end"], "", "Delete samples on all nodes"),
     route(ADMIN, "/admin/tsdb/clean_tombstones", &[], "", "Remove deleted samples from blocks"),
     route(ADMIN, "/admin/tsdb/snapshot", &["skip_head"], "Labels", "Copy this node's data"),

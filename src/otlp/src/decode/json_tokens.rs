@@ -1,0 +1,108 @@
+//! Reads JSON piece by piece, without a tree. Numbers stay text, so that each gets exactly the value of its field's type.
+
+use std::borrow::Cow;
+
+use super::{DEPTH_MAX, too_deep};
+use crate::response::OtlpError;
+
+/// A position in a JSON text.
+pub(super) struct Tokens<'a> {
+    text: &'a str,
+    at: usize,
+}
+
+impl<'a> Tokens<'a> {
+    pub fn new(text: &'a str) -> Self {
+        Self { text, at: 0 }
+    }
+
+    /// An error at the current position.
+    pub fn invalid(&self, why: &str) -> OtlpError {
+        OtlpError::Invalid(format!("the body is not an OTLP request in JSON: {why} at byte {}", self.at))
+    }
+
+    /// The next byte that is not white space.
+    pub fn peek(&mut self) -> Option<u8> {
+        let rest = self.text[self.at..].trim_ascii_start();
+        self.at = self.text.len() - rest.len();
+        rest.bytes().next()
+    }
+
+    /// Moves past `token` if it comes next.
+    pub fn skip(&mut self, token: &str) -> bool {
+        let is_next = self.peek().is_some() && self.text[self.at..].starts_with(token);
+        self.at += if is_next { token.len() } else { 0 };
+        is_next
+    }
+
+    fn expect(&mut self, token: &str) -> Result<(), OtlpError> {
+        if self.skip(token) { Ok(()) } else { Err(self.invalid(&format!("expected `{token}`"))) }
+    }
+
+    /// Moves to the next item of a list or an object, which has these brackets. `false` at its end.
+    pub fn has_item(&mut self, [open, close]: [&str; 2], is_first: &mut bool) -> Result<bool, OtlpError> {
+        if std::mem::take(is_first) {
+            self.expect(open)?;
+            return Ok(!self.skip(close));
+        }
+        if self.skip(",") { Ok(true) } else { self.expect(close).map(|()| false) }
+    }
+
+    /// The name of a member of an object, with its colon.
+    pub fn key(&mut self) -> Result<Cow<'a, str>, OtlpError> {
+        let key = self.string()?;
+        self.expect(":")?;
+        Ok(key)
+    }
+
+    pub fn string(&mut self) -> Result<Cow<'a, str>, OtlpError> {
+        self.expect("\"")?;
+        let (start, mut has_escapes) = (self.at, false);
+        let mut end = start;
+        loop {
+            match self.text.as_bytes().get(end) {
+                None => return Err(self.invalid("a string has no end")),
+                Some(b'"') => break,
+                Some(b'\\') => (end, has_escapes) = (end + 2, true),
+                Some(_) => end += 1,
+            }
+        }
+        let string = if has_escapes {
+            let read = serde_json::from_str::<String>(&self.text[start - 1..=end]);
+            read.map_err(|_| self.invalid("a string has an invalid escape"))?.into()
+        } else {
+            self.text[start..end].into()
+        };
+        self.at = end + 1;
+        Ok(string)
+    }
+
+    /// The text of a string, a number or a boolean.
+    pub fn scalar(&mut self) -> Result<Cow<'a, str>, OtlpError> {
+        if self.peek() == Some(b'"') {
+            return self.string();
+        }
+        let rest = &self.text[self.at..];
+        let length = rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || b"+-.".contains(b)).count();
+        self.at += length;
+        if length == 0 { Err(self.invalid("expected a single value")) } else { Ok(rest[..length].into()) }
+    }
+
+    /// Moves past any value.
+    pub fn skip_value(&mut self, depth: usize) -> Result<(), OtlpError> {
+        let brackets = match self.peek() {
+            _ if depth > 2 * DEPTH_MAX => return Err(too_deep()),
+            Some(b'{') => ["{", "}"],
+            Some(b'[') => ["[", "]"],
+            _ => return self.scalar().map(drop),
+        };
+        let mut is_first = true;
+        while self.has_item(brackets, &mut is_first)? {
+            if brackets[0] == "{" {
+                self.key()?;
+            }
+            self.skip_value(depth + 1)?;
+        }
+        Ok(())
+    }
+}

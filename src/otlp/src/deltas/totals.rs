@@ -1,0 +1,162 @@
+//! The totals that one node holds. Pure: the caller passes the time.
+//!
+//! Bounds: a total is forgotten after `IDLE_NS` without a delta, and all totals take at most twice `BYTES_MAX`.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::translate::histogram::SparseHistogram;
+
+const IDLE_NS: u64 = 3_600_000_000_000;
+const SWEEP_INTERVAL_NS: u64 = 60_000_000_000;
+/// Beyond this memory, only tenants with less than `SMALL_TENANT_BYTES` get further totals.
+const BYTES_MAX: usize = 128 << 20;
+const SMALL_TENANT_BYTES: usize = BYTES_MAX / 32;
+
+/// The value of a delta or of a total.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Amount {
+    /// The bits of a number, because JSON has no NaN.
+    Float(u64),
+    Histogram(SparseHistogram),
+}
+
+impl Amount {
+    pub fn float(v: f64) -> Self {
+        Self::Float(v.to_bits())
+    }
+
+    pub fn buckets(&self) -> usize {
+        if let Self::Histogram(histogram) = self { histogram.buckets() } else { 0 }
+    }
+}
+
+/// What was counted from `start_ms` to `t_ns`: one delta, or the sum of all deltas of a series.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Total {
+    pub start_ms: i64,
+    pub t_ns: u64,
+    pub amount: Amount,
+}
+
+impl Total {
+    /// Memory in a table, with its spare room.
+    pub fn bytes(&self) -> usize {
+        2 * size_of::<(u64, Self, u64)>() + self.amount.buckets() * size_of::<(i64, u64)>()
+    }
+
+    /// Adds a later delta. Any other has been added before, or comes too late.
+    fn add(&mut self, delta: Self) {
+        if delta.t_ns <= self.t_ns {
+            return;
+        }
+        self.t_ns = delta.t_ns;
+        match (&mut self.amount, delta.amount) {
+            (Amount::Float(sum), Amount::Float(more)) => {
+                *sum = (f64::from_bits(*sum) + f64::from_bits(more)).to_bits()
+            }
+            (Amount::Histogram(sum), Amount::Histogram(more)) => sum.add(more),
+            (sum, other) => (*sum, self.start_ms) = (other, delta.start_ms),
+        }
+    }
+}
+
+/// A change of one total. Without `known` and `delta` it only reads.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Update {
+    pub key: u64,
+    /// The total as another node has it. It replaces an older one.
+    pub known: Option<Total>,
+    /// Is added afterwards.
+    pub delta: Option<Total>,
+}
+
+#[derive(Default)]
+struct TenantTotals {
+    /// Each with the time of its last change.
+    by_key: HashMap<u64, (Total, u64)>,
+    bytes: usize,
+}
+
+/// The totals of all tenants.
+#[derive(Default)]
+pub(crate) struct TotalTable {
+    tenants: HashMap<String, TenantTotals>,
+    bytes: usize,
+    swept_ns: u64,
+}
+
+impl TotalTable {
+    /// Returns the total after each update; `None` if there is none, or no room for it.
+    pub fn update(&mut self, tenant: &str, updates: Vec<Update>, now_ns: u64) -> Vec<Option<Total>> {
+        self.forget_idle(now_ns);
+        let own = self.tenants.entry(tenant.to_owned()).or_default();
+        let mut apply = |Update { key, known, delta }: Update| {
+            if known.is_none() && delta.is_none() {
+                return own.by_key.get(&key).map(|(total, _)| total.clone());
+            }
+            let held = own.by_key.remove(&key).map(|(total, _)| total);
+            let before = held.as_ref().map_or(0, Total::bytes);
+            let max = if own.bytes < SMALL_TENANT_BYTES { 2 * BYTES_MAX } else { BYTES_MAX };
+            // Of two totals with the same time, this node's own counts.
+            let newest = known.into_iter().chain(held).max_by_key(|total| total.t_ns);
+            let mut parts = newest.into_iter().chain(delta);
+            let mut total = parts.next().filter(|_| before > 0 || self.bytes < max)?;
+            parts.for_each(|delta| total.add(delta));
+            own.bytes = own.bytes - before + total.bytes();
+            self.bytes = self.bytes - before + total.bytes();
+            // A total that has outgrown the table begins again.
+            if self.bytes > 2 * BYTES_MAX {
+                (own.bytes, self.bytes) = (own.bytes - total.bytes(), self.bytes - total.bytes());
+            } else {
+                own.by_key.insert(key, (total.clone(), now_ns));
+            }
+            Some(total)
+        };
+        updates.into_iter().map(&mut apply).collect()
+    }
+
+    /// Number of totals.
+    pub fn count(&mut self, now_ns: u64) -> usize {
+        self.forget_idle(now_ns);
+        self.tenants.values().map(|own| own.by_key.len()).sum()
+    }
+
+    fn forget_idle(&mut self, now_ns: u64) {
+        if now_ns.saturating_sub(self.swept_ns) < SWEEP_INTERVAL_NS {
+            return;
+        }
+        self.tenants.retain(|_, own| {
+            own.by_key.retain(|_, (_, changed_ns)| now_ns.saturating_sub(*changed_ns) < IDLE_NS);
+            own.bytes = own.by_key.values().map(|(total, _)| total.bytes()).sum();
+            !own.by_key.is_empty()
+        });
+        (self.bytes, self.swept_ns) = (self.tenants.values().map(|own| own.bytes).sum(), now_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(table: &mut TotalTable, tenant: &str, key: u64, t_ns: u64) -> Option<Amount> {
+        let delta = Some(Total { start_ms: 0, t_ns, amount: Amount::float(1.0) });
+        table
+            .update(tenant, vec![Update { key, known: None, delta }], t_ns)
+            .remove(0)
+            .map(|total| total.amount)
+    }
+
+    #[test]
+    fn totals_are_apart_by_tenant_and_have_bounds() {
+        let (table, [one, two]) = (&mut TotalTable::default(), [1.0, 2.0].map(|v| Some(Amount::float(v))));
+        assert_eq!([add(table, "a", 0, 1), add(table, "b", 0, 2)], [one.clone(), one.clone()]);
+        (table.bytes, table.tenants.get_mut("a").unwrap().bytes) = (BYTES_MAX, BYTES_MAX);
+        assert_eq!(
+            [add(table, "a", 1, 3), add(table, "a", 0, 3), add(table, "b", 1, 3)],
+            [None, two, one.clone()]
+        );
+        assert_eq!((table.count(IDLE_NS), add(table, "a", 0, 2 * IDLE_NS), table.count(0)), (3, one, 1));
+    }
+}
