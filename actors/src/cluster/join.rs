@@ -15,7 +15,7 @@ use koios_cluster::join::identity::replace_file;
 use koios_cluster::join::peer_book::PeerBook;
 use koios_cluster::join::{Contacts, JoinResult, Joiner};
 use koios_cluster::ownership::replica_placement::{is_known_by_majority, write_ring};
-use koios_cluster::{ClusterView, Gossip, JoinProblem, LostRanges, TimeRange};
+use koios_cluster::{ClusterView, Gossip, JoinProblem, LostRanges, TimeRange, pause_factor};
 use koios_model::Clock;
 use koios_objstore::{Bucket, BucketAccess};
 use koios_peer::{CallRefusal, PeerCalls, PeerClients, Raw};
@@ -131,16 +131,20 @@ impl ClusterJoin {
     /// Waits until more than half of the receivers know this node, so that its copies count for the write quorum.
     /// Otherwise, in a network partition, new nodes could form a quorum that the other nodes do not know.
     async fn wait_until_known(&self) {
+        let mut knowing = HashSet::new();
         for round in 0u32.. {
             let view = self.gossip.view();
             let ring = write_ring(&view, self.clock.now_ms());
             let own = view.local_member().map(|m| (m.name.clone(), m.generation));
-            let requests = ring.iter().filter(|m| m.name != view.me && m.is_alive()).map(|m| async {
+            let open =
+                ring.iter().filter(|m| m.name != view.me && m.is_alive() && !knowing.contains(&m.head_id()));
+            let requests = open.map(|m| async {
                 let seen = self.peers.call::<Members>(m, &(), RESPONSE_TIMEOUT).await.ok()?;
-                own.as_ref().filter(|me| seen.contains(me)).map(|_| m.name.clone())
+                own.as_ref().filter(|me| seen.contains(me)).map(|_| m.head_id())
             });
-            let knowing: HashSet<String> = join_all(requests).await.into_iter().flatten().collect();
-            if is_known_by_majority(&ring, &view.me, &|m| knowing.contains(&m.name)) {
+            let responses = join_all(Vec::from_iter(requests)).await;
+            knowing.extend(responses.into_iter().flatten());
+            if is_known_by_majority(&ring, &view.me, &|m| knowing.contains(&m.head_id())) {
                 return;
             }
             if round.is_multiple_of(LOG_AGAIN_ROUNDS) && round > 0 {
@@ -150,7 +154,7 @@ impl ClusterJoin {
                     "not ready: less than half of the members see this node yet"
                 );
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            tokio::time::sleep(RETRY_INTERVAL * pause_factor(ring.len())).await;
         }
     }
 
@@ -169,7 +173,7 @@ impl ClusterJoin {
             if silent.is_empty() {
                 return;
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            tokio::time::sleep(RETRY_INTERVAL * pause_factor(view.members.len())).await;
         }
     }
 

@@ -28,7 +28,7 @@ pub use ownership::ownership_freeze::OwnershipFreeze;
 pub use ownership::replica_placement::ReplicaPlacement;
 pub use ownership::unreplicated::UnreplicatedTracker;
 pub use ownership::{owners, ranked};
-pub use view::cluster_view::{ClusterView, Liveness, Member};
+pub use view::cluster_view::{ClusterView, Liveness, Member, pause_factor};
 pub use view::configuration::{ConfigurationRecord, ConfigurationSource};
 pub use view::events::EventLog;
 pub use view::notice::{NodeProblems, Notice, Problem};

@@ -7,7 +7,7 @@
 //! the call, that counts as an answer too.
 //!
 //! Limits: for each peer one call at a time and one a second; a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
-//! ejected peer.
+//! ejected peer. New and ejected peers share `CONNECTING_MAX` places.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use koios_runtime::Tasks;
 use koios_scheduler::QueueLength;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::channels::PEERS_MAX;
@@ -37,6 +37,9 @@ const AGAIN: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout when the peer is ejected and nothing waits for the result: a new connection may be slow.
 const EJECTED_TIMEOUT: Duration = Duration::from_secs(3);
+/// New and ejected peers that are called at a time, each for at least `INTERVAL`. Such a call opens a connection. Without
+/// a limit, nodes that are too slow to answer would be kept so by the calls of all others.
+const CONNECTING_MAX: usize = 16;
 /// Idle connections are looked for once in this many turns.
 const IDLE_CHECK_TURNS: u64 = 20;
 
@@ -151,7 +154,8 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
     let mut turns = tokio::time::interval(TURN);
     turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut view = views.borrow_and_update().clone();
-    update_tasks(&peers, &view, &mut tasks, &mut called);
+    let connecting = Arc::new(Semaphore::new(CONNECTING_MAX));
+    update_tasks(&peers, &view, &connecting, &mut tasks, &mut called);
     loop {
         tokio::select! {
             changed = views.changed() => {
@@ -159,7 +163,7 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
                     return;
                 }
                 view = views.borrow_and_update().clone();
-                update_tasks(&peers, &view, &mut tasks, &mut called);
+                update_tasks(&peers, &view, &connecting, &mut tasks, &mut called);
             }
             _ = turns.tick(), if !called.is_empty() => {
                 // By the wall clock, all nodes are in the same turn.
@@ -178,6 +182,7 @@ async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<Cl
 fn update_tasks(
     peers: &Arc<PeerClients>,
     view: &ClusterView,
+    connecting: &Arc<Semaphore>,
     tasks: &mut JoinSet<()>,
     called: &mut HashMap<CalledPeer, AbortHandle>,
 ) {
@@ -193,7 +198,7 @@ fn update_tasks(
         called.entry(peer).or_insert_with(|| {
             let trigger = Arc::<CallTrigger>::default();
             triggers.insert(member.name.clone(), trigger.clone());
-            tasks.spawn(call_when_due(peers.clone(), member.clone(), trigger))
+            tasks.spawn(call_when_due(peers.clone(), member.clone(), trigger, connecting.clone()))
         });
     }
 }
@@ -215,15 +220,38 @@ fn take_turn(peers: &PeerClients, view: &ClusterView, turn: u64, suspicions: &mu
     }
 }
 
-async fn call_when_due(peers: Arc<PeerClients>, member: Arc<Member>, trigger: Arc<CallTrigger>) {
+async fn call_when_due(
+    peers: Arc<PeerClients>,
+    member: Arc<Member>,
+    trigger: Arc<CallTrigger>,
+    connecting: Arc<Semaphore>,
+) {
+    let is_ejected = || peers.reachability().is_ejected(&member.name, member.generation);
+    let mut place = connecting.try_acquire().ok();
+    if place.is_none() {
+        let first_place = async {
+            let place = connecting.acquire().await.ok();
+            if peers.reports().has_reports(&member) && !is_ejected() {
+                // Other nodes have passed on its reports meanwhile, so it will have its turn.
+                drop(place);
+                return std::future::pending().await;
+            }
+            place
+        };
+        tokio::select! {
+            given = first_place => place = given,
+            () = trigger.due.notified() => {}
+        }
+    }
     loop {
         let next_call = tokio::time::sleep(INTERVAL);
-        match call(&peers, &member, trigger.is_turn.swap(false, Ordering::Relaxed)).await {
-            Some(pause) => tokio::time::sleep(pause).await,
-            None => {
-                trigger.due.notified().await;
-                next_call.await;
-            }
+        let pause = call(&peers, &member, trigger.is_turn.swap(false, Ordering::Relaxed)).await;
+        pause.map_or(next_call, tokio::time::sleep).await;
+        drop(place.take());
+        if pause.is_none() {
+            trigger.due.notified().await;
+        } else if is_ejected() {
+            place = connecting.acquire().await.ok();
         }
     }
 }

@@ -3,8 +3,8 @@
 //! In each turn a node calls one peer. All nodes go the same distance along the members in name order, so each node
 //! also gets one call. The distances come in a mixed order: that spreads a report to twice as many nodes in a turn.
 //!
-//! A node that is the first to eject a peer calls all others at once. Its calls name the peer, and each of the others
-//! checks that peer itself. Bound: one time for each member.
+//! A node that is the first to eject a peer calls up to `INFORMED_MAX` others at once. All calls name the ejected peers,
+//! and a called node checks those itself. Bound: one time for each member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,11 @@ use koios_cluster::ClusterView;
 
 /// For this long after others have named a peer as unreachable, that is no news. Nanoseconds.
 const NAMED_NS: u64 = 10_000_000_000;
+
+/// Peers that are called at once after an ejection. The others learn of it from the calls in turn.
+const INFORMED_MAX: usize = 16;
+/// A node that has ejected more peers than this calls none at once: the fault is known by then, or is its own.
+const EJECTED_MAX: usize = 3;
 
 /// The place of the node that the one at `own` calls in this turn, among `nodes` nodes. `None` without peers.
 pub(crate) fn peer_in_turn(own: usize, nodes: usize, turn: u64) -> Option<usize> {
@@ -50,8 +55,9 @@ impl Suspicions {
         let is_news = |name: &String| {
             !self.named_ns.contains_key(name) && view.members.get(name).is_some_and(|m| m.is_ready())
         };
-        if ejected.difference(&self.ejected).any(is_news) {
-            named.extend(view.living_peers().map(|m| m.name.clone()));
+        if ejected.len() <= EJECTED_MAX && ejected.difference(&self.ejected).any(is_news) {
+            let (earlier, later): (Vec<_>, Vec<_>) = view.living_peers().partition(|m| m.name < view.me);
+            named.extend(later.iter().chain(&earlier).take(INFORMED_MAX).map(|m| m.name.clone()));
         }
         self.ejected = ejected;
         named
@@ -89,6 +95,17 @@ mod tests {
                 assert!(knows.iter().all(|knows| *knows), "{nodes} nodes, from turn {first_turn}");
             }
         }
+    }
+
+    #[test]
+    fn ejections_in_a_large_cluster_cause_a_bounded_number_of_calls() {
+        let names = Vec::from_iter((0..100).map(|n| format!("n{n:02}")));
+        let view = view_of("n95", names.iter().map(|name| member(name, "z", 1)));
+        let mut suspicions = Suspicions::default();
+        let calls = (1..90).map(|count| {
+            suspicions.update(&view, names[..count].iter().cloned().collect(), BTreeSet::new(), 0).len()
+        });
+        assert_eq!(calls.sum::<usize>(), EJECTED_MAX * INFORMED_MAX);
     }
 
     #[test]

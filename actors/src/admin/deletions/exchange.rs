@@ -114,8 +114,10 @@ impl Deletions {
         // A node that starts needs the present lists, and a report may be some seconds old.
         let (is_caught_up, own) = (*self.caught_up.borrow(), summary(self.log.lock().all()));
         let is_seen = |peer: &Member| {
-            let reported = self.setup.peers.reports().get::<ListSummary>(peer);
-            is_caught_up && reported.is_some() && reported.as_ref() == seen.get(&peer.name)
+            let Some(seen) = seen.get(&peer.name) else {
+                return is_caught_up && self.setup.peers.reports().get(peer).as_ref() == Some(&own);
+            };
+            !is_caught_up || self.setup.peers.reports().get(peer).as_ref() == Some(seen)
         };
         let requests =
             Vec::from_iter(

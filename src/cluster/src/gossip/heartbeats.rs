@@ -3,7 +3,7 @@
 //! A node is alive after three different counter values, until it has been silent for longer than the failure detector
 //! allows. That limit follows how often updates arrived before. A burst of updates (many nodes starting) would make it
 //! very short, and then one busy second would look like a death. So the limit is at least six intervals, and at most
-//! fifteen.
+//! fifteen. On an overloaded machine it is always fifteen.
 //!
 //! For some intervals a process that was just replaced still counts as alive, while its successor already does too. But
 //! its counter stands still. Two processes with one name whose counters both keep growing are duplicates: somebody
@@ -27,7 +27,7 @@ const SILENCE_INTERVALS: u32 = 3;
 const ALIVE_BEATS: u32 = 2;
 /// Minimum and maximum limit for the silence of a living node, in intervals.
 const SILENT_MIN: u32 = 6;
-const SILENT_MAX: u32 = 15;
+pub(super) const SILENT_MAX: u32 = 15;
 
 struct Heartbeat {
     counter: u64,
@@ -51,6 +51,8 @@ pub struct DuplicateNode {
 #[derive(Default)]
 pub struct HeartbeatTracker {
     seen: HashMap<ChitchatId, Heartbeat>,
+    /// Whether this node could not listen in time lately.
+    pub is_overloaded: bool,
 }
 
 impl HeartbeatTracker {
@@ -78,7 +80,8 @@ impl HeartbeatTracker {
         now_ns: u64,
     ) -> bool {
         let (least, most) = (interval * SILENT_MIN, interval * SILENT_MAX);
-        let allowed = allowed.unwrap_or(least).clamp(least, most).as_nanos() as u64;
+        let allowed = if self.is_overloaded { most } else { allowed.unwrap_or(least).clamp(least, most) };
+        let allowed = allowed.as_nanos() as u64;
         self.seen.get_mut(id).is_some_and(|p| {
             if now_ns.saturating_sub(p.last_ns) > allowed {
                 // A node that returns must show new heartbeats first.
@@ -171,6 +174,15 @@ mod tests {
             pulses.is_live(&a, slow, INTERVAL, 25 * S) && !pulses.is_live(&a, slow, INTERVAL, 25 * S + 1)
         );
         assert!(!pulses.is_live(&id("b", 1, 1), None, INTERVAL, 0));
+    }
+
+    #[test]
+    fn an_overloaded_node_waits_as_long_as_it_may() {
+        let (a, mut pulses) = (id("a", 1, 1), HeartbeatTracker { is_overloaded: true, ..Default::default() });
+        (0..3).for_each(|t| pulses.record_counter(&a, 10 + t, t * S));
+        assert!(
+            pulses.is_live(&a, None, INTERVAL, 17 * S) && !pulses.is_live(&a, None, INTERVAL, 17 * S + 1)
+        );
     }
 
     #[test]

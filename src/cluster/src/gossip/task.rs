@@ -25,7 +25,7 @@ use koios_runtime::Backoff;
 use tokio::sync::{mpsc, watch};
 
 use super::engine::{IdentityState, own_pairs, spawn};
-use super::heartbeats::{DuplicateNode, HeartbeatTracker};
+use super::heartbeats::{DuplicateNode, HeartbeatTracker, SILENT_MAX};
 use super::{GossipHealth, GossipOptions, IDS_BYTES_MAX};
 use crate::error::ClusterError;
 use crate::gossip::gossip_keys::NodeRecord;
@@ -33,7 +33,7 @@ use crate::gossip::peer_record::PeerRecord;
 use crate::gossip::transport::TransportStats;
 use crate::join::identity::next_generation;
 use crate::join::peer_book::PeerBook;
-use crate::view::cluster_view::{ClusterView, Member};
+use crate::view::cluster_view::{ClusterView, Member, pause_factor};
 use crate::view::known_targets::KnownTargets;
 use crate::view::notice::Notice;
 
@@ -42,7 +42,9 @@ const GREETINGS: u32 = 8;
 /// Rounds after which the peer book is written: normally, and when there is a new peer.
 const BOOK_ROUNDS: u64 = 100;
 const NEWS_ROUNDS: u64 = 10;
-/// Peers that are contacted at once when this node's record changes.
+/// After a round that came this late, the machine counts as overloaded, nanoseconds.
+const LATE_NS: u64 = 500_000_000;
+/// Peers that are contacted at once when this node's record changes; fewer in a large cluster.
 const PEERS_NOTIFIED: usize = 8;
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -102,6 +104,11 @@ pub struct GossipTask {
     /// Until then, peers stay in the view that a restarted engine has not heard of yet; monotonic nanoseconds.
     kept_until_ns: u64,
     started_ns: u64,
+    /// When the last round began, and until when the machine counts as overloaded; monotonic nanoseconds.
+    round_ns: u64,
+    overloaded_until_ns: u64,
+    /// The round from which on identities are counted again.
+    health_round: u64,
     /// Pauses before restarts of chitchat that follow one another closely.
     backoff: Backoff,
 }
@@ -124,6 +131,9 @@ impl GossipTask {
         Ok(Self {
             book: PeerBook::open(&options.state_dir),
             started_ns: options.clock.mono_ns(),
+            round_ns: options.clock.mono_ns(),
+            overloaded_until_ns: 0,
+            health_round: 0,
             options,
             id,
             handle,
@@ -151,14 +161,16 @@ impl GossipTask {
         let mut greetings: Vec<(SocketAddr, u32)> = Vec::new();
         let mut ended: TaskResult = Box::pin(self.handle.termination_watcher());
         let mut round: u64 = 0;
+        self.health_round = 0;
         loop {
+            let mut has_own_news = false;
             tokio::select! {
                 _ = ticker.tick() => {}
                 changed = self.channels.record_rx.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    self.announce_record(round).await;
+                    has_own_news = self.announce_record(round).await;
                 }
                 Some(seed) = self.channels.greet_rx.recv() => greetings.push((seed, GREETINGS)),
                 Some(peer_record) = self.channels.peer_record_rx.recv() => self.add_peer_record(peer_record),
@@ -172,6 +184,7 @@ impl GossipTask {
                 }
             }
             round += 1;
+            self.note_round();
             if round.is_multiple_of(2) {
                 greetings.retain_mut(|(seed, left)| {
                     let _ = self.handle.gossip(*seed);
@@ -181,10 +194,14 @@ impl GossipTask {
             }
             if round.is_multiple_of(INTRODUCTION_ROUNDS) && self.introductions > 0 {
                 let turn = (INTRODUCTIONS - self.introductions) as usize;
-                self.introductions -= u32::from(self.sync_peers(turn * INTRODUCED, INTRODUCED) > 0);
+                let count = self.fewer(INTRODUCED);
+                self.introductions -= u32::from(self.sync_peers(turn * count, count) > 0);
             }
-            self.write_own_keys().await;
-            self.listen(round).await;
+            let stride = u64::from(pause_factor(self.heard.len())).min(self.rounds_in(1));
+            if has_own_news || round.is_multiple_of(stride) || round.is_multiple_of(BOOK_ROUNDS) {
+                self.write_own_keys().await;
+                self.listen(round).await;
+            }
             if self.needs_new_identity() {
                 // After this the port is free.
                 let _ = self.handle.initiate_shutdown();
@@ -206,16 +223,32 @@ impl GossipTask {
     }
 
     /// Tells some peers of a change of this node's record before the next round. In a large cluster the ring hash and
-    /// the load wait for it: they change on all nodes at once, and nothing waits for them.
-    async fn announce_record(&mut self, round: u64) {
+    /// the load wait for it: they change on all nodes at once, and nothing waits for them. Returns whether the change
+    /// was told.
+    async fn announce_record(&mut self, round: u64) -> bool {
         let (view, record) =
             (self.channels.view_tx.borrow().clone(), self.channels.record_rx.borrow().clone());
         let is_routine = view.local_member().is_some_and(|me| {
             me.record == NodeRecord { ring_hash: me.record.ring_hash, load: me.record.load, ..record }
         });
         self.write_own_keys().await;
-        if !is_routine || view.members.len() <= PEERS_NOTIFIED {
-            self.sync_peers(round as usize, PEERS_NOTIFIED);
+        let is_urgent = !is_routine || view.members.len() <= PEERS_NOTIFIED;
+        if is_urgent {
+            self.sync_peers(round as usize, self.fewer(PEERS_NOTIFIED));
+        }
+        is_urgent
+    }
+
+    /// How many exchanges are begun in place of `count`. The cost of one grows with the cluster.
+    fn fewer(&self, count: usize) -> usize {
+        count.div_ceil(pause_factor(self.heard.len()) as usize)
+    }
+
+    /// Notices when this task cannot run in time. Heartbeats are then late too, and that says nothing about the peers.
+    fn note_round(&mut self) {
+        let now_ns = self.options.clock.mono_ns();
+        if now_ns.saturating_sub(std::mem::replace(&mut self.round_ns, now_ns)) > LATE_NS {
+            self.overloaded_until_ns = now_ns + (self.options.interval * SILENT_MAX).as_nanos() as u64;
         }
     }
 

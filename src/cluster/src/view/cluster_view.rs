@@ -98,6 +98,12 @@ pub struct ClusterView {
     pub notices: Vec<Notice>,
 }
 
+/// By how much a node lengthens the pauses of work that grows with the number of `members`, such as building a view.
+/// Every change of one node makes all others do such work, and they must keep up when all change at once.
+pub fn pause_factor(members: usize) -> u32 {
+    1 + (members / 25) as u32
+}
+
 impl ClusterView {
     /// The other nodes, also those that are down.
     pub fn peers(&self) -> impl Iterator<Item = &Arc<Member>> + Clone {

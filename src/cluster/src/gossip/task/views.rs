@@ -27,11 +27,13 @@ impl GossipTask {
     /// Reads chitchat's state. A view is built only after a change, and for the times in the peer book.
     pub(super) async fn listen(&mut self, round: u64) {
         let now_ns = self.options.clock.mono_ns();
+        self.heartbeats.is_overloaded = now_ns < self.overloaded_until_ns;
         let (heard, heartbeats, interval) = (&mut self.heard, &mut self.heartbeats, self.options.interval);
         let keeps_all = now_ns < self.kept_until_ns;
         let has_news =
             self.handle.with_chitchat(|c| listen(c, heard, heartbeats, interval, now_ns, keeps_all)).await;
-        if has_news || round.is_multiple_of(self.rounds_in(1)) {
+        if has_news || round >= self.health_round {
+            self.health_round = round + self.rounds_in(1);
             self.update_health(now_ns);
         }
         if round.is_multiple_of(BOOK_ROUNDS) {
