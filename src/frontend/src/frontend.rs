@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use koios_cluster::NodeProblems;
 use koios_model::Clock;
 use koios_model::duration::format_duration;
 use koios_query::{PreparedQuery, Querier, QueryError, QueryRequest, QueryResponse, QueryTrace};
@@ -71,25 +72,33 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// Logs the queries that the last process left unfinished, and starts the loop that expires cached results.
+    /// Logs the queries that the last process left unfinished, and starts the loop that expires cached results
+    /// and reports failing cache servers to `problems`.
     pub fn start(
         querier: Arc<Querier>,
         settings: FrontendSettings,
         clock: Arc<dyn Clock>,
         tasks: &Tasks,
+        problems: Arc<NodeProblems>,
     ) -> Arc<Self> {
         let cache =
             Arc::new(ResultCache::open(&settings.cache, &settings.dir.join("query-cache"), clock.clone()));
         let memory = querier.coordinator().local_querier.memory.clone();
         let leased_versions = Arc::<LeasedVersions>::default();
-        let state = (cache.clone(), memory, leased_versions.clone(), querier.coordinator().leases.clone());
-        tasks.supervise("query-cache-expiry", state, |(cache, memory, versions, leases)| async move {
-            loop {
-                tokio::time::sleep(EXPIRY_INTERVAL).await;
-                cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
-                versions.expire(&leases);
-            }
-        });
+        let state =
+            (cache.clone(), memory, leased_versions.clone(), querier.coordinator().leases.clone(), problems);
+        tasks.supervise(
+            "query-cache-expiry",
+            state,
+            |(cache, memory, versions, leases, problems)| async move {
+                loop {
+                    tokio::time::sleep(EXPIRY_INTERVAL).await;
+                    cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
+                    versions.expire(&leases);
+                    problems.set("result cache", cache.problem());
+                }
+            },
+        );
         let running = RunningQueries::start(settings.dir.join("queries.active"), tasks);
         let query_log = QueryLog::new(tasks.clone());
         let (statistics, recent, metrics) = Default::default();

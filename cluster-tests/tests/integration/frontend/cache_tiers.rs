@@ -73,6 +73,41 @@ async fn in_memcached() {
 }
 
 #[tokio::test]
+#[ignore = "needs memcached"]
+async fn a_dead_server_costs_its_share_and_a_closed_connection_nothing() {
+    require(&["memcached"]);
+    let (dir, [port, dead]) = (scratch(), free_ports());
+    let flags = format!("-u nobody -l 127.0.0.1 -p {port}");
+    let mut memcached = server("memcached", port, &flags).await;
+    write_block(dir.path(), 0);
+    let flag = format!(
+        "--query-range.response-cache-config={{type: MEMCACHED, config: {{timeout: 5s, addresses: ['127.0.0.1:{port}', '127.0.0.1:{dead}']}}}}"
+    );
+    let node = started(&over_blocks("n", dir.path()).arg(flag)).await;
+    let write_more = async |from: i64| {
+        let before = counter(&node, "cache_writes").await;
+        for n in from..from + 60 {
+            Panel(&format!("m + {n}"), START_MS, START_MS + HOUR, MINUTE).evaluated(&node).await;
+        }
+        let has_share = async || {
+            let writes = counter(&node, "cache_writes").await - before;
+            (writes >= 10).then_some(()).ok_or_else(|| format!("{writes} writes"))
+        };
+        until("the living server has its share", TIMEOUT, has_share).await;
+    };
+    write_more(0).await;
+    memcached.kill();
+    let _restarted = server("memcached", port, &flags).await;
+    write_more(100).await;
+    assert_eq!(node.log().matches("cannot be used, and queries go on").count(), 1, "{}", node.log());
+    until("it is shown", TIMEOUT, async || {
+        let issues = node.api().data("/api/v1/cluster", &[]).await?["health"].to_string();
+        if issues.contains(&format!("Memcached at 127.0.0.1:{dead}")) { Ok(()) } else { Err(issues) }
+    })
+    .await;
+}
+
+#[tokio::test]
 #[ignore = "needs redis-server"]
 async fn in_redis_with_tls_a_password_and_a_sentinel() {
     require(&["redis-server"]);

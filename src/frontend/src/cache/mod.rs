@@ -96,6 +96,11 @@ impl ResultCache {
         bytes < self.config.memory_bytes / SHARE
     }
 
+    /// What fails in Memcached or Redis.
+    pub fn problem(&self) -> Option<koios_cluster::Problem> {
+        self.remote.as_ref()?.problem()
+    }
+
     pub fn memory_bytes(&self) -> u64 {
         self.memory.lock().bytes()
     }

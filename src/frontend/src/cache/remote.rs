@@ -1,18 +1,20 @@
 //! Results in Memcached or Redis.
 //!
-//! A key belongs to one server by rendezvous hashing; a Redis Cluster may redirect it. After a failure no server is
-//! asked for `PAUSE_NS`, so that queries do not wait for them one after the other.
+//! A key belongs to one server by rendezvous hashing; a Redis Cluster may redirect it. After a failure that server is
+//! not asked for `PAUSE_NS`, so that queries do not wait for it one after the other. The others keep their keys.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_memcached::AsciiProtocol;
+use koios_cluster::Problem;
 use koios_dns::AddressBook;
 use koios_model::Clock;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{IntoConnectionInfo, RedisConnectionInfo, RedisError};
+use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::CacheKey;
@@ -25,8 +27,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESOLVED_NS: u64 = 60_000_000_000;
 /// Most idle connections to one server.
 const IDLE_MAX: usize = 8;
-/// Most requests at a time. Each has a connection.
+/// Most requests to one server at a time. Each has a connection.
 const REQUESTS_MAX: usize = 32;
+const FIX: &str = "check the server and --query-range.response-cache-config";
 
 type CallResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -35,21 +38,65 @@ enum ServerConnection {
     Redis(MultiplexedConnection),
 }
 
+/// The last failure of a server or of the search for servers, until the next success.
 #[derive(Default)]
-struct ServerState {
-    addresses: Vec<String>,
-    idle: HashMap<String, Vec<ServerConnection>>,
+struct LastFailure(Mutex<Option<(String, u64)>>);
+
+struct CacheServer {
+    address: String,
+    idle: Mutex<Vec<ServerConnection>>,
+    requests: Semaphore,
+    failure: LastFailure,
+}
+
+#[derive(Default)]
+struct KnownServers {
+    /// Those that keys are spread over.
+    listed: Vec<Arc<CacheServer>>,
+    /// By address: these, and those that a Redis Cluster has redirected to.
+    all: BTreeMap<String, Arc<CacheServer>>,
     resolved_until_ns: u64,
-    paused_until_ns: u64,
-    has_failed: bool,
 }
 
 pub(super) struct RemoteCache {
     config: RemoteConfig,
     clock: Arc<dyn Clock>,
-    state: Mutex<ServerState>,
+    servers: Mutex<KnownServers>,
     address_book: AddressBook,
-    requests: tokio::sync::Semaphore,
+    /// Held by the one request that searches for the servers.
+    searching: tokio::sync::Mutex<()>,
+    search_failure: LastFailure,
+}
+
+impl LastFailure {
+    fn is_paused(&self, now_ns: u64) -> bool {
+        self.0.lock().as_ref().is_some_and(|(_, at_ns)| now_ns.saturating_sub(*at_ns) < PAUSE_NS)
+    }
+
+    /// Logs the first of the failures in a row.
+    fn record<T>(&self, what: &str, result: &CallResult<T>, now_ns: u64) {
+        let failure = result.as_ref().err().map(|e| (format!("{what} cannot be used: {e}"), now_ns));
+        let had_failed = std::mem::replace(&mut *self.0.lock(), failure).is_some();
+        if let (Err(e), false) = (result, had_failed) {
+            tracing::warn!(err = %e, "{what} cannot be used, and queries go on without it; {FIX}");
+        }
+    }
+
+    fn cause(&self) -> Option<String> {
+        self.0.lock().as_ref().map(|(cause, _)| cause.clone())
+    }
+}
+
+impl KnownServers {
+    fn at(&mut self, address: &str) -> Arc<CacheServer> {
+        let new = || CacheServer {
+            address: address.to_owned(),
+            idle: Mutex::default(),
+            requests: Semaphore::new(REQUESTS_MAX),
+            failure: LastFailure::default(),
+        };
+        self.all.entry(address.to_owned()).or_insert_with(|| Arc::new(new())).clone()
+    }
 }
 
 async fn connect_redis(
@@ -93,13 +140,8 @@ async fn find_master(config: &RedisConfig, name: &str, sentinels: &[String]) -> 
 
 impl RemoteCache {
     pub fn new(config: RemoteConfig, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            config,
-            clock,
-            state: Mutex::default(),
-            address_book: AddressBook::default(),
-            requests: tokio::sync::Semaphore::new(REQUESTS_MAX),
-        }
+        let (servers, address_book, searching, search_failure) = Default::default();
+        Self { config, clock, servers, address_book, searching, search_failure }
     }
 
     pub fn name(&self) -> &'static str {
@@ -110,103 +152,145 @@ impl RemoteCache {
         bytes as u64 <= self.config.item_bytes_max
     }
 
+    /// The first server that failed at its last use, for `/cluster`.
+    pub fn problem(&self) -> Option<Problem> {
+        let of_server = || self.servers.lock().all.values().find_map(|server| server.failure.cause());
+        let cause = self.search_failure.cause().or_else(of_server)?;
+        Some(Problem { is_failing: false, cause, advice: format!("queries go on without it; {FIX}") })
+    }
+
     /// Writes `value`, or reads without one. `None` if that failed.
     pub async fn call(&self, key: CacheKey, value: Option<&[u8]>) -> Option<Option<Vec<u8>>> {
-        let _permit = self.requests.acquire().await.ok()?;
-        if self.clock.mono_ns() < self.state.lock().paused_until_ns {
+        self.update_servers().await;
+        let score = |server: &&Arc<CacheServer>| xxh3_64_with_seed(server.address.as_bytes(), key.0 as u64);
+        let server = self.servers.lock().listed.iter().max_by_key(score)?.clone();
+        match self.call_server(&server, key, value).await? {
+            Ok(found) => Some(found),
+            Err(moved_to) => {
+                let server = self.servers.lock().at(&moved_to);
+                self.call_server(&server, key, value).await?.ok()
+            }
+        }
+    }
+
+    /// Searches for the servers if that is due. After a failure the known ones stay.
+    async fn update_servers(&self) {
+        let _searching = match self.searching.try_lock() {
+            Ok(guard) => guard,
+            Err(_) if self.servers.lock().listed.is_empty() => self.searching.lock().await,
+            Err(_) => return,
+        };
+        let now_ns = self.clock.mono_ns();
+        if now_ns < self.servers.lock().resolved_until_ns || self.search_failure.is_paused(now_ns) {
+            return;
+        }
+        let found = tokio::time::timeout(CONNECT_TIMEOUT, self.find_addresses()).await;
+        let found = found.unwrap_or_else(|late| Err(late.into()));
+        self.search_failure.record(self.name(), &found, self.clock.mono_ns());
+        if let Ok(addresses) = found {
+            let mut servers = self.servers.lock();
+            servers.all.retain(|address, _| addresses.contains(address));
+            servers.listed = addresses.iter().map(|address| servers.at(address)).collect();
+            servers.resolved_until_ns = now_ns + RESOLVED_NS;
+        }
+    }
+
+    async fn find_addresses(&self) -> CallResult<Vec<String>> {
+        let names = self.config.addresses.iter().map(|spec| spec.dns_address()).collect();
+        let found = self.address_book.resolve(names).await;
+        let addresses = Vec::from_iter(found.iter().flat_map(|name| name.addresses.clone()));
+        if addresses.is_empty() {
+            let problem = found.into_iter().find_map(|name| name.problem);
+            return Err(problem.map_or_else(|| "its names have no addresses".into(), Into::into));
+        }
+        match &self.config.redis {
+            Some(redis @ RedisConfig { master_name: Some(name), .. }) => {
+                Ok(vec![find_master(redis, name, &addresses).await?])
+            }
+            _ => Ok(addresses),
+        }
+    }
+
+    /// `None` if the server fails, and an address if it redirects the key.
+    async fn call_server(
+        &self,
+        server: &CacheServer,
+        key: CacheKey,
+        value: Option<&[u8]>,
+    ) -> Option<Result<Option<Vec<u8>>, String>> {
+        let _permit = server.requests.acquire().await.ok()?;
+        if server.failure.is_paused(self.clock.mono_ns()) {
             return None;
         }
-        let work = async {
-            let answer = self.call_server(self.server(key).await?, key, value).await;
-            let moved = answer
-                .as_ref()
-                .err()
-                .and_then(|e| Some(e.downcast_ref::<RedisError>()?.redirect_node()?.0.to_owned()));
-            match moved {
-                Some(address) => self.call_server(address, key, value).await,
-                None => answer,
-            }
-        };
-        let answer = tokio::time::timeout(CONNECT_TIMEOUT + self.config.timeout, work)
-            .await
-            .unwrap_or_else(|late| Err(late.into()));
-        let mut state = self.state.lock();
-        let had_failed = std::mem::replace(&mut state.has_failed, answer.is_err());
-        if let Err(e) = &answer {
-            (state.paused_until_ns, state.resolved_until_ns) = (self.clock.mono_ns() + PAUSE_NS, 0);
-            state.idle.clear();
-            if !had_failed {
-                let fix = "check the server and --query-range.response-cache-config";
-                tracing::warn!(err = %e, "{} cannot be used, and queries go on without it; {fix}", self.name());
-            }
+        let answer = self.send(server, key, value).await;
+        let what = format!("{} at {}", self.name(), server.address);
+        server.failure.record(&what, &answer, self.clock.mono_ns());
+        if answer.is_err() {
+            // The name may have another address by now, or the Sentinels another master.
+            self.servers.lock().resolved_until_ns = 0;
         }
         answer.ok()
     }
 
-    async fn server(&self, key: CacheKey) -> CallResult<String> {
-        if self.clock.mono_ns() >= self.state.lock().resolved_until_ns {
-            let names = self.config.addresses.iter().map(|spec| spec.dns_address()).collect();
-            let found = self.address_book.resolve(names).await;
-            let mut addresses = Vec::from_iter(found.iter().flat_map(|name| name.addresses.clone()));
-            if let Some(problem) =
-                found.into_iter().find_map(|name| name.problem).filter(|_| addresses.is_empty())
-            {
-                return Err(problem.into());
+    /// Sends one command. Servers and proxies close idle connections, so a failure of one is followed by a new one.
+    async fn send(
+        &self,
+        server: &CacheServer,
+        key: CacheKey,
+        value: Option<&[u8]>,
+    ) -> CallResult<Result<Option<Vec<u8>>, String>> {
+        let mut idle = server.idle.lock().pop();
+        loop {
+            let is_new = idle.is_none();
+            let mut connection = match idle.take() {
+                Some(idle) => idle,
+                None => tokio::time::timeout(CONNECT_TIMEOUT, self.connect(&server.address)).await??,
+            };
+            let answer = tokio::time::timeout(self.config.timeout, self.command(&mut connection, key, value));
+            let answer = match answer.await.unwrap_or_else(|late| Err(late.into())) {
+                Ok(found) => Ok(found),
+                Err(e) => match e.downcast_ref::<RedisError>().and_then(RedisError::redirect_node) {
+                    Some((address, _)) => Err(address.to_owned()),
+                    None if is_new => return Err(e),
+                    None => {
+                        server.idle.lock().clear();
+                        continue;
+                    }
+                },
+            };
+            let mut idle = server.idle.lock();
+            if idle.len() < IDLE_MAX {
+                idle.push(connection);
             }
-            if let Some(redis @ RedisConfig { master_name: Some(name), .. }) = &self.config.redis
-                && !addresses.is_empty()
-            {
-                addresses = vec![find_master(redis, name, &addresses).await?];
-            }
-            let mut state = self.state.lock();
-            state.idle.retain(|address, _| addresses.contains(address));
-            (state.addresses, state.resolved_until_ns) = (addresses, self.clock.mono_ns() + RESOLVED_NS);
+            return Ok(answer);
         }
-        let state = self.state.lock();
-        let best =
-            state.addresses.iter().max_by_key(|address| xxh3_64_with_seed(address.as_bytes(), key.0 as u64));
-        Ok(best.ok_or("its names have no addresses")?.clone())
     }
 
-    async fn call_server(
+    async fn connect(&self, address: &str) -> CallResult<ServerConnection> {
+        Ok(match &self.config.redis {
+            Some(redis) => ServerConnection::Redis(connect_redis(redis, address, redis.login.clone()).await?),
+            None => ServerConnection::Memcached(
+                async_memcached::Client::new(format!("tcp://{address}")).await?.into(),
+            ),
+        })
+    }
+
+    async fn command(
         &self,
-        address: String,
+        connection: &mut ServerConnection,
         key: CacheKey,
         value: Option<&[u8]>,
     ) -> CallResult<Option<Vec<u8>>> {
-        let idle = self.state.lock().idle.get_mut(&address).and_then(Vec::pop);
-        let mut connection = match (idle, &self.config.redis) {
-            (Some(idle), _) => idle,
-            (None, Some(redis)) => {
-                ServerConnection::Redis(connect_redis(redis, &address, redis.login.clone()).await?)
-            }
-            (None, None) => ServerConnection::Memcached(
-                async_memcached::Client::new(format!("tcp://{address}")).await?.into(),
-            ),
-        };
         let (name, seconds) = (format!("koios:{}", key.name()), self.config.expiration_seconds);
-        let command = async {
-            CallResult::Ok(match (&mut connection, value) {
-                (ServerConnection::Memcached(c), None) => c.get(name).await?.and_then(|found| found.data),
-                (ServerConnection::Memcached(c), Some(value)) => {
-                    c.set(name, value, Some(seconds as i64), None).await.map(|()| None)?
-                }
-                (ServerConnection::Redis(c), None) => redis::cmd("GET").arg(name).query_async(c).await?,
-                (ServerConnection::Redis(c), Some(value)) => redis::cmd("SETEX")
-                    .arg(name)
-                    .arg(seconds)
-                    .arg(value)
-                    .exec_async(c)
-                    .await
-                    .map(|()| None)?,
-            })
-        };
-        let found = tokio::time::timeout(self.config.timeout, command).await??;
-        let mut state = self.state.lock();
-        let idle = state.idle.entry(address).or_default();
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
-        Ok(found)
+        Ok(match (connection, value) {
+            (ServerConnection::Memcached(c), None) => c.get(name).await?.and_then(|found| found.data),
+            (ServerConnection::Memcached(c), Some(value)) => {
+                c.set(name, value, Some(seconds as i64), None).await.map(|()| None)?
+            }
+            (ServerConnection::Redis(c), None) => redis::cmd("GET").arg(name).query_async(c).await?,
+            (ServerConnection::Redis(c), Some(value)) => {
+                redis::cmd("SETEX").arg(name).arg(seconds).arg(value).exec_async(c).await.map(|()| None)?
+            }
+        })
     }
 }

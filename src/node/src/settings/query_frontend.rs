@@ -176,7 +176,8 @@ pub fn start(
         labels_split_ms: args.labels_split_ms,
         slow_ms: Some(args.slow_query_ms).filter(|ms| *ms != 0),
     };
-    let frontend = Frontend::start(querier.clone(), options, runtime.clock.clone(), &runtime.tasks);
+    let problems = components.queries.problems.clone();
+    let frontend = Frontend::start(querier.clone(), options, runtime.clock.clone(), &runtime.tasks, problems);
     frontend.set_query_log(settings.config.global.query_log_file.as_deref());
     Ok(frontend)
 }
