@@ -1,13 +1,18 @@
 //! Statistics of a head: counters that are always up to date, and cardinalities computed on demand.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
+use hashbrown::HashMap;
 use koios_model::METRIC_NAME;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::index::HeadIndex;
 use super::totals::HeadTotals;
+use super::view::HeadView;
 
 /// Counts that the writer keeps up to date.
 #[derive(Debug)]
@@ -66,11 +71,13 @@ pub struct HeadStats {
 /// The label names, values and pairs with the most series, largest first, as `/api/v1/status/tsdb` lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cardinality {
+    /// Distinct label pairs.
+    pub label_pairs: u64,
     /// Series per metric name.
     pub series_by_metric: Vec<(String, u64)>,
     /// Distinct values per label name.
     pub values_by_label: Vec<(String, u64)>,
-    /// Bytes of the values per label name.
+    /// Bytes that each label takes in all its series, as Prometheus counts them.
     pub bytes_by_label: Vec<(String, u64)>,
     /// Series per label pair, written `name=value`.
     pub series_by_pair: Vec<(String, u64)>,
@@ -98,30 +105,56 @@ impl Counters {
     }
 }
 
-pub(crate) fn cardinality(index: &HeadIndex, limit: usize) -> Cardinality {
-    let mut out = Cardinality::default();
-    let mut labels: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (name, value, series) in index.pair_counts() {
-        let seen = labels.entry(name).or_default();
-        *seen = (seen.0 + 1, seen.1 + value.len() as u64);
-        if name == METRIC_NAME {
-            out.series_by_metric.push((value.to_owned(), series as u64));
+impl Cardinality {
+    /// The `limit` largest entries of each list for the shards of a head. A pair that is in several shards counts once.
+    /// One shard is locked at a time, so pairs are known by a hash in between.
+    pub fn of(shards: &[Arc<HeadView>], limit: usize) -> Self {
+        let key = |name: &str, value: &str| xxh3_64_with_seed(value.as_bytes(), xxh3_64(name.as_bytes()));
+        let mut series_by_key = HashMap::<u64, u64>::new();
+        let (mut metrics, mut labels) = (HashMap::<String, u64>::new(), HashMap::<String, (u64, u64)>::new());
+        for shard in shards {
+            for (name, value, series) in shard.index.read().pair_counts() {
+                let (total, series) = (series_by_key.entry(key(name, value)).or_default(), series as u64);
+                let (values, bytes) = labels.entry_ref(name).or_default();
+                *values += u64::from(*total == 0);
+                *bytes += series * (stored_bytes(name) + stored_bytes(value));
+                *total += series;
+                if name == METRIC_NAME {
+                    *metrics.entry_ref(value).or_default() += series;
+                }
+            }
         }
-        out.series_by_pair.push((format!("{name}={value}"), series as u64));
+        let label_pairs = series_by_key.len() as u64;
+        let mut pairs = BTreeSet::<(Reverse<u64>, String)>::new();
+        for shard in shards {
+            for (name, value, _) in shard.index.read().pair_counts() {
+                let Some(series) = series_by_key.remove(&key(name, value)) else { continue };
+                if pairs.len() < limit || pairs.last().is_some_and(|(least, _)| series >= least.0) {
+                    pairs.insert((Reverse(series), format!("{name}={value}")));
+                }
+                if pairs.len() > limit {
+                    pairs.pop_last();
+                }
+            }
+        }
+        let largest = |mut list: Vec<(String, u64)>| {
+            list.sort_unstable_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+            list.truncate(limit);
+            list
+        };
+        Self {
+            label_pairs,
+            series_by_metric: largest(metrics.into_iter().collect()),
+            values_by_label: largest(labels.iter().map(|(name, seen)| (name.clone(), seen.0)).collect()),
+            bytes_by_label: largest(labels.into_iter().map(|(name, seen)| (name, seen.1)).collect()),
+            series_by_pair: pairs.into_iter().map(|(series, pair)| (pair, series.0)).collect(),
+        }
     }
-    out.values_by_label = labels.iter().map(|(n, (count, _))| ((*n).to_owned(), *count)).collect();
-    out.bytes_by_label = labels.iter().map(|(n, (_, bytes))| ((*n).to_owned(), *bytes)).collect();
-    let lists = [
-        &mut out.series_by_metric,
-        &mut out.values_by_label,
-        &mut out.bytes_by_label,
-        &mut out.series_by_pair,
-    ];
-    for list in lists {
-        list.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
-        list.truncate(limit);
-    }
-    out
+}
+
+/// The size of a name or value in Prometheus, which stores it behind its length in each series.
+fn stored_bytes(text: &str) -> u64 {
+    text.len() as u64 + if text.len() < 255 { 1 } else { 4 }
 }
 
 /// The values of a label with the most series, largest first, without the cost of `cardinality`.

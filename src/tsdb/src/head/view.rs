@@ -19,7 +19,7 @@ use super::isolation::Isolation;
 use super::locking::for_each_locked;
 use super::open_chunk::OpenChunkCopies;
 use super::series::ChunkRule;
-use super::stats::{Cardinality, Counters, HeadStats, cardinality, series_by_value};
+use super::stats::{Counters, HeadStats, series_by_value};
 use super::totals::HeadTotals;
 use crate::encodings::HeadEncodings;
 use crate::error::TsdbError;
@@ -215,11 +215,6 @@ impl HeadView {
     /// The values of a label with the most series, largest first, at most `limit` of them.
     pub fn series_by_value(&self, label: &str, limit: usize) -> Vec<(String, u64)> {
         series_by_value(&self.index.read(), label, limit)
-    }
-
-    /// The `limit` largest entries of each list.
-    pub fn cardinality(&self, limit: usize) -> Cardinality {
-        cardinality(&self.index.read(), limit)
     }
 
     /// Bytes of all samples in memory. Visits every series.

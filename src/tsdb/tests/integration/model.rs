@@ -306,11 +306,13 @@ fn names_values_and_cardinality() {
     );
     assert_eq!(view.label_values("job", &[]), ["job0", "job1", "job2"]);
     assert_eq!(view.slots_present(), [ReplicaSlot(0), ReplicaSlot(1)]);
-    let top = view.cardinality(2);
+    let twice = koios_tsdb::Cardinality::of(&[view.clone(), view.clone()], 2);
+    assert_eq!((twice.label_pairs, twice.values_by_label[0].1, twice.series_by_pair[1].1), (14, 10, 8));
+    let top = koios_tsdb::Cardinality::of(std::slice::from_ref(&view), 2);
     assert_eq!(top.series_by_metric, [("metric".to_owned(), 10)]);
     assert_eq!(top.series_by_pair, [("__name__=metric".to_owned(), 10), ("job=job0".to_owned(), 4)]);
     assert_eq!(top.values_by_label, [("instance".to_owned(), 10), ("job".to_owned(), 3)]);
-    assert_eq!(top.bytes_by_label[0], ("instance".to_owned(), 40));
+    assert_eq!(top.bytes_by_label, [("__name__".to_owned(), 160), ("instance".to_owned(), 140)]);
     assert_eq!((view.stats().label_pairs, view.stats().samples_appended, view.stats().chunks), (14, 10, 10));
     let found = view.select(&[Matcher::equal("instance", "i004")], 0, 9).unwrap();
     assert_eq!(Vec::from_iter(found.into_iter().map(|s| (s.slot, s.labels))), [(ReplicaSlot(0), labels(4))]);
