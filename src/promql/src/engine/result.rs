@@ -14,6 +14,8 @@ use super::{CellRef, Column, Ctx, Res, Row, Timeline, drop_metadata, sorted};
 
 /// A series with points at less than one in this many steps stores their times instead of a value for all steps.
 const SPARSE: usize = 4;
+/// Memory for a series in the list of a result and in its index, bytes. Both double when they grow, beside their old copy.
+const LISTED_BYTES: u64 = 3 * (size_of::<MatrixSeries>() + size_of::<(Labels, usize)>()) as u64;
 
 impl Ctx<'_> {
     pub(super) fn scalar_result(&self, root: &PlanNode, tl: &Timeline) -> Res<QueryValue> {
@@ -45,7 +47,7 @@ impl Ctx<'_> {
             match seen.entry(new.labels.clone()) {
                 Entry::Vacant(v) => {
                     charge.add(new.weight())?;
-                    charge.add_bytes(new.labels.heap_bytes() as u64)?;
+                    charge.add_bytes(LISTED_BYTES + new.labels.heap_bytes() as u64)?;
                     v.insert(series.len());
                     series.push(new);
                     Ok(())
@@ -82,6 +84,7 @@ impl Ctx<'_> {
                 Ok(())
             })?;
             if !(out.floats.is_empty() && out.histograms.is_empty()) {
+                charge.add_bytes(LISTED_BYTES + out.labels.heap_bytes() as u64)?;
                 all.push(out);
             }
             Ok(())
