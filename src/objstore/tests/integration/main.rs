@@ -1,5 +1,6 @@
 //! What the clients send to stores, and how they take unusual responses. Every address is a server on loopback.
 
 mod credentials;
+mod gcs;
 mod requests;
 mod server;
