@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { queryPath } from "./support/browser.js";
 import { MARKUP, RULES } from "./support/data.js";
 import { scenario, servers } from "./support/scenario.js";
-import { write } from "./support/servers.js";
+import { until, write } from "./support/servers.js";
 
 const { first, second, single, alertmanager } = servers;
 
@@ -42,6 +42,13 @@ scenario(
     await enter("Your name", "Kim");
     await enter("Reason", "Maintenance");
     await sees(`cannot create the silence at ${alertmanager.url}/api/v2/silences`);
+    await open("alertmanager-discovery");
+    await until(async () =>
+      Object.values((await first.data("alertmanagers", { view: "health" })).lastErrors).some(
+        (errors) => Object.values(errors)[0],
+      ),
+    );
+    await sees(/^ *down$/);
   },
   { provokes: /status of 503/ },
 );

@@ -151,3 +151,24 @@ scenario("heat maps and exemplars", async ({ page, open, click, role, sees, insp
   await click("Close");
   await inspect("query-exemplars");
 });
+
+scenario("the axis fits the series that is shown", async ({ page, open }) => {
+  await page.addInitScript(() => {
+    const { prototype } = CanvasRenderingContext2D;
+    const { fillText, clearRect } = prototype;
+    prototype.fillText = function (text, ...more) {
+      window.drawn?.push(text);
+      fillText.call(this, text, ...more);
+    };
+    prototype.clearRect = function (...all) {
+      if (this.canvas.isConnected) window.drawn = [];
+      clearRect.apply(this, all);
+    };
+  });
+  const top = () => page.evaluate(() => Math.max(...(window.drawn ?? []).map(Number).filter(Number.isFinite)));
+  const named = (value, size) => `label_replace(vector(${value}), "size", "${size}", "", "")`;
+  await open(graph(`${named(800, "large")} or ${named("time() % 600 / 100", "small")}`));
+  await until(async () => (await top()) === 800);
+  await page.locator("main table button", { hasText: "small" }).first().click();
+  await until(async () => (await top()) > 4 && (await top()) < 7);
+});

@@ -73,6 +73,7 @@ scenario(
     assert(link.startsWith(`${alertmanager.url}/#/silences/new?filter={alertname="MemoryLow", area=`), link);
     await open("alertmanager-discovery");
     await sees(`${alertmanager.url}/api/v2/alerts`);
+    await sees(/^ *up$/);
     await inspect("alertmanagers");
     await open("stores");
     await sees(single.grpc);
@@ -106,6 +107,7 @@ scenario("the life of a series, down to its block", async ({ page, open, click, 
   await rows("Sources").locator("summary").first().click();
   await click(/^\w{26}$/, "link");
   await sees("sidecar", role("dialog"));
+  await sees(/^n[12], n[12]$/, role("dialog"));
   await page.reload();
   await click("Close");
   await sees(JSON.stringify(MARKUP));
@@ -140,6 +142,14 @@ scenario("stopping a query of another node", async ({ open, rows, sees, inspect 
   await row.getByRole("button", { name: "Stop" }).click();
   assert.equal((await (await answer).json()).errorType, "canceled");
   await sees("Stopped: max_over_time");
+});
+
+scenario("only the changed flags", async ({ open, click, rows }) => {
+  await open("flags");
+  await click("Only changed");
+  const changed = Object.keys(await first.data("status/flags", { view: "changed" }));
+  assert(changed.includes("storage.path") && !changed.includes("query.timeout"), `${changed}`);
+  await until(async () => (await rows("Flags").count()) === changed.length);
 });
 
 scenario("status pages", async ({ page, open, sees, inspect }) => {

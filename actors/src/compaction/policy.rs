@@ -89,6 +89,12 @@ pub fn retention_text(r: &Retention) -> String {
     parts.join(" or ")
 }
 
+/// How long raw samples are kept. `own` is the retention of the node's own bucket, which does not apply to a shared one.
+pub fn raw_retention(own: Option<Retention>, raw_ms: i64) -> Retention {
+    let own = own.unwrap_or(Retention { time_ms: 0, bytes: 0, percentage: 0.0 });
+    Retention { time_ms: [own.time_ms, raw_ms].into_iter().filter(|ms| *ms > 0).min().unwrap_or(0), ..own }
+}
+
 /// The compaction policy for the node's own blocks. It is the same as for a shared bucket, except that
 /// replicas are not merged and block durations follow Prometheus, so that the retention limits them.
 pub fn local_policy(config: &Config, retention_ms: i64) -> CompactionPolicy {

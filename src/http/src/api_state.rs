@@ -49,6 +49,8 @@ pub struct NodeInfo {
     pub start_ms: i64,
     /// Command-line flags and their values.
     pub flags: Vec<(String, String)>,
+    /// The flags that the command line or the environment has set.
+    pub changed_flags: Vec<(String, String)>,
     /// Name of the machine, which may differ from that of the node.
     pub hostname: String,
     /// Working directory.

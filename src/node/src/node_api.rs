@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use koios_actors::actix_ext::Mailbox;
 use koios_actors::cluster::departure::StopAnswer;
-use koios_actors::compaction::policy::retention_text;
+use koios_actors::compaction::policy::{raw_retention, retention_text};
 use koios_actors::configuration::{ConfigLoaderHandle, NodeConfiguration};
 use koios_actors::ingest::scrape::{Discovery, TargetRegistry};
 use koios_actors::ingest::{HeadViews, head_reports};
@@ -29,7 +29,10 @@ use koios_model::Reloadable;
 pub struct NodeApiHandler {
     pub storage: PathBuf,
     pub wal_corruptions: Arc<AtomicU64>,
-    pub retention: Reloadable<Retention>,
+    /// `None` with a shared bucket.
+    pub retention: Option<Reloadable<Retention>>,
+    /// `koios.compact.retention_raw`, milliseconds; 0 if it is not applied.
+    pub raw_retention_ms: i64,
     pub target_registry: Arc<TargetRegistry>,
     pub heads: Arc<HeadViews>,
     pub registry: Arc<Registry>,
@@ -67,7 +70,10 @@ impl NodeApi for NodeApiHandler {
             reload_ok: status.is_ok,
             config_time_ms: status.loaded_ms,
             corruptions: self.wal_corruptions.load(Ordering::Relaxed),
-            retention: retention_text(&self.retention.get()),
+            retention: retention_text(&raw_retention(
+                self.retention.as_ref().map(Reloadable::get),
+                self.raw_retention_ms,
+            )),
         }
     }
 

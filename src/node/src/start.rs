@@ -204,10 +204,12 @@ impl RunningNode {
             components.ingest.open_discovery(settings, &self.me, components, gossip, &peers, &sources);
         tenants::register(settings, &components.cluster.calls);
         components.blocks.register_calls(&components.cluster.calls);
+        let compact = &settings.config.koios.compact;
         let api = Arc::new(NodeApiHandler {
             storage: settings.args.storage_path.clone(),
             wal_corruptions: components.ingest.wal_corruptions.clone(),
-            retention: components.blocks.retention.clone(),
+            retention: settings.own_bucket.then(|| components.blocks.retention.clone()),
+            raw_retention_ms: if compact.enabled { compact.retention_ms[0] } else { 0 },
             target_registry: components.ingest.target_registry.clone(),
             heads: components.ingest.heads.clone(),
             registry,
@@ -461,6 +463,7 @@ impl RunningNode {
             rustc: "rustc".to_owned(),
             start_ms,
             flags: self.settings.flags(),
+            changed_flags: self.settings.args.changed_flags.clone(),
             hostname: hostname.to_owned(),
             cwd: std::env::current_dir().map(|p| p.display().to_string()).unwrap_or_default(),
             external: self.components.blocks.storage.external.clone(),

@@ -228,6 +228,17 @@ impl Notifier {
         delivery::check(state.sets.iter().map(of_set).collect())
     }
 
+    /// By URL, the error of the last request, or an empty text after a success. Checks as `check_delivery` does.
+    pub fn last_errors(&self) -> BTreeMap<String, String> {
+        let (state, now_ns) = (self.state.lock(), self.clock.mono_ns());
+        let senders = state.sets.iter().flat_map(|set| &set.senders);
+        senders
+            .filter_map(|(url, (sender, _))| {
+                Some((url.clone(), sender.last_error(now_ns)?.unwrap_or_default()))
+            })
+            .collect()
+    }
+
     /// The Alertmanagers of all sets.
     pub fn urls(&self) -> AlertmanagerUrls {
         let mut all = AlertmanagerUrls::default();

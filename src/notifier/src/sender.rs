@@ -112,15 +112,20 @@ impl AlertSender {
         self.pushed.notify_one();
     }
 
-    /// The result of the last request, and success before the first. Has an empty one sent if that was long ago.
+    /// The result of the last request, and success before the first.
     pub fn check(&self, now_ns: u64) -> Result<(), Undeliverable> {
+        let error = self.last_error(now_ns).flatten();
+        error.map_or(Ok(()), |error| Err(Undeliverable::Failing { url: self.url.clone(), error }))
+    }
+
+    /// The error of the last request; `None` before the first. Has an empty one sent if the last was long ago.
+    pub fn last_error(&self, now_ns: u64) -> Option<Option<String>> {
         let last = self.last_request.lock();
         if last.as_ref().is_none_or(|last| now_ns.saturating_sub(last.at_ns) >= PROBE_INTERVAL_NS) {
             self.wants_probe.store(true, Ordering::Release);
             self.pushed.notify_one();
         }
-        let error = last.as_ref().and_then(|last| last.error.clone());
-        error.map_or(Ok(()), |error| Err(Undeliverable::Failing { url: self.url.clone(), error }))
+        last.as_ref().map(|last| last.error.clone())
     }
 
     async fn send(

@@ -31,6 +31,8 @@ crate::peer_call! {
     pub Tsdb = Read("tsdb", TsdbRequest) -> Raw;
     /// The Alertmanagers of a node: `{"active":[…],"dropped":[…]}`.
     pub Alertmanagers = Read("alertmanagers", ()) -> Raw;
+    /// By URL, the error of a node's last request to each Alertmanager, or an empty text. Has idle ones checked.
+    pub AlertmanagerErrors = Read("alertmanager_errors", ()) -> Raw;
     /// The source of a node's configuration, and the nodes with a different one.
     pub Configurations = Read("configurations", ()) -> Raw;
     /// How a node and its connections are protected.

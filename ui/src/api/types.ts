@@ -88,4 +88,7 @@ export type RuleGroup = {
   rules: Rule[];
 };
 export type Rules = { groups: RuleGroup[] };
-export type Alertmanagers = Record<"activeAlertmanagers" | "droppedAlertmanagers", { url: string }[]>;
+export type Alertmanagers = Record<"activeAlertmanagers" | "droppedAlertmanagers", { url: string }[]> & {
+  /** By node and URL; an empty text after a success. */
+  lastErrors?: Record<string, Record<string, string>>;
+};

@@ -87,6 +87,8 @@ export class ChartCanvas {
   show(plot: Plot, span: Span) {
     this.plot = plot;
     if (!this.gesture) this.setSpan(span);
+    // The scale of the values never changes for uPlot, so by itself it would keep the axis of the former plot.
+    this.chart.redraw(false, true);
   }
 
   /** Scales the span around the point at `share` of its width, and moves it by `shift` of its width. */
@@ -134,7 +136,7 @@ export class ChartCanvas {
     const { plot, span, layer, painted } = this;
     const isCurrent =
       painted?.plot === plot && `${painted.span}` === `${span}` && layer.width === width && layer.height === height;
-    if (isCurrent || (painted && this.gesture)) return;
+    if (isCurrent || (painted?.plot === plot && this.gesture)) return;
     Object.assign(layer, { width, height });
     const [min, max] = plot.range;
     plot.paint({

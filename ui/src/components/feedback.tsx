@@ -1,7 +1,7 @@
 // What a page shows instead of data or beside it: progress, errors, warnings, and what to do if there is nothing.
 
 import { Button } from "@mantine/core";
-import type { ReactNode } from "react";
+import { useId, useLayoutEffect, useSyncExternalStore, type ReactNode } from "react";
 import type { Answer } from "../api/client";
 import type { Load } from "../api/useLoad";
 import { useZone } from "../lib/settings";
@@ -27,6 +27,31 @@ export function Notes({ warnings = [], infos = [] }: { warnings?: string[]; info
   ));
 }
 
+/** The warnings of each loaded part of the page, in the order in which the parts came. */
+const pageWarnings = new Map<string, string[]>();
+const listeners = new Set<() => void>();
+
+function subscribe(listener: () => void) {
+  listeners.add(listener);
+  return () => void listeners.delete(listener);
+}
+
+/** Several parts of a page get the same warning, such as that of a node that is down. Only the first shows it. */
+function PageNotes({ warnings = [], infos }: { warnings?: string[]; infos?: string[] }) {
+  const id = useId();
+  useLayoutEffect(() => {
+    pageWarnings.set(id, warnings);
+    listeners.forEach((listener) => listener());
+    return () => {
+      pageWarnings.delete(id);
+      listeners.forEach((listener) => listener());
+    };
+  }, [JSON.stringify(warnings)]);
+  const isFirst = (text: string) => [...pageWarnings].find(([, texts]) => texts.includes(text))?.[0] === id;
+  const own = useSyncExternalStore(subscribe, () => JSON.stringify(warnings.filter(isFirst)));
+  return <Notes warnings={JSON.parse(own)} infos={infos} />;
+}
+
 export function Empty({ title, example, children }: { title: string; example?: string; children: ReactNode }) {
   return (
     <div className="empty">
@@ -50,7 +75,7 @@ export function Loaded<T>({ from, children }: { from: Load<Answer<T>>; children:
         </Notice>
       )}
       {loading && <div className="progress" role="progressbar" aria-label="Loading" />}
-      {value && <Notes {...value} />}
+      {value && <PageNotes {...value} />}
       {value && children(value.data)}
     </>
   );

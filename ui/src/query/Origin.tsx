@@ -72,7 +72,6 @@ export function Origin({ answer }: { answer: QueryAnswer }) {
   return (
     <Disclosure
       className="origin"
-      open={missing.length > 0}
       title={
         <>
           <span className="grow">Where this answer came from</span>
@@ -82,12 +81,10 @@ export function Origin({ answer }: { answer: QueryAnswer }) {
       }
     >
       {missing.map(({ from, until, nodes, reason }, i) => (
-        <Notice key={i} tone="warn">
-          <span>
-            From <Time at={from} /> to <Time at={until} />
-            {nodes.length > 0 && `, data of ${nodes.join(", ")}`}: {reason}
-          </span>
-        </Notice>
+        <p key={i}>
+          Missing from <Time at={from} /> to <Time at={until} />
+          {nodes.length > 0 && `, data of ${nodes.join(", ")}`}: {reason}
+        </p>
       ))}
       <SourceTable sources={sources} />
       <Properties

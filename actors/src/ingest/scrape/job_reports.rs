@@ -8,7 +8,8 @@ use koios_model::Labels;
 use koios_model::duration::format_duration;
 use koios_notifier::Notifier;
 use koios_peer::api_calls::{
-    Alertmanagers, JobSettings, Known, RelabelSteps, Slots, TargetMetadata, TargetMetadataRequest, Targets,
+    AlertmanagerErrors, Alertmanagers, JobSettings, Known, RelabelSteps, Slots, TargetMetadata,
+    TargetMetadataRequest, Targets,
 };
 use koios_peer::{CallRefusal, PeerCalls, Raw};
 use serde_json::{Value, json};
@@ -47,6 +48,8 @@ pub fn register(
     calls.register_blocking::<TargetMetadata>(move |request| {
         Raw::json(&target_metadata(&targets, &request).ok_or(CallRefusal::NoAnswer)?)
     });
+    let checked = notifier.clone();
+    calls.register_blocking::<AlertmanagerErrors>(move |()| Raw::json(&checked.last_errors()));
     calls.register_blocking::<Alertmanagers>(move |()| {
         let urls = notifier.urls();
         Raw::json(&json!({ "active": urls.active, "dropped": urls.dropped }))

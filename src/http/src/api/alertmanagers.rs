@@ -1,19 +1,22 @@
 //! `/api/v1/alertmanagers`: the Alertmanagers that the nodes of the cluster have discovered, each once.
+//!
+//! With `view=health`, `lastErrors` has by node and URL the error of the last request, or an empty text after a success.
 
 use std::collections::BTreeSet;
 
 use actix_web::{HttpResponse, web};
-use koios_peer::api_calls::Alertmanagers;
+use koios_peer::api_calls::{AlertmanagerErrors, Alertmanagers};
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
+use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
 /// Answers GET.
 ///
 /// # Errors
 /// `internal` if the task panicked. A node that does not respond results in a warning.
-pub async fn handle(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError> {
+pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let resources = state.api_resources();
     let (reports, warnings) =
         state.on_network(async move { resources.reports::<Alertmanagers>(&()).await }).await?;
@@ -22,6 +25,13 @@ pub async fn handle(state: web::Data<ApiState>) -> Result<HttpResponse, ApiError
         let urls: BTreeSet<&str> = urls.filter_map(Value::as_str).collect();
         urls.into_iter().map(|url| json!({ "url": url })).collect()
     };
-    let data = json!({ "activeAlertmanagers": list("active"), "droppedAlertmanagers": list("dropped") });
+    let mut data = json!({ "activeAlertmanagers": list("active"), "droppedAlertmanagers": list("dropped") });
+    if params.first("view") == Some("health") {
+        let resources = state.api_resources();
+        // The warnings above name the nodes that do not respond.
+        let (errors, _) =
+            state.on_network(async move { resources.reports::<AlertmanagerErrors>(&()).await }).await?;
+        data["lastErrors"] = Value::Object(errors.into_iter().collect());
+    }
     Ok(success(&data.to_string(), ResponseNotes::of(warnings)))
 }

@@ -1,14 +1,17 @@
 //! `/api/v1/blocks?view=global|loaded&limit=`: the blocks in the bucket, in the format of Thanos.
 //!
 //! Each block is its meta.json with an additional section `koios`: marks, the reason if the block is
-//! corrupted, whether other blocks contain all its data, and whether this node has loaded it. At most `limit`
-//! blocks are returned, the newest ones.
+//! corrupted, whether other blocks contain all its data, whether this node has loaded it, and its owners. At most
+//! `limit` blocks are returned, the newest ones.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use actix_web::{HttpResponse, web};
+use koios_cluster::Member;
 use koios_model::BlockId;
 use koios_model::timestamp::rfc3339;
+use koios_query::coordinator::fragment_plan::{block_owners, nodes_on_bucket};
 use koios_store::{BlockMarks, CatalogueView};
 use serde_json::{Value, json};
 
@@ -37,8 +40,11 @@ pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
     let wanted = |id: &BlockId| !loaded || block_pool.is_loaded(*id);
     let ids: Vec<BlockId> = view.blocks().keys().copied().filter(wanted).collect();
     let shown = &ids[ids.len().saturating_sub(limit)..];
+    let cluster = state.querier.view();
+    let stores =
+        cluster.local_member().map(|me| nodes_on_bucket(&cluster, &me.record.bucket)).unwrap_or_default();
     let blocks: Vec<Value> =
-        shown.iter().filter_map(|id| block(&view, *id, block_pool.is_loaded(*id))).collect();
+        shown.iter().filter_map(|id| block(&view, *id, block_pool.is_loaded(*id), &stores)).collect();
     let unreadable = |(id, _): &(&BlockId, &String)| !loaded && !view.blocks().contains_key(id);
     let unreadable: BTreeMap<String, &String> =
         view.damaged_blocks().iter().filter(unreadable).map(|(id, why)| (id.to_string(), why)).collect();
@@ -64,13 +70,14 @@ pub async fn in_use(state: web::Data<ApiState>) -> HttpResponse {
     success(&json!({ "blocks": blocks }).to_string(), ResponseNotes::default())
 }
 
-fn block(view: &CatalogueView, id: BlockId, open: bool) -> Option<Value> {
+fn block(view: &CatalogueView, id: BlockId, open: bool, stores: &[Arc<Member>]) -> Option<Value> {
     let meta = view.blocks().get(&id)?;
     let mut shown = serde_json::to_value(&**meta).ok()?;
     let BlockMarks { deletion_ms, no_compact, no_downsample, deletions_ms } =
         view.marks(id).cloned().unwrap_or_default();
     shown["koios"] = json!({
         "open": open,
+        "owners": Vec::from_iter(block_owners(stores, id).iter().map(|node| &node.name)),
         "damaged": view.damaged_blocks().get(&id),
         "superseded": view.is_superseded(id),
         "deletionMarkedAt": deletion_ms.map(rfc3339),

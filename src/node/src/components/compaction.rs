@@ -32,6 +32,12 @@ pub(super) fn open(
     retention: Reloadable<Retention>,
 ) -> BucketCompaction {
     let Some(root) = storage.own_root() else {
+        if settings.args.retention_time.is_some() || settings.config.storage.tsdb.retention_time_ms.is_some()
+        {
+            tracing::warn!(
+                "storage.tsdb.retention.time has no effect on a shared bucket. Set koios.compact.retention_raw instead"
+            );
+        }
         return BucketCompaction::Shared(Arc::new(LeaseManager {
             bucket: storage.bucket.clone(),
             owner: me.name.clone(),

@@ -265,6 +265,9 @@ pub struct RunArgs {
     /// Names and values for `/api/v1/status/flags`.
     #[arg(skip)]
     pub listed_flags: BTreeMap<String, String>,
+    /// The flags that the command line or the environment has set, without secrets.
+    #[arg(skip)]
+    pub changed_flags: Vec<(String, String)>,
     /// Whether the command line is that of a Thanos component.
     #[arg(skip)]
     pub replaces_thanos: bool,

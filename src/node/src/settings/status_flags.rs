@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use koios_config::{MaskedUrl, Secret};
 use koios_model::Regexp;
@@ -37,6 +38,14 @@ pub fn from_command_line(command: &Command, matches: &ArgMatches) -> BTreeMap<St
         Some((name.to_owned(), public_value(name, arg, matches).unwrap_or_else(|| Secret::MASK.to_owned())))
     });
     listed.collect()
+}
+
+/// The flags that the command line or the environment has set, also unlisted ones.
+pub fn changed(command: &Command, matches: &ArgMatches) -> Vec<(String, String)> {
+    let is_given = |arg: &&Arg| matches.value_source(arg.get_id().as_str()) > Some(ValueSource::DefaultValue);
+    let given = command.get_arguments().filter(is_given).filter_map(|arg| Some((arg.get_long()?, arg)));
+    let value = |name, arg| public_value(name, arg, matches).unwrap_or_else(|| Secret::MASK.to_owned());
+    given.map(|(name, arg)| (name.to_owned(), value(name, arg))).collect()
 }
 
 /// The value as text, which is empty if the flag is not set. `None` if the value may be a secret.
@@ -158,6 +167,14 @@ mod tests {
         assert_eq!(defaults["alertmanagers.config"], "");
         assert_eq!(defaults["web.enable-lifecycle"], "false");
         assert!(!defaults.values().any(|value| value == Secret::MASK), "{defaults:?}");
+    }
+
+    #[test]
+    fn only_given_flags_count_as_changed() {
+        let matches =
+            Cli::command().get_matches_from(["koios", "--zone=b", "--objstore.config=secret_key: s"]);
+        let given = BTreeMap::from_iter(changed(&Cli::command(), &matches));
+        assert_eq!((given.len(), &*given["zone"], &*given["objstore.config"]), (2, "b", Secret::MASK));
     }
 
     #[test]

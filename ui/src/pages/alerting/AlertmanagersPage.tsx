@@ -18,7 +18,20 @@ export const NO_ALERTMANAGERS = (
   </Empty>
 );
 
-function AlertmanagerTable({ activeAlertmanagers: active, droppedAlertmanagers: dropped }: Alertmanagers) {
+/** What the last request of each node to an Alertmanager gave. */
+function Health({ url, lastErrors = {} }: { url: string } & Pick<Alertmanagers, "lastErrors">) {
+  const tried = Object.entries(lastErrors).filter(([, errors]) => url in errors);
+  const failed = tried.filter(([, errors]) => errors[url]);
+  if (!failed.length) return <State of={tried.length ? "up" : "not checked yet"} />;
+  return (
+    <>
+      <State of="down" /> for {failed.length < tried.length ? failed.map(([node]) => node).join(", ") : "all nodes"}
+      <p className="dim">{failed[0][1][url]}</p>
+    </>
+  );
+}
+
+function AlertmanagerTable({ activeAlertmanagers: active, droppedAlertmanagers: dropped, lastErrors }: Alertmanagers) {
   return (
     <>
       {!active.length && NO_ALERTMANAGERS}
@@ -29,7 +42,11 @@ function AlertmanagerTable({ activeAlertmanagers: active, droppedAlertmanagers: 
             rows={[...active, ...dropped]}
             columns={[
               { title: "URL", cell: ({ url }) => <ExternalLink to={url} /> },
-              { title: "State", cell: (one) => <State of={active.includes(one) ? "active" : "dropped"} /> },
+              {
+                title: "State",
+                cell: (one) =>
+                  active.includes(one) ? <Health url={one.url} lastErrors={lastErrors} /> : <State of="dropped" />,
+              },
             ]}
           />
         </Card>
@@ -40,7 +57,7 @@ function AlertmanagerTable({ activeAlertmanagers: active, droppedAlertmanagers: 
 
 export function AlertmanagersPage() {
   return (
-    <Loaded from={useApi<Alertmanagers>("alertmanagers", {}, REFRESH_MS)}>
+    <Loaded from={useApi<Alertmanagers>("alertmanagers", { view: "health" }, REFRESH_MS)}>
       {(data) => <AlertmanagerTable {...data} />}
     </Loaded>
   );

@@ -3,7 +3,7 @@
 import { useApi } from "../../api/useLoad";
 import { DataTable } from "../../components/DataTable";
 import { Loaded } from "../../components/feedback";
-import { CopyButton, FilterInput } from "../../components/inputs";
+import { CopyButton, FilterInput, Toggle } from "../../components/inputs";
 import { Card, Properties } from "../../components/layout";
 import { Badge, Time } from "../../components/values";
 import { useParam } from "../../lib/location";
@@ -23,7 +23,7 @@ export function RuntimePage() {
                 "Time of the node": <Time at={info.serverTime} />,
                 "Working directory": info.CWD,
                 Processors: info.GOMAXPROCS,
-                Retention: info.storageRetention,
+                "Raw samples are kept for": info.storageRetention || "unlimited time",
                 "Configuration loaded": <Time at={info.lastConfigTime} />,
                 "Last reload": info.reloadConfigSuccess ? (
                   <Badge tone="good">succeeded</Badge>
@@ -88,13 +88,17 @@ export function ConfigPage() {
 
 export function FlagsPage() {
   const [filter, setFilter] = useParam("search");
+  const [view, setView] = useParam("view");
   const matches = ([name, value]: string[]) => `--${name}=${value}`.toLowerCase().includes(filter.trim().toLowerCase());
   return (
     <>
       <div className="row">
         <FilterInput hint="Filter by name or value" value={filter} onChange={setFilter} />
+        <Toggle value={view === "changed"} onChange={(on) => setView(on ? "changed" : "")}>
+          Only changed
+        </Toggle>
       </div>
-      <Loaded from={useApi<Fields>("status/flags")}>
+      <Loaded from={useApi<Fields>("status/flags", { view })}>
         {(flags) => (
           <Card>
             <DataTable

@@ -13,7 +13,7 @@ import { groupBy, parseFilter, selector } from "../../lib/labels";
 import { setParams, useParam, useSearch } from "../../lib/location";
 import { formatDuration } from "../../lib/time";
 import { formatBytes, formatCount, plural } from "../../lib/units";
-import { labelsOf, marksOf, overlapping, resolutionOf, sizeOf, timelineRows, type Block } from "./blocks";
+import { isReplaced, labelsOf, marksOf, overlapping, resolutionOf, sizeOf, timelineRows, type Block } from "./blocks";
 
 const BLOCKS_MAX = 100_000;
 
@@ -32,6 +32,7 @@ const marks = (block: Block) =>
       {mark}
     </Badge>
   ));
+const ownersOf = (block: Block) => (isReplaced(block) ? "" : (block.koios.owners?.join(", ") ?? ""));
 const lengthOf = (block: Block) => (block.maxTime - block.minTime) / 1000;
 
 function Timeline({ blocks, from, until }: { blocks: Block[]; from: number; until: number }) {
@@ -94,6 +95,7 @@ function BlockTable({ blocks }: { blocks: Block[] }) {
         },
         { title: "Start", sort: (block) => block.minTime, cell: (block) => <Time at={block.minTime / 1000} /> },
         textColumn("Resolution", resolutionOf),
+        textColumn("Owners", ownersOf),
         numberColumn("Length", lengthOf, (seconds) => formatDuration(Math.round(seconds), 2)),
         numberColumn("Level", (block) => block.compaction.level),
         numberColumn("Series", (block) => block.stats?.numSeries ?? 0),
@@ -124,6 +126,7 @@ function BlockDetails({ block }: { block?: Block }) {
           Resolution: resolutionOf(block),
           Level: `${block.compaction.level}, from ${plural(block.compaction.sources?.length ?? 0, "source block")}`,
           "Written by": block.thanos?.source,
+          Owners: ownersOf(block),
           "Loaded on this node": koios.open ? "yes" : "no",
           Marks: marksOf(block).length > 0 && marks(block),
           Damage: koios.damaged,
@@ -138,10 +141,13 @@ function BlockDetails({ block }: { block?: Block }) {
   );
 }
 
-function useBlockFilter(blocks: Block[]) {
+function useBlockFilter(all: Block[]) {
   const search = useSearch();
   const [text, setText] = useParam("ulid");
   const [view, setView] = useParam("view");
+  const [replaced, setReplaced] = useParam("replaced");
+  // Whoever searches for a block wants to find it.
+  const blocks = replaced || text ? all : all.filter((block) => !isReplaced(block));
   const [min, max, level] = ["min-time", "max-time", "compaction-level"].map(
     (name) => Number(search.get(name)) || undefined,
   );
@@ -153,7 +159,7 @@ function useBlockFilter(blocks: Block[]) {
       block.minTime < (max ?? Infinity) &&
       (!level || block.compaction.level === level) &&
       (view !== "loaded" || block.koios.open) &&
-      matches(labelsOf(block), `${block.ulid} ${marksOf(block)}`),
+      matches(labelsOf(block), `${block.ulid} ${marksOf(block)} ${ownersOf(block)}`),
   );
   const levels = [...new Set(blocks.map((block) => `${block.compaction.level}`))].sort();
   const time = (label: string, name: string, ms?: number) => (
@@ -167,7 +173,7 @@ function useBlockFilter(blocks: Block[]) {
   );
   const controls = (
     <div className="row">
-      <FilterInput hint="Filter by ULID, label or mark" value={text} onChange={setText} />
+      <FilterInput hint="Filter by ULID, label, mark or owner" value={text} onChange={setText} />
       {time("From", "min-time", min)}
       {time("Until", "max-time", max)}
       <Choice
@@ -181,6 +187,9 @@ function useBlockFilter(blocks: Block[]) {
       </Toggle>
       <Toggle value={view === "loaded"} onChange={(on) => setView(on ? "loaded" : "")}>
         Loaded here
+      </Toggle>
+      <Toggle value={!!replaced} onChange={(on) => setReplaced(on ? "1" : "")}>
+        Replaced {formatCount(all.filter(isReplaced).length)}
       </Toggle>
     </div>
   );

@@ -13,6 +13,7 @@ export type Block = {
   thanos?: { labels?: Labels; downsample?: { resolution: number }; source?: string; files?: { size_bytes?: number }[] };
   koios: {
     open: boolean;
+    owners?: string[];
     damaged: string | null;
     superseded: boolean;
     deletionMarkedAt: string | null;
@@ -30,6 +31,9 @@ export const resolutionOf = (block: Block) =>
 /** NaN if meta.json does not list the files. */
 export const sizeOf = (block: Block) =>
   block.thanos?.files?.reduce((sum, file) => sum + (file.size_bytes ?? 0), 0) || NaN;
+
+/** Whether a block only waits for its deletion. */
+export const isReplaced = ({ koios }: Block) => koios.superseded || !!koios.deletionMarkedAt;
 
 export function marksOf({ koios }: Block): string[] {
   const marks = {
