@@ -24,6 +24,7 @@ import "./styles/components.css";
 import "./styles/query.css";
 import "./styles/chart.css";
 import "./styles/cluster.css";
+import "./styles/holdings.css";
 
 import { createRoot } from "react-dom/client";
 import { App } from "./shell/App";

@@ -2,7 +2,7 @@
 
 import type { ComponentType } from "react";
 import type { IconName } from "../components/Icon";
-import { currentPage, navigate } from "../lib/location";
+import { navigate } from "../lib/location";
 import { AlertmanagersPage } from "../pages/alerting/AlertmanagersPage";
 import { AlertsPage } from "../pages/alerting/AlertsPage";
 import { RulesPage } from "../pages/alerting/RulesPage";
@@ -22,6 +22,9 @@ import { QueryPage } from "../query/QueryPage";
 type Page = { path: string; title: string; icon: IconName; View: ComponentType; api?: string; key?: string };
 
 export const SECTIONS: Record<string, Page[]> = {
+  Overview: [
+    { path: "cluster", title: "Cluster", icon: "nodes", View: ClusterPage, api: "cluster/overview", key: "c" },
+  ],
   Explore: [
     { path: "query", title: "Query", icon: "graph", View: QueryPage, key: "q" },
     { path: "cardinality", title: "Cardinality", icon: "bars", View: CardinalityPage },
@@ -48,7 +51,6 @@ export const SECTIONS: Record<string, Page[]> = {
     { path: "stores", title: "Stores", icon: "server", View: StoresPage, api: "stores" },
   ],
   System: [
-    { path: "cluster", title: "Cluster", icon: "nodes", View: ClusterPage, api: "cluster", key: "c" },
     { path: "queries", title: "Running queries", icon: "clock", View: QueriesPage, api: "cluster/queries" },
     { path: "status", title: "Runtime", icon: "info", View: RuntimePage, api: "status/runtimeinfo" },
     { path: "config", title: "Configuration", icon: "file", View: ConfigPage, api: "status/config" },
@@ -58,9 +60,8 @@ export const SECTIONS: Record<string, Page[]> = {
 
 export const PAGES = Object.values(SECTIONS).flat();
 
-/** Opens a page by its relative URL. The node renders /cluster, so going there or away from it loads a document. */
+/** Opens a page by its relative URL. */
 export function openPage(url: string) {
-  if (url === "cluster" || currentPage() === "cluster") return location.assign(url);
   navigate(url);
   document.querySelector("main")!.focus();
   scrollTo(0, 0);

@@ -289,6 +289,9 @@ mod tests {
         assert!(graphs.samples_per_second.iter().all(|rate| *rate == 2000.0), "{graphs:?}");
         assert_eq!(LoadHistory::from_json(&history.to_json()).graphs(), graphs);
         assert_eq!(LoadHistory::from_json(b"{\"version\": 1, \"poi").graphs(), LoadGraphs::default());
+        let first_version =
+            LoadHistory::from_json(br#"{"version":1,"points":[[7,[1,2,3,4,5,6]]],"disk_day":[[7,6]]}"#);
+        assert_eq!((first_version.graphs().at, first_version.graphs().memory_bytes), (vec![7], vec![5.0]));
         assert_eq!(watched(1, |_| 1.0).graphs().at.len(), 12, "a young node shows each reading");
         let end = DAY_MS + 90 * MINUTE_MS;
         assert_eq!(history.load(end).samples_per_second, Some(2000.0));

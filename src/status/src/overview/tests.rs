@@ -85,7 +85,7 @@ impl Cluster {
     /// The cover of a time on the axis and in the explanation, and what the nodes would read.
     fn answer(&self, time: i64) -> (&'static str, Vec<String>) {
         let holdings = self.at(time).holdings;
-        let selected = holdings.selected.unwrap();
+        let selected = holdings.selected;
         let drawn = holdings.copies.iter().find(|c| (c.from..c.until).contains(&time)).unwrap();
         assert_eq!(drawn.cover, selected.copies.cover);
         (drawn.cover, selected.answerers.into_iter().map(|answerer| answerer.reads).collect())
@@ -108,7 +108,7 @@ fn a_time_is_answered_by_those_that_hold_it() {
     assert_eq!(overview.holdings.lanes[2].spans, [Span::new(SpanKind::Away, NOW - HOUR, NOW - 1000)]);
     let text = overview.holdings_text(NOW);
     assert!(
-        text.contains("a reads its head") && text.contains("b and c are dead") && text.contains("xxx"),
+        text.contains("a: from its head") && text.contains("b and c are dead") && text.contains("xxx"),
         "{text}"
     );
 }

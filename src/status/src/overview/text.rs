@@ -3,6 +3,8 @@
 //! Each section begins with an empty line and a title, and its other lines are indented. Scripts find the lines of the
 //! nodes and the events by that.
 
+use std::collections::BTreeMap;
+
 use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 
@@ -179,15 +181,18 @@ fn ages(axis: Axis, now_ms: i64) -> String {
     ticks + &age(axis.end)
 }
 
-fn explanation(selected: &TimeExplanation) -> Vec<String> {
+fn explanation(selected: &TimeExplanation, has_events: bool) -> Vec<String> {
+    let mut by_source = BTreeMap::<&str, Vec<&str>>::new();
+    selected.answerers.iter().for_each(|one| by_source.entry(&one.reads).or_default().push(&one.node));
     let mut lines =
-        Vec::from_iter(selected.answerers.iter().map(|a| format!("{} reads {}", a.node, a.reads)));
+        Vec::from_iter(by_source.iter().map(|(reads, nodes)| format!("{}: from {reads}", nodes.join(", "))));
     if lines.is_empty() {
         lines.push("no running node has data of this time".to_owned());
     }
     let cause = selected.copies.cause.iter().filter(|_| selected.warnings.is_empty());
-    lines.extend(cause.map(|cause| format!("only one copy: {cause}")));
-    lines.extend(selected.warnings.iter().cloned().chain(selected.events.iter().map(event_line)));
+    lines.extend(cause.map(|cause| format!("one copy, because {cause}")));
+    let events = selected.events.iter().filter(|_| has_events).map(event_line);
+    lines.extend(selected.warnings.iter().cloned().chain(events));
     lines
 }
 
@@ -263,11 +268,13 @@ impl Overview {
         rows.extend(holdings.lanes.iter().map(|one| vec![one.name.clone(), lane(one, axis)]));
         rows.push(vec!["marks".to_owned(), String::from_iter(marks)]);
         rows.push(vec![String::new(), ages(axis, now_ms)]);
-        let selected = holdings.selected.iter();
-        let selected =
-            selected.map(|s| section(&format!("who would answer for {}", rfc3339(s.time)), explanation(s)));
+        let (selected, time) = (&holdings.selected, holdings.selected.time);
+        let time = if time == now_ms { "the present".to_owned() } else { rfc3339(time) };
         section("who holds which time", table(&rows).into_iter().chain([LEGEND.to_owned()]))
-            + &selected.collect::<String>()
+            + &section(
+                &format!("who would answer for {time}"),
+                explanation(selected, selected.time != now_ms),
+            )
     }
 
     /// Who compacts what, and the last results.

@@ -33,7 +33,7 @@ pub struct TimelineRequest {
     pub range_ms: Option<i64>,
     /// End of the axis, and of the events; the present by default.
     pub end: Option<i64>,
-    /// The time to explain.
+    /// The time to explain; the end of the axis by default.
     pub time: Option<i64>,
 }
 
@@ -111,8 +111,8 @@ pub struct Timeline {
     pub copies: Vec<Copies>,
     /// In time order.
     pub marks: Vec<EventMark>,
-    /// Set if the request has a time.
-    pub selected: Option<TimeExplanation>,
+    /// The time of the request.
+    pub selected: TimeExplanation,
 }
 
 impl Timeline {
@@ -131,7 +131,7 @@ impl Timeline {
             starts.chain(events.first().map(|event| event.at)).min().unwrap_or(end).clamp(0, end.max(0));
         let range_ms = request.range_ms.unwrap_or(((end - oldest) / 10 * 11).max(RANGE_MS_MIN));
         let axis = Axis { start: end - range_ms, end, is_logarithmic: request.range_ms.is_none() };
-        let selected = request.time.map(|time| explain(input, &lanes, &events, axis, time));
+        let selected = explain(input, &lanes, &events, axis, request.time.unwrap_or(end));
         for lane in &mut lanes {
             lane.spans.retain(|span| span.overlaps(axis.start, axis.end));
             lane.spans = axis.thin(std::mem::take(&mut lane.spans), COLUMNS);
