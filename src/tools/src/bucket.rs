@@ -8,6 +8,7 @@
 
 mod accept;
 mod compact;
+pub(crate) mod selector;
 mod table;
 mod verify;
 

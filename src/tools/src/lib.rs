@@ -33,6 +33,7 @@ mod transfer;
 mod tsdb;
 mod unsupported_config;
 
+pub use bucket::selector::SelectorArgs;
 pub use cli::Command;
 pub use commands::{Program, run};
 pub use unsupported_config::unsupported_settings;

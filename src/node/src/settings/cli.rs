@@ -136,7 +136,7 @@ pub struct RunArgs {
     #[arg(long = "objstore.config", value_name = "YAML", conflicts_with = "objstore_config_file")]
     pub objstore_config: Option<String>,
     #[command(flatten)]
-    pub blocks: super::storage::SelectorArgs,
+    pub blocks: koios_tools::SelectorArgs,
     /// Memory for postings and series of blocks. Default: koios.store.index_cache_size.
     #[arg(long = "index-cache-size", value_name = "SIZE", value_parser = koios_model::size::parse_size)]
     pub index_cache_size: Option<u64>,

@@ -1,53 +1,14 @@
-//! Reads the flags for retention, the selection of blocks, and endpoints.
+//! Reads the flags for retention and endpoints.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::Args;
 use koios_compact::retention::Retention;
 use koios_config::Config;
 use koios_model::duration::parse_duration;
 use koios_model::size::parse_size;
-use koios_store::BlockSelector;
 use koios_store::endpoints::spec::{EndpointSpec, EndpointTls, read_yaml};
 
 use crate::settings::cli::RunArgs;
-
-/// Flags that select blocks.
-#[derive(Args, Clone, Debug, Default)]
-pub struct SelectorArgs {
-    /// File with relabel rules (keep, drop, hashmod) that select blocks of Thanos by external labels and __block_id.
-    #[arg(long = "selector.relabel-config-file", value_name = "FILE")]
-    pub selector_file: Option<PathBuf>,
-    /// The same as YAML text instead of a file.
-    #[arg(long = "selector.relabel-config", value_name = "YAML", conflicts_with = "selector_file")]
-    pub selector: Option<String>,
-    /// Do not read blocks of Thanos that end before this time: RFC 3339, or relative to now, e.g. -2w.
-    #[arg(long = "min-time", value_name = "TIME")]
-    pub min_time: Option<String>,
-    /// Do not read blocks of Thanos that begin after this time.
-    #[arg(long = "max-time", value_name = "TIME")]
-    pub max_time: Option<String>,
-}
-
-impl SelectorArgs {
-    /// Reads the flags and the file.
-    ///
-    /// # Errors
-    /// The flag, the cause and the fix.
-    pub fn read(&self) -> Result<BlockSelector, String> {
-        let (origin, yaml) = match &self.selector_file {
-            Some(file) => {
-                let origin = format!("--selector.relabel-config-file {}", file.display());
-                let yaml =
-                    std::fs::read_to_string(file).map_err(|e| format!("{origin}: {e}. Check the path"))?;
-                (origin, yaml)
-            }
-            None => ("--selector.relabel-config".to_owned(), self.selector.clone().unwrap_or_default()),
-        };
-        BlockSelector::parse(&yaml, &origin, self.min_time.as_deref(), self.max_time.as_deref())
-            .map_err(|e| e.to_string())
-    }
-}
 
 fn has_retention(config: &Config) -> bool {
     let file = &config.storage.tsdb;
