@@ -134,6 +134,7 @@ impl LocalPush {
             Some(ExemplarWrite {
                 series: WriteKey::Labels(ReplicaSlot::PUSHED, series.labels().clone()),
                 exemplar: e.exemplar.clone(),
+                has_own_time: true,
             })
         });
         let writes: Vec<_> = writes.collect();

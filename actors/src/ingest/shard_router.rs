@@ -82,6 +82,8 @@ pub struct ExemplarWrite {
     pub series: WriteKey,
     /// Its own labels, value and timestamp.
     pub exemplar: Exemplar,
+    /// See `ExemplarEntry::has_own_time`.
+    pub has_own_time: bool,
 }
 
 /// Result of writing exemplars.
@@ -331,7 +333,7 @@ impl ShardRouter {
                 written.rejected.push((at, ExemplarRejectReason::UnknownSeries));
                 continue;
             };
-            entries.push(ExemplarEntry { series, exemplar: w.exemplar });
+            entries.push(ExemplarEntry { series, exemplar: w.exemplar, has_own_time: w.has_own_time });
             positions.push(at);
         }
         let requests = parts.into_iter().enumerate().filter(|(_, (e, _))| !e.is_empty()).map(

@@ -209,6 +209,21 @@ fn histogram_row(t: i64) -> v2::TimeSeries {
 }
 
 #[tokio::test]
+async fn version_2_takes_exemplars_in_entries_of_their_own() {
+    let site = Site::start(&[]).await;
+    let sample = |t| v2::TimeSeries { exemplars: Vec::new(), ..float_row(t) };
+    let exemplar = |t| v2::TimeSeries { samples: Vec::new(), ..float_row(t) };
+    let t = ms();
+    for (entries, samples) in [(vec![sample(t), exemplar(t)], 1), (vec![exemplar(t + 1)], 0)] {
+        let r = site.push(two(entries)).await;
+        assert_eq!((r.status, r.written), (204, [Some(samples), Some(0), Some(1)]), "{r:?}");
+    }
+    let range = [("query", "two_total"), ("start", "0"), ("end", &format!("{}", now() + 60.0))];
+    let found = site.api.data("/api/v1/query_exemplars", &range).await.expect("exemplars");
+    assert_eq!(found[0]["exemplars"].as_array().map(Vec::len), Some(2), "{found}");
+}
+
+#[tokio::test]
 async fn version_2_says_what_is_written() {
     let site = Site::start(&[]).await;
     let t = ms();

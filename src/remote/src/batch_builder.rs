@@ -76,7 +76,7 @@ pub struct DecodedWrite {
 pub(crate) enum InvalidSeriesPolicy {
     Drop,
     Report,
-    /// As `Report`, but accept series that have only exemplars: another node sends those.
+    /// As `Report`, but a series without any data is no error: another node sends it.
     Relay,
 }
 
@@ -260,7 +260,9 @@ impl<'a> BatchBuilder<'a> {
         on_invalid: InvalidSeriesPolicy,
         labels_of: impl Fn(&mut LabelReader<'a>, &'a [u8]) -> Result<bool, DecodeStop>,
     ) -> Result<(), DecodeStop> {
-        if on_invalid == InvalidSeriesPolicy::Report && self.samples_here() == 0 {
+        // Prometheus sends each exemplar in an entry of its own, without a sample.
+        if on_invalid == InvalidSeriesPolicy::Report && self.samples_here() == 0 && self.exemplars.is_empty()
+        {
             self.reject_series(PushRejectReason::EmptySeries, display_labels(series.labels()));
             return Ok(());
         }

@@ -145,6 +145,9 @@ pub struct ExemplarEntry {
     pub series: SeriesKey,
     /// Its own labels, value and timestamp.
     pub exemplar: Exemplar,
+    /// False if its source gave it no time, so that it has that of its sample. Then it is a repetition if the last
+    /// exemplar of the series has the same labels and value.
+    pub has_own_time: bool,
 }
 
 /// Result of appending exemplars.

@@ -208,7 +208,11 @@ impl ScrapeWriter {
     async fn write_exemplars(&self) {
         let exemplars = self.state.exemplars().iter().cloned();
         let writes: Vec<_> = exemplars
-            .map(|(series, exemplar)| ExemplarWrite { series: self.key(series), exemplar })
+            .map(|(series, exemplar, has_own_time)| ExemplarWrite {
+                series: self.key(series),
+                exemplar,
+                has_own_time,
+            })
             .collect();
         if writes.is_empty() {
             return;

@@ -175,7 +175,7 @@ pub struct ScrapeLoopState {
     families: SharedFamilies,
     /// The report series that were written so far, in the order of `REPORT_SERIES`.
     report_series: Vec<CacheIndex>,
-    exemplars: Vec<(CacheIndex, Exemplar)>,
+    exemplars: Vec<(CacheIndex, Exemplar, bool)>,
 }
 
 impl ScrapeLoopState {
@@ -298,8 +298,8 @@ impl ScrapeLoopState {
         }
     }
 
-    /// Exemplars of the last scrape. One without an exposed timestamp has that of its sample.
-    pub fn exemplars(&self) -> &[(CacheIndex, Exemplar)] {
+    /// Exemplars of the last scrape, each with whether its timestamp was exposed. Otherwise it has that of its sample.
+    pub fn exemplars(&self) -> &[(CacheIndex, Exemplar, bool)] {
         &self.exemplars
     }
 
@@ -347,7 +347,10 @@ impl SampleSink for BodyReader<'_> {
             Err(cause) => self.report.error = Some(cause),
         }
         for exemplar in sample.exemplars {
-            self.exemplar(series, exemplar, t);
+            // A native histogram has several, so only their times tell new ones from repeated ones.
+            if exemplar.timestamp_ms.is_some() || sample.histogram.is_none() {
+                self.exemplar(series, exemplar, t);
+            }
         }
     }
 }
@@ -405,7 +408,11 @@ impl BodyReader<'_> {
             && let Some(labels) = labels::exemplar_labels(&exposed.labels)
         {
             let t = exposed.timestamp_ms.unwrap_or(t);
-            self.state.exemplars.push((series, Exemplar { labels, t, v: exposed.value }));
+            self.state.exemplars.push((
+                series,
+                Exemplar { labels, t, v: exposed.value },
+                exposed.timestamp_ms.is_some(),
+            ));
         }
     }
 }

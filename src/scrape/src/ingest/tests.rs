@@ -289,7 +289,7 @@ fn metadata_and_exemplars() {
     };
     assert_eq!(family("a_seconds"), "counter words seconds");
     let want = Exemplar { labels: Labels::from_pairs([("id", "7")]), t: 3000, v: 0.5 };
-    assert_eq!(s.exemplars(), [(out[0].series, want)]);
+    assert_eq!(s.exemplars(), [(out[0].series, want, true)]);
     // Changed metadata is updated, and unchanged metadata keeps its family from being removed.
     for t in 2..30 {
         scrape(&mut s, t, "# HELP b one\n# TYPE b gauge\n# HELP c same\n");

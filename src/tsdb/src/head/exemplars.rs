@@ -53,8 +53,12 @@ impl ExemplarRing {
         if !e.is_short() {
             return Err(ExemplarRejectReason::LabelsTooLong);
         }
-        let last = last.or_else(|| self.owners.get(&id).and_then(|o| o.exemplars.back()));
-        last.map_or(Ok(true), |last| follows(last, e))
+        last.or_else(|| self.newest(id)).map_or(Ok(true), |last| follows(last, e))
+    }
+
+    /// The last exemplar of a series.
+    pub(crate) fn newest(&self, id: u64) -> Option<&Exemplar> {
+        self.owners.get(&id)?.exemplars.back()
     }
 
     pub(crate) fn note_out_of_order(&mut self) {

@@ -206,7 +206,7 @@ impl WalImport<'_> {
         };
         log.exemplars(&mut |_, series, exemplar| {
             let Some(&(shard, r)) = known.get(&series) else { return Ok(()) };
-            parts[shard].push(ExemplarEntry { series: SeriesKey::Ref(r), exemplar });
+            parts[shard].push(ExemplarEntry { series: SeriesKey::Ref(r), exemplar, has_own_time: true });
             if parts[shard].len() >= BATCH { append(shard, &mut parts[shard]) } else { Ok(()) }
         })?;
         parts.iter_mut().enumerate().try_for_each(|(shard, part)| append(shard, part))

@@ -71,7 +71,12 @@ impl Shard {
         };
         let hot = &self.table.hot[cell.ok_or(ExemplarRejectReason::UnknownSeries)? as usize];
         let ring = self.view.exemplars.read();
-        let taken = ring.check(hot.id, newest.get(&hot.id).copied(), &entry.exemplar)?;
+        let (last, new) = (newest.get(&hot.id).copied().or_else(|| ring.newest(hot.id)), &entry.exemplar);
+        let is_same = |last: &Exemplar| last.v.to_bits() == new.v.to_bits() && last.labels == new.labels;
+        if !entry.has_own_time && last.is_some_and(is_same) {
+            return Ok(None);
+        }
+        let taken = ring.check(hot.id, last, new)?;
         Ok(taken.then_some((hot.id, hot.ordinal)))
     }
 }

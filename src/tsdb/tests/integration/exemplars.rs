@@ -15,7 +15,11 @@ fn exemplar(t: i64, id: &str) -> Exemplar {
 }
 
 fn of(n: usize, e: Exemplar) -> ExemplarEntry {
-    ExemplarEntry { series: SeriesKey::New(ReplicaSlot((n % 2) as u8), labels(n)), exemplar: e }
+    ExemplarEntry {
+        series: SeriesKey::New(ReplicaSlot((n % 2) as u8), labels(n)),
+        exemplar: e,
+        has_own_time: true,
+    }
 }
 
 fn open(dir: &Path, max: u32) -> Shard {
@@ -35,11 +39,26 @@ fn all(view: &HeadView) -> Vec<(String, i64)> {
 }
 
 #[test]
+fn an_exemplar_without_a_time_is_stored_once_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let without_time =
+        |t, id| ExemplarEntry { has_own_time: false, ..of(0, Exemplar { t, ..exemplar(8, id) }) };
+    let mut shard = open(dir.path(), 100);
+    shard.append(&batch([new_entry(0, 10, 1.0)])).unwrap();
+    assert_eq!(shard.append_exemplars(&[without_time(10, "a"), without_time(11, "a")]).unwrap().stored, 1);
+    drop(shard);
+    let mut shard = open(dir.path(), 100);
+    let later = [without_time(12, "a"), without_time(13, "b"), of(0, Exemplar { t: 14, ..exemplar(8, "b") })];
+    shard.append_exemplars(&later).unwrap();
+    assert_eq!(Vec::from_iter(all(&shard.view()).into_iter().map(|(_, t)| t)), [10, 13, 14]);
+}
+
+#[test]
 fn rules_and_matching() {
     let dir = tempfile::tempdir().unwrap();
     let mut shard = open(dir.path(), 100);
     let refs = shard.append(&batch((0..4).map(|n| new_entry(n, 10, 1.0)))).unwrap().refs;
-    let by_ref = |r, e| ExemplarEntry { series: SeriesKey::Ref(r), exemplar: e };
+    let by_ref = |r, e| ExemplarEntry { series: SeriesKey::Ref(r), exemplar: e, has_own_time: true };
     let before = shard.lsn();
     let done = shard
         .append_exemplars(&[

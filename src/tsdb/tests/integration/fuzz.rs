@@ -99,7 +99,7 @@ fn fuzz_own_log_and_checkpoint() {
             shard.append(&batch(entries.chain([new_entry(0, t * 1000 - 500, 1.0)]))).unwrap();
             let series = SeriesKey::New(ReplicaSlot(1), common::labels(1));
             let exemplar = Exemplar { labels: Labels::from_pairs([("id", "x")]), t, v: 1.0 };
-            shard.append_exemplars(&[ExemplarEntry { series, exemplar }]).unwrap();
+            shard.append_exemplars(&[ExemplarEntry { series, exemplar, has_own_time: true }]).unwrap();
         }
         let metadata = MetricMetadata { help: "words".to_owned(), ..MetricMetadata::default() };
         shard.append_metadata(&[("metric".to_owned(), metadata)]).unwrap();
