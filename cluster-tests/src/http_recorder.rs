@@ -48,7 +48,8 @@ impl HttpRecorder {
     }
 }
 
-pub(crate) async fn read_request(stream: &mut TcpStream) -> Option<RecordedRequest> {
+/// Reads one request that states its length. `None` if the connection ends before.
+pub async fn read_request(stream: &mut TcpStream) -> Option<RecordedRequest> {
     let (mut reader, mut head) = (BufReader::new(stream), String::new());
     while !head.ends_with("\r\n\r\n") {
         reader.read_line(&mut head).await.ok().filter(|bytes| *bytes > 0)?;

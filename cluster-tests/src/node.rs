@@ -52,6 +52,8 @@ pub struct NodeSpec {
     pub space: Option<Arc<NetNamespace>>,
     /// Storage directory.
     pub dir: PathBuf,
+    /// The words of the component of Thanos that it replaces, which come before all flags.
+    pub component: &'static str,
     /// Additional flags.
     pub args: Vec<String>,
     /// Whether the checks of `block_checker` run for its blocks.
@@ -77,6 +79,7 @@ impl NodeSpec {
             ports,
             space: None,
             dir,
+            component: "",
             args: Vec::new(),
             checks_blocks: true,
             disk_bytes: None,
@@ -87,6 +90,11 @@ impl NodeSpec {
     /// Runs the node in another network namespace.
     pub fn inside(self, space: &Arc<NetNamespace>) -> Self {
         Self { space: Some(space.clone()), ..self }
+    }
+
+    /// Starts the node in place of a component of Thanos, such as `receive`.
+    pub fn in_place_of(self, component: &'static str) -> Self {
+        Self { component, ..self }
     }
 
     /// Adds a flag.
@@ -136,7 +144,8 @@ impl NodeSpec {
             c.args(["--mount", "--propagation", "private", "sh", "-c", &script]).arg(&self.dir).arg(koios());
         }
         let listen = |at: usize| SocketAddr::new(self.ip, self.ports[at]);
-        c.arg(format!("--web.listen-address={}", listen(0)))
+        c.args(self.component.split_whitespace())
+            .arg(format!("--web.listen-address={}", listen(0)))
             .arg(format!("--grpc.listen-address={}", listen(1)))
             .arg(format!("--cluster.listen-address={}", listen(2)))
             .arg(format!("--storage.path={}", self.dir.display()))

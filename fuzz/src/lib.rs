@@ -30,6 +30,8 @@ pub static TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "remote_write", seeds: messages::write_seeds, run: messages::remote_write },
     FuzzTarget { name: "otlp", seeds: otlp::seeds, run: otlp::run },
     FuzzTarget { name: "replication", seeds: replication::seeds, run: replication::run },
+    FuzzTarget { name: "forwarded_write", seeds: messages::forwarded_seeds, run: messages::forwarded_write },
+    FuzzTarget { name: "query_response", seeds: texts::query_response_seeds, run: texts::query_response },
     FuzzTarget { name: "remote_read", seeds: messages::read_seeds, run: messages::remote_read },
     FuzzTarget { name: "exposition", seeds: texts::exposition_seeds, run: texts::exposition },
     FuzzTarget { name: "promql", seeds: texts::promql_seeds, run: texts::promql },

@@ -110,6 +110,18 @@ pub fn read_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
+pub fn forwarded_seeds() -> Vec<Vec<u8>> {
+    let series = field(1, &[&label(b"__name__"), &field(2, &[ONE, b"\x10\x07"])]);
+    vec![[&series[..], &field(2, &[b"shop"]), b"\x18\x01"].concat()]
+}
+
+pub fn forwarded_write(input: &[u8]) -> bool {
+    koios_remote::forwarded::ForwardedWrite::decode(input).is_ok_and(|write| {
+        assert!(write.body.len() <= input.len());
+        koios_remote::decode_v1::decode(&write.body, &koios_remote::WriteLimits::default()).is_ok()
+    })
+}
+
 pub fn remote_read(input: &[u8]) -> bool {
     const LIMITS: ReadResponseLimits = ReadResponseLimits { series: 100, bytes: 1 << 20 };
     let length = [input.len() as u8 | 0x80, (input.len() >> 7) as u8];

@@ -29,6 +29,19 @@ pub fn scrape(format: ExpositionFormat, input: &[u8]) -> bool {
     [false, true].map(|on| parse(format, input, options(on), &mut sink).is_ok()) == [true; 2]
 }
 
+pub fn query_response_seeds() -> Vec<Vec<u8>> {
+    let data =
+        [r#""vector","result":[{"metric":{"a":"b"},"value":[1.5,"NaN"]}]"#, r#""scalar","result":[1,"2"]"#];
+    data.map(|data| {
+        format!(r#"{{"status":"success","data":{{"resultType":{data}}},"warnings":["w"]}}"#).into()
+    })
+    .into()
+}
+
+pub fn query_response(input: &[u8]) -> bool {
+    koios_rules::backend::query_response::read_query_response(input, 0).is_ok()
+}
+
 pub fn promql_seeds() -> Vec<Vec<u8>> {
     bytes(&[
         r#"sum by (a, "b.c") (rate(x{d=~"(?i)e|[f-h]+\\d{2}",i!="\u00e9"}[5m] offset -1h)) / on (a) group_left (j) y"#,

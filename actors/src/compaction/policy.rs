@@ -63,7 +63,11 @@ pub fn shared_config(config: &Config, own: CompactionPolicy) -> CompactionConfig
     let c = &config.koios.compact;
     let others = c.include_thanos_blocks.then(|| CompactionPolicy {
         replica_labels: c.replica_labels.clone(),
-        how: if c.replica_labels.is_empty() { DedupMode::Exact } else { DedupMode::Penalty },
+        how: if c.replica_labels.is_empty() || c.merges_replicas_exactly {
+            DedupMode::Exact
+        } else {
+            DedupMode::Penalty
+        },
         ranges_ms: CompactionPolicy::default().ranges_ms,
         ..own.clone()
     });
@@ -71,6 +75,7 @@ pub fn shared_config(config: &Config, own: CompactionPolicy) -> CompactionConfig
         own,
         others,
         at_once: c.concurrency as usize,
+        selector: None,
         abandoned_ms: c.partial_upload_delete_delay_ms,
     }
 }

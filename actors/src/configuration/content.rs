@@ -118,7 +118,10 @@ impl ConfigurationContent {
         let jobs = part.jobs.iter().zip(&config.scrape_configs);
         let jobs = jobs.map(|(job, read)| (job, read.paths(), format!("job {}", job.name)));
         let of_tracing = config.tracing.as_ref().map(|tracing| tracing.http.files()).unwrap_or_default();
-        let sections = [(&part.otlp, Vec::new()), (&part.tracing, of_tracing)].into_iter();
+        let of_remotes = config.remote_read.iter().flat_map(|remote| remote.http.files()).collect();
+        let sections =
+            [(&part.remote_read, of_remotes), (&part.otlp, Vec::new()), (&part.tracing, of_tracing)]
+                .into_iter();
         let sections =
             sections.filter_map(|(section, named)| section.as_ref().map(|s| (s, named, s.name.clone())));
         for (job, named, what) in jobs.chain(alerting).chain(queues).chain(sections) {

@@ -34,8 +34,8 @@ pub trait ConfigurableNode: Send + Sync {
     /// Returns the configuration and its state.
     async fn reload_files(&self) -> Result<(Config, Arc<NodeConfiguration>), ApplyError>;
 
-    /// Applies a configuration that came from the cluster.
-    async fn apply_cluster_config(&self, config: &Config) -> Result<(), ApplyError>;
+    /// Applies a configuration that came from the cluster, after it has changed what flags override.
+    async fn apply_cluster_config(&self, config: &mut Config) -> Result<(), ApplyError>;
 
     /// Replaces the scrape jobs with the built-in job.
     async fn scrape_own_nodes(&self) -> Result<(), ApplyError>;
@@ -62,6 +62,7 @@ pub struct ConfigLoaderSetup {
 }
 
 /// Sends reloads to the loader.
+#[derive(Clone)]
 pub struct ConfigLoaderHandle(Mailbox<ConfigLoader>);
 
 impl ConfigLoaderHandle {
@@ -225,10 +226,10 @@ impl ConfigLoaderSetup {
         origin: &ConfigurationOrigin,
     ) -> Result<Config, ApplyError> {
         let dir = &self.configuration.dir;
-        let config = dir.config(content)?;
+        let mut config = dir.config(content)?;
         dir.save(content)?;
         dir.save_origin(origin)?;
-        self.node.apply_cluster_config(&config).await?;
+        self.node.apply_cluster_config(&mut config).await?;
         Ok(config)
     }
 

@@ -5,6 +5,7 @@
 //! applies both kinds, and `state` has what outlives its restarts. `content` is the transfer format; `differences`
 //! shows how the configurations of the nodes differ. Secrets are never shown.
 
+mod auto_reload;
 mod calls;
 mod content;
 mod differences;
@@ -19,6 +20,7 @@ mod state;
 mod state_tests;
 mod stored;
 
+pub use auto_reload::AutoReload;
 pub use error::{ApplyError, ConfigurationError};
 pub use loader::{ConfigLoaderHandle, ConfigLoaderSetup, ConfigurableNode};
 pub use secrets::reload_secrets;

@@ -115,7 +115,8 @@ impl ConfigurationDir {
         let mut config = koios_config::parse(&content.text, "").map_err(|e| e.to_string())?;
         config.koios.security.paths_mut().into_iter().for_each(|path| *path = self.place(path));
         let of_queues = config.remote_write.iter_mut().flat_map(|queue| queue.paths_mut());
-        of_queues.for_each(|path| *path = self.place(path));
+        let of_remotes = config.remote_read.iter_mut().flat_map(|remote| remote.paths_mut());
+        of_queues.chain(of_remotes).for_each(|path| *path = self.place(path));
         config
             .tracing
             .iter_mut()

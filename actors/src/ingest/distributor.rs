@@ -19,7 +19,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use koios_cluster::ownership::replica_placement::write_ring;
+use koios_cluster::ownership::replica_placement::{quorum, write_ring};
 use koios_cluster::{ClusterView, Member, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_peer::PeerClients;
@@ -112,6 +112,8 @@ pub struct Distributor {
     numbers: Arc<PeerNumbers>,
     owners: OwnerCache,
     tenancy: Option<Arc<Tenancy>>,
+    /// Whether samples with one copy are refused.
+    needs_two_copies: bool,
 }
 
 /// Response of one node.
@@ -127,7 +129,30 @@ impl Distributor {
     pub fn new(setup: DistributorSetup) -> Self {
         let numbers = Arc::new(PeerNumbers::new(setup.cache.clone()));
         let owners = OwnerCache::new(setup.cache.clone(), setup.clock.clone());
-        Self { setup, permits: Arc::new(SendPermits::new()), numbers, owners, tenancy: None }
+        Self {
+            setup,
+            permits: Arc::new(SendPermits::new()),
+            numbers,
+            owners,
+            tenancy: None,
+            needs_two_copies: false,
+        }
+    }
+
+    /// Acknowledges a sample only when a quorum of `factor` nodes has it, also in a cluster of fewer nodes. The number of
+    /// copies does not depend on it.
+    #[must_use]
+    pub fn with_replication_factor(self, factor: usize) -> Self {
+        Self { needs_two_copies: quorum(factor) > 1, ..self }
+    }
+
+    fn check_one_copy(&self, batch: &PushBatch) -> Result<(), PushError> {
+        if self.needs_two_copies && !batch.samples.is_empty() {
+            let why = "--receive.replication-factor=3 needs two nodes that take samples, and only one does. \
+                       /cluster shows which nodes are missing";
+            return Err(unavailable(why.to_owned()));
+        }
+        Ok(())
     }
 
     /// Keeps these tenants to the nodes that their limits allow.
@@ -315,6 +340,7 @@ impl WriteBackend for Distributor {
         let ring = write_ring(&view, self.setup.clock.now_ms());
         let ring = nodes_of_tenant(self.tenancy.as_deref(), &batch, ring, &usable);
         let Some(ring) = WriteRing::new(ring, me, usable) else {
+            self.check_one_copy(&batch)?;
             return self.write_locally(batch).await;
         };
         let (pair, one_zone) = (ring.is_pair(), ring.may_be_one_zone());
@@ -363,6 +389,7 @@ impl WriteBackend for Distributor {
                 )));
             }
             self.record_unreplicated(&self.setup.unreplicated, &batch)?;
+            self.check_one_copy(&batch)?;
         }
         self.keep_metadata(&batch, went_along).await;
         self.retry_when_full(&batch, PushOutcome { rejected: verdict.refused, exemplars_rejected })

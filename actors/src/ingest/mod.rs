@@ -27,6 +27,7 @@ pub mod shard;
 pub mod shard_router;
 pub mod snapshots;
 pub mod tenant_series;
+pub mod write_relabel;
 
 pub use distributor::{Distributor, DistributorSetup, ReplicaClient};
 pub use error::IngestError;

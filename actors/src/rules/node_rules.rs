@@ -48,6 +48,8 @@ pub struct RuleSetup {
     pub calls: PeerCalls,
     /// Runs the queries of rules.
     pub frontend: Arc<Frontend>,
+    /// Other servers that run them instead.
+    pub query_apis: Option<Arc<koios_upstream::query_apis::QueryApis>>,
     /// Stores the results of rules.
     pub writer: Arc<dyn WriteBackend>,
     /// Sends alerts.
@@ -102,6 +104,7 @@ impl NodeRules {
         let host = NodeRuleHost {
             storage: RuleStorage {
                 frontend: setup.frontend,
+                query_apis: setup.query_apis,
                 file: String::new(),
                 group: String::new(),
                 writer: setup.writer,

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use koios_frontend::Frontend;
 use koios_model::{ErrorCode, HasErrorCode, Labels};
 use koios_promql::{SampleValue, VectorSample};
+use koios_query::request::missing_range::{MissingRange, Remedy};
 use koios_query::{QueryError, QueryOptions, QueryRequest};
 use koios_remote::tenant_write::TenantWrite;
 use koios_remote::{
@@ -16,6 +17,7 @@ use koios_rules::{PartialStrategy, RuleAnswer, RuleBackend, RuleFailure, RuleGro
 use koios_scheduler::{ComputePool, TenantWork};
 use koios_tenant::names::{split_name, stored_labels};
 use koios_tenant::{DEFAULT_TENANT, Tenancy, TenantScope};
+use koios_upstream::query_apis::QueryApis;
 
 /// Most samples in one write, about as many as senders of remote write use.
 const WRITE_SAMPLES_MAX: usize = 10_000;
@@ -24,6 +26,8 @@ const WRITE_SAMPLES_MAX: usize = 10_000;
 #[derive(Clone)]
 pub struct RuleStorage {
     pub frontend: Arc<Frontend>,
+    /// Other servers that evaluate the rules of the default tenant.
+    pub query_apis: Option<Arc<QueryApis>>,
     /// File and name of the group. `for_group` sets them.
     pub file: String,
     pub group: String,
@@ -125,6 +129,11 @@ fn to_batch(samples: &[VectorSample], stored: impl Fn(&Labels) -> Labels) -> Pus
 #[async_trait]
 impl RuleBackend for RuleStorage {
     async fn query(&self, query: RuleQuery<'_>) -> Result<RuleAnswer, RuleFailure> {
+        // Only the restoring of alerts has a lookback of its own. It reads what this cluster has stored.
+        let is_for_others = query.lookback_ms.is_none() && split_name(&self.file).0.is_none();
+        if let Some(apis) = self.query_apis.as_ref().filter(|_| is_for_others) {
+            return apis.query(query).await;
+        }
         let mut request = to_request(query);
         request.options.tenants = self.tenant();
         let (frontend, file, group) = (self.frontend.clone(), self.file.clone(), self.group.clone());
@@ -140,9 +149,14 @@ impl RuleBackend for RuleStorage {
             None => evaluation.await,
         };
         let (response, read_ms) = evaluated.map_err(to_failure)?;
-        let newest_gap = response.gaps.into_iter().max_by_key(|gap| gap.until);
+        // The cluster has the present itself, whatever a server with its history may have of it.
+        let until =
+            |gap: &MissingRange| if gap.remedy == Remedy::CheckHistory { i64::MIN } else { gap.until };
+        let newest_gap = response.gaps.into_iter().max_by_key(until);
         match newest_gap {
-            Some(gap) if !query.partial.evaluates(gap.until, read_ms.unwrap_or(i64::MAX).min(query.t_ms)) => {
+            Some(gap)
+                if !query.partial.evaluates(until(&gap), read_ms.unwrap_or(i64::MAX).min(query.t_ms)) =>
+            {
                 Err(to_failure(QueryError::Incomplete(vec![gap])))
             }
             gap => Ok(RuleAnswer {

@@ -114,6 +114,7 @@ impl Cluster for NodeCluster {
             outside: EndpointOptions {
                 stores: [vec![Matcher::equal(ADDRESS_LABEL, "")]].into(),
                 via: Vec::new(),
+                skips_remote_read: true,
             },
             ..SelectParams::default()
         };

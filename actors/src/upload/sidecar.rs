@@ -3,13 +3,14 @@
 //! Messages: `CheckPrometheus` and `ShipBlocks`. Each actor sends its message to itself, at the start and an interval
 //! after the last one was handled. They are two actors so that a long or failing upload does not delay the checks.
 //! Queries use neither: they read the state that the checker publishes. After a panic the last state stays in use, and
-//! the shipper reads the list of uploaded blocks again.
+//! the shipper reads the list of uploaded blocks again. The reloader is a supervised loop.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
-use koios_sidecar::{PrometheusWatcher, Shipper, Sidecar};
+use koios_cluster::{NodeProblems, Problem};
+use koios_sidecar::{PrometheusWatcher, Reloader, Shipper, Sidecar};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -19,8 +20,14 @@ use crate::store::ListingRole;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SHIP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts the checker, and the shipper if the sidecar has a data directory.
-pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar, role: Arc<ListingRole>) {
+/// Starts the checker, and the shipper and the reloader if the sidecar has them.
+pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar, role: Arc<ListingRole>, problems: Arc<NodeProblems>) {
+    if let Some(reloader) = sidecar.reloader.clone() {
+        let state = (reloader, problems.clone());
+        runtime
+            .tasks
+            .supervise("sidecar-reloader", state, |(reloader, problems)| run_reloader(reloader, problems));
+    }
     let watcher = sidecar.watcher.clone();
     let net = runtime.net.clone();
     runtime.start_actor(&Mailbox::new("sidecar-checker", 1), "control", move |guard| PrometheusChecker {
@@ -31,11 +38,37 @@ pub fn start(runtime: &NodeRuntime, sidecar: &Sidecar, role: Arc<ListingRole>) {
     if let Some(setup) = sidecar.shipper.clone() {
         let net = runtime.net.clone();
         runtime.start_actor(&Mailbox::new("sidecar-shipper", 1), "control", move |guard| BlockShipper {
-            shipper: Some(Shipper::open(setup.clone())),
+            shipper: Some(Shipper::new(setup.clone())),
+            problems: problems.clone(),
             role: role.clone(),
             net: net.clone(),
             _exit_guard: guard,
         });
+    }
+}
+
+async fn run_reloader(mut reloader: Reloader, problems: Arc<NodeProblems>) {
+    let mut failure = None;
+    loop {
+        let result = reloader.run_round().await;
+        let pause = reloader.pause(result.is_err());
+        match result {
+            Err(why) if failure.as_ref() != Some(&why) => {
+                tracing::warn!(err = why, "cannot reload the Prometheus, will retry");
+                failure = Some(why);
+            }
+            Ok(true) => failure = None,
+            _ => {}
+        }
+        let problem = |why: &String| Problem {
+            is_failing: false,
+            cause: format!("the Prometheus of this sidecar has not loaded its newest files: {why}"),
+            advice: "correct the files, and check that the Prometheus runs with --web.enable-lifecycle"
+                .to_owned(),
+        };
+        problems.set("sidecar reload", failure.as_ref().map(problem));
+        let Some(pause) = pause else { return };
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -86,6 +119,7 @@ struct BlockShipper {
     /// `None` while blocks are being uploaded.
     shipper: Option<Shipper>,
     role: Arc<ListingRole>,
+    problems: Arc<NodeProblems>,
     net: Handle,
     _exit_guard: ExitGuard,
 }
@@ -108,11 +142,17 @@ impl Handler<ShipBlocks> for BlockShipper {
 
     fn handle(&mut self, _: ShipBlocks, ctx: &mut Context<Self>) {
         let Some(mut shipper) = self.shipper.take() else { return };
-        let role = self.role.clone();
+        let (role, problems) = (self.role.clone(), self.problems.clone());
         let upload = run_on(self.net.clone(), async move {
             if shipper.ship().await {
                 role.note_changed_blocks();
             }
+            let problem = |why: &str| Problem {
+                is_failing: false,
+                cause: format!("blocks of the Prometheus of this sidecar are not uploaded: {why}"),
+                advice: "check the bucket and the data directory of the Prometheus".to_owned(),
+            };
+            problems.set("sidecar upload", shipper.failure().map(problem));
             shipper
         });
         ctx.spawn(upload.into_actor(self).map(|shipper, actor, ctx| {

@@ -72,7 +72,7 @@ const SIDECAR_OF_OPERATOR: UsualLine = (
 const SIDECAR_UNIT: UsualLine = (
     "sidecar-unit",
     "",
-    3,
+    2,
     "sidecar --tsdb.path tsdb --prometheus.url http://$PEER --reloader.config-file p.yml --min-time -3h \
      --prometheus.ready_timeout 10m --http-address $HTTP --grpc-address $GRPC",
 );

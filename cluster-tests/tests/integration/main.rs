@@ -2,6 +2,7 @@
 
 mod admin;
 mod alertmanagers;
+mod auto_reload;
 mod backfill;
 mod backup;
 mod balance;
@@ -69,6 +70,7 @@ mod readme_commands;
 mod reference;
 mod reloading;
 mod remote_read;
+mod remote_read_client;
 mod remote_write;
 mod replicas;
 mod request_forms;
@@ -91,6 +93,7 @@ mod supervision;
 mod surplus_copies;
 mod tenants;
 mod thanos_bucket;
+mod thanos_components;
 mod tidy;
 mod tidy_logs;
 mod tidy_structure;

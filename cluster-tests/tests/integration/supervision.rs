@@ -177,10 +177,15 @@ async fn the_tasks_of_optional_features_come_back() {
         .arg(format!("--alertmanagers.url=dns+http://127.0.0.1:{closed}"));
     let cut_off = NodeSpec::new("cut-off", dir)
         .arg(format!("--cluster.static-peer=127.0.0.1:{closed}"))
+        .arg("--config.auto-reload")
         .arg(absent_bucket(closed));
+    let sidecar = NodeSpec::new("sidecar", dir)
+        .arg(format!("--prometheus.url=http://127.0.0.1:{closed}"))
+        .arg("--reloader.config-file=config.yml");
     for (spec, names) in [
         (secured, &["alertmanager-lookup", "certificate-renewal", "scrape-failure-log", "tenant-limits"][..]),
-        (cut_off, &["block-cache", "bucket-connect", "static-peers"]),
+        (cut_off, &["auto-reload", "block-cache", "bucket-connect", "static-peers"]),
+        (sidecar, &["sidecar-reloader"]),
     ] {
         start_and_panic(&spec, names).await;
     }

@@ -47,6 +47,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("query", 6, &[]),
     ("sender", 6, &[]),
     ("otlp", 6, &[]),
+    ("upstream", 6, &[]),
     ("frontend", 7, &[]),
     ("sidecar", 7, &[]),
     ("status", 7, &[]),

@@ -154,6 +154,7 @@ pub const GRPC_METHODS: &[(&str, Rule)] = &[
     ("/thanos.Store/Series", READ),
     ("/thanos.Store/LabelNames", READ),
     ("/thanos.Store/LabelValues", READ),
+    ("/thanos.WriteableStore/RemoteWrite", WRITE),
     ("/thanos.Query/Query", READ),
     ("/thanos.Query/QueryRange", READ),
     ("/thanos.Rules/Rules", READ),
@@ -189,6 +190,11 @@ impl Rule {
     /// Whether requests under this rule change nothing.
     pub fn only_reads(self) -> bool {
         [Self::Open, READ, SEE_NODES].contains(&self)
+    }
+
+    /// Whether requests under this rule only add samples.
+    pub fn only_writes(self) -> bool {
+        self == WRITE
     }
 
     /// Whether these roles are enough. A rule that names none is decided by `check` alone.

@@ -1,5 +1,5 @@
 //! The part of a configuration that belongs to the cluster and not to one node: scrape jobs, rule files,
-//! `alerting`, `remote_write`, `otlp`, `tracing`, `global`, `koios.scrape`, `koios.security`.
+//! `alerting`, `remote_write`, `remote_read`, `otlp`, `tracing`, `global`, `koios.scrape`, `koios.security`.
 //!
 //! Renders this part as YAML that has the same meaning on every node: included files are merged, environment
 //! variables are expanded, and paths are those of the node that has the file. Name, zone, addresses, storage
@@ -57,6 +57,8 @@ pub struct ClusterPart {
     pub otlp: Option<SharedJob>,
     /// The section `tracing`.
     pub tracing: Option<SharedJob>,
+    /// The section `remote_read`, unless it is empty.
+    pub remote_read: Option<SharedJob>,
     /// `koios.security`, indented as a field of `koios`.
     security: Option<SharedJob>,
 }
@@ -95,11 +97,12 @@ impl ClusterPart {
             remote_write: section("remote_write"),
             otlp: section("otlp"),
             tracing: section("tracing"),
+            remote_read: section("remote_read"),
         }
     }
 
     /// Name and text of each part, as written and without secrets. Two configurations are equal if all their
-    /// parts are equal. `alerting`, `remote_write`, `otlp` and `tracing` are none of them, so that nodes of versions
+    /// parts are equal. `alerting`, the remote servers, `otlp` and `tracing` are none of them, so that nodes of versions
     /// that do not share them agree.
     pub fn shown(&self) -> impl Iterator<Item = (String, &str)> {
         let first = [("global".to_owned(), &*self.shown_head), ("rule_files".to_owned(), &*self.shown_rules)];
@@ -123,7 +126,9 @@ impl ClusterPart {
             let files = self.rule_files.iter().map(|p| scalar(p.to_string_lossy().into_owned(), false));
             write_map(&mut out, &[entry("rule_files", YamlKind::Seq(files.collect()))], 0);
         }
-        let sections = [&self.alerting, &self.remote_write, &self.otlp, &self.tracing].into_iter().flatten();
+        let sections = [&self.alerting, &self.remote_write, &self.remote_read, &self.otlp, &self.tracing]
+            .into_iter()
+            .flatten();
         out.extend(sections.filter(|section| takes(section)).map(|section| section.text.reveal()));
         out.push_str("scrape_configs:\n");
         self.jobs.iter().filter(|j| takes(j)).for_each(|j| out.push_str(j.text.reveal()));

@@ -44,6 +44,8 @@ pub struct CompactSection {
     /// External labels that distinguish replicas in blocks from Prometheus or Thanos. Blocks that differ only
     /// in these labels are merged and deduplicated; if the list is empty, they are kept apart.
     pub replica_labels: Vec<String>,
+    /// Whether such replicas keep every distinct sample instead of being deduplicated by penalty. Only flags set it.
+    pub merges_replicas_exactly: bool,
     /// The only node that compacts. Needed if the object store has no conditional writes.
     pub only_node: Option<String>,
 }
@@ -66,6 +68,7 @@ impl Default for CompactSection {
             retention_ms: [0; 3],
             retention_overrides: Vec::new(),
             replica_labels: Vec::new(),
+            merges_replicas_exactly: false,
             only_node: None,
         }
     }
@@ -103,6 +106,7 @@ pub(crate) fn read(s: &mut Section<'_>) -> CompactSection {
         retention_ms,
         retention_overrides,
         replica_labels: s.strings("replica_labels"),
+        merges_replicas_exactly: false,
         only_node: s.non_empty("only_node"),
     }
 }

@@ -18,6 +18,7 @@ mod cluster_part;
 mod compaction;
 mod config_file;
 mod error;
+mod file_digest;
 mod glob;
 mod global;
 mod http_client;
@@ -44,6 +45,7 @@ pub use cluster_part::{ClusterPart, SharedJob};
 pub use compaction::CompactSection;
 pub use config_file::{Config, load, parse, parse_with_env};
 pub use error::{ConfigError, ConfigErrors, GeneratedJobError, RelatedLocation, SourceLocation};
+pub use file_digest::digest_files;
 pub use glob::expand_globs;
 pub use global::{GlobalConfig, ScrapeLimits};
 pub use http_client::{
@@ -74,5 +76,5 @@ pub use security::{
 pub use service_discovery::{FileSd, HttpSd, StaticGroup, parse_target_groups};
 pub use storage::{StorageConfig, TsdbConfig};
 pub use telemetry::{OtlpConfig, RuntimeConfig, TracingConfig, parse_thanos_tracing};
-pub use thanos_alerting::parse_thanos_alertmanagers;
+pub use thanos_alerting::{parse_thanos_alertmanagers, parse_thanos_query_apis};
 pub use web::{ClientAuth, RateLimit, ServerTlsConfig, WebConfig};

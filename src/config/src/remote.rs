@@ -142,6 +142,13 @@ impl RemoteWriteConfig {
     }
 }
 
+impl RemoteReadConfig {
+    /// The path of every file with a certificate or a secret.
+    pub fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        secret_sources(&mut self.http).into_iter().filter_map(SecretSource::path_mut)
+    }
+}
+
 /// One entry of `remote_read:`, a source of samples for queries.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RemoteReadConfig {

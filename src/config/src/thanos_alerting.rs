@@ -1,4 +1,5 @@
-//! Alertmanagers as Thanos Ruler takes them: the YAML of `--alertmanagers.config`, and `--alertmanagers.url`.
+//! Alertmanagers as Thanos Ruler takes them: the YAML of `--alertmanagers.config`, and `--alertmanagers.url`. The query
+//! APIs of `--query.config` are described by the same fields.
 //!
 //! Addresses keep their prefix for a DNS lookup, such as `dnssrv+`.
 
@@ -8,7 +9,7 @@ use crate::alerting::AlertmanagerConfig;
 use crate::error::ConfigErrors;
 use crate::http_client::{BasicAuth, HttpClientConfig, SecretSource};
 use crate::reader::document::read_document;
-use crate::reader::section_reader::Section;
+use crate::reader::section_reader::{Ctx, Section, items};
 use crate::scrape::Scheme;
 use crate::secrets::secret::Secret;
 use crate::service_discovery::{StaticGroup, file_sd};
@@ -19,6 +20,28 @@ use crate::service_discovery::{StaticGroup, file_sd};
 /// All mistakes, in file order.
 pub fn parse_thanos_alertmanagers(text: &str, name: &str) -> Result<Vec<AlertmanagerConfig>, ConfigErrors> {
     read_document(text, name, |s| s.each("alertmanagers", read_set))
+}
+
+/// Reads the YAML of `--query.config`: a list of sets of servers.
+///
+/// # Errors
+/// All mistakes, in file order.
+pub fn parse_thanos_query_apis(text: &str, name: &str) -> Result<Vec<AlertmanagerConfig>, ConfigErrors> {
+    let mut ctx = Ctx::new(name, text);
+    ctx.dir.clear();
+    let root = ctx.parse();
+    let read = |s: &mut Section<'_>| {
+        if s.nested("grpc_config", |grpc| !grpc.strings("endpoint_addresses").is_empty()) == Some(true) {
+            let fix = "name the HTTP addresses of these servers in `static_configs`";
+            s.invalid(1209, "grpc_config", "rules ask query APIs only over HTTP", fix);
+        }
+        read_set(s)
+    };
+    let list = items(&ctx, &root, "the query APIs must be a list", "start each entry with `- `");
+    let sets =
+        list.iter().enumerate().map(|(i, node)| Section::open(&ctx, node, format!("[{i}]")).read(read));
+    let sets = sets.collect();
+    ctx.finish().map(|_| sets)
 }
 
 fn read_set(s: &mut Section<'_>) -> AlertmanagerConfig {

@@ -1,21 +1,31 @@
-//! Translates command lines of Prometheus and of Thanos' sidecar, store, query and query-frontend, so that units, images and charts keep
-//! working.
+//! Translates command lines of Prometheus and of all components and tools of Thanos, so that units, images and charts keep
+//! working. `overrides` has the flags of theirs that replace fields of the configuration.
 //!
 //! Runs before the command line is parsed. A flag without effect is removed and reported in the log. A flag that protects
 //! something is never ignored: the start ends with the reason. All unknown flags are reported at once. A test keeps
 //! docs/reference/compatible-flags.md equal to the tables.
 
+mod hashring;
+mod overrides;
+mod program;
 pub mod prometheus;
 pub mod table;
 pub mod thanos;
 mod thanos_defaults;
+mod thanos_tools;
+mod thanos_writers;
 mod unused;
+mod writer_defaults;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
+pub use overrides::{ConfigOverrides, parse_label};
 use table::{PeerFlag, Program, Treatment};
 pub use unused::unused_flags;
+
+/// The end of a message that refuses a command line of Thanos.
+const SEE_MANUAL: &str = "See docs/migrate/thanos-command-lines.md";
 
 /// A command line that has only flags of Koios.
 #[derive(Debug)]
@@ -32,27 +42,20 @@ pub struct CommandLine {
 ///
 /// # Errors
 /// All flags that are unknown or that protect something Koios cannot protect.
-pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLine, String> {
-    let word = |at: usize| args.get(at).map(|a| a.to_string_lossy());
-    let program = match word(1).as_deref() {
-        Some("sidecar") => Program::Sidecar,
-        Some("store") => Program::Store,
-        Some("query-frontend") => Program::QueryFrontend,
-        // `koios query instant` is a subcommand.
-        Some("query") if word(2).is_some_and(|w| is_of_thanos_query(&w, command)) => Program::Query,
-        Some(other) if !other.starts_with('-') => {
-            return Ok(CommandLine { args, notes: Vec::new(), is_of_thanos: false });
-        }
-        _ => Program::Prometheus,
+pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<CommandLine, String> {
+    let mut rest = args.split_off(args.len().min(1));
+    let Some(program) = program::take_program(&mut rest, command)? else {
+        return Ok(CommandLine { args: [args, rest].concat(), notes: Vec::new(), is_of_thanos: false });
     };
-    let is_of_thanos = program != Program::Prometheus;
-    let (kept, renamed, notes, faults) = Default::default();
-    let mut reader = ArgumentReader { command, program, kept, renamed, notes, faults };
-    let mut rest = args.into_iter();
-    let mut args = Vec::from_iter(rest.next());
-    let mut rest = rest.skip(usize::from(is_of_thanos));
+    let (is_of_thanos, words) = (program != Program::Prometheus, program.subcommand());
+    let command = words.iter().try_fold(command, |parent, word| parent.find_subcommand(word));
+    let command = command.expect("BUG: a program has a subcommand that does not exist");
+    args.extend(words.into_iter().map(OsString::from));
+    let (kept, renamed, translated, files, notes, faults) = Default::default();
+    let mut reader = ArgumentReader { command, program, kept, renamed, translated, files, notes, faults };
+    let mut rest = rest.into_iter();
     while let Some(arg) = rest.next() {
-        match split_flag(&arg) {
+        match split_flag(&arg).or_else(|| short_flag(&arg).filter(|_| is_of_thanos)) {
             Some(flag) => reader.read(flag, &mut rest),
             None => args.push(arg),
         }
@@ -68,20 +71,14 @@ pub fn accept(args: Vec<OsString>, command: &clap::Command) -> Result<CommandLin
         }
     }
     if is_of_thanos {
-        reader.add_thanos_defaults();
+        reader.add_thanos_defaults()?;
     }
     // Always with `=`, because a value may begin with a dash.
     args.extend(reader.kept.into_iter().map(|(name, value)| {
         Vec::from_iter([format!("--{name}").into()].into_iter().chain(value)).join(OsStr::new("="))
     }));
+    args.extend(reader.files);
     Ok(CommandLine { args, notes: reader.notes, is_of_thanos })
-}
-
-/// Whether a word after `koios query` is a flag that the subcommand of that name does not have.
-fn is_of_thanos_query(word: &str, command: &clap::Command) -> bool {
-    let own = command.find_subcommand("query").into_iter().flat_map(clap::Command::get_arguments);
-    split_flag(word.as_ref())
-        .is_some_and(|(flag, _)| own.flat_map(names).chain(["help"]).all(|name| name != flag))
 }
 
 /// A name without dashes, and the value.
@@ -91,6 +88,14 @@ fn split_flag(arg: &OsStr) -> Option<Flag> {
     let mut parts = arg.as_bytes().strip_prefix(b"--")?.splitn(2, |b| *b == b'=');
     let name = String::from_utf8_lossy(parts.next()?).into_owned();
     Some((name, parts.next().map(|value| OsStr::from_bytes(value).to_owned())))
+}
+
+/// A flag of Thanos that is given by its letter, as `-o json`, `-ojson` or `-o=json`.
+fn short_flag(arg: &OsStr) -> Option<Flag> {
+    let (letter, value) = arg.to_str()?.strip_prefix('-')?.split_at_checked(1)?;
+    let names = [("i", "issues"), ("l", "selector"), ("o", "output"), ("r", "repair"), ("w", "wait")];
+    let (_, name) = names.into_iter().find(|(short, _)| *short == letter)?;
+    Some((name.to_owned(), (!value.is_empty()).then(|| value.strip_prefix('=').unwrap_or(value).into())))
 }
 
 /// The long name of a flag and its aliases.
@@ -104,6 +109,10 @@ struct ArgumentReader<'a> {
     kept: Vec<Flag>,
     /// Flags that were given by another name, with that name.
     renamed: Vec<(String, Flag)>,
+    /// Flags that `thanos_defaults` turns into others.
+    translated: Vec<Flag>,
+    /// Arguments that follow the flags.
+    files: Vec<OsString>,
     notes: Vec<String>,
     faults: Vec<String>,
 }
@@ -124,9 +133,20 @@ impl ArgumentReader<'_> {
         self.value(name).is_some()
     }
 
+    /// The flags of the named program. A node also takes those of all others that a node replaces.
+    fn peer_flags(&self) -> impl Iterator<Item = PeerFlag> + use<> {
+        let (program, is_node) = (self.program, |program: &Program| program.subcommand().is_empty());
+        let is_shared = move |flag: &PeerFlag| {
+            is_node(&program)
+                && flag.programs.iter().any(is_node)
+                && !matches!(flag.treatment, Treatment::Translated(_))
+        };
+        table::all().filter(move |flag| flag.programs.contains(&program) || is_shared(flag))
+    }
+
     /// The flag of the named program, else that of Koios, else that of any program.
     fn find(&self, name: &str) -> Option<PeerFlag> {
-        let named = || table::all().filter(|f| f.name == name);
+        let named = || self.peer_flags().filter(|f| f.name == name);
         let own = self.own(name).map(|arg| {
             let takes_value = arg.get_action().takes_values() && !arg.is_require_equals_set();
             PeerFlag { programs: &[], name: "", takes_value, treatment: Treatment::Own }
@@ -159,6 +179,10 @@ impl ArgumentReader<'_> {
                 let (to, value) =
                     to.split_once('=').map_or((to, value), |(to, fixed)| (to, Some(fixed.into())));
                 self.renamed.push((name, (to.to_owned(), value)));
+            }
+            Treatment::Translated(_) => self.translated.push((name, value)),
+            Treatment::Refused(why) => {
+                self.faults.push(format!("--{name} cannot be ignored: {why}. {SEE_MANUAL}"))
             }
             Treatment::Protects(why, met) if met.contains(&text.as_deref().unwrap_or("")) => {
                 self.ignore(&name, why)
@@ -207,7 +231,7 @@ impl ArgumentReader<'_> {
     }
 
     fn unknown(&mut self, name: &str) {
-        let mut known: Vec<&str> = table::all().map(|f| f.name).collect();
+        let mut known: Vec<&str> = self.peer_flags().map(|f| f.name).collect();
         known.extend(self.command.get_arguments().flat_map(names));
         let (distance, near) =
             known.into_iter().map(|n| (strsim::osa_distance(name, n), n)).min().unwrap_or_default();

@@ -47,11 +47,7 @@ pub const FLAGS: &[FlagGroup] = &[
         "auto-gomaxprocs auto-gomemlimit auto-gomemlimit.ratio= auto-gomemlimit.refresh-interval=",
         NoEffect("there is no Go runtime to tune"),
     ),
-    (
-        &[Prometheus],
-        "config.auto-reload config.auto-reload-interval=",
-        NoEffect("the file is read at SIGHUP and /-/reload"),
-    ),
+    (&[Prometheus], "config.auto-reload config.auto-reload-interval=", Own),
     (
         &[Prometheus],
         "scrape.adjust-timestamps scrape.timestamp-tolerance=",
@@ -128,10 +124,11 @@ pub const FLAGS: &[FlagGroup] = &[
 ];
 
 /// Values of `--enable-feature` that only older versions of Prometheus and Thanos have, and why they have no effect.
-pub const OLD_FEATURES: [(&str, &str); 7] = [
+pub const OLD_FEATURES: [(&str, &str); 8] = [
     ("auto-gomaxprocs", "there is no Go runtime to tune"),
     ("auto-gomemlimit", "there is no Go runtime to tune"),
     ("expand-external-labels", "variables in external labels are always expanded"),
+    ("metric-names-filter", "the index finds the nodes that have a metric"),
     ("new-service-discovery-manager", "there is one implementation of service discovery"),
     ("no-default-scrape-port", "no port is ever added to a target"),
     ("otlp-write-receiver", "the receiver is on unless --web.enable-otlp-receiver is false"),

@@ -1,19 +1,6 @@
-//! The form of the tables of flags in `prometheus` and `thanos`, and the search in them.
+//! The form of the tables of flags in `prometheus` and `thanos*`, and the search in them.
 
-/// A program whose command line Koios takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Program {
-    /// `prometheus`
-    Prometheus,
-    /// `thanos sidecar`
-    Sidecar,
-    /// `thanos store`
-    Store,
-    /// `thanos query`
-    Query,
-    /// `thanos query-frontend`
-    QueryFrontend,
-}
+pub use crate::program::Program;
 
 /// How Koios treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +9,10 @@ pub enum Treatment {
     Own,
     /// It stands for this flag of Koios, unless that is given too. A switch may stand for `name=value`.
     Renamed(&'static str),
+    /// It has this effect, which `thanos_defaults` gives it by other flags.
+    Translated(&'static str),
+    /// Koios cannot do what it asks for, and going on would do harm. It ends the start with this reason and fix.
+    Refused(&'static str),
     /// It has no effect, for this reason.
     NoEffect(&'static str),
     /// It protects something, and ends the start with this reason, unless it is empty or has one of these values.
@@ -45,9 +36,15 @@ pub struct PeerFlag {
     pub treatment: Treatment,
 }
 
+/// All groups, in the order of the reference page.
+pub fn groups() -> impl Iterator<Item = &'static FlagGroup> {
+    use crate::{prometheus, thanos, thanos_tools, thanos_writers};
+    [prometheus::FLAGS, thanos::FLAGS, thanos_writers::FLAGS, thanos_tools::FLAGS].into_iter().flatten()
+}
+
 /// All flags. A name occurs more than once if programs differ in it.
 pub fn all() -> impl Iterator<Item = PeerFlag> {
-    super::prometheus::FLAGS.iter().chain(super::thanos::FLAGS).flat_map(|&(programs, names, treatment)| {
+    groups().flat_map(|&(programs, names, treatment)| {
         names.split(' ').map(move |name| PeerFlag {
             programs,
             name: name.trim_end_matches('='),

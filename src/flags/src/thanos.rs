@@ -1,10 +1,10 @@
 //! The flags of `thanos sidecar`, `store`, `query` and `query-frontend`, with hidden and older ones that charts still set.
 
-use super::table::Program::{Query, QueryFrontend, Sidecar, Store};
+use super::table::Program::{Query, QueryFrontend, Receive, Rule, Sidecar, Store};
 use super::table::Treatment::{NoEffect, Own, Protects, Renamed};
 use super::table::{FlagGroup, Program};
 
-const ALL: &[Program] = &[Sidecar, Store, Query];
+const ALL: &[Program] = &[Sidecar, Store, Query, Receive, Rule];
 
 /// The flags, in the order of the reference page.
 pub const FLAGS: &[FlagGroup] = &[
@@ -29,7 +29,7 @@ pub const FLAGS: &[FlagGroup] = &[
     (ALL, "debug.name=", NoEffect("log lines have the name from --node.name")),
     (ALL, "grpc-grace-period= http-grace-period=", NoEffect("a stop has its own time limits")),
     (ALL, "grpc-server-max-connection-age=", NoEffect("connections are not closed for their age")),
-    (&[Sidecar, Store], "objstore.config= objstore.config-file=", Own),
+    (&[Sidecar, Store, Receive, Rule], "objstore.config= objstore.config-file=", Own),
     (
         &[Sidecar],
         "prometheus.http-client= prometheus.http-client-file= prometheus.url= \
@@ -46,9 +46,9 @@ pub const FLAGS: &[FlagGroup] = &[
         &[Sidecar],
         "reloader.config-envsubst-file= reloader.config-file= reloader.method= reloader.process-name= \
          reloader.retry-interval= reloader.rule-dir= reloader.watch-interval=",
-        NoEffect("Koios neither writes nor reloads the configuration of the Prometheus"),
+        Own,
     ),
-    (&[Sidecar], "hash-func=", NoEffect("`meta.json` gets no hashes of files")),
+    (&[Sidecar, Receive, Rule], "hash-func=", NoEffect("`meta.json` gets no hashes of files")),
     (
         &[Sidecar],
         "shipper.allow-out-of-order-uploads shipper.skip-corrupted-blocks",

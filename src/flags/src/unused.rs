@@ -4,9 +4,11 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
-/// Flags, and the flag that they need, with one of its values if that counts.
-const NEEDS: [(&str, &str); 3] = [
-    ("tenants.default tenants.header tenants.limits-help tenants.max", "tenants.enabled"),
+/// Flags, and the flag that they need, with one of its values if that counts. A second one is enough too.
+const NEEDS: [(&str, &str); 4] = [
+    // `koios receive` has the second flag, and makes an external label of its only tenant.
+    ("tenants.default", "tenants.enabled remote-write.address"),
+    ("tenants.header tenants.limits-help tenants.max", "tenants.enabled"),
     ("rules.max-concurrent-evals", "enable-feature=concurrent-rule-eval"),
     ("grpc-client-server-name", "grpc-client-tls-secure"),
 ];
@@ -24,7 +26,8 @@ pub fn unused_flags(command: &Command, matches: &ArgMatches) -> Vec<String> {
                 && value.is_none_or(has)
         })
     };
-    let lacking = NEEDS.iter().filter(|(_, needed)| !is_given(needed));
+    let lacking = NEEDS.iter().filter(|(_, needed)| !needed.split(' ').any(is_given));
+    let lacking = lacking.map(|(flags, needed)| (flags, needed.split(' ').next().unwrap_or_default()));
     let unused = lacking.flat_map(|(flags, needed)| flags.split(' ').map(move |flag| (flag, needed)));
     let unused = unused.filter(|(flag, _)| is_given(flag));
     unused

@@ -219,9 +219,7 @@ impl Frontend {
             matchers: matchers.to_vec(),
             ..SelectParams::default()
         };
-        if !coordinator.endpoints.is_empty()
-            && selectors.iter().any(|m| coordinator.needs_endpoints(&select(m)))
-        {
+        if selectors.iter().any(|m| coordinator.needs_endpoints(&select(m))) {
             return Err(
                 "a sidecar or another endpoint may have data for it, and these have no versions".to_owned()
             );

@@ -151,6 +151,8 @@ pub struct ApiState {
     pub readiness: Arc<AtomicU8>,
     /// Whether `/-/reload`, `/-/drain` and `/api/v1/cluster/forget` are enabled.
     pub lifecycle: bool,
+    /// Whether `/-/reload` is enabled even without that.
+    pub reloads: bool,
     /// Whether `/api/v1/admin` is enabled.
     pub admin: bool,
     /// Whether the node only scrapes and sends, and refuses queries.

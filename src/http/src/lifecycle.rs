@@ -38,7 +38,7 @@ fn service_unavailable(readiness: Readiness, body: &str) -> HttpResponse {
 
 /// `/-/reload`: reloads the configuration.
 pub async fn reload(state: web::Data<ApiState>) -> HttpResponse {
-    if !state.lifecycle {
+    if !state.lifecycle && !state.reloads {
         return plain_text(StatusCode::FORBIDDEN, "Lifecycle API is not enabled.");
     }
     match state.node.reload().await {

@@ -55,6 +55,9 @@ fn parse(args: Vec<std::ffi::OsString>, definition: &clap::Command) -> Result<cl
         cli::Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.format(&mut definition.clone()).exit());
     cli.run.listed_flags = status_flags::from_command_line(definition, &matches);
     cli.run.changed_flags = status_flags::changed(definition, &matches);
+    if cli.command.is_some() {
+        line.notes.iter().for_each(|note| eprintln!("koios: {note}"));
+    }
     cli.run.ignored_flags = [line.notes, koios_flags::unused_flags(definition, &matches)].concat();
     cli.run.replaces_thanos = line.is_of_thanos;
     Ok(cli)

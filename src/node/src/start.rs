@@ -168,7 +168,7 @@ struct NodeServers {
 
 impl RunningNode {
     /// Starts HTTP and gRPC. Both report "not ready" until the node is ready.
-    fn start_servers(&self, web: Vec<TcpListener>, grpc: TcpListener) -> Result<NodeServers, String> {
+    fn start_servers(&self, web: Vec<(TcpListener, bool)>, grpc: TcpListener) -> Result<NodeServers, String> {
         let (components, settings, gossip) = (&self.components, &self.settings, &self.gossiping.gossip);
         let (querier, peers) = components.queries.open_querier(
             settings,
@@ -261,6 +261,7 @@ impl RunningNode {
             readiness: components.runtime.readiness.clone(),
             request_metrics: RequestMetrics::register(&api.registry),
             lifecycle: settings.args.web_enable_lifecycle,
+            reloads: settings.args.web_enable_reload,
             admin: settings.args.web_enable_admin_api,
             is_agent: settings.args.sending.agent,
             pages: crate::settings::pages::state(settings, components, self.gossiping.gossip.record().http),
@@ -317,6 +318,7 @@ impl RunningNode {
                 sidecar: components.queries.endpoints.local_sidecar(),
             },
             querier: state.querier.clone(),
+            writes: koios_http::router_writes::RouterWrites::new(state),
             shares: state.shares.clone(),
             otlp: koios_otlp::MetricsService(state.otlp.clone()),
         };

@@ -21,6 +21,7 @@ pub mod decode_v2;
 pub mod decompress;
 pub mod encode_v2;
 pub mod fingerprint;
+pub mod forwarded;
 pub mod ha_pairs;
 mod histogram;
 pub mod import;

@@ -13,7 +13,7 @@ use crate::batch::PushBatch;
 use crate::batch_builder::{DecodeError, DecodedWrite, InvalidSeriesPolicy};
 use crate::inflight_memory::{InflightBytes, InflightReservation};
 use crate::limits::WriteLimits;
-use crate::negotiate::{WriteFormat, WriteHeaders, WriteProtocol};
+use crate::negotiate::{ContentEncoding, WriteFormat, WriteHeaders, WriteProtocol};
 use crate::receiver_counters::{ReceiverCounters, RequestOutcome, add};
 use crate::rejections::{PushRejectReason, Rejections, display_labels};
 use crate::request_body::{RequestBody, SpareBuffers};
@@ -32,12 +32,14 @@ pub struct Receiver {
     counters: ReceiverCounters,
     cache: Option<Arc<SeriesCache>>,
     spare: Arc<SpareBuffers>,
+    only_tenant: Option<String>,
 }
 
 /// A request whose body is still arriving.
 pub struct IncomingWrite {
     head: WriteFormat,
     body: Vec<u8>,
+    is_compressed: bool,
     held: InflightReservation,
     tenant: Option<TenantWrite>,
 }
@@ -77,6 +79,7 @@ impl Receiver {
             counters: ReceiverCounters::default(),
             cache: None,
             spare: Arc::default(),
+            only_tenant: None,
         }
     }
 
@@ -84,6 +87,12 @@ impl Receiver {
     #[must_use]
     pub fn with_cache(self, cache: Arc<SeriesCache>) -> Self {
         Self { cache: Some(cache), ..self }
+    }
+
+    /// On a node without tenants: the one tenant whose name its external labels give to all samples.
+    #[must_use]
+    pub fn with_only_tenant(self, only_tenant: Option<String>) -> Self {
+        Self { only_tenant, ..self }
     }
 
     /// Counters of the receiver.
@@ -136,7 +145,44 @@ impl Receiver {
             add(&self.counters.unsupported, 1);
         })?;
         let held = self.reservation(tenant.as_ref());
-        Ok(IncomingWrite { head, body: Vec::new(), held, tenant })
+        Ok(IncomingWrite { head, body: Vec::new(), is_compressed: true, held, tenant })
+    }
+
+    /// A request of version 1 whose whole body has arrived by another transport, which has decompressed it.
+    ///
+    /// # Errors
+    /// The response to send at once.
+    pub fn plain_request(
+        &self,
+        body: Vec<u8>,
+        tenant: Option<TenantWrite>,
+    ) -> Result<IncomingWrite, WriteResponse> {
+        let mut request = self.start_request(WriteHeaders::default(), tenant)?;
+        if body.len() > self.limits.decoded_bytes {
+            let too_large = decompress::DecompressError::TooLarge { max: self.limits.decoded_bytes };
+            return Err(
+                self.count(&request.head, WriteResponse::from_decompress_error(&request.head, too_large))
+            );
+        }
+        self.reserve(&mut request, body.len())?;
+        Ok(IncomingWrite { body, is_compressed: false, ..request })
+    }
+
+    /// Checks the tenant that a request names against `with_only_tenant`.
+    ///
+    /// # Errors
+    /// The response to send at once. The sender keeps its samples and tries again.
+    pub fn check_tenant(&self, named: &str) -> Result<(), WriteResponse> {
+        let Some(only) = self.only_tenant.as_ref().filter(|only| !named.is_empty() && *only != named) else {
+            return Ok(());
+        };
+        let why = format!(
+            "this node stores only the tenant {only}, and the request names {named:.200}. To keep several tenants \
+             apart, start it with --tenants.enabled"
+        );
+        let head =
+            WriteFormat { message: WriteProtocol::V1, encoding: ContentEncoding::Snappy, vmagent: false };
+        Err(self.count(&head, WriteResponse { status: 503, body: why, ..WriteResponse::default() }))
     }
 
     /// Checks the length of the body, so far or as announced.
@@ -158,12 +204,16 @@ impl Receiver {
     /// The response to send at once: the body is too long, or all requests together need too much memory.
     pub fn push_body(&self, request: &mut IncomingWrite, piece: &[u8]) -> Result<(), WriteResponse> {
         self.check_length(request, request.body.len() + piece.len())?;
-        if !request.held.reserve(piece.len()) {
-            let answer = WriteResponse::overloaded(&request.head, self.limits.bytes_in_flight);
-            return Err(self.count(&request.head, answer));
-        }
+        self.reserve(request, piece.len())?;
         request.body.extend_from_slice(piece);
         Ok(())
+    }
+
+    fn reserve(&self, request: &mut IncomingWrite, bytes: usize) -> Result<(), WriteResponse> {
+        if request.held.reserve(bytes) {
+            return Ok(());
+        }
+        Err(self.count(&request.head, WriteResponse::overloaded(&request.head, self.limits.bytes_in_flight)))
     }
 
     /// Response for a body that could not be read to its end.
@@ -183,10 +233,14 @@ impl Receiver {
     }
 
     fn decode_body(&self, request: IncomingWrite) -> Result<PendingWrite, WriteResponse> {
-        let IncomingWrite { head, body, mut held, tenant } = request;
+        let IncomingWrite { head, body, is_compressed, mut held, tenant } = request;
         add(&self.counters.bytes, body.len() as u64);
-        let bytes = decompress::decompress(head.encoding, &body, &self.limits, &mut held, &self.spare)
-            .map_err(|e| WriteResponse::from_decompress_error(&head, e))?;
+        let bytes = if is_compressed {
+            decompress::decompress(head.encoding, &body, &self.limits, &mut held, &self.spare)
+                .map_err(|e| WriteResponse::from_decompress_error(&head, e))?
+        } else {
+            body
+        };
         let mark = tenant.as_ref().and_then(|tenant| tenant.scope.mark()).map(str::to_owned);
         let body = Arc::new(RequestBody { bytes, mark, spare: self.spare.clone() });
         let conditions = || ("sender", tenant.as_ref().map(TenantWrite::label_conditions));

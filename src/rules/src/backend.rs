@@ -1,5 +1,7 @@
 //! What rules need from the node that evaluates them: queries, writes, a processor, and settings.
 
+pub mod query_response;
+
 use async_trait::async_trait;
 use koios_model::{Labels, Reloadable, stale_nan};
 use koios_promql::{QueryValue, SampleValue, VectorSample};

@@ -54,6 +54,8 @@ pub struct SidecarArgs {
         requires = "prometheus_data_dir"
     )]
     pub shipper_meta_file_name: String,
+    #[command(flatten)]
+    pub(crate) reloader: crate::reloader::ReloaderArgs,
 }
 
 /// Time of the oldest sample that is requested.

@@ -1,7 +1,8 @@
 //! The sidecar role: makes the data of a Prometheus available to the cluster, like `thanos sidecar`.
 //!
 //! `prometheus_watcher` checks whether the Prometheus is up and reads its external labels. `source` serves
-//! its samples and metadata. `shipper` uploads its blocks to the bucket. Nothing is copied into the head of
+//! its samples and metadata. `shipper` uploads its blocks to the bucket, and `reloader` reloads it when its
+//! files change. Nothing is copied into the head of
 //! this node: samples that are not in a block yet exist only in the Prometheus, and results without them carry
 //! a warning. A Prometheus without external labels is rejected, because its series cannot be told apart from
 //! those of other servers. External labels may change: `uploaded_blocks` knows the labels of the samples in the bucket.
@@ -14,8 +15,10 @@ mod former_labels;
 mod label_history;
 mod prometheus_client;
 mod prometheus_watcher;
+mod reloader;
 mod shipper;
 mod source;
+mod staged_blocks;
 mod uploaded_blocks;
 
 use std::path::Path;
@@ -35,6 +38,7 @@ pub use error::SidecarError;
 use former_labels::FormerLabels;
 use prometheus_client::PrometheusClient;
 pub use prometheus_watcher::PrometheusWatcher;
+pub use reloader::Reloader;
 pub use shipper::{Shipper, ShipperSetup};
 pub use source::PrometheusSource;
 use uploaded_blocks::UploadedBlocks;
@@ -67,6 +71,8 @@ pub struct Sidecar {
     pub watcher: Arc<PrometheusWatcher>,
     /// `None` without `--prometheus.data-dir`.
     pub shipper: Option<ShipperSetup>,
+    /// `None` without files to watch.
+    pub reloader: Option<Reloader>,
 }
 
 impl Sidecar {
@@ -102,6 +108,7 @@ impl Sidecar {
             // The labels in the result of the first query already depend on the blocks of the directory.
             uploaded.scan(dir);
         }
+        let reloader = Reloader::new(&args.reloader, prometheus.clone());
         let source = Arc::new(PrometheusSource {
             prometheus,
             watcher: watcher.clone(),
@@ -112,7 +119,7 @@ impl Sidecar {
             limits: setup.limits,
             clock: clock.clone(),
         });
-        Ok(Some(Self { source, watcher, shipper }))
+        Ok(Some(Self { source, watcher, shipper, reloader }))
     }
 }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use koios_chunk::SeriesChunks;
 use koios_client::http_client::{HttpClient, reason};
-use koios_remote::read::chunked_response::CONTENT_TYPE;
-use koios_remote::read::client::{FrameReader, ReadResponseLimits, decode_sampled, encode_request};
-use koios_remote::read::{ReadQuery, ResponseType};
+use koios_remote::read::ReadQuery;
+use koios_remote::read::client::{FRAME_BYTES_MAX, ReadResponseLimits};
+use koios_upstream::read_request::{ReadLimits, read_series};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -88,34 +88,29 @@ impl PrometheusClient {
     ) -> Result<Vec<SeriesChunks>, String> {
         let url = format!("{}/api/v1/read", self.base);
         let request = self.client.request(Method::POST, &url).await.map_err(|e| e.to_string())?;
-        let request = request
-            .header("Content-Type", "application/x-protobuf")
-            .header("Content-Encoding", "snappy")
-            .header("X-Prometheus-Remote-Read-Version", "0.1.0")
-            .body(encode_request(query, ResponseType::Chunks));
         let _permit = self.permits.acquire().await.map_err(|e| e.to_string())?;
+        let limits = ReadLimits { response: limits, frame_bytes: FRAME_BYTES_MAX, take: &|_| true };
+        let read = read_series(request.timeout(RESPONSE_TIMEOUT), query, &limits).await;
+        read.map(|response| response.found).map_err(|e| e.to_string())
+    }
+
+    /// Asks the Prometheus to load its configuration again.
+    ///
+    /// # Errors
+    /// Why it has not.
+    pub(crate) async fn reload(&self) -> Result<(), String> {
+        let url = format!("{}/-/reload", self.base);
+        let request = self.client.request(Method::POST, &url).await.map_err(|e| e.to_string())?;
         let response = self.send(request).await?;
-        if !response.status().is_success() {
-            let status = response.status();
-            let message = body(response, JSON_BYTES_MAX).await?;
-            let message: String =
-                String::from_utf8_lossy(&message).trim().chars().take(ERROR_CHARS_MAX).collect();
-            return Err(format!("/api/v1/read returned status {status}: {message}"));
+        let status = response.status();
+        if status.is_success() {
+            return Ok(());
         }
-        let kind = response.headers().get("content-type").and_then(|v| v.to_str().ok()).unwrap_or("");
-        // Some proxies change the spaces in the header, so only the type is compared.
-        let streamed = CONTENT_TYPE.split(';').next() == kind.split(';').next();
-        if !streamed {
-            let bytes_max = usize::try_from(limits.bytes).unwrap_or(usize::MAX);
-            let bytes = body(response, bytes_max).await?;
-            return decode_sampled(&bytes, &limits).map_err(|e| e.to_string());
-        }
-        let mut reader = FrameReader::new(limits);
-        let mut chunks = response.bytes_stream();
-        while let Some(chunk) = chunks.next().await {
-            reader.push(&chunk.map_err(error_text)?).map_err(|e| e.to_string())?;
-        }
-        reader.finish().map_err(|e| e.to_string())
+        let text = body(response, JSON_BYTES_MAX).await?;
+        Err(format!(
+            "/-/reload returned status {status}: {:.ERROR_CHARS_MAX$}",
+            String::from_utf8_lossy(&text).trim()
+        ))
     }
 
     async fn send(&self, request: RequestBuilder) -> Result<Response, String> {

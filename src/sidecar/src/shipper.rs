@@ -1,7 +1,7 @@
 //! Uploads the blocks of the Prometheus to the bucket, like Thanos' shipper.
 //!
 //! Each round scans the data directory. A new block is first hard-linked into `thanos/upload/<ULID>`,
-//! so that the Prometheus may delete it meanwhile. It gets a `thanos` section with the external labels that
+//! so that the Prometheus may delete it meanwhile (`staged_blocks`). It gets a `thanos` section with the external labels that
 //! its samples have (`label_history`), and is uploaded with meta.json last. A block that `thanos.shipper.json`
 //! lists is never uploaded again, because a compactor may have deleted it from the bucket. For any other the
 //! shipper checks the bucket, and repeats an interrupted upload. Blocks without samples and blocks that cannot
@@ -12,20 +12,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use koios_block::meta::ThanosMeta;
-use koios_block::{Block, BlockEntry, BlockMeta, list_blocks};
+use koios_block::{BlockEntry, BlockMeta, list_blocks};
 use koios_model::atomic_file::AtomicFile;
 use koios_model::timestamp::rfc3339;
 use koios_model::{BlockId, Clock, Labels};
 use koios_objstore::{Bucket, block_transfer};
-use koios_tsdb::prometheus_import::import_block;
 use serde::{Deserialize, Serialize};
 
 use super::SidecarError;
 use super::prometheus_watcher::PrometheusWatcher;
+use super::staged_blocks;
 use super::uploaded_blocks::UploadedBlocks;
 
-/// Directory for the linked blocks, below the data directory.
-const STAGING: &str = "thanos/upload";
 /// Value of `source` in the `thanos` section.
 const SOURCE: &str = "sidecar";
 
@@ -58,23 +56,46 @@ pub struct Shipper {
     done: BTreeSet<BlockId>,
     /// Corrupted blocks. Each one is logged once.
     damaged: BTreeSet<BlockId>,
+    failure: Option<String>,
 }
 
-/// The path of the list of uploaded blocks. Checks that `name` is only a name and that `dir` exists.
+/// The result of one round. A failed block does not stop the others.
+#[derive(Default)]
+struct Round {
+    uploaded: usize,
+    failure: Option<String>,
+}
+
+impl Round {
+    fn add(&mut self, id: BlockId, uploaded: Result<bool, String>) {
+        match uploaded {
+            Ok(is_new) => self.uploaded += usize::from(is_new),
+            Err(why) => self.failure = Some(format!("block {id}: {why}")),
+        }
+    }
+}
+
+/// The path of the list of uploaded blocks. Checks that `name` is only a name and that `dir` is no file. The
+/// Prometheus may make the directory later.
 pub(crate) fn meta_file(dir: &Path, name: &str) -> Result<PathBuf, SidecarError> {
     if name.is_empty() || Path::new(name).components().count() != 1 || name.contains("..") {
         return Err(SidecarError::MetaFileName(name.to_owned()));
     }
-    if !dir.is_dir() {
+    if dir.is_file() {
         return Err(SidecarError::DataDir(dir.to_owned()));
     }
     Ok(dir.join(name))
 }
 
 impl Shipper {
-    /// Reads the list of uploaded blocks. Uploads nothing yet.
-    pub fn open(setup: ShipperSetup) -> Self {
-        Self { done: read_meta_file(&setup.meta_file), damaged: BTreeSet::new(), setup }
+    /// Reads and uploads nothing yet.
+    pub fn new(setup: ShipperSetup) -> Self {
+        Self { setup, done: BTreeSet::new(), damaged: BTreeSet::new(), failure: None }
+    }
+
+    /// Why blocks do not reach the bucket, as of the last round.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
     }
 
     /// Scans the data directory and uploads its new blocks. A failure is logged, and the next call tries again.
@@ -82,39 +103,84 @@ impl Shipper {
     /// Returns whether there are new blocks in the bucket.
     pub async fn ship(&mut self) -> bool {
         let ShipperSetup { uploaded, dir, .. } = self.setup.clone();
-        let _ = tokio::task::spawn_blocking(move || uploaded.scan(&dir)).await;
+        let scan = move || {
+            uploaded.scan(&dir);
+            staged_blocks::list(&dir)
+        };
+        let links = tokio::task::spawn_blocking(scan).await.unwrap_or_default();
         let state = self.setup.watcher.state();
-        if let (Some(external), None) = (state.external, state.no_upload) {
-            match self.upload_new(&external).await {
-                Ok(0) => {}
-                Ok(blocks) => {
-                    tracing::info!(blocks, "uploaded blocks of the Prometheus");
-                    return true;
-                }
-                Err(why) => tracing::warn!(err = why, "upload of Prometheus blocks failed, will retry"),
-            }
+        let mut round = Round::default();
+        // In each round, because the volume may be mounted after the start.
+        let listed = read_meta_file(&self.setup.meta_file);
+        self.done.extend(listed.iter().flatten());
+        for link in &links {
+            let finished = self.finish_link(link, state.external.as_ref()).await;
+            round.add(link.id, finished);
         }
-        false
+        if !self.setup.dir.is_dir() {
+            // Only a Prometheus that runs must have made its directory.
+            let why = || format!("{} does not exist. Check --prometheus.data-dir", self.setup.dir.display());
+            round.failure = state.unavailable.is_none().then(why);
+        } else if let (Some(external), None) = (state.external, state.no_upload) {
+            if listed.is_none() {
+                tracing::warn!(
+                    file = %self.setup.meta_file.display(),
+                    "cannot read the list of uploaded blocks; all blocks that the bucket lacks are uploaded"
+                );
+            }
+            let result = self.upload_new(&external, &mut round).await;
+            round.failure = round.failure.or(result.err());
+        }
+        if let Some(why) = round.failure.as_ref().filter(|_| round.failure != self.failure) {
+            tracing::warn!(err = why, "upload of Prometheus blocks failed, will retry");
+        }
+        if round.uploaded > 0 {
+            tracing::info!(blocks = round.uploaded, "uploaded blocks of the Prometheus");
+        }
+        self.failure = round.failure;
+        round.uploaded > 0
     }
 
-    /// Uploads new blocks and returns their number.
-    async fn upload_new(&mut self, external: &Labels) -> Result<usize, String> {
+    /// Removes a link whose block is in the bucket, and uploads one whose block the Prometheus has deleted. Returns
+    /// whether it has uploaded.
+    async fn finish_link(&mut self, link: &BlockEntry, external: Option<&Labels>) -> Result<bool, String> {
+        if self.is_in_bucket(link.id).await {
+            return remove_link(&link.path).map(|()| false);
+        }
+        if !staged_blocks::is_orphan(&self.setup.dir, link) {
+            return Ok(false);
+        }
+        let Some(mut meta) = staged_blocks::whole_meta(link) else { return Ok(false) };
+        // Thanos adds the labels after it has made the link.
+        if meta.thanos.is_none() {
+            let Some(external) = external else { return Ok(false) };
+            meta.thanos = Some(self.section(external));
+            meta.write(&link.path).map_err(|e| e.to_string())?;
+        }
+        self.upload_link(&link.path, link.id).await
+    }
+
+    async fn is_in_bucket(&mut self, id: BlockId) -> bool {
+        if !self.done.contains(&id)
+            && self.setup.bucket.get(&format!("{id}/{}", block_transfer::META)).await.is_ok()
+        {
+            self.done.insert(id);
+        }
+        self.done.contains(&id)
+    }
+
+    async fn upload_new(&mut self, external: &Labels, round: &mut Round) -> Result<(), String> {
         let found = list_blocks(&self.setup.dir).map_err(|e| e.to_string())?;
         let ids: BTreeSet<BlockId> = found.iter().map(|b| b.id).collect();
         self.done.retain(|id| ids.contains(id));
-        let (mut uploaded, mut failed) = (0, None);
+        self.damaged.retain(|id| ids.contains(id));
         for block in found {
-            if self.done.contains(&block.id) {
-                continue;
-            }
-            // A failed block does not stop the others.
-            match self.upload_block(&block, external).await {
-                Ok(is_new) => uploaded += usize::from(is_new),
-                Err(why) => failed = Some(format!("block {}: {why}", block.id)),
+            if !self.done.contains(&block.id) {
+                let uploaded = self.upload_block(&block, external).await;
+                round.add(block.id, uploaded);
             }
         }
-        self.write_meta_file()?;
-        failed.map_or(Ok(uploaded), Err)
+        self.write_meta_file()
     }
 
     async fn upload_block(&mut self, block: &BlockEntry, external: &Labels) -> Result<bool, String> {
@@ -124,32 +190,28 @@ impl Shipper {
         if meta.stats.num_samples == 0 || (meta.compaction.level > 1 && !self.setup.uploads_compacted) {
             return Ok(false);
         }
-        if self.setup.bucket.get(&format!("{}/{}", block.id, block_transfer::META)).await.is_ok() {
-            self.done.insert(block.id);
+        if self.is_in_bucket(block.id).await {
             return Ok(false);
         }
         let labels = self.setup.uploaded.begin_upload(&meta, external);
-        let thanos = self.section(&labels);
-        let staging = self.setup.dir.join(STAGING);
-        let linked = block.clone();
-        let prepared = tokio::task::spawn_blocking(move || prepare(&linked, &staging, &thanos));
-        let dir = match prepared.await.map_err(|e| e.to_string())? {
-            Ok(dir) => dir,
-            Err(_) if !block.path.exists() => return Ok(false),
+        let (data_dir, linked, thanos) = (self.setup.dir.clone(), block.clone(), self.section(&labels));
+        let staged = tokio::task::spawn_blocking(move || staged_blocks::stage(&data_dir, &linked, &thanos));
+        match staged.await.map_err(|e| e.to_string())? {
+            Ok(link) => self.upload_link(&link, block.id).await,
+            Err(_) if !block.path.exists() => Ok(false),
             Err(why) => {
                 if self.damaged.insert(block.id) {
                     tracing::error!(block = %block.id, err = why, "Prometheus block is corrupted and is not uploaded");
                 }
-                return Ok(false);
+                Ok(false)
             }
-        };
-        let put =
-            block_transfer::upload_block(&self.setup.bucket, &dir, block.id).await.map_err(|e| e.to_string());
-        let removed = std::fs::remove_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()));
-        put?;
-        self.done.insert(block.id);
-        removed?;
-        Ok(true)
+        }
+    }
+
+    async fn upload_link(&mut self, link: &Path, id: BlockId) -> Result<bool, String> {
+        block_transfer::upload_block(&self.setup.bucket, link, id).await.map_err(|e| e.to_string())?;
+        self.done.insert(id);
+        remove_link(link).map(|()| true)
     }
 
     fn section(&self, external: &Labels) -> ThanosMeta {
@@ -175,26 +237,17 @@ impl Shipper {
     }
 }
 
-/// The blocks that an earlier sidecar has uploaded; none if its list is missing or damaged.
-fn read_meta_file(file: &Path) -> BTreeSet<BlockId> {
+/// The blocks that this or an earlier sidecar has uploaded. `None` if the list is damaged.
+fn read_meta_file(file: &Path) -> Option<Vec<BlockId>> {
     match std::fs::read(file).map(|bytes| serde_json::from_slice(&bytes)) {
         Ok(Ok(ShipperMeta { version: 1, uploaded })) => {
-            uploaded.iter().flatten().filter_map(|id| id.parse().ok()).collect()
+            Some(uploaded.iter().flatten().filter_map(|id| id.parse().ok()).collect())
         }
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => BTreeSet::new(),
-        _ => {
-            tracing::warn!(
-                file = %file.display(),
-                "cannot read the list of uploaded blocks; all blocks that the bucket lacks are uploaded"
-            );
-            BTreeSet::new()
-        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
+        _ => None,
     }
 }
 
-/// Checks that a block can be opened, and links it with the `thanos` section in its meta.json.
-fn prepare(block: &BlockEntry, staging: &Path, thanos: &ThanosMeta) -> Result<PathBuf, String> {
-    Block::open(&block.path).map_err(|e| e.to_string())?;
-    std::fs::create_dir_all(staging).map_err(|e| format!("{}: {e}", staging.display()))?;
-    import_block(block, staging, thanos).map_err(|e| e.to_string())
+fn remove_link(link: &Path) -> Result<(), String> {
+    std::fs::remove_dir_all(link).map_err(|e| format!("{}: {e}", link.display()))
 }

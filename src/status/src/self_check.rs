@@ -83,7 +83,7 @@ async fn check(querier: &Querier, now_ms: i64, asks_all: bool) -> Option<Problem
         lookback_ms: Some(1),
         timeout_ms: Some(TIMEOUT_MS),
         partial: Some(true),
-        options: QueryOptions { stores, ..QueryOptions::default() },
+        options: QueryOptions { stores, skips_remote_read: true, ..QueryOptions::default() },
     };
     match querier.query(request).await {
         Ok(response) => response.gaps.first().map(|gap| Problem {

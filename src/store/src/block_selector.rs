@@ -95,6 +95,11 @@ impl BlockSelector {
 
     /// Whether queries read the block.
     pub fn selects(&self, meta: &BlockMeta, now_ms: i64) -> bool {
+        meta.is_from_koios() || self.matches(meta, now_ms)
+    }
+
+    /// Whether the rules and times choose the block, whoever wrote it.
+    pub fn matches(&self, meta: &BlockMeta, now_ms: i64) -> bool {
         let is_kept = || {
             let mut labels = meta.external_labels();
             labels.insert("__block_id".to_owned(), meta.ulid.to_string());
@@ -102,7 +107,7 @@ impl BlockSelector {
         };
         let is_in_time =
             meta.max_time >= self.min_time.at(now_ms) && meta.min_time <= self.max_time.at(now_ms);
-        meta.is_from_koios() || (is_in_time && (self.rules.is_empty() || is_kept()))
+        is_in_time && (self.rules.is_empty() || is_kept())
     }
 }
 

@@ -1,5 +1,4 @@
-//! `koios bucket ls|inspect|verify|mark|compact|downsample|cleanup|protect|rewrite|accept`: manages a bucket
-//! without a running node.
+//! `koios bucket`: manages a bucket without a running node.
 //!
 //! The commands work like those of the same name in `thanos tools bucket`. Marks are Thanos' files, so both
 //! programs respect them. This module has the flags and reads metas and marks; `table` prints the rows and
@@ -8,6 +7,7 @@
 
 mod accept;
 mod compact;
+mod copy;
 pub(crate) mod selector;
 mod table;
 mod verify;
@@ -27,7 +27,11 @@ use koios_store::{Catalogue, VisibilityDelays};
 
 use self::accept::AcceptArgs;
 use self::compact::CompactArgs;
-use self::compact::maintenance::{self, MaintenanceArgs, ProtectArgs, RewriteArgs};
+use self::compact::maintenance::{
+    self, CleanupArgs, MaintenanceArgs, ProtectArgs, RetentionRunArgs, RewriteArgs,
+};
+use self::copy::{ReplicateArgs, UploadArgs};
+use self::selector::SelectorArgs;
 use crate::ToolResult;
 use crate::{output_error, write_line};
 
@@ -36,9 +40,14 @@ pub enum BlocksCommand {
     /// List the blocks, one per line.
     #[command(alias = "list")]
     Ls {
-        /// Output format: a table, or one meta.json per line.
+        /// Output format: a table, one meta.json per line, or one id per line.
         #[arg(short, long, value_enum, default_value = "wide")]
         output: OutputFormat,
+        /// Leave out the blocks that are marked for deletion.
+        #[arg(long)]
+        exclude_delete: bool,
+        #[command(flatten)]
+        blocks: SelectorArgs,
         #[command(flatten)]
         bucket: BucketArgs,
     },
@@ -87,7 +96,13 @@ pub enum BlocksCommand {
     Downsample(MaintenanceArgs),
     /// Delete replaced blocks, marked blocks and partial uploads. Dry run by default.
     #[command(alias = "gc")]
-    Cleanup(MaintenanceArgs),
+    Cleanup(CleanupArgs),
+    /// Mark the blocks that are older than a retention for deletion. Dry run by default.
+    Retention(RetentionRunArgs),
+    /// Copy blocks to another bucket.
+    Replicate(ReplicateArgs),
+    /// Upload the blocks of a local directory, with external labels.
+    UploadBlocks(UploadArgs),
     /// Protect a block from compaction and deletion by Koios, even if it is already marked for deletion.
     #[command(alias = "hold")]
     Protect(ProtectArgs),
@@ -116,6 +131,8 @@ pub enum OutputFormat {
     Json,
     Table,
     Csv,
+    Tsv,
+    Ids,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -148,6 +165,18 @@ struct ListedBlock {
     marks: BTreeSet<&'static str>,
 }
 
+impl ListedBlock {
+    fn is_marked_for_deletion(&self) -> bool {
+        self.marks.contains(MarkArg::Deletion.file())
+    }
+
+    /// Whether its external labels satisfy all matchers.
+    fn has_labels(&self, matchers: &[Matcher]) -> bool {
+        let labels = self.meta.external_labels();
+        matchers.iter().all(|m| m.matches(labels.get(&m.name).map_or("", String::as_str)))
+    }
+}
+
 /// Runs a command.
 pub(crate) fn run(what: BlocksCommand) -> ToolResult {
     let mut out = BufWriter::new(crate::output::Printer);
@@ -159,19 +188,20 @@ pub(crate) fn run(what: BlocksCommand) -> ToolResult {
 
 async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
     match what {
-        BlocksCommand::Ls { output, bucket } => {
-            let (found, damaged) = read(&open(&bucket, clock).await?).await?;
+        BlocksCommand::Ls { output, exclude_delete, blocks, bucket } => {
+            let selector = blocks.read()?;
+            let (mut found, damaged) = read(&open(&bucket, clock).await?).await?;
             print_damaged(&damaged);
+            found.retain(|f| {
+                selector.matches(&f.meta, clock.now_ms()) && !(exclude_delete && f.is_marked_for_deletion())
+            });
             table::write(&found, output, out)
         }
         BlocksCommand::Inspect { selector, sort_by, output, bucket } => {
             let sets = selector.iter().map(|s| matchers(s)).collect::<Result<Vec<_>, _>>()?;
             let (mut found, damaged) = read(&open(&bucket, clock).await?).await?;
             print_damaged(&damaged);
-            found.retain(|f| {
-                let labels = f.meta.external_labels();
-                sets.iter().flatten().all(|m| m.matches(labels.get(&m.name).map_or("", String::as_str)))
-            });
+            found.retain(|f| sets.iter().all(|set| f.has_labels(set)));
             table::sort(&mut found, &sort_by)?;
             table::write(&found, output, out)
         }
@@ -187,6 +217,9 @@ async fn work(what: BlocksCommand, clock: &dyn Clock, out: &mut dyn Write) -> To
         BlocksCommand::Compact(args) => compact::run(*args, out).await,
         BlocksCommand::Downsample(args) => maintenance::downsample(args, out).await,
         BlocksCommand::Cleanup(args) => maintenance::cleanup(args, out).await,
+        BlocksCommand::Retention(args) => maintenance::retention(args, out).await,
+        BlocksCommand::Replicate(args) => copy::replicate(&args, clock, out).await,
+        BlocksCommand::UploadBlocks(args) => copy::upload(&args, clock, out).await,
         BlocksCommand::Protect(args) => maintenance::protect(args, clock, out).await,
         BlocksCommand::Rewrite(args) => maintenance::rewrite(args, out).await,
         BlocksCommand::Accept(args) => accept::run(&args, out),

@@ -19,10 +19,12 @@ const FLAG_GROUPS: &[(&str, &str)] = &[
     ),
     ("Query flags", "query no-query labels. store.limits."),
     ("Endpoint flags", "endpoint grpc-client- store.sd-"),
-    ("Rule and alert flags", "rule alert eval-"),
+    ("Rule and alert flags", "rule alert eval- query.config query.http-method query.sd-files"),
+    ("Remote write flags", "receive. remote-write. tsdb.max-exemplars tsdb.out-of-order."),
+    ("Compaction flags", "compact. deduplication. delete-delay downsampling. retention."),
     ("Kubernetes flags", "kubernetes."),
     ("Tenant flags", "tenants."),
-    ("Sidecar flags", "prometheus. shipper. tsdb."),
+    ("Sidecar flags", "prometheus. reloader. shipper. tsdb."),
 ];
 const OTHER_FLAGS: &str = "General flags";
 

@@ -8,11 +8,6 @@ use koios_config::{Config, MinTlsVersion, ScrapeConfig};
 /// Returns one message per setting without effect, and one per key with an old name.
 pub fn unsupported_settings(config: &Config) -> Vec<String> {
     let without_effect = [
-        (
-            "remote_read",
-            !config.remote_read.is_empty(),
-            "remote read from other servers is not implemented; see --endpoint and --prometheus.url",
-        ),
         ("runtime.gogc", config.runtime.gogc.is_some(), "Koios has no garbage collector"),
         (
             "storage.tsdb.stale_series_compaction_threshold",
@@ -62,8 +57,7 @@ mod tests {
                     alerting: {alertmanagers: [{static_configs: [{targets: ['a:1']}]}]}\n\
                     global: {query_log_file: q, scrape_failure_log_file: s}\nruntime: {gogc: -1}\n\
                     scrape_configs: [{job_name: a, dns_sd_configs: [{}], tls_config: {min_version: TLS10}}]";
-        let all = "remote_read \
-                   runtime.gogc dns_sd_configs TLS10";
+        let all = "runtime.gogc dns_sd_configs TLS10";
         assert_eq!(names(text), all.split(' ').collect::<Vec<_>>());
     }
 }

@@ -59,6 +59,8 @@ pub struct CompactionConfig {
     pub at_once: usize,
     /// How long an upload may make no progress before it counts as abandoned, milliseconds.
     pub abandoned_ms: i64,
+    /// Blocks that it does not match are left alone.
+    pub selector: Option<koios_store::BlockSelector>,
 }
 
 /// Number of nodes that should try to take the lease of a group before this one.
@@ -192,9 +194,11 @@ struct CompactionGroup {
 
 impl CompactionConfig {
     /// All groups of a scanned bucket.
-    fn groups(&self, snapshot: &BucketSnapshot) -> Vec<CompactionGroup> {
+    fn groups(&self, snapshot: &BucketSnapshot, now_ms: i64) -> Vec<CompactionGroup> {
         let of = |policy: &CompactionPolicy, foreign: bool| -> Vec<CompactionGroup> {
-            let wanted = |m: &BlockMeta| m.is_foreign() == foreign;
+            let wanted = |m: &BlockMeta| {
+                m.is_foreign() == foreign && self.selector.as_ref().is_none_or(|s| s.matches(m, now_ms))
+            };
             let blocks = snapshot.blocks.values().filter(|s| wanted(&s.meta)).cloned();
             let group = |(family, blocks): (koios_compact::coordination::plan_claim::GroupLabels, _)| {
                 CompactionGroup { id: family.id(), about: family.text(), blocks, policy: policy.clone() }
@@ -266,7 +270,7 @@ impl CompactionScheduler {
     /// has stopped at such a group, because `snapshot` is an estimate.
     async fn visit_groups(&mut self, snapshot: &BucketSnapshot, basis: Basis) -> Result<bool, StorageError> {
         let (now_ms, clean) = (self.setup.worker.clock.now_ms(), basis == Basis::Scan { clean: true });
-        let mut groups = self.setup.config.groups(snapshot);
+        let mut groups = self.setup.config.groups(snapshot, now_ms);
         if self.setup.config.others.is_none() {
             self.leave_streams_to_thanos(&mut groups, snapshot, clean);
         }

@@ -4,6 +4,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_otlp::{ExportHeaders, Format, HttpReply, OtlpError};
 
+use super::remote_write::TENANT_HEADER;
 use crate::api_state::ApiState;
 
 /// Paths below `/api/v1`.
@@ -20,9 +21,12 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest, body: web:
         length: text(header::CONTENT_LENGTH).parse().ok(),
         is_grpc: false,
     };
-    let outcome = match state.otlp.clone() {
-        None => Err(OtlpError::Off),
-        Some(receiver) => {
+    let tenant = request.headers().get(TENANT_HEADER).map_or("", |value| value.to_str().unwrap_or("?"));
+    let other_tenant = state.receiver.as_ref().and_then(|writes| writes.check_tenant(tenant).err());
+    let outcome = match (state.otlp.clone(), other_tenant) {
+        (None, _) => Err(OtlpError::Off),
+        (_, Some(refusal)) => Err(OtlpError::retry(refusal.body)),
+        (Some(receiver), None) => {
             let export = receiver.collect(headers, crate::tenants::scope(&request), body).await;
             let outcome = state.on_network(receiver.export(export)).await;
             outcome.unwrap_or_else(|panic| Err(OtlpError::retry(panic.message)))

@@ -6,26 +6,50 @@
 
 use std::sync::Arc;
 
+use actix_web::body::{BoxBody, MessageBody};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self};
+use actix_web::middleware::Next;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures::StreamExt;
+use koios_auth::routes::Rule;
 use koios_remote::negotiate::WriteHeaders;
 use koios_remote::tenant_write::TenantWrite;
 use koios_remote::write_response::{STORED_HEADERS, WriteResponse};
 use koios_remote::{IncomingWrite, Receiver};
 
 use crate::api_state::ApiState;
-use crate::codec::response::ApiError;
+use crate::codec::response::{ApiError, plain_text};
 
 /// Paths of Prometheus, Mimir and Thanos below `/api/v1`.
 pub const PATHS: [&str; 3] = ["/write", "/push", "/receive"];
+
+/// The header in which senders name their tenant to Thanos Receive.
+pub(crate) const TENANT_HEADER: &str = "thanos-tenant";
 
 /// Maximum compressed size of a body that is decoded on the network runtime itself, bytes. That is a few
 /// thousand samples and takes 1 to 2 ms.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 const OFF: &str = "remote write receiver needs to be enabled with --web.enable-remote-write-receiver\n";
+
+/// With `is_write_port`, refuses all but pushed samples. The port of `--remote-write.address` is often open to networks
+/// that must not read.
+///
+/// # Errors
+/// Those of `next`.
+pub async fn only_writes(
+    is_write_port: bool,
+    request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, actix_web::Error> {
+    if is_write_port && !Rule::of_http(request.path(), "POST").only_writes() {
+        let text = "this port takes only pushed samples, such as remote write on /api/v1/receive\n";
+        return Ok(request.into_response(plain_text(StatusCode::NOT_FOUND, text)));
+    }
+    Ok(next.call(request).await?.map_into_boxed_body())
+}
 
 /// Answers POST.
 ///
@@ -68,6 +92,7 @@ async fn collect(
 ) -> Result<IncomingWrite, WriteResponse> {
     // A header that is not ASCII becomes `?`, which is rejected as an unknown type.
     let text = |name: &str| request.headers().get(name).map(|v| v.to_str().unwrap_or("?"));
+    receiver.check_tenant(text(TENANT_HEADER).unwrap_or_default())?;
     let mut intake = receiver.start_request(
         WriteHeaders {
             content_type: text(header::CONTENT_TYPE.as_str()),

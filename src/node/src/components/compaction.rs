@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use koios_actors::compaction::policy::{compaction_policy, local_policy, shared_config};
 use koios_actors::compaction::shared_bucket::{
-    CompactionStop, LeaseManager, SharedCompactor, SharedCompactorSetup, WorkerContext, leader_rank,
+    CompactionConfig, CompactionStop, LeaseManager, SharedCompactor, SharedCompactorSetup, WorkerContext,
+    leader_rank,
 };
 use koios_actors::compaction::{BucketCompaction, LocalBucket, LocalBucketSetup, LocalCompactor};
 use koios_actors::store::NodeStorage;
@@ -83,7 +84,8 @@ impl BlockComponents {
                 return CompactionStop::default();
             }
         };
-        let block_pool = self.storage.block_pool.clone();
+        let (block_pool, takes_all) =
+            (self.storage.block_pool.clone(), settings.args.overrides.compacts_all_blocks);
         let setup = SharedCompactorSetup {
             worker: WorkerContext {
                 bucket: self.storage.bucket.clone(),
@@ -100,12 +102,15 @@ impl BlockComponents {
             },
             catalogue: self.storage.catalogue.clone(),
             leases: leases.clone(),
-            config: shared_config(&settings.config, policy),
+            config: CompactionConfig {
+                selector: takes_all.then(|| settings.selector.clone()),
+                ..shared_config(&settings.config, policy)
+            },
             rank: leader_rank(gossip),
             stats: self.shared_compaction.clone(),
             block_range_ms: settings.config.koios.storage.block_range_ms,
             consistency_delay_ms: compact.consistency_delay_ms,
-            is_only_node: compact.only_node.as_deref() == Some(&self.storage.node),
+            is_only_node: takes_all || compact.only_node.as_deref() == Some(&self.storage.node),
         };
         SharedCompactor::start(self.runtime.clone(), setup)
     }

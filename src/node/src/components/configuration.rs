@@ -55,6 +55,7 @@ pub fn start_loader(
             retention: components.blocks.retention.clone(),
             subquery_step_ms: components.queries.subquery_step_ms.clone(),
             otlp: components.otlp.clone(),
+            remote_reads: components.queries.open_remote_reads(settings, &components.blocks, gossip),
             discovery: discovery.clone(),
             queues: queues.clone(),
             events: events.clone(),
@@ -66,7 +67,11 @@ pub fn start_loader(
         events: events.clone(),
         clock: components.runtime.clock.clone(),
     };
-    ConfigLoaderHandle::start(&components.runtime, setup, &settings.config)
+    let loader = ConfigLoaderHandle::start(&components.runtime, setup, &settings.config);
+    if let Some(files) = settings.auto_reload.clone() {
+        files.start(&components.runtime.tasks, loader.clone());
+    }
+    loader
 }
 
 /// The components whose settings can change while the node runs.
@@ -83,6 +88,7 @@ struct ConfiguredComponents {
     retention: Reloadable<Retention>,
     subquery_step_ms: Reloadable<i64>,
     otlp: Reloadable<koios_config::OtlpConfig>,
+    remote_reads: koios_upstream::remote_reads::RemoteReads,
     discovery: Mailbox<Discovery>,
     queues: Arc<RemoteWriteQueues>,
     events: Arc<EventLog>,
@@ -105,6 +111,7 @@ impl ConfiguredComponents {
         self.subquery_step_ms.set(step_ms);
         self.otlp.set(self.args.otlp.apply(&config.otlp));
         self.args.tracing.apply(config);
+        self.remote_reads.apply(&config.remote_read);
         Ok(())
     }
 
@@ -141,7 +148,8 @@ impl ConfigurableNode for ConfiguredComponents {
         Ok((settings.config, settings.configuration))
     }
 
-    async fn apply_cluster_config(&self, config: &Config) -> Result<(), ApplyError> {
+    async fn apply_cluster_config(&self, config: &mut Config) -> Result<(), ApplyError> {
+        self.args.overrides.apply(config)?;
         self.apply_shared(config).await?;
         log_unsupported(config);
         Ok(())

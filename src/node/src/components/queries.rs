@@ -23,6 +23,7 @@ use koios_status::self_check;
 use koios_store::endpoints::EndpointSet;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::storeapi::PeerAccess;
+use koios_upstream::remote_reads::{RemoteReads, oldest_own_sample};
 
 use super::runtime::NodeRuntime;
 use super::{BlockComponents, IngestComponents};
@@ -102,10 +103,30 @@ impl QueryComponents {
                 &self.runtime,
                 &sidecar,
                 blocks.storage.catalogue.role.clone(),
+                self.problems.clone(),
             );
             self.endpoints.set_local_sidecar(me, sidecar.source);
         }
         Ok(())
+    }
+
+    /// Makes the servers of `remote_read:` endpoints. The result does that again after a reload.
+    pub fn open_remote_reads(
+        &self,
+        settings: &Settings,
+        blocks: &BlockComponents,
+        gossip: &Arc<Gossip>,
+    ) -> RemoteReads {
+        let (gossip, catalogue) = (gossip.clone(), blocks.storage.catalogue.view.clone());
+        let reads = RemoteReads {
+            endpoints: self.endpoints.clone(),
+            oldest: Arc::new(move || oldest_own_sample(&gossip.view(), &catalogue.load())),
+            problems: self.problems.clone(),
+            bytes_max: settings.config.koios.query.max_bytes,
+            clock: self.runtime.clock.clone(),
+        };
+        reads.apply(&settings.config.remote_read);
+        reads
     }
 
     /// Clients of all peers, with connections of their own.

@@ -9,6 +9,7 @@ use koios_actors::ingest::ha_routing::{HaRouter, ha_settings};
 use koios_actors::ingest::ha_tracker::HaElections;
 use koios_actors::ingest::partition_guard::PartitionGuard;
 use koios_actors::ingest::tenant_series::SeriesLimitedPush;
+use koios_actors::ingest::write_relabel::with_relabelling;
 use koios_actors::ingest::{Distributor, DistributorSetup, LocalPush, LocalReplicaWriter, write_limits};
 use koios_actors::sending::{RemoteWriteQueues, SendingSetup};
 use koios_cluster::Gossip;
@@ -67,7 +68,8 @@ impl WritePath {
                 clock: runtime.clock.clone(),
                 net: runtime.net.clone(),
             })
-            .with_tenancy(settings.tenancy.clone()),
+            .with_tenancy(settings.tenancy.clone())
+            .with_replication_factor(settings.args.receive.replication_factor),
         );
         let elections =
             HaElections::new(distributor.clone(), runtime.clock.clone(), receive.ha_failover_timeout_ms)
@@ -84,9 +86,12 @@ impl WritePath {
             catalogue: blocks.storage.catalogue.clone(),
             gossip: gossip.clone(),
         });
-        let messages = settings.push_messages.clone();
+        let (writer, messages) =
+            (with_relabelling(writer, &settings.write_relabel), settings.push_messages.clone());
         let writes = Arc::new(
-            Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone()).with_cache(cache),
+            Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone())
+                .with_cache(cache)
+                .with_only_tenant(settings.args.tenants.only_tenant(settings)),
         );
         let receiver = is_receiver(settings).then(|| writes.clone());
         let totals =

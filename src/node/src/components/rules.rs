@@ -39,6 +39,7 @@ impl RuleComponents {
             peers: peers.clone(),
             calls: components.cluster.calls.clone(),
             frontend: frontend.clone(),
+            query_apis: settings.query_apis.clone(),
             writer,
             notifier: components.notifier.clone(),
             tenancy: settings.tenancy.clone(),

@@ -69,6 +69,8 @@ pub struct GrpcServices {
     pub sources: ApiSources,
     /// Evaluates queries of other clients.
     pub querier: Arc<Querier>,
+    /// Takes the samples of a router of Thanos Receive.
+    pub writes: koios_http::router_writes::RouterWrites,
     /// The shares of tenants, which hold for HTTP and gRPC together.
     pub shares: Arc<koios_http::tenants::RequestShares>,
     /// Takes OpenTelemetry metrics.
@@ -120,6 +122,7 @@ pub fn start(
         .add_service(SnappyService(resources.exemplars()))
         .add_service(SnappyService(resources.status()))
         .add_service(SnappyService(QueryService::new(services.querier).into_server()))
+        .add_service(SnappyService(services.writes))
         .add_service(SnappyService(health))
         .add_service(SnappyService(reflection))
         .add_service(SnappyService(reflection_alpha))

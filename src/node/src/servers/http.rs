@@ -16,6 +16,7 @@ use actix_web::middleware::from_fn;
 use actix_web::{App, middleware, web};
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
+use koios_http::api::remote_write::only_writes;
 use koios_http::raw_urls::{RawUrlStream, restore_query};
 use koios_http::route_prefix::strip_prefix;
 use koios_http::routes::AllowedOrigins;
@@ -43,7 +44,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// # Errors
 /// If the listener cannot be used.
 pub fn start(
-    listeners: Vec<TcpListener>,
+    listeners: Vec<(TcpListener, bool)>,
     state: web::Data<ApiState>,
     settings: &Settings,
     security: Arc<NodeSecurity>,
@@ -60,7 +61,7 @@ pub fn start(
         .disable_signals();
     let shutdown = server.graceful_shutdown_signal();
     // What `actix_web::HttpServer` builds, which cannot wrap its sockets.
-    let service = move || {
+    let service = move |is_write_port: bool| {
         let (prefix, shutdown) = (prefix.clone(), shutdown.clone());
         let stopping = move || {
             let shutdown = shutdown.clone();
@@ -73,6 +74,7 @@ pub fn start(
             .wrap(from_fn(authorize))
             .wrap(from_fn(move |request, next| strip_prefix(prefix.clone(), request, next)))
             .wrap(from_fn(authenticate))
+            .wrap(from_fn(move |request, next| only_writes(is_write_port, request, next)))
             .wrap(from_fn(restore_query))
             .wrap(middleware::Compress::default())
             .wrap(from_fn(request_metrics::measure))
@@ -93,9 +95,11 @@ pub fn start(
             .finish(map_config(app, |()| AppConfig::default()));
         socket_service(http, security.clone(), connections.clone(), stopping)
     };
-    for listener in listeners {
-        server =
-            server.listen("http", listener, service.clone()).map_err(|e| format!("HTTP listener: {e}"))?;
+    for (listener, is_write_port) in listeners {
+        let service = service.clone();
+        server = server
+            .listen("http", listener, move || service(is_write_port))
+            .map_err(|e| format!("HTTP listener: {e}"))?;
     }
     let server = server.run();
     let handle = server.handle();

@@ -8,7 +8,8 @@ use crate::settings::cli::RunArgs;
 
 /// The TCP listeners of a node.
 pub struct Listeners {
-    pub web: Vec<TcpListener>,
+    /// Each with whether it takes only pushed samples.
+    pub web: Vec<(TcpListener, bool)>,
     pub grpc: TcpListener,
     pub handshake: TcpListener,
 }
@@ -19,9 +20,10 @@ impl Listeners {
     /// # Errors
     /// The flag, the cause and how to fix it.
     pub fn open(args: &RunArgs) -> Result<Self, String> {
-        let web = args.web_listen.iter().map(|addr| bind("web.listen-address", *addr));
+        let web = args.web_listen.iter().map(|addr| Ok((bind("web.listen-address", *addr)?, false)));
+        let writes = args.receive.write_listen.map(|addr| Ok((bind("remote-write.address", addr)?, true)));
         Ok(Self {
-            web: web.collect::<Result<_, _>>()?,
+            web: web.chain(writes).collect::<Result<_, String>>()?,
             grpc: bind("grpc.listen-address", args.grpc_listen)?,
             handshake: bind("cluster.listen-address", args.cluster_listen)?,
         })

@@ -132,7 +132,7 @@ pub fn check_external_labels(config: &NotifierConfig, node: Option<&str>) {
 }
 
 /// Parses the text of `flag`, or the file of the same flag with `-file`.
-fn read_yaml<T>(
+pub(super) fn read_yaml<T>(
     flag: &str,
     text: &Option<String>,
     file: &Option<PathBuf>,

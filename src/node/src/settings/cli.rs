@@ -13,7 +13,7 @@ use koios_model::Regexp;
     name = "koios",
     version = crate::version::describe(),
     about = "Metrics server with the functions of Prometheus and Thanos in one program",
-    after_help = "Command lines of Prometheus work, and those of Thanos as `koios sidecar`, `koios store`, `koios query` and `koios query-frontend`.",
+    after_help = "Command lines of Prometheus work, and those of Thanos with `koios` in place of `thanos`: sidecar, store, query, query-frontend, receive, rule, compact and tools.",
     args_conflicts_with_subcommands = true
 )]
 pub struct Cli {
@@ -51,6 +51,18 @@ pub struct RunArgs {
     /// configuration of the cluster. If the cluster has none, only its nodes are scraped.
     #[arg(long = "config.file", env = "KOIOS_CONFIG_FILE", value_name = "FILE")]
     pub config_file: Option<PathBuf>,
+    /// Reload the configuration when its file, a rule file or a file of scrape jobs changes.
+    #[arg(long = "config.auto-reload")]
+    pub auto_reload: bool,
+    /// Time between two checks of these files. At least 1s.
+    #[arg(long = "config.auto-reload-interval", default_value = "30s", value_name = "DURATION", value_parser = koios_model::duration::parse_duration)]
+    pub auto_reload_interval_ms: i64,
+    #[command(flatten)]
+    pub overrides: koios_flags::ConfigOverrides,
+    #[command(flatten)]
+    pub receive: super::receive::ReceiveArgs,
+    #[command(flatten)]
+    pub query_apis: koios_upstream::query_apis::QueryApiArgs,
     /// Cluster address of a node to join, default port 7946. Repeatable.
     #[arg(long = "join", env = "KOIOS_JOIN", value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub join: Vec<String>,
@@ -221,6 +233,9 @@ pub struct RunArgs {
     /// Enable /-/reload and /-/drain.
     #[arg(long = "web.enable-lifecycle")]
     pub web_enable_lifecycle: bool,
+    /// Enable /-/reload alone.
+    #[arg(long = "web.enable-reload")]
+    pub web_enable_reload: bool,
     /// Enable the admin API: delete series, clean tombstones, create snapshots.
     #[arg(long = "web.enable-admin-api")]
     pub web_enable_admin_api: bool,
@@ -291,7 +306,7 @@ fn origins(text: &str) -> Result<Regexp, String> {
 }
 
 /// `host:port`, `address:port`, or `:port` for all addresses.
-fn listen_address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     use std::net::ToSocketAddrs;
     let full = if text.starts_with(':') { format!("0.0.0.0{text}") } else { text.to_owned() };
     let found =

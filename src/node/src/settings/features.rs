@@ -14,6 +14,8 @@ use koios_tsdb::HeadEncodings;
 enum FeatureEffect {
     /// Always enabled.
     Always,
+    /// The same as `--config.auto-reload`, and read with it.
+    AutoReload,
     ConcurrentRules,
     DelayedNameRemoval,
     StartTimestamps,
@@ -28,9 +30,11 @@ enum FeatureEffect {
 
 use FeatureEffect::{Always, Missing};
 
+pub const AUTO_RELOAD: &str = "auto-reload-config";
+
 /// All names that Prometheus 3.14 knows.
 const FLAGS: [(&str, FeatureEffect); 32] = [
-    ("auto-reload-config", Missing),
+    (AUTO_RELOAD, FeatureEffect::AutoReload),
     ("concurrent-rule-eval", FeatureEffect::ConcurrentRules),
     ("created-timestamp-zero-ingestion", Missing),
     ("delayed-compaction", Missing),
@@ -97,7 +101,7 @@ impl Features {
                 ));
             };
             match effect {
-                FeatureEffect::Always => {}
+                FeatureEffect::Always | FeatureEffect::AutoReload => {}
                 FeatureEffect::ConcurrentRules => out.concurrent_rules = true,
                 FeatureEffect::DelayedNameRemoval => out.engine.delayed_name_removal = true,
                 FeatureEffect::StartTimestamps => out.engine.start_timestamps = true,

@@ -4,17 +4,13 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{CommandFactory, Parser};
 use koios_flags::table::{self, Program, Treatment};
-use koios_flags::{accept, names, prometheus, thanos};
+use koios_flags::{accept, names, prometheus};
 
 use crate::settings::cli::{Cli, RunArgs};
 
 fn read(line: &str) -> Result<(String, usize), String> {
     let line = accept(line.split(' ').map(OsString::from).collect(), &Cli::command())?;
     Ok((line.args.join(OsStr::new(" ")).into_string().unwrap(), line.notes.len()))
-}
-
-fn program_name(program: &Program) -> String {
-    format!("{program:?}").replace("Frontend", "-frontend").to_lowercase()
 }
 
 fn parsed(line: &str) -> RunArgs {
@@ -91,23 +87,79 @@ fn a_flag_that_protects_passes_only_if_it_asks_for_nothing() {
 }
 
 #[test]
+fn writers_of_thanos_have_their_defaults() {
+    let receive = parsed("koios receive --tsdb.path=d --label=replica=\"0\" --receive.replication-factor=3");
+    assert_eq!(
+        (receive.storage_path, receive.roles),
+        ("d/koios-receive".into(), Some("receive,store,query".into()))
+    );
+    let ring = r#"koios receive --receive.hashrings=[{"endpoints":["b:1","a:1"]}]"#;
+    let (member, _) = read(&format!("{ring} --receive.local-endpoint=a:1")).unwrap();
+    assert!(
+        member.contains("--cluster.static-peer=a:1,b:1") && member.contains("tenant_id=default-tenant"),
+        "{member}"
+    );
+    assert_eq!(parsed("koios compact -w --objstore.config=c").roles, Some("compact,query".into()));
+    for (line, why) in [
+        (ring, "makes a router"),
+        ("koios rule --rule-file=r", "evaluated without data"),
+        ("koios compact --wait", "no bucket to compact"),
+        ("koios tools bucket rewrite --id=a", "koios bucket rewrite"),
+        ("koios tools bucket verify -r", "does not repair"),
+    ] {
+        assert!(read(line).unwrap_err().contains(why), "{line}");
+    }
+}
+
+#[test]
+fn tools_of_thanos_become_subcommands() {
+    for (line, want) in [
+        ("koios compact --objstore.config=c", "koios bucket compact --objstore.config=c --once"),
+        (
+            "koios tools bucket --objstore.config c ls -o json",
+            "koios bucket ls --objstore.config=c --output=json",
+        ),
+        ("koios tools bucket ls --objstore.config=c", "koios bucket ls --objstore.config=c --output=ids"),
+    ] {
+        assert_eq!(read(line), Ok((want.to_owned(), 0)), "{line}");
+        assert!(Cli::try_parse_from(want.split(' ')).is_ok(), "{want}");
+    }
+}
+
+/// The shortest command line of a program that is translated without a note.
+fn shortest_line(program: Program) -> String {
+    match program {
+        Program::Prometheus => "koios".to_owned(),
+        Program::Receive => "koios receive --join=a --tenants.enabled".to_owned(),
+        Program::Rule => "koios rule --join=a".to_owned(),
+        Program::RulesCheck => "koios tools rules-check".to_owned(),
+        _ => format!("koios {} --objstore.config=c", program.words()),
+    }
+}
+
+#[test]
 fn every_flag_is_treated_as_its_row_says() {
-    let mut command = Cli::command();
-    command.build();
-    let own = |name: &str| command.get_arguments().find(|arg| names(arg).any(|n| n == name));
-    for (flag, program) in table::all().flat_map(|f| f.programs.iter().map(move |p| (f, p))) {
-        let word = format!(" {}", program_name(program)).replace(" prometheus", "");
+    let mut node = Cli::command();
+    node.build();
+    for (flag, &program) in table::all().flat_map(|f| f.programs.iter().map(move |p| (f, p))) {
+        let command =
+            program.subcommand().iter().fold(&node, |parent, word| parent.find_subcommand(word).unwrap());
+        let own = |name: &str| command.get_arguments().find(|arg| names(arg).any(|n| n == name));
         let value = if flag.takes_value { " v" } else { "" };
-        let got = read(&format!("koios{word} --objstore.config=c --{}{value}", flag.name));
+        let got = read(&format!("{} --{}{value}", shortest_line(program), flag.name));
         let target = match flag.treatment {
             Treatment::Own => flag.name,
             Treatment::Renamed(to) => to.split('=').next().unwrap(),
-            Treatment::NoEffect(_) => {
-                assert_eq!(got, read(&format!("koios{word} --objstore.config=c")).map(|(line, _)| (line, 1)));
-                assert!(*program != Program::Prometheus || own(flag.name).is_none(), "{flag:?}");
+            Treatment::Translated(_) => {
+                assert!(got.is_ok() || !got.unwrap_err().contains("unknown flag"), "{flag:?}");
                 continue;
             }
-            Treatment::Protects(..) => {
+            Treatment::NoEffect(_) => {
+                assert_eq!(got, read(&shortest_line(program)).map(|(line, _)| (line, 1)), "{flag:?}");
+                assert!(program != Program::Prometheus || own(flag.name).is_none(), "{flag:?}");
+                continue;
+            }
+            Treatment::Protects(..) | Treatment::Refused(_) => {
                 assert!(got.unwrap_err().contains("cannot be ignored"), "{flag:?}");
                 continue;
             }
@@ -120,12 +172,13 @@ fn every_flag_is_treated_as_its_row_says() {
 
 fn row((programs, names, treatment): &table::FlagGroup) -> String {
     let flags: Vec<_> = names.split(' ').map(|name| format!("`--{}`", name.trim_end_matches('='))).collect();
-    let programs: Vec<_> = programs.iter().map(program_name).collect();
+    let programs: Vec<_> = programs.iter().map(|program| program.words()).collect();
     let treatment = match treatment {
         Treatment::Own => "**effect**".to_owned(),
         Treatment::Renamed(to) => format!("**effect**, as `--{to}`"),
+        Treatment::Translated(how) => format!("**effect**: {how}"),
         Treatment::NoEffect(why) => format!("accepted without effect: {why}"),
-        Treatment::Protects(why, []) => format!("**refused**: {why}"),
+        Treatment::Refused(why) | Treatment::Protects(why, []) => format!("**refused**: {why}"),
         Treatment::Protects(why, met) => format!("**refused** unless it is {}: {why}", met.join(", ")),
     };
     format!("| {} | {} | {treatment} |", flags.join(", "), programs.join(", "))
@@ -139,7 +192,7 @@ fn the_page_has_the_rows_of_the_tables() {
     ))
     .unwrap();
     let (_, tables) = page.split_once("## Flags of Prometheus").unwrap();
-    let want: Vec<String> = prometheus::FLAGS.iter().chain(thanos::FLAGS).map(row).collect();
+    let want: Vec<String> = table::groups().map(row).collect();
     let rows = tables.lines().filter(|line| line.starts_with("| `--"));
     assert!(rows.eq(&want), "docs/reference/compatible-flags.md must have these rows:\n{}", want.join("\n"));
     assert!(prometheus::OLD_FEATURES.iter().all(|(name, _)| page.contains(&format!("`{name}`"))));

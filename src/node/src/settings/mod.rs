@@ -13,6 +13,7 @@ mod flags_tests;
 pub mod operator_objects;
 pub mod pages;
 pub mod query_frontend;
+pub mod receive;
 pub mod rules;
 pub mod status_flags;
 pub mod storage;
@@ -23,12 +24,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_actors::configuration::NodeConfiguration;
+use koios_actors::configuration::{AutoReload, NodeConfiguration, SelectedConfiguration};
 use koios_cluster::join::identity::check_name;
 use koios_cluster::{KeyRing, NodeRoles};
 use koios_compact::retention::Retention;
 use koios_config::{Config, ConfigErrors, WalSync};
 use koios_http::route_prefix::RoutePrefix;
+use koios_model::SystemClock;
 use koios_model::duration::parse_duration;
 use koios_objstore::BucketConfig;
 use koios_objstore::config::flags::{bucket_yaml, read_bucket};
@@ -77,6 +79,12 @@ pub struct Settings {
     pub push_messages: Vec<koios_remote::WriteProtocol>,
     /// Endpoints outside the cluster that queries include.
     pub endpoints: Vec<EndpointSpec>,
+    /// For pushed series.
+    pub write_relabel: Vec<koios_config::RelabelRule>,
+    /// The servers that evaluate rules instead of this node.
+    pub query_apis: Option<Arc<koios_upstream::query_apis::QueryApis>>,
+    /// `None` if the files are not watched.
+    pub auto_reload: Option<AutoReload>,
 }
 
 impl Settings {
@@ -85,9 +93,7 @@ impl Settings {
     /// # Errors
     /// An error message for the terminal: what failed, where, why, and how to fix it.
     pub fn read(args: RunArgs) -> Result<Self, String> {
-        let mut config = read_config(args.config_file.as_deref()).map_err(|e| e.to_string())?;
-        let found = NodeConfiguration::select(&mut config, &args.storage_path);
-        args.sending.agent.then(|| agent::apply(&mut config)).transpose()?;
+        let (config, found) = select_config(&args)?;
         let k = &config.koios;
         // Kubernetes sets a variable for a label that the pod lacks to the empty text.
         let zone = args.zone.clone().filter(|zone| !zone.is_empty());
@@ -110,13 +116,6 @@ impl Settings {
         let bucket =
             read_bucket(bucket_file.as_deref(), inline, &args.storage_path).map_err(|e| e.to_string())?;
         let bucket_yaml = bucket_yaml(bucket_file.as_deref(), inline).map_err(|e| e.to_string())?;
-        let wal_sync = match k.storage.wal_sync {
-            WalSync::Batch => SyncMode::Batch,
-            WalSync::Interval => {
-                SyncMode::Interval(Duration::from_millis(k.storage.wal_sync_interval_ms.max(1) as u64))
-            }
-            WalSync::Os => SyncMode::Os,
-        };
         let joins = !join.is_empty() || !peers.is_empty();
         let (ring, secret) = key_ring(&args, &config, joins)?;
         let ring = Arc::new(ring);
@@ -124,6 +123,8 @@ impl Settings {
         let timeout = duration("query.timeout", &args.query_timeout, k.query.timeout_ms)?;
         let lookback_ms =
             duration("query.lookback-delta", &args.query_lookback_delta, k.query.lookback_delta_ms)?;
+        let query_apis =
+            args.query_apis.open(Duration::from_millis(timeout.max(1) as u64), &SystemClock::shared());
         Ok(Self {
             visibility: visibility(&args)?,
             tenancy: args.tenants.read(&config, &args.frontend.tenant_headers())?,
@@ -148,7 +149,10 @@ impl Settings {
             own_bucket,
             retention: storage::retention(&args, &config)?,
             endpoints: storage::endpoint_specs(&args)?,
-            wal_sync,
+            wal_sync: wal_sync(&k.storage),
+            write_relabel: args.receive.relabel_rules()?,
+            query_apis: query_apis.map_err(|e| e.to_string())?,
+            auto_reload: auto_reload(&args, &config),
             config,
             configuration: Arc::new(configuration),
             args,
@@ -234,6 +238,36 @@ impl Settings {
 pub fn read_config(named: Option<&Path>) -> Result<Config, ConfigErrors> {
     let found = || ["koios.yml", "prometheus.yml"].iter().map(Path::new).find(|p| p.exists());
     named.or_else(found).map_or_else(|| Ok(Config::default()), koios_config::load)
+}
+
+/// The configuration of the file or of the cluster, with what flags override.
+fn select_config(args: &RunArgs) -> Result<(Config, SelectedConfiguration), String> {
+    let mut config = read_config(args.config_file.as_deref()).map_err(|e| e.to_string())?;
+    let found = NodeConfiguration::select(&mut config, &args.storage_path);
+    args.overrides.apply(&mut config)?;
+    args.sending.agent.then(|| agent::apply(&mut config)).transpose()?;
+    // Other nodes go on without compaction, but this one has no other work.
+    if args.overrides.compacts_all_blocks {
+        koios_actors::compaction::policy::compaction_policy(&config).map_err(|e| e.to_string())?;
+    }
+    Ok((config, found))
+}
+
+fn auto_reload(args: &RunArgs, config: &Config) -> Option<AutoReload> {
+    let is_on =
+        args.auto_reload || args.enable_feature.iter().any(|name| name.trim() == features::AUTO_RELOAD);
+    let interval = Duration::from_millis(args.auto_reload_interval_ms.max(1000).unsigned_abs());
+    is_on.then(|| AutoReload::new(config, &args.rules.rule_files, interval))
+}
+
+fn wal_sync(storage: &koios_config::StorageSection) -> SyncMode {
+    match storage.wal_sync {
+        WalSync::Batch => SyncMode::Batch,
+        WalSync::Interval => {
+            SyncMode::Interval(Duration::from_millis(storage.wal_sync_interval_ms.max(1) as u64))
+        }
+        WalSync::Os => SyncMode::Os,
+    }
 }
 
 fn duration(flag: &str, text: &Option<String>, otherwise: i64) -> Result<i64, String> {

@@ -42,6 +42,7 @@ pub fn state(settings: &Settings, components: &NodeComponents, http: SocketAddr)
         ("promql", "type_and_unit_labels", engine.type_and_unit_labels),
         ("prometheus", "agent_mode", settings.args.sending.agent),
         ("prometheus", "server_mode", !settings.args.sending.agent),
+        ("prometheus", "auto_reload_config", settings.auto_reload.is_some()),
         ("rules", "concurrent_rule_eval", settings.features.concurrent_rules),
         (
             "otlp_receiver",

@@ -27,12 +27,16 @@ const PUBLIC_FLAGS: &str =
 /// The beginnings of the names of flags that are not listed at all.
 const UNLISTED: &str = "alert.query- endpoint-group endpoint.sd-config eval-interval grpc-client- index-cache-size labels. \
     max-time min-time no-query. query-frontend. query-range. query.cache- query.default-evaluation-interval query.limit \
-    query.tenant-label-name rule-file selector. shipper. store. zone.kubernetes-node";
+    query.tenant-label-name rule-file selector. shipper. store. zone.kubernetes-node compact. config.auto-reload deduplication. \
+    delete-delay downsampling. label query.config query.http-method query.sd-files receive. reloader. remote-write. \
+    retention. rule-query-offset tsdb. web.enable-reload";
 
 /// The listed flags of `command`, with their values from the command line, the environment or their defaults.
 pub fn from_command_line(command: &Command, matches: &ArgMatches) -> BTreeMap<String, String> {
-    let is_unlisted =
-        |name: &str| name == "objstore.config" || UNLISTED.split(' ').any(|start| name.starts_with(start));
+    let is_unlisted = |name: &str| {
+        ["objstore.config", "query"].contains(&name)
+            || UNLISTED.split(' ').any(|start| name.starts_with(start))
+    };
     let listed = command.get_arguments().filter_map(|arg| {
         let name = arg.get_long().filter(|name| !is_unlisted(name))?;
         Some((name.to_owned(), public_value(name, arg, matches).unwrap_or_else(|| Secret::MASK.to_owned())))

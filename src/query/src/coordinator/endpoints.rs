@@ -4,6 +4,7 @@
 //! lately or is strict is reported as missing for times that have no copy elsewhere (`endpoint_copies`), another one is
 //! left out. Their series are merged with the cluster's
 //! own, and lose the external labels that they share with the cluster's own data, as the cluster's blocks do.
+//! The servers of `remote_read:` are endpoints too, for series only.
 //! Gossip and fragments do not concern them: an endpoint is asked once, for
 //! all its data. Limits: the query's bytes, series and timeout.
 
@@ -99,10 +100,11 @@ fn without_shared_matchers(request: &SeriesRequest, home: &Labels) -> Option<Ser
 }
 
 /// Whether `tenant_id` names the tenant of the endpoint's series. For a sidecar only an external label does, as in the
-/// blocks that it uploads. Without one, all belongs to the default tenant.
+/// blocks that it uploads. Without one, and in remote read, all belongs to the default tenant.
 fn names_tenants(endpoint: &Endpoint) -> bool {
     let mut sets = endpoint.info.iter().flat_map(|info| &info.label_sets);
-    endpoint.sidecar.is_none() || sets.any(|set| set.get(BLOCK_LABEL).is_some())
+    (endpoint.sidecar.is_none() && endpoint.client.remote_source().is_none())
+        || sets.any(|set| set.get(BLOCK_LABEL).is_some())
 }
 
 /// Says the restriction to tenants in the terms of an endpoint. Returns whether it may have data of them.
@@ -117,7 +119,26 @@ fn translate_tenants(endpoint: &Endpoint, matchers: &mut Vec<Matcher>) -> bool {
 
 fn missing_range(range: (i64, i64), endpoint: &Endpoint, reason: String) -> MissingRange {
     let ((from, until), holders) = (range, vec![endpoint.display_name()]);
-    MissingRange { from, until, holders, reason, remedy: Remedy::CheckEndpoint }
+    let is_history = endpoint.client.remote_source().is_some_and(|source| !source.reads_recent());
+    let remedy = if is_history { Remedy::CheckHistory } else { Remedy::CheckEndpoint };
+    MissingRange { from, until, holders, reason, remedy }
+}
+
+/// The request to a server of `remote_read:`, if the select concerns it.
+fn remote_request(
+    endpoint: &Arc<Endpoint>,
+    mut request: SeriesRequest,
+    own: &Labels,
+    label_mode: ExternalLabelMode,
+) -> Option<EndpointRequest> {
+    if !translate_tenants(endpoint, &mut request.matchers) {
+        return None;
+    }
+    let added = endpoint.client.remote_source()?.narrow(&mut request, own)?;
+    let home =
+        if matches!(label_mode, ExternalLabelMode::WithoutClusterLabels) { added } else { Labels::empty() };
+    let (endpoint, info) = (endpoint.clone(), endpoint.info.clone()?);
+    Some(EndpointRequest { endpoint, info, request, home, partly: PartlySharedLabels::default() })
 }
 
 /// Time ranges that only absent endpoints may have.
@@ -194,6 +215,9 @@ fn matching_endpoints(
             _ => {}
         }
     }
+    let remotes = endpoints.remote_reads();
+    let remotes = remotes.iter().filter(|e| !select.outside.skips_remote_read && wanted(e.client.address()));
+    found.requests.extend(remotes.filter_map(|e| remote_request(e, request.clone(), own, select.label_mode)));
     found
 }
 
@@ -241,7 +265,7 @@ pub(super) fn forward_path(endpoints: &EndpointSet, via: &[String]) -> Option<Ve
 /// Whether a select concerns any endpoint.
 pub(crate) fn has_matching_endpoint(endpoints: &EndpointSet, own: &Labels, select: &SelectParams) -> bool {
     // Most clusters have no endpoints, and every select checks this.
-    if endpoints.is_empty() {
+    if endpoints.is_empty() && endpoints.remote_reads().is_empty() {
         return false;
     }
     let found = matching_endpoints(endpoints, own, select, true);
@@ -277,7 +301,7 @@ pub(crate) async fn select_series(
     let calls = requests.iter().map(|a| endpoints.while_responding(&a.endpoint, a.series(&wanted, &cost)));
     let (mut answers, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
     for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
-        let Some(mut series) = collect_result(response, select, &a.endpoint, &mut gaps, &mut absent) else {
+        let Some(mut series) = collect_result(response, a, &mut gaps, &mut absent) else {
             continue;
         };
         answering.push(a.info.clone());
@@ -302,18 +326,21 @@ pub(crate) async fn select_series(
 /// Collects results. Warnings become missing ranges; endpoints that fail are absent.
 fn collect_result<T>(
     response: Result<WithWarnings<T>, tonic::Status>,
-    select: &SelectParams,
-    endpoint: &Arc<Endpoint>,
+    EndpointRequest { endpoint, request, .. }: &EndpointRequest,
     gaps: &mut Vec<MissingRange>,
     absent: &mut Vec<(Arc<Endpoint>, String)>,
 ) -> Option<Vec<T>> {
+    let range = (request.mint, request.maxt);
     match response {
         Ok(response) => {
-            let range = (select.mint, select.maxt);
             gaps.extend(
                 response.warnings.into_iter().map(|w| missing_range(range, endpoint, format!("warns: {w}"))),
             );
             Some(response.found)
+        }
+        Err(e) if endpoint.client.remote_source().is_some() => {
+            gaps.push(missing_range(range, endpoint, format!("cannot be read: {}", e.message())));
+            None
         }
         Err(e) => {
             absent.push((endpoint.clone(), e.message().to_owned()));
@@ -331,7 +358,7 @@ pub(crate) async fn label_values(
     catalogue: &CatalogueView,
 ) -> (Vec<String>, Vec<MissingRange>) {
     let EndpointRequests { mut requests, mut absent } = matching_endpoints(endpoints, own, select, true);
-    requests.retain(|a| a.home.get(name).is_none());
+    requests.retain(|a| a.home.get(name).is_none() && a.endpoint.client.remote_source().is_none());
     let calls = requests.iter().map(|a| {
         endpoints.while_responding(
             &a.endpoint,
@@ -340,7 +367,7 @@ pub(crate) async fn label_values(
     });
     let (mut all, mut answering, mut gaps) = (Vec::new(), Vec::new(), Vec::new());
     for (response, a) in join_all(calls).await.into_iter().zip(&requests) {
-        let found = collect_result(response, select, &a.endpoint, &mut gaps, &mut absent);
+        let found = collect_result(response, a, &mut gaps, &mut absent);
         let Some(found) = found else { continue };
         answering.push(a.info.clone());
         let shown = |w: &String| a.partly.shows(name, w) && (!name.is_empty() || a.home.get(w).is_none());

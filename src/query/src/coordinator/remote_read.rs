@@ -11,6 +11,7 @@ use crate::coordinator::select::SelectResult;
 use crate::request::error::QueryError;
 use crate::request::fragment::SeriesForm;
 use crate::request::missing_range::MissingRange;
+use crate::request::query_options::EndpointOptions;
 use crate::request::select_params::SelectParams;
 use crate::samples::merge::MergedList;
 use crate::samples::sample_reader::{SampleReader, read_options};
@@ -56,6 +57,7 @@ impl Querier {
         let select = SelectParams {
             bytes_max: bytes_max.min(limits.fetch_bytes_max),
             max_resolution_ms: PREFER_RAW,
+            outside: EndpointOptions { skips_remote_read: true, ..EndpointOptions::default() },
             reader: SampleReader {
                 options,
                 replica_labels: limits.replica_labels.clone(),

@@ -18,6 +18,8 @@ pub enum Remedy {
     RecoverWal,
     /// A node has more requests than it can serve.
     ReduceLoad,
+    /// A server of `remote_read:` that is asked only for the past has to be reached again. Rules do not wait for it.
+    CheckHistory,
     /// An endpoint outside the cluster or a Prometheus has to be started or reached again.
     CheckEndpoint,
     /// A node runs but does not respond.
@@ -91,7 +93,7 @@ impl MissingRange {
                     .to_owned()
             }
             Remedy::ReduceLoad => REDUCE_LOAD.to_owned(),
-            Remedy::CheckEndpoint => format!("start {any} again, or check the network to it"),
+            Remedy::CheckEndpoint | Remedy::CheckHistory => format!("start {any} again, or check the network to it"),
             Remedy::CheckNode => format!("check whether {any} is overloaded, and the network to it"),
             Remedy::StartNode => {
                 let name = if let [one] = &self.holders[..] { one } else { "NAME" };

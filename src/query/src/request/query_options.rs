@@ -21,6 +21,9 @@ pub struct EndpointOptions {
     pub stores: Arc<[Vec<Matcher>]>,
     /// Koios clusters that forwarded the request.
     pub via: Vec<String>,
+    /// Leaves out the servers of `remote_read:`. Requests for samples from other servers set it: remote read cannot
+    /// say where a request has been, so two servers that read each other would pass it back and forth.
+    pub skips_remote_read: bool,
 }
 
 /// The coarsest resolution that a query may read.
@@ -65,6 +68,8 @@ pub struct QueryOptions {
     pub has_external_labels: bool,
     /// Koios clusters that forwarded the request.
     pub via: Vec<String>,
+    /// As `EndpointOptions::skips_remote_read`.
+    pub skips_remote_read: bool,
     /// Whose data is read. `None` is the default tenant on a node with tenants, and all data on others.
     pub tenants: Option<TenantScope>,
 }
@@ -78,7 +83,11 @@ impl QueryOptions {
 
     /// The options for endpoints beside the cluster.
     pub(crate) fn endpoint_options(&self) -> EndpointOptions {
-        EndpointOptions { stores: self.stores.as_slice().into(), via: self.via.clone() }
+        EndpointOptions {
+            stores: self.stores.as_slice().into(),
+            via: self.via.clone(),
+            skips_remote_read: self.skips_remote_read,
+        }
     }
 
     /// The view without nodes that are left out, and whether this node is one of them. This node stays in the view;

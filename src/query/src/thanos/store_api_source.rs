@@ -58,7 +58,11 @@ impl StoreApiSource {
         let select = SelectParams {
             max_resolution_ms: request.max_resolution_ms,
             label_mode: ExternalLabelMode::All,
-            outside: EndpointOptions { via: request.via, ..EndpointOptions::default() },
+            outside: EndpointOptions {
+                via: request.via,
+                skips_remote_read: true,
+                ..EndpointOptions::default()
+            },
             ..self.querier.select_within_limits(
                 "storeapi".to_owned(),
                 request.matchers,

@@ -23,7 +23,7 @@ use crate::histogram;
 use koios_model::protobuf::{FieldIter, FieldValue, ProtobufError, varint};
 
 /// Maximum length of a frame, in bytes. Prometheus sends frames of 1 MiB, and longer ones only for a single long chunk.
-const FRAME_BYTES_MAX: usize = 64 << 20;
+pub const FRAME_BYTES_MAX: usize = 64 << 20;
 /// Maximum length of the varint with the length of such a frame, in bytes.
 const LENGTH_BYTES_MAX: usize = 5;
 /// Maximum number of labels of a series.
@@ -90,14 +90,28 @@ pub fn encode_request(query: &ReadQuery, wanted: ResponseType) -> Vec<u8> {
 pub struct FrameReader {
     waiting: BytesMut,
     limits: ReadResponseLimits,
+    frame_bytes_max: usize,
     bytes: u64,
+    memory_bytes: u64,
     found: Vec<SeriesChunks>,
 }
 
 impl FrameReader {
     /// A reader for a new response.
     pub fn new(limits: ReadResponseLimits) -> Self {
-        Self { waiting: BytesMut::new(), limits, bytes: 0, found: Vec::new() }
+        let (waiting, bytes, memory_bytes, found) = Default::default();
+        Self { waiting, limits, frame_bytes_max: FRAME_BYTES_MAX, bytes, memory_bytes, found }
+    }
+
+    /// Refuses frames that are longer than this, bytes.
+    #[must_use]
+    pub fn with_frame_limit(self, frame_bytes_max: usize) -> Self {
+        Self { frame_bytes_max, ..self }
+    }
+
+    /// Memory that the response has taken so far, with labels and lists, bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 
     /// Takes the next piece of the response and returns the number of sample bytes in it.
@@ -106,6 +120,7 @@ impl FrameReader {
     /// When it is damaged or exceeds a limit.
     pub fn push(&mut self, piece: &[u8]) -> Result<u64, ReadResponseError> {
         self.waiting.extend_from_slice(piece);
+        self.memory_bytes += piece.len() as u64;
         let before = self.bytes;
         while let Some(message) = self.frame()? {
             self.add_series(&message)?;
@@ -139,8 +154,11 @@ impl FrameReader {
             return if long { Err("the length of a frame".into()) } else { Ok(None) };
         }
         let len = varint(&mut rest)? as usize;
-        if len > FRAME_BYTES_MAX {
-            return Err(ReadResponseError::Broken(format!("a frame of {len} bytes")));
+        if len > self.frame_bytes_max {
+            return Err(ReadResponseError::TooMuch {
+                what: "bytes in a frame",
+                max: self.frame_bytes_max as u64,
+            });
         }
         let head = self.waiting.len() - rest.len();
         if rest.len() < 4 + len {
@@ -163,6 +181,8 @@ impl FrameReader {
             }
             let series = chunked(message, value.bytes()?)?;
             self.bytes += series.chunks.iter().map(|c| c.data.len() as u64).sum::<u64>();
+            let lists = size_of::<SeriesChunks>() + size_of::<Chunk>() * series.chunks.capacity();
+            self.memory_bytes += (lists + series.labels.heap_bytes()) as u64;
             add(&mut self.found, series, &self.limits)?;
             if self.bytes > self.limits.bytes {
                 return Err(ReadResponseError::TooMuch { what: "bytes", max: self.limits.bytes });
@@ -267,7 +287,7 @@ fn sampled(message: &[u8], mut parts: usize) -> Result<SeriesChunks, ReadRespons
     let mut fields = FieldIter::of(message);
     while let Some((number, value)) = fields.next()? {
         match number {
-            1 => labels.push(label(value)?),
+            1 if labels.len() <= LABELS_MAX => labels.push(label(value)?),
             2 => {
                 let (t, v, _) = read_sample(value.bytes()?)?;
                 columns.push(t, v);

@@ -8,8 +8,9 @@ use koios_tenant::{Tenancy, TenantAccess, TenantError};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// Health and reflection show no data. Only nodes may call peers, and their requests are restricted already.
-const WITHOUT_TENANTS: [&str; 2] = ["/grpc.", "/koios.peer."];
+/// Health and reflection show no data. Only nodes may call peers, and their requests are restricted already. A
+/// router names the tenant in its message, so `koios_http::router_writes` checks it.
+const WITHOUT_TENANTS: [&str; 3] = ["/grpc.", "/koios.peer.", "/thanos.WriteableStore/"];
 /// Services that keep tenants apart.
 const FOR_TENANTS: [&str; 4] =
     ["/thanos.Store/", "/thanos.info.Info/", "/thanos.Query/", koios_otlp::GRPC_METHOD];

@@ -9,6 +9,7 @@
 //! loop.
 
 mod error;
+pub mod remote_source;
 pub mod sidecars;
 pub mod spec;
 
@@ -19,12 +20,13 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use koios_dns::AddressBook;
-use koios_model::Clock;
+use koios_model::{Clock, Reloadable};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 pub use crate::endpoints::error::EndpointError;
+use crate::endpoints::remote_source::RemoteSource;
 use crate::endpoints::sidecars::{ClusterPeer, SidecarRegistry};
 use crate::endpoints::spec::{EndpointSpec, EndpointTls, read_targets};
 use crate::own_blocks::ClusterIdentity;
@@ -65,6 +67,7 @@ impl Endpoint {
     pub fn display_name(&self) -> String {
         match &self.sidecar {
             Some(node) => format!("the Prometheus of sidecar {node}"),
+            None if self.client.remote_source().is_some() => format!("remote_read {}", self.client.address()),
             None => format!("endpoint {}", self.client.address()),
         }
     }
@@ -94,6 +97,7 @@ pub struct EndpointSet {
     names: Mutex<ResolvedNames>,
     address_book: AddressBook,
     sidecars: SidecarRegistry,
+    remote_reads: Reloadable<Arc<[Arc<Endpoint>]>>,
     /// Allows one refresh at a time.
     change_lock: tokio::sync::Mutex<()>,
     view: watch::Sender<Arc<EndpointMap>>,
@@ -116,6 +120,7 @@ impl EndpointSet {
             names: Mutex::default(),
             address_book: AddressBook::default(),
             sidecars: SidecarRegistry::default(),
+            remote_reads: Reloadable::default(),
             change_lock: tokio::sync::Mutex::default(),
             view: watch::Sender::default(),
             clock,
@@ -131,6 +136,16 @@ impl EndpointSet {
     /// Sets this node's own sidecar.
     pub fn set_local_sidecar(&self, me: ClusterPeer, source: Arc<dyn SidecarSource>) {
         self.sidecars.set_local(me, source);
+    }
+
+    /// Replaces the servers that are asked by remote read.
+    pub fn set_remote_reads(&self, sources: Vec<Arc<dyn RemoteSource>>) {
+        self.remote_reads.set(sources.into_iter().map(Endpoint::of_remote).map(Arc::new).collect());
+    }
+
+    /// The servers that are asked by remote read. `view` and `is_empty` leave them out, because they are not checked.
+    pub fn remote_reads(&self) -> Arc<[Arc<Endpoint>]> {
+        self.remote_reads.get()
     }
 
     /// Sets what proves to peers that a request comes from this cluster.

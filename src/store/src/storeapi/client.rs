@@ -21,6 +21,7 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status, Streaming};
 
 use crate::endpoints::EndpointError;
+use crate::endpoints::remote_source::RemoteSource;
 use crate::served_block::REPLICA_LABEL;
 use crate::storeapi::api_resources::{ApiResource, ApiResourceRequest};
 use crate::storeapi::series_frames::{aggregates_to_pb, chunk_from_pb, labels_from_pb};
@@ -38,6 +39,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const BATCH: i64 = 64;
 /// Maximum number of messages in a response with API resources.
 const RESOURCE_MESSAGES_MAX: usize = 100_000;
+const ONLY_SERIES: &str = "remote read has only series";
 /// Metadata key that marks a Koios endpoint.
 pub const KOIOS_HEADER: &str = "x-koios";
 
@@ -148,6 +150,7 @@ enum EndpointTransport {
     /// The sidecar of the peer at the other end of the connection.
     SidecarOfPeer(Channel),
     LocalSidecar(Arc<dyn SidecarSource>),
+    RemoteRead(Arc<dyn RemoteSource>),
 }
 
 /// Client of one endpoint.
@@ -211,6 +214,19 @@ impl EndpointClient {
         Self { address: address.to_owned(), transport: EndpointTransport::LocalSidecar(source), signer: None }
     }
 
+    pub(crate) fn remote_read(source: Arc<dyn RemoteSource>) -> Self {
+        Self {
+            address: source.name().to_owned(),
+            transport: EndpointTransport::RemoteRead(source),
+            signer: None,
+        }
+    }
+
+    /// The server, if it is asked by remote read.
+    pub fn remote_source(&self) -> Option<&dyn RemoteSource> {
+        if let EndpointTransport::RemoteRead(source) = &self.transport { Some(&**source) } else { None }
+    }
+
     /// Address of the endpoint.
     pub fn address(&self) -> &str {
         &self.address
@@ -225,6 +241,7 @@ impl EndpointClient {
             EndpointTransport::Grpc(channel) => (channel, false),
             EndpointTransport::SidecarOfPeer(channel) => (channel, true),
             EndpointTransport::LocalSidecar(source) => return with_timeout(timeout, source.info()).await,
+            EndpointTransport::RemoteRead(_) => return Err(Status::unimplemented(ONLY_SERIES)),
         };
         let mut client = InfoClient::new(channel.clone());
         let response = with_timeout(timeout, client.info(self.sign(InfoRequest {}, &[], timeout))).await?;
@@ -273,6 +290,9 @@ impl EndpointClient {
             EndpointTransport::Grpc(channel) | EndpointTransport::SidecarOfPeer(channel) => channel,
             EndpointTransport::LocalSidecar(source) => {
                 return read_local_sidecar(&**source, request, limits).await;
+            }
+            EndpointTransport::RemoteRead(source) => {
+                return source.series(request, limits).await.map_err(|e| Status::unavailable(e.to_string()));
             }
         };
         let call = pb::SeriesRequest {
@@ -351,6 +371,7 @@ impl EndpointClient {
             EndpointTransport::LocalSidecar(source) => {
                 return with_timeout(timeout, source.label_values(request.clone(), name)).await;
             }
+            EndpointTransport::RemoteRead(_) => return Err(Status::unimplemented(ONLY_SERIES)),
         };
         let mut client = StoreClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         let matchers = matchers_to_pb(&request.matchers);
@@ -383,6 +404,7 @@ impl EndpointClient {
             EndpointTransport::LocalSidecar(source) => {
                 return with_timeout(timeout, source.fetch(request, via.to_vec())).await;
             }
+            EndpointTransport::RemoteRead(_) => return Err(Status::unimplemented(ONLY_SERIES)),
         };
         with_timeout(timeout, self.fetch_resource(channel, request, via, timeout)).await
     }

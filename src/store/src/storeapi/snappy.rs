@@ -3,7 +3,7 @@
 //! tonic supports only a fixed set of encodings. So a wrapper around a service decompresses the messages
 //! before tonic sees them: it splits a request into its frames (flag, length, message) and passes them on
 //! uncompressed. Responses are not compressed, which gRPC allows. Limit: `MESSAGE_MAX` bytes per message,
-//! compressed and uncompressed.
+//! compressed and uncompressed; `WRITE_MESSAGE_MAX` for forwarded samples.
 
 use std::io::Read;
 use std::pin::Pin;
@@ -19,6 +19,10 @@ use tonic::server::NamedService;
 
 /// Maximum message size, bytes. Services may have lower limits.
 const MESSAGE_MAX: usize = 4 << 20;
+/// The same for the samples that a router of Thanos Receive forwards. It is the limit of remote write.
+pub const WRITE_MESSAGE_MAX: usize = 32 << 20;
+/// The service that takes these.
+pub const WRITE_SERVICE: &str = "thanos.WriteableStore";
 /// Size of flag and length, bytes.
 const HEAD: usize = 5;
 const ENCODING: &str = "grpc-encoding";
@@ -31,7 +35,7 @@ impl<S: NamedService> NamedService for SnappyService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S: Service<Request<Body>>> Service<Request<Body>> for SnappyService<S> {
+impl<S: Service<Request<Body>> + NamedService> Service<Request<Body>> for SnappyService<S> {
     type Response = S::Response;
     type Error = S::Error;
     type Future = S::Future;
@@ -43,7 +47,9 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for SnappyService<S> {
     fn call(&mut self, mut request: Request<Body>) -> S::Future {
         if request.headers().get(ENCODING).is_some_and(|e| e == "snappy") {
             request.headers_mut().remove(ENCODING);
-            request = request.map(|packed| Body::new(DecompressedBody { packed, came: BytesMut::new() }));
+            let max = if S::NAME == WRITE_SERVICE { WRITE_MESSAGE_MAX } else { MESSAGE_MAX };
+            request =
+                request.map(|packed| Body::new(DecompressedBody { packed, came: BytesMut::new(), max }));
         }
         self.0.call(request)
     }
@@ -53,6 +59,8 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for SnappyService<S> {
 struct DecompressedBody {
     packed: Body,
     came: BytesMut,
+    /// Maximum size of a message, bytes.
+    max: usize,
 }
 
 impl http_body::Body for DecompressedBody {
@@ -63,8 +71,9 @@ impl http_body::Body for DecompressedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let max = self.max;
         loop {
-            if let Some(message) = next(&mut self.came).transpose() {
+            if let Some(message) = next(&mut self.came, max).transpose() {
                 return Poll::Ready(Some(message.map(Frame::data)));
             }
             match ready!(Pin::new(&mut self.packed).poll_frame(cx)).transpose()?.map(Frame::into_data) {
@@ -81,12 +90,12 @@ impl http_body::Body for DecompressedBody {
 }
 
 /// The next complete message, framed and uncompressed.
-fn next(came: &mut BytesMut) -> Result<Option<Bytes>, Status> {
+fn next(came: &mut BytesMut, max: usize) -> Result<Option<Bytes>, Status> {
     let Some((&[flag, a, b, c, d], _)) = came.split_first_chunk::<HEAD>() else { return Ok(None) };
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
-    if length > MESSAGE_MAX {
+    if length > max {
         return Err(Status::resource_exhausted(format!(
-            "the message has {length} bytes; the limit is {MESSAGE_MAX}"
+            "the message has {length} bytes; the limit is {max}"
         )));
     }
     if came.len() < HEAD + length {
@@ -98,12 +107,11 @@ fn next(came: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     }
     message.advance(HEAD);
     let mut plain = Vec::new();
-    let unpacked =
-        snap::read::FrameDecoder::new(&message[..]).take(MESSAGE_MAX as u64 + 1).read_to_end(&mut plain);
+    let unpacked = snap::read::FrameDecoder::new(&message[..]).take(max as u64 + 1).read_to_end(&mut plain);
     unpacked.map_err(|e| Status::internal(format!("a message is not snappy: {e}")))?;
-    if plain.len() > MESSAGE_MAX {
+    if plain.len() > max {
         return Err(Status::resource_exhausted(format!(
-            "the decompressed message has more than {MESSAGE_MAX} bytes"
+            "the decompressed message has more than {max} bytes"
         )));
     }
     let mut framed = BytesMut::with_capacity(HEAD + plain.len());
@@ -136,7 +144,7 @@ mod tests {
             let (mut came, mut got) = (BytesMut::new(), Vec::new());
             for piece in bytes.chunks(size) {
                 came.extend_from_slice(piece);
-                while let Some(message) = next(&mut came).unwrap() {
+                while let Some(message) = next(&mut came, MESSAGE_MAX).unwrap() {
                     got.push(message.to_vec());
                 }
             }
@@ -146,7 +154,7 @@ mod tests {
 
     #[test]
     fn what_is_too_large_or_no_snappy_is_refused() {
-        let refused = |bytes: Vec<u8>| next(&mut BytesMut::from(&bytes[..])).unwrap_err().code();
+        let refused = |bytes: Vec<u8>| next(&mut BytesMut::from(&bytes[..]), MESSAGE_MAX).unwrap_err().code();
         assert_eq!(refused(framed(1, b"not snappy")), tonic::Code::Internal);
         assert_eq!(refused(vec![1, 255, 0, 0, 0]), tonic::Code::ResourceExhausted);
         assert_eq!(refused(framed(1, &packed(&vec![0; MESSAGE_MAX + 1]))), tonic::Code::ResourceExhausted);

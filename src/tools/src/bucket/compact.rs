@@ -30,9 +30,11 @@ use koios_model::size::{format_size, parse_size};
 use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
 use koios_objstore::Bucket;
 use koios_scheduler::ComputePool;
+use koios_store::BlockSelector;
 use tokio::runtime::Handle;
 
 use crate::ToolResult;
+use crate::bucket::selector::SelectorArgs;
 use crate::bucket::{self, BucketArgs};
 use crate::progress::Progress;
 use crate::write_line;
@@ -64,15 +66,13 @@ pub struct CompactArgs {
     /// Time between marking a block for deletion and deleting it. 0s: delete immediately.
     #[arg(long, value_name = "DURATION", default_value = "48h")]
     delete_delay: String,
-    /// Retention of raw samples. 0d: no limit.
-    #[arg(long = "retention.resolution-raw", value_name = "DURATION", default_value = "0d")]
-    retention_raw: String,
-    /// Retention of samples with 5m resolution. 0d: no limit.
-    #[arg(long = "retention.resolution-5m", value_name = "DURATION", default_value = "0d")]
-    retention_5m: String,
-    /// Retention of samples with 1h resolution. 0d: no limit.
-    #[arg(long = "retention.resolution-1h", value_name = "DURATION", default_value = "0d")]
-    retention_1h: String,
+    #[command(flatten)]
+    retention: RetentionArgs,
+    /// Overlapping blocks are always merged. The flag is taken because Thanos needs it for that.
+    #[arg(long = "compact.enable-vertical-compaction")]
+    _vertical: bool,
+    #[command(flatten)]
+    blocks: SelectorArgs,
     /// Disable downsampling.
     #[arg(long = "downsampling.disable")]
     downsampling_disable: bool,
@@ -102,6 +102,31 @@ pub struct CompactArgs {
     bucket: BucketArgs,
 }
 
+/// The retention of each resolution.
+#[derive(Args, Debug)]
+struct RetentionArgs {
+    /// Retention of raw samples. 0d: no limit.
+    #[arg(long = "retention.resolution-raw", value_name = "DURATION", default_value = "0d")]
+    retention_raw: String,
+    /// Retention of samples with 5m resolution. 0d: no limit.
+    #[arg(long = "retention.resolution-5m", value_name = "DURATION", default_value = "0d")]
+    retention_5m: String,
+    /// Retention of samples with 1h resolution. 0d: no limit.
+    #[arg(long = "retention.resolution-1h", value_name = "DURATION", default_value = "0d")]
+    retention_1h: String,
+}
+
+impl RetentionArgs {
+    /// As `CompactionPolicy::retention_ms`.
+    fn read(&self) -> ToolResult<[i64; 3]> {
+        Ok([
+            duration_ms("retention.resolution-raw", &self.retention_raw)?,
+            duration_ms("retention.resolution-5m", &self.retention_5m)?,
+            duration_ms("retention.resolution-1h", &self.retention_1h)?,
+        ])
+    }
+}
+
 impl CompactArgs {
     fn policy(&self) -> ToolResult<CompactionPolicy> {
         let size = &self.block_max_index_size;
@@ -114,11 +139,7 @@ impl CompactArgs {
                 duration_ms("downsampling.5m-min-block-duration", &self.downsampling_5m_min_block)?,
                 duration_ms("downsampling.1h-min-block-duration", &self.downsampling_1h_min_block)?,
             ],
-            retention_ms: [
-                duration_ms("retention.resolution-raw", &self.retention_raw)?,
-                duration_ms("retention.resolution-5m", &self.retention_5m)?,
-                duration_ms("retention.resolution-1h", &self.retention_1h)?,
-            ],
+            retention_ms: self.retention.read()?,
             delete_delay_ms: duration_ms("delete-delay", &self.delete_delay)?,
             index_bytes_max: size / 20 * 19,
             ..CompactionPolicy::default()
@@ -139,6 +160,8 @@ fn duration_ms(flag: &str, text: &str) -> ToolResult<i64> {
 /// Compaction job for one bucket.
 struct CompactRun {
     policy: CompactionPolicy,
+    /// Other blocks are left alone.
+    selector: BlockSelector,
     consistency_ms: i64,
     dry_run: bool,
     /// Directory for temporary files.
@@ -153,6 +176,7 @@ pub(crate) async fn run(args: CompactArgs, out: &mut dyn Write) -> ToolResult {
     let clock = SystemClock::shared();
     let job = CompactRun {
         policy: args.policy()?,
+        selector: args.blocks.read()?,
         consistency_ms: duration_ms("consistency-delay", &args.consistency_delay)?,
         dry_run: args.dry_run,
         scratch: args.data_dir.clone().unwrap_or_else(|| args.bucket.storage_path.join("compact")),
@@ -164,7 +188,8 @@ pub(crate) async fn run(args: CompactArgs, out: &mut dyn Write) -> ToolResult {
 
 async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &mut dyn Write) -> ToolResult {
     let policy = job.policy;
-    let snapshot = BucketScanner::new(bucket.clone(), clock.clone(), job.consistency_ms).scan().await?;
+    let mut snapshot = BucketScanner::new(bucket.clone(), clock.clone(), job.consistency_ms).scan().await?;
+    snapshot.blocks.retain(|_, block| job.selector.matches(&block.meta, clock.now_ms()));
     bucket::print_damaged(&snapshot.damaged);
     let steps = planned(&policy, &snapshot, &*clock);
     if job.dry_run {

@@ -8,16 +8,16 @@ use koios_store::BlockSelector;
 /// Flags that select blocks.
 #[derive(Args, Clone, Debug, Default)]
 pub struct SelectorArgs {
-    /// File with relabel rules (keep, drop, hashmod) that select blocks of Thanos by external labels and __block_id.
+    /// File with relabel rules (keep, drop, hashmod) that select blocks by external labels and __block_id.
     #[arg(long = "selector.relabel-config-file", value_name = "FILE")]
     pub selector_file: Option<PathBuf>,
     /// The same as YAML text instead of a file.
     #[arg(long = "selector.relabel-config", value_name = "YAML", conflicts_with = "selector_file")]
     pub selector: Option<String>,
-    /// Do not read blocks of Thanos that end before this time: RFC 3339, or relative to now, e.g. -2w.
+    /// Leave out blocks that end before this time: RFC 3339, or relative to now, e.g. -2w. Queries leave out none of Koios.
     #[arg(long = "min-time", value_name = "TIME")]
     pub min_time: Option<String>,
-    /// Do not read blocks of Thanos that begin after this time.
+    /// Leave out blocks that begin after this time.
     #[arg(long = "max-time", value_name = "TIME")]
     pub max_time: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! Prints blocks as table rows.
 //!
 //! The columns have the same names as in `thanos tools bucket inspect`. Formats: a padded table, CSV (RFC
-//! 4180), or one meta.json per line.
+//! 4180) with commas or tabs, or one meta.json or id per line.
 
 use std::io::Write;
 
@@ -85,9 +85,11 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
                 lines.push(serde_json::to_string(&*block.meta)?);
             }
         }
-        OutputFormat::Csv => {
-            lines.push(csv(&header));
-            lines.extend(found.iter().map(|block| csv(&row(block))));
+        OutputFormat::Ids => lines.extend(found.iter().map(|block| block.meta.ulid.to_string())),
+        OutputFormat::Csv | OutputFormat::Tsv => {
+            let separator = if output == OutputFormat::Csv { ',' } else { '\t' };
+            lines.push(separated(&header, separator));
+            lines.extend(found.iter().map(|block| separated(&row(block), separator)));
         }
         OutputFormat::Wide | OutputFormat::Table => {
             let rows: Vec<_> = std::iter::once(header).chain(found.iter().map(row)).collect();
@@ -103,9 +105,13 @@ pub(super) fn write(found: &[ListedBlock], output: OutputFormat, out: &mut dyn W
     lines.iter().try_for_each(|line| crate::write_line(out, line))
 }
 
-fn csv(row: &[String; 13]) -> String {
+fn separated(row: &[String; 13], separator: char) -> String {
     let cell = |c: &String| {
-        if c.contains([',', '"', '\n', '\r']) { format!("\"{}\"", c.replace('"', "\"\"")) } else { c.clone() }
+        if c.contains([separator, '"', '\n', '\r']) {
+            format!("\"{}\"", c.replace('"', "\"\""))
+        } else {
+            c.clone()
+        }
     };
-    row.iter().map(cell).collect::<Vec<_>>().join(",")
+    row.iter().map(cell).collect::<Vec<_>>().join(&separator.to_string())
 }

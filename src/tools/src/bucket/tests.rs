@@ -163,3 +163,29 @@ async fn parts_of_compaction_are_shown_before_they_are_done() {
     let (done, output) = ran(dir.path(), &["downsample", "--no-dry-run"]).await;
     assert!(done.is_ok() && output.contains("0 blocks downsampled"), "{done:?} {output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chosen_blocks_are_copied_uploaded_and_expired() {
+    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    (1..=3).for_each(|n| drop(write(dir.path(), n, 0..7_200_000, &[])));
+    std::fs::create_dir(other.path().join("bucket")).unwrap();
+    let ids = async |data: &std::path::Path, flag: &str| ran(data, &["ls", "--output=ids", flag]).await.1;
+    let to = format!(
+        "--objstore-to.config={{type: FILESYSTEM, config: {{directory: {:?}}}}}",
+        other.path().join("bucket")
+    );
+    let replicate = ["replicate", &to, "--single-run", "--matcher=cluster=\"us\""];
+    assert!(ran(dir.path(), &replicate).await.1.ends_with("1 blocks copied, 0 were there\n"));
+    assert_eq!(ran(dir.path(), &replicate).await.1, "0 blocks copied, 1 were there\n");
+    assert_eq!(ids(other.path(), "--exclude-delete").await, format!("{}\n", id(3)));
+
+    let path = format!("--path={}", dir.path().join("bucket").display());
+    let (done, output) = ran(other.path(), &["upload-blocks", &path, "--label=cluster=\"new\""]).await;
+    assert!(done.is_ok() && output.ends_with("2 blocks uploaded\n"), "{done:?} {output}");
+    let new = "--selector.relabel-config=[{action: keep, source_labels: [cluster], regex: new}]";
+    assert_eq!(ids(other.path(), new).await, format!("{}\n{}\n", id(1), id(2)));
+    assert_eq!(ran(other.path(), &["verify", &format!("--id={}", id(1))]).await.0, Ok(()));
+
+    ran(other.path(), &["retention", "--retention.resolution-raw=1d", new, "--no-dry-run"]).await.0.unwrap();
+    assert_eq!(ids(other.path(), "--exclude-delete").await, format!("{}\n", id(3)));
+}

@@ -13,7 +13,7 @@ use koios_block::{Block, BlockMeta};
 use koios_model::BlockId;
 use koios_objstore::{Bucket, block_transfer};
 
-use super::{ListedBlock, MarkArg};
+use super::ListedBlock;
 use crate::ToolResult;
 use crate::progress::Progress;
 use crate::write_line;
@@ -40,7 +40,7 @@ pub(super) async fn run(
     }
     drop(progress);
     let _ = std::fs::remove_dir(scratch);
-    let kept = found.iter().filter(|block| !block.marks.contains(MarkArg::Deletion.file()));
+    let kept = found.iter().filter(|block| !block.is_marked_for_deletion());
     issues.extend(overlaps(kept.map(|block| &*block.meta)));
     for issue in &issues {
         write_line(out, issue)?;

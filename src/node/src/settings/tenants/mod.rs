@@ -84,6 +84,12 @@ impl TenantArgs {
         }
     }
 
+    /// In place of Thanos Receive and without tenants: the tenant that an external label names.
+    pub fn only_tenant(&self, settings: &super::Settings) -> Option<String> {
+        let tenant = settings.config.external_labels().get(&self.tenant_label);
+        tenant.filter(|_| settings.args.replaces_thanos && !self.tenants_enabled).map(str::to_owned)
+    }
+
     pub fn limit_files(&self) -> LimitFiles {
         LimitFiles { paths: self.tenant_limit_files.clone(), help: self.tenant_limits_help.clone() }
     }

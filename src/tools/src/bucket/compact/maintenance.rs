@@ -1,4 +1,4 @@
-//! `koios bucket downsample|cleanup|protect|rewrite`: parts of the compactor's work as separate commands.
+//! `koios bucket downsample|cleanup|retention|protect|rewrite`: parts of the compactor's work as separate commands.
 //!
 //! Each command prints its steps and executes them only with `--no-dry-run`. The exception is `protect`,
 //! which deletes nothing. The steps come from the same plan as for `compact --once`, without the other kinds
@@ -18,8 +18,9 @@ use koios_objstore::ObjstoreError;
 use koios_store::write_marks::{BlockMark, MarkDetails, put_mark};
 use koios_store::{BlockPool, OwnBlocks};
 
-use super::{CompactRun, duration_ms, lease_manager, run_job};
+use super::{CompactRun, RetentionArgs, duration_ms, lease_manager, run_job};
 use crate::ToolResult;
+use crate::bucket::selector::SelectorArgs;
 use crate::bucket::{self, BucketArgs, matchers};
 use crate::write_line;
 
@@ -36,6 +37,25 @@ pub struct MaintenanceArgs {
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     bucket: BucketArgs,
+}
+
+#[derive(Args, Debug)]
+pub struct CleanupArgs {
+    /// Minimum age of Thanos blocks before they count.
+    #[arg(long, value_name = "DURATION", default_value = "0s")]
+    consistency_delay: String,
+    #[command(flatten)]
+    blocks: SelectorArgs,
+    #[command(flatten)]
+    maintenance: MaintenanceArgs,
+}
+
+#[derive(Args, Debug)]
+pub struct RetentionRunArgs {
+    #[command(flatten)]
+    retention: RetentionArgs,
+    #[command(flatten)]
+    cleanup: CleanupArgs,
 }
 
 #[derive(Args, Debug)]
@@ -73,6 +93,7 @@ impl MaintenanceArgs {
         let delete_delay_ms = duration_ms("delete-delay", &self.delete_delay)?;
         Ok(CompactRun {
             policy: CompactionPolicy { delete_delay_ms, ..policy },
+            selector: SelectorArgs::default().read()?,
             consistency_ms: 0,
             dry_run: !self.no_dry_run,
             scratch: self.data_dir.clone().unwrap_or_else(|| self.bucket.storage_path.join("compact")),
@@ -80,16 +101,27 @@ impl MaintenanceArgs {
         })
     }
 
+    async fn run(&self, job: CompactRun, out: &mut dyn Write) -> ToolResult {
+        let clock = SystemClock::shared();
+        let bucket = bucket::open(&self.bucket, &*clock).await?;
+        run_job(job, bucket, clock, out).await?;
+        hint(self.no_dry_run, out)
+    }
+}
+
+impl CleanupArgs {
     async fn run(
         &self,
         policy: CompactionPolicy,
         removes_partial_uploads: bool,
         out: &mut dyn Write,
     ) -> ToolResult {
-        let clock = SystemClock::shared();
-        let bucket = bucket::open(&self.bucket, &*clock).await?;
-        run_job(self.job(policy, removes_partial_uploads)?, bucket, clock, out).await?;
-        hint(self.no_dry_run, out)
+        let job = CompactRun {
+            selector: self.blocks.read()?,
+            consistency_ms: duration_ms("consistency-delay", &self.consistency_delay)?,
+            ..self.maintenance.job(policy, removes_partial_uploads)?
+        };
+        self.maintenance.run(job, out).await
     }
 }
 
@@ -104,12 +136,17 @@ fn idle() -> CompactionPolicy {
 
 /// Downsamples blocks.
 pub(crate) async fn downsample(args: MaintenanceArgs, out: &mut dyn Write) -> ToolResult {
-    args.run(CompactionPolicy { downsample: true, ..idle() }, false, out).await
+    args.run(args.job(CompactionPolicy { downsample: true, ..idle() }, false)?, out).await
 }
 
 /// Deletes replaced blocks, marked blocks and partial uploads.
-pub(crate) async fn cleanup(args: MaintenanceArgs, out: &mut dyn Write) -> ToolResult {
+pub(crate) async fn cleanup(args: CleanupArgs, out: &mut dyn Write) -> ToolResult {
     args.run(idle(), true, out).await
+}
+
+/// Marks the blocks that have outlived their retention.
+pub(crate) async fn retention(args: RetentionRunArgs, out: &mut dyn Write) -> ToolResult {
+    args.cleanup.run(CompactionPolicy { retention_ms: args.retention.read()?, ..idle() }, false, out).await
 }
 
 /// Protects blocks, or removes the protection.

@@ -1,0 +1,83 @@
+//! Reloads the configuration when its files change: `--config.auto-reload`, as in Prometheus.
+//!
+//! The files are the configuration file, and those that its `rule_files` and `scrape_config_files` and the flags name.
+//! They are compared by content. A reload that fails is repeated at each check, because its cause may be in another file.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use koios_config::{Config, digest_files, expand_globs};
+use koios_runtime::Tasks;
+
+use super::ConfigLoaderHandle;
+
+/// Changed files must stay the same for this long, so that one that is being written is not loaded.
+const SETTLE_TIME: Duration = Duration::from_millis(250);
+
+/// The files of a configuration, as they were when it was loaded.
+#[derive(Clone)]
+pub struct AutoReload {
+    interval: Duration,
+    file: Option<PathBuf>,
+    of_flags: Vec<PathBuf>,
+    /// The patterns in the configuration file, and the digest of the file in which they were found.
+    of_file: (u64, Vec<PathBuf>),
+    loaded: u64,
+}
+
+fn patterns(config: &Config) -> Vec<PathBuf> {
+    [&config.rule_files[..], &config.scrape_config_files[..]].concat()
+}
+
+impl AutoReload {
+    /// Notes the files of `config`, which has just been read. `of_flags` are further patterns. Blocks.
+    pub fn new(config: &Config, of_flags: &[PathBuf], interval: Duration) -> Self {
+        let (file, of_flags) = (config.file.clone(), of_flags.to_vec());
+        let of_file =
+            (digest_files(file.as_slice()), if file.is_some() { patterns(config) } else { Vec::new() });
+        let mut files = Self { interval, file, of_flags, of_file, loaded: 0 };
+        files.loaded = files.digest();
+        files
+    }
+
+    /// Starts the checks.
+    pub fn start(self, tasks: &Tasks, loader: ConfigLoaderHandle) {
+        let started =
+            tasks.supervise_on_thread("auto-reload", (self, loader), |(files, loader)| files.follow(loader));
+        if let Err(why) = started {
+            tracing::error!(err = %why, "the configuration is not reloaded automatically");
+        }
+    }
+
+    /// The digest of all files as they are now.
+    fn digest(&mut self) -> u64 {
+        let own = digest_files(self.file.as_slice());
+        if own != self.of_file.0 {
+            let parse = |file: &PathBuf| {
+                koios_config::parse(&koios_model::read_text(file).ok()?, &file.to_string_lossy()).ok()
+            };
+            self.of_file =
+                (own, self.file.as_ref().and_then(parse).as_ref().map(patterns).unwrap_or_default());
+        }
+        own ^ digest_files(&expand_globs(&[&self.of_file.1[..], &self.of_flags[..]].concat()))
+    }
+
+    async fn follow(mut self, loader: ConfigLoaderHandle) {
+        let mut has_failed = false;
+        loop {
+            tokio::time::sleep(self.interval).await;
+            let digest = self.digest();
+            // After a failure the status must be put right, also if the files are the old ones again.
+            if digest == self.loaded && !has_failed {
+                continue;
+            }
+            tokio::time::sleep(SETTLE_TIME).await;
+            if self.digest() == digest {
+                tracing::info!("a file of the configuration has changed; reloading");
+                // The loader logs the result.
+                has_failed = loader.reload().await.is_err();
+                self.loaded = digest;
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! `koios rule` evaluates by a Querier, and `koios compact` works on the blocks of Thanos.
+
+use std::fs;
+use std::process::Command;
+
+use koios_cluster_tests::api::now;
+use koios_cluster_tests::push::{Push, ms, named};
+use koios_cluster_tests::test_blocks::{samples, write_foreign_block};
+use koios_cluster_tests::wait::until_equal;
+use koios_cluster_tests::{NodeSpec, binary, free_ports, scratch};
+use koios_model::Labels;
+
+use super::{bucket_flag, started};
+
+#[tokio::test]
+async fn a_ruler_asks_the_query_api_that_answers_and_stores_the_results() {
+    let root = scratch();
+    let rules = |name: &str| {
+        let text = format!("groups: [{{name: g, rules: [{{record: {name}, expr: 'source * 2'}}]}}]");
+        fs::write(root.path().join("a.rules"), text).unwrap();
+    };
+    rules("doubled");
+    let (querier, [closed]) = (NodeSpec::new("querier", root.path()), free_ports());
+    let ruler = NodeSpec::new("ruler", root.path())
+        .in_place_of("rule")
+        .arg(format!("--query=127.0.0.1:{closed}"))
+        .arg(format!("--query={}", querier.http()))
+        .arg("--rule-file=*.rules")
+        .arg("--eval-interval=1s");
+    let (querier, ruler) = tokio::join!(started(querier), started(ruler));
+    assert_eq!(
+        Push::v1(vec![named("source", &[(ms(), 4.0)])]).to(querier.spec.http()).await.unwrap().status,
+        204
+    );
+    until_equal(8.0, async || ruler.api().number("doubled{job=\"push\"}", now()).await).await;
+    rules("renamed");
+    assert_eq!(ruler.api().post_form("/-/reload", "").await.unwrap().0, 200);
+    until_equal(8.0, async || ruler.api().number("renamed", now()).await).await;
+}
+
+#[tokio::test]
+async fn a_compactor_applies_retention_to_the_blocks_that_its_selector_keeps() {
+    let root = scratch();
+    let run = |words: &str, bucket: &str, flags: &[&str]| {
+        let mut command = Command::new(binary::koios());
+        command.args(words.split(' ')).arg(bucket_flag(&root.path().join(bucket))).args(flags);
+        let output = command.current_dir(root.path()).output().unwrap();
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let unmarked = |bucket| run("tools bucket ls", bucket, &["--exclude-delete"]).lines().count();
+    for bucket in ["once", "waiting"] {
+        let series = [(Labels::from_pairs([("__name__", "a")]), samples(480, |_| 7.0))];
+        write_foreign_block(&root.path().join(bucket), &[("site", "b")], series);
+    }
+    let (retention, no_delay) = ("--retention.resolution-raw=30d", "--consistency-delay=0s");
+    let others = "--selector.relabel-config=[{action: drop, source_labels: [site], regex: b}]";
+    run("compact", "once", &[retention, no_delay, others]);
+    assert_eq!(unmarked("once"), 1);
+    run("compact", "once", &[retention, no_delay]);
+    assert_eq!(unmarked("once"), 0);
+
+    let spec = NodeSpec::new("n", root.path()).in_place_of("compact --wait").without_block_checks();
+    let _node =
+        started(spec.arg(bucket_flag(&root.path().join("waiting"))).arg(retention).arg(no_delay)).await;
+    until_equal(0, async || Ok(unmarked("waiting"))).await;
+}

@@ -1,0 +1,197 @@
+//! `koios bucket replicate` and `upload-blocks`: bring blocks into a bucket, from another one or from a directory.
+//!
+//! `meta.json` is written last, and a block that the bucket has is skipped, so both go on after an interruption. One
+//! block at a time is on the local disk. The sources are not changed.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use koios_block::meta::ThanosMeta;
+use koios_block::{Block, list_blocks};
+use koios_model::duration::parse_duration;
+use koios_model::{BlockId, Clock};
+use koios_objstore::{Bucket, block_transfer};
+use koios_store::block_visibility::TOMBSTONES;
+use koios_tsdb::prometheus_import::import_block;
+
+use super::selector::SelectorArgs;
+use super::{BucketArgs, ListedBlock, matchers, open, print_damaged, read};
+use crate::{ToolResult, output_error, write_line};
+
+/// Pause between two runs of `replicate`, as in Thanos.
+const REPLICATE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Flags, with the names that Thanos uses.
+#[derive(Args, Debug)]
+pub struct ReplicateArgs {
+    /// The bucket to copy to, in Thanos' format.
+    #[arg(long = "objstore-to.config-file", value_name = "FILE", required_unless_present = "to_yaml")]
+    to_file: Option<PathBuf>,
+    /// The same as YAML text instead of a file.
+    #[arg(long = "objstore-to.config", value_name = "YAML", conflicts_with = "to_file")]
+    to_yaml: Option<String>,
+    /// Copy once and end. Otherwise new blocks are copied every minute.
+    #[arg(long)]
+    single_run: bool,
+    /// Copy only this block, whatever the other flags choose, and end. Repeatable.
+    #[arg(long, value_name = "ULID")]
+    id: Vec<BlockId>,
+    /// Only blocks whose external labels match, e.g. 'cluster="eu"'.
+    #[arg(long, value_name = "MATCHER")]
+    matcher: Vec<String>,
+    /// Only blocks of this resolution: 0s, 5m or 1h. Repeatable. Default: all.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    resolution: Vec<i64>,
+    /// Only blocks of this compaction level. Repeatable.
+    #[arg(long, value_name = "LEVEL")]
+    compaction: Vec<i64>,
+    /// Lowest compaction level, without --compaction.
+    #[arg(long, value_name = "LEVEL", default_value_t = 1)]
+    compaction_min: i64,
+    /// Highest compaction level, without --compaction. Default: no limit.
+    #[arg(long, value_name = "LEVEL")]
+    compaction_max: Option<i64>,
+    /// Leave out the blocks that are marked for deletion.
+    #[arg(long)]
+    ignore_marked_for_deletion: bool,
+    #[command(flatten)]
+    blocks: SelectorArgs,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+/// Flags, with the names that Thanos uses.
+#[derive(Args, Debug)]
+pub struct UploadArgs {
+    /// The directory with the blocks.
+    #[arg(long, value_name = "DIR", default_value = "./data")]
+    path: PathBuf,
+    /// An external label of the blocks. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = koios_flags::parse_label, required = true)]
+    label: Vec<(String, String)>,
+    /// Upload compacted blocks too.
+    #[arg(long = "shipper.upload-compacted")]
+    upload_compacted: bool,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+impl ReplicateArgs {
+    fn chosen(&self, mut all: Vec<ListedBlock>, now_ms: i64) -> ToolResult<Vec<ListedBlock>> {
+        if !self.id.is_empty() {
+            all.retain(|block| self.id.contains(&block.meta.ulid));
+            return match self.id.iter().find(|id| all.iter().all(|block| block.meta.ulid != **id)) {
+                Some(id) => Err(format!("there is no block {id}").into()),
+                None => Ok(all),
+            };
+        }
+        let selector = self.blocks.read()?;
+        let sets = self.matcher.iter().map(|text| matchers(text)).collect::<Result<Vec<_>, _>>()?;
+        let levels = self.compaction_min..=self.compaction_max.unwrap_or(i64::MAX);
+        all.retain(|block| {
+            let level = i64::from(block.meta.compaction.level);
+            (if self.compaction.is_empty() {
+                levels.contains(&level)
+            } else {
+                self.compaction.contains(&level)
+            }) && (self.resolution.is_empty() || self.resolution.contains(&block.meta.resolution()))
+                && !(self.ignore_marked_for_deletion && block.is_marked_for_deletion())
+                && sets.iter().all(|set| block.has_labels(set))
+                && selector.matches(&block.meta, now_ms)
+        });
+        // Oldest first, so that a compactor of the other bucket sees no gaps that fill later.
+        all.sort_by_key(|block| block.meta.min_time);
+        Ok(all)
+    }
+}
+
+async fn has_block(bucket: &Bucket, id: BlockId) -> ToolResult<bool> {
+    Ok(bucket.find(&format!("{id}/{}", block_transfer::META)).await?.is_some())
+}
+
+/// Copies blocks, once or until the process ends.
+pub(super) async fn replicate(args: &ReplicateArgs, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
+    let to = BucketArgs {
+        objstore_config_file: args.to_file.clone(),
+        objstore_config: args.to_yaml.clone(),
+        storage_path: PathBuf::new(),
+    };
+    let (from, to) = (open(&args.bucket, clock).await?, open(&to, clock).await?);
+    if args.id.is_empty() {
+        // A mistake in the flags ends the command, and is not retried.
+        args.chosen(Vec::new(), 0)?;
+    }
+    loop {
+        match replicate_once(args, &from, &to, clock, out).await {
+            result if args.single_run || !args.id.is_empty() => return result,
+            Err(why) => eprintln!("koios: {why}; will retry"),
+            Ok(()) => {}
+        }
+        out.flush().map_err(output_error)?;
+        tokio::time::sleep(REPLICATE_INTERVAL).await;
+    }
+}
+
+async fn replicate_once(
+    args: &ReplicateArgs,
+    from: &Bucket,
+    to: &Bucket,
+    clock: &dyn Clock,
+    out: &mut dyn Write,
+) -> ToolResult {
+    let (found, damaged) = read(from).await?;
+    print_damaged(&damaged);
+    let (chosen, mut copied) = (args.chosen(found, clock.now_ms())?, 0);
+    for id in chosen.iter().map(|block| block.meta.ulid) {
+        if has_block(to, id).await? {
+            continue;
+        }
+        let scratch = tempfile::tempdir()?;
+        let dir = block_transfer::fetch_block(from, scratch.path(), id).await?;
+        // Marks concern the other bucket.
+        for path in std::fs::read_dir(&dir)?.flatten().map(|entry| entry.path()).filter(|path| path.is_file())
+        {
+            if ![block_transfer::META, "index", TOMBSTONES].iter().any(|name| path.ends_with(name)) {
+                std::fs::remove_file(path)?;
+            }
+        }
+        upload_checked(to, &dir, id, out).await?;
+        copied += 1;
+    }
+    write_line(out, &format!("{copied} blocks copied, {} were there", chosen.len() - copied))
+}
+
+async fn upload_checked(bucket: &Bucket, dir: &Path, id: BlockId, out: &mut dyn Write) -> ToolResult {
+    Block::open(dir).map_err(|e| format!("block {id}: {e}"))?;
+    block_transfer::upload_block(bucket, dir, id).await?;
+    write_line(out, &format!("uploaded {id}"))
+}
+
+/// Uploads the blocks of a directory.
+pub(super) async fn upload(args: &UploadArgs, clock: &dyn Clock, out: &mut dyn Write) -> ToolResult {
+    let (bucket, mut uploaded) = (open(&args.bucket, clock).await?, 0);
+    let labels = args.label.iter().cloned().collect();
+    let thanos =
+        ThanosMeta { version: 1, labels, source: "bucket.upload".to_owned(), ..ThanosMeta::default() };
+    for block in list_blocks(&args.path)? {
+        let meta = koios_block::BlockMeta::read(&block.path)?;
+        if meta.compaction.level > 1 && !args.upload_compacted {
+            write_line(
+                out,
+                &format!("skipped {}: it is compacted; add --shipper.upload-compacted", block.id),
+            )?;
+        } else if !has_block(&bucket, block.id).await? {
+            // Beside the block its files are linked, and elsewhere copied.
+            let scratch = tempfile::tempdir_in(&args.path).or_else(|_| tempfile::tempdir())?;
+            let dir = import_block(&block, scratch.path(), &thanos)?;
+            let mut meta = koios_block::BlockMeta::read(&dir)?;
+            meta.thanos.iter_mut().for_each(|own| own.labels.clone_from(&thanos.labels));
+            meta.write(&dir)?;
+            upload_checked(&bucket, &dir, block.id, out).await?;
+            uploaded += 1;
+        }
+    }
+    write_line(out, &format!("{uploaded} blocks uploaded"))
+}
