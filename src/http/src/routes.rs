@@ -36,7 +36,7 @@ pub fn configure(config: &mut web::ServiceConfig, state: web::Data<ApiState>) {
 /// Each route needs a rule in `koios_auth::routes`.
 fn register(config: &mut web::ServiceConfig, has_admin_api: bool) {
     if has_admin_api {
-        api::admin_rules::configure(config);
+        api::rules::stored::configure(config);
     }
     for path in api::otlp::OTHER_PATHS {
         config.service(web::resource(path).post(api::otlp::handle));

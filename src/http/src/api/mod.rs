@@ -1,6 +1,5 @@
 //! `/api/v1`, one file per endpoint, and `/federate`.
 
-pub mod admin_rules;
 pub mod admin_tsdb;
 pub mod alertmanagers;
 pub mod blocks;

@@ -1,6 +1,8 @@
 //! `/api/v1/rules`, `/api/v1/alerts` and `/api/v1/cluster/rules`, for the whole cluster. The first two include external
 //! StoreAPI endpoints.
 
+pub mod stored;
+
 use actix_web::{HttpResponse, web};
 use aws_lc_rs::digest::{SHA256, digest};
 use koios_proto::thanos::RulesRequest;
@@ -19,7 +21,7 @@ pub fn configure(config: &mut web::ServiceConfig) {
         .service(web::resource("/rules").get(rules))
         .service(web::resource("/alerts").get(alerts))
         .service(web::resource("/cluster/rules").get(owners))
-        .service(web::resource("/admin/rules/backfill").post(super::admin_rules::backfill));
+        .service(web::resource("/admin/rules/backfill").post(stored::backfill));
 }
 
 async fn fetch(
