@@ -12,8 +12,9 @@ use crate::config_file::Config;
 use crate::http_client::{HttpClientConfig, SecretSource, TlsConfig};
 use crate::reader::yaml::{YamlEntry, YamlKind, YamlNode, YamlSpan};
 use crate::scrape::ScrapeConfig;
-use crate::secrets::redacted_yaml::{entry, field_text, map_text, mask_node, scalar, write_map};
+use crate::secrets::redacted_yaml::mask_node;
 use crate::secrets::secret::{Secret, mask_url};
+use crate::yaml_writer::{entry, field_text, map_text, scalar, write_map};
 
 /// Fields of `global` and of jobs that concern one node.
 const OF_ONE_NODE: [&str; 2] = ["query_log_file", "scrape_failure_log_file"];

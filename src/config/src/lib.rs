@@ -38,6 +38,7 @@ mod storage;
 mod telemetry;
 mod thanos_alerting;
 mod web;
+mod yaml_writer;
 
 pub use alerting::{AlertingConfig, AlertmanagerConfig};
 pub use cloud_logins::{AzureAd, AzureCloud, AzureMethod, GoogleIam};
@@ -78,3 +79,4 @@ pub use storage::{StorageConfig, TsdbConfig};
 pub use telemetry::{OtlpConfig, RuntimeConfig, TracingConfig, parse_thanos_tracing};
 pub use thanos_alerting::{parse_thanos_alertmanagers, parse_thanos_query_apis};
 pub use web::{ClientAuth, RateLimit, ServerTlsConfig, WebConfig};
+pub use yaml_writer::to_yaml;

@@ -9,8 +9,9 @@ use crate::cluster_part::{has_secret, resolve};
 use crate::http_client::{HttpClientConfig, SecretSource, source, tls, url};
 use crate::reader::section_reader::{Section, one_of};
 use crate::reader::yaml::{YamlKind, YamlNode};
-use crate::secrets::redacted_yaml::{field_text, mask_node};
+use crate::secrets::redacted_yaml::mask_node;
 use crate::secrets::secret::MaskedUrl;
+use crate::yaml_writer::field_text;
 
 /// The valid entries, and a message for each mistake in the others.
 pub(crate) fn read(job: &mut Section<'_>) -> (Vec<ProviderConfig>, Vec<String>) {
