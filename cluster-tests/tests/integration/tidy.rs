@@ -35,6 +35,7 @@ const LEVELS: &[(&str, u8, &[&str])] = &[
     ("client", 2, &[]),
     ("scheduler", 2, &[]),
     ("profile", 2, &[]),
+    ("usage", 2, &[]),
     ("cluster", 3, &[]),
     ("notifier", 3, &[]),
     ("traces", 3, &[]),

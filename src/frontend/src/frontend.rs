@@ -131,9 +131,12 @@ impl Frontend {
         self.query_log.open(path);
     }
 
-    /// Applies the settings that change or limit a request, and plans it.
-    pub(crate) async fn prepare(&self, mut request: QueryRequest) -> Result<PreparedQuery, QueryError> {
-        let length = request.end_ms.saturating_sub(request.start_ms);
+    /// Applies the limit on the range of a query.
+    ///
+    /// # Errors
+    /// `BadData` if the range is longer.
+    pub fn check_length(&self, start_ms: i64, end_ms: i64) -> Result<(), QueryError> {
+        let length = end_ms.saturating_sub(start_ms);
         if let Some(most) = self.settings.length_max_ms.filter(|most| length > *most) {
             return Err(QueryError::BadData(format!(
                 "the query time range exceeds the limit (query length: {}, limit: {}). Ask for a shorter range, or \
@@ -142,6 +145,12 @@ impl Frontend {
                 format_duration(most)
             )));
         }
+        Ok(())
+    }
+
+    /// Applies the settings that change or limit a request, and plans it.
+    pub(crate) async fn prepare(&self, mut request: QueryRequest) -> Result<PreparedQuery, QueryError> {
+        self.check_length(request.start_ms, request.end_ms)?;
         if self.settings.aligns_ranges && request.step_ms > 0 {
             for t in [&mut request.start_ms, &mut request.end_ms] {
                 *t = t.saturating_sub(t.rem_euclid(request.step_ms));

@@ -3,7 +3,7 @@
 //! `frontend` is the entry point. `range_query` takes from the `cache` the steps whose data `version` is unchanged.
 //! `execution` estimates the `cost` of the rest, waits for a slot and evaluates it, in parts if `splitting` says so.
 //! `metadata` does the same for labels and series. `records` has running queries, logs and statistics. `peers` is what
-//! the frontends of a cluster ask of each other.
+//! the frontends of a cluster ask of each other. `usage` keeps the record of which metrics are read, and reports the others.
 //!
 //! Invariant: an answer has the bits and annotations of one plain evaluation. Where that cannot be shown, the query is
 //! evaluated plainly. See `docs/internals/decisions/result-cache.md`.
@@ -22,6 +22,7 @@ mod records;
 mod settings;
 mod splitting;
 mod steps;
+mod usage;
 mod version;
 
 pub use cache::config::{CacheConfig, CacheConfigError, RemoteConfig};
@@ -29,3 +30,4 @@ pub use caller::Caller;
 pub use frontend::{CacheUse, Frontend, FrontendResponse};
 pub use peers::StopOutcome;
 pub use settings::FrontendSettings;
+pub use usage::report::UnusedRequest;

@@ -178,6 +178,11 @@ impl RunningNode {
         );
         components.ingest.router.keep_leases(querier.coordinator().leases.clone());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
+        frontend.keep_usage(
+            &components.runtime.tasks,
+            &components.cluster.calls,
+            self.me.generation.restarted,
+        );
         let registry = Registry::new();
         koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
         components.cluster.security.start(

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use koios_cluster::ClusterView;
-use koios_model::Matcher;
-use koios_promql::{Expr, QueryParams, QueryPlan, parse};
+use koios_model::{METRIC_NAME, Matcher};
+use koios_promql::{Expr, QueryParams, QueryPlan, Select, parse};
 use koios_scheduler::HeavyQuery;
-use koios_tenant::CapacityUse;
+use koios_tenant::{CapacityUse, TenantScope};
+use koios_usage::{LastUse, MetricUsage, Reader, Reads};
 
 use crate::coordinator::querier::{Querier, QueryRequest, QueryResponse, QueryTimings};
 use crate::coordinator::tenants::check_query_length;
@@ -72,7 +73,32 @@ pub(super) struct RunningQuery {
     pub setup: EvaluationSetup,
 }
 
+/// What a query takes from the series of a select. `None` if it only counts the series of each metric.
+fn reads_of(select: &Select) -> Option<Reads> {
+    match select.hints.func.as_str() {
+        "count" if select.hints.by && select.hints.grouping == [METRIC_NAME] => None,
+        "count" => Some(Reads::Labels),
+        _ => Some(Reads::Samples),
+    }
+}
+
 impl Querier {
+    /// Which metrics were read through this node, and through the peers as far as it has learned that.
+    pub fn usage(&self) -> &MetricUsage {
+        &self.usage
+    }
+
+    /// Notes that a client or a rule reads the series of a selector. Queries and the StoreAPI do that themselves.
+    pub fn note_use(
+        &self,
+        reader: Reader,
+        reads: Reads,
+        tenants: Option<&TenantScope>,
+        matchers: &[Matcher],
+    ) {
+        self.usage.note(tenants, matchers, reads, LastUse { at_ms: self.clock.now_ms(), reader });
+    }
+
     /// Parses and plans a query. Its time limit begins now.
     ///
     /// # Errors
@@ -94,6 +120,11 @@ impl Querier {
         if bytes > PARSED_BYTES_FREE && !memory.take(bytes as u64) {
             let why = "too many long queries, or queries with large regular expressions, are in progress. Try again later";
             return Err(QueryError::Overloaded(why.to_owned()));
+        }
+        for select in plan.selects() {
+            reads_of(select)
+                .into_iter()
+                .for_each(|reads| self.note_use(Reader::Query, reads, scope, &select.matchers));
         }
         let timeout_ms = request.timeout_ms.unwrap_or(u64::MAX).min(self.limits().timeout_ms);
         let deadline_ns = self.clock.mono_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));

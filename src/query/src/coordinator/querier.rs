@@ -140,6 +140,7 @@ pub struct Querier {
     pub(super) memory_queue: MemoryQueue,
     pub(super) tenancy: Option<Arc<Tenancy>>,
     pub(super) parsed_memory: Arc<koios_tenant::SharedCapacity>,
+    pub(super) usage: koios_usage::MetricUsage,
 }
 
 impl Querier {
@@ -163,6 +164,7 @@ impl Querier {
             memory_queue,
             tenancy: None,
             parsed_memory,
+            usage: Default::default(),
         }
     }
 

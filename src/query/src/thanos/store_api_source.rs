@@ -16,6 +16,7 @@ use koios_store::ExternalLabelMode;
 use koios_store::own_blocks::tenant_of;
 use koios_store::storeapi::{ClusterSource, SeriesRequest, TsdbInfo, WithWarnings};
 use koios_tenant::{BLOCK_LABEL, TenantScope};
+use koios_usage::{Reader, Reads};
 use tonic::Status;
 
 use crate::coordinator::querier::Querier;
@@ -54,7 +55,8 @@ impl StoreApiSource {
             || head.label_values(name, &[], i64::MIN, i64::MAX).is_ok_and(|values| !values.is_empty())
     }
 
-    fn select_params(&self, request: SeriesRequest) -> SelectParams {
+    fn select_params(&self, request: SeriesRequest, reads: Reads) -> SelectParams {
+        self.querier.note_use(Reader::StoreApi, reads, self.tenants.as_ref(), &request.matchers);
         let select = SelectParams {
             max_resolution_ms: request.max_resolution_ms,
             label_mode: ExternalLabelMode::All,
@@ -143,7 +145,8 @@ impl ClusterSource for StoreApiSource {
             let matchers = request.matchers.extract_if(.., |m| *m.name == *labels.slot_label).collect();
             ClientView { labels, matchers }
         });
-        let (view, select) = (self.querier.view(), self.select_params(request));
+        let reads = if request.labels_only { Reads::Labels } else { Reads::Samples };
+        let (view, select) = (self.querier.view(), self.select_params(request, reads));
         let mut response =
             with_warnings(self.querier.coordinator().select_unmerged(&view, &select, form).await)?;
         if let Some(client) = client {
@@ -158,7 +161,7 @@ impl ClusterSource for StoreApiSource {
     }
 
     async fn label_values(&self, request: SeriesRequest, name: &str) -> Result<WithWarnings<String>, Status> {
-        let (view, select) = (self.querier.view(), self.select_params(request));
+        let (view, select) = (self.querier.view(), self.select_params(request, Reads::Labels));
         let found = self.querier.coordinator().label_values(&view, &select, name).await;
         with_warnings(found.map(|(values, gaps)| (values.to_vec(), gaps)))
     }

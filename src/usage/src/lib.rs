@@ -1,0 +1,80 @@
+//! Which metrics are read, by tenant, and when they last were. No clock, disk or network.
+//!
+//! `MetricUsage` is what the query path writes to. `record` is its content, which nodes save and merge. `selectors` says
+//! what a selector counts as.
+//!
+//! Invariant: a use is in the record, or it is older than `UsageRecord::complete_since`. When in doubt, a metric counts as
+//! used. See `docs/internals/decisions/metric-usage.md`.
+
+mod record;
+mod selectors;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use koios_model::Matcher;
+use koios_tenant::TenantScope;
+use parking_lot::RwLock;
+
+pub use record::{LastUse, RESOLUTION_MS, Reader, TenantUses, UsageRecord, tenant_key};
+pub use selectors::{Reads, any_name, drop_rules};
+
+use record::{ALL_TENANTS, Kind};
+use selectors::Used;
+
+/// The record of this node.
+#[derive(Debug, Default)]
+pub struct MetricUsage {
+    record: RwLock<UsageRecord>,
+    revision: AtomicU64,
+}
+
+impl MetricUsage {
+    /// Notes that a selector was used. For a name that was noted within `RESOLUTION_MS`, this is two lookups under a shared
+    /// lock. `tenants` is `None` for the default tenant.
+    pub fn note(&self, tenants: Option<&TenantScope>, matchers: &[Matcher], reads: Reads, used: LastUse) {
+        let Some(what) = selectors::used_by(matchers, reads) else { return };
+        let (kind, keys) = match &what {
+            Used::Names(names) => (Kind::Name, *names),
+            Used::Selector(text) => (Kind::Selector, std::slice::from_ref(text)),
+        };
+        let note_for = |tenant: &str| {
+            for key in keys {
+                let is_known = self.record.read().has_recent(tenant, kind, key, used.at_ms);
+                if !is_known {
+                    self.change(|record| record.insert(tenant, kind, key, used, used.at_ms));
+                }
+            }
+        };
+        match tenants.map(|scope| (scope.names(), scope.default_tenant())) {
+            None => note_for(""),
+            Some((None, _)) => note_for(ALL_TENANTS),
+            Some((Some(names), default)) => {
+                names.iter().for_each(|name| note_for(if name == default { "" } else { name }));
+            }
+        }
+    }
+
+    /// Takes what is newer in the record of a peer or of an earlier process.
+    pub fn merge(&self, other: &UsageRecord, now_ms: i64) {
+        self.change(|record| record.merge(other, now_ms));
+    }
+
+    /// Applies a change, which returns whether it has changed anything.
+    fn change(&self, change: impl FnOnce(&mut UsageRecord) -> bool) {
+        let has_changed = change(&mut self.record.write());
+        self.revision.fetch_add(has_changed.into(), Ordering::Release);
+    }
+
+    /// Grows with each change.
+    pub fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// A copy of the record: all of it, or what concerns the tenant with this `tenant_key`.
+    pub fn copy(&self, tenant: Option<&str>) -> UsageRecord {
+        self.record.read().part(tenant)
+    }
+}
+
+#[cfg(test)]
+mod tests;
