@@ -193,6 +193,11 @@ impl NodeRules {
         json!(self.stored.current().namespaces())
     }
 
+    /// Whether a group that a node reports was stored by `put`.
+    pub fn is_stored(&self, namespace: &str, group: &str) -> bool {
+        self.stored.current().has(namespace, group, self.clock.now_ms())
+    }
+
     /// Stores or replaces a group, on this node and its peers.
     pub async fn put(&self, namespace: String, yaml: String) -> Result<(), RuleApiError> {
         let now_ms = self.clock.now_ms();

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use koios_config::{Config, expand_globs};
 use koios_model::Clock;
 use koios_rules::rule_set::GroupDefaults;
-use koios_rules::{LoadedGroup, RuleError, RuleSet, RuleText};
+use koios_rules::{Dialect, LoadedGroup, RuleError, RuleSet, RuleText};
 use koios_runtime::Tasks;
 use koios_telemetry::{Gauge, Registry};
 use parking_lot::Mutex;
@@ -154,7 +154,8 @@ impl RuleSources {
 
     fn load(&self, source: &'static str, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
         let mut sets = self.sets.lock();
-        sets.entry(source).or_default().load(texts);
+        let dialect = if source == STORED { Dialect::Mimir } else { Dialect::Prometheus };
+        sets.entry(source).or_insert_with(|| RuleSet::new(dialect)).load(texts);
         let before = self.known();
         let defaults = *self.defaults.lock();
         let errors: Vec<_> = sets.values().flat_map(|set| set.errors.clone()).collect();

@@ -32,18 +32,8 @@ pub(crate) async fn expand(
     result: Vec<VectorSample>,
 ) -> Result<AlertResult, RuleFailure> {
     let count = result.len();
-    let mut work = Expansion {
-        rule: rule.clone(),
-        t_ms: e.t_ms,
-        external: (e.options.external_labels.get(), e.options.external_url.clone()),
-        left: result,
-        alerts: AlertResult::new(),
-        answers: HashMap::new(),
-        wanted: RefCell::default(),
-        may_query: true,
-        over_limit: vec![None; rule.templates.len()],
-        bytes: 0,
-    };
+    let external = (e.options.external_labels.get(), e.options.external_url.clone());
+    let mut work = Expansion::new(rule, e.t_ms, external, result);
     let (mut rounds, mut samples) = (0, 0);
     while !work.left.is_empty() {
         work = compute(e.backend, move || work.round()).await?;
@@ -66,6 +56,13 @@ pub(crate) async fn expand(
     Ok(work.alerts)
 }
 
+/// The labels of the alert for one sample, for a rule whose templates make no queries.
+pub(crate) fn alert_labels(rule: &Arc<Rule>, sample: VectorSample, external: &(Labels, String)) -> Labels {
+    let work =
+        Expansion { may_query: false, ..Expansion::new(rule, sample.t_ms, external.clone(), vec![sample]) };
+    work.round().alerts.into_keys().next().unwrap_or_default()
+}
+
 struct Expansion {
     rule: Arc<Rule>,
     t_ms: i64,
@@ -81,6 +78,22 @@ struct Expansion {
 }
 
 impl Expansion {
+    /// `external` has `$externalLabels` and `$externalURL`.
+    fn new(rule: &Arc<Rule>, t_ms: i64, external: (Labels, String), result: Vec<VectorSample>) -> Self {
+        Self {
+            rule: rule.clone(),
+            t_ms,
+            external,
+            left: result,
+            alerts: AlertResult::new(),
+            answers: HashMap::new(),
+            wanted: RefCell::default(),
+            may_query: true,
+            over_limit: vec![None; rule.templates.len()],
+            bytes: 0,
+        }
+    }
+
     fn round(mut self) -> Self {
         for sample in std::mem::take(&mut self.left) {
             yield_now();

@@ -89,7 +89,11 @@ pub struct GroupAssignment {
 impl GroupAssignment {
     /// The hash that decides the evaluation times.
     pub fn schedule_hash(&self) -> u64 {
-        self.progress.map_or_else(|| self.loaded.schedule_hash(), |p| p.schedule_hash)
+        match self.progress {
+            _ if self.loaded.group.is_aligned => 0,
+            Some(progress) => progress.schedule_hash,
+            None => self.loaded.schedule_hash(),
+        }
     }
 }
 

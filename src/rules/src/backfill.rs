@@ -40,11 +40,7 @@ impl BackfillRange {
         existing: &[MatrixSeries],
         series_max: usize,
     ) -> Result<Vec<(Labels, SampleColumns)>, RuleFailure> {
-        let range_functions = ["start()", "end()", "step()", "range()"];
-        if let Some(word) = range_functions.iter().find(|word| rule.query.contains(**word)) {
-            let why = format!("a rule with {word} cannot be evaluated for a range. Write it without");
-            return Err(RuleFailure::Invalid(why));
-        }
+        check_range_query(rule)?;
         check_series(result.len(), series_max)?;
         let existing: BTreeMap<_, _> = existing.iter().map(|s| (&s.labels, s)).collect();
         let mut sources: BTreeMap<Labels, Vec<&MatrixSeries>> = BTreeMap::new();
@@ -74,7 +70,17 @@ impl BackfillRange {
     }
 }
 
-fn points(series: &MatrixSeries) -> impl Iterator<Item = (i64, SampleValue)> {
+/// Refuses an expression whose range query differs from its instant queries.
+pub(crate) fn check_range_query(rule: &Rule) -> Result<(), RuleFailure> {
+    match ["start()", "end()", "step()", "range()"].iter().find(|word| rule.query.contains(**word)) {
+        Some(word) => Err(RuleFailure::Invalid(format!(
+            "a rule with {word} cannot be evaluated for a range. Write it without"
+        ))),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn points(series: &MatrixSeries) -> impl Iterator<Item = (i64, SampleValue)> {
     let histograms = series.histograms.iter().map(|(t, h)| (*t, SampleValue::Histogram(h.clone())));
     series.floats.iter().map(|(t, v)| (t, SampleValue::Float(v))).chain(histograms)
 }

@@ -34,5 +34,5 @@ pub fn without_unknown_fields(text: String) -> String {
     let Ok(original) = from_yaml::<Value>(&text) else { return text };
     let mut file = original.clone();
     remove(&mut file, &FIELDS);
-    if file == original { text } else { file.to_string() }
+    if file == original { text } else { koios_config::to_yaml(&file) }
 }

@@ -28,6 +28,8 @@ pub struct RuleGroup {
     pub interval_ms: Option<i64>,
     /// How far before the evaluation time the rules read and write, milliseconds. `None` uses the global setting.
     pub offset_ms: Option<i64>,
+    /// Whether it is evaluated at the multiples of its interval, and not at times that follow from its name.
+    pub is_aligned: bool,
     /// Maximum number of series or alerts per rule. 0 means no limit.
     pub limit: u64,
     /// Thanos' `partial_response_strategy`.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::parse;
 use koios_template::Template;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_saphyr::Spanned;
@@ -14,7 +15,7 @@ use serde_saphyr::Spanned;
 use crate::partial_response::PartialStrategy;
 use crate::rule::{Rule, RuleGroup};
 use crate::rule_set::RuleText;
-use crate::yaml::{YamlDuration, from_yaml, from_yaml_within, or_default, texts};
+use crate::yaml::{YamlDuration, first_document, from_yaml, from_yaml_within, or_default, texts};
 
 /// Most errors of one file in a message.
 const ERRORS_SHOWN: usize = 20;
@@ -50,11 +51,59 @@ struct RawGroup {
     interval: Option<YamlDuration>,
     query_offset: Option<YamlDuration>,
     #[serde(default, deserialize_with = "or_default")]
-    limit: u64,
+    limit: i64,
     #[serde(default, deserialize_with = "or_default")]
     rules: Vec<RawRule>,
     #[serde(default, deserialize_with = "texts")]
     labels: BTreeMap<String, String>,
+    // The fields of Mimir, which only stored groups may have.
+    evaluation_delay: Option<YamlDuration>,
+    align_evaluation_time_on_interval: Option<bool>,
+    #[serde(skip_serializing)]
+    source_tenants: Option<Vec<String>>,
+    #[serde(skip_serializing)]
+    remote_write: Option<Vec<IgnoredAny>>,
+}
+
+/// Which fields a group may have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// Those of Prometheus and Thanos.
+    #[default]
+    Prometheus,
+    /// Also those of Mimir's ruler API.
+    Mimir,
+}
+
+impl RawGroup {
+    /// `query_offset`, or its older name in Mimir. There 0 means that it is not set.
+    fn offset(&self) -> Option<YamlDuration> {
+        self.evaluation_delay.filter(|delay| delay.0 > 0).or(self.query_offset)
+    }
+
+    /// What is wrong with the fields of Mimir.
+    fn dialect_error(&self, dialect: Dialect) -> Option<String> {
+        let fields = [
+            ("evaluation_delay", self.evaluation_delay.is_some()),
+            ("align_evaluation_time_on_interval", self.align_evaluation_time_on_interval.is_some()),
+            ("source_tenants", self.source_tenants.is_some()),
+            ("remote_write", self.remote_write.is_some()),
+        ];
+        if dialect == Dialect::Prometheus {
+            let (field, _) = fields.into_iter().find(|(_, is_set)| *is_set)?;
+            return Some(format!("unknown field `{field}`. It belongs to the ruler API of Mimir; remove it"));
+        }
+        let why = if self.source_tenants.iter().flatten().next().is_some() {
+            "a rule reads only the data of its own tenant. Remove source_tenants"
+        } else if self.remote_write.iter().flatten().next().is_some() {
+            "the results of rules are stored in this cluster. Remove remote_write"
+        } else if self.query_offset.is_some_and(|offset| offset.0 > 0 && Some(offset) != self.offset()) {
+            "query_offset and evaluation_delay mean the same, but differ. Remove one"
+        } else {
+            return None;
+        };
+        Some(why.to_owned())
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,6 +134,19 @@ pub fn read_rule_file(path: &Path) -> Result<Vec<RuleGroup>, RuleError> {
 /// # Errors
 /// The errors in the file, each with its line.
 pub fn read_rules(file: &str, text: &str) -> Result<Vec<RuleGroup>, RuleError> {
+    read_dialect(file, text, Dialect::Prometheus)
+}
+
+/// The warning for a rule file with several YAML documents. As in Prometheus, only the first one is read.
+pub fn ignored_documents(text: &str) -> Option<String> {
+    let line = first_document(text).1?;
+    Some(format!(
+        "only the first YAML document is read, so all from line {line} on is ignored. Remove `---` and put all groups \
+         into one list"
+    ))
+}
+
+pub(crate) fn read_dialect(file: &str, text: &str, dialect: Dialect) -> Result<Vec<RuleGroup>, RuleError> {
     let fault = |mut what: String| {
         // Text copied from a web page has them, and no editor shows the difference.
         if let Some(line) = text.lines().position(|line| line.contains('\u{a0}')) {
@@ -96,12 +158,13 @@ pub fn read_rules(file: &str, text: &str) -> Result<Vec<RuleGroup>, RuleError> {
         return Ok(Vec::new());
     }
     let raw: Option<RawFile> = from_yaml(text).map_err(fault)?;
-    check_groups(file, raw.unwrap_or_default().groups).map_err(fault)
+    check_groups(file, raw.unwrap_or_default().groups, dialect).map_err(fault)
 }
 
 /// Checks the YAML of one group, and returns the fields that it sets.
 pub(crate) fn group_as_json(yaml: &str) -> Result<Value, String> {
-    let raw: RawGroup = from_yaml_within(yaml, GROUP_BYTES_MAX)?;
+    let mut raw: RawGroup = from_yaml_within(yaml, GROUP_BYTES_MAX)?;
+    raw.limit = raw.limit.max(0);
     let label_bytes: usize =
         raw.labels.iter().map(|(name, value)| LABEL_BYTES + name.len() + value.len()).sum();
     if label_bytes.saturating_mul(raw.rules.len()) > GROUP_BYTES_MAX {
@@ -111,9 +174,9 @@ pub(crate) fn group_as_json(yaml: &str) -> Result<Value, String> {
         ));
     }
     let mut json = json!(raw);
-    check_groups("", vec![raw])?;
+    check_groups("", vec![raw], Dialect::Mimir)?;
     let remove_unset = |value: &mut Value| {
-        let is_set = |v: &Value| !v.is_null() && *v != json!({}) && *v != 0;
+        let is_set = |v: &Value| !v.is_null() && *v != json!({}) && *v != 0 && *v != false;
         value.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, v| is_set(v)));
     };
     remove_unset(&mut json);
@@ -121,10 +184,12 @@ pub(crate) fn group_as_json(yaml: &str) -> Result<Value, String> {
     Ok(json)
 }
 
-fn check_groups(file: &str, raw: Vec<RawGroup>) -> Result<Vec<RuleGroup>, String> {
+fn check_groups(file: &str, raw: Vec<RawGroup>, dialect: Dialect) -> Result<Vec<RuleGroup>, String> {
     let (mut groups, mut names, mut errors) = (Vec::new(), BTreeSet::new(), Vec::new());
     for g in raw {
+        let (offset, dialect_error) = (g.offset(), g.dialect_error(dialect));
         let (line, name) = (g.name.referenced.line(), g.name.value);
+        errors.extend(dialect_error.map(|why| format!("line {line}: group {name:?}: {why}")));
         if name.is_empty() {
             errors.push(format!("line {line}: the name of a group must not be empty"));
         } else if !names.insert(name.clone()) {
@@ -155,8 +220,9 @@ fn check_groups(file: &str, raw: Vec<RawGroup>) -> Result<Vec<RuleGroup>, String
             name,
             file: file.to_owned(),
             interval_ms: g.interval.map(|i| i.0).filter(|ms| *ms > 0),
-            offset_ms: g.query_offset.map(|o| o.0),
-            limit: g.limit,
+            offset_ms: offset.map(|o| o.0),
+            is_aligned: g.align_evaluation_time_on_interval == Some(true),
+            limit: g.limit.max(0).unsigned_abs(),
             partial,
             rules,
         });
@@ -276,7 +342,30 @@ mod tests {
             assert!(why.contains(part), "{rule}: {why}");
         }
         assert!(read_rules("f", "groups: [{name: a}, {name: a}]").is_err());
-        let two = read_rules("f", "groups: []\n---\ngroups: []\n").unwrap_err().to_string();
-        assert!(two.contains("second YAML document"), "{two}");
+        let why = read_rules("f", "groups: [{name: a, evaluation_delay: 1m}]").unwrap_err().to_string();
+        assert!(why.contains("unknown field `evaluation_delay`"), "{why}");
+    }
+
+    #[test]
+    fn further_documents_are_ignored_with_a_warning() {
+        for (text, groups, line) in [
+            ("A\n---\nB\n", 1, Some(3)),
+            ("# head\n%YAML 1.2\n--- # one\nA\n...\n---\n\n{ not: [ YAML\n", 1, Some(8)),
+            ("---\r\nA\r\n--- B\r\n", 1, Some(3)),
+            ("---\n# nothing\n---\nA\n", 0, Some(4)),
+            ("A\n---\n# nothing\n---", 1, None),
+            ("groups:\n- name: |\n    x\n    ---\n    y\n", 1, None),
+        ] {
+            let text = text.replace("\nA", "\ngroups: [{name: a}]").replace('B', "{groups: [{name: b}]}");
+            let text =
+                text.strip_prefix('A').map_or(text.clone(), |rest| format!("groups: [{{name: a}}]{rest}"));
+            assert_eq!(
+                (read_rules("f", &text).unwrap().len(), first_document(&text).1),
+                (groups, line),
+                "{text}"
+            );
+            assert_eq!(ignored_documents(&text).is_some(), line.is_some());
+        }
+        assert!(group_as_json("name: a\n---\nname: b\n").unwrap_err().contains("second YAML document"));
     }
 }

@@ -11,7 +11,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use crate::partial_response::PartialStrategy;
 use crate::rule::RuleGroup;
-use crate::rule_file::{RuleError, read_rules};
+use crate::rule_file::{Dialect, RuleError, ignored_documents, read_dialect};
 
 /// Largest rule file, bytes.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -85,7 +85,8 @@ impl LoadedGroup {
             .rules
             .iter()
             .map(|r| json!([r.alert, r.name, r.expr, r.labels, r.annotations, r.for_ms, r.keep_firing_ms]));
-        let digest = rules.chain([head]).fold(0, |seed, part| xxh64(part.to_string().as_bytes(), seed));
+        let parts = rules.chain([head]).chain(group.is_aligned.then(|| json!("aligned")));
+        let digest = parts.fold(0, |seed, part| xxh64(part.to_string().as_bytes(), seed));
         Self { group, key: 0, short_key: 0, digest, modified_ms: 0, interval_ms, offset_ms }
     }
 
@@ -112,17 +113,28 @@ pub struct RuleSet {
     files: BTreeMap<String, (RuleText, Vec<Arc<RuleGroup>>)>,
     /// Why files were refused at the last load.
     pub errors: Vec<RuleError>,
+    dialect: Dialect,
 }
 
 impl RuleSet {
+    /// No files yet.
+    pub fn new(dialect: Dialect) -> Self {
+        Self { dialect, ..Self::default() }
+    }
+
     /// Replaces the files. Those that are unchanged are not parsed again.
     pub fn load(&mut self, texts: impl IntoIterator<Item = Result<RuleText, RuleError>>) {
-        let old = std::mem::take(self).files;
+        let old = std::mem::replace(self, Self::new(self.dialect)).files;
         for text in texts {
             let parsed = text.and_then(|new| match old.get(&new.file) {
                 Some(same) if same.0.text == new.text => Ok(same.clone()),
-                _ => read_rules(&new.file, &new.text)
-                    .map(|groups| (new, groups.into_iter().map(Arc::new).collect())),
+                _ => {
+                    if let Some(warning) = ignored_documents(&new.text) {
+                        tracing::warn!(file = new.file, "{warning}");
+                    }
+                    let groups = read_dialect(&new.file, &new.text, self.dialect)?;
+                    Ok((new, groups.into_iter().map(Arc::new).collect()))
+                }
             });
             let kept = parsed.map(Some).unwrap_or_else(|error| {
                 let kept = old.get(&error.file).cloned();

@@ -118,9 +118,7 @@ fn rule_json(rule: &Rule, status: &RuleStatus, with_alerts: bool) -> Value {
     if let Some(warning) = outcome.and_then(|o| o.warning.as_deref()) {
         json["lastWarning"] = warning.into();
     }
-    if rule.alert || !rule.labels.is_empty() {
-        json["labels"] = json!(rule.labels);
-    }
+    json["labels"] = json!(rule.labels);
     if rule.alert {
         let worst = status.alerts.iter().map(|(_, alert)| alert).max_by_key(|alert| alert.fired_at);
         json["state"] = outcome.map_or("unknown", |_| worst.map_or("inactive", Alert::state)).into();
@@ -148,7 +146,7 @@ fn alert_json((labels, alert): &(Labels, Alert)) -> Value {
 }
 
 /// Whole seconds have no fraction, as Go writes them.
-fn seconds(ms: i64) -> Value {
+pub(crate) fn seconds(ms: i64) -> Value {
     if ms % 1000 == 0 { (ms / 1000).into() } else { (ms as f64 / 1000.0).into() }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use koios_model::duration::parse_duration;
 use koios_tenant::{Resource, TenantScope, is_within_share};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::rule_file::group_as_json;
 use crate::rule_set::RuleText;
@@ -18,6 +18,8 @@ const NAME_BYTES_MAX: usize = 1024;
 const INTERVAL_MS_MIN: i64 = 1000;
 /// A node that is away for longer brings deleted groups back. Milliseconds.
 const DELETION_KEPT_MS: i64 = 90 * 86_400_000;
+/// A deleted group may still be reported by the node that evaluated it for this long, milliseconds.
+const STILL_REPORTED_MS: i64 = 60_000;
 
 /// Why a group is not stored.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,8 +56,32 @@ pub enum RefusedGroup {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct StoredGroup {
     modified_ms: i64,
-    /// `null` if it was deleted.
+    /// With the fields of Prometheus only, because earlier versions refuse others. `null` if it was deleted.
     group: Value,
+    /// The fields in which the group as it was sent differs from that; `null` for one that it lacked.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    mimir: Map<String, Value>,
+}
+
+impl StoredGroup {
+    fn new(mut group: Value, modified_ms: i64) -> Self {
+        let take = |field: &str| Some((field.to_owned(), group.as_object_mut()?.shift_remove(field)?));
+        let mut mimir = Map::from_iter(
+            ["evaluation_delay", "align_evaluation_time_on_interval"].into_iter().filter_map(take),
+        );
+        if let Some(delay) = mimir.get("evaluation_delay").filter(|delay| **delay != "0s").cloned() {
+            mimir.insert("query_offset".to_owned(), std::mem::replace(&mut group["query_offset"], delay));
+        }
+        Self { modified_ms, group, mimir }
+    }
+
+    /// The group as it was sent. Clients compare it with theirs to see whether it has changed.
+    fn as_sent(&self) -> Value {
+        let fields = self.group.as_object().into_iter().flatten().chain(&self.mimir);
+        let mut fields = Map::from_iter(fields.map(|(name, value)| (name.clone(), value.clone())));
+        fields.retain(|_, value| !value.is_null());
+        fields.into()
+    }
 }
 
 /// Groups by namespace and name.
@@ -141,7 +167,7 @@ impl StoredRules {
     ) -> Self {
         // Later than all known changes, even if they came from a fast clock.
         let modified_ms = now_ms.max(self.modified_ms(namespace).saturating_add(1));
-        let groups = groups.into_iter().map(|(name, group)| (name, StoredGroup { modified_ms, group }));
+        let groups = groups.into_iter().map(|(name, group)| (name, StoredGroup::new(group, modified_ms)));
         Self([(namespace.to_owned(), groups.collect())].into())
     }
 
@@ -150,7 +176,7 @@ impl StoredRules {
         for (namespace, groups) in other.0 {
             let known = self.0.entry(namespace).or_default();
             for (name, new) in groups {
-                let rank = |g: &StoredGroup| (g.modified_ms, g.group.to_string());
+                let rank = |g: &StoredGroup| (g.modified_ms, g.group.to_string(), json!(g.mimir).to_string());
                 if known.get(&name).is_none_or(|old| *old != new && rank(old) < rank(&new)) {
                     known.insert(name, new);
                 }
@@ -171,18 +197,26 @@ impl StoredRules {
         self.0.get(namespace).into_iter().flatten().map(|(_, g)| g.modified_ms).max().unwrap_or(0)
     }
 
+    /// Whether a group that a node reports is a stored one, or was until a moment ago.
+    pub fn has(&self, namespace: &str, name: &str, now_ms: i64) -> bool {
+        let stored = self.0.get(namespace).and_then(|groups| groups.get(name));
+        stored.is_some_and(|g| !g.group.is_null() || g.modified_ms > now_ms - STILL_REPORTED_MS)
+    }
+
     /// The lists of groups by namespace.
-    pub fn namespaces(&self) -> BTreeMap<&str, Vec<&Value>> {
-        let lists =
-            self.0.keys().map(|n| (n.as_str(), Vec::from_iter(self.groups(n).map(|(_, group)| group))));
+    pub fn namespaces(&self) -> BTreeMap<&str, Vec<Value>> {
+        let list = |groups: &BTreeMap<String, StoredGroup>| {
+            Vec::from_iter(groups.values().filter(|g| !g.group.is_null()).map(StoredGroup::as_sent))
+        };
+        let lists = self.0.iter().map(|(namespace, groups)| (namespace.as_str(), list(groups)));
         lists.filter(|(_, groups)| !groups.is_empty()).collect()
     }
 
     /// One rule file for each namespace.
     pub fn texts(&self) -> Vec<RuleText> {
-        let text = |(namespace, groups): (&str, Vec<&Value>)| RuleText {
+        let text = |(namespace, groups): (&str, Vec<Value>)| RuleText {
             file: namespace.to_owned(),
-            text: json!({ "groups": groups }).to_string(),
+            text: koios_config::to_yaml(&json!({ "groups": groups })),
             modified_ms: self.modified_ms(namespace),
         };
         self.namespaces().into_iter().map(text).collect()
@@ -197,6 +231,7 @@ impl StoredRules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rule_file::{Dialect, read_dialect};
 
     #[test]
     fn changes_give_the_same_groups_in_every_order() {
@@ -217,6 +252,47 @@ mod tests {
         assert_eq!(merged([&first, &second, &first]).namespaces()["team"][0]["rules"][0]["expr"], "b");
         assert!(merged([&first, &deletion, &first]).texts().is_empty());
         assert_eq!(first.plan_delete("team", Some("other"), 0), None);
+    }
+
+    #[test]
+    fn the_fields_of_mimir_take_effect_come_back_and_do_not_reach_earlier_versions() {
+        let put =
+            |fields: &str| StoredRules::default().plan_put("team", &format!("{{name: g, {fields}}}"), 1);
+        for (fields, back, offset_ms) in [
+            ("evaluation_delay: 1m", json!({"evaluation_delay": "1m"}), Some(60_000)),
+            (
+                "evaluation_delay: 0s, query_offset: 1s",
+                json!({"evaluation_delay": "0s", "query_offset": "1s"}),
+                Some(1000),
+            ),
+            (
+                "evaluation_delay: 1s, query_offset: 0s",
+                json!({"evaluation_delay": "1s", "query_offset": "0s"}),
+                Some(1000),
+            ),
+            ("source_tenants: [], remote_write: [], evaluation_delay: null, limit: -1", json!({}), None),
+            ("align_evaluation_time_on_interval: false", json!({}), None),
+            (
+                "align_evaluation_time_on_interval: true",
+                json!({"align_evaluation_time_on_interval": true}),
+                None,
+            ),
+        ] {
+            let (rules, mut want) = (put(fields).unwrap(), back);
+            (want["name"], want["rules"]) = (json!("g"), json!([]));
+            assert_eq!(rules.namespaces()["team"], [want]);
+            let group = read_dialect("f", &rules.texts()[0].text, Dialect::Mimir).unwrap().remove(0);
+            assert_eq!((group.offset_ms, group.is_aligned), (offset_ms, fields.contains("true")));
+            let earlier = json!({ "groups": [rules.0["team"]["g"].group] }).to_string();
+            assert_eq!(read_dialect("f", &earlier, Dialect::Prometheus).unwrap()[0].offset_ms, offset_ms);
+        }
+        for (fields, why) in [
+            ("evaluation_delay: 1m, query_offset: 2m", "differ"),
+            ("source_tenants: [a]", "own tenant"),
+            ("remote_write: [{url: a}]", "Remove remote_write"),
+        ] {
+            assert!(put(fields).unwrap_err().to_string().contains(why), "{fields}");
+        }
     }
 
     #[test]

@@ -18,7 +18,10 @@ pub enum EvalError {
     #[error("query was canceled in expression evaluation")]
     Canceled,
     /// The query holds more samples than allowed.
-    #[error("query processing would load too many samples into memory in query execution")]
+    #[error(
+        "query processing would load too many samples into memory in query execution; narrow the selectors or the \
+         range, or raise --query.max-samples (koios.query.max_samples)"
+    )]
     TooManySamples,
     /// The query needs more bytes of memory than allowed.
     #[error(

@@ -7,7 +7,7 @@ use koios_model::{FloatHistogram, Labels};
 use crate::api::MemorySeries;
 
 use super::store::ScriptStore;
-use super::values::{SequenceValue, parse_metric, parse_series, parse_values};
+use super::values::{SequenceValue, parse_first_values, parse_metric, parse_values};
 
 /// A text does not follow the notation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,7 +20,8 @@ impl From<NotationError> for String {
     }
 }
 
-/// Parses series from pairs of metric and values (`x{a="b"}`, `0+1x10 _ stale`). The first value is at `start_ms`.
+/// Parses series from pairs of metric and values (`x{a="b"}`, `0+1x10 _ stale`). The first value is at `start_ms`,
+/// and only the first `count` values of a series are made.
 ///
 /// # Errors
 /// What is invalid, and in which series.
@@ -28,10 +29,12 @@ pub fn read_series(
     pairs: &[(String, String)],
     start_ms: i64,
     interval_ms: i64,
+    count: usize,
 ) -> Result<Vec<Arc<MemorySeries>>, NotationError> {
     let mut store = ScriptStore::default();
     for (metric, values) in pairs {
-        let (labels, values) = parse_series(&format!("{metric} {values}"))
+        let (labels, values) = parse_metric(&format!("{metric} {values}"))
+            .and_then(|(labels, rest)| Ok((labels, parse_first_values(rest, count)?)))
             .map_err(|e| NotationError(format!("series {metric}: {e}")))?;
         store.add(&labels, interval_ms, &values, &[]);
     }

@@ -82,15 +82,21 @@ fn token(text: &str) -> Parsed<(String, &str)> {
 
 /// Parses all values of a sequence.
 pub(super) fn parse_values(text: &str) -> Parsed<Vec<SequenceValue>> {
+    parse_first_values(text, usize::MAX)
+}
+
+/// Parses a sequence, and returns at most its first `count` values. The rest may be of any length.
+pub(super) fn parse_first_values(text: &str, count: usize) -> Parsed<Vec<SequenceValue>> {
     let mut out = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
         let item;
         (item, rest) = next_item(rest)?;
+        let room = count.min(VALUES_MAX + 1) - out.len();
         if item.starts_with("{{") {
-            hist_item(item, &mut out)?
+            hist_item(item, room, &mut out)?
         } else {
-            float_item(item, &mut out)?
+            float_item(item, room, &mut out)?
         }
         if out.len() > VALUES_MAX {
             return Err(format!("sequence has more than {VALUES_MAX} values"));
@@ -119,32 +125,30 @@ fn next_item(text: &str) -> Parsed<(&str, &str)> {
 pub(super) fn repeated(item: &str) -> Parsed<(&str, Option<usize>)> {
     match item.rsplit_once('x') {
         Some((body, n)) if !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()) => {
-            let n: usize = n.parse().map_err(|_| format!("bad repetition in {item:?}"))?;
-            if n > VALUES_MAX {
-                return Err(format!("sequence has more than {VALUES_MAX} values"));
-            }
-            Ok((body, Some(n)))
+            Ok((body, Some(n.parse().map_err(|_| format!("bad repetition in {item:?}"))?)))
         }
         _ => Ok((item, None)),
     }
 }
 
-fn float_item(item: &str, out: &mut Vec<SequenceValue>) -> Parsed<()> {
+/// Adds at most `room` values.
+fn float_item(item: &str, room: usize, out: &mut Vec<SequenceValue>) -> Parsed<()> {
     let (body, times) = repeated(item)?;
+    let count = times.unwrap_or(0).saturating_add(1).min(room);
     match body {
         "_" => {
-            out.extend(std::iter::repeat_n(SequenceValue::None, times.unwrap_or(1)));
+            out.extend(std::iter::repeat_n(SequenceValue::None, times.unwrap_or(1).min(room)));
             return Ok(());
         }
         "stale" => {
-            out.extend(std::iter::repeat_n(SequenceValue::Float(stale_nan()), times.unwrap_or(0) + 1));
+            out.extend(std::iter::repeat_n(SequenceValue::Float(stale_nan()), count));
             return Ok(());
         }
         _ => {}
     }
     let (start, step) = number_and_step(body).ok_or_else(|| format!("invalid value {item:?}"))?;
     let mut v = start;
-    for _ in 0..=times.unwrap_or(0) {
+    for _ in 0..count {
         out.push(SequenceValue::Float(v));
         v += step;
     }
@@ -172,19 +176,20 @@ pub(super) fn number(text: &str) -> Option<f64> {
     parse_go_float(text).or_else(|| crate::syntax::parse_number(text).ok())
 }
 
-fn hist_item(item: &str, out: &mut Vec<SequenceValue>) -> Parsed<()> {
+/// Adds at most `room` values.
+fn hist_item(item: &str, room: usize, out: &mut Vec<SequenceValue>) -> Parsed<()> {
     let (body, times) = repeated(item)?;
+    let count = times.unwrap_or(0).saturating_add(1).min(room);
     let close = body.find("}}").ok_or("unclosed histogram")? + 2;
     let (first, hinted) = parse_histogram(&body[..close])?;
     let rest = &body[close..];
     if rest.is_empty() {
-        let n = times.unwrap_or(0) + 1;
-        out.extend(std::iter::repeat_n(SequenceValue::Hist(Arc::new(first), hinted), n));
+        out.extend(std::iter::repeat_n(SequenceValue::Hist(Arc::new(first), hinted), count));
         return Ok(());
     }
     let (step, _) = parse_histogram(&rest[1..])?;
     let mut h = first;
-    for _ in 0..=times.unwrap_or(0) {
+    for _ in 0..count {
         out.push(SequenceValue::Hist(Arc::new(h.clone()), hinted));
         let hint = h.reset_hint;
         let merged = if rest.starts_with('-') { h.sub(&step) } else { h.add(&step) };
@@ -269,6 +274,9 @@ pub(super) fn parse_starts(text: &str) -> Parsed<Vec<Option<i64>>> {
     let mut out = Vec::new();
     for item in text.split_whitespace() {
         let (body, times) = repeated(item)?;
+        if times > Some(VALUES_MAX) {
+            return Err(format!("sequence has more than {VALUES_MAX} values"));
+        }
         if body == "_" {
             out.extend(std::iter::repeat_n(None, times.unwrap_or(1)));
             continue;

@@ -7,6 +7,7 @@ mod compare;
 pub mod series_store;
 mod test_file;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,11 +19,11 @@ use koios_promql::promqltest::read_series;
 use crate::backend::{RuleBackend, RuleOptions, RuleQuery};
 use crate::group_runner::GroupRunner;
 use crate::rule::RuleGroup;
-use crate::rule_file::read_rule_file;
-use crate::rule_set::{GroupDefaults, LoadedGroup};
+use crate::rule_file::{ignored_documents, read_rules};
+use crate::rule_set::{GroupDefaults, LoadedGroup, RuleText};
 use crate::yaml::from_yaml;
 use series_store::SeriesStore;
-use test_file::{RawFile, RawTest, RawTime};
+use test_file::{RawFile, RawTest};
 
 /// Maximum number of evaluations of one test's groups.
 const EVALUATIONS_MAX: i64 = 1_000_000;
@@ -36,6 +37,8 @@ pub struct UnitReport {
     pub passed: usize,
     /// Messages for unmet expectations, and for errors that kept a test from running.
     pub failed: Vec<String>,
+    /// Likely mistakes for which promtool fails no test either.
+    pub warnings: Vec<String>,
 }
 
 /// Runs the tests of a file whose names are selected. Paths of rule files are relative to the file.
@@ -47,19 +50,39 @@ pub fn run_selected(path: &Path, is_selected: &dyn Fn(&str) -> bool) -> UnitRepo
     report
 }
 
+/// The groups of the rule files in the order of their evaluation.
+fn read_groups(path: &Path, raw: &RawFile, warnings: &mut Vec<String>) -> Result<Vec<RuleGroup>, String> {
+    let (mut files, mut groups) = (BTreeSet::new(), Vec::new());
+    for pattern in &raw.rule_files {
+        let mut found = koios_config::expand_globs(&[path.with_file_name("").join(pattern)]);
+        found.retain(|file| file.try_exists().unwrap_or(true) && !file.is_dir());
+        warnings.extend(found.is_empty().then(|| format!("rule_files: no file matches {pattern:?}")));
+        files.extend(found);
+    }
+    for file in files {
+        let RuleText { file, text, .. } = RuleText::read(&file).map_err(|e| e.to_string())?;
+        warnings.extend(ignored_documents(&text).map(|why| format!("{file}: {why}")));
+        groups.extend(read_rules(&file, &text).map_err(|e| e.to_string())?);
+    }
+    for (at, name) in raw.group_eval_order.iter().enumerate() {
+        if raw.group_eval_order[..at].contains(name) {
+            return Err(format!("group_eval_order names {name:?} twice. Remove one"));
+        } else if !groups.iter().any(|group| group.name == *name) {
+            warnings.push(format!("group_eval_order names {name:?}, and no rule file has such a group"));
+        }
+    }
+    // As in promtool, a group that is not named comes before the second one that is.
+    groups.sort_by_cached_key(|group| {
+        let place = raw.group_eval_order.iter().position(|name| *name == group.name);
+        (place.unwrap_or(0), place.is_none(), group.file.clone(), group.name.clone())
+    });
+    Ok(groups)
+}
+
 fn run(path: &Path, is_selected: &dyn Fn(&str) -> bool, report: &mut UnitReport) -> Result<(), String> {
     let text = read_text(path)?;
-    let raw: RawFile = from_yaml(&text)?;
-    let patterns: Vec<_> = raw.rule_files.iter().map(|p| path.with_file_name("").join(p)).collect();
-    let mut groups = Vec::new();
-    for file in std::collections::BTreeSet::from_iter(koios_config::expand_globs(&patterns)) {
-        groups.extend(read_rule_file(&file).map_err(|e| e.to_string())?);
-    }
-    let order = |g: &RuleGroup| raw.group_eval_order.iter().position(|n| *n == g.name).unwrap_or(usize::MAX);
-    if let Some(unknown) = raw.group_eval_order.iter().find(|n| !groups.iter().any(|g| g.name == **n)) {
-        return Err(format!("group_eval_order names {unknown:?}, and no rule file has such a group"));
-    }
-    groups.sort_by(|a, b| (order(a), &a.file, &a.name).cmp(&(order(b), &b.file, &b.name)));
+    let raw = from_yaml::<Option<RawFile>>(&text)?.unwrap_or_default();
+    let groups = read_groups(path, &raw, &mut report.warnings)?;
     let interval_ms = raw.evaluation_interval.map(|i| i.0).filter(|ms| *ms > 0).unwrap_or(MINUTE_MS);
     let load = |group| {
         let group = Arc::new(RuleGroup { interval_ms: None, ..group });
@@ -90,17 +113,23 @@ fn run_test(
 ) -> Result<Vec<Result<(), String>>, String> {
     let start = match &test.start_timestamp {
         None => 0,
-        Some(RawTime::Number(seconds)) => (seconds * 1000.0) as i64,
-        Some(RawTime::Text(t)) => koios_model::timestamp::parse_time(t)
+        Some(t) => koios_model::timestamp::parse_time(t)
             .ok_or_else(|| format!("start_timestamp {t:?} is neither seconds nor RFC 3339"))?,
     };
-    let pairs: Vec<(String, String)> =
-        test.input_series.iter().map(|s| (s.series.clone(), s.values.clone())).collect();
-    let input =
-        read_series(&pairs, start, test.interval.map(|i| i.0).filter(|ms| *ms > 0).unwrap_or(interval))?;
-    let mut store = SeriesStore::new(input, interval);
+    if let Some(nameless) = test.alert_rule_test.iter().find(|a| a.alertname.is_empty()) {
+        return Err(format!(
+            "the alert_rule_test at {} has no alertname",
+            format_duration(nameless.eval_time.0)
+        ));
+    }
     let times = test.alert_rule_test.iter().map(|a| a.eval_time.0);
     let last = times.chain(test.promql_expr_test.iter().map(|e| e.eval_time.0)).max().unwrap_or(0);
+    let given = test.input_series.iter().filter(|s| !s.series.is_empty() || !s.values.is_empty());
+    let pairs = Vec::from_iter(given.map(|s| (s.series.clone(), s.values.clone())));
+    let step_ms = test.interval.map(|i| i.0).filter(|ms| *ms > 0).unwrap_or(interval);
+    // Test files write a huge count for "for ever". No query sees a sample after the last evaluation time.
+    let mut store =
+        SeriesStore::new(read_series(&pairs, start, step_ms, (last / step_ms) as usize + 1)?, interval);
     if last / interval > EVALUATIONS_MAX {
         return Err(format!(
             "needs more than {EVALUATIONS_MAX} evaluations; use a longer evaluation_interval"

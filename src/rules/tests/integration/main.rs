@@ -1,5 +1,6 @@
 //! Tests of rules without a node.
 
 mod assignment;
+mod backtest;
 mod takeover;
 mod unit;

@@ -29,7 +29,7 @@ fn runner(rules: &str) -> GroupRunner {
 
 fn store(values: &[String]) -> SeriesStore {
     let series = values.iter().enumerate().map(|(i, values)| (format!("x{{i=\"{i}\"}}"), values.clone()));
-    SeriesStore::new(read_series(&Vec::from_iter(series), START, MINUTE).unwrap(), MINUTE)
+    SeriesStore::new(read_series(&Vec::from_iter(series), START, MINUTE, usize::MAX).unwrap(), MINUTE)
 }
 
 /// Everything stored, and the starts and ends of alerts, when another node goes on at the minutes for which `moves`.

@@ -100,15 +100,71 @@ fn check_expectations(runners: Runners) {
 }
 
 #[test]
+fn what_promtool_tolerates_passes() {
+    check_lenient_files(Runners::Koios);
+    // promtool needs gigabytes for these.
+    for values in ["1+1x10000000000", "1 2 3+1x99999999 _x99999999 {{count:1}}+{{count:1}}x99999999"] {
+        let body = format!(
+            "- input_series: [{{series: x, values: '{values}'}}]\n  promql_expr_test: \
+             [{{expr: x, eval_time: 5m, exp_samples: [{{labels: x, value: 6}}]}}]\n"
+        );
+        assert_eq!(run(&body, Runners::Koios), (1, Vec::new()));
+    }
+}
+
+fn check_lenient_files(runners: Runners) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("t.yml");
+    // `reader` sees the sample of `writer` only if it is evaluated later.
+    let rules = "groups: [{name: reader, rules: [{record: r, expr: w}]}, {name: writer, rules: [{record: w, expr: '7'}]}]";
+    std::fs::write(dir.path().join("r.yml"), rules).unwrap();
+    std::fs::write(dir.path().join("two.yml"), format!("{rules}\n---\ngroups: []\n")).unwrap();
+    let test = |input: &str, expr: &str, samples: &str| {
+        format!(
+            "tests:\n- {{interval: 1m, input_series: [{input}], promql_expr_test: [{{expr: '{expr}', exp_samples: [{samples}]}}]}}\n"
+        )
+    };
+    let seven = test("", "r", "{labels: r, value: 7}");
+    let mut files = vec![
+        (test("{series: x, values: null}, {series: x2}, {series: x3, values: ''}, null", "x", ""), None),
+        (test("{series: x, values: 0x1000001}", "x", "{labels: x, value: 0}"), None),
+        (test("{series: x, values: 5}", "x", "{labels: x, value: 5}") + "---\nnonsense: 1\n", None),
+        (format!("rule_files: [none.yml]\n{}", test("", "x", "")), Some("none.yml")),
+        (format!("rule_files: [r.yml]\ngroup_eval_order: [gone, reader]\n{seven}"), Some("\"gone\"")),
+        (format!("rule_files: [two.yml]\ngroup_eval_order: [writer, reader]\n{seven}"), Some("line 3")),
+    ];
+    for (written, value) in [
+        ("1_000", "1000"),
+        ("0x1F", "31"),
+        ("017", "15"),
+        ("-1_0.5", "-10.5"),
+        ("+1e3", "1000"),
+        ("-.Inf", "-Inf"),
+        ("0.5", "0.5"),
+        ("~", "0"),
+    ] {
+        files.push((test("", value, &format!("{{labels: '{{}}', value: {written}}}")), None));
+    }
+    for (text, warning) in files {
+        std::fs::write(&file, &text).unwrap();
+        let report = run_selected(&file, &|_| true);
+        assert_eq!((report.passed, report.warnings.len()), (1, warning.iter().count()), "{text}{report:?}");
+        assert!(warning.is_none_or(|part| report.warnings[0].contains(part)), "{report:?}");
+        assert!(runners == Runners::Koios || promtool(&file), "{text}");
+    }
+}
+
+#[test]
 fn the_features_of_public_mixins_pass() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml");
-    assert_eq!(run_selected(&file, &|_| true), koios_rules::UnitReport { passed: 9, failed: Vec::new() });
+    assert_eq!(run_selected(&file, &|_| true), koios_rules::UnitReport { passed: 9, ..Default::default() });
 }
 
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_passes_and_fails_the_same_files() {
     check_expectations(Runners::KoiosAndPromtool);
+    check_lenient_files(Runners::KoiosAndPromtool);
     assert!(promtool(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files/tests.yml")));
 }
 
@@ -126,8 +182,9 @@ fn faults_of_files_are_failures() {
     let file = dir.path().join("t.yml");
     for (text, part) in [
         ("tests: [{promql_expr_tests: []}]", "promql_expr_tests"),
-        ("rule_files: [none.yml]", "none.yml"),
-        ("group_eval_order: [x]\ntests: []", "group_eval_order"),
+        ("group_eval_order: [x, x]\ntests: []", "twice"),
+        ("tests: [{alert_rule_test: [{eval_time: 1m}]}]", "no alertname"),
+        ("tests: [{promql_expr_test: [{expr: '1', exp_samples: [{value: one}]}]}]", "not a number"),
         ("tests: [{input_series: [{series: 'x', values: 'a b'}]}]", "x"),
         ("evaluation_interval: 1ms\ntests: [{promql_expr_test: [{expr: x, eval_time: 1y}]}]", "evaluations"),
     ] {
