@@ -3,6 +3,7 @@
 mod admin;
 mod alertmanagers;
 mod auto_reload;
+mod api_parameters;
 mod backfill;
 mod backup;
 mod balance;
@@ -66,6 +67,7 @@ mod pushed;
 mod pushed_heads;
 mod query_params;
 mod quiet;
+mod read_by_prometheus;
 mod readme_commands;
 mod reference;
 mod reloading;

@@ -2,11 +2,12 @@
 //!
 //! Removes the prefix before routing, so no handler knows of it. Pages use relative links. As in Prometheus, `/` leads to
 //! the prefix, and other paths without it are not found. `/metrics` is the exception: nodes scrape each other there.
+//! The other paths under which clients look for the ruler API become `/config/v1/rules` here too.
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Uri;
-use actix_web::http::header::LOCATION;
+use actix_web::http::header::{LOCATION, USER_AGENT};
 use actix_web::http::uri::PathAndQuery;
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpResponse};
@@ -70,7 +71,9 @@ impl RoutePrefix {
         if !is_root && clean.len() > 1 && clean.ends_with('/') {
             clean.pop();
             // Links on pages are relative to the path without the slash.
-            if clean.strip_prefix(&self.path).is_some_and(|p| p.starts_with('/') && !p.starts_with("/api/")) {
+            let is_page =
+                |p: &str| p.starts_with('/') && !p.starts_with("/api/") && ruler_path(p, false).is_none();
+            if clean.strip_prefix(&self.path).is_some_and(is_page) {
                 return Route::Redirect(format!("{}{}", self.external, &clean[self.path.len()..]));
             }
         }
@@ -85,6 +88,18 @@ impl RoutePrefix {
     }
 }
 
+/// The clients of the ruler API that can use its older paths, as their `User-Agent` begins.
+const RULER_CLIENTS: [&str; 3] = ["mimirtool", "Alloy", "GrafanaAgent"];
+
+/// The path of the ruler API for which a path stands, if any. Mimir has the API below `/prometheus`, and had it at
+/// `/api/v1/rules`. That path alone is also Prometheus' list of rules, so there the client decides.
+fn ruler_path(path: &str, is_ruler_client: bool) -> Option<String> {
+    let path = path.strip_prefix("/prometheus").unwrap_or(path);
+    let older = || path.strip_prefix("/api/v1/rules").filter(|rest| is_ruler_client || !rest.is_empty());
+    let rest = path.strip_prefix("/config/v1/rules").or_else(older)?;
+    (rest.is_empty() || rest.starts_with('/')).then(|| format!("/config/v1/rules{rest}"))
+}
+
 /// Middleware around all routes.
 ///
 /// # Errors
@@ -94,7 +109,13 @@ pub async fn strip_prefix(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    match prefix.route(request.path()) {
+    let agent = request.headers().get(USER_AGENT).map_or(&[][..], |agent| agent.as_bytes());
+    let is_ruler_client = RULER_CLIENTS.iter().any(|name| agent.starts_with(name.as_bytes()));
+    let route = match prefix.route(request.path()) {
+        Route::Path(path) => Route::Path(ruler_path(&path, is_ruler_client).unwrap_or(path)),
+        other => other,
+    };
+    match route {
         Route::Path(path) if path == request.path() => {}
         Route::Path(path) => {
             let query = request.query_string();
@@ -131,6 +152,24 @@ mod tests {
         assert_eq!(of(None, Some("https://h/a/b/?x")), "/a/b");
         assert_eq!(of(Some("/"), Some("http://h/a")), "");
         assert_eq!(of(Some("p"), Some("http://h/a")), "/p");
+    }
+
+    #[test]
+    fn the_ruler_api_has_the_paths_of_its_clients() {
+        for start in
+            ["/config/v1/rules", "/prometheus/config/v1/rules", "/api/v1/rules", "/prometheus/api/v1/rules"]
+        {
+            assert_eq!(ruler_path(start, true).as_deref(), Some("/config/v1/rules"));
+            assert_eq!(
+                ruler_path(&format!("{start}/a%2Fb/c"), false).as_deref(),
+                Some("/config/v1/rules/a%2Fb/c")
+            );
+            let with_slash = RoutePrefix::default().route(&format!("{start}/a/"));
+            assert_eq!(with_slash, Route::Path(format!("{start}/a")));
+        }
+        for other in ["/api/v1/rules", "/api/v1/rulesets", "/prometheus/api/v1/admin/tsdb/snapshot"] {
+            assert_eq!(ruler_path(other, false), None);
+        }
     }
 
     #[test]

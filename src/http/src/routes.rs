@@ -137,6 +137,7 @@ fn query_routes(config: &mut web::ServiceConfig) {
         .service(web::resource("/cluster/queries").get(api::cluster::queries::list))
         .service(web::resource("/cluster/queries/{id}").delete(api::cluster::queries::stop))
         .service(web::resource("/cluster/overview").get(api::cluster::overview::handle))
+        .service(web::resource("/cluster/unused-metrics").get(api::status::unused_metrics::handle))
         .service(web::resource("/cluster/query_stats").get(api::cluster::queries::statistics));
 }
 

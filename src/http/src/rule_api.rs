@@ -12,6 +12,8 @@ pub trait RuleApi: Send + Sync + 'static {
     async fn groups(&self, detail: GroupDetail) -> ClusterRules;
     /// The groups that were stored by `put`, as lists by namespace.
     fn stored(&self) -> Value;
+    /// Whether a group that a node reports was stored by `put`.
+    fn is_stored(&self, namespace: &str, group: &str) -> bool;
     /// Stores or replaces a group.
     async fn put(&self, namespace: &str, yaml: &str) -> Result<(), ApiError>;
     /// Deletes one stored group of a namespace, or all. Returns whether there was one.

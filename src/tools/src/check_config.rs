@@ -62,6 +62,9 @@ fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
             Ok(groups) => {
                 let rules: usize = groups.iter().map(|g| g.rules.len()).sum();
                 found.push(format!("{}: ok, {rules} rules", path.display()));
+                let ignored =
+                    koios_model::read_text(&path).ok().and_then(|text| koios_rules::ignored_documents(&text));
+                found.extend(ignored.map(|why| format!("warning: {}: {why}", path.display())));
             }
             Err(why) => faults.push(why.to_string()),
         }

@@ -180,6 +180,8 @@ pub enum ClusterCommand {
     /// it can. Then no other node gets permission to stop until this one has left the cluster, or for 3
     /// minutes.
     SafeToStop(crate::safe_to_stop::SafeToStopArgs),
+    /// List the metrics that no query or rule has read, with their cost and the relabel rule that drops them.
+    UnusedMetrics(crate::reports::unused_metrics::UnusedMetricsArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -115,6 +115,7 @@ fn run_async(command: impl Future<Output = ToolResult<bool>>) -> ExitCode {
 
 async fn cluster(what: ClusterCommand, client: &ClientArgs) -> ToolResult<bool> {
     let (method, url, path, params) = match what {
+        ClusterCommand::UnusedMetrics(args) => return args.run(client).await.map(|()| true),
         ClusterCommand::SafeToStop(args) => return safe_to_stop::run(&args, client).await,
         ClusterCommand::Status { url, watch, node, time } => {
             let params = Vec::from_iter(

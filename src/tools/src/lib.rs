@@ -23,6 +23,7 @@ pub mod doctor;
 pub mod help;
 pub mod progress;
 mod query;
+mod reports;
 mod rule_backfill;
 mod rule_files;
 mod safe_to_stop;

@@ -22,6 +22,8 @@ pub enum RulesCommand {
     /// Fill the past of recording rules that the cluster has loaded. Prints an estimate first. Times that have a sample
     /// are left out, so it can be stopped and repeated. The node needs --web.enable-admin-api.
     Backfill(BackfillArgs),
+    /// Show when an alert would have fired, and how often with other thresholds and durations.
+    Backtest(crate::reports::backtest::BacktestArgs),
 }
 
 #[derive(Args, Debug)]
@@ -44,13 +46,16 @@ pub struct BackfillArgs {
     rules: Vec<String>,
 }
 
-fn past_time(text: &str) -> Result<i64, String> {
+pub(crate) fn past_time(text: &str) -> Result<i64, String> {
     crate::times::time(text).map(|t| t.clamp(0, *crate::times::NOW_MS))
 }
 
 /// Runs the command.
-pub(crate) async fn run(RulesCommand::Backfill(args): RulesCommand, client: &ClientArgs) -> ToolResult<bool> {
-    args.backfill(client.open(true)?).await.map(|()| true)
+pub(crate) async fn run(command: RulesCommand, client: &ClientArgs) -> ToolResult<bool> {
+    match command {
+        RulesCommand::Backfill(args) => args.backfill(client.open(true)?).await.map(|()| true),
+        RulesCommand::Backtest(args) => args.run(client).await.map(|()| true),
+    }
 }
 
 impl BackfillArgs {

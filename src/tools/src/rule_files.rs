@@ -54,6 +54,7 @@ pub fn check(args: &CheckRulesArgs) -> ExitCode {
     let (mut failed, mut linted) = (false, false);
     for path in &args.files {
         let groups = RuleText::read(path).and_then(|RuleText { file, text, .. }| {
+            koios_rules::ignored_documents(&text).iter().for_each(|why| eprintln!("warning: {file}: {why}"));
             read_rules(&file, &if args.ignore_unknown_fields { without_unknown_fields(text) } else { text })
         });
         let Ok(groups) = groups.inspect_err(|why| eprintln!("error: {why}")) else {
@@ -86,6 +87,7 @@ pub fn test(args: &TestRulesArgs) -> ExitCode {
             run_selected(file, &|name| args.run.is_empty() || args.run.iter().any(|r| r.is_match(name)));
         passed += report.passed;
         failed += report.failed.len();
+        report.warnings.iter().for_each(|why| eprintln!("warning: {}: {why}", file.display()));
         report.failed.iter().for_each(|why| println!("{}: {why}", file.display()));
         suites += &junit_suite(file, &report);
     }

@@ -148,13 +148,16 @@ impl TargetRegistry {
     pub fn target_metadata(&self, matchers: &[Matcher], metric: Option<&str>, limit: usize) -> Vec<Value> {
         let mut out = Vec::new();
         for target in self.targets() {
+            if out.len() >= limit {
+                break;
+            }
             let labels = target.status.lock().labels.clone();
             if !matchers.iter().all(|m| m.matches(labels.value(&m.name))) {
                 continue;
             }
             let families = target.families.lock();
             let sorted = BTreeMap::from_iter(families.select(metric));
-            for (name, family) in sorted.into_iter().take(limit - out.len()) {
+            for (name, family) in sorted {
                 let mut entry = metadata_json(family);
                 entry["target"] = Value::from_iter(&labels);
                 if metric.is_none() {

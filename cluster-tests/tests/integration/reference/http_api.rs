@@ -12,7 +12,7 @@ const ROUTE_GROUPS: &[Group] = &[
     ("Queries", &["/query", "/format_query", "/parse_query"]),
     ("Series, labels and metadata", &["/series", "/label", "/search", "/metadata"]),
     ("Remote write, remote read and OTLP", &["/write", "/read", "/otlp"]),
-    ("Targets, rules and alerts", &["/targets", "/scrape_pools", "/rules", "/alert"]),
+    ("Targets, rules and alerts", &["/targets", "/scrape_pools", "/rules", "/backtest", "/alert"]),
     ("Status of a node", &["/"]),
     ("Cluster", &["/cluster"]),
     ("Administration", &["/admin"]),

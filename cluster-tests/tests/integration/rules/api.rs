@@ -127,7 +127,7 @@ async fn stored_rules_reach_nodes_that_were_away() {
 }
 
 /// Exit code and output.
-fn command(dir: &Path, line: &str) -> (i32, String) {
+pub(super) fn command(dir: &Path, line: &str) -> (i32, String) {
     let out =
         std::process::Command::new(koios()).args(line.split(' ')).current_dir(dir).output().expect("it runs");
     (

@@ -43,6 +43,10 @@ async fn serve(listener: tokio::net::TcpListener, (begin, end): (f64, f64)) {
 /// Removes durations and sorts alerts. `activeAt` is cut to milliseconds.
 fn normalize(value: &mut Value) {
     if let Some(fields) = value.as_object_mut() {
+        // Prometheus 2 leaves out the empty labels of a recording rule, and Prometheus 3 has them.
+        if fields.get("type").is_some_and(|kind| kind == "recording") {
+            fields.entry("labels").or_insert(serde_json::json!({}));
+        }
         for (name, field) in fields {
             normalize(field);
             match (name.as_str(), field) {

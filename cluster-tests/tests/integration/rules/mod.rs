@@ -1,10 +1,13 @@
 //! Rules on real nodes.
 
 mod api;
+mod backtest;
 mod bad_input;
 mod beside_prometheus;
 mod failover;
 mod health;
+mod ruler_clients;
+mod unused_metrics;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -17,7 +17,7 @@ use koios_tenant::TenantScope;
 use serde_json::json;
 
 use crate::api_state::{ApiState, DeletionRequest};
-use crate::codec::params::Params;
+use crate::codec::params::{Params, invalid};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -70,12 +70,15 @@ pub async fn delete_series(state: web::Data<ApiState>, params: Params) -> Result
     if params.all("match[]").next().is_none() {
         return Err(ApiError::bad_data("no match[] parameter provided".to_owned()));
     }
-    let sets = params.selectors().map_err(ApiError::bad_data)?;
+    let params = params.allow_empty_matches().await?;
+    let sets = params.selectors().map_err(|why| invalid("match[]", &why))?;
     let mint = params.metadata_time("start", super::MIN_TIME_MS)?;
     let maxt = params.metadata_time("end", super::MAX_TIME_MS)?;
     let sets: Vec<&[Matcher]> = sets.iter().map(Vec::as_slice).collect();
     let selectors = selector_texts(&sets, params.tenants());
-    state.node.delete_series(DeletionRequest { selectors, mint, maxt }).await?;
+    if !selectors.is_empty() {
+        state.node.delete_series(DeletionRequest { selectors, mint, maxt }).await?;
+    }
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -106,14 +109,10 @@ pub async fn snapshot(state: web::Data<ApiState>, params: Params) -> Result<Http
     if !state.admin {
         return Ok(disabled());
     }
-    let skip = params.first("skip_head").unwrap_or("false");
-    let skip_head = skip.parse::<bool>().map_err(|_| {
-        let why = "strconv.ParseBool: parsing";
-        let text = koios_model::format::go_quote(skip);
-        ApiError::bad_data(format!(
-            "invalid parameter \"skip_head\": unable to parse boolean {why} {text}: invalid syntax"
-        ))
-    })?;
+    let skip_head = params.boolean("skip_head");
+    let skip_head = skip_head
+        .map_err(|why| invalid("skip_head", &format!("unable to parse boolean: {why}")))?
+        == Some(true);
     let node = state.node.clone();
     let name = state.run_on_network(async move { node.snapshot(!skip_head).await }).await?;
     Ok(success(&json!({ "name": name }).to_string(), ResponseNotes::default()))

@@ -13,6 +13,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use koios_model::{Labels, Matcher, SampleColumns, is_stale};
 use koios_query::{MissingRange, Querier, QueryError, ReadSelect};
 use koios_tenant::TenantScope;
+use koios_usage::{Reader, Reads};
 
 use crate::api_state::{ApiState, Readiness};
 use crate::codec::exposition::{ExposedSample, Exposition};
@@ -31,7 +32,7 @@ pub async fn handle(state: web::Data<ApiState>, request: HttpRequest) -> HttpRes
 }
 
 async fn answer(state: &ApiState, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
-    let params = Params::from_url(request)?.parse_slow_selectors().await?;
+    let params = Params::from_url(request)?.parse_slow_selectors().await?.allow_empty_matches().await?;
     let partial = params.partial()?.unwrap_or(state.querier.limits().partial_response);
     let selectors = params.selectors().map_err(ApiError::bad_data)?;
     let accept = request.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
@@ -72,6 +73,7 @@ async fn newest(
     let (mut points, mut missing) = (Vec::new(), Vec::new());
     let memory = Arc::new(querier.coordinator().local_querier.memory.request());
     for matchers in selectors {
+        querier.note_use(Reader::Federation, Reads::Samples, tenants, &matchers);
         let memory = memory.clone();
         let question = ReadSelect {
             func: String::new(),

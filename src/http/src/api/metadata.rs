@@ -11,7 +11,7 @@ use koios_tenant::TenantScope;
 use serde_json::{Map, Value, json};
 
 use crate::api_state::ApiState;
-use crate::codec::params::{Params, invalid};
+use crate::codec::params::Params;
 use crate::codec::response::{ApiError, success};
 
 /// Maximum number of metric families in a response if the request has no limit.
@@ -25,7 +25,11 @@ pub(crate) const METADATA_PER_FAMILY_MAX: usize = 1000;
 /// `bad_data` if a limit is not a number.
 pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
     let limit = number(&params, "limit", FAMILIES_MAX)?;
-    let per_metric = number(&params, "limit_per_metric", METADATA_PER_FAMILY_MAX)?;
+    // Unlike `limit`, this one has no effect at 0.
+    let per_metric = match number(&params, "limit_per_metric", METADATA_PER_FAMILY_MAX)? {
+        0 => METADATA_PER_FAMILY_MAX,
+        given => given,
+    };
     let metric = params.first("metric");
     let resource = ApiResourceRequest::Metadata(MetricMetadataRequest {
         metric: metric.unwrap_or_default().to_owned(),
@@ -62,7 +66,7 @@ pub(super) fn number(params: &Params, name: &str, none: usize) -> Result<usize, 
     let Some(text) = params.first(name) else { return Ok(none) };
     match text.parse::<i64>() {
         Ok(n) => Ok(usize::try_from(n).unwrap_or(none).min(none)),
-        Err(_) => Err(invalid(name, &format!("{name} must be a number"))),
+        Err(_) => Err(ApiError::bad_data(format!("{name} must be a number"))),
     }
 }
 

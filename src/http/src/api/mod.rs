@@ -31,6 +31,7 @@ pub mod stores;
 use koios_peer::{PeerCall, Raw};
 use koios_query::MetadataRequest;
 use koios_store::storeapi::api_resources::ApiResourceRequest;
+use koios_usage::{Reader, Reads};
 use serde_json::Value;
 
 use crate::api_state::ApiState;
@@ -54,6 +55,9 @@ pub(crate) fn metadata_request(
     let mint = params.metadata_time("start", range.map_or(MIN_TIME_MS, |ms| state.clock.now_ms() - ms))?;
     let maxt = params.metadata_time("end", MAX_TIME_MS)?;
     let selectors = params.selectors().map_err(wrap)?;
+    for matchers in &selectors {
+        state.querier.note_use(Reader::Labels, Reads::Labels, params.tenants(), matchers);
+    }
     let (partial, options) = (params.partial()?, query_options(params)?);
     Ok((MetadataRequest { selectors, mint, maxt, partial, options }, limit))
 }

@@ -30,7 +30,7 @@ pub async fn handle(
 
 /// Reads the parameters of an instant query.
 pub(super) fn instant_request(state: &ApiState, params: &mut Params) -> Result<QueryRequest, ApiError> {
-    let time = params.time("time", Some(state.clock.now_ms()))?;
+    let time = params.metadata_time("time", state.clock.now_ms())?;
     request(params, time, time, 0)
 }
 
@@ -42,6 +42,9 @@ pub(crate) fn request(
     step_ms: i64,
 ) -> Result<QueryRequest, ApiError> {
     let timeout_ms = params.duration("timeout")?.map(|ms| ms.max(0) as u64);
+    if timeout_ms == Some(0) {
+        return Err(koios_query::QueryError::Timeout.into());
+    }
     Ok(QueryRequest {
         query: params.take_query(),
         start_ms,
@@ -74,7 +77,7 @@ pub(super) async fn run(
         notes = notes.with_truncation();
     }
     if stats == StatsParam::Deprecated {
-        notes.warnings.push(query_stats::DEPRECATED.to_owned());
+        notes.warnings.push(query_stats::deprecation(params));
     }
     let mut end = String::new();
     if stats != StatsParam::No {

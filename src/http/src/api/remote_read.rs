@@ -113,6 +113,7 @@ async fn select(
     let (mut all, mut gaps) = (Vec::with_capacity(queries.len()), Vec::new());
     for ReadQuery { mint, maxt, matchers, func, range_ms } in queries {
         let mut list = MergedList::default();
+        querier.note_use(koios_usage::Reader::RemoteRead, koios_usage::Reads::Samples, tenants, &matchers);
         if mint <= maxt {
             let question = koios_query::ReadSelect {
                 matchers,

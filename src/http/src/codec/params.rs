@@ -1,7 +1,7 @@
 //! Request parameters: URL query and form body, in either encoding of forms, merged as Go does.
 //!
-//! If a parameter allows one value, the body takes precedence over the URL, and an empty value counts as
-//! missing. Other parameters have the values of both. Unknown parameters are ignored. Limits: 10 MiB of body,
+//! If a parameter allows one value, the first one counts, and an empty value counts as missing. A URL-encoded body
+//! comes before the URL, and a multipart body after it. Other parameters have the values of both. Unknown parameters are ignored. Limits: 10 MiB of body,
 //! 4,096 pairs.
 
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use actix_web::http::{Method, header};
 use actix_web::{FromRequest, HttpRequest};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
-use koios_model::Matcher;
 use koios_model::duration::parse_duration;
 use koios_model::format::parse_go_float;
 use koios_model::timestamp::parse_time;
+use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::is_quick_to_parse;
 use koios_tenant::{TenantAccess, TenantScope};
 
@@ -40,7 +40,6 @@ type ParsedSelectors = Result<Vec<Vec<Matcher>>, String>;
 /// The decoded parameters of a request.
 #[derive(Clone, Debug, Default)]
 pub struct Params {
-    /// Those of the body before those of the URL.
     pairs: Vec<(String, String)>,
     access: Option<TenantAccess>,
     share: Option<Arc<RequestShare>>,
@@ -99,6 +98,7 @@ impl Params {
     /// Reads `labels`, a JSON object of strings.
     pub(crate) fn label_set(&self) -> Result<std::collections::BTreeMap<String, String>, ApiError> {
         serde_json::from_str(self.required("labels")?)
+            .map(Option::unwrap_or_default)
             .map_err(|e| ApiError::bad_data(format!("error parsing labels: {e}")))
     }
 
@@ -118,7 +118,7 @@ impl Params {
         }
     }
 
-    /// A time in milliseconds for labels and series. Prometheus has a different error message for them.
+    /// A time in milliseconds that may be left out. Prometheus has a different error message for these.
     ///
     /// # Errors
     /// `bad_data` with Prometheus' message.
@@ -174,12 +174,7 @@ impl Params {
     /// # Errors
     /// Go's error message.
     pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, String> {
-        match self.first(name) {
-            None => Ok(None),
-            Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(Some(true)),
-            Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(Some(false)),
-            Some(other) => Err(format!("strconv.ParseBool: parsing {}: invalid syntax", quoted(other))),
-        }
+        self.first(name).map(parse_bool).transpose()
     }
 
     /// Gives the parameter `query` to `work`, on another thread if parsing it may take long.
@@ -205,6 +200,22 @@ impl Params {
             }
         }
         Ok(self)
+    }
+
+    /// Lets `selectors` accept `{job!="a"}`, as Prometheus does for federation and deletions. `{}` selects nothing there.
+    pub(crate) async fn allow_empty_matches(mut self) -> Result<Self, ApiError> {
+        if !self.parsed_selectors("match[]").is_err_and(|why| why.ends_with(MATCHES_ALL)) {
+            return Ok(self);
+        }
+        let widen = move || {
+            self.pairs.retain_mut(|(name, text)| {
+                name != "match[]"
+                    || with_non_empty_matcher(text, METRIC_NAME).map(|widened| *text = widened).is_some()
+            });
+            self.parsed.clear();
+            self
+        };
+        tenants::compute(widen).await?.parse_slow_selectors().await
     }
 
     /// The selectors in the values of a parameter.
@@ -242,6 +253,25 @@ pub fn invalid(name: &str, why: &str) -> ApiError {
     ApiError::bad_data(format!("invalid parameter {}: {why}", quoted(name)))
 }
 
+/// A boolean in one of the spellings that Go accepts, or Go's error message.
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        other => Err(format!("strconv.ParseBool: parsing {}: invalid syntax", quoted(other))),
+    }
+}
+
+/// A selector that PromQL accepts, for parameters in which Prometheus takes one that matches an empty label set. Such a
+/// selector gets a matcher for the label `present`, which all candidates have. `None` if it has no matcher at all.
+pub(crate) fn with_non_empty_matcher(selector: &str, present: &str) -> Option<String> {
+    if !koios_promql::parse_selector(selector).is_err_and(|e| e.message == MATCHES_ALL) {
+        return Some(selector.to_owned());
+    }
+    let widened = selector.replacen('{', &format!("{{{present}!=\"\","), 1);
+    (!koios_promql::parse_selector(&widened).is_ok_and(|matchers| matchers.len() == 1)).then_some(widened)
+}
+
 fn quoted(text: &str) -> String {
     koios_model::format::go_quote(text)
 }
@@ -254,7 +284,7 @@ fn read_time(text: &str) -> Option<i64> {
     }
 }
 
-pub(super) fn read_duration(text: &str) -> Option<i64> {
+pub(crate) fn read_duration(text: &str) -> Option<i64> {
     if let Some(seconds) = parse_go_float(text) {
         let ns = seconds * 1e9;
         return (ns.is_finite() && ns.abs() <= 9.2e18).then(|| (ns / 1e6).trunc() as i64);
@@ -274,12 +304,14 @@ impl FromRequest for Params {
         let length =
             request.headers().get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok());
         Box::pin(async move {
-            let mut pairs = Vec::new();
+            let (mut pairs, is_multipart) = (Vec::new(), matches!(body_kind, BodyKind::Multipart(_)));
             if body_kind != BodyKind::Ignored {
                 let body = read_body(&mut payload, length.unwrap_or(0), share.as_deref()).await?;
                 body_kind.read(body, &query, &mut pairs).await?;
             }
+            let of_body = pairs.len();
             decode_pairs(query.as_bytes(), &mut pairs)?;
+            pairs.rotate_left(if is_multipart { of_body } else { 0 });
             Params { access, share, ..Params::new(pairs) }.parse_slow_selectors().await
         })
     }

@@ -12,8 +12,12 @@ use serde_json::{Value, json};
 use super::params::Params;
 
 /// Warning if `stats` is neither `true` nor `all`.
-pub const DEPRECATED: &str =
-    "stats parameter values other than \"true\" and \"all\" are deprecated; use \"true\" or \"all\"";
+pub fn deprecation(params: &Params) -> String {
+    format!(
+        "value {} for parameter \"stats\" is deprecated and will be rejected in the next major release, use \"true\" or \"all\"",
+        koios_model::format::go_quote(params.first("stats").unwrap_or_default())
+    )
+}
 
 /// Value of the parameter `stats`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

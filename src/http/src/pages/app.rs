@@ -9,12 +9,14 @@ use crate::api_state::ApiState;
 const DOCUMENT: &str = include_str!("../../../../ui/index.html");
 
 /// The pages of `ui/src/shell/pages.ts`, except those that also exist as text.
-pub(super) const PATHS: [&str; 14] = [
+pub(super) const PATHS: [&str; 16] = [
     "/query",
     "/cardinality",
     "/series",
     "/alerts",
     "/rules",
+    "/backtest",
+    "/unused-metrics",
     "/alertmanager-discovery",
     "/service-discovery",
     "/tsdb-status",

@@ -55,11 +55,13 @@ const READS: [&str; 12] = [
 ];
 
 /// Routes for exactly one tenant, beside `WRITES`.
-const OF_ONE: [&str; 8] = [
+const OF_ONE: [&str; 10] = [
     "/api/v1/admin/tsdb/delete_series",
     "/api/v1/admin/tsdb/import",
     "/api/v1/alerts",
+    "/api/v1/backtest",
     "/api/v1/cluster/rules",
+    "/api/v1/cluster/unused-metrics",
     "/api/v1/rules",
     "/config/v1/rules",
     "/config/v1/rules/{namespace}",

@@ -70,6 +70,10 @@ impl RuleApi for RuleComponents {
         self.rules.stored_groups()
     }
 
+    fn is_stored(&self, namespace: &str, group: &str) -> bool {
+        self.rules.is_stored(namespace, group)
+    }
+
     async fn put(&self, namespace: &str, yaml: &str) -> Result<(), ApiError> {
         self.rules.put(namespace.to_owned(), yaml.to_owned()).await.map_err(to_api_error)
     }

@@ -10,19 +10,15 @@ use serde_json::{Value, json};
 use self::operations::{OPERATIONS, Operation};
 use crate::api_state::ApiState;
 use crate::codec::params::Params;
-use crate::codec::response::ApiError;
 
 /// Answers GET, even if the node is not ready.
-///
-/// # Errors
-/// `internal` if the document cannot be written.
-pub async fn handle(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
+pub async fn handle(state: web::Data<ApiState>, params: Params) -> HttpResponse {
     let is_newer = params.first("openapi_version").is_some_and(|version| version.starts_with("3.2"));
-    let yaml = document(if is_newer { "3.2.0" } else { "3.1.0" }, &state.node_info.version)?;
-    Ok(HttpResponse::Ok().content_type("application/yaml; charset=utf-8").body(yaml))
+    let yaml = document(if is_newer { "3.2.0" } else { "3.1.0" }, &state.node_info.version);
+    HttpResponse::Ok().content_type("application/yaml; charset=utf-8").body(yaml)
 }
 
-fn document(openapi: &str, version: &str) -> Result<String, ApiError> {
+fn document(openapi: &str, version: &str) -> String {
     let mut paths = json!({});
     for operation in OPERATIONS {
         for method in operation.methods.split(' ') {
@@ -31,8 +27,7 @@ fn document(openapi: &str, version: &str) -> Result<String, ApiError> {
     }
     // The server is relative to this document, because there may be a route prefix.
     let head = json!({ "info": { "title": "Koios API", "version": version }, "servers": [{ "url": "../v1" }], "paths": paths });
-    let head = serde_saphyr::to_string(&head).map_err(|e| ApiError::internal(&e.to_string()))?;
-    Ok(format!("openapi: {openapi}\n{head}{}", include_str!("schemas.yaml")))
+    format!("openapi: {openapi}\n{}{}", koios_config::to_yaml(&head), include_str!("schemas.yaml"))
 }
 
 fn describe(operation: &Operation, method: &str) -> Value {
@@ -83,7 +78,7 @@ mod tests {
 
     #[test]
     fn all_parameters_and_schemas_are_described() {
-        let read: Value = serde_saphyr::from_str(&document("3.1.0", "1.0.0").unwrap()).unwrap();
+        let read: Value = serde_saphyr::from_str(&document("3.1.0", "1.0.0")).unwrap();
         for reference in read.to_string().split("\"$ref\":\"#").skip(1) {
             let pointer = reference.split('"').next().unwrap();
             assert!(read.pointer(pointer).is_some(), "{pointer}");

@@ -29,6 +29,7 @@ const SEARCH: &str =
     "search[] fuzz_alg fuzz_threshold case_sensitive sort_by sort_dir include_score batch_size";
 const RULES: &str =
     "type rule_name[] rule_group[] file[] match[] exclude_alerts group_limit group_next_token";
+const BACKTEST: &str = "rule query labels for keep_firing_for threshold[] for[] keep_firing_for[]";
 const NDJSON: &str = "application/x-ndjson";
 const EVENTS: &str = "text/event-stream";
 
@@ -53,6 +54,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route("get", "/scrape_pools", &[], "ScrapePools", "Names of the scrape jobs"),
     route("get", "/scrape_pools/config", &["scrapePool!"], "Yaml", "Configuration of a scrape job"),
     route("get", "/rules", &[RULES], "Rules", "Rule groups of the cluster"),
+    route(READ, "/backtest", &[BACKTEST, "start end step limit", THANOS], "Object", "When an alert would have fired"),
     route("get", "/alerts", &[], "Alerts", "Pending and firing alerts"),
     route("get", "/alertmanagers", &[], "Alertmanagers", "Discovered Alertmanagers"),
     route(READ, "/alertmanagers/recipients", &["labels!"], "Objects", "Who gets an alert, with which labels"),
@@ -76,6 +78,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route(ADMIN, "/admin/tsdb/delete_series", &["match[]! start end"], "", "Delete samples on all nodes"),
     route(ADMIN, "/admin/tsdb/clean_tombstones", &[], "", "Remove deleted samples from blocks"),
     route(ADMIN, "/admin/tsdb/snapshot", &["skip_head"], "Labels", "Copy this node's data"),
+    route("post", "/admin/rules/backfill", &["rule! start! end! dry_run"], "Object", "Fill the past of a recording rule"),
     route("post", "/admin/silences", &["labels! duration! createdBy! comment! ignore[]"], "Objects", "Silence"),
     route("get", "/cluster", &[], "Object", "Health and members of the cluster"),
     route(
@@ -95,6 +98,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     route("get", "/cluster/rules", &[], "Object", "Which node evaluates which rule group"),
     route("get", "/cluster/queries", &[], "Object", "Running queries"),
     route("delete", "/cluster/queries/{id}", &["id!"], "Object", "Stop a query"),
+    route("get", "/cluster/unused-metrics", &["unused_for ignore_selector[] limit"], "Object", "Metrics that nothing reads"),
     route("get", "/cluster/query_stats", &["limit"], "Object", "Most expensive queries"),
     route(ADMIN, "/cluster/forget", &["name!"], "Object", "Remove a node that never comes back"),
 ];

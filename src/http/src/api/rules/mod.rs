@@ -1,6 +1,8 @@
 //! `/api/v1/rules`, `/api/v1/alerts` and `/api/v1/cluster/rules`, for the whole cluster. The first two include external
 //! StoreAPI endpoints.
 
+mod backfill;
+mod backtest;
 pub mod stored;
 
 use actix_web::{HttpResponse, web};
@@ -10,7 +12,7 @@ use koios_proto::thanos::rules_request::Type;
 use serde_json::{Value, json};
 
 use crate::api_state::ApiState;
-use crate::codec::params::{Params, invalid};
+use crate::codec::params::{Params, invalid, parse_bool};
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::rule_api::GroupDetail;
 use koios_query::thanos::rule_groups::{each, group_key};
@@ -21,10 +23,12 @@ pub fn configure(config: &mut web::ServiceConfig) {
         .service(web::resource("/rules").get(rules))
         .service(web::resource("/alerts").get(alerts))
         .service(web::resource("/cluster/rules").get(owners))
-        .service(web::resource("/admin/rules/backfill").post(stored::backfill));
+        .service(web::resource("/admin/rules/backfill").post(backfill::handle))
+        .service(web::resource("/backtest").get(backtest::handle).post(backtest::handle));
 }
 
-async fn fetch(
+/// The matching groups of all nodes and endpoints that the tenant of a request may see.
+pub(super) async fn fetch(
     state: &ApiState,
     params: &Params,
     resource: RulesRequest,
@@ -58,8 +62,9 @@ pub async fn rules(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
         file: list("file[]"),
         ..RulesRequest::default()
     };
-    let excludes =
-        params.boolean("exclude_alerts").map_err(|why| invalid("exclude_alerts", &why))? == Some(true);
+    // Prometheus takes this boolean in any case.
+    let excludes = parse_bool(&params.first("exclude_alerts").unwrap_or("false").to_lowercase())
+        .map_err(|why| invalid("exclude_alerts", &format!("error converting exclude_alerts: {why}")))?;
     let (mut groups, notes) =
         fetch(&state, &params, resource, if excludes { GroupDetail::Rules } else { GroupDetail::Alerts })
             .await?;
@@ -81,9 +86,9 @@ fn token(group: &Value) -> String {
 fn page(mut groups: Vec<Value>, params: &Params) -> Result<Value, ApiError> {
     let [limit, from] =
         ["group_limit", "group_next_token"].map(|name| params.first(name).filter(|v| !v.is_empty()));
-    let limit = match (limit.map(str::parse::<usize>), from) {
+    let limit = match (limit.map(str::parse::<i32>), from) {
         (None, None) => usize::MAX,
-        (Some(Ok(limit @ 1..)), _) => limit,
+        (Some(Ok(limit @ 1..)), _) => limit as usize,
         (None, Some(_)) => return Err(invalid("group_next_token", "it needs group_limit")),
         _ => return Err(invalid("group_limit", "it must be a whole number greater than 0")),
     };

@@ -1,17 +1,20 @@
-//! The routes that change rules or their series. They need `--web.enable-admin-api`.
+//! `/config/v1/rules`: the ruler API of Mimir, which Grafana, mimirtool and Alloy use. It needs `--web.enable-admin-api`.
 //!
-//! `/config/v1/rules` is the ruler configuration API of Mimir, which Grafana and mimirtool use. Grafana recognizes its
-//! answers with status 404 by their texts.
+//! Groups from files, operator objects and endpoints can be read here too, because Grafana shows a group that this API
+//! lacks as being deleted. Grafana recognizes the answers with status 404 by their texts.
 
+use actix_web::http::header::USER_AGENT;
 use actix_web::{HttpRequest, HttpResponse, web};
 use koios_model::decode_text;
+use koios_model::duration::format_duration;
+use koios_proto::thanos::RulesRequest;
 use koios_tenant::names::stored_name;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use crate::api_state::ApiState;
-use crate::codec::params::{Params, invalid};
-use crate::codec::response::{ApiError, ResponseNotes, success};
-use crate::rule_api::BackfillRequest;
+use crate::codec::params::Params;
+use crate::codec::response::ApiError;
+use crate::rule_api::GroupDetail;
 use crate::tenants::{self, visible};
 
 /// Largest group, bytes of YAML.
@@ -51,19 +54,84 @@ fn accepted() -> HttpResponse {
     HttpResponse::Accepted().json(json!({ "status": "success", "data": null, "errorType": "", "error": "" }))
 }
 
+/// The groups that are not stored, in the form of `/api/v1/rules`. `names` narrows them, as far as it is set.
+async fn read_only_groups(
+    state: &ApiState,
+    request: &HttpRequest,
+    [namespace, group]: [Option<String>; 2],
+) -> Result<Vec<Value>, ApiError> {
+    let wanted = RulesRequest {
+        file: Vec::from_iter(namespace),
+        rule_group: Vec::from_iter(group),
+        ..RulesRequest::default()
+    };
+    let (mut groups, _) =
+        super::fetch(state, &Params::from_url(request)?, wanted, GroupDetail::Rules).await?;
+    let (rules, text) = (state.node.rules(), |value: &Value| value.as_str().unwrap_or_default().to_owned());
+    groups.retain(|g| !rules.is_stored(&stored_namespace(request, &text(&g["file"])), &text(&g["name"])));
+    Ok(groups)
+}
+
+/// A group of `/api/v1/rules` as a rule file has it.
+fn definition(group: &Value) -> Value {
+    let duration =
+        |seconds: &Value| json!(format_duration((seconds.as_f64().unwrap_or(0.0) * 1000.0).round() as i64));
+    let without_unset = |mut object: Value| {
+        let is_set = |name: &str, v: &Value| {
+            let is_duration = ["for", "keep_firing_for", "interval"].contains(&name);
+            !(v.is_null() || *v == json!({}) || *v == 0 || (is_duration && *v == "0s"))
+        };
+        object.as_object_mut().into_iter().for_each(|fields| fields.retain(|name, v| is_set(name, v)));
+        object
+    };
+    let rule = |rule: &Value| {
+        let kind = if rule["type"] == "alerting" { "alert" } else { "record" };
+        without_unset(json!({
+            kind: rule["name"], "expr": rule["query"], "for": duration(&rule["duration"]),
+            "keep_firing_for": duration(&rule["keepFiringFor"]), "labels": rule["labels"], "annotations": rule["annotations"],
+        }))
+    };
+    let rules = Value::from_iter(group["rules"].as_array().into_iter().flatten().map(rule));
+    without_unset(
+        json!({ "name": group["name"], "interval": duration(&group["interval"]), "limit": group["limit"], "rules": rules }),
+    )
+}
+
+/// Only Grafana gets the read-only groups in the list of all. `mimirtool rules sync` would try to delete them.
+fn is_grafana(request: &HttpRequest) -> Result<bool, ApiError> {
+    let is_named =
+        request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Grafana/"));
+    Ok(is_named || Params::from_url(request)?.first("subtype").is_some())
+}
+
 async fn get(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
     let (all, [namespace, group]) = (state.node.rules().stored(), names(&request));
-    let all = tenants::scope(&request).map(|scope| visible::entries(&scope, &all).collect()).unwrap_or(all);
-    let found = match (namespace, &group) {
-        (None, _) => Some(all),
-        (Some(namespace), None) => all.get(&namespace).map(|groups| json!({ namespace: groups })),
+    let mut all =
+        tenants::scope(&request).map(|scope| visible::entries(&scope, &all).collect()).unwrap_or(all);
+    let find = |all: &Value| match (&namespace, &group) {
+        (None, _) => Some(all.clone()),
+        (Some(namespace), None) => all.get(namespace).map(|groups| json!({ namespace: groups })),
         (Some(namespace), Some(name)) => {
             all[namespace].as_array().into_iter().flatten().find(|g| g["name"] == *name).cloned()
         }
     };
-    let Some(found) = found else { return Ok(not_found(group.is_some())) };
-    let yaml = serde_saphyr::to_string(&found).map_err(|e| ApiError::internal(&e.to_string()))?;
-    Ok(HttpResponse::Ok().content_type("application/yaml").body(yaml))
+    if is_grafana(&request)? && group.is_none() || find(&all).is_none() {
+        let mut lists: Map<String, Value> = all.as_object_mut().map(std::mem::take).unwrap_or_default();
+        for group in read_only_groups(&state, &request, names(&request)).await? {
+            let list = lists.entry(group["file"].as_str().unwrap_or_default()).or_insert(json!([]));
+            list.as_array_mut().into_iter().for_each(|list| list.push(definition(&group)));
+        }
+        all = lists.into();
+    }
+    let Some(found) = find(&all) else { return Ok(not_found(group.is_some())) };
+    Ok(HttpResponse::Ok().content_type("application/yaml").body(koios_config::to_yaml(&found)))
+}
+
+fn read_only(namespace: &str) -> ApiError {
+    ApiError::bad_data(format!(
+        "the groups of {namespace:?} come from a rule file, a PrometheusRule object or an endpoint. Change them there, \
+         or use another namespace"
+    ))
 }
 
 async fn post(
@@ -72,36 +140,27 @@ async fn post(
     request: HttpRequest,
     body: web::Bytes,
 ) -> Result<HttpResponse, ApiError> {
-    let namespace = stored_namespace(&request, &namespace);
+    let (shown, namespace) = (namespace.clone(), stored_namespace(&request, &namespace));
     let (rules, yaml) =
         (state.node.rules(), decode_text(body.to_vec()).map_err(|e| ApiError::bad_data(e.to_string()))?);
+    // An edited copy of a group of a file would be evaluated beside it.
+    if rules.stored().get(&namespace).is_none()
+        && !read_only_groups(&state, &request, names(&request)).await?.is_empty()
+    {
+        return Err(read_only(&shown));
+    }
     state.run_on_network(async move { rules.put(&namespace, &yaml).await }).await.map(|()| accepted())
 }
 
 async fn delete(state: web::Data<ApiState>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
-    let (rules, [namespace, group]) = (state.node.rules(), names(&request));
-    let (is_group, namespace) = (group.is_some(), stored_namespace(&request, &namespace.unwrap_or_default()));
-    let deleted = async move { rules.delete(&namespace, group.as_deref()).await };
-    Ok(if state.run_on_network(deleted).await? { accepted() } else { not_found(is_group) })
-}
-
-/// Answers `/api/v1/admin/rules/backfill`.
-///
-/// # Errors
-/// `bad_data` for an unknown rule or an invalid range, and the errors of queries.
-pub async fn backfill(state: web::Data<ApiState>, params: Params) -> Result<HttpResponse, ApiError> {
-    if !state.admin {
-        return Err(ApiError::unavailable(
-            "admin APIs disabled. Start the node with --web.enable-admin-api".to_owned(),
-        ));
+    let (rules, [shown, group]) = (state.node.rules(), names(&request));
+    let shown = shown.unwrap_or_default();
+    let (is_group, namespace) = (group.is_some(), stored_namespace(&request, &shown));
+    if state.run_on_network(async move { rules.delete(&namespace, group.as_deref()).await }).await? {
+        Ok(accepted())
+    } else if read_only_groups(&state, &request, names(&request)).await?.is_empty() {
+        Ok(not_found(is_group))
+    } else {
+        Err(read_only(&shown))
     }
-    let request = BackfillRequest {
-        name: params.first("rule").unwrap_or_default().to_owned(),
-        start_ms: params.time("start", None)?,
-        end_ms: params.time("end", None)?,
-        dry_run: params.boolean("dry_run").map_err(|why| invalid("dry_run", &why))? == Some(true),
-    };
-    let rules = state.node.rules();
-    let written = state.run_on_network(async move { rules.backfill(request).await }).await?;
-    Ok(success(&written.to_string(), ResponseNotes::default()))
 }

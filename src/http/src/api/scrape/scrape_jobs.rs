@@ -33,7 +33,7 @@ pub async fn config(state: web::Data<ApiState>, params: Params) -> Result<HttpRe
         None => {
             let settings =
                 job_report::<JobSettings>(&state, job, JobSettingsRequest { job: job.to_owned() }).await?;
-            serde_saphyr::to_string(&settings).map_err(|e| ApiError::internal(&e.to_string()))?
+            koios_config::to_yaml(&settings)
         }
     };
     Ok(success(&json!({ "yaml": yaml }).to_string(), ResponseNotes::default()))
@@ -57,7 +57,8 @@ fn job_yaml(config: &str, name: &str) -> Option<String> {
     let section = config.lines().skip_while(|line| *line != "scrape_configs:").skip(1);
     let lines: Vec<&str> =
         section.take_while(|line| line.starts_with("- ") || line.starts_with("  ")).collect();
-    let names = [format!("job_name: {name}"), format!("job_name: {}", json!(name))];
+    let escaped = koios_config::to_yaml(&json!({ "job_name": name }));
+    let names = [format!("job_name: {name}"), format!("job_name: \"{name}\""), escaped.trim_end().to_owned()];
     let mut jobs = lines.chunk_by(|_, next| !next.starts_with('-'));
     let job = jobs.find(|job| job.iter().any(|line| names.iter().any(|name| *name == line[2..])))?;
     Some(job.iter().flat_map(|line| [&line[2..], "\n"]).collect())

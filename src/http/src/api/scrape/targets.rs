@@ -55,7 +55,7 @@ pub(crate) fn merge(reports: &[(String, Value)], wanted: &str, pool: Option<&str
             counts.insert(job.clone(), Value::from(most));
         }
     }
-    let mut data = json!({ "activeTargets": [], "droppedTargets": [], "droppedTargetCounts": {} });
+    let mut data = json!({ "activeTargets": [], "droppedTargets": [], "droppedTargetCounts": null });
     // As in Prometheus, an unknown state gives empty lists.
     if matches!(wanted, "any" | "active") {
         data["activeTargets"] = active.into_values().map(one_entry).collect();

@@ -6,4 +6,5 @@ pub mod flags;
 pub mod runtimeinfo;
 pub mod self_metrics;
 pub mod tsdb;
+pub mod unused_metrics;
 pub mod walreplay;
