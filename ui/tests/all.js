@@ -4,5 +4,6 @@ import "./routes.js";
 import "./query.js";
 import "./graph.js";
 import "./pages.js";
+import "./reports.js";
 import "./tenants.js";
 import "./failures.js";

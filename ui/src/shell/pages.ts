@@ -5,12 +5,14 @@ import type { IconName } from "../components/Icon";
 import { navigate } from "../lib/location";
 import { AlertmanagersPage } from "../pages/alerting/AlertmanagersPage";
 import { AlertsPage } from "../pages/alerting/AlertsPage";
+import { BacktestPage } from "../pages/alerting/BacktestPage";
 import { RulesPage } from "../pages/alerting/RulesPage";
 import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { QueriesPage } from "../pages/cluster/QueriesPage";
 import { ConfigPage, FlagsPage, RuntimePage } from "../pages/cluster/nodePages";
 import { CardinalityPage } from "../pages/explore/CardinalityPage";
 import { SeriesPage } from "../pages/explore/SeriesPage";
+import { UnusedMetricsPage } from "../pages/explore/UnusedMetricsPage";
 import { DiscoveryPage } from "../pages/scraping/DiscoveryPage";
 import { TargetsPage } from "../pages/scraping/TargetsPage";
 import { BlocksPage } from "../pages/storage/BlocksPage";
@@ -29,10 +31,18 @@ export const SECTIONS: Record<string, Page[]> = {
     { path: "query", title: "Query", icon: "graph", View: QueryPage, key: "q" },
     { path: "cardinality", title: "Cardinality", icon: "bars", View: CardinalityPage },
     { path: "series", title: "Series", icon: "pulse", View: SeriesPage },
+    {
+      path: "unused-metrics",
+      title: "Unused metrics",
+      icon: "trash",
+      View: UnusedMetricsPage,
+      api: "cluster/unused-metrics",
+    },
   ],
   Alerting: [
     { path: "alerts", title: "Alerts", icon: "bell", View: AlertsPage, api: "alerts", key: "a" },
     { path: "rules", title: "Rules", icon: "list", View: RulesPage, api: "rules", key: "r" },
+    { path: "backtest", title: "Backtest", icon: "rewind", View: BacktestPage },
     {
       path: "alertmanager-discovery",
       title: "Alertmanagers",

@@ -65,6 +65,8 @@ export function exporter(request, response) {
 # TYPE app_memory_bytes gauge
 app_memory_bytes{area="heap"} 1572864
 app_memory_bytes{area=${markup}} 2048
+# TYPE app_unread gauge
+app_unread 1
 # TYPE app_orders counter
 app_orders_total ${count} # {trace_id=${markup}} ${count}
 # TYPE app_wait_seconds histogram

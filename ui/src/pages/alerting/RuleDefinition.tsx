@@ -7,6 +7,7 @@ import { Properties } from "../../components/layout";
 import { Expr, ExternalLink, LabelList } from "../../components/values";
 import { groupBy, queryLink, selector } from "../../lib/labels";
 import { formatDuration } from "../../lib/time";
+import { backtestLink } from "./BacktestPage";
 
 const EXAMPLE = `groups:
   - name: targets
@@ -80,6 +81,7 @@ export function RuleDefinition({ rule }: { rule: Rule }) {
               <a href={queryLink(output)}>{rule.type === "alerting" ? "Past alerts" : "Recorded series"}</a>
             </span>
           ),
+          Backtest: rule.type === "alerting" && <a href={backtestLink(rule)}>Try it on the past</a>,
         }}
       />
     </>
