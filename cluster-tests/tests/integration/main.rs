@@ -2,8 +2,8 @@
 
 mod admin;
 mod alertmanagers;
-mod auto_reload;
 mod api_parameters;
+mod auto_reload;
 mod backfill;
 mod backup;
 mod balance;

@@ -4,7 +4,7 @@
 
 mod graph;
 mod promtool;
-mod table;
+pub(crate) mod table;
 
 use clap::{Args, Subcommand, ValueEnum};
 use koios_model::Labels;

@@ -123,7 +123,11 @@ fn label_columns(series: &[Labels]) -> Vec<String> {
 }
 
 /// Lines of equal width. Two spaces follow each column.
-fn align(header: &[&str], rows: impl Iterator<Item = Vec<String>>, side: Alignment) -> Vec<String> {
+pub(crate) fn align(
+    header: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+    side: Alignment,
+) -> Vec<String> {
     let rows = [header.iter().map(ToString::to_string).collect()].into_iter().chain(rows);
     let rows = Vec::from_iter(rows.map(|row| Vec::from_iter(row.iter().map(|cell| printable(cell)))));
     let width = |column: usize| rows.iter().map(|row| measure_text_width(&row[column])).max().unwrap_or(0);

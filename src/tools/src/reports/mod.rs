@@ -43,23 +43,12 @@ fn duration(seconds: &Value) -> String {
     format_duration(milliseconds(seconds).unwrap_or(0))
 }
 
-/// Padded columns. Control characters in the cells are escaped, because the texts come from targets and users.
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let printable = |cell: String| match cell.contains(char::is_control) {
-        true => cell.escape_debug().to_string(),
-        false => cell,
-    };
-    let rows =
-        Vec::from_iter([header.map(str::to_owned)].into_iter().chain(rows.map(|row| row.map(printable))));
-    let widths: [usize; N] =
-        std::array::from_fn(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0));
-    let line = |row: &[String; N]| {
-        let cells = String::from_iter(row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  ")));
-        format!("{}\n", cells.trim_end())
-    };
-    rows.iter().map(line).collect()
+    let lines = crate::query::table::align(&header, rows.map(Vec::from), console::Alignment::Left);
+    lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect()
 }
 
 fn print(text: &str) -> ToolResult {
-    crate::write_line(&mut std::io::stdout(), text.trim_end())
+    println!("{}", text.trim_end());
+    Ok(())
 }
