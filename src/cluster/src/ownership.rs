@@ -18,7 +18,7 @@ use crate::view::cluster_view::Member;
 /// The candidates by descending score for `key`.
 pub fn ranked(candidates: &[Arc<Member>], key: u64) -> Vec<Arc<Member>> {
     let mut scored: Vec<(f64, &Arc<Member>)> =
-        candidates.iter().map(|m| (score(&m.name, m.record.weight, key), m)).collect();
+        candidates.iter().map(|m| (weighted_score(score_hash(&m.name, key), m.record.weight), m)).collect();
     scored.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.name.cmp(&b.1.name)));
     scored.into_iter().map(|(_, m)| m.clone()).collect()
 }
@@ -44,8 +44,15 @@ fn preferred_nodes(order: &[Arc<Member>], count: usize) -> Vec<Arc<Member>> {
     chosen
 }
 
-fn score(name: &str, weight: u16, key: u64) -> f64 {
-    let hash = xxh64(name.as_bytes(), key);
+/// The number that a node draws for a key. Among nodes of equal weight the highest one wins.
+#[inline]
+pub fn score_hash(name: &str, key: u64) -> u64 {
+    xxh64(name.as_bytes(), key)
+}
+
+/// The score of a node that has drawn `hash`.
+#[inline]
+pub fn weighted_score(hash: u64, weight: u16) -> f64 {
     // 53 bits give a uniform number in (0, 1).
     let u = ((hash >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
     -f64::from(weight) / u.ln()

@@ -8,7 +8,7 @@ use koios_chunk::{InternedList, SeriesChunks};
 use koios_promql::SeriesSet;
 
 use crate::leaf::head_copies::{HeldCopies, declined};
-use crate::request::copies::{CopyAnswer, CopyChunks, ReadForm, ReadOrder, group_of};
+use crate::request::copies::{CopyAnswer, CopyChunks, ReadForm, ReadOrder};
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentResponse;
 use crate::request::fragment_limits::{FragmentLimits, FragmentSize};
@@ -26,8 +26,8 @@ impl HeldCopies {
         stop: &CancelFlag,
     ) -> Result<CopyAnswer, QueryError> {
         let (mut is_chosen, in_head) = (self.by_position(&order.listed), self.in_head());
-        for (is_chosen, copy) in is_chosen.iter_mut().zip(&self.copies) {
-            *is_chosen |= order.groups.has(group_of(copy.hash, self.group_bits));
+        for (is_chosen, group) in is_chosen.iter_mut().zip(&self.groups) {
+            *is_chosen |= order.groups.has((*group).into());
         }
         let merged = if order.form == ReadForm::Rows {
             self.merged_series(&order, &is_chosen)

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::copies::{
     CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy,
-    group_of,
 };
+use crate::request::copy_groups::Grouping;
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, SeriesForm};
 use crate::request::fragment_limits::{chunk_memory_bytes, memory_bytes};
@@ -27,6 +27,8 @@ use crate::traits::{CancelFlag, FoundSeries, run_cancellable};
 
 /// Memory for a copy that was found and listed, without its samples, bytes.
 const COPY_BYTES: u64 = 128;
+/// Copies whose groups are computed before other work may run.
+const GROUPED_AT_ONCE: usize = 4096;
 
 /// The copies that this node has for a request.
 pub(crate) struct HeldCopies {
@@ -40,7 +42,8 @@ pub(crate) struct HeldCopies {
     pub(super) in_blocks: Vec<SeriesChunks>,
     /// The blocks that these were read from.
     blocks: Vec<BlockId>,
-    pub(super) group_bits: u8,
+    /// The group of each of `copies`; empty if they were not summarized.
+    pub(super) groups: Vec<u16>,
     /// The positions in `copies` of the list that was sent.
     pub(super) listed: Vec<u32>,
     pub(super) memory: Arc<MemoryUse>,
@@ -131,7 +134,7 @@ impl LocalQuerier {
             found: Arc::new(InternedList::default()),
             in_blocks,
             blocks,
-            group_bits: 0,
+            groups: Vec::new(),
             listed: Vec::new(),
             memory: Arc::new(self.memory.request()),
         })
@@ -146,14 +149,12 @@ impl HeldCopies {
         stop: &CancelFlag,
     ) -> Result<CopyAnswer, QueryError> {
         Ok(match step {
-            CopyStep::Find(bits) => {
+            CopyStep::Find(grouping) => {
                 self.find(querier)?;
-                self.group_bits = bits.unwrap_or(0);
                 // Scraped series have no digest outside the first slot, and no two copies of them are equal.
-                if bits.is_some() && self.copies.iter().all(|copy| copy.digest.is_some()) {
-                    CopyAnswer::Groups(self.summarize())
-                } else {
-                    CopyAnswer::List(self.list(None))
+                match grouping.filter(|_| self.copies.iter().all(|copy| copy.digest.is_some())) {
+                    Some(grouping) => CopyAnswer::Groups(self.summarize(&grouping)),
+                    None => CopyAnswer::List(self.list(None)),
                 }
             }
             CopyStep::List(groups) => CopyAnswer::List(self.list(Some(&groups))),
@@ -194,10 +195,14 @@ impl HeldCopies {
         self.copies.len() - self.in_blocks.len()
     }
 
-    fn summarize(&self) -> CopyGroups {
-        let mut groups = vec![(0u32, 0u64); 1 << self.group_bits];
-        for copy in &self.copies {
-            let (count, sum) = &mut groups[group_of(copy.hash, self.group_bits)];
+    fn summarize(&mut self, grouping: &Grouping) -> CopyGroups {
+        for part in self.copies.chunks(GROUPED_AT_ONCE) {
+            cooperative::yield_now();
+            self.groups.extend(grouping.groups(part.iter().map(|copy| copy.hash)));
+        }
+        let mut groups = vec![(0u32, 0u64); 1 << grouping.bits()];
+        for (copy, group) in self.copies.iter().zip(&self.groups) {
+            let (count, sum) = &mut groups[usize::from(*group)];
             let words = [copy.hash, copy.digest.map_or(0, NonZeroU64::get)].map(u64::to_le_bytes);
             *count += 1;
             *sum = sum.wrapping_add(xxh3_64_with_seed(words.as_flattened(), copy.slot.0.into()));
@@ -210,8 +215,8 @@ impl HeldCopies {
         let (mut kinds, mut numbers, mut all) = (Vec::<CopyKind>::new(), HashMap::new(), Vec::new());
         let (in_head, mut number) = (self.in_head(), 0);
         let is_wanted =
-            |copy: &SeriesCopy| groups.is_none_or(|set| set.has(group_of(copy.hash, self.group_bits)));
-        for (at, copy) in self.copies.iter().enumerate().filter(|(_, copy)| is_wanted(copy)) {
+            |at: usize| groups.is_none_or(|set| self.groups.get(at).is_some_and(|g| set.has((*g).into())));
+        for (at, copy) in self.copies.iter().enumerate().filter(|(at, _)| is_wanted(*at)) {
             let kind = CopyKind { slot: copy.slot, times: copy.times, is_in_blocks: at >= in_head };
             // The series of one target are usually next to each other.
             if kinds.get(number as usize) != Some(&kind) {

@@ -1,13 +1,14 @@
 //! The steps in which a coordinator and the holders of a select's series agree on who reads which copy.
 //!
 //! A **copy** here is what one node has of one series and slot, either in its head or in blocks. Series are told apart
-//! by the hash of their labels, so no labels travel before the result. A **group** is all series whose hashes begin
-//! with the same bits.
+//! by the hash of their labels, so no labels travel before the result. A **group** is some series that are compared
+//! together (`copy_groups`).
 
 use koios_chunk::{Chunk, Times};
 use koios_model::{BlockId, ReplicaSlot};
 use koios_promql::PushdownRows;
 
+use crate::request::copy_groups::Grouping;
 use crate::request::fragment::FragmentResponse;
 
 /// There are at most two to the power of this many groups.
@@ -21,8 +22,8 @@ pub(crate) fn group_of(hash: u64, bits: u8) -> usize {
 /// What a holder is asked to do next.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CopyStep {
-    /// The first step: find the copies. They are summarized in groups of this many bits, or else listed.
-    Find(Option<u8>),
+    /// The first step: find the copies. They are summarized in these groups, or else listed.
+    Find(Option<Grouping>),
     /// List the copies of these groups.
     List(CopyBits),
     /// Send the chunks of these listed copies.

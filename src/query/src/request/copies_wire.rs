@@ -6,9 +6,10 @@ use koios_promql::{PushdownRows, WireReader, WireWriter};
 use tonic::codegen::Bytes;
 
 use crate::request::copies::{
-    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, GROUP_BITS_MAX,
-    ListedCopy, ReadForm, ReadOrder,
+    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy,
+    ReadForm, ReadOrder,
 };
+use crate::request::copy_groups::{Grouping, RingNode};
 use crate::request::fragment::FragmentResponse;
 
 /// Size of the frames in which a step or a reply travels, bytes.
@@ -28,7 +29,14 @@ impl CopyStep {
         let mut w = WireWriter::default();
         match self {
             Self::Find(None) => w.number(0),
-            Self::Find(Some(bits)) => w.0.extend([1, *bits]),
+            Self::Find(Some(grouping)) => {
+                w.0.extend([1, grouping.bits()]);
+                w.list(grouping.ring(), |w, node| {
+                    w.bytes(node.name.as_bytes());
+                    w.number(node.zone.into());
+                    w.number(node.weight.into());
+                });
+            }
             Self::List(bits) | Self::Send(bits) => {
                 w.number(if matches!(self, Self::List(_)) { 2 } else { 3 });
                 w.bytes(&bits.0);
@@ -50,7 +58,12 @@ impl CopyStep {
         let bits = |r: &mut WireReader<'_>| r.bytes().map(|bytes| CopyBits(bytes.to_vec()));
         Some(match r.number::<u8>()? {
             0 => Self::Find(None),
-            1 => Self::Find(Some(r.number().filter(|bits| *bits <= GROUP_BITS_MAX)?)),
+            1 => {
+                let node = |r: &mut WireReader<'_>| {
+                    Some(RingNode { name: r.text()?, zone: r.number()?, weight: r.number()? })
+                };
+                Self::Find(Some(Grouping::new(r.number()?, r.list(node)?)?))
+            }
             2 => Self::List(bits(r)?),
             3 => Self::Send(bits(r)?),
             kind @ (4 | 5) => Self::Read(ReadOrder {
@@ -213,6 +226,7 @@ mod tests {
     use koios_promql::PushdownRow;
 
     use super::*;
+    use crate::request::copies::GROUP_BITS_MAX;
 
     fn chunks() -> Vec<Chunk> {
         vec![Chunk { min_time: -5, max_time: 9, encoding: Encoding::Xor, data: vec![0, 1, 2].into() }]
@@ -228,7 +242,9 @@ mod tests {
         let read = |form| {
             CopyStep::Read(ReadOrder { groups: bits(), additions: copies(), form, ..Default::default() })
         };
-        let finds = [CopyStep::Find(None), CopyStep::Find(Some(GROUP_BITS_MAX))];
+        let ring = ["a", "b", "c"].map(|name| RingNode { name: name.into(), zone: 1, weight: 300 });
+        let finds = [None, Grouping::new(GROUP_BITS_MAX, Vec::new()), Grouping::new(2, ring.into())]
+            .map(CopyStep::Find);
         let others =
             [CopyStep::List(bits()), CopyStep::Send(bits()), read(ReadForm::Rows), read(ReadForm::Chunks)];
         for step in finds.into_iter().chain(others) {
@@ -236,7 +252,7 @@ mod tests {
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
             assert_eq!(CopyStep::decode(message), Some(step));
         }
-        assert_eq!(CopyStep::decode(CopyStep::Find(Some(GROUP_BITS_MAX + 1)).encode()), None);
+        assert_eq!(CopyStep::decode(vec![1, GROUP_BITS_MAX + 1, 0]), None);
     }
 
     #[test]

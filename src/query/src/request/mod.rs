@@ -5,6 +5,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod copies_wire;
+pub(crate) mod copy_groups;
 pub mod error;
 pub mod fragment;
 pub mod fragment_limits;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use koios_chunk::{SeriesChunks, encode, encode_xor};
+use koios_cluster::ownership::replica_placement::series_key;
 use koios_model::{FloatHistogram, ReplicaSlot, SampleColumns};
 use koios_promql::{HelperTask, HelperThreads, QueryControl, QueryOutput, QueryParams, QueryPlan, parse};
 use koios_query::request::fragment::SeriesForm;
@@ -85,7 +86,7 @@ async fn traced(
             QueryInput { query, params, select, part: parts.iter().find(|part| part.input == select.id) };
         let fetched = match way {
             Way::AllCopies => None,
-            Way::Pushdown => a.push_down(&view, input, &want, 500).await,
+            Way::Pushdown => a.push_down(&view, input, &want, 600).await,
             Way::BySize => Some(a.fetch_input(&view, input, &want).await.unwrap()),
         };
         count += usize::from(fetched.is_some());
@@ -239,6 +240,33 @@ async fn copies_that_differ_in_any_way_are_read_once_also_without_a_node() {
         }
     };
     futures::future::join_all((0..8).map(check)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn five_nodes_read_each_series_once_also_where_the_ring_has_not_put_it() {
+    let node = |name: &str| Arc::new(koios_cluster::testing::member(name, "z", 1));
+    let ring = ["a", "b", "c", "d", "e"].map(node);
+    for odd in [u64::MAX, 40, 2] {
+        let head = |at: u64| {
+            let copy = |n: usize| {
+                let fate = xxhash_rust::xxh3::xxh3_64_with_seed(&n.to_le_bytes(), at);
+                let owners = koios_cluster::owners(&ring, series_key("", &made(n, 2).labels), 3);
+                let is_odd = (fate >> 32).is_multiple_of(odd) && fate % 8 != 1;
+                let is_here = owners.contains(&ring[at as usize]) != (is_odd && fate % 8 == 3);
+                is_here.then(|| copy_of(n, if is_odd { fate } else { 0 }))
+            };
+            Head { series: (0..300).filter_map(copy).collect(), ..Head::default() }
+        };
+        let c = Cluster::start(0, 0, FragmentLimits::default(), (0..5).map(head).collect()).await;
+        let a = c.coordinator(0);
+        for (query, params) in ["m", "count(m)", "sum by (job) (rate(m[1h]))"].iter().zip(recent_moments()) {
+            let (got, pushed, _) = answer(&c, &a, query, &params, Way::Pushdown).await;
+            assert!(
+                pushed == 1 && got == answer(&c, &a, query, &params, Way::AllCopies).await.0,
+                "{odd}: {query}"
+            );
+        }
+    }
 }
 
 /// The series or rows that each node has sent, by the kind of source.

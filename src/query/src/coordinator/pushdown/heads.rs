@@ -98,7 +98,7 @@ impl Attempt<'_> {
         wants_rows: bool,
     ) -> Result<Comparison, Setback> {
         let bits = ((series / GROUP_SERIES).max(1).ilog2() as u8).min(GROUP_BITS_MAX);
-        let find = CopyStep::Find(self.holders.may_have_equal_groups().then_some(bits));
+        let find = CopyStep::Find(self.holders.grouping(self.view, bits));
         let (mut summaries, mut lists) = (Vec::new(), Vec::new());
         for answer in self.round(links, vec![Some(find); self.holders.nodes.len()], false).await? {
             let (summary, list) = match answer {

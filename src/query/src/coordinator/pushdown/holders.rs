@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
-use koios_cluster::ownership::replica_placement::FACTOR_MAX;
+use koios_cluster::ownership::replica_placement::{FACTOR_MAX, write_ring};
 use koios_cluster::{ClusterView, Member};
 use koios_model::BlockId;
 use koios_store::CatalogueView;
 
 use crate::coordinator::completeness::{AbsentNode, missing_ranges};
 use crate::coordinator::fragment_plan::{self, NodeFragment};
+use crate::request::copy_groups::Grouping;
 use crate::request::fragment::{FragmentRequest, FragmentShard};
 use crate::request::pushdown::PushdownRequest;
 use crate::request::select_params::SelectParams;
@@ -96,10 +97,16 @@ impl Holders {
         Some(Self { nodes, absent: plan.absent, catalogue, blocks, has_shards, others })
     }
 
-    /// Whether groups of series can be equal on all nodes that have some of them. With more nodes than copies, each node
-    /// has other series of a group.
-    pub(super) fn may_have_equal_groups(&self) -> bool {
-        self.others == 0 || (self.others < FACTOR_MAX && !self.has_shards)
+    /// Groups of series that can be equal on all nodes that have some of them. With shards of blocks beside heads there
+    /// are none.
+    pub(super) fn grouping(&self, view: &ClusterView, bits: u8) -> Option<Grouping> {
+        match self.others {
+            0 => Grouping::new(bits, Vec::new()),
+            _ if self.has_shards => None,
+            1..FACTOR_MAX => Grouping::new(bits, Vec::new()),
+            // At time 0 all dead nodes count. What they were given has not moved.
+            _ => Grouping::for_ring(bits, &write_ring(view, 0)),
+        }
     }
 }
 

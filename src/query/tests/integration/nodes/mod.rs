@@ -235,7 +235,7 @@ fn write_block(dir: &Path, hour: i64, slot: u8, series: usize) -> BlockId {
 }
 
 impl Cluster {
-    /// Nodes `a`, `b` and `c`; every hour has a block of each of two slots. `heads` are the heads' series, by node.
+    /// Nodes `a`, `b`, `c` and one for each further head; every hour has a block of each of two slots. `heads` are the heads' series, by node.
     pub async fn start(hours: i64, series: usize, limits: FragmentLimits, heads: Vec<Head>) -> Self {
         Self::start_with(hours, series, limits, heads, &[]).await
     }
@@ -260,8 +260,8 @@ impl Cluster {
         let catalogue = Arc::new(CatalogueView::new(metas, BTreeMap::new()));
         let (ring, clock) = (Arc::new(KeyRing::new("test", &[])), SystemClock::shared());
         let mut nodes = Vec::new();
-        heads.resize_with(3, Head::default);
-        for (name, head) in ["a", "b", "c"].into_iter().zip(heads) {
+        heads.resize_with(heads.len().max(3), Head::default);
+        for (name, head) in ["a", "b", "c", "d", "e"].into_iter().zip(heads) {
             let bucket =
                 Bucket::open(&BucketConfig::directory(root.clone()), BlockId::from_parts(9, 9)).await;
             let cache = dir.path().join(format!("cache-{name}"));

@@ -1,0 +1,137 @@
+//! Divides series into the groups that holders compare by a digest. Pure.
+//!
+//! Any division by the hash of the labels gives the right result, if all holders use the same one. It saves work where all
+//! nodes that have a part of a group have all of it. So in a ring with more nodes than copies, only series that the ring
+//! gives to the same three nodes are in one group.
+
+use std::sync::Arc;
+
+use koios_cluster::Member;
+use koios_cluster::ownership::replica_placement::{FACTOR_MAX, series_key_of_hash};
+use koios_cluster::ownership::{score_hash, weighted_score};
+
+use crate::request::copies::{GROUP_BITS_MAX, group_of};
+
+/// A larger ring has more sets of three nodes than there can be groups.
+const RING_MAX: usize = 74;
+
+/// What the placement of series knows of a node.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct RingNode {
+    pub name: String,
+    /// Equal for the nodes of one zone.
+    pub zone: u16,
+    pub weight: u16,
+}
+
+/// A division into two to the power of `bits` groups.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Grouping {
+    bits: u8,
+    /// Empty if the first bits of the hash decide.
+    ring: Vec<RingNode>,
+}
+
+/// The number of ways to choose two and three of `n`.
+fn pairs(n: usize) -> usize {
+    n * n.saturating_sub(1) / 2
+}
+
+fn triples(n: usize) -> usize {
+    pairs(n) * n.saturating_sub(2) / 3
+}
+
+impl Grouping {
+    /// `None` for too many bits, or too few for this ring.
+    pub(crate) fn new(bits: u8, ring: Vec<RingNode>) -> Option<Self> {
+        let fits = || (FACTOR_MAX..=RING_MAX).contains(&ring.len()) && triples(ring.len()) <= 1 << bits;
+        (bits <= GROUP_BITS_MAX && (ring.is_empty() || fits())).then_some(Self { bits, ring })
+    }
+
+    /// For series that were pushed to `ring`.
+    pub(crate) fn for_ring(bits: u8, ring: &[Arc<Member>]) -> Option<Self> {
+        let node = |m: &Arc<Member>| {
+            let zone = ring.iter().position(|other| other.record.zone == m.record.zone).unwrap_or(0) as u16;
+            RingNode { name: m.name.clone(), zone, weight: m.record.weight }
+        };
+        Self::new(bits, ring.iter().map(node).collect()).filter(|_| !ring.is_empty())
+    }
+
+    pub(crate) fn bits(&self) -> u8 {
+        self.bits
+    }
+
+    pub(crate) fn ring(&self) -> &[RingNode] {
+        &self.ring
+    }
+
+    /// The group of each hash.
+    pub(crate) fn groups(&self, hashes: impl Iterator<Item = u64>) -> Vec<u16> {
+        if self.ring.is_empty() {
+            return hashes.map(|hash| group_of(hash, self.bits) as u16).collect();
+        }
+        let per_set = (1 << self.bits) / triples(self.ring.len());
+        let has_weights = self.ring.iter().any(|node| node.weight != self.ring[0].weight);
+        let mut scores = vec![0; self.ring.len()];
+        let group = |hash: u64| {
+            let key = series_key_of_hash("", hash);
+            for (score, node) in scores.iter_mut().zip(&self.ring) {
+                // Positive floats are ordered as their bits are. With equal weights the logarithm changes no order.
+                let drawn = score_hash(&node.name, key);
+                *score = if has_weights { weighted_score(drawn, node.weight).to_bits() } else { drawn };
+            }
+            let [a, b, c] = self.owners(&scores);
+            ((a + pairs(b) + triples(c)) * per_set + ((group_of(hash, 16) * per_set) >> 16)) as u16
+        };
+        hashes.map(group).collect()
+    }
+
+    /// The positions of the best nodes, ascending. Those of different zones are preferred, as by `koios_cluster::owners`.
+    fn owners(&self, scores: &[u64]) -> [usize; FACTOR_MAX] {
+        let mut chosen = [0; FACTOR_MAX];
+        for count in 0..FACTOR_MAX {
+            let (taken, mut best) = (&chosen[..count], (0, 0));
+            for (at, (score, node)) in scores.iter().zip(&self.ring).enumerate() {
+                let is_free = !taken.contains(&at);
+                let is_in_new_zone = taken.iter().all(|other| self.ring[*other].zone != node.zone);
+                let rank = u64::from(is_free) << 63 | u64::from(is_in_new_zone) << 62 | score >> 2;
+                best = best.max((rank, at));
+            }
+            chosen[count] = best.1;
+        }
+        chosen.sort_unstable();
+        chosen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use koios_cluster::ownership::replica_placement::place_series;
+    use koios_cluster::testing::member;
+
+    use super::*;
+
+    #[test]
+    fn the_series_of_a_group_have_the_same_nodes() {
+        for (nodes, zones, weights) in [(4, 1, 1), (6, 2, 3), (12, 3, 1), (12, 12, 2), (30, 4, 1)] {
+            let node = |n: u16| member(&format!("n{n}"), &format!("z{}", n % zones), 1 + n % weights);
+            let ring = Vec::from_iter((0..nodes).map(node).map(Arc::new));
+            let hashes = || (0..3000u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            let mut nodes_of_group = BTreeMap::new();
+            for (hash, group) in hashes().zip(Grouping::for_ring(12, &ring).unwrap().groups(hashes())) {
+                let placed = place_series(&ring, series_key_of_hash("", hash), &|_| true).unwrap().nodes;
+                let names = BTreeSet::from_iter(placed.iter().map(|m| m.name.clone()));
+                assert!(group < 1 << 12);
+                assert_eq!(
+                    nodes_of_group.entry(group).or_insert_with(|| names.clone()),
+                    &names,
+                    "{nodes} nodes"
+                );
+            }
+            assert!(nodes_of_group.len() > 1000, "{}", nodes_of_group.len());
+            assert_eq!(Grouping::for_ring(1, &ring), None);
+        }
+    }
+}
