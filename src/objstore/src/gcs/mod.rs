@@ -7,7 +7,8 @@ mod external_account;
 
 use std::sync::Arc;
 
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::StaticCredentialProvider;
+use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 
 use crate::config::GcsConfig;
 use crate::config::environment::GOOGLE_ACCOUNT;
@@ -41,6 +42,11 @@ pub(crate) fn open(c: &GcsConfig) -> Result<StorePair, ObjstoreError> {
 
 fn with_credentials(c: &GcsConfig) -> Result<GoogleCloudStorageBuilder, ObjstoreError> {
     let builder = GoogleCloudStorageBuilder::new();
+    if c.no_auth {
+        // For writes `object_store` would ask the machine for a token, although signatures are skipped.
+        let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
+        return Ok(builder.with_credentials(Arc::new(none)));
+    }
     let (json, builder) = if !c.service_account.is_empty() {
         (c.service_account.clone(), builder.with_service_account_key(&c.service_account))
     } else if let Some((key, value)) = c.environment.options(&GOOGLE_ACCOUNT).last() {
