@@ -245,6 +245,12 @@ impl Queue {
                 format!("Number of {what} in memory that wait for a response. The backlog does not count.");
             out.gauge(&name("pending"), &help, labels, counters.pending.get());
         }
+        self.export_requests(labels, out);
+        self.export_gauges(log, labels, out);
+    }
+
+    fn export_requests(&self, labels: &[(&str, &str)], out: &mut MetricWriter) {
+        let status = &self.status;
         for (name, what, counter) in [
             (
                 "prometheus_remote_storage_bytes_total",
@@ -295,7 +301,6 @@ impl Queue {
             labels,
             &status.durations,
         );
-        self.export_gauges(log, labels, out);
     }
 
     fn export_gauges(&self, log: &ArrivalLog, labels: &[(&str, &str)], out: &mut MetricWriter) {
