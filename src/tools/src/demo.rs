@@ -22,7 +22,7 @@ use crate::client::{ClientArgs, ToolClient};
 use crate::progress::Progress;
 use directory::DemoDirectory;
 use nodes::DemoNode;
-use shop::Shop;
+use shop::{SCRAPE_MS, Shop};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,7 +115,7 @@ async fn demo(args: &DemoArgs) -> ToolResult {
 
 fn configuration(server: &str, nodes: &[DemoNode]) -> String {
     let mut text = format!(
-        "global: {{scrape_interval: 5s, evaluation_interval: 5s}}\nrule_files: [rules.yml]\n\
+        "global: {{scrape_interval: {SCRAPE_MS}ms, evaluation_interval: 5s}}\nrule_files: [rules.yml]\n\
          alerting:\n  alertmanagers: [{{static_configs: [{{targets: ['{server}']}}]}}]\nscrape_configs:\n"
     );
     for job in shop::JOBS {

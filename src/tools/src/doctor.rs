@@ -46,6 +46,8 @@ pub struct DoctorArgs {
 pub struct NodeSetup {
     /// The addresses of HTTP.
     pub web: Vec<SocketAddr>,
+    /// The further address for remote write.
+    pub remote_write: Option<SocketAddr>,
     /// The address of gRPC.
     pub grpc: SocketAddr,
     /// The address of the cluster port.
@@ -97,7 +99,7 @@ async fn of_any_node(
     bucket: impl Future<Output = Vec<Finding>>,
     alertmanagers: &[Arc<AlertmanagerConfig>],
 ) -> Vec<Finding> {
-    let storage = setup.storage.clone();
+    let storage = std::path::absolute(&setup.storage).unwrap_or_else(|_| setup.storage.clone());
     let machine = tokio::task::spawn_blocking(move || [machine::disk(&storage), machine::limits()].concat());
     let (machine, bucket, alerts) =
         tokio::join!(machine, bucket, services::alertmanagers(alertmanagers, setup.has_rules));
@@ -119,7 +121,9 @@ async fn before_start(setup: &NodeSetup) -> Vec<Finding> {
 }
 
 pub(crate) async fn run(args: DoctorArgs, program: &Program<'_>) -> ToolResult<bool> {
-    let line = [OsString::from("koios")].into_iter().chain(args.node_flags).collect();
+    let is_json = args.json || args.node_flags.iter().any(|flag| flag == "--json");
+    let node_flags = args.node_flags.into_iter().filter(|flag| flag != "--json");
+    let line = [OsString::from("koios")].into_iter().chain(node_flags).collect();
     // Before the bar, because a wrong flag ends the process.
     let subject = args.url.ok_or_else(|| (program.doctor_setup)(line));
     let progress = Progress::new("checking", None);
@@ -137,5 +141,5 @@ pub(crate) async fn run(args: DoctorArgs, program: &Program<'_>) -> ToolResult<b
         )],
     };
     drop(progress);
-    Ok(finding::print(findings, args.json))
+    Ok(finding::print(findings, is_json))
 }

@@ -17,11 +17,11 @@ const FLAG_GROUPS: &[(&str, &str)] = &[
         "Storage flags",
         "storage. objstore. consistency- ignore-deletion- index-cache- max-time min-time selector.",
     ),
+    ("Compaction flags", "compact. deduplication. delete-delay downsampling. retention."),
     ("Query flags", "query no-query labels. store.limits."),
     ("Endpoint flags", "endpoint grpc-client- store.sd-"),
     ("Rule and alert flags", "rule alert eval- query.config query.http-method query.sd-files"),
     ("Remote write flags", "receive. remote-write. tsdb.max-exemplars tsdb.out-of-order."),
-    ("Compaction flags", "compact. deduplication. delete-delay downsampling. retention."),
     ("Kubernetes flags", "kubernetes."),
     ("Tenant flags", "tenants."),
     ("Sidecar flags", "prometheus. reloader. shipper. tsdb."),
@@ -31,9 +31,9 @@ const OTHER_FLAGS: &str = "General flags";
 /// The lines of commands in `-h`. Commands that are not named here stand in the last one.
 const COMMAND_GROUPS: &[(&str, &str)] = &[
     ("Try and diagnose", "demo doctor debug bench"),
-    ("Use a cluster", "query cluster rules import export compare"),
+    ("Use a cluster", "query cluster rules unused-metrics import export compare"),
     ("Check files", "check test promql"),
-    ("Work on files", "tsdb bucket tools certs"),
+    ("Work on files", "tsdb bucket certs"),
     ("Other", ""),
 ];
 
@@ -53,10 +53,13 @@ const COMMAND_INDENT: usize = 22;
 
 /// Puts the flags of a node into groups. If `args` ask for help, it also fits that to the screen.
 pub fn arrange(definition: Command, args: &[OsString]) -> Command {
-    let mut command = definition.mut_args(|arg| {
-        let heading = heading(arg.get_long().unwrap_or_default());
-        arg.help_heading(heading)
-    });
+    let with_heading = |arg: &Arg| (heading(arg.get_long().unwrap_or_default()), arg.get_id().clone());
+    let mut flags = Vec::from_iter(definition.get_arguments().map(with_heading));
+    flags.sort_by_key(|(heading, _)| FLAG_GROUPS.iter().position(|group| group.0 == *heading));
+    // `mut_arg` moves a flag to the end, and the groups stand in the order of their first flags.
+    let mut command = flags
+        .into_iter()
+        .fold(definition, |command, (heading, id)| command.mut_arg(id, |arg| arg.help_heading(heading)));
     let has = |word: &str| args.iter().any(|arg| arg == word);
     if has("-h") {
         command = command.clone().override_help(short_help(&command));

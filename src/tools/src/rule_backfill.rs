@@ -32,10 +32,10 @@ pub struct BackfillArgs {
     #[arg(long, default_value = "http://127.0.0.1:9090")]
     url: String,
     /// First time: seconds, RFC 3339, or a duration before now like 30d.
-    #[arg(long, value_parser = past_time)]
+    #[arg(long, value_parser = past_time, allow_hyphen_values = true)]
     start: i64,
     /// Last time.
-    #[arg(long, value_parser = past_time, default_value = "0s")]
+    #[arg(long, value_parser = past_time, allow_hyphen_values = true, default_value = "0s")]
     end: i64,
     /// Only print the estimate.
     #[arg(long)]

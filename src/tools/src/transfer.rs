@@ -9,7 +9,7 @@ use clap::Args;
 use koios_model::Labels;
 use koios_transfer::export::Export;
 use koios_transfer::import::{Import, ImportInput};
-use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress};
+use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress, TransferError};
 
 pub use self::compare::CompareArgs;
 use crate::ToolResult;
@@ -166,7 +166,12 @@ impl ExportArgs {
     pub(crate) async fn run(self) -> ToolResult<bool> {
         let (selection, source) = (self.selection.selection()?, self.node.address()?);
         let output = self.output.filter(|path| path != Path::new("-"));
-        let counts = Export { source, selection, output }.run(&Terminal::default()).await?;
+        let counts = match (Export { source, selection, output }).run(&Terminal::default()).await {
+            Err(TransferError::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => {
+                return Err(crate::output_error(source));
+            }
+            result => result?,
+        };
         counts.left_out().inspect(|text| eprintln!("koios: warning: {text}"));
         eprintln!("{} samples exported", counts.samples);
         Ok(true)

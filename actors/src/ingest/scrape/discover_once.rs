@@ -10,7 +10,6 @@ use koios_config::{KubernetesSd, ScrapeConfig};
 use koios_kubernetes::{ApiClient, Collection, TargetView};
 use koios_model::Clock;
 use koios_scrape::{FileDiscovery, GroupList, TargetGroup, static_groups};
-use tokio::task::JoinSet;
 
 use super::polled_client::PolledClient;
 
@@ -58,18 +57,21 @@ async fn list_kubernetes(config: &KubernetesSd, clock: &Arc<dyn Clock>) -> Resul
     let client = Arc::new(ApiClient::new(config.connection.clone(), Arc::default(), clock.clone()));
     let mut lists = Vec::new();
     for namespace in koios_kubernetes::namespaces(config).map_err(|e| e.to_string())? {
-        // Dropping it ends the watches.
-        let mut watches = JoinSet::new();
+        let mut watches = Vec::new();
         let mut view = TargetView::new(config, &namespace, |scope| {
             let collection = Collection { scope, state: Arc::default() };
-            watches.spawn(collection.clone().watch(client.clone()));
+            watches.push(collection.clone().watch(client.clone()));
             Arc::new(collection)
         });
+        let mut watches = join_all(watches);
         lists.push(loop {
             match (view.groups(), view.error()) {
                 (Some(list), _) => break list,
                 (None, Some(why)) => return Err(why),
-                (None, None) => tokio::time::sleep(LIST_POLL_INTERVAL).await,
+                (None, None) => {
+                    // The watches never end. They run only here.
+                    let _ = tokio::time::timeout(LIST_POLL_INTERVAL, &mut watches).await;
+                }
             }
         });
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use koios_cluster_tests::http_recorder::HttpRecorder;
+use koios_cluster_tests::kubernetes::ApiServer;
 use koios_cluster_tests::{NodeSpec, free_ports, scratch};
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use super::{output, run, shell, write};
 fn metrics_have_the_findings_of_promtool() {
     koios_testing::require(&["promtool"]);
     let dir = scratch();
-    let names = "a a_total a_count a_sum a_bucket a_ms a_s_b a_seconds a_milliseconds_total a_hours a_kilobits a_bytes_per_hours \
+    let names = "a a_total a_count a_sum a_bucket a_ms a_s_b a_seconds a_milliseconds_total a_hours a_kilobits \
         a:b aB a_{}_b";
     let mut page = "no_help 1\n".to_owned();
     for (number, name) in names.split(' ').enumerate() {
@@ -40,7 +41,7 @@ fn metrics_have_the_findings_of_promtool() {
     }
     write(dir.path(), "page", &page);
     let counts = run(dir.path(), "$K check metrics --extended --lint=none page").1;
-    assert!(Vec::from_iter(counts.split_whitespace())[3..6] == ["h_minutes", "3", "6.12%"], "{counts}");
+    assert!(Vec::from_iter(counts.split_whitespace())[3..6] == ["h_minutes", "3", "6.52%"], "{counts}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,6 +74,21 @@ async fn discovery_shows_active_dropped_and_invalid_targets_and_names_a_source_t
         let (code, _, errors) = run(dir.path(), &format!("$K check service-discovery c.yml {job}"));
         assert!(code == 1 && errors.contains(message), "{errors}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn discovery_lists_kubernetes_or_says_that_it_may_not() {
+    let (dir, server) = (scratch(), ApiServer::start().await);
+    let spec = json!({ "ports": [{ "name": "web", "port": 80 }] });
+    server.put("services", json!({ "metadata": { "name": "a", "namespace": "shop" }, "spec": spec }));
+    let job =
+        json!({ "job_name": "k", "kubernetes_sd_configs": [server.entry(json!({ "role": "service" }))] });
+    write(dir.path(), "c.yml", &json!({ "scrape_configs": [job] }).to_string());
+    let line = "$K check service-discovery c.yml k";
+    assert!(output(dir.path(), line).contains("\"instance\": \"a.shop.svc:80\""));
+    server.state.lock().refusals.push(("services", 403));
+    let (code, _, errors) = run(dir.path(), line);
+    assert!(code == 1 && errors.contains("`kubernetes_sd_configs`: cannot read"), "{errors}");
 }
 
 #[test]

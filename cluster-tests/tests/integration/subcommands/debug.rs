@@ -39,7 +39,7 @@ async fn a_bundle_has_every_living_node_and_no_secret() {
     until("three nodes", TIMEOUT, || api.all_ready(3)).await;
     let bundle = format!("$K debug bundle --url={} --seconds=1 -o b.tar.gz", first.http());
     let (code, _, errors) = run(dir, &bundle);
-    assert!(code == 1 && errors.contains("admin"), "a reader gets no logs: {errors}");
+    assert!(code == 1 && errors.contains("Unauthorized"), "a reader gets no logs: {errors}");
 
     nodes[2].kill();
     output(
@@ -74,7 +74,7 @@ async fn promtool_collects_profiles_and_metrics() {
     let proxy = rewriting_proxy(node.spec.http(), "?seconds=30", "?seconds=1");
     output(dir.path(), &format!("promtool debug all http://{proxy} && tar -xzf debug.tar.gz"));
     for (file, text) in
-        [("cpu.pb", "nanoseconds"), ("threadcreate.pb", "ingest-0"), ("metrics.txt", "koios_build_info")]
+        [("cpu.pb", "nanoseconds"), ("threadcreate.pb", "wal-sync"), ("metrics.txt", "koios_build_info")]
     {
         assert!(output(dir.path(), &format!("cat {file}")).contains(text), "{file}");
     }

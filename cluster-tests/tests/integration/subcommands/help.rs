@@ -19,6 +19,7 @@ fn the_short_help_fits_a_screen_and_names_every_command() {
         assert!(long.contains(&format!("--{} <{}>", flag.0, flag.1)), "{flag:?}");
     }
     assert!(long.split_once("\nCluster flags:\n").unwrap().1.trim_start().starts_with("--join"), "{long}");
+    assert!(long.find("\nCluster flags:") < long.find("\nCompaction flags:"), "{long}");
     assert_eq!(output(dir.path(), "$K help"), long);
     assert_eq!(output(dir.path(), "$K help check rules"), output(dir.path(), "$K check rules --help"));
     assert!(output(dir.path(), "$K query range -h").contains("--start"));

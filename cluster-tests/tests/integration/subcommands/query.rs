@@ -6,7 +6,7 @@ use koios_cluster_tests::test_blocks::{self, START_MS};
 use koios_cluster_tests::{Node, scratch};
 use koios_model::Labels;
 
-use super::{on_terminal, output, run};
+use super::{on_terminal, output, run, shell};
 
 const START: i64 = START_MS / 1000;
 
@@ -43,6 +43,13 @@ async fn a_pipe_gets_the_response_of_the_api() {
             (i32::from(status != 200), body + "\n", String::new()),
             "{line}"
         );
+    }
+    for line in ["query instant a", "export", "cluster status", "cluster status --watch", "check ready"] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let ended =
+            shell(dir.path(), &format!("exec $K {line} --url={address}")).stdout(writer).output().unwrap();
+        assert!(ended.status.success() && ended.stderr.is_empty(), "{line} | head: {ended:?}");
     }
     let query = |line: &str| output(dir.path(), &format!("$K query {line} --url={address}"));
     assert_eq!(query("labels -o json site.name"), "[\"é\"]\n");

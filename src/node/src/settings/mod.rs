@@ -190,6 +190,7 @@ impl Settings {
         let args = &self.args;
         koios_tools::doctor::NodeSetup {
             web: args.web_listen.clone(),
+            remote_write: args.receive.write_listen,
             grpc: args.grpc_listen,
             cluster: args.cluster_listen,
             url: self.url(koios_tools::doctor::local_address(args.web_listen[0])),

@@ -17,6 +17,7 @@ pub(super) const JOBS: [&str; 2] = ["catalogue", "checkout"];
 /// Each name begins with its job.
 pub(super) const INSTANCES: [&str; 4] = ["catalogue-1", "catalogue-2", "checkout-1", "checkout-2"];
 
+pub(super) const SCRAPE_MS: i64 = 5000;
 const DAY_MS: i64 = 86_400_000;
 const HISTORY_MS: i64 = 30 * DAY_MS;
 /// A length that compaction makes too.
@@ -103,16 +104,16 @@ impl Shop {
         text
     }
 
-    /// Writes the blocks of the month, with a sample every 15 s in the last day and every minute before.
+    /// Writes the blocks of the month, with a sample for each scrape of the last day, and for each minute before.
     pub fn write_history(&self, bucket: &Path) -> ToolResult {
         std::fs::create_dir_all(bucket)?;
         let (end_ms, slot) = (self.start_ms + HISTORY_MS, ReplicaSlot(0));
         for number in self.start_ms / BLOCK_MS..=(end_ms - 1) / BLOCK_MS {
             let (from, until) = (self.start_ms.max(number * BLOCK_MS), end_ms.min((number + 1) * BLOCK_MS));
             // Counted from the end, so that the first scrape follows the last sample closely.
-            let ages = (end_ms - until) / 15_000..=(end_ms - from) / 15_000;
-            let times =
-                ages.rev().filter(|n| n % 4 == 0 || n * 15_000 < DAY_MS).map(|n| end_ms - 1 - n * 15_000);
+            let ages = (end_ms - until) / SCRAPE_MS..=(end_ms - from) / SCRAPE_MS;
+            let is_kept = |age: &i64| age % 60_000 == 0 || *age < DAY_MS;
+            let times = ages.rev().map(|n| n * SCRAPE_MS).filter(is_kept).map(|age| end_ms - 1 - age);
             let times = Vec::from_iter(times.filter(|time| (from..until).contains(time)));
             let mut series = Vec::new();
             for (at, instance) in INSTANCES.into_iter().enumerate().filter(|_| !times.is_empty()) {

@@ -15,6 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use super::NodeSetup;
 use super::finding::{Finding, Level, or_ok};
 
+const CLUSTER_FLAG: &str = "--cluster.listen-address";
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 /// A write is confirmed after a sync, so a slower one delays every sender.
@@ -54,16 +55,14 @@ pub(super) fn is_running(setup: &NodeSetup) -> bool {
 
 /// Opens all ports together, as the node will, so that two flags with one port are found too.
 pub(super) fn ports(setup: &NodeSetup) -> Vec<Finding> {
-    let tcp = setup
-        .web
-        .iter()
-        .map(|address| ("web", *address))
-        .chain([("grpc", setup.grpc), ("cluster", setup.cluster)]);
+    let web = setup.web.iter().map(|address| ("--web.listen-address", *address));
+    let others = [("--grpc.listen-address", setup.grpc), (CLUSTER_FLAG, setup.cluster)];
+    let tcp = web.chain(others).chain(setup.remote_write.map(|address| ("--remote-write.address", address)));
     let opened = Vec::from_iter(tcp.map(|(flag, address)| (flag, address, dual_stack::listen(address))));
     let udp = dual_stack::bind(setup.cluster);
     let errors = opened.iter().map(|(flag, address, result)| (*flag, *address, "TCP", result.as_ref().err()));
     let problem = |(flag, address, protocol, error): (&str, SocketAddr, &str, Option<&std::io::Error>)| {
-        let (flag, port) = (format!("--{flag}.listen-address"), address.port());
+        let port = address.port();
         let fix = match error?.kind() {
             ErrorKind::AddrInUse => format!(
                 "stop the process that `ss -tulpn sport = {port}` names, or give {flag} a port of its own. To check a node that runs, use koios doctor --url"
@@ -73,8 +72,10 @@ pub(super) fn ports(setup: &NodeSetup) -> Vec<Finding> {
         };
         Some(Finding::failure("ports", format!("cannot listen on {address} for {protocol}: {}", error?), fix))
     };
-    let problems =
-        errors.chain([("cluster", setup.cluster, "UDP", udp.as_ref().err())]).filter_map(problem).collect();
+    let problems = errors
+        .chain([(CLUSTER_FLAG, setup.cluster, "UDP", udp.as_ref().err())])
+        .filter_map(problem)
+        .collect();
     let all = Vec::from_iter(opened.iter().map(|(_, address, _)| address.to_string()));
     or_ok(problems, "ports", format!("{} are free", all.join(", ")))
 }

@@ -37,10 +37,10 @@ pub struct BacktestArgs {
     #[arg(long, value_delimiter = ',', value_name = "DURATION")]
     keep_firing_for: Vec<String>,
     /// First time: seconds, RFC 3339, or a duration before now like 30d.
-    #[arg(long, value_parser = past_time, default_value = "7d")]
+    #[arg(long, value_parser = past_time, allow_hyphen_values = true, default_value = "7d")]
     start: i64,
     /// Last time.
-    #[arg(long, value_parser = past_time, default_value = "0s")]
+    #[arg(long, value_parser = past_time, allow_hyphen_values = true, default_value = "0s")]
     end: i64,
     /// Time between evaluations. Default: the interval of the rule.
     #[arg(long, value_name = "DURATION")]
