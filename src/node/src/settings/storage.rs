@@ -15,17 +15,13 @@ fn has_retention(config: &Config) -> bool {
     file.retention_time_ms.is_some() || file.retention_size.is_some() || file.retention_percentage.is_some()
 }
 
-/// A message for each flag for the retention that has no effect.
+/// A message for each flag for the retention that the file overrides.
 pub fn unused_retention(args: &RunArgs, config: &Config, own_bucket: bool) -> Vec<String> {
-    let in_file = has_retention(config).then_some("the file has `storage.tsdb.retention`");
-    // With a shared bucket the size still limits the cache of blocks.
-    let shared = (!own_bucket).then_some("`koios.compact` has the retention of a shared bucket");
-    let flags = [("time", &args.retention_time, shared.or(in_file)), ("size", &args.retention_size, in_file)];
-    let note = |name, why| format!("--storage.tsdb.retention.{name} has no effect here, because {why}");
-    flags
-        .into_iter()
-        .filter_map(|(name, value, why)| value.as_ref().and(why).map(|why| note(name, why)))
-        .collect()
+    // The time has a message of its own with a shared bucket.
+    let flags = [("time", args.retention_time.is_some() && own_bucket), ("size", args.retention_size.is_some())];
+    let unused = flags.into_iter().filter(|(_, is_given)| *is_given && has_retention(config));
+    let why = "the file has `storage.tsdb.retention`";
+    unused.map(|(name, _)| format!("--storage.tsdb.retention.{name} has no effect here, because {why}")).collect()
 }
 
 /// The retention from flags and configuration file. As in Prometheus 3, `storage.tsdb.retention` in the file replaces the

@@ -9,6 +9,8 @@ use crate::response::OtlpError;
 
 /// Most attributes of one resource, scope, data point or exemplar. Far fewer can become labels.
 const ATTRIBUTES_MAX: usize = 10_000;
+/// Most bytes of these attributes together. As the text of labels, values can take six times as many.
+const ATTRIBUTE_BYTES_MAX: usize = 2 << 20;
 /// What the allocator adds to each text, bytes.
 const ALLOCATION_BYTES: usize = 16;
 
@@ -40,29 +42,32 @@ fn measure(
     if depth > DEPTH_MAX {
         return Err(too_deep());
     }
-    let (mut values, mut lengths) = (FieldIter::of(message), [0; FIELDS_MAX]);
+    let (mut values, mut lengths, mut attribute_bytes) = (FieldIter::of(message), [0; FIELDS_MAX], 0);
     while let Some((number, value)) = values.next().map_err(broken)? {
         let Some((field, length)) = fields.iter().zip(&mut lengths).find(|(f, _)| f.number == number) else {
             continue;
         };
-        let mut items = 1;
+        let (mut items, are_attributes) = (1, field.name.ends_with("attributes"));
         if let FieldValue::Bytes(content) = value {
+            attribute_bytes += if are_attributes { content.len() } else { 0 };
             match (field.kind, field.kind.fields()) {
+                // The decoder would join the lists of both, beyond the limits of each.
+                (_, Some(_)) if field.item_bytes.is_none() && *length > 0 => {
+                    return Err(OtlpError::Invalid(format!("a message has `{}` twice. Send it once", field.name)));
+                }
                 (_, Some(inner)) => measure(content, inner, depth + 1, bytes, budget)?,
                 (Kind::Fixed | Kind::Double, _) => items = content.len() / 8,
                 (Kind::Uint, _) => items = content.iter().filter(|byte| **byte < 0x80).count(),
                 _ => *bytes += content.len() + ALLOCATION_BYTES,
             }
         }
-        if let Some(item_bytes) = field.item_bytes {
-            *bytes += (capacity(*length + items) - capacity(*length)) * item_bytes;
-            *length += items;
-        }
-        if *length > ATTRIBUTES_MAX && field.name.ends_with("attributes") {
-            let why = format!(
-                "a resource, scope or data point has more than {ATTRIBUTES_MAX} attributes. Send fewer"
-            );
-            return Err(OtlpError::Invalid(why));
+        *bytes += (capacity(*length + items) - capacity(*length)) * field.item_bytes.unwrap_or(0);
+        *length += items;
+        if are_attributes && (*length > ATTRIBUTES_MAX || attribute_bytes > ATTRIBUTE_BYTES_MAX) {
+            return Err(OtlpError::Invalid(format!(
+                "a resource, scope or data point has more than {ATTRIBUTES_MAX} attributes, or more than \
+                 {ATTRIBUTE_BYTES_MAX} bytes of them. Send fewer or shorter ones"
+            )));
         }
         budget.check(*bytes)?;
     }

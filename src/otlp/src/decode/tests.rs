@@ -132,6 +132,10 @@ fn small_bodies_that_stand_for_much_are_refused_before_they_are_decoded() {
     assert!(refusal(empty_metrics, Format::Json).contains("bytes in memory"));
     let attributes = inside(&[1, 1], b"\x0a\x00".repeat(1_000_000));
     assert!(refusal(attributes, Format::Protobuf).contains("more than 10000 attributes"));
+    let long_key = inside(&[1, 1, 1, 1], vec![b'k'; 3 << 20]);
+    assert!(refusal(long_key, Format::Protobuf).contains("bytes of them"));
+    let parts = inside(&[1], inside(&[1], b"\x0a\x00".repeat(9000)).repeat(2));
+    assert!(refusal(parts, Format::Protobuf).contains("`resource` twice"));
 }
 
 #[test]

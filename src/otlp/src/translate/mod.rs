@@ -35,6 +35,8 @@ use crate::settings::{DeltaMode, Translation};
 const AHEAD_MAX_MS: i64 = 600_000;
 /// Most samples of `target_info` for one resource of a request: the newest.
 const INFO_SAMPLES_MAX: i64 = 1000;
+/// Longest name and unit of a metric together, bytes. The parts of a name take much more memory than its text.
+const NAME_BYTES_MAX: usize = 64 << 10;
 const TARGET_INFO: &str = "target_info";
 const NO_DELTAS: &str = "it has delta temporality. Set OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE=cumulative in the \
     sender, or start all nodes with --enable-feature=otlp-deltatocumulative";
@@ -245,6 +247,9 @@ impl Translator<'_> {
                 return Err(refuse("it has no aggregation temporality"));
             }
         };
+        if metric.name.len() + metric.unit.len() > NAME_BYTES_MAX {
+            return Err(Fault::Point(format!("its name and unit have more than {NAME_BYTES_MAX} bytes")));
+        }
         let name = names::metric_name(&metric.name, &metric.unit, suffix, self.how);
         let name = name.ok_or_else(|| refuse("its name has no letter or digit"))?;
         // Functions for counters and histograms do not apply to raw deltas.

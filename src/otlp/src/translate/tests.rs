@@ -178,6 +178,7 @@ fn a_data_point_that_is_refused_costs_only_itself() {
         (gauge("m", r#""timeUnixNano":0"#), "has no time"),
         (gauge("m", &attributes("=1")), "the attribute \"\" gives no label name"),
         (gauge("", &attributes("")), "its name"),
+        (gauge(&"a.".repeat(NAME_BYTES_MAX), &attributes("")), "its name and unit"),
         (of_kind("histogram", 2, &attributes(&many)), "129 labels"),
         (of_kind("exponentialHistogram", 2, r#""scale":-5"#), "scale -5"),
         (of_kind("exponentialHistogram", 2, r#""count":1"#), "the count says 1"),
