@@ -84,18 +84,22 @@ def sdk_exports(instance: str) -> Iterator[MetricsData]:
         meter.create_observable_counter(f"{prefix}.cpu.time", [lambda _: [Observation(1.5, {"mode": "user"})]], "s")
         meter.create_observable_up_down_counter(f"{prefix}.threads", [lambda _: [Observation(4)]])
         meter.create_observable_gauge(f"{prefix}.speed", [lambda _: [Observation(0.1)]], "m/s")
+        context = trace.set_span_in_context(span)
         for values in ([0, 0.25, 7, 7, 300, 20000], [3, 9]):
-            counter.add(len(values), {"http.route": "/", "http.status_code": 200, "cached": True}, trace.set_span_in_context(span))
+            counter.add(len(values), {"http.route": "/", "http.status_code": 200, "cached": True}, context)
             queue.add(-len(values))
             gauge.set(1 / len(values))
             for histogram in histograms:
-                histogram.record(values[0], context=trace.set_span_in_context(span))
+                histogram.record(values[0], context=context)
                 for value in values[1:]:
                     histogram.record(value)
             time.sleep(0.002)
             data = reader.get_metrics_data()
             assert data is not None
             yield data
+            if temporality:
+                # When Prometheus adds deltas, it keeps only the exemplars of the first one. Koios keeps all.
+                context = trace.set_span_in_context(trace.INVALID_SPAN)
 
 
 def written_request(instance: str) -> Json:

@@ -12,6 +12,7 @@ use koios_cluster::view::removed_nodes;
 use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, Gossip, UnreplicatedTracker};
 use koios_model::Clock;
+use koios_model::timestamp::rfc3339;
 use koios_runtime::Tasks;
 use parking_lot::Mutex;
 
@@ -124,8 +125,8 @@ impl NodeRemoval {
                 // A node that never knew the removed one shares no data with it.
                 if view.members.keys().any(|name| *name != view.me && r.is_named(name)) {
                     tracing::info!(
-                        from = r.from,
-                        until = r.until,
+                        from = rfc3339(r.from),
+                        until = rfc3339(r.until),
                         "a node or its disk is gone for good; copying what this node shared with it"
                     );
                     tracker.add_range(r.from, r.until);

@@ -184,7 +184,8 @@ impl SlotCounts {
         let sum = |m: &BTreeMap<String, usize>| m.values().sum::<usize>();
         let (before, after) = (sum(&self.reported), sum(&self.seen));
         self.reported = self.seen.clone();
-        Some(format!("now scrapes {} (before: {before})", koios_model::format::counted(after, "target")))
+        let targets = koios_model::format::counted(after, "target");
+        (before + after > 0).then(|| format!("now scrapes {targets} (before: {before})"))
     }
 }
 

@@ -128,7 +128,7 @@ async fn traces_and_the_level_of_the_log_change_while_a_node_runs() {
         collector.addr
     );
     std::fs::write(&flag_file, format!("type: OTLP\nconfig: {otlp}")).unwrap();
-    node.signal("HUP");
+    node.signal("-HUP");
     until_equal("warn\n", async || Ok(api.get("/-/log-level", &[]).await?.1)).await;
     assert_eq!(query(&node, "3", 0.0, &[]).await[1], None);
     assert!(query(&node, "4", 0.0, &forced).await[1].is_some());

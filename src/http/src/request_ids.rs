@@ -24,8 +24,7 @@ pub async fn identify<B: MessageBody + 'static>(
         // The route, not the path: that may have anything.
         let (method, route) = (response.request().method().as_str(), response.request().match_pattern());
         served
-            .span
-            .record("otel.name", format!("{method} {}", route.as_deref().unwrap_or_default()).trim_end());
+            .set_name(route.as_ref().map_or_else(|| "HTTP".to_owned(), |route| format!("{method} {route}")));
         served.span.record("http.request.method", method).record("http.route", route);
         served.span.record("http.response.status_code", i64::from(response.status().as_u16()));
         served.span.record("otel.status_code", response.status().is_server_error().then_some("error"));

@@ -230,19 +230,19 @@ impl RunningNode {
             configuration: settings.configuration.clone(),
             departure,
         });
-        StaticPeers {
-            addresses: settings.peers.clone(),
-            interval: gossip::interval(settings),
-            gossip: gossip.clone(),
-            peers: api.peers.clone(),
-        }
-        .start(&components.runtime.tasks);
+        self.call_static_peers(peers);
         let state = web::Data::new(self.api_state(&api, frontend, receiver, otlp)?);
         koios_http::debug::register(&state);
         components.register_doctor(settings);
         let http = servers::http::start(web, state.clone(), settings, components.cluster.security.clone())?;
         self.start_grpc(grpc, caught_up, replica_writer, &state)?;
         Ok(NodeServers { http, api })
+    }
+
+    fn call_static_peers(&self, peers: Arc<koios_peer::PeerClients>) {
+        let (addresses, interval) = (self.settings.peers.clone(), gossip::interval(&self.settings));
+        let gossip = self.gossiping.gossip.clone();
+        StaticPeers { addresses, interval, gossip, peers }.start(&self.components.runtime.tasks);
     }
 
     fn api_state(

@@ -44,6 +44,8 @@ pub trait Tracer: Send + Sync {
     fn samples(&self, origin: Origin, parent: Option<&str>) -> bool;
     /// Puts a new span below the one that a `traceparent` names.
     fn set_parent(&self, span: &Span, parent: &str);
+    /// Renames a span that has begun.
+    fn set_name(&self, span: &Span, name: String);
     /// The `traceparent` that names a span.
     fn header(&self, span: &Span) -> Option<String>;
 }
@@ -134,7 +136,6 @@ impl ServedRequest {
             parent: &request,
             "request",
             otel.kind = "server",
-            otel.name = Empty,
             otel.status_code = Empty,
             request_id = id,
             http.request.method = Empty,
@@ -151,6 +152,13 @@ impl ServedRequest {
     /// Whether it is part of a trace.
     pub fn is_traced(&self) -> bool {
         self.trace_id.is_some()
+    }
+
+    /// Names its span in the trace. That of an HTTP request is known only after routing.
+    pub fn set_name(&self, name: String) {
+        if let Some(tracer) = TRACER.get() {
+            tracer.set_name(&self.span, name);
+        }
     }
 
     /// The headers of its response.

@@ -50,6 +50,10 @@ impl Tracer for SpanQueue {
         }
     }
 
+    fn set_name(&self, span: &Span, name: String) {
+        span.context().span().update_name(name);
+    }
+
     fn header(&self, span: &Span) -> Option<String> {
         let context = span.context();
         let span = context.span();

@@ -19,6 +19,7 @@ use std::time::Duration;
 use koios_block::BlockMeta;
 use koios_cluster::view::removed_nodes::CopyBacklog;
 use koios_cluster::{ClusterView, Gossip, Member, TimeRange};
+use koios_model::timestamp::rfc3339;
 use koios_objstore::block_transfer::fetch_block;
 use koios_runtime::{Backoff, Tasks};
 use koios_store::{BucketIssue, CatalogueView};
@@ -238,8 +239,8 @@ impl SecondCopies {
         let made = self.cut(part, me).await?;
         self.spent += Duration::from_nanos(clock.mono_ns().saturating_sub(begun));
         tracing::info!(
-            from = part.from,
-            until = part.until,
+            from = rfc3339(part.from),
+            until = rfc3339(part.until),
             blocks = made.len(),
             "copying a part of the head"
         );
@@ -377,7 +378,11 @@ impl SecondCopies {
             tracker.save()?;
         }
         self.setup.unreplicated.publish(&self.setup.gossip);
-        tracing::info!(from = range.from, until, "data of this node has a second copy now");
+        tracing::info!(
+            from = rfc3339(range.from),
+            until = rfc3339(until),
+            "data of this node has a second copy now"
+        );
         Ok(pause)
     }
 

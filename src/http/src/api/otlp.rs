@@ -14,19 +14,17 @@ pub const OTHER_PATHS: [&str; 2] = ["/v1/metrics", "/otlp/v1/metrics"];
 
 /// Answers POST.
 pub async fn handle(state: web::Data<ApiState>, request: HttpRequest, body: web::Payload) -> HttpResponse {
-    let text = |name| request.headers().get(name).map_or("", |value| value.to_str().unwrap_or("?"));
+    let text = |name: &str| request.headers().get(name).map_or("", |value| value.to_str().unwrap_or("?"));
     let headers = ExportHeaders {
-        format: Format::of(text(header::CONTENT_TYPE)),
-        encoding: text(header::CONTENT_ENCODING),
-        length: text(header::CONTENT_LENGTH).parse().ok(),
+        format: Format::of(text(header::CONTENT_TYPE.as_str())),
+        encoding: text(header::CONTENT_ENCODING.as_str()),
+        length: text(header::CONTENT_LENGTH.as_str()).parse().ok(),
         is_grpc: false,
+        tenant: text(TENANT_HEADER),
     };
-    let tenant = request.headers().get(TENANT_HEADER).map_or("", |value| value.to_str().unwrap_or("?"));
-    let other_tenant = state.receiver.as_ref().and_then(|writes| writes.check_tenant(tenant).err());
-    let outcome = match (state.otlp.clone(), other_tenant) {
-        (None, _) => Err(OtlpError::Off),
-        (_, Some(refusal)) => Err(OtlpError::retry(refusal.body)),
-        (Some(receiver), None) => {
+    let outcome = match state.otlp.clone() {
+        None => Err(OtlpError::Off),
+        Some(receiver) => {
             let export = receiver.collect(headers, crate::tenants::scope(&request), body).await;
             let outcome = state.on_network(receiver.export(export)).await;
             outcome.unwrap_or_else(|panic| Err(OtlpError::retry(panic.message)))

@@ -50,11 +50,7 @@ impl WritePath {
         let publish_unreplicated = Arc::new(move || ranges.publish(&publisher));
         let cache = Arc::new(SeriesCache::new(runtime.clock.clone()));
         let shards = LocalPush::new(ingest.router.clone(), cache.clone(), ingest.series_limit.clone());
-        let (heads, views) = (ingest.heads.clone(), gossip.subscribe());
-        let local: Arc<dyn WriteBackend> = match settings.tenancy.clone() {
-            Some(tenancy) => Arc::new(SeriesLimitedPush::new(shards.clone(), heads, tenancy, views)),
-            None => Arc::new(shards.clone()),
-        };
+        let local = with_series_limits(settings, shards.clone(), components, gossip);
         let distributor = Arc::new(
             Distributor::new(DistributorSetup {
                 local: local.clone(),
@@ -94,10 +90,7 @@ impl WritePath {
                 .with_only_tenant(settings.args.tenants.only_tenant(settings)),
         );
         let receiver = is_receiver(settings).then(|| writes.clone());
-        let totals =
-            DeltaTotals::start(&cluster.calls, peers.clone(), gossip.subscribe(), runtime.clock.clone());
-        let otlp = is_otlp_receiver(settings)
-            .then(|| Arc::new(OtlpReceiver::new(otlp_setup(settings, components, writes, totals), registry)));
+        let otlp = start_otlp(settings, components, gossip, peers, writes, registry);
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
             Arc::new(LocalReplicaWriter {
                 local,
@@ -137,15 +130,35 @@ pub fn start_queues(
     RemoteWriteQueues::start(&components.runtime, setup, &settings.config, registry)
 }
 
-fn otlp_setup(
+/// Stores samples in the shards of this node, within the limits of tenants.
+fn with_series_limits(
+    settings: &Settings,
+    shards: LocalPush,
+    components: &NodeComponents,
+    gossip: &Gossip,
+) -> Arc<dyn WriteBackend> {
+    let heads = components.ingest.heads.clone();
+    match settings.tenancy.clone() {
+        Some(tenancy) => Arc::new(SeriesLimitedPush::new(shards, heads, tenancy, gossip.subscribe())),
+        None => Arc::new(shards),
+    }
+}
+
+/// Every node holds totals of deltas, also one without the receiver.
+fn start_otlp(
     settings: &Settings,
     components: &NodeComponents,
+    gossip: &Gossip,
+    peers: &Arc<PeerClients>,
     writes: Arc<Receiver>,
-    totals: Arc<DeltaTotals>,
-) -> OtlpSetup {
+    registry: &Registry,
+) -> Option<Arc<OtlpReceiver>> {
+    let clock = components.runtime.clock.clone();
+    let totals =
+        DeltaTotals::start(&components.cluster.calls, peers.clone(), gossip.subscribe(), clock.clone());
     let (features, readiness) = (&settings.features, components.runtime.readiness.clone());
     let (deltas, type_and_unit_labels) = (features.otlp_deltas, features.engine.type_and_unit_labels);
-    OtlpSetup {
+    let setup = OtlpSetup {
         writes,
         translation: Translation {
             deltas,
@@ -157,8 +170,9 @@ fn otlp_setup(
         totals,
         tenancy: settings.tenancy.clone(),
         is_starting: Box::new(move || readiness.load(Ordering::Acquire) == Readiness::Starting as u8),
-        clock: components.runtime.clock.clone(),
-    }
+        clock,
+    };
+    is_otlp_receiver(settings).then(|| Arc::new(OtlpReceiver::new(setup, registry)))
 }
 
 /// Whether flag and role enable OTLP on this node.

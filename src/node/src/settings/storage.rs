@@ -18,10 +18,13 @@ fn has_retention(config: &Config) -> bool {
 /// A message for each flag for the retention that the file overrides.
 pub fn unused_retention(args: &RunArgs, config: &Config, own_bucket: bool) -> Vec<String> {
     // The time has a message of its own with a shared bucket.
-    let flags = [("time", args.retention_time.is_some() && own_bucket), ("size", args.retention_size.is_some())];
+    let flags =
+        [("time", args.retention_time.is_some() && own_bucket), ("size", args.retention_size.is_some())];
     let unused = flags.into_iter().filter(|(_, is_given)| *is_given && has_retention(config));
     let why = "the file has `storage.tsdb.retention`";
-    unused.map(|(name, _)| format!("--storage.tsdb.retention.{name} has no effect here, because {why}")).collect()
+    unused
+        .map(|(name, _)| format!("--storage.tsdb.retention.{name} has no effect here, because {why}"))
+        .collect()
 }
 
 /// The retention from flags and configuration file. As in Prometheus 3, `storage.tsdb.retention` in the file replaces the

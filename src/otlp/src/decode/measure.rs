@@ -53,7 +53,10 @@ fn measure(
             match (field.kind, field.kind.fields()) {
                 // The decoder would join the lists of both, beyond the limits of each.
                 (_, Some(_)) if field.item_bytes.is_none() && *length > 0 => {
-                    return Err(OtlpError::Invalid(format!("a message has `{}` twice. Send it once", field.name)));
+                    return Err(OtlpError::Invalid(format!(
+                        "a message has `{}` twice. Send it once",
+                        field.name
+                    )));
                 }
                 (_, Some(inner)) => measure(content, inner, depth + 1, bytes, budget)?,
                 (Kind::Fixed | Kind::Double, _) => items = content.len() / 8,

@@ -15,7 +15,8 @@ pub fn begin(path: &str, metadata: &MetadataMap, is_node: bool) -> Option<Served
     if served.is_traced() {
         let method = &path[..path.floor_char_boundary(200)];
         let method = method.trim_start_matches('/');
-        served.span.record("otel.name", method).record("rpc.method", method);
+        served.set_name(method.to_owned());
+        served.span.record("rpc.method", method);
     }
     Some(served)
 }
