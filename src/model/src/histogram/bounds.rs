@@ -103,30 +103,19 @@ pub fn exponential_bound(index: i32, schema: i32) -> f64 {
     ldexp(fraction, exponent.max(-2000))
 }
 
-/// The bounds between 0.5 and 1 at schema 3, as Prometheus 3.14 returns them. Some differ in the last bit from the
-/// exact value, and users compare the bounds that they see.
-const EIGHTHS: [f64; 8] = [
-    0.5,
-    0.545_253_866_332_628_8,
-    0.594_603_557_501_360_5,
-    0.648_419_777_325_504_8,
-    0.707_106_781_186_547_5,
-    0.771_105_412_703_970_4,
-    0.840_896_415_253_714_4,
-    0.917_004_043_204_671_1,
-];
-
 /// The bounds between 0.5 and 1 for each schema 0..=8, one schema after the other.
+///
+/// A schema has the bounds of the one before it, and each of them times its own factor. That gives exactly the bounds of
+/// Prometheus. Most differ in the last bits from the exact value, and users compare the bounds that they see.
 fn fractions() -> &'static [f64] {
     static TABLE: OnceLock<Vec<f64>> = OnceLock::new();
     TABLE.get_or_init(|| {
-        let mut all = Vec::with_capacity(511);
-        for schema in 0..=super::SCHEMA_MAX {
-            let n = 1usize << schema;
-            all.extend((0..n).map(|i| match (i * 8) % n {
-                0 => EIGHTHS[i * 8 / n],
-                _ => 0.5 * go_exp2(i as f64 / n as f64),
-            }));
+        let mut all = vec![0.5];
+        for schema in 1..=super::SCHEMA_MAX {
+            let (factor, coarser) = (go_exp2(0.5f64.powi(schema)), all.len() / 2..all.len());
+            for at in coarser {
+                all.extend([all[at], all[at] * factor]);
+            }
         }
         all
     })
@@ -148,5 +137,7 @@ mod tests {
         ] {
             assert_eq!(exponential_bound(index, 3), want);
         }
+        let of_schema_6 = [101, 102, 202].map(|index| exponential_bound(index, 6));
+        assert_eq!(of_schema_6, [2.985_815_456_582_529_2, 3.018_328_855_186_845, 8.915_093_940_767_14]);
     }
 }
