@@ -120,7 +120,7 @@ impl NodeReporter {
                 now_ms,
             )
         };
-        spans.extend(storage.heads.stats().and_then(|head| Span::head(head.min_time, head.max_time, now_ms)));
+        spans.extend(storage.heads.stats().and_then(|head| Span::head(head.min_time, head.max_time)));
         let bucket = (request.bucket && !storage.own_bucket).then(|| BucketReport {
             spans: Span::of_blocks(SpanKind::Blocks, blocks(), now_ms),
             groups: self.sources.shared_compaction.groups.lock().clone(),

@@ -187,7 +187,7 @@ impl HealthWatch {
             self.told.clone_from(&what);
             let worst = health.issues.into_iter().next().filter(|_| health.level != HealthLevel::Healthy);
             let event = Event {
-                at: self.seen.1,
+                at: now_ms,
                 observer: storage.node.clone(),
                 kind: HEALTH.to_owned(),
                 level: if worst.is_some() { EventLevel::Problem } else { EventLevel::Notice },

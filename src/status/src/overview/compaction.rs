@@ -67,7 +67,7 @@ pub struct CompactionGroup {
     pub name: String,
     /// Whether it has work, and whether that runs.
     pub state: GroupState,
-    /// The node that holds the lease, or that owns the bucket.
+    /// The node that holds the lease or owns the bucket. Of a group without work, the last one that had the lease.
     pub leader: Option<String>,
     /// Number of the lease. An own bucket needs none.
     pub term: Option<u64>,
@@ -119,12 +119,20 @@ impl Compaction {
             }
         }
         let results = || events.iter().rev().filter(|event| event.kind == COMPACTION);
-        let mut groups = BTreeMap::new();
+        let mut groups = BTreeMap::<String, CompactionGroup>::new();
         for list in lists.values() {
             let since = Vec::from_iter(results().take_while(|event| event.at >= list.at));
             groups.extend(
                 list.groups.iter().map(|g| (g.name.clone(), update(g.clone(), view, reports, &since))),
             );
+        }
+        for event in results() {
+            let group = event.group.as_ref().and_then(|name| groups.get_mut(name));
+            if let Some(group) =
+                group.filter(|group| group.state == GroupState::Idle && group.leader.is_none())
+            {
+                (group.leader, group.term) = (Some(event.node.clone()), event.term);
+            }
         }
         // A leader that has lost its lease works on until it notices.
         let mut running = Vec::from_iter(reported().flat_map(|(_, report)| &report.compactions));

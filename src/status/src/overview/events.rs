@@ -130,9 +130,10 @@ impl Event {
     }
 
     /// What the observations of one change have in common. Nodes may miss a state of a member, so only the new one counts,
-    /// which is the last word.
+    /// which is the last word. A start is one change, whether it is first seen as `starting` or as `joining`.
     fn topic(&self) -> (&str, &str, EventLevel, &str) {
         let text = match self.kind.as_str() {
+            "member" if self.what.ends_with(" joining") && self.level == EventLevel::Notice => "starting",
             "member" => self.what.rsplit(' ').next().unwrap_or_default(),
             "reach" => "",
             _ => &self.what,

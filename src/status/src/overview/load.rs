@@ -40,7 +40,7 @@ pub struct Load {
     pub targets: Option<f64>,
     /// Rule groups that it evaluates.
     pub rule_groups: Option<f64>,
-    /// Queries that it coordinates, with those of rules and of the self check.
+    /// Queries that it coordinates, with the self check and without the rules.
     pub queries_per_second: Option<f64>,
     /// Those of them that run or wait now.
     pub running_queries: Option<f64>,

@@ -18,7 +18,7 @@ fn series<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str,
 pub(super) fn report(m: &Member, metrics: &str, now_ms: i64) -> NodeReport {
     let value = |name: &str| series(metrics, name).map(|(_, value)| value).reduce(|a, b| a + b);
     let head = value("prometheus_tsdb_head_min_time").zip(value("prometheus_tsdb_head_max_time"));
-    let head = head.and_then(|(min, max)| Span::head(min as i64, max as i64, now_ms));
+    let head = head.and_then(|(min, max)| Span::head(min as i64, max as i64));
     let until = head.as_ref().map_or(now_ms, |head| head.from);
     let older = m.record.head.min_time.filter(|from| *from < until);
     let actor = |(labels, running): (&str, f64)| {

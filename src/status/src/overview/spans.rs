@@ -58,10 +58,14 @@ impl Span {
     }
 
     /// The span of a head with these first and last samples; `None` if it is empty.
-    pub fn head(min_time: i64, max_time: i64, now_ms: i64) -> Option<Self> {
-        let last =
-            if now_ms.saturating_sub(max_time) < LOOKBACK_MS { max_time.max(now_ms) } else { max_time };
-        (min_time <= max_time).then(|| Self::new(SpanKind::Head, min_time, last.saturating_add(1)))
+    pub fn head(min_time: i64, max_time: i64) -> Option<Self> {
+        (min_time <= max_time).then(|| Self::new(SpanKind::Head, min_time, max_time.saturating_add(1)))
+    }
+
+    /// The span as it is at `now_ms`, a little after it was reported: a head with recent samples reaches the present.
+    pub(super) fn at_present(&self, now_ms: i64) -> Self {
+        let is_current = self.kind == SpanKind::Head && now_ms.saturating_sub(self.until) < LOOKBACK_MS;
+        Self { until: if is_current { self.until.max(now_ms + 1) } else { self.until }, ..self.clone() }
     }
 
     /// The spans of blocks. Blocks that overlap are one span.

@@ -47,7 +47,7 @@ impl Cluster {
         let old = block(NOW - 6 * DAY, NOW - 5 * DAY);
         let spans = Span::of_blocks(SpanKind::Blocks, [&old].into_iter(), NOW);
         let report = NodeReport {
-            spans: Vec::from_iter(Span::head(NOW - HOUR, NOW - 1000, NOW)),
+            spans: Vec::from_iter(Span::head(NOW - HOUR, NOW - 1000)),
             bucket: Some(BucketReport { spans, groups: None }),
             ..NodeReport::default()
         };
@@ -99,6 +99,7 @@ fn a_time_is_answered_by_those_that_hold_it() {
     assert_eq!(c.answer(old), ("covered", vec!["1 block of the bucket (raw)".to_owned()]));
     assert_eq!(c.answer(NOW - DAY), ("none", vec![]));
     assert_eq!(c.answer(recent), ("covered", vec!["its head".to_owned(); 3]));
+    assert_eq!(c.at(NOW).holdings.selected.answerers.len(), 3, "the reports are older than the present");
     c.kill("c");
     assert_eq!(c.answer(recent), ("single", vec!["its head".to_owned(); 2]));
     c.kill("b");
@@ -155,7 +156,7 @@ fn a_group_follows_its_leaders() {
     assert_eq!(group(&c).waits.as_deref(), Some("b is dead; another node takes over when the lease expires"));
     c.history
         .add([Event { group: Some("g".into()), ..event(NOW - 10, "a", COMPACTION, "a compacted g") }], NOW);
-    assert_eq!((group(&c).state, group(&c).leader), (GroupState::Idle, None));
+    assert_eq!((group(&c).state, group(&c).leader), (GroupState::Idle, Some("a".into())));
 }
 
 #[test]

@@ -210,16 +210,13 @@ fn group_row(group: &CompactionGroup) -> Vec<String> {
         }
     };
     let backlog = group.backlog;
+    let size = Some(backlog.uncompacted_bytes as f64).filter(|size| *size > 0.0);
+    let size = size.map(|size| format!(" ({})", bytes(Some(size)))).unwrap_or_default();
     vec![
         group.name.clone(),
         group.leader.clone().unwrap_or(UNKNOWN.to_owned()),
         group.term.map_or(UNKNOWN.to_owned(), |term| term.to_string()),
-        format!(
-            "{} of {} ({})",
-            backlog.uncompacted_blocks,
-            backlog.blocks,
-            bytes(Some(backlog.uncompacted_bytes as f64))
-        ),
+        format!("{} of {}{size}", backlog.uncompacted_blocks, backlog.blocks),
         work,
     ]
 }

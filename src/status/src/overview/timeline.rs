@@ -165,8 +165,10 @@ fn lanes(input: &StatusInput<'_>, reports: &Reports) -> Vec<Lane> {
     });
     members.sort_by_key(|m| (&m.record.zone, &m.name));
     let of_node = |m: &Member| {
-        let spans =
-            reports.of(m).map_or_else(|| Vec::from_iter(gossiped(m, input)), |report| report.spans.clone());
+        let spans = reports.of(m).map_or_else(
+            || Vec::from_iter(gossiped(m, input)),
+            |report| report.spans.iter().map(|span| span.at_present(input.now_ms)).collect(),
+        );
         Lane { name: m.name.clone(), is_bucket: false, spans }
     };
     shared.chain(members.iter().map(|m| of_node(m))).collect()

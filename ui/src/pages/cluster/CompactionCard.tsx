@@ -31,8 +31,20 @@ function Work({ state, step, percent, remainingMs, waits }: Group) {
 
 const NONE = <span className="dim">–</span>;
 const COLUMNS: Column<Group>[] = [
-  { title: "Group", cell: ({ name }) => (name.startsWith("{") ? <code>{name}</code> : name), width: "27%" },
-  { title: "Leader", cell: ({ leader }) => (leader ? <NodeLink name={leader} /> : NONE), width: "11%" },
+  { title: "Group", cell: ({ name }) => (name.startsWith("{") ? <code>{name}</code> : name), width: "36%" },
+  {
+    title: "Leader",
+    cell: ({ leader, term, state }) =>
+      leader ? (
+        <>
+          {state === "idle" && term && <span className="dim">was </span>}
+          <NodeLink name={leader} />
+        </>
+      ) : (
+        NONE
+      ),
+    width: "12%",
+  },
   { title: "Term", cell: ({ term }) => term ?? NONE, width: "6%" },
   { title: "Work", cell: Work },
   {
@@ -67,7 +79,7 @@ export function CompactionCard({ of: { compaction, holdings }, isOfNode }: { of:
       {results.length > 0 && (
         <>
           <h3>Last results and changes of leader</h3>
-          <EventList label="Results of compaction" events={results.slice(0, RESULTS_SHOWN)} />
+          <EventList label="Results of compaction" events={results.slice(0, RESULTS_SHOWN)} hasKinds={false} />
         </>
       )}
     </Card>

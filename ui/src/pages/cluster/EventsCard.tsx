@@ -28,7 +28,15 @@ const KINDS: Record<string, string> = {
   compaction: "compaction",
 };
 
-export function EventList({ label, events }: { label: string; events: ClusterEvent[] }) {
+export function EventList({
+  label,
+  events,
+  hasKinds = true,
+}: {
+  label: string;
+  events: ClusterEvent[];
+  hasKinds?: boolean;
+}) {
   return (
     <ol className="events" aria-label={label}>
       {events.map(({ at, level, kind, what, why, observer, node, term }, i) => (
@@ -43,10 +51,12 @@ export function EventList({ label, events }: { label: string; events: ClusterEve
               <Message text={[term && `term ${term}`, why].filter(Boolean).join(": ")} />
             </span>
           </p>
-          <small>
-            {KINDS[kind] ?? kind}
-            {observer !== node && ` · seen by ${observer}`}
-          </small>
+          {hasKinds && (
+            <small>
+              {KINDS[kind] ?? kind}
+              {observer !== node && ` · seen by ${observer}`}
+            </small>
+          )}
         </li>
       ))}
     </ol>

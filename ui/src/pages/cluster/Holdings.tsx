@@ -31,7 +31,7 @@ const resolutionText = (ms: number) => (ms ? formatDuration(ms / 1000) : "raw");
 /** What a span is, for the legend. */
 function spanText({ kind, resolution }: Span) {
   const blocks = resolution ? `blocks at ${resolutionText(resolution)}` : "raw blocks";
-  const others = { head: "head", loaded: "loaded from the bucket", away: "node is away", unknown: "no details" };
+  const others = { head: "head", loaded: "pale: loaded from the bucket", away: "node is away", unknown: "no details" };
   return kind === "blocks" ? blocks : others[kind];
 }
 
@@ -55,7 +55,7 @@ function Spans({ lane, axis, resolutions }: { lane: Lane; axis: Axis; resolution
         className="span"
         data-kind={span.kind}
         data-resolution={resolutionText(span.resolution)}
-        title={`${lane.name}: ${spanText(span)}${size}\n${dayAndTime(span.from, zone)} to ${dayAndTime(span.until, zone)}`}
+        title={`${lane.name}: ${spanText(span).replace("pale: ", "")}${size}\n${dayAndTime(span.from, zone)} to ${dayAndTime(span.until, zone)}`}
         style={{ ...place(axis, span.from, span.until), top: `${(100 * top) / parts}%`, height: `${100 / parts}%` }}
       />
     );
@@ -131,6 +131,7 @@ function Surface({ children, ...props }: PointerProps & { children: ReactNode })
       onPointerMove={(event) => setHover(event.pointerType === "mouse" ? under(event) : undefined)}
       onPointerLeave={() => setHover(undefined)}
     >
+      <span className="scale-name">{axis.isLogarithmic ? "Age" : "Time"}</span>
       {children}
       <div className="grid" ref={setGrid}>
         <div ref={ref} />
@@ -186,7 +187,7 @@ export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
   ));
   return (
     <Card title="Who holds which time" aside={<div className="joined">{ranges}</div>}>
-      <div className="holdings" data-many={nodes.length > FEW} data-resolutions={resolutions.length}>
+      <div className="holdings" data-many={nodes.length > FEW}>
         <div className="stack tight">
           <Surface axis={axis} selected={selected.time} isChosen={isChosen}>
             <Track name="Events" kind="events">

@@ -17,7 +17,7 @@ function Graph({ node, name, title, format, note }: GraphProps) {
   const zone = useZone();
   const [hover, setHover] = useState<number>();
   const { at, [name]: values } = node.graphs;
-  const [span, max] = [graphSpan([node]), Math.max(0, ...values)];
+  const [span, max] = [graphSpan([node]), Math.max((name === "diskUsedBytes" && node.load.diskBytes) || 0, ...values)];
   const clock = (time: number) => formatTime(time / 1000, zone).slice(11, span[1] - span[0] < 600_000 ? 19 : 16);
   const follow = ({ clientX, currentTarget }: PointerEvent) => {
     const box = currentTarget.getBoundingClientRect();
@@ -30,7 +30,7 @@ function Graph({ node, name, title, format, note }: GraphProps) {
       <p className="dim">{title}</p>
       <p>
         <b className="figure">{value === null ? "–" : format(value)}</b>{" "}
-        <span className="dim">{index < 0 ? note : `at ${clock(at[index])}`}</span>
+        <span className="dim">{index < 0 ? note && `· ${note}` : `at ${clock(at[index])}`}</span>
       </p>
       {at.length > 1 && (
         <div onPointerMove={follow} onPointerLeave={() => setHover(undefined)}>
@@ -48,14 +48,15 @@ function Graph({ node, name, title, format, note }: GraphProps) {
 
 function Graphs({ node }: { node: ClusterNode }) {
   const { load, diskForecast: forecast } = node;
-  const counted = (count: number | null, noun: string) => (count === null ? "" : plural(count, noun));
+  const counted = (count: number | null, noun: string, verb: string) =>
+    count === null ? "" : `it ${verb} ${plural(count, noun)}`;
   const partOf = (part: number | null, whole: number | null) =>
     whole ? `${percent(share(part, whole))} of ${formatBytes(whole)}` : "";
   const trend = `${forecastText(node)}${forecast ? ` by the last ${rough(forecast.measuredMs)}` : ""}`;
   const graphs: [Graphed, string, GraphProps["format"], string][] = [
     ["series", "Series", short, "in the head"],
-    ["samplesPerSecond", "Samples a second", short, counted(load.targets, "target")],
-    ["queriesPerSecond", "Queries a second", short, counted(load.ruleGroups, "rule group")],
+    ["samplesPerSecond", "Samples a second", short, counted(load.targets, "target", "scrapes")],
+    ["queriesPerSecond", "Queries a second", short, counted(load.ruleGroups, "rule group", "evaluates")],
     [
       "usedCores",
       "CPU",
@@ -94,9 +95,7 @@ function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
         </p>
       ))}
       This page reserves nothing. Before you stop the node, wait for its turn:
-      <pre>
-        koios cluster safe-to-stop --restart --wait=5m --url={location.protocol}//{http}
-      </pre>
+      <pre>{`koios cluster safe-to-stop --restart --wait=5m \\\n  --url=${location.protocol}//${http}`}</pre>
     </Notice>
   );
 }

@@ -50,7 +50,7 @@ const COLUMNS: Column[] = [
   {
     id: "queries",
     title: "Queries/s",
-    hint: "Queries that the node coordinates, with those of rules and of its self check",
+    hint: "Queries that the node coordinates, with its self check and without rules",
     value: of("queriesPerSecond"),
     graph: "queriesPerSecond",
   },

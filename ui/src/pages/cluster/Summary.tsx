@@ -125,8 +125,10 @@ function DiskTile({ of: { nodes } }: { of: Overview }) {
     <Tile title="Fullest disk" value={fullest ? percent(diskShare(fullest)) : "–"} tone={fullest && diskTone(fullest)}>
       {fullest ? (
         <>
-          <NodeLink name={fullest.name} />: {formatBytes(fullest.load.diskBytes! - fullest.load.diskUsedBytes!)} free,{" "}
-          {forecastText(fullest)}
+          <NodeLink name={fullest.name} />:{" "}
+          {left(fullest) < Number.MAX_VALUE
+            ? forecastText(fullest)
+            : `${formatBytes(fullest.load.diskBytes! - fullest.load.diskUsedBytes!)} free`}
           {left(first) < left(fullest) && diskTone(first) && (
             <p data-tone={diskTone(first)}>
               <NodeLink name={first.name} /> is {forecastText(first)}
@@ -184,7 +186,7 @@ export function Tiles({ of }: { of: Overview }) {
     <div className="tiles">
       <NodesTile of={of} />
       <Tile title="Samples a second" value={short(sum(of.nodes, "samplesPerSecond"))}>
-        into {short(sum(of.nodes, "series"))} series{of.nodes.length > 1 && ", with copies"}
+        {short(sum(of.nodes, "series"))} series{of.nodes.length > 1 && " with copies"}
       </Tile>
       <DiskTile of={of} />
       <DataTile of={of} />

@@ -31,7 +31,11 @@ export function TimePanel({ of, isChosen }: { of: Explanation; isChosen: boolean
       <h3>{isChosen ? dayAndTime(time, zone) : "Now"}</h3>
       <p>
         <Badge tone={TONES[copies.cover]}>{copiesText(copies)}</Badge>{" "}
-        {copies.nodes > 0 && <span className="dim">on the disks of {plural(copies.nodes, "node")}</span>}
+        {copies.nodes > 0 && (
+          <span className="dim">
+            {copies.nodes > 1 ? "over" : "on"} {plural(copies.nodes, "node")}
+          </span>
+        )}
       </p>
       {copies.cause && !warnings.length && (
         <p className="dim">

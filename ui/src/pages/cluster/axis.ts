@@ -55,7 +55,8 @@ export function ticks(axis: Axis, count: number, timeZone: string): Tick[] {
   const add = (time: number, text: string, room: number) => {
     const at = position(axis, time);
     const isFree = found.every((tick) => Math.abs(tick.at - at) * count >= room);
-    if (isFree && at * count >= 0.4 && (1 - at) * count >= 0.8) found.push({ at, text });
+    if (isFree && at > 0 && (axis.isLogarithmic || at * count >= 0.2) && (1 - at) * count >= 0.8)
+      found.push({ at, text });
   };
   if (axis.isLogarithmic) {
     AGES.forEach(([age, text]) => add(axis.end - age, text, 1));
