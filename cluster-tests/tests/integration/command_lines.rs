@@ -170,7 +170,7 @@ async fn ten_usual_command_lines_start() {
         servers.push(start(dir, line, 0).await);
     }
     text(servers[1].ports[3], "/prom/cluster", &[]).await.expect("the second address");
-    assert!(fs::read_to_string(&servers[1].log).unwrap().contains("https://example.org/prom/cluster"));
+    assert!(fs::read_to_string(&servers[1].log).unwrap().contains("url=https://example.org/prom "));
     servers.truncate(1);
     let _first = start(dir, SIDECAR_OF_OPERATOR, servers[0].ports[0]).await;
     let _second = start(dir, SIDECAR_UNIT, servers[0].ports[0]).await;

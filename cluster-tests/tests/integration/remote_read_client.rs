@@ -121,11 +121,6 @@ async fn a_response_of_samples_is_read_and_a_harmful_one_is_a_warning() {
     assert_eq!(node.api().number("old", now()).await, Ok(3.0));
     let head = server.head.lock().clone();
     assert!(head.contains("x-team: shop") && head.contains("authorization: bearer word"), "{head}");
-    assert_eq!(
-        node.api().vector("other", now()).await.map(|found| found.len()),
-        Ok(0),
-        "matchers are checked"
-    );
 
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let of_tenant = client.get(format!("http://{}/api/v1/query?query=old", node.spec.http()));

@@ -48,6 +48,14 @@ pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<Comman
         return Ok(CommandLine { args: [args, rest].concat(), notes: Vec::new(), is_of_thanos: false });
     };
     let (is_of_thanos, words) = (program != Program::Prometheus, program.subcommand());
+    // Subcommands do not have this flag.
+    if let Some(version) = rest.iter().find(|arg| *arg == "--version").filter(|_| !words.is_empty()) {
+        return Ok(CommandLine {
+            args: [args, vec![version.clone()]].concat(),
+            notes: Vec::new(),
+            is_of_thanos,
+        });
+    }
     let command = words.iter().try_fold(command, |parent, word| parent.find_subcommand(word));
     let command = command.expect("BUG: a program has a subcommand that does not exist");
     args.extend(words.into_iter().map(OsString::from));

@@ -60,7 +60,11 @@ async fn a_compactor_applies_retention_to_the_blocks_that_its_selector_keeps() {
     run("compact", "once", &[retention, no_delay]);
     assert_eq!(unmarked("once"), 0);
 
-    let spec = NodeSpec::new("n", root.path()).in_place_of("compact --wait").without_block_checks();
+    // The first round of compaction comes sooner with short blocks.
+    let config = root.path().join("short.yml");
+    fs::write(&config, "koios: {storage: {block_range: 5s}}").unwrap();
+    let spec =
+        NodeSpec::new("n", root.path()).in_place_of("compact --wait").config(&config).without_block_checks();
     let _node =
         started(spec.arg(bucket_flag(&root.path().join("waiting"))).arg(retention).arg(no_delay)).await;
     until_equal(0, async || Ok(unmarked("waiting"))).await;

@@ -82,13 +82,7 @@ impl WritePath {
             catalogue: blocks.storage.catalogue.clone(),
             gossip: gossip.clone(),
         });
-        let (writer, messages) =
-            (with_relabelling(writer, &settings.write_relabel), settings.push_messages.clone());
-        let writes = Arc::new(
-            Receiver::new(writer, write_limits(receive), messages, runtime.memory.clone())
-                .with_cache(cache)
-                .with_only_tenant(settings.args.tenants.only_tenant(settings)),
-        );
+        let writes = open_receiver(settings, components, writer, cache);
         let receiver = is_receiver(settings).then(|| writes.clone());
         let otlp = start_otlp(settings, components, gossip, peers, writes, registry);
         let replica_writer = settings.roles.has("receive").then(|| -> Arc<dyn ReplicaWriter> {
@@ -104,6 +98,19 @@ impl WritePath {
         });
         Self { distributor, receiver, otlp, replica_writer }
     }
+}
+
+fn open_receiver(
+    settings: &Settings,
+    components: &NodeComponents,
+    writer: Arc<dyn WriteBackend>,
+    cache: Arc<SeriesCache>,
+) -> Arc<Receiver> {
+    let (writer, limits) =
+        (with_relabelling(writer, &settings.write_relabel), write_limits(&settings.config.koios.receive));
+    let receiver =
+        Receiver::new(writer, limits, settings.push_messages.clone(), components.runtime.memory.clone());
+    Arc::new(receiver.with_cache(cache).with_only_tenant(settings.args.tenants.only_tenant(settings)))
 }
 
 /// Starts the queues of `remote_write:`, before the shards open.

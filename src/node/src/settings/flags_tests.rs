@@ -113,6 +113,7 @@ fn writers_of_thanos_have_their_defaults() {
 
 #[test]
 fn tools_of_thanos_become_subcommands() {
+    assert_eq!(read("koios tools bucket ls --version"), Ok(("koios --version".to_owned(), 0)));
     for (line, want) in [
         ("koios compact --objstore.config=c", "koios bucket compact --objstore.config=c --once"),
         (
