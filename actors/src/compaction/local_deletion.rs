@@ -62,8 +62,8 @@ impl LocalBucket {
         while let Some(step) = self.take_step(&view, &policy, false).await? {
             if step.failed {
                 return Err(format!(
-                    "could not rewrite blocks {:?} without the deleted series. The log has the error",
-                    step.sources
+                    "could not rewrite {} without the deleted series. The log has the error",
+                    Vec::from_iter(step.sources.iter().map(|id| format!("block {id}"))).join(", ")
                 )
                 .into());
             }

@@ -69,8 +69,8 @@ async fn run(waiters: &mut Receiver<CommitWaiter>, syncer: &WalSyncer, durations
             let result = match &outcome {
                 Ok(durable) if *durable >= w.lsn => Ok(()),
                 Ok(durable) => Err(IngestError::Storage(format!(
-                    "WAL synced up to {durable:?}, but {:?} is needed",
-                    w.lsn
+                    "WAL synced up to {}, but {} is needed",
+                    durable.0, w.lsn.0
                 ))),
                 Err(e) => Err(e.clone()),
             };

@@ -214,9 +214,9 @@ impl UnpublishedBlock {
         max_time: i64,
         extras: BlockMetaExtras,
     ) -> Result<BlockMeta, BlockError> {
-        if let Some(times) = self.times.filter(|t| t.0 < min_time || t.1 >= max_time) {
+        if let Some((first, last)) = self.times.filter(|t| t.0 < min_time || t.1 >= max_time) {
             return Err(BlockError::Write(format!(
-                "chunks lie in {times:?}, outside of the range {min_time}..{max_time}"
+                "chunks lie in {first}..={last}, outside of the range {min_time}..{max_time}"
             )));
         }
         let mut meta =

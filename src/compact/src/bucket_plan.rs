@@ -155,7 +155,13 @@ impl fmt::Display for CompactionStep {
         let ids = |blocks: &[BlockId]| blocks.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         match self {
             Self::Merge { blocks, how, reason, .. } => {
-                write!(f, "compact ({reason:?}, {how:?}) {}", ids(blocks))
+                let reason = match reason {
+                    CompactionReason::Overlap => "they overlap",
+                    CompactionReason::Level => "next level",
+                    CompactionReason::Tombstones => "much is deleted",
+                };
+                let how = if *how == DedupMode::Penalty { ", deduplication by penalty" } else { "" };
+                write!(f, "compact ({reason}{how}) {}", ids(blocks))
             }
             Self::Downsample { block, to } => write!(f, "downsample {block} to {}m resolution", to / 60_000),
             Self::ExcludeFromMerge { block } => write!(f, "mark {block} as no-compact"),

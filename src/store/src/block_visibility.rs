@@ -106,7 +106,7 @@ pub fn deletion_mark_time(bytes: &[u8]) -> Result<i64, StoreError> {
     match (mark["version"].as_i64(), mark["deletion_time"].as_i64()) {
         (Some(1), Some(seconds)) => Ok(seconds.saturating_mul(1000)),
         (Some(1), None) => Err(bad("no deletion_time")),
-        (version, _) => Err(bad(&format!("version {version:?}, only 1 is known"))),
+        _ => Err(bad(&format!("version {}, only 1 is known", mark["version"]))),
     }
 }
 

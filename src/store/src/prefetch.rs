@@ -234,7 +234,13 @@ impl Prefetcher<'_> {
                 }
             }
             if let Some(part) = check.open.first() {
-                let detail = format!("{part:?} is longer than expected");
+                let detail = match part {
+                    FilePart::List(at) => {
+                        format!("the postings list at byte {} is longer than expected", at.start)
+                    }
+                    FilePart::Series(id, _) => format!("series {id} is longer than expected"),
+                    FilePart::Chunk(id, _) => format!("chunk {id} is longer than expected"),
+                };
                 return Err(StoreError::Damaged { id: self.block.id(), detail });
             }
         }

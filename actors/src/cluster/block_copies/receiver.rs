@@ -191,8 +191,11 @@ fn write_part(dir: &Path, part: &CopyPart, data: &[u8]) -> Result<(), CopyError>
 fn verify(dir: &Path, files: &FileSizes, id: BlockId) -> Result<(), CopyError> {
     let came = file_sizes(dir)?;
     if came != *files {
+        let [came, files] = [&came, files].map(|sizes| {
+            Vec::from_iter(sizes.iter().map(|(name, bytes)| format!("{name} of {bytes} bytes"))).join(", ")
+        });
         return Err(CopyError::Refused(format!(
-            "files of block {id} differ from those sent: received {came:?}, expected {files:?}"
+            "files of block {id} differ from those sent: received {came}; expected {files}"
         )));
     }
     let block = Block::open(dir)?;
