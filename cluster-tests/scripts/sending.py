@@ -40,6 +40,7 @@ VICTORIA_METRICS = os.environ.get("VICTORIA_METRICS", "victoria-metrics")
 MESSAGES = {1: "prometheus.WriteRequest", 2: "io.prometheus.write.v2.Request"}
 # VictoriaMetrics confirms samples that are only in its memory for up to this time.
 UNSAVED_SECONDS = 15
+TIMEOUT_SECONDS = 10
 FAILURES = (OSError, http.client.HTTPException)
 
 # Metric name, the label `n`, and the time in milliseconds.
@@ -218,6 +219,8 @@ class Receiver:
         self.confirmed: dict[Sample, float] = {}
         self.refused: set[Sample] = set()
         self.unsaved: set[Sample] = set()
+        # Samples of requests that took so long that the sender had to repeat them.
+        self.timed_out: set[Sample] = set()
         self.port = serve(stack, self.answer)
 
     def answer(self, body: bytes) -> Answer:
@@ -226,17 +229,19 @@ class Receiver:
             with self.lock:
                 self.refused.update(samples if status == 400 else [])
             return status, {"Retry-After": "2"}, b"refused by the test"
+        begun = time.monotonic()
         try:
             status, text = request(self.process.port, "/api/v1/write", body, timeout=120)
         except FAILURES:
             return 502, {}, b""
         with self.lock:
+            self.timed_out.update(samples if time.monotonic() - begun > TIMEOUT_SECONDS else [])
             if status < 300:
                 self.arrivals.update(samples)
                 self.confirmed.update(dict.fromkeys(samples, time.monotonic()))
-            elif len(samples) == 1 and samples[0] in self.arrivals:
+            elif status == 400:
                 # Prometheus refuses a repeated sample once it has a later one.
-                self.arrivals.update(samples)
+                self.arrivals.update([sample for sample in samples if sample in self.arrivals])
         return status, {}, text
 
     def suffer(self, fault: str, seconds: float) -> None:
@@ -258,10 +263,11 @@ class Receiver:
 
     def report(self, wanted: set[Sample], has: set[Sample]) -> bool:
         missing = wanted - has - self.refused - self.unsaved
-        twice = sum(self.arrivals[sample] > 1 for sample in wanted)
+        twice = {sample for sample in wanted if self.arrivals[sample] > 1}
         print(
             f"{self.process.log.stem}: of {len(wanted)} samples {len(missing)} are missing, "
-            f"{twice} ({twice / len(wanted):.2%}) arrived twice, {len(wanted & self.refused - has)} got status 400, "
+            f"{len(twice)} ({len(twice) / len(wanted):.2%}) arrived twice, {len(twice & self.timed_out)} of them "
+            f"after a timeout, {len(wanted & self.refused - has)} got status 400, "
             f"{len(wanted & self.unsaved - has)} were confirmed and lost by a kill of the receiver",
             *sorted(missing, key=lambda sample: sample[2])[:10],
         )
@@ -305,7 +311,7 @@ def faults(stack: ExitStack, root: Path, args: argparse.Namespace) -> bool:
     receivers = start_receivers(stack, root)
     rules = {"groups": [{"name": "a", "rules": [{"record": "recorded", "expr": "sum by (job) (scraped)"}]}]}
     (root / "rules.yml").write_text(json.dumps(rules))
-    queue = {"remote_timeout": "10s", "queue_config": {"retry_on_http_429": True}}
+    queue = {"remote_timeout": f"{TIMEOUT_SECONDS}s", "queue_config": {"retry_on_http_429": True}}
     config = {
         "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
         "rule_files": ["rules.yml"],

@@ -138,7 +138,7 @@ impl Session {
         let references = self.table.references(node, reply.generation);
         let mut visit = |record| match record {
             Record::Sample(reference, mut sample) => {
-                (sample.series, sample.slot) = references.get(&reference).copied().unwrap_or_else(|| {
+                (sample.series, sample.slot) = references.get(reference).unwrap_or_else(|| {
                     unknown.push((samples.len(), reference));
                     (NO_SERIES, sample.slot)
                 });
@@ -155,7 +155,8 @@ impl Session {
         let count = learned.and(count.ok_or(Unusable::Lost)).inspect_err(|_| samples.truncate(before))?;
         let references = self.table.references(node, reply.generation);
         for (at, reference) in unknown {
-            (samples[at].series, samples[at].slot) = references[&reference];
+            (samples[at].series, samples[at].slot) =
+                references.get(reference).expect("BUG: all references were learned");
         }
         for (series, exemplar) in exemplars.into_iter().filter(|_| with_exemplars) {
             self.table.add_exemplar(&series, exemplar);
@@ -183,7 +184,7 @@ impl Session {
                 let (slot, labels) =
                     records::get_series(&mut input).filter(|(_, labels)| !labels.is_empty())?;
                 let series = self.table.number(&labels);
-                self.table.references(node, generation).insert(*reference, (series, slot));
+                self.table.references(node, generation).insert(*reference, series, slot);
                 Some(())
             };
             compute(references.len(), || references.iter().try_for_each(learn)).ok_or(Unusable::Lost)?;

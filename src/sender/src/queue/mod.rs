@@ -7,6 +7,7 @@
 mod backlog;
 mod logs;
 mod metadata;
+mod references;
 pub(crate) mod selection;
 mod sent_times;
 pub(crate) mod series_table;

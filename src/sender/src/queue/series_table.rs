@@ -7,11 +7,12 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
-use koios_model::{Exemplar, Labels, LabelsBuilder, ReplicaSlot};
+use koios_model::{Exemplar, Labels, LabelsBuilder};
 use koios_tenant::STORED_LABEL;
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::Queue;
+use super::references::References;
 use super::sent_times::SentTimes;
 use crate::records::Sample;
 use crate::request::encode_labels;
@@ -35,9 +36,6 @@ pub(crate) struct Series {
     /// Whether it had a sample since the last removal.
     pub(super) is_used: bool,
 }
-
-/// Series and slot by the references of one process.
-pub(super) type References = HashMap<u64, (u32, ReplicaSlot)>;
 
 pub(crate) struct SeriesTable {
     pub(super) queue: Arc<Queue>,
@@ -127,7 +125,7 @@ impl SeriesTable {
     pub(super) fn references(&mut self, node: &str, generation: u64) -> &mut References {
         let known = self.by_node.entry_ref(node).or_default();
         if known.0 != generation {
-            *known = (generation, References::new());
+            *known = (generation, References::default());
         }
         &mut known.1
     }
@@ -142,10 +140,7 @@ impl SeriesTable {
         self.since_removal_ms = 0;
         self.held.iter().for_each(|sample| self.series[sample.series as usize].is_used = true);
         let is_used = |number: u32| self.series.get(number as usize).is_some_and(|series| series.is_used);
-        self.by_node.retain(|_, (_, references)| {
-            references.retain(|_, (number, _)| is_used(*number));
-            !references.is_empty()
-        });
+        self.by_node.retain(|_, (_, references)| references.retain(is_used));
         self.exemplars.retain(|number, _| is_used(*number));
         self.by_hash.retain(|_, number| {
             let series = &mut self.series[*number as usize];

@@ -36,8 +36,8 @@ const BACKOFF_MIN_MS: i64 = 1;
 pub(crate) struct Delivery {
     queue: Arc<Queue>,
     shards: AtomicU64,
-    /// Usual duration of a request, nanoseconds.
-    latency_ns: AtomicU64,
+    /// How long the answered requests of a part usually take together, nanoseconds.
+    part_ns: AtomicU64,
     halvings_left: AtomicI64,
     /// Time of the newest sample that the receiver has stored, milliseconds.
     newest_ms: AtomicI64,
@@ -76,7 +76,7 @@ impl Delivery {
     pub fn new(queue: Arc<Queue>, repeated_from: Option<i64>) -> Self {
         Self {
             shards: queue.config.queue.min_shards.into(),
-            latency_ns: 0.into(),
+            part_ns: 0.into(),
             halvings_left: 0.into(),
             newest_ms: 0.into(),
             repeats: repeated_from.map(|from| (from, queue.clock.mono_ns() + REPEATS_NS)),
@@ -119,7 +119,7 @@ impl Delivery {
     /// Moves the number of shards by one towards that which sends this many parts in time.
     fn follow_load(&self, parts: usize) {
         let (config, status) = (&self.queue.config.queue, &self.queue.status);
-        let seconds = self.latency_ns.load(Relaxed) as f64 / 1e9;
+        let seconds = self.part_ns.load(Relaxed) as f64 / 1e9;
         let desired = (parts as f64 * seconds / STEP_SECONDS).min(parts as f64);
         let (wanted, now) =
             ((desired.ceil() as u64).clamp(config.min_shards, config.max_shards), self.shards.load(Relaxed));
@@ -137,9 +137,10 @@ impl Delivery {
         let (status, size) = (&self.queue.status, self.queue.config.queue.max_samples_per_send as usize);
         // The last one is next.
         let mut requests = Vec::from_iter(part.chunks(size).rev());
+        let mut busy_ns = 0;
         while let Some(samples) = requests.pop() {
             let all = counts(samples, step);
-            let (sent, refusal) = self.send_request(samples, step).await;
+            let (sent, refusal) = self.send_request(samples, step, &mut busy_ns).await;
             let newest = samples.iter().map(|sample| sample.t).max().unwrap_or(0);
             let may_repeat =
                 |(from, until_ns)| !is_late && newest >= from && self.queue.clock.mono_ns() < until_ns;
@@ -167,11 +168,17 @@ impl Delivery {
             }
             status.add_pending(all, -1.0);
         }
+        self.part_ns.store((3 * self.part_ns.load(Relaxed) + busy_ns) / 4, Relaxed);
     }
 
     /// Repeats a request until the answer is final. Returns the counts of its last attempt, which leave out the samples that
-    /// have passed `sample_age_limit`.
-    async fn send_request(&self, samples: &[Sample], step: StepData<'_>) -> ([u64; 3], Option<Refusal>) {
+    /// have passed `sample_age_limit`. Adds the duration of that attempt to `busy_ns`.
+    async fn send_request(
+        &self,
+        samples: &[Sample],
+        step: StepData<'_>,
+        busy_ns: &mut u64,
+    ) -> ([u64; 3], Option<Refusal>) {
         let Queue { config, status, receiver, clock, .. } = &*self.queue;
         let pause = |ms: i64| Duration::from_millis(ms.max(BACKOFF_MIN_MS).unsigned_abs());
         let mut backoff =
@@ -210,7 +217,7 @@ impl Delivery {
             };
             status.set_retrying(None, clock.mono_ns());
             status.bytes.inc_by(size as u64);
-            self.latency_ns.store((3 * self.latency_ns.load(Relaxed) + took_ns) / 4, Relaxed);
+            *busy_ns += took_ns;
             return (sent, refusal);
         }
     }

@@ -187,3 +187,15 @@ fn data_that_cannot_be_read_is_waited_for_and_then_sent_later() {
     world.run(200);
     assert_eq!((world.received(&metric("of_1")).len(), cause(&world)), (10, String::new()));
 }
+
+#[test]
+fn series_that_were_idle_for_hours_keep_their_labels_apart() {
+    let mut world = World::new(1, 1, "");
+    let mut times = [Vec::new(), Vec::new(), Vec::new()];
+    for (at, name) in ["a", "b", "c", "b", "a"].into_iter().enumerate() {
+        world.append(0, 0, &metric(name), world.now_ms(), at as f64);
+        times[usize::from(name.as_bytes()[0] - b'a')].push((world.now_ms(), at as f64));
+        world.run(40 * 60);
+    }
+    assert_eq!(["a", "b", "c"].map(|name| world.received(&metric(name))), times);
+}
