@@ -88,7 +88,12 @@ impl Frontend {
     /// Merges the record of a peer into that of this node.
     async fn take_usage(&self, peer: &Member, tenant: Option<String>) -> Result<(), CallError> {
         let (querier, clock) = (self.querier.clone(), self.clock.clone());
-        let answer = querier.coordinator().peers.call::<Usage>(peer, &tenant, CALL_TIMEOUT).await?;
+        let answer = querier.coordinator().peers.call::<Usage>(peer, &tenant, CALL_TIMEOUT).await;
+        if let Err(CallError::Unknown(_)) = answer {
+            // The peer runs a version that records nothing, and it may be replaced together with its disk.
+            querier.usage().merge(&UsageRecord::begun(clock.now_ms(), true), clock.now_ms());
+        }
+        let answer = answer?;
         let merge = move || answer.parse().map(|record| querier.usage().merge(&record, clock.now_ms()));
         let merged = self.querier.run_on_pool(merge).await.map_err(|e| CallError::Full(e.to_string()))?;
         merged.map_err(|e| CallError::Malformed(e.to_string()))
