@@ -45,21 +45,13 @@ scenario("trying an alert on the past", async ({ page, open, click, enter, sees,
 });
 
 scenario("finding unused metrics", async ({ page, open, click, sees, role, rows, inspect }) => {
-  // Other tests read most scraped metrics, so this one adds its own, from recording rules.
-  const rules = ["spare_a", "spare_b", "spare_c"].map((record) => ({
-    record,
-    expr: record === "spare_a" ? "up" : "vector(1)",
-    labels: { kind: record === "spare_c" ? MARKUP : "plain" },
-  }));
-  const body = JSON.stringify({ name: "spare", interval: "1s", rules });
-  assert((await fetch(`${first.url}/config/v1/rules/spare`, { method: "POST", body })).ok);
   const selector = `{kind=${JSON.stringify(MARKUP)}}`;
   await second.data("query", { query: selector });
   const report = (more) => first.data("cluster/unused-metrics", more);
   const has = (list, name) => list.metrics.some((metric) => metric.name === name);
   const { unused, selectors } = await until(async () => {
     const data = await report();
-    return has(data.unused, "spare_a") && has(data.unused, "spare_b") && has(data.matched, "spare_c") && data;
+    return has(data.unused, "app_unread") && has(data.matched, "app_spare") && data;
   });
   await open("unused-metrics");
   await sees("uses are known only for the last");
@@ -71,10 +63,9 @@ scenario("finding unused metrics", async ({ page, open, click, sees, role, rows,
   assert.deepEqual(await column(rows("Selectors"), "Metrics"), counts(selectors, "metrics"));
   await inspect("unused-metrics");
   await click(/^Ignore {kind=/, "checkbox");
-  await sees("spare_c", role("table", "Unused metrics"));
+  await sees("app_spare", role("table", "Unused metrics"));
   const { relabelConfigs } = await report({ "ignore_selector[]": selector });
-  assert.match(relabelConfigs, /app_unread/);
+  assert.match(relabelConfigs, /app_spare.*app_unread/);
   await click("Copy");
   assert.equal(await page.evaluate(() => navigator.clipboard.readText()), relabelConfigs);
-  assert((await fetch(`${first.url}/config/v1/rules/spare`, { method: "DELETE" })).ok);
 });

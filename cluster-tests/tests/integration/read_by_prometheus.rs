@@ -242,7 +242,7 @@ async fn check_query_log(dir: &Path, ours: &Api, theirs: &Api) {
         match value.as_object() {
             Some(all) => all.iter().for_each(|(name, value)| fields(value, &format!("{path}.{name}"), found)),
             None => {
-                drop(found.insert(format!("{path} {}", if value.is_number() { "number" } else { "text" })))
+                found.insert(format!("{path} {}", if value.is_number() { "number" } else { "text" }));
             }
         }
     }

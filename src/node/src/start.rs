@@ -178,11 +178,6 @@ impl RunningNode {
         );
         components.ingest.router.keep_leases(querier.coordinator().leases.clone());
         let frontend = crate::settings::query_frontend::start(settings, components, &querier)?;
-        frontend.keep_usage(
-            &components.runtime.tasks,
-            &components.cluster.calls,
-            self.me.generation.restarted,
-        );
         let registry = Registry::new();
         koios_traces::start(&components.runtime.tasks, &registry, &self.me.name, VERSION);
         components.cluster.security.start(
@@ -300,6 +295,7 @@ impl RunningNode {
         let queries = QueryServer::new(addressee.clone(), parts, caught_up, &calls);
         queries.register_small_selects(&calls, state.querier.coordinator().leases.clone());
         state.frontend.register(&calls, queries.clone());
+        state.frontend.keep_usage(&components.runtime.tasks, &calls, self.me.generation.restarted);
         let service = PeerService {
             addressee,
             ring: settings.ring.clone(),

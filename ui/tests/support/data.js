@@ -66,7 +66,10 @@ export function exporter(request, response) {
 app_memory_bytes{area="heap"} 1572864
 app_memory_bytes{area=${markup}} 2048
 # TYPE app_unread gauge
-app_unread 1
+app_unread{part="a"} 1
+app_unread{part="b"} 1
+# TYPE app_spare gauge
+app_spare{kind=${markup}} 1
 # TYPE app_orders counter
 app_orders_total ${count} # {trace_id=${markup}} ${count}
 # TYPE app_wait_seconds histogram

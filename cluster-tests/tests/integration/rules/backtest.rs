@@ -72,21 +72,25 @@ async fn firings_follow_from_the_samples() {
         (&[("rule", "High"), ("for[]", "-1")], "not a duration"),
         (&[("rule", "High"), ("threshold[]", "NaN")], "not a number"),
         (&[("rule", "High"), ("step", "0")], "greater than 0"),
-        (&[("rule", "High"), ("start", "0")], "longer step"),
+        (&[("rule", "High"), ("start", "0"), ("step", "15")], "longer step"),
     ] {
         let answer = ask(params).await;
         assert!(answer["errorType"] == "bad_data" && answer["error"].to_string().contains(why), "{answer}");
     }
+    let long = ask(&[("rule", "High"), ("start", &(start - 40 * 86_400).to_string())]).await;
+    assert!(long["data"]["step"] == 30 && long["warnings"].to_string().contains("every 30s"), "{long}");
+    check_command(&node, dir.path(), &range);
+}
 
-    std::fs::write(dir.path().join("new.yml"), RULES.replace("High", "New").replace("2m", "4m"))
-        .expect("rules");
+fn check_command(node: &Node, dir: &Path, range: &[String; 2]) {
+    std::fs::write(dir.join("new.yml"), RULES.replace("High", "New").replace("2m", "4m")).expect("rules");
     let line =
         format!("rules backtest --url=http://{} --start={} --end={}", node.spec.http(), range[0], range[1]);
     for (more, row) in [
         ("High --threshold=7,8 --for=0s", "8 0s 0s 4 1 20m 5m 0"),
         ("New --file=new.yml", "5 4m 0s 4 1 4m 1m 0"),
     ] {
-        let (code, text) = command(dir.path(), &format!("{line} {more}"));
+        let (code, text) = command(dir, &format!("{line} {more}"));
         let has_row = text.lines().any(|line| line.split_whitespace().eq(row.split(' ')));
         assert!(code == 0 && has_row && text.contains("team=\"t1\""), "{text}");
     }

@@ -89,10 +89,9 @@ async fn uses_count_on_all_nodes_for_their_tenant_and_outlive_the_node_that_saw_
     read_in_every_way(&nodes[1]).await;
     let want = ["idle idle.2 result", "by_federation by_pattern by_read"];
     until_equal(want, async || lists(&nodes[0], own, &[]).await).await;
-    assert_eq!(
-        lists(&nodes[0], other, &[]).await.expect("lists")[0].split(' ').count(),
-        NAMES.split(' ').count()
-    );
+    // Only the request to the StoreAPI was for all tenants.
+    let of_other = "idle by_federation by_labels by_pattern by_query by_read by_rule by_template idle.2";
+    assert_eq!(lists(&nodes[0], other, &[]).await.expect("lists"), [of_other, ""]);
     let ignored =
         lists(&nodes[1], own, &[("ignore_selector[]", "{job=\"by_federation\"}"), ("limit", "2")]).await;
     assert_eq!(ignored.expect("lists"), ["idle by_federation", "by_pattern by_read"]);

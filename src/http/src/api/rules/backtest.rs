@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use koios_frontend::{Caller, Frontend};
+use koios_model::duration::format_duration;
 use koios_model::format::parse_go_float;
 use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::QueryValue;
@@ -28,6 +29,8 @@ use crate::tenants;
 
 /// Length of the range if the request has no start, milliseconds.
 const RANGE_MS: i64 = 7 * 86_400_000;
+/// Without `step`, a range of more intervals gets a multiple of the interval. 30 days at 15 s fit.
+const DEFAULT_STEPS_MAX: u64 = 175_000;
 /// Firings that are listed for each variant if the request has no limit, and at most.
 const FIRINGS: usize = 100;
 const FIRINGS_MAX: usize = 10_000;
@@ -52,7 +55,7 @@ pub async fn handle(
     let (group, loaded) = loaded_rule(&state, &params).await?;
     let mut warnings = Vec::new();
     let rule = rule(&state, &params, &group, &loaded, &mut warnings)?;
-    let range = range(&state, &params, &group)?;
+    let range = range(&state, &params, &group, &mut warnings)?;
     let firings_max =
         Some(params.limit()?).filter(|limit| *limit > 0).map_or(FIRINGS, |limit| limit.min(FIRINGS_MAX));
     let mut options = query_options(&params)?;
@@ -171,19 +174,34 @@ fn rule(
     })
 }
 
-fn range(state: &ApiState, params: &Params, group: &Value) -> Result<BacktestRange, ApiError> {
+fn range(
+    state: &ApiState,
+    params: &Params,
+    group: &Value,
+    warnings: &mut Vec<String>,
+) -> Result<BacktestRange, ApiError> {
     // The future has no samples, so every alert would seem to end there.
     let end_ms = params.time("end", Some(i64::MAX))?.min(state.clock.now_ms());
     let start_ms = params.time("start", Some(end_ms.saturating_sub(RANGE_MS)))?;
-    let of_rule = milliseconds(&group["interval"]).filter(|ms| *ms > 0);
-    let step_ms =
-        params.duration("step")?.or(of_rule).unwrap_or(state.querier.limits().subquery_step_ms.get());
-    if step_ms <= 0 {
-        return Err(invalid("step", "it must be greater than 0"));
-    } else if end_ms < start_ms {
+    if end_ms < start_ms {
         return Err(invalid("start", "it must be before end, and in the past"));
     }
     let length_ms = end_ms.abs_diff(start_ms);
+    let interval_ms =
+        milliseconds(&group["interval"]).unwrap_or(state.querier.limits().subquery_step_ms.get()).max(1);
+    let step_ms = match params.duration("step")? {
+        Some(..=0) => return Err(invalid("step", "it must be greater than 0")),
+        Some(given_ms) => given_ms,
+        None => {
+            let step_ms =
+                interval_ms * (length_ms / interval_ms as u64).div_ceil(DEFAULT_STEPS_MAX).max(1) as i64;
+            let [step, interval] = [step_ms, interval_ms].map(format_duration);
+            let why =
+                format!("the range is long, so the rule is evaluated every {step} and not every {interval}");
+            warnings.extend((step_ms > interval_ms).then_some(why));
+            step_ms
+        }
+    };
     if let Some(Err(limit)) = params.tenants().map(|scope| scope.check(Resource::QueryLength, length_ms)) {
         return Err(ApiError::bad_data(limit.to_string()));
     }
