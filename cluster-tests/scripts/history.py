@@ -121,7 +121,7 @@ def make_data(history: History) -> None:
         koios(history, 0, "import", source, f"--url={node}", f"--end={history.end}")
         name = json.loads(get(f"{node}/api/v1/admin/tsdb/snapshot", b""))["data"]["name"]
     (history.directory / "prometheus").mkdir()
-    for meta in (history.directory / "node/snapshots" / name).glob("**/meta.json"):
+    for meta in list((history.directory / "node/snapshots" / name).glob("**/meta.json")):
         meta.parent.rename(history.directory / "prometheus" / meta.parent.name)
 
 

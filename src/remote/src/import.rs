@@ -102,13 +102,12 @@ pub fn decode_part(
     scope: Option<&TenantScope>,
     now_ms: i64,
 ) -> Result<BlockSeries, ImportError> {
-    let mut frames = FrameReader::new(ReadResponseLimits { series: u64::MAX, bytes: u64::MAX });
-    let (mut all, mut waiting_bytes) = (BlockSeries::new(), 0);
+    let unlimited = ReadResponseLimits { series: u64::MAX, bytes: u64::MAX };
+    let mut frames = FrameReader::new(unlimited).with_frame_limit(FRAME_BYTES_MAX);
+    let mut all = BlockSeries::new();
     for piece in body.chunks(PIECE_BYTES) {
         frames.push(piece)?;
-        waiting_bytes += piece.len();
         for SeriesChunks { labels, chunks, .. } in frames.take() {
-            waiting_bytes = 0;
             check_labels(&labels, limits)?;
             let checked = chunks.iter().try_for_each(|chunk| check_chunk(chunk, now_ms));
             checked.map_err(|why| ImportError::series(&labels, why))?;
@@ -118,9 +117,6 @@ pub fn decode_part(
                 _ if chunks.is_empty() => {}
                 _ => all.push((labels, chunks)),
             }
-        }
-        if waiting_bytes > FRAME_BYTES_MAX {
-            return Err(ImportError::TooLarge(format!("{FRAME_BYTES_MAX} bytes in a frame")));
         }
         if all.len() > SERIES_MAX {
             return Err(ImportError::TooLarge(format!("{SERIES_MAX} series")));
@@ -277,7 +273,7 @@ mod tests {
         for (sent, want) in [
             (flipped, "checksum"),
             (good[..good.len() - 1].to_vec(), "ends inside a frame"),
-            ([&[0x80, 0x80, 0x80, 0x0f][..], &vec![0; 9 << 20]].concat(), "bytes in a frame"),
+            (vec![0x80, 0x80, 0x80, 0x0f], "bytes in a frame"),
             ([good.clone(), one(named("b"), floats(&[1])), good.clone()].concat(), "occurs twice"),
             (good.repeat(2), "overlap"),
             (one(named("a"), vec![lying]), "other times"),

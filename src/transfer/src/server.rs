@@ -157,8 +157,11 @@ impl Retries {
 
     /// Waits if the request should be repeated, and returns its error otherwise.
     pub async fn pause(&mut self, error: TransferError, reporter: &dyn Reporter) -> Result {
-        if error.fault() != Fault::Temporary || self.count == RETRIES_MAX {
+        if error.fault() != Fault::Temporary {
             return Err(error);
+        }
+        if self.count == RETRIES_MAX {
+            return Err(error.advise("When that is mended, run the same command again"));
         }
         self.count += 1;
         reporter.note(&error.advise("Trying again").to_string());

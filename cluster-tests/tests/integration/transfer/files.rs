@@ -37,10 +37,11 @@ async fn three_nodes_take_the_history_of_a_tenant(is_shared: bool) {
     let (dir, end) = (root.path(), now() as i64 - 3600);
     let bucket =
         format!("--objstore.config={{type: FILESYSTEM, config: {{directory: {}/shared}}}}", dir.display());
-    let flags = ["--tenants.enabled", "--storage.tsdb.retention.time=60d"]
+    let flags = ["--tenants.enabled", "--cluster.secret-file=secret", "--storage.tsdb.retention.time=60d"]
         .into_iter()
         .chain(is_shared.then_some(&*bucket));
     let node = |name| flags.clone().fold(spec(name, dir, LOGINS), NodeSpec::arg);
+    fs::write(dir.join("secret"), "the secret of the nodes of this test cluster").unwrap();
     let first = node("n0");
     let mut nodes = [first.start(), node("n1").join(&first).start(), node("n2").join(&first).start()];
     all_ready(&nodes).await;
@@ -123,6 +124,18 @@ async fn samples_beside_those_of_the_head_survive_a_kill_and_compaction() {
     run(dir, &format!("import m.om --url={url}"), 0);
     assert_eq!(count(&node, "", end).await.unwrap(), "600", "what was deleted can be imported again");
     assert_has(&run(dir, &format!("import m.om --url={url} --tenant=shop"), 1), &["tenant"]);
+}
+
+#[tokio::test]
+async fn an_export_begins_with_the_oldest_sample_also_before_1970() {
+    let root = scratch();
+    let node = spec("n", root.path(), "").arg("--storage.tsdb.retention.time=200y").start();
+    node.ready().await;
+    let text = "m 1 -1000000.500\nm 2 0.000\n{\"a.b\",\"c.d\"=\"e\"} 3 1700000000.001\n# EOF\n";
+    fs::write(root.path().join("m.om"), text).unwrap();
+    run(root.path(), &format!("import m.om --url={}", node.spec.http()), 0);
+    let exported = run(root.path(), &format!("export --url={}", node.spec.http()), 0);
+    assert_eq!(exported, format!("3 samples exported\n{text}"));
 }
 
 #[tokio::test]

@@ -51,7 +51,7 @@ async fn bad_files_and_uploads_store_nothing() {
         (archive, &[][..], "not a stream of remote read frames"),
         (bomb(b"a")[..50_000].to_vec(), &[("Content-Encoding", "gzip")], "Content-Encoding"),
         (vec![0xff; 1000], &[], "the length of a frame"),
-        ([&[0x80, 0x80, 0x80, 0x0f][..], &vec![0; 9 << 20]].concat(), &[], "bytes in a frame"),
+        (vec![0x80, 0x80, 0x80, 0x0f], &[], "bytes in a frame"),
         (vec![0; (32 << 20) + 1], &[], "more than 33554432 bytes"),
     ] {
         let request =

@@ -37,6 +37,8 @@ struct Scope<'a> {
     interval: Option<&'a str>,
     /// The variables by which panels and rows are repeated.
     repeated: Vec<&'a str>,
+    /// Whether the dashboard has its library panels with it.
+    has_library: bool,
 }
 
 impl QueryFile {
@@ -61,7 +63,13 @@ impl QueryFile {
         let budget = serde_saphyr::budget! { max_nodes: 2_000_000, max_events: 10_000_000, enforce_alias_anchor_ratio: false, };
         let yaml =
             || serde_saphyr::from_str_multiple_with_options(&text, serde_saphyr::options! { budget: budget });
-        let invalid = |why: String| TransferError::input(name, one_line(&why, SHOWN_CHARS));
+        let invalid = |why: String| {
+            // Text that was copied from a web page has them, and no editor shows the difference.
+            let line = text.lines().position(|line| line.contains('\u{a0}'));
+            let hint =
+                line.map(|at| format!(". Line {} has a no-break space. Replace it with a space", at + 1));
+            TransferError::input(name, one_line(&why, SHOWN_CHARS) + &hint.unwrap_or_default())
+        };
         file.documents = match serde_json::from_str(&text) {
             Ok(document) => vec![document],
             Err(e) if name.ends_with(".json") => return Err(invalid(format!("invalid JSON: {e}"))),
@@ -104,7 +112,12 @@ impl QueryFile {
     }
 }
 
-/// Collects the objects that have a query, and the panels whose queries are in a library.
+/// The query of a rule or a target, unless it is empty.
+fn expression(object: &Value) -> Option<String> {
+    text_of(&object["expr"]).filter(|expr| !expr.trim().is_empty())
+}
+
+/// Collects the objects that have a query, and the rules and panels that lack theirs.
 fn find_targets<'a>(value: &'a Value, outer: &Scope<'a>, found: &mut Vec<(&'a Value, Scope<'a>)>) {
     let text = |field: &str| value[field].as_str().filter(|text| !text.is_empty());
     let mut scope = outer.clone();
@@ -126,13 +139,14 @@ fn find_targets<'a>(value: &'a Value, outer: &Scope<'a>, found: &mut Vec<(&'a Va
             scope.datasource = own.or(fields.get("datasource").filter(|d| !d.is_null())).or(outer.datasource);
             scope.interval = text("interval").filter(|_| !fields.contains_key("rules")).or(outer.interval);
             scope.repeated.extend(text("repeat"));
-            if fields.contains_key("expr") {
-                found.extend(
-                    text_of(&value["expr"]).filter(|expr| !expr.trim().is_empty()).map(|_| (value, scope)),
-                );
-            } else if fields.contains_key("libraryPanel") && !fields.contains_key("targets") {
+            let is_shared = fields.contains_key("libraryPanel") && !fields.contains_key("targets");
+            let is_rule = text("record").or(text("alert")).is_some();
+            if is_rule || expression(value).is_some() || (is_shared && !scope.has_library) {
                 found.push((value, scope));
             } else {
+                let elements = &value["__elements"];
+                scope.has_library |=
+                    elements.get(0).is_some() || elements.as_object().is_some_and(|all| !all.is_empty());
                 fields.values().for_each(|field| find_targets(field, &scope, found));
             }
         }
@@ -156,8 +170,9 @@ fn query_of(
     let range = Times { step: options.times.step.max(least_ms.unwrap_or(0)), ..options.times };
     // Grafana takes the least step of a query for the scrape interval.
     let scrape_ms = target["interval"].as_str().and_then(duration).unwrap_or(options.scrape_interval_ms);
-    let text = match text_of(&target["expr"]) {
+    let text = match expression(target) {
         Some(expr) => expand(&expr, range, scrape_ms),
+        None if target.get("libraryPanel").is_none() => Err("the rule has no expr".to_owned()),
         None => Err("the panel is in a library. Export the dashboard for sharing externally".to_owned()),
     };
     let is_instant = target["instant"] == true && target["range"] != true;

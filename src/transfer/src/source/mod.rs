@@ -15,7 +15,7 @@ pub mod victoria_metrics;
 use koios_chunk::{Chunk, ChunkPacker};
 use koios_model::Labels;
 use koios_model::timestamp::rfc3339;
-use koios_remote::import::{ImportError, sample_times};
+use koios_remote::import::{ImportError, TIME_MS_MIN, sample_times};
 use koios_remote::read::chunked_response::can_be_sent;
 
 use self::remote_read::RemoteRead;
@@ -26,8 +26,8 @@ use crate::sorter::{MEMORY_BYTES, Record, Sorter};
 use crate::text::{CHUNK_SAMPLES, SLICE_MS};
 use crate::{Fault, Reporter, Result, Selection, ServerAddress};
 
-/// The time from which the oldest sample is searched, milliseconds. For VictoriaMetrics, 0 means the last minutes.
-const SEARCH_MS_MIN: i64 = 1000;
+/// The earliest time at which VictoriaMetrics is asked for series, milliseconds. It takes 0 for the last minutes.
+const VICTORIA_METRICS_MS_MIN: i64 = 1000;
 
 enum Api {
     RemoteRead(RemoteRead),
@@ -119,19 +119,17 @@ impl Source {
     pub async fn first_time(&self, selection: &Selection, start: Option<i64>, end: i64) -> Result<i64> {
         let unknown =
             || self.server.error(Fault::Permanent, "it does not tell its oldest sample. Set --start");
-        match &self.api {
+        let earliest = match &self.api {
             Api::Store(api) => return start.or(api.oldest_ms).ok_or_else(unknown),
             Api::RemoteRead(api) if !api.has_exact_labels => return start.ok_or_else(unknown),
-            _ => {}
-        }
-        let mut first = start.unwrap_or(0);
-        if first < 0 {
-            return Ok(first);
-        }
+            Api::RemoteRead(_) => TIME_MS_MIN,
+            Api::VictoriaMetrics => 0,
+        };
+        let mut first = start.map_or(earliest, |start| start.max(earliest));
         // A server may say that a long range has series although no part of it has, so this is no bisection.
         let mut step_ms = end.saturating_sub(first) / 2;
         while step_ms >= SLICE_MS && first <= end {
-            match self.may_have_series(selection, first.max(SEARCH_MS_MIN), first + step_ms).await {
+            match self.may_have_series(selection, first, first + step_ms).await {
                 Ok(false) => first += step_ms,
                 Ok(true) => step_ms /= 2,
                 Err(error) if error.fault() == Fault::Refused => step_ms /= 2,
@@ -139,18 +137,20 @@ impl Source {
                 Err(error) => return Err(error.advise("Set --start")),
             }
         }
-        Ok(first)
+        // A server that claims series for all times, perhaps those of its remote read, would be read for 2,000 years.
+        if start.is_none() && first == TIME_MS_MIN { Err(unknown()) } else { Ok(first) }
     }
 
     async fn may_have_series(&self, selection: &Selection, first: i64, last: i64) -> Result<bool> {
-        let mut params = vec![("start", rfc3339(first)), ("end", rfc3339(last)), ("limit", "1".to_owned())];
+        let mut params = vec![("end", rfc3339(last)), ("limit", "1".to_owned())];
         // The label names of VictoriaMetrics are those of all times, and the series of Prometheus 2 have no limit.
-        let path = if let Api::VictoriaMetrics = self.api {
+        let (path, first) = if let Api::VictoriaMetrics = self.api {
             params.extend(selection.server_selectors().iter().map(|set| ("match[]", selector_text(set))));
-            "/series"
+            ("/series", first.max(VICTORIA_METRICS_MS_MIN))
         } else {
-            "/labels"
+            ("/labels", first)
         };
+        params.push(("start", rfc3339(first)));
         let reply = self.server.json(self.server.get(path, &params).await?).await?;
         let is_empty = |list: &str| reply[list].as_array().is_none_or(Vec::is_empty);
         Ok(!is_empty("data") || !is_empty("warnings") || reply["isPartial"] == true)

@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::Collector;
 use crate::selection::{has_label, literal_regex};
 use crate::server::{Server, content_type};
-use crate::{Fault, Reporter, Result, Selection, TransferError};
+use crate::{Fault, Reporter, Result, Selection};
 
 /// Maximum decompressed size of a response that is not streamed, bytes.
 const SAMPLED_BYTES_MAX: u64 = 256 << 20;
@@ -39,15 +39,10 @@ pub(super) struct RemoteRead {
     shared: Vec<String>,
 }
 
-/// The response for a path that not every server has.
-async fn optional_json(server: &Server, path: &str) -> Result<(bool, Value)> {
-    let read = async {
-        let response = server.get(path, &[]).await?;
-        Ok::<_, TransferError>((response.headers().contains_key("x-served-by"), server.json(response).await?))
-    };
-    read.await.or_else(
-        |error| if error.fault() == Fault::Temporary { Err(error) } else { Ok((false, Value::Null)) },
-    )
+/// The response for a path that not every server has; null if this one has not.
+async fn optional_json(server: &Server, path: &str) -> Result<Value> {
+    let read = async { server.json(server.get(path, &[]).await?).await };
+    read.await.or_else(|error| if error.fault() == Fault::Temporary { Err(error) } else { Ok(Value::Null) })
 }
 
 /// The external labels in the text of a configuration as Prometheus prints it.
@@ -80,13 +75,16 @@ impl RemoteRead {
             Err(error) if error.fault() == Fault::Permanent => return Err(error),
             _ => {}
         }
-        let (is_koios, build) = optional_json(server, "/status/buildinfo").await?;
-        if is_koios {
+        let build = optional_json(server, "/status/buildinfo").await?;
+        if build["data"]["application"] == "Koios" {
             let external = selection.keeps_external_labels.to_string();
             api.params = vec![("partial_response", "false".to_owned()), ("external_labels", external)];
+            if build["data"]["applicationVersion"] == "0.1.0" && !selection.keeps_external_labels {
+                reporter.note("warning: the source runs Koios 0.1.0, so series keep its external labels");
+            }
             return Ok(api);
         }
-        let (_, config) = optional_json(server, "/status/config").await?;
+        let config = optional_json(server, "/status/config").await?;
         let external =
             config["data"]["yaml"].as_str().filter(|yaml| !yaml.is_empty()).and_then(external_labels);
         api.has_exact_labels = external.is_some();

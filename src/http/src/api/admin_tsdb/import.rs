@@ -9,7 +9,7 @@ use futures::StreamExt;
 use koios_model::MemoryUse;
 use koios_remote::import::{BODY_BYTES_MAX, ImportError, ImportRequest};
 
-use crate::api_state::ApiState;
+use crate::api_state::{ApiState, Readiness};
 use crate::codec::params::Params;
 use crate::codec::response::{ApiError, ResponseNotes, success};
 use crate::tenants;
@@ -29,6 +29,15 @@ pub async fn handle(
     if !state.admin {
         let why = "admin APIs disabled. Start the node with --web.enable-admin-api";
         return Err(ApiError::unavailable(why.to_owned()));
+    }
+    if state.is_agent {
+        return Err(ApiError::bad_data(
+            "this node was started with --agent, so it answers no queries".to_owned(),
+        ));
+    }
+    if state.readiness() == Readiness::Stopping {
+        // It may have handed its blocks over already.
+        return Err(ApiError::unavailable("this node is stopping".to_owned()));
     }
     let (params, scope) = (Params::from_url(&request)?, tenants::scope(&request));
     let range = match params.first("start") {

@@ -39,9 +39,12 @@ fn shown(text: &str) -> Vec<String> {
 fn rule_files_and_objects_of_the_operator() {
     let text = "groups:\n- name: g\n  interval: 5m\n  rules:\n  - {record: r, expr: 1}\n  - alert: A\n    expr: |-\n      \
         label_replace(up, \"a\", \"$1\", \"b\", \"([[:alpha:]]$)\")\n    annotations: {expr: no}\n---\n\
-        kind: PrometheusRule\nspec: {groups: [{name: g, rules: [{record: s, expr: rollup(x)}]}]}\n---\n";
+        kind: PrometheusRule\nspec: {groups: [{name: g, rules: [{record: s, expr: rollup(x)}, {record: t}]}]}\n---\n";
     let alert = "f, A | label_replace(up, \"a\", \"$1\", \"b\", \"([[:alpha:]]$)\") | 30";
-    assert_eq!(shown(text), ["f, r | 1 | 30", alert, "f, s | rollup(x) | 30"]);
+    assert_eq!(
+        shown(text),
+        ["f, r | 1 | 30", alert, "f, s | rollup(x) | 30", "f, t | the rule has no expr | 30"]
+    );
 }
 
 #[test]
@@ -87,6 +90,14 @@ fn dashboards_with_variables_and_rows() {
     ];
     assert_eq!(shown(&dashboard.to_string()), want);
     assert_eq!(shown(&format!("{dashboard:#}").replace('\n', "\r\n")), want);
+}
+
+#[test]
+fn library_panels_of_a_dashboard_that_was_exported_for_sharing() {
+    let model = json!({ "title": "shared", "targets": [{ "expr": "up" }] });
+    let dashboard =
+        json!({ "__elements": { "u": { "model": model } }, "panels": [{ "libraryPanel": { "uid": "u" } }] });
+    assert_eq!(shown(&dashboard.to_string()), ["f, shared | up | 30"]);
 }
 
 #[test]
