@@ -22,7 +22,7 @@ scenario("trying an alert on the past", async ({ page, open, click, enter, sees,
   const query = "rate(shop_requests_total[2m]) > 90";
   await open(`backtest?${new URLSearchParams({ query, range: "2h", end: END, step: "30s" })}`);
   await enter("Other thresholds", "45, 130");
-  await enter("Other times for", "10m");
+  await enter("Other “for”", "10m");
   const { variants } = await first.data("backtest", [
     ...Object.entries({ query, start: END - 7200, end: END, step: 30, "for[]": "10m" }),
     ...[45, 130].map((threshold) => ["threshold[]", threshold]),

@@ -226,8 +226,8 @@ export function BacktestPage() {
           <Field name="keep" label="Keep firing for" hint="0s" />
           <Field name="step" label="Interval" hint="as configured" />
           <Field name="thresholds" label="Other thresholds" hint="such as 80, 95" />
-          <Field name="fors" label="Other times for" hint="such as 0s, 15m" />
-          <Field name="keeps" label="Other times to keep firing" hint="such as 10m" />
+          <Field name="fors" label="Other “for”" hint="such as 0s, 15m" />
+          <Field name="keeps" label="Other “keep firing”" hint="such as 10m" />
         </div>
       </Card>
       {rule || query ? (

@@ -108,7 +108,7 @@ function Unused(report: Report) {
         }}
       />
       <Card
-        title={`Not read for ${formatDuration(report.unusedForSeconds)}`}
+        title={`Not read for ${formatDuration(Math.min(report.unusedForSeconds, report.watchedSeconds), 2)}`}
         aside={unused.count > unused.metrics.length && `the ${unused.metrics.length} with most series`}
       >
         {unused.count ? (
