@@ -109,7 +109,7 @@ fn details(m: &Member, reports: &Reports, has_actors: bool) -> NodeDetails {
         return NodeDetails { no_report: Some(reports.why_none(m)), ..NodeDetails::default() };
     };
     NodeDetails {
-        no_report: report.is_partial.then(|| "its version reports only these figures".to_owned()),
+        no_report: report.is_partial.then(|| "it runs an older version".to_owned()),
         load: report.load.clone(),
         graphs: report.graphs.clone(),
         disk_forecast: report.disk_forecast,

@@ -115,6 +115,14 @@ fn a_time_is_answered_by_those_that_hold_it() {
 }
 
 #[test]
+fn a_node_without_a_report_is_no_proof_of_data() {
+    let mut c = Cluster::new();
+    c.reports.remove("c");
+    c.change("c", |m| m.record.head.min_time = Some(NOW - 2 * DAY));
+    assert_eq!(c.answer(NOW - DAY), ("unknown", vec!["its own data, if it has any".to_owned()]));
+}
+
+#[test]
 fn years_of_blocks_are_few_spans_that_keep_their_gaps() {
     let is_gap = |n: &i64| (2..4).contains(n) || (5000..9000).contains(n);
     let blocks =

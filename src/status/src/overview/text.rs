@@ -12,7 +12,7 @@ use super::compaction::{CompactionGroup, GroupState};
 use super::events::{Event, EventLevel};
 use super::report::StopVerdict;
 use super::spans::{Axis, Span, SpanKind};
-use super::timeline::{Copies, Lane, TimeExplanation};
+use super::timeline::{self, Copies, Lane, TimeExplanation};
 use super::{NodeDetails, Overview};
 use crate::CoverageLevel;
 
@@ -91,6 +91,9 @@ fn load_row(name: &str, node: &NodeDetails) -> Vec<String> {
     }
     let with_graph =
         |text: String, values: &[f64]| format!("{} {text}", graph(values, GRAPH_COLUMNS.0)).trim().to_owned();
+    let disk = load
+        .disk_bytes
+        .map(|size| format!("{} of {}", share(load.disk_used_bytes, Some(size)), bytes(Some(size))));
     let full_in = node.disk_forecast.map(|forecast| forecast.full_in_ms.map_or(">1y".to_owned(), rough));
     let may_stop = match node.may_stop.as_ref().map(|answer| answer.verdict) {
         Some(StopVerdict::Yes) => "yes",
@@ -107,7 +110,7 @@ fn load_row(name: &str, node: &NodeDetails) -> Vec<String> {
         count(load.queries_per_second),
         with_graph(share(load.used_cores, load.cores), &graphs.used_cores),
         bytes(load.memory_bytes),
-        format!("{} of {}", share(load.disk_used_bytes, load.disk_bytes), bytes(load.disk_bytes)),
+        disk.unwrap_or(UNKNOWN.to_owned()),
         full_in.unwrap_or(UNKNOWN.to_owned()),
         may_stop.to_owned(),
     ]
@@ -161,13 +164,15 @@ fn lane(lane: &Lane, axis: Axis) -> String {
 }
 
 fn copies_row(copies: &[Copies], axis: Axis) -> String {
-    let levels =
-        [(CoverageLevel::Missing, '✖'), (CoverageLevel::SingleCopy, '1'), (CoverageLevel::Covered, '+')];
+    let glyphs = [
+        (CoverageLevel::Missing.as_str(), '✖'),
+        (CoverageLevel::SingleCopy.as_str(), '1'),
+        (CoverageLevel::Covered.as_str(), '+'),
+        (timeline::UNKNOWN, '?'),
+    ];
     let column = |(from, until)| {
-        let has = |level: CoverageLevel| {
-            copies.iter().any(|c| c.cover == level.as_str() && c.from < until && from < c.until)
-        };
-        levels.iter().find(|(level, _)| has(*level)).map_or('·', |(_, glyph)| *glyph)
+        let has = |cover: &str| copies.iter().any(|c| c.cover == cover && c.from < until && from < c.until);
+        glyphs.iter().find(|(cover, _)| has(cover)).map_or('·', |(_, glyph)| *glyph)
     };
     axis.columns(COLUMNS).map(column).collect()
 }

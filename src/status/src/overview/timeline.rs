@@ -22,7 +22,9 @@ const COLUMNS: usize = 300;
 /// Columns in which events are counted.
 const MARK_COLUMNS: usize = 60;
 /// Shortest axis that is chosen by default, milliseconds.
-const RANGE_MS_MIN: i64 = 600_000;
+const RANGE_MS_MIN: i64 = 60_000;
+/// The cover of a time for which no level of `coverage` can be given.
+pub(super) const UNKNOWN: &str = "unknown";
 /// Maximum number of events beside the explanation of a time.
 const NEARBY_MAX: usize = 8;
 
@@ -57,7 +59,8 @@ pub struct Copies {
     pub from: i64,
     /// First millisecond after it.
     pub until: i64,
-    /// `covered` for two copies or more, or a shared bucket; `single`; `missing`; or `none`.
+    /// `covered` for two copies or more, or a shared bucket; `single`; `missing`; `none`; or `unknown` if only
+    /// nodes that give no details may have data.
     pub cover: &'static str,
     /// Whether a shared bucket has blocks of this time.
     pub in_bucket: bool,
@@ -201,7 +204,11 @@ fn copies(lanes: &[Lane], weak: &[UncoveredRange], (from, until): (i64, i64)) ->
         _ if nodes == 1 => (CoverageLevel::SingleCopy, None),
         _ => (CoverageLevel::Empty, None),
     };
-    Copies { from, until, cover: cover.as_str(), in_bucket, nodes, cause }
+    let is_known = cover == CoverageLevel::Missing
+        || nodes == 0
+        || lanes.iter().any(|lane| has(lane, &[SpanKind::Head, SpanKind::Blocks]));
+    let (cover, cause) = if is_known { (cover.as_str(), cause) } else { (UNKNOWN, None) };
+    Copies { from, until, cover, in_bucket, nodes, cause }
 }
 
 fn marks(events: &[&Event], axis: Axis) -> Vec<EventMark> {
@@ -254,7 +261,8 @@ fn sources(asked: &NodeFragments, lane: &Lane, lanes: &[Lane], time: i64) -> Vec
     let spans = |lane: &Lane, kind: SpanKind| {
         let found = lane.spans.iter().filter(|span| span.kind == kind && span.overlaps(time, time + 1));
         let resolutions = BTreeSet::from_iter(found.map(|span| span.resolution));
-        Vec::from_iter(resolutions.into_iter().map(resolution_text)).join(", ")
+        let names = Vec::from_iter(resolutions.into_iter().map(resolution_text));
+        if names.len() > 1 { format!("stored as {}", names.join(", ")) } else { names.concat() }
     };
     let mut reads = Vec::new();
     if asked.own && !spans(lane, SpanKind::Head).is_empty() {

@@ -112,7 +112,7 @@ function LiveCluster({ search }: { search: URLSearchParams }) {
             <Freshness of={overview} hasFailed={!!load.error} />
             <div id="cluster" className="stack">
               {isOfNode ? (
-                <NodeSummary node={overview.nodes[0]} />
+                <NodeSummary node={overview.nodes[0]} issues={overview.health.issues} />
               ) : (
                 <>
                   <Verdict of={overview} />

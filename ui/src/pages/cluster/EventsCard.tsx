@@ -48,6 +48,7 @@ export function EventList({
               <Message text={what} />
             </b>{" "}
             <span className="dim">
+              {(term || why) && "· "}
               <Message text={[term && `term ${term}`, why].filter(Boolean).join(": ")} />
             </span>
           </p>

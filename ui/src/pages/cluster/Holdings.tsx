@@ -1,7 +1,7 @@
 // Who holds which time: events, copies, and a lane for the bucket and for each node on one axis. A click selects a time.
 
 import { clamp, useElementSize } from "@mantine/hooks";
-import { Fragment, useState, type KeyboardEvent, type MouseEvent, type ReactNode } from "react";
+import { Fragment, useState, type CSSProperties, type KeyboardEvent, type MouseEvent, type ReactNode } from "react";
 import { Toggle } from "../../components/inputs";
 import { Card } from "../../components/layout";
 import { setParams, useSearch } from "../../lib/location";
@@ -9,14 +9,14 @@ import { useZone } from "../../lib/settings";
 import { formatDuration } from "../../lib/time";
 import { formatBytes, plural } from "../../lib/units";
 import { dayAndTime, position, ticks, timeAt } from "./axis";
-import { condition, zones, type Axis, type Lane, type Overview, type Span } from "./overview";
+import { condition, zones, type Axis, type Copies, type Lane, type Overview, type Span } from "./overview";
 import { copiesText, TimePanel } from "./TimePanel";
 
 const RANGES = { "": "All", "1h": "1h", "1d": "1d", "7d": "7d", "30d": "30d", "1y": "1y" };
 /** With more nodes the lanes are lower, and then have no names unless a node matters now. */
 const [FEW, MANY] = [9, 32];
-/** Pixels for each label of the axis. */
-const TICK_WIDTH = 62;
+/** Pixels for each label of the axis, and for that of the selected time. */
+const [TICK_WIDTH, FLAG_WIDTH] = [62, 140];
 const KEYS: Record<string, number> = {
   ArrowLeft: -0.01,
   ArrowRight: 0.01,
@@ -40,32 +40,36 @@ function place(axis: Axis, from: number, until: number) {
   return { right: `${100 * (1 - right)}%`, width: `${100 * (right - left)}%` };
 }
 
-/** Blocks of each resolution have their own part of the height. */
+/** Blocks of each of the `resolutions` have their own part of the height. Without any, finer ones cover the others. */
 function Spans({ lane, axis, resolutions }: { lane: Lane; axis: Axis; resolutions: number[] }) {
   const zone = useZone();
-  return lane.spans.map((span, i) => {
-    const parts = span.blocks ? resolutions.length : 1;
-    const top = span.blocks ? resolutions.indexOf(span.resolution) : 0;
-    const size = span.blocks
-      ? `, ${plural(span.blocks, "block")}${span.bytes ? `, ${formatBytes(span.bytes)}` : ""}`
-      : "";
-    return (
-      <i
-        key={i}
-        className="span"
-        data-kind={span.kind}
-        data-resolution={resolutionText(span.resolution)}
-        title={`${lane.name}: ${spanText(span).replace("pale: ", "")}${size}\n${dayAndTime(span.from, zone)} to ${dayAndTime(span.until, zone)}`}
-        style={{ ...place(axis, span.from, span.until), top: `${(100 * top) / parts}%`, height: `${100 / parts}%` }}
-      />
-    );
-  });
+  return lane.spans
+    .toSorted((a, b) => +!a.blocks - +!b.blocks || b.resolution - a.resolution)
+    .map((span, i) => {
+      const parts = (span.blocks && resolutions.length) || 1;
+      const top = parts > 1 ? resolutions.indexOf(span.resolution) : 0;
+      const size = span.blocks
+        ? `, ${plural(span.blocks, "block")}${span.bytes ? `, ${formatBytes(span.bytes)}` : ""}`
+        : "";
+      return (
+        <i
+          key={i}
+          className="span"
+          data-kind={span.kind}
+          data-resolution={resolutionText(span.resolution)}
+          title={`${lane.name}: ${spanText(span).replace("pale: ", "")}${size}\n${dayAndTime(span.from, zone)} to ${dayAndTime(span.until, zone)}`}
+          style={{ ...place(axis, span.from, span.until), top: `${(100 * top) / parts}%`, height: `${100 / parts}%` }}
+        />
+      );
+    });
 }
 
-function Track({ name, kind, children, ...rest }: { name: ReactNode; kind: string; children: ReactNode }) {
+function Track({ name, kind, children, ...rest }: { name: string; kind: string; children: ReactNode }) {
   return (
     <div className="track" data-track={kind} {...rest}>
-      <span>{name}</span>
+      <span title={name}>
+        <bdi>{name}</bdi>
+      </span>
       <div>{children}</div>
     </div>
   );
@@ -79,19 +83,22 @@ function Grid({ axis, selected, isChosen, hover, width }: PointerProps & { hover
   const left = (at: number) => ({ left: `${100 * at}%` });
   const at = hover ?? position(axis, selected);
   const isOnAxis = selected >= axis.start && selected <= axis.end;
+  const hasFlag = hover !== undefined || (isChosen && isOnAxis);
+  const flagCenter = at * width + (0.5 - at) * FLAG_WIDTH;
+  const isCovered = (at: number) => hasFlag && Math.abs(at * width - flagCenter) < (FLAG_WIDTH + TICK_WIDTH) / 2;
   return (
     <>
       {ticks(axis, Math.max(2, width / TICK_WIDTH), zone).map(({ at, text }) => (
         <span key={text + at.toFixed(1)} className="tick" style={left(at)}>
-          <span>{text}</span>
+          <span hidden={isCovered(at)}>{text}</span>
         </span>
       ))}
       <span className="tick last">
-        <span>{useSearch().has("end") ? "end" : "now"}</span>
+        <span hidden={isCovered(1)}>{useSearch().has("end") ? "end" : "now"}</span>
       </span>
       {isChosen && isOnAxis && <span className="cursor" style={left(position(axis, selected))} />}
       {hover !== undefined && <span className="cursor hover" style={left(hover)} />}
-      {(hover !== undefined || (isChosen && isOnAxis)) && (
+      {hasFlag && (
         <span className="flag" style={{ ...left(at), translate: `${-100 * at}%` }}>
           {dayAndTime(hover === undefined ? selected : timeAt(axis, hover), zone)}
         </span>
@@ -141,7 +148,7 @@ function Surface({ children, ...props }: PointerProps & { children: ReactNode })
   );
 }
 
-function Legend({ spans, hasMarks }: { spans: Span[]; hasMarks: boolean }) {
+function Legend({ spans, copies, hasMarks }: { spans: Span[]; copies: Copies[]; hasMarks: boolean }) {
   return (
     <div className="row key dim">
       {[...new Map(spans.map((span) => [spanText(span), span]))].map(([text, { kind, resolution }]) => (
@@ -150,6 +157,13 @@ function Legend({ spans, hasMarks }: { spans: Span[]; hasMarks: boolean }) {
           {text}
         </span>
       ))}
+      {(["single", "missing"] as const)
+        .flatMap((cover) => copies.find((part) => part.cover === cover) ?? [])
+        .map((part) => (
+          <span key={part.cover}>
+            <i data-cover={part.cover} /> {copiesText(part)}
+          </span>
+        ))}
       {hasMarks &&
         ["notice", "problem"].map((level) => (
           <span key={level}>
@@ -168,6 +182,7 @@ export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
   const spans = lanes.flatMap((lane) => lane.spans);
   const resolutions = [...new Set(spans.map((span) => span.resolution))].sort((a, b) => a - b);
   const answerers = new Set(isChosen ? selected.answerers.map(({ node }) => node) : []);
+  const longest = Math.max(8, ...lanes.map((lane) => lane.name.length));
   const byZone = zones(nodes);
   const nodeTrack = (node: (typeof nodes)[0]) => {
     const lane = lanes.find((lane) => !lane.isBucket && lane.name === node.name);
@@ -175,8 +190,8 @@ export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
     const isNamed = nodes.length <= MANY || tone === "bad" || (answerers.has(node.name) && answerers.size <= FEW);
     const marked = { "data-answers": answerers.has(node.name), "data-tone": tone === "bad" ? tone : undefined };
     return (
-      <Track key={node.name} name={isNamed && node.name} kind={isNamed ? "node" : "nameless"} {...marked}>
-        {lane && <Spans lane={lane} axis={axis} resolutions={resolutions} />}
+      <Track key={node.name} name={node.name} kind={isNamed ? "node" : "nameless"} {...marked}>
+        {lane && <Spans lane={lane} axis={axis} resolutions={nodes.length > FEW ? [] : resolutions} />}
       </Track>
     );
   };
@@ -187,7 +202,12 @@ export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
   ));
   return (
     <Card title="Who holds which time" aside={<div className="joined">{ranges}</div>}>
-      <div className="holdings" data-many={nodes.length > FEW}>
+      <div
+        className="holdings"
+        data-many={nodes.length > FEW}
+        data-few={lanes.length <= 3}
+        style={{ "--longest": longest } as CSSProperties}
+      >
         <div className="stack tight">
           <Surface axis={axis} selected={selected.time} isChosen={isChosen}>
             <Track name="Events" kind="events">
@@ -227,7 +247,7 @@ export function Holdings({ of: { holdings, nodes } }: { of: Overview }) {
               </Fragment>
             ))}
           </Surface>
-          <Legend spans={spans} hasMarks={marks.length > 0} />
+          <Legend spans={spans} copies={copies} hasMarks={marks.length > 0} />
         </div>
         <TimePanel of={selected} isChosen={isChosen} />
       </div>

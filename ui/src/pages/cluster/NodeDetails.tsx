@@ -8,7 +8,17 @@ import { Time } from "../../components/values";
 import { useZone } from "../../lib/settings";
 import { formatTime } from "../../lib/time";
 import { formatBytes, formatCount, plural } from "../../lib/units";
-import { forecastText, percent, rough, share, short, type Actor, type ClusterNode, type Graphed } from "./overview";
+import {
+  forecastText,
+  percent,
+  rough,
+  share,
+  short,
+  type Actor,
+  type ClusterNode,
+  type Graphed,
+  type Issue,
+} from "./overview";
 import { Condition, graphSpan, Message, Sparkline, VERDICTS } from "./parts";
 
 type GraphProps = { node: ClusterNode; name: Graphed; title: string; format: (value: number) => string; note: string };
@@ -100,7 +110,9 @@ function MayStop({ node: { mayStop, name, http } }: { node: ClusterNode }) {
   );
 }
 
-export function NodeSummary({ node }: { node: ClusterNode }) {
+export function NodeSummary({ node, issues }: { node: ClusterNode; issues: Issue[] }) {
+  // A node with a report tells its problems itself.
+  const aboutIt = issues.filter(({ cause }) => node.noReport && cause.split(/[\s,;:]/).includes(node.name));
   return (
     <>
       <div className="columns">
@@ -122,8 +134,15 @@ export function NodeSummary({ node }: { node: ClusterNode }) {
         </Card>
         <div className="stack notices">
           {node.noReport && (
-            <Notice tone={node.state === "dead" ? "bad" : "neutral"} title={`${node.name} has sent no full report`}>
-              The reason: {node.noReport}.
+            <Notice
+              tone={node.state === "dead" ? "bad" : "neutral"}
+              title={`Figures of ${node.name} are missing: ${node.noReport}`}
+            >
+              {aboutIt.slice(0, 3).map(({ cause, advice }) => (
+                <p key={cause}>
+                  <Message text={`${cause}: ${advice}`} />
+                </p>
+              ))}
             </Notice>
           )}
           {node.problems.map((problem) => (

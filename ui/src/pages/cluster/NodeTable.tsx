@@ -78,6 +78,8 @@ const FEW = 9;
 /** Rows that are shown without a click, beside those of nodes in trouble. */
 const ROWS = { wide: 24, narrow: 6 };
 
+const NEARLY_AN_HOUR_MS = 57 * 60_000;
+
 const needsAttention = (node: ClusterNode) => ["bad", "warn"].includes(condition(node).tone) || !!diskTone(node);
 
 function Cell({ column, node, graph }: { column: Column; node: ClusterNode; graph: ReactNode }) {
@@ -190,7 +192,11 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
 
   const aside = (
     <>
-      {span[1] > span[0] && <span className="dim">Graphs: the last {rough(span[1] - span[0] + 59_999)}</span>}
+      {span[1] > span[0] && (
+        <span className="dim">
+          Graphs: the last {span[1] - span[0] > NEARLY_AN_HOUR_MS ? "hour" : rough(span[1] - span[0])}
+        </span>
+      )}
       {nodes.length > FEW && <FilterInput value={filter} onChange={setFilter} hint="Filter by name, zone or state" />}
       {nodes.length > 1 && (
         <Choice
@@ -244,6 +250,9 @@ export function NodeTable({ of: { nodes, observer } }: { of: Overview }) {
         </button>
       )}
       <StopReasons nodes={matching} />
+      {matching.some((node) => node.noReport && node.load.ruleGroups !== null) && (
+        <p className="remark">Nodes of an older version report no rates, graphs and disks, and the sums lack them.</p>
+      )}
     </Card>
   );
 }

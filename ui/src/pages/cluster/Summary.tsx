@@ -144,7 +144,10 @@ function DiskTile({ of: { nodes } }: { of: Overview }) {
 
 function DataTile({ of: { holdings } }: { of: Overview }) {
   const has = (cover: string) => holdings.copies.some((copies) => copies.cover === cover);
-  const starts = holdings.lanes.flatMap((lane) => lane.spans.map((span) => span.from));
+  const starts = holdings.lanes
+    .flatMap((lane) => lane.spans)
+    .filter((span) => span.blocks || span.kind === "head")
+    .map((span) => span.from);
   const oldest = starts.reduce((a, b) => Math.min(a, b), Infinity);
   const [value, tone] = has("missing")
     ? ["may be missing", "bad" as const]
@@ -166,6 +169,7 @@ function DataTile({ of: { holdings } }: { of: Overview }) {
 function CompactionTile({ of: { compaction } }: { of: Overview }) {
   const count = (state: string) => compaction.groups.filter((group) => group.state === state).length;
   const [running, waiting] = [count("running"), count("waiting")];
+  const groups = compaction.groups.filter((group) => group.backlog.blocks).length + compaction.omittedGroups;
   const hasFailed = compaction.results[0]?.level === "problem";
   const value = running ? `${running} running` : waiting ? `${waiting} waiting` : "idle";
   return (
@@ -174,8 +178,8 @@ function CompactionTile({ of: { compaction } }: { of: Overview }) {
         ? "the last run failed"
         : running && waiting
           ? `${plural(waiting, "group")} waiting`
-          : compaction.groups.length
-            ? `of ${plural(compaction.groups.length + compaction.omittedGroups, "group")}`
+          : groups
+            ? `${plural(groups, "group")} of blocks`
             : "no groups yet"}
     </Tile>
   );
@@ -183,7 +187,7 @@ function CompactionTile({ of: { compaction } }: { of: Overview }) {
 
 export function Tiles({ of }: { of: Overview }) {
   return (
-    <div className="tiles">
+    <div className="tiles" data-many={of.nodes.length > 36}>
       <NodesTile of={of} />
       <Tile title="Samples a second" value={short(sum(of.nodes, "samplesPerSecond"))}>
         {short(sum(of.nodes, "series"))} series{of.nodes.length > 1 && " with copies"}

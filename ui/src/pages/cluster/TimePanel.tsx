@@ -7,18 +7,17 @@ import { Badge, Time } from "../../components/values";
 import { setParams } from "../../lib/location";
 import { useZone } from "../../lib/settings";
 import { formatTime } from "../../lib/time";
-import { plural } from "../../lib/units";
 import { dayAndTime } from "./axis";
 import type { Copies, Explanation } from "./overview";
 import { Message, NodeLink } from "./parts";
 
 /** Nodes that are named for each kind of source. */
 const NAMED_MAX = 12;
-const TONES = { none: "neutral", covered: "good", single: "warn", missing: "bad" } as const;
+const TONES = { none: "neutral", unknown: "neutral", covered: "good", single: "warn", missing: "bad" } as const;
 
 export function copiesText({ cover, inBucket }: Copies) {
   const covered = inBucket ? "in the bucket" : "2 or more copies";
-  return { none: "no data", covered, single: "1 copy", missing: "may be missing" }[cover];
+  return { none: "no data", unknown: "not known", covered, single: "1 copy", missing: "may be missing" }[cover];
 }
 
 export function TimePanel({ of, isChosen }: { of: Explanation; isChosen: boolean }) {
@@ -32,9 +31,7 @@ export function TimePanel({ of, isChosen }: { of: Explanation; isChosen: boolean
       <p>
         <Badge tone={TONES[copies.cover]}>{copiesText(copies)}</Badge>{" "}
         {copies.nodes > 0 && (
-          <span className="dim">
-            {copies.nodes > 1 ? "over" : "on"} {plural(copies.nodes, "node")}
-          </span>
+          <span className="dim">{copies.nodes > 1 ? `${copies.nodes} nodes hold` : "1 node holds"} this time</span>
         )}
       </p>
       {copies.cause && !warnings.length && (

@@ -44,6 +44,8 @@ const AGES: [ms: number, text: string][] = [
   [30 * MINUTE, "30 min"],
   [5 * MINUTE, "5 min"],
   [2 * MINUTE, "2 min"],
+  [MINUTE, "1 min"],
+  [MINUTE / 2, "30 s"],
 ];
 const STEPS = [1, 5, 10, 30, 60, 180, 360, 720].map((n) => n * MINUTE).concat([1, 2, 7, 14].map((n) => n * DAY_MS));
 

@@ -67,7 +67,7 @@ export type Lane = { name: string; isBucket: boolean; spans: Span[] };
 export type Copies = {
   from: number;
   until: number;
-  cover: "none" | "covered" | "single" | "missing";
+  cover: "none" | "unknown" | "covered" | "single" | "missing";
   inBucket: boolean;
   nodes: number;
   cause: string | null;
