@@ -114,6 +114,7 @@ SETUP: dict[str, dict[str, Setup]] = {
     },
     "docs/operate/certificates.md": {"": run("ln -s koios-ca/cluster-secret koios-ca/join-token .")},
     "docs/operate/diagnosis.md": {"": run(ONE_NODE)},
+    "docs/operate/cluster-page.md": {"": run(node(1), node(2), node(3))},
     "docs/operate/maintenance.md": {"": run(node(1), node(2), node(3)), "When a node is lost": kill_third_node},
     "docs/operate/monitoring.md": {
         "": run("mkdir deploy", copy("deploy/mixin", "deploy"), "koios --rule-file='deploy/mixin/rules/*.yml'")
