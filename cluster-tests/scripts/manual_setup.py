@@ -102,7 +102,7 @@ SETUP: dict[str, dict[str, Setup]] = {
     "docs/migrate/from-thanos.md": {"": thanos_installation},
     "docs/use/command-line.md": {"": run(ONE_NODE)},
     "docs/use/backtest.md": {"": run(ONE_NODE)},
-    "docs/use/unused-metrics.md": {"": run(ONE_NODE)},
+    "docs/use/unused-metrics.md": {"": run(ONE_NODE, has_samples("up"))},
     "docs/use/federation.md": {"": run(ONE_NODE)},
     "docs/use/querying.md": {"": run(ONE_NODE)},
     "docs/operate/backup-and-restore.md": {
