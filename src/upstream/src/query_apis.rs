@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use koios_client::HttpClient;
 use koios_client::body::read_body;
-use koios_client::http_client::reason;
+use koios_client::http_client::{execute_repeatable, reason};
 use koios_config::{
     AlertmanagerConfig, FileSd, Scheme, expand_globs, parse_target_groups, parse_thanos_query_apis,
 };
@@ -225,7 +225,9 @@ impl QueryApis {
             post.map(|post| post.header("Content-Type", "application/x-www-form-urlencoded").body(form))
         };
         let request = request.map_err(|e| RuleFailure::Unavailable(e.to_string()))?.timeout(self.timeout);
-        let response = request.send().await.map_err(|e| RuleFailure::Unavailable(reason(&e)))?;
+        let (client, request) = request.build_split();
+        let response = async { execute_repeatable(&client, request?).await };
+        let response = response.await.map_err(|e| RuleFailure::Unavailable(reason(&e)))?;
         let status = response.status();
         let body = read_body(response, RESPONSE_BYTES_MAX)
             .await

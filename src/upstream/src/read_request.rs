@@ -5,7 +5,7 @@
 
 use koios_chunk::SeriesChunks;
 use koios_client::body::{BodyError, read_body};
-use koios_client::http_client::reason;
+use koios_client::http_client::{execute_repeatable, reason};
 use koios_model::protobuf::varint;
 use koios_remote::read::chunked_response::CONTENT_TYPE;
 use koios_remote::read::client::{
@@ -76,14 +76,14 @@ pub async fn read_series(
     query: &ReadQuery,
     limits: &ReadLimits<'_>,
 ) -> Result<WithWarnings<SeriesChunks>, ReadError> {
-    let response = request
+    let (client, request) = request
         .header("Content-Type", "application/x-protobuf")
         .header("Content-Encoding", "snappy")
         .header("Accept-Encoding", "snappy")
         .header("X-Prometheus-Remote-Read-Version", "0.1.0")
         .body(encode_request(query, ResponseType::Chunks))
-        .send()
-        .await?;
+        .build_split();
+    let response = execute_repeatable(&client, request?).await?;
     let status = response.status();
     if !status.is_success() {
         let page = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();

@@ -35,6 +35,8 @@ async fn failing_sources_keep_their_targets_and_are_reported_once() {
         .start_with(&[("HTTPS_PROXY", "http://127.0.0.1:1".to_owned()), ("NO_PROXY", "a.test,".to_owned())]);
     let api = node.api();
     until_equal(3, async || Ok(active_targets(&api).await?.len())).await;
+    let flags = api.data("/api/v1/status/flags", &[]).await.unwrap();
+    assert_eq!(flags["kubernetes.operator-objects.prometheus-spec"], classes.display().to_string());
 
     server.state.lock().proxy_status = Some(404);
     server.state.lock().cuts += 1;

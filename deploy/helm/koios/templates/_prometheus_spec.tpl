@@ -26,7 +26,7 @@ A value of the operator in the spelling of a configuration file, as the field "v
       {{- $_ := set $result $key (lower $value) }}
     {{- else if eq $field "messageVersion" }}
       {{- $_ := set $result $key (ternary "io.prometheus.write.v2.Request" "prometheus.WriteRequest" (eq $value "V2.0")) }}
-    {{- else if or (has $field (list "proxyConnectHeader" "accessKey")) (and (eq $field "clientId") $map) }}
+    {{- else if or (has $field (list "proxyConnectHeader" "accessKey" "oauth")) (and (eq $field "clientId") $map) }}
       {{- fail (printf "prometheusSpec: %s of remoteWrite or remoteRead cannot come from a Secret or ConfigMap. Write this entry into `config`" $field) }}
     {{- else if hasKey $reference "key" }}
       {{- $directory := printf "%s/%s" (ternary "configmaps" "secrets" (hasKey $map "configMap")) $reference.name }}

@@ -72,6 +72,10 @@ fn public_value(name: &str, arg: &Arg, matches: &ArgMatches) -> Option<String> {
         .or_else(|| values.join(|regexp: &Regexp| regexp.as_str().to_owned()))
         .or_else(|| values.join(|ms: &i64| format_duration(*ms)).filter(|_| value_name == "DURATION"))
         .or_else(|| text().filter(|_| is_public))
+        // The value of this flag is the content of its file.
+        .or_else(|| {
+            Some(matches.get_raw(values.id)?.next()?.display().to_string()).filter(|_| value_name == "FILE")
+        })
 }
 
 /// The parsed values of one flag.

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use koios_client::aws::Signer;
 use koios_client::credentials::{CredentialCache, Token};
-use koios_client::http_client::{read_secret, reason};
+use koios_client::http_client::{execute_repeatable, read_secret, reason};
 use koios_client::tokens::TokenClient;
 use koios_client::{ApiError, HttpClient, azure};
 use koios_config::{
@@ -129,7 +129,8 @@ impl HttpReceiver {
     async fn exchange(&self, body: Bytes, attempt: u32) -> Result<Response, PostError> {
         let (client, request) =
             self.request(body, attempt).await.map_err(|e| PostError::Login(e.to_string()))?;
-        let mut response = client.execute(request).await.map_err(|e| PostError::Transport(reason(&e)))?;
+        let mut response =
+            execute_repeatable(&client, request).await.map_err(|e| PostError::Transport(reason(&e)))?;
         let (status, mut text) = (response.status().as_u16(), Vec::new());
         while text.len() < TEXT_MAX
             && let Ok(Some(chunk)) = response.chunk().await
