@@ -115,7 +115,8 @@ async fn before_start(setup: &NodeSetup) -> Vec<Finding> {
     let mut findings =
         [machine::ports(setup), machine::earlier_starts(&setup.storage), common, seeds].concat();
     if !findings.iter().any(|finding| finding.subject == "clock") {
-        findings.push(Finding::skipped("clock", "there is no seed and no object store to compare it with"));
+        findings
+            .push(Finding::skipped("clock", "no seed and no object store has given a time to compare with"));
     }
     findings
 }

@@ -11,7 +11,7 @@ scrape_configs:
     scrape_interval: 1s
     basic_auth: {username: ann, password: aQz7x}
     proxy_url: http://ann:bQz7x@127.0.0.1:1
-    static_configs: [{targets: ['127.0.0.1:1'], labels: {__meta_note: cQz7x}}]
+    file_sd_configs: [{files: [targets.yml]}]
 koios:
   security:
     access:
@@ -26,6 +26,7 @@ async fn a_bundle_has_every_living_node_and_no_secret() {
     let dir = scratch();
     let dir = dir.path();
     write(dir, "koios.yml", CONFIG);
+    write(dir, "targets.yml", "[{targets: ['127.0.0.1:1'], labels: {__meta_note: cQz7x}}]");
     write(dir, "secret", "eQz7x-0123456789abcdef");
     let flags = [
         "--cluster.secret-file=secret",
@@ -37,6 +38,11 @@ async fn a_bundle_has_every_living_node_and_no_secret() {
     let mut nodes = [first.start(), spec("n2").join(&first).start(), spec("n3").join(&first).start()];
     let api = nodes[0].api();
     until("three nodes", TIMEOUT, || api.all_ready(3)).await;
+    let shows_label = || async {
+        let (_, targets) = api.get("/api/v1/targets", &[("state", "active")]).await?;
+        if targets.contains("cQz7x") { Ok(()) } else { Err(targets) }
+    };
+    until("the label that the bundle must leave out", TIMEOUT, shows_label).await;
     let bundle = format!("$K debug bundle --url={} --seconds=1 -o b.tar.gz", first.http());
     let (code, _, errors) = run(dir, &bundle);
     assert!(code == 1 && errors.contains("Unauthorized"), "a reader gets no logs: {errors}");
