@@ -176,7 +176,10 @@ impl StoredRules {
         for (namespace, groups) in other.0 {
             let known = self.0.entry(namespace).or_default();
             for (name, new) in groups {
-                let rank = |g: &StoredGroup| (g.modified_ms, g.group.to_string(), json!(g.mimir).to_string());
+                // An earlier version passes a group on without the fields of Mimir. The copy with them wins.
+                let rank = |g: &StoredGroup| {
+                    (g.modified_ms, g.group.to_string(), g.mimir.len(), json!(g.mimir).to_string())
+                };
                 if known.get(&name).is_none_or(|old| *old != new && rank(old) < rank(&new)) {
                     known.insert(name, new);
                 }
@@ -285,6 +288,12 @@ mod tests {
             assert_eq!((group.offset_ms, group.is_aligned), (offset_ms, fields.contains("true")));
             let earlier = json!({ "groups": [rules.0["team"]["g"].group] }).to_string();
             assert_eq!(read_dialect("f", &earlier, Dialect::Prometheus).unwrap()[0].offset_ms, offset_ms);
+            let mut passed_on = rules.clone();
+            passed_on.0.values_mut().flat_map(BTreeMap::values_mut).for_each(|g| g.mimir.clear());
+            for (mut known, other) in [(rules.clone(), passed_on.clone()), (passed_on, rules.clone())] {
+                known.merge(other, 1);
+                assert_eq!(known, rules, "{fields}");
+            }
         }
         for (fields, why) in [
             ("evaluation_delay: 1m, query_offset: 2m", "differ"),
