@@ -6,4 +6,5 @@ import "./graph.js";
 import "./pages.js";
 import "./reports.js";
 import "./tenants.js";
+import "./cluster.js";
 import "./failures.js";

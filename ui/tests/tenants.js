@@ -24,7 +24,10 @@ scenario(
       );
     }
     for (const [paths, text] of [
-      [["targets", "tsdb-status", "blocks", "config", "queries"], "not answered for a tenant"],
+      [
+        ["cluster", "cluster?node=tenants", "targets", "tsdb-status", "blocks", "config", "queries"],
+        "not answered for a tenant",
+      ],
       [["rules", "alerts", queryPath({ expr: "ALERTS" })], "of_ochre"],
     ]) {
       for (const path of paths) {

@@ -8,10 +8,13 @@ import { OUTPUT, startAll } from "./servers.js";
 export const [servers, browser] = await Promise.all([startAll(), launch()]);
 after(() => browser.close());
 
-/** Chromium logs each response with an error status; `provokes` matches those that the test asks for. */
+/**
+ * `node` may be a function that starts it. Chromium logs each response with an error status; `provokes` matches those
+ * that the test asks for.
+ */
 export function scenario(name, steps, { node = servers.first, provokes, ...options } = {}) {
   test(name, async () => {
-    const user = await newUser(browser, node, options);
+    const user = await newUser(browser, typeof node === "function" ? await node() : node, options);
     try {
       await steps(user);
     } catch (error) {

@@ -51,8 +51,8 @@ async function freeAddress() {
   return `127.0.0.1:${port}`;
 }
 
-async function start(name, program, flags, prefix = "") {
-  const address = await freeAddress();
+async function start(name, program, flags, prefix = "", address) {
+  address ??= await freeAddress();
   const log = fs.openSync(path.join(OUTPUT, `${name}.log`), "w");
   const child = spawn(program, [`--web.listen-address=${address}`, ...flags], {
     cwd: directory,
@@ -71,16 +71,29 @@ async function start(name, program, flags, prefix = "") {
   return { url, address, child, get, data };
 }
 
-export async function startNode(name, flags, prefix = "") {
-  const [grpc, gossip] = [await freeAddress(), await freeAddress()];
+/** A node that ran `before` gets the same addresses. */
+export async function startNode(name, flags, prefix = "", before) {
+  const [grpc, gossip] = [before?.grpc ?? (await freeAddress()), before?.gossip ?? (await freeAddress())];
   const own = [
     `--node.name=${name}`,
-    `--storage.path=${name}`,
+    ...(flags.some((flag) => flag.startsWith("--storage.path")) ? [] : [`--storage.path=${name}`]),
     `--grpc.listen-address=${grpc}`,
     `--cluster.listen-address=${gossip}`,
     `--web.route-prefix=${prefix || "/"}`,
   ];
-  return { ...(await start(name, KOIOS, [...own, ...flags], prefix)), grpc, gossip };
+  return { ...(await start(name, KOIOS, [...own, ...flags], prefix, before?.address)), grpc, gossip };
+}
+
+/** Writes OpenMetrics text as blocks of a sidecar into the bucket `name`, and its configuration to `name`.yml. */
+export function writeBlocks(name, text, labels) {
+  write(`${name}.txt`, text);
+  write(`${name}.yml`, `{type: FILESYSTEM, config: {directory: ${name}}}`);
+  execFileSync("promtool", ["tsdb", "create-blocks-from", "openmetrics", `${name}.txt`, name], { cwd: directory });
+  for (const id of fs.readdirSync(`${directory}/${name}`).filter((id) => id.length === 26)) {
+    const meta = JSON.parse(fs.readFileSync(`${directory}/${name}/${id}/meta.json`));
+    const thanos = { labels, downsample: { resolution: 0 }, source: "sidecar" };
+    write(`${name}/${id}/meta.json`, JSON.stringify({ ...meta, thanos }));
+  }
 }
 
 /** Writes the same blocks for Prometheus and into a bucket, and the older one for `archive`. Returns the bucket's flags. */
