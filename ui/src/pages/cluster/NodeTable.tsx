@@ -124,7 +124,14 @@ function Row({ node, remarks, graph }: RowProps) {
       </th>
       {node.noReport && node.load.ruleGroups === null ? (
         <td colSpan={COLUMNS.length + 1} className="absent">
-          No figures: {node.noReport}. It is {node.state} since <Time at={node.since} />.
+          No figures
+          {["dead", "left"].includes(node.state) && (
+            <>
+              {" "}
+              since <Time at={node.since} />
+            </>
+          )}
+          : {node.noReport}.
         </td>
       ) : (
         <>

@@ -31,7 +31,7 @@ export function TimePanel({ of, isChosen }: { of: Explanation; isChosen: boolean
       <p>
         <Badge tone={TONES[copies.cover]}>{copiesText(copies)}</Badge>{" "}
         {copies.nodes > 0 && (
-          <span className="dim">{copies.nodes > 1 ? `${copies.nodes} nodes hold` : "1 node holds"} this time</span>
+          <span className="dim">{copies.nodes > 1 ? `${copies.nodes} nodes have data` : "1 node has data"}</span>
         )}
       </p>
       {copies.cause && !warnings.length && (
