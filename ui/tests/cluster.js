@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import { after } from "node:test";
 import { MARKUP } from "./support/data.js";
-import { scenario } from "./support/scenario.js";
+import { scenario, servers } from "./support/scenario.js";
 import { startNode, until, write, writeBlocks } from "./support/servers.js";
 
 const [HOUR, DAY] = [3600, 86_400];
@@ -23,7 +23,7 @@ after(() => {
 async function start(name, settings = "", ...flags) {
   write(
     `${name}.yml`,
-    `global: {scrape_interval: 1s}
+    `scrape_configs: [{job_name: app, scrape_interval: 1s, static_configs: [{targets: ["${servers.addresses.app}"]}]}]
 koios:
   cluster: {gossip_interval: 200ms}
   compact: {include_thanos_blocks: true, lease: 1s, consistency_delay: 0s}
@@ -111,7 +111,9 @@ onCall("on call: the fullest node", async ({ page, open, click, sees, role, rows
       assert(Math.abs((await figure("disk")) - 100 * share(node)) <= 0.51);
       assert(Math.abs((await figure("memory")) / (node.load.memoryBytes / 2 ** 20) - 1) < 0.05);
       assert.equal(await figure("targets"), node.load.targets);
+      assert.equal(await figure("series"), node.load.series);
     }
+    assert.equal(all.filter((node) => node.load.targets === 1 && node.load.series > 0).length, 2);
     assert.equal(await role("region", "Fullest disk").getByRole("link").first().innerText(), shown[0]);
     return shown[0];
   });

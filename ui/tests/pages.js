@@ -186,9 +186,10 @@ scenario(
 
 scenario(
   "the cluster page without JavaScript and in a terminal",
-  async ({ open, sees }) => {
+  async ({ page, open }) => {
     await open("cluster");
-    await sees("served by n1");
+    // The search for texts leaves out what is in <noscript>.
+    assert.match(await page.locator("pre:visible").innerText(), /served by n1/);
     assert.match(await (await fetch(`${first.url}/`)).text(), /^zone .* n2 .* ready/m);
   },
   { javaScriptEnabled: false },

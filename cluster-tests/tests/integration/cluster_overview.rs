@@ -150,7 +150,7 @@ async fn the_page_of_a_node_says_why_an_actor_restarted_and_a_watch_goes_on() {
             let data = node.api().data(PATH, &[("node", "n0")]).await?;
             let mut actors = data["nodes"][0]["actors"].as_array().into_iter().flatten();
             actors
-                .find(|actor| actor["name"] == name && actor["lastError"].is_string())
+                .find(|actor| actor["name"] == name && actor["restarts"] != 0)
                 .cloned()
                 .ok_or(data.to_string())
         })

@@ -154,7 +154,7 @@ function DataTile({ of: { holdings } }: { of: Overview }) {
     : has("single")
       ? [has("covered") ? "partly 1 copy" : "1 copy", "warn" as const]
       : [has("covered") ? "complete" : "none yet"];
-  const age = rough(holdings.axis.end - Math.max(oldest, holdings.axis.start));
+  const age = rough(holdings.axis.end - (holdings.axis.isLogarithmic ? oldest : holdings.axis.start));
   return (
     <Tile title="Data" value={value} tone={tone}>
       {!starts.length
