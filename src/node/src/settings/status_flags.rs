@@ -21,9 +21,11 @@ use super::Settings;
 /// The `value_name`s of text flags that never contain a secret.
 const PUBLIC_VALUE_NAMES: &str =
     "ADDRESS FILE DIR FORMAT HEADER HOST:PORT LEVEL NAME NAME,... SELECTOR TENANT TIME VERSION";
+/// Further `value_name`s without secrets. `changed` shows such a value as it was typed.
+const PLAIN_VALUE_NAMES: &str = "ADDR BOOL DURATION HOST[:PORT] LABEL LIMITS N PATH REGEX ROLES SIZE ZONE";
 /// Text flags that are shown although their `value_name` is not public. The password of a URL is masked.
 const PUBLIC_FLAGS: &str =
-    "alert.relabel-config alertmanagers.url tenants.limits-help web.external-url web.page-title";
+    "alert.relabel-config alertmanagers.url label tenants.limits-help web.external-url web.page-title";
 /// The beginnings of the names of flags that are not listed at all.
 const UNLISTED: &str = "alert.query- endpoint-group endpoint.sd-config eval-interval grpc-client- index-cache-size labels. \
     max-time min-time no-query. query-frontend. query-range. query.cache- query.default-evaluation-interval query.limit \
@@ -48,15 +50,31 @@ pub fn from_command_line(command: &Command, matches: &ArgMatches) -> BTreeMap<St
 pub fn changed(command: &Command, matches: &ArgMatches) -> Vec<(String, String)> {
     let is_given = |arg: &&Arg| matches.value_source(arg.get_id().as_str()) > Some(ValueSource::DefaultValue);
     let given = command.get_arguments().filter(is_given).filter_map(|arg| Some((arg.get_long()?, arg)));
-    let value = |name, arg| public_value(name, arg, matches).unwrap_or_else(|| Secret::MASK.to_owned());
-    given.map(|(name, arg)| (name.to_owned(), value(name, arg))).collect()
+    let value = |name, arg| public_value(name, arg, matches).or_else(|| typed_value(name, arg, matches));
+    given
+        .map(|(name, arg)| (name.to_owned(), value(name, arg).unwrap_or_else(|| Secret::MASK.to_owned())))
+        .collect()
+}
+
+fn value_name(arg: &Arg) -> &str {
+    arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str())
+}
+
+fn is_public(name: &str, arg: &Arg) -> bool {
+    PUBLIC_VALUE_NAMES.split(' ').any(|public| public == value_name(arg))
+        || PUBLIC_FLAGS.split(' ').any(|public| public == name)
+}
+
+/// The value as the command line has it. `None` if it may be a secret.
+fn typed_value(name: &str, arg: &Arg, matches: &ArgMatches) -> Option<String> {
+    let is_plain = is_public(name, arg) || PLAIN_VALUE_NAMES.split(' ').any(|plain| plain == value_name(arg));
+    let values = matches.get_raw(arg.get_id().as_str()).filter(|_| is_plain)?;
+    Some(Vec::from_iter(values.map(|text| MaskedUrl::new(text.to_string_lossy()).to_string())).join(","))
 }
 
 /// The value as text, which is empty if the flag is not set. `None` if the value may be a secret.
 fn public_value(name: &str, arg: &Arg, matches: &ArgMatches) -> Option<String> {
-    let value_name = arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str());
-    let is_public = PUBLIC_VALUE_NAMES.split(' ').any(|public| public == value_name)
-        || PUBLIC_FLAGS.split(' ').any(|public| public == name);
+    let (value_name, is_public) = (value_name(arg), is_public(name, arg));
     let values = Values { matches, id: arg.get_id().as_str() };
     let text = || match value_name {
         "URL" => values.join(|url: &String| MaskedUrl::new(url).to_string()),
@@ -183,6 +201,22 @@ mod tests {
             Cli::command().get_matches_from(["koios", "--zone=b", "--objstore.config=secret_key: s"]);
         let given = BTreeMap::from_iter(changed(&Cli::command(), &matches));
         assert_eq!((given.len(), &*given["zone"], &*given["objstore.config"]), (2, "b", Secret::MASK));
+    }
+
+    #[test]
+    fn changed_flags_without_secrets_have_their_values() {
+        for (name, value) in [
+            ("label", "a=\"b\""),
+            ("query.replica-label", "replica"),
+            ("query.timeout", "1m"),
+            ("roles", "query,store"),
+            ("storage.tsdb.retention.size", "1GB"),
+            ("storage.tsdb.retention.time", "3d"),
+            ("web.route-prefix", "/p"),
+        ] {
+            let matches = Cli::command().get_matches_from(["koios", &format!("--{name}={value}")]);
+            assert_eq!(changed(&Cli::command(), &matches), [(name.to_owned(), value.to_owned())]);
+        }
     }
 
     #[test]
