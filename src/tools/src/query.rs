@@ -56,7 +56,7 @@ enum QueryCommand {
     #[command(override_usage = "koios query instant [OPTIONS] [URL] <EXPR>")]
     Instant {
         /// Evaluation time: a duration before now like 1h, RFC 3339, or seconds. Default: now.
-        #[arg(long, value_parser = time, allow_hyphen_values = true)]
+        #[arg(long, value_parser = time_or_now, allow_hyphen_values = true)]
         time: Option<i64>,
         /// PromQL.
         #[arg(value_name = "EXPR", required = true)]
@@ -112,6 +112,11 @@ struct FilterArgs {
     selectors: Vec<String>,
     #[command(flatten)]
     times: TimeArgs,
+}
+
+/// Scripts for version 0.1.0 may pass an empty variable, which the API takes for now.
+fn time_or_now(text: &str) -> Result<i64, String> {
+    time(if text.is_empty() { "now" } else { text })
 }
 
 impl FilterArgs {
