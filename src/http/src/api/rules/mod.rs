@@ -70,10 +70,13 @@ pub async fn rules(state: web::Data<ApiState>, params: Params) -> Result<HttpRes
             .await?;
     groups.retain(|group| group["rules"][0].is_object());
     let rules = groups.iter_mut().flat_map(|group| each(&mut group["rules"]));
-    rules
-        .filter_map(|rule| rule.get_mut("alerts"))
-        .filter(|_| excludes)
-        .for_each(|alerts| *alerts = Value::Null);
+    for rule in rules.filter_map(Value::as_object_mut) {
+        // A node of version 0.1.0 leaves out the empty labels of a recording rule.
+        rule.entry("labels").or_insert_with(|| json!({}));
+        if let Some(alerts) = rule.get_mut("alerts").filter(|_| excludes) {
+            *alerts = Value::Null;
+        }
+    }
     Ok(success(&page(groups, &params)?.to_string(), notes))
 }
 
