@@ -39,6 +39,27 @@ async fn a_ruler_asks_the_query_api_that_answers_and_stores_the_results() {
 }
 
 #[tokio::test]
+async fn a_ruler_sends_its_results_also_in_a_cluster_without_a_configuration() {
+    let root = scratch();
+    fs::write(
+        root.path().join("a.rules"),
+        "groups: [{name: g, rules: [{record: answer, expr: vector(42)}]}]",
+    )
+    .unwrap();
+    let [first, receiver] = ["first", "receiver"].map(|name| NodeSpec::new(name, root.path()));
+    let url = format!("http://{}/api/v1/write", receiver.http());
+    let queue = format!("{{url: '{url}', queue_config: {{batch_send_deadline: 100ms}}}}");
+    let ruler = NodeSpec::new("ruler", root.path())
+        .in_place_of("rule")
+        .join(&first)
+        .arg(format!("--remote-write.config=remote_write: [{queue}]"))
+        .arg("--rule-file=*.rules")
+        .arg("--eval-interval=1s");
+    let (_first, receiver, _ruler) = tokio::join!(started(first), started(receiver), started(ruler));
+    until_equal(42.0, async || receiver.api().number("answer", now()).await).await;
+}
+
+#[tokio::test]
 async fn a_compactor_applies_retention_to_the_blocks_that_its_selector_keeps() {
     let root = scratch();
     let run = |words: &str, bucket: &str, flags: &[&str]| {

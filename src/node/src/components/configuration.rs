@@ -156,7 +156,10 @@ impl ConfigurableNode for ConfiguredComponents {
     }
 
     async fn scrape_own_nodes(&self) -> Result<(), ApplyError> {
-        self.queues.apply(&Config::default());
+        // The queues of flags stay.
+        let mut config = Config::default();
+        self.args.overrides.apply(&mut config)?;
+        self.queues.apply(&config);
         self.apply_jobs(jobs::built_in(self.args.replaces_thanos)).await
     }
 }
