@@ -4,7 +4,7 @@
 //! they have little data, and shrink when they have much or the server refuses them.
 
 use koios_model::timestamp::rfc3339;
-use koios_remote::import::TIME_MS_MIN;
+use koios_remote::import::{AHEAD_MS_MAX, TIME_MS_MIN};
 
 use crate::checkpoint::{Checkpoint, State};
 use crate::server::Retries;
@@ -76,7 +76,8 @@ impl ServerCopy<'_> {
     /// Copies what the checkpoint does not have yet.
     pub async fn run(&self, sink: &mut impl Sink, checkpoint: &mut Checkpoint) -> Result {
         let Self { source, selection, reporter, span_ms, .. } = *self;
-        let end = selection.range().1.min(self.now_ms);
+        // A server may have samples that are a little ahead of the clock.
+        let end = selection.end.as_ref().map_or(self.now_ms, |end| end.ms.min(self.now_ms + AHEAD_MS_MAX));
         checkpoint.announce(reporter);
         let (start, mut next) = match checkpoint.state.done {
             Some(done) => done,

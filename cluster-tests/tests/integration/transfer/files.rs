@@ -127,6 +127,18 @@ async fn samples_beside_those_of_the_head_survive_a_kill_and_compaction() {
 }
 
 #[tokio::test]
+async fn an_export_reaches_an_end_that_is_ahead_of_the_clock() {
+    let root = scratch();
+    let (node, ahead) = (spec("n", root.path(), "").start(), now() as i64 + 300);
+    node.ready().await;
+    let (line, url) = (format!("m{{s=\"0\"}} 1 {ahead}.000"), node.spec.http());
+    fs::write(root.path().join("m.om"), format!("{line}\n# EOF\n")).unwrap();
+    run(root.path(), &format!("import m.om --url={url}"), 0);
+    let exported = run(root.path(), &format!("export --url={url} --match=m --end=2200-01-01"), 0);
+    assert_eq!(sample_lines(&exported), [line.as_str()]);
+}
+
+#[tokio::test]
 async fn an_export_begins_with_the_oldest_sample_also_before_1970() {
     let root = scratch();
     let node = spec("n", root.path(), "").arg("--storage.tsdb.retention.time=200y").start();
