@@ -59,6 +59,14 @@ async fn pushed_and_forwarded_series_are_relabelled_and_stored() {
 }
 
 #[tokio::test]
+async fn the_port_for_writes_has_no_route_prefix() {
+    let root = scratch();
+    let (spec, writes) = receive(NodeSpec::new("n", root.path()).arg("--web.route-prefix=/below"));
+    let (_node, request) = (spec.start(), Push::v1(vec![named("a", &[(ms(), 1.0)])]));
+    until_equal(204, async || Ok(request.clone().to(writes).await?.status)).await;
+}
+
+#[tokio::test]
 async fn a_router_names_the_tenant() {
     let root = scratch();
     let node = started(receive(NodeSpec::new("n", root.path()).arg("--tenants.enabled")).0).await;

@@ -18,7 +18,7 @@ use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use koios_http::api::remote_write::only_writes;
 use koios_http::raw_urls::{RawUrlStream, restore_query};
-use koios_http::route_prefix::strip_prefix;
+use koios_http::route_prefix::{RoutePrefix, strip_prefix};
 use koios_http::routes::AllowedOrigins;
 use koios_http::{ApiState, NodeApi, request_metrics};
 use tokio::net::TcpStream;
@@ -62,7 +62,9 @@ pub fn start(
     let shutdown = server.graceful_shutdown_signal();
     // What `actix_web::HttpServer` builds, which cannot wrap its sockets.
     let service = move |is_write_port: bool| {
-        let (prefix, shutdown) = (prefix.clone(), shutdown.clone());
+        // As in Thanos, the paths of the port for writes have no prefix.
+        let prefix = if is_write_port { RoutePrefix::default() } else { prefix.clone() };
+        let shutdown = shutdown.clone();
         let stopping = move || {
             let shutdown = shutdown.clone();
             async move { shutdown.notified().await }.boxed_local()
