@@ -101,18 +101,19 @@ fn load_row(name: &str, node: &NodeDetails) -> Vec<String> {
         Some(StopVerdict::No) => "no",
         None => UNKNOWN,
     };
+    // What calls for action comes first, because a narrow window cuts the line.
     vec![
         name.to_owned(),
+        may_stop.to_owned(),
+        disk.unwrap_or(UNKNOWN.to_owned()),
+        full_in.unwrap_or(UNKNOWN.to_owned()),
+        with_graph(share(load.used_cores, load.cores), &graphs.used_cores),
+        bytes(load.memory_bytes),
         with_graph(count(load.series), &graphs.series),
         with_graph(count(load.samples_per_second), &graphs.samples_per_second),
         count(load.targets),
         count(load.rule_groups),
         count(load.queries_per_second),
-        with_graph(share(load.used_cores, load.cores), &graphs.used_cores),
-        bytes(load.memory_bytes),
-        disk.unwrap_or(UNKNOWN.to_owned()),
-        full_in.unwrap_or(UNKNOWN.to_owned()),
-        may_stop.to_owned(),
     ]
 }
 
@@ -236,7 +237,7 @@ impl Overview {
     pub fn load_text<'a>(&self, names: impl Iterator<Item = &'a str>) -> String {
         let nodes = Vec::from_iter(names.filter_map(|name| Some((name, self.nodes.get(name)?))));
         let mut rows = vec![titles(
-            "node|series|samples/s|targets|rule groups|queries/s|cpu|memory|disk|full in|may stop",
+            "node|may stop|disk|full in|cpu|memory|series|samples/s|targets|rule groups|queries/s",
         )];
         rows.extend(nodes.iter().map(|(name, node)| load_row(name, node)));
         let mut reasons: Vec<(&String, Vec<&str>)> = Vec::new();

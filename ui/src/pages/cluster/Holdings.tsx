@@ -31,7 +31,12 @@ const resolutionText = (ms: number) => (ms ? formatDuration(ms / 1000) : "raw");
 /** What a span is, for the legend. */
 function spanText({ kind, resolution }: Span) {
   const blocks = resolution ? `blocks at ${resolutionText(resolution)}` : "raw blocks";
-  const others = { head: "head", loaded: "pale: loaded from the bucket", away: "node is away", unknown: "no details" };
+  const others = {
+    head: "head",
+    loaded: "pale: loaded from the bucket",
+    away: "may be on a node that is away",
+    unknown: "no details",
+  };
   return kind === "blocks" ? blocks : others[kind];
 }
 
