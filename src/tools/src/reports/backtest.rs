@@ -8,7 +8,7 @@ use koios_model::duration::format_duration;
 use koios_model::timestamp::rfc3339;
 use serde_json::{Value, json};
 
-use super::{duration, fetch, list, milliseconds, print, table};
+use super::{duration, fetch, list, milliseconds, print, printable_lines, table};
 use crate::ToolResult;
 use crate::client::ClientArgs;
 use crate::rule_backfill::past_time;
@@ -109,12 +109,11 @@ fn time(seconds: &Value, otherwise: &str) -> String {
 }
 
 fn text(data: &Value) -> String {
-    let (first, name) = (&data["variants"][0], data["name"].as_str().unwrap_or_default());
+    let first = &data["variants"][0];
+    let [name, query] =
+        [&data["name"], &first["query"]].map(|text| printable_lines(text.as_str().unwrap_or_default()));
     let (start, end, step) = (time(&data["start"], ""), time(&data["end"], ""), duration(&data["step"]));
-    let mut text = format!(
-        "{name}: {}\nevaluated every {step} from {start} to {end}\n\n",
-        first["query"].as_str().unwrap_or_default()
-    );
+    let mut text = format!("{name}: {query}\nevaluated every {step} from {start} to {end}\n\n");
     let variant = |v: &Value| {
         [
             v["threshold"].as_f64().map_or("-".to_owned(), |threshold| threshold.to_string()),
@@ -147,5 +146,20 @@ fn text(data: &Value) -> String {
             first["firingCount"],
             table(["FIRED", "RESOLVED", "LABELS"], list(&first["firings"]).map(firing))
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_cannot_command_the_terminal() {
+        let data = json!({ "name": "A\u{1b}[2J", "variants": [{ "query": "a{b=\"\u{7}\"}\n\t> 1\n" }] });
+        assert!(
+            text(&data).starts_with("A\\u{1b}[2J: a{b=\"\\u{7}\"}\n    > 1\nevaluated"),
+            "{}",
+            text(&data)
+        );
     }
 }

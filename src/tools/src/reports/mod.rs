@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::ToolResult;
 use crate::client::ClientArgs;
+use crate::output::printable;
 use crate::progress::Progress;
 
 /// Longer than the timeout of queries, so that the node's own error arrives.
@@ -25,10 +26,17 @@ async fn fetch(client: &ClientArgs, url: &str, path: &str, params: &[(&str, Stri
     if response["status"] != "success" {
         let other =
             format!("{path} has status {status}. Give --url the HTTP address of a node of this version");
-        return Err(response["error"].as_str().unwrap_or(&other).into());
+        return Err(printable_lines(response["error"].as_str().unwrap_or(&other)).into());
     }
-    list(&response["warnings"]).filter_map(Value::as_str).for_each(|warning| eprintln!("warning: {warning}"));
+    list(&response["warnings"])
+        .filter_map(Value::as_str)
+        .for_each(|warning| eprintln!("warning: {}", printable(warning)));
     Ok(response["data"].take())
+}
+
+/// A text of several lines, such as an expression, without the control characters that a terminal would execute.
+fn printable_lines(text: &str) -> String {
+    Vec::from_iter(text.lines().map(|line| printable(&line.replace('\t', "    ")))).join("\n")
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
