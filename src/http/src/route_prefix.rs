@@ -71,8 +71,10 @@ impl RoutePrefix {
         if !is_root && clean.len() > 1 && clean.ends_with('/') {
             clean.pop();
             // Links on pages are relative to the path without the slash.
-            let is_page =
-                |p: &str| p.starts_with('/') && !p.starts_with("/api/") && ruler_path(p, false).is_none();
+            let is_data = |p: &str| {
+                p.starts_with("/api/") || p.starts_with("/debug/") || ruler_path(p, false).is_some()
+            };
+            let is_page = |p: &str| p.starts_with('/') && !is_data(p);
             if clean.strip_prefix(&self.path).is_some_and(is_page) {
                 return Route::Redirect(format!("{}{}", self.external, &clean[self.path.len()..]));
             }
@@ -179,6 +181,7 @@ mod tests {
         assert_eq!(plain.route("/"), path("/"));
         assert_eq!(plain.route("//api/v1//query/"), path("/api/v1/query"));
         assert_eq!(plain.route("/cluster/"), Route::Redirect("/cluster".into()));
+        assert_eq!(plain.route("/debug/pprof/"), path("/debug/pprof"));
         let prefix = RoutePrefix::new(Some("/prom"), None);
         assert_eq!(prefix.route("/prom/api/v1/query"), path("/api/v1/query"));
         assert_eq!(prefix.route("/prom/"), path("/"));
