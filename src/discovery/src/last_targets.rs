@@ -49,6 +49,7 @@ impl<'a> LastTargets<'a> {
         // The same failures give the same message, whatever their order.
         let problem = failures.iter().min().map(|first| match failures.len() - 1 {
             0 => first.clone(),
+            1 => format!("{first} (1 more request has failed)"),
             more => format!("{first} ({more} more requests have failed)"),
         });
         match problem {
