@@ -12,7 +12,8 @@ use super::page::{Page, Row, code, markdown, table};
 use crate::tidy_structure::product_sources;
 
 /// Beginnings of texts in the sources that look like environment variables, and that a release build does not read.
-const NOT_VARIABLES: [&str; 11] = [
+const NOT_VARIABLES: [&str; 12] = [
+    "ONE_TO_ONE_NAT",
     "ALERTS_",
     "CARGO_",
     "KOIOS_ADOPT_",
