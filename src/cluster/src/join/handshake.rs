@@ -261,7 +261,8 @@ pub async fn handshake(
         exchange(stream, HandshakeRequest::signed(caller, &nonce, keys)),
     )
     .await
-    .map_err(|_| stranger("it does not respond"))?
+    // A node that is paused or overloaded accepts connections too, and may answer later.
+    .map_err(|_| connect("it accepts the connection, but does not respond within 3s".into()))?
     .map_err(|e| stranger(&e.to_string()))?;
     let answer: HandshakeResponse =
         serde_json::from_str(&line).map_err(|_| stranger("it uses another protocol"))?;
@@ -407,6 +408,13 @@ mod tests {
         ];
         let lengths = lines.map(|line| line.unwrap().len());
         assert!(lengths.iter().all(|l| *l < LINE_BYTES_MAX as usize), "{lengths:?}");
+    }
+
+    #[tokio::test]
+    async fn a_silent_seed_is_tried_again() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let keys = KeyRing::new("prod", &[]);
+        assert!(handshake(listener.local_addr().unwrap(), "s", &me(), &keys).await.unwrap_err().may_heal());
     }
 
     #[tokio::test]
