@@ -1,7 +1,7 @@
 //! Writes all YAML that Koios gives to other programs and to its peers.
 //!
-//! Invariant: readers of YAML 1.1, such as those of Go, get back the same texts as readers of 1.2. So a text is either one
-//! plain word or one line in double quotes. Block scalars are never written, because readers disagree about them.
+//! Invariant: readers of YAML 1.1, such as those of Go, get back the same texts as readers of 1.2. So a text is one
+//! line, in double quotes unless it is simple. Block scalars are never written, because readers disagree about them.
 
 use serde_json::Value;
 
@@ -25,7 +25,9 @@ pub fn to_yaml(value: &Value) -> String {
 fn kind_of(value: &Value) -> YamlKind {
     match value {
         Value::Null => YamlKind::Null,
-        Value::String(text) => YamlKind::Scalar { text: text.clone(), plain: is_word(text) },
+        Value::String(text) => {
+            YamlKind::Scalar { text: text.clone(), plain: is_word(text) || is_phrase(text) }
+        }
         Value::Bool(_) | Value::Number(_) => YamlKind::Scalar { text: value.to_string(), plain: true },
         Value::Array(items) => YamlKind::Seq(items.iter().map(|item| kind_of(item).into()).collect()),
         Value::Object(fields) => {
@@ -52,7 +54,7 @@ pub(crate) fn map_text(entries: &[YamlEntry]) -> String {
 /// The YAML of one field of a mapping.
 pub(crate) fn field_text(key: &str, value: &YamlNode, indent: usize) -> String {
     let mut out = " ".repeat(indent);
-    write_map(&mut out, &[entry(key, value.kind.clone())], indent);
+    write_map(&mut out, &[YamlEntry { value: value.clone(), ..entry(key, YamlKind::Null) }], indent);
     out
 }
 
@@ -96,6 +98,10 @@ fn write_seq(out: &mut String, items: &[YamlNode], indent: usize) {
 
 fn write_leaf(out: &mut String, node: &YamlNode) {
     match &node.kind {
+        // Not for texts from files, which all versions must write alike.
+        YamlKind::Scalar { text, plain: true } if node.span.line == 0 && is_phrase(text) => {
+            out.push_str(text)
+        }
         YamlKind::Scalar { text, plain } => write_text(out, text, *plain),
         YamlKind::Null => out.push_str("null"),
         YamlKind::Seq(_) => out.push_str("[]"),
@@ -124,6 +130,18 @@ pub(crate) fn is_word(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
     let special = ["true", "false", "yes", "no", "on", "off", "y", "n", "null"];
     word && !special.contains(&text.to_ascii_lowercase().as_str())
+}
+
+/// Whether a text is a duration, or an expression of more than a word, that YAML reads as a string without quotes.
+fn is_phrase(text: &str) -> bool {
+    let is_duration = text.starts_with(|c: char| c.is_ascii_digit())
+        && text.ends_with(|c: char| c.is_ascii_alphabetic())
+        && text.bytes().all(|b| b.is_ascii_digit() || b"smhdwy".contains(&b));
+    let is_expression = text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.bytes().all(|b| b == b' ' || b.is_ascii_graphic())
+        && !text.bytes().all(|b| b.is_ascii_alphabetic())
+        && !(text.contains(": ") || text.contains(" #") || text.ends_with([':', ' ']));
+    is_duration || is_expression
 }
 
 /// A `plain` text may be a number or a boolean, which quotes would make a string.
@@ -164,12 +182,15 @@ mod tests {
     use crate::reader::yaml::parse;
 
     #[test]
-    fn only_words_and_numbers_have_no_quotes() {
+    fn only_simple_texts_and_numbers_have_no_quotes() {
         let value = json!({"a-b": ["a-b", "true", "1m30s", "x: y", -1, true, null, [], {}, [[1]]], "200": {"n": "\t"}});
-        let want = "a-b:\n- a-b\n- \"true\"\n- \"1m30s\"\n- \"x: y\"\n- -1\n- true\n- null\n- []\n- {}\n- \n  - \n    - 1\n\
+        let want = "a-b:\n- a-b\n- \"true\"\n- 1m30s\n- \"x: y\"\n- -1\n- true\n- null\n- []\n- {}\n- \n  - \n    - 1\n\
                     \"200\":\n  \"n\": \"\\t\"\n";
         assert_eq!(to_yaml(&value), want);
         assert_eq!(to_yaml(&json!({})), "{}\n");
+        let phrases = json!(["a:b", "sum(a{b=\"c\"}) > 1", "a #b", "a:", "a ", "1e3", "1:30"]);
+        let want = "- a:b\n- sum(a{b=\"c\"}) > 1\n- \"a #b\"\n- \"a:\"\n- \"a \"\n- \"1e3\"\n- \"1:30\"\n";
+        assert_eq!(to_yaml(&phrases), want);
     }
 
     #[test]

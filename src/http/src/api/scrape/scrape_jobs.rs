@@ -58,7 +58,8 @@ fn job_yaml(config: &str, name: &str) -> Option<String> {
     let lines: Vec<&str> =
         section.take_while(|line| line.starts_with("- ") || line.starts_with("  ")).collect();
     let escaped = koios_config::to_yaml(&json!({ "job_name": name }));
-    let names = [format!("job_name: {name}"), format!("job_name: \"{name}\""), escaped.trim_end().to_owned()];
+    let names =
+        [format!("job_name: {name}"), format!("job_name: {}", json!(name)), escaped.trim_end().to_owned()];
     let mut jobs = lines.chunk_by(|_, next| !next.starts_with('-'));
     let job = jobs.find(|job| job.iter().any(|line| names.iter().any(|name| *name == line[2..])))?;
     Some(job.iter().flat_map(|line| [&line[2..], "\n"]).collect())
