@@ -10,13 +10,13 @@ pub struct LogRequest {
     pub(crate) queue: u64,
     /// The node keeps it, unless it has a newer one.
     pub(crate) progress: Option<Progress>,
-    pub(crate) wanted: Wanted,
+    pub(crate) wanted: LogContent,
 }
 
 /// The data that a reply is to have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Wanted {
+pub(crate) enum LogContent {
     Nothing,
     /// The batches from the cursor on: no more once the data has this many bytes.
     Unsent {

@@ -17,7 +17,7 @@ use koios_telemetry::{Counter, Gauge, MetricWriter};
 use koios_tsdb::{AppendResult, HeadValue, SampleEntry, SeriesRef};
 use parking_lot::Mutex;
 
-use crate::messages::{LogReply, LogRequest, Wanted};
+use crate::messages::{LogContent, LogReply, LogRequest};
 use crate::records::{self, SHARD_BITS};
 use crate::{Process, Progress, TimeRange};
 use recent::RecentBatches;
@@ -165,12 +165,12 @@ impl ArrivalLog {
         if let Some(progress) = progress {
             self.is_on.store(true, Ordering::SeqCst);
             reply.newer = recent.accept(queue, progress, self.has_samples.load(Ordering::SeqCst));
-        } else if matches!(wanted, Wanted::Nothing) {
+        } else if matches!(wanted, LogContent::Nothing) {
             reply.newer = recent.progress(queue).cloned();
         }
         let batches = match wanted {
-            Wanted::Unsent { bytes } => recent.read(queue, None, bytes, &mut reply),
-            Wanted::Sent { from, bytes } => recent.read(queue, Some(from), bytes, &mut reply),
+            LogContent::Unsent { bytes } => recent.read(queue, None, bytes, &mut reply),
+            LogContent::Sent { from, bytes } => recent.read(queue, Some(from), bytes, &mut reply),
             _ => Vec::new(),
         };
         drop(recent);
@@ -179,19 +179,19 @@ impl ArrivalLog {
             records::put_batch(&mut data, now_ns.saturating_sub(batch.arrived_ns) / 1_000_000, &batch.bytes);
         }
         match wanted {
-            Wanted::Labels { references } => references.into_iter().for_each(|reference| {
+            LogContent::Labels { references } => references.into_iter().for_each(|reference| {
                 records::put_series(
                     &mut data,
                     head.series(reference as u16, SeriesRef(reference >> SHARD_BITS)),
                 );
             }),
-            Wanted::Exemplars(times) => data = records::encode_exemplars(&head.exemplars(times)),
-            Wanted::Metadata => {
+            LogContent::Exemplars(times) => data = records::encode_exemplars(&head.exemplars(times)),
+            LogContent::Metadata => {
                 head.metadata()
                     .iter()
                     .for_each(|(family, entry)| records::put_metadata(&mut data, family, entry));
             }
-            Wanted::Nothing | Wanted::Unsent { .. } | Wanted::Sent { .. } => {}
+            LogContent::Nothing | LogContent::Unsent { .. } | LogContent::Sent { .. } => {}
         }
         (reply, data)
     }

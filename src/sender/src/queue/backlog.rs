@@ -13,7 +13,7 @@ use koios_model::timestamp::rfc3339;
 use super::series_table::NO_SERIES;
 use super::session::Replaced;
 use super::{SelectError, Session, StoredSelect, StoredSeries, compute};
-use crate::messages::Wanted;
+use crate::messages::LogContent;
 use crate::progress::Window;
 use crate::records::{self, EncodedHistogram, Record, Sample};
 use crate::{TimeRange, Trouble};
@@ -102,7 +102,7 @@ impl Session {
     /// Where the select for a window begins. Samples that have arrived since the backlog was made may be older than the
     /// window, and the window may have the next samples of their series.
     async fn first_unread(&self, window: Window) -> Result<i64, Replaced> {
-        let (replies, _) = self.ask_all(Wanted::Unsent { bytes: 0 }).await?;
+        let (replies, _) = self.ask_all(LogContent::Unsent { bytes: 0 }).await?;
         let unread = replies.iter().flat_map(|(_, reply, _)| reply.times.iter().chain(reply.lost.iter()));
         let oldest = window.range.0.saturating_sub(if window.shards < SHARDS_MAX { WINDOW_MS.1 } else { 0 });
         Ok(unread
@@ -217,7 +217,7 @@ impl Session {
         if !self.queue.config.send_exemplars {
             return;
         }
-        for batch in self.collect(Wanted::Exemplars(times)).await {
+        for batch in self.collect(LogContent::Exemplars(times)).await {
             compute(batch.len() / 100, || {
                 records::decode_batch(&batch, |record| {
                     if let Record::Exemplar(series, exemplar) = record {

@@ -10,7 +10,7 @@ use hashbrown::HashSet;
 use super::series_table::NO_SERIES;
 use super::session::{NodeReply, Replaced};
 use super::{Session, compute};
-use crate::messages::{LogRequest, Wanted};
+use crate::messages::{LogContent, LogRequest};
 use crate::progress::Cursor;
 use crate::records::{self, Record, Sample};
 
@@ -49,7 +49,7 @@ impl Session {
 
     pub(super) async fn send_logs(&mut self) -> Result<Duration, Replaced> {
         let now_ms = self.queue.clock.now_ms();
-        let (pages, lacks_log) = self.ask_all(Wanted::Unsent { bytes: self.page_bytes() }).await?;
+        let (pages, lacks_log) = self.ask_all(LogContent::Unsent { bytes: self.page_bytes() }).await?;
         self.lost.extend(pages.iter().flat_map(|(_, reply, _)| reply.lost.iter()));
         if lacks_log {
             self.lost
@@ -111,7 +111,7 @@ impl Session {
         for node in self.answering() {
             let mut from = 0;
             while let Ok((reply, data)) =
-                self.cluster.ask(&node, &self.request(Wanted::Sent { from, bytes })).await
+                self.cluster.ask(&node, &self.request(LogContent::Sent { from, bytes })).await
             {
                 if reply.newer.is_some() {
                     return Err(Replaced);
@@ -174,7 +174,7 @@ impl Session {
         let mut seen = HashSet::new();
         let references = Vec::from_iter(unknown.iter().map(|(_, r)| *r).filter(|r| seen.insert(*r)));
         for references in references.chunks(LABELS_MAX) {
-            let wanted = Wanted::Labels { references: references.to_vec() };
+            let wanted = LogContent::Labels { references: references.to_vec() };
             let asked =
                 self.cluster.ask(node, &LogRequest { queue: self.queue.id, progress: None, wanted }).await;
             let (_, data) =

@@ -7,7 +7,7 @@ use koios_model::metadata::MetricMetadata;
 use koios_tenant::names::split_name;
 
 use super::{Queue, Session};
-use crate::messages::Wanted;
+use crate::messages::LogContent;
 use crate::records;
 
 /// Endings that the series of a family add to its name.
@@ -38,7 +38,7 @@ impl FamilyMetadata {
 impl Session {
     async fn fetch_metadata(&mut self) {
         let (mut families, tenant) = (HashMap::new(), self.queue.tenant.as_deref());
-        for data in self.collect(Wanted::Metadata).await {
+        for data in self.collect(LogContent::Metadata).await {
             let mut input = &data[..];
             while let Some((stored, metadata)) = records::get_metadata(&mut input) {
                 let (owner, family) = split_name(stored);

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use super::backlog::BacklogReader;
 use super::series_table::SeriesTable;
 use super::{Cluster, FamilyMetadata, NoReply, Queue, compute};
-use crate::messages::{LogReply, LogRequest, Wanted};
+use crate::messages::{LogContent, LogReply, LogRequest};
 use crate::records::Sample;
 use crate::request::Delivery;
 use crate::{Process, Progress, TimeRanges};
@@ -46,7 +46,7 @@ impl Session {
     pub async fn begin(queue: Arc<Queue>, cluster: Arc<dyn Cluster>, me: &Process) -> Option<Self> {
         // Also nodes that seem to be down: this one may have been paused.
         let nodes = Vec::from_iter(cluster.nodes().into_iter().map(|(name, _)| name));
-        let inquiry = LogRequest { queue: queue.id, progress: None, wanted: Wanted::Nothing };
+        let inquiry = LogRequest { queue: queue.id, progress: None, wanted: LogContent::Nothing };
         let (replies, _) = ask(&*cluster, nodes, &inquiry).await;
         let known = replies.iter().filter_map(|(_, reply, _)| reply.newer.as_ref());
         let newest = known.reduce(|a, b| if b.is_newer_than(a) { b } else { a }).cloned();
@@ -71,7 +71,7 @@ impl Session {
             metadata: FamilyMetadata::new(&queue),
             queue,
         };
-        session.ask_all(Wanted::Nothing).await.ok()?;
+        session.ask_all(LogContent::Nothing).await.ok()?;
         session.read_sent().await.ok()?;
         Some(session)
     }
@@ -89,7 +89,7 @@ impl Session {
         self.progress.held.extend(self.lost.iter());
         if self.progress != before {
             self.progress.step += 1;
-            self.ask_all(Wanted::Nothing).await.ok()?;
+            self.ask_all(LogContent::Nothing).await.ok()?;
         }
         self.send_metadata().await;
         Some(pause)
@@ -106,12 +106,12 @@ impl Session {
         selection.in_order.len()
     }
 
-    pub(super) fn request(&self, wanted: Wanted) -> LogRequest {
+    pub(super) fn request(&self, wanted: LogContent) -> LogRequest {
         LogRequest { queue: self.queue.id, progress: Some(self.progress.clone()), wanted }
     }
 
     /// Gives the progress to the nodes that can answer. Returns their replies, and whether one has no log.
-    pub(super) async fn ask_all(&self, wanted: Wanted) -> Result<(Vec<NodeReply>, bool), Replaced> {
+    pub(super) async fn ask_all(&self, wanted: LogContent) -> Result<(Vec<NodeReply>, bool), Replaced> {
         let (replies, lacks_log) = ask(&*self.cluster, self.answering(), &self.request(wanted)).await;
         if replies.iter().any(|(_, reply, _)| reply.newer.is_some()) {
             return Err(Replaced);
@@ -120,7 +120,7 @@ impl Session {
     }
 
     /// The data of the nodes that answer a request that concerns no log.
-    pub(super) async fn collect(&self, wanted: Wanted) -> Vec<Vec<u8>> {
+    pub(super) async fn collect(&self, wanted: LogContent) -> Vec<Vec<u8>> {
         let request = LogRequest { queue: self.queue.id, progress: None, wanted };
         let (replies, _) = ask(&*self.cluster, self.answering(), &request).await;
         replies.into_iter().map(|(_, _, data)| data).collect()

@@ -12,7 +12,7 @@ use super::compaction::{CompactionGroup, GroupState};
 use super::events::{Event, EventLevel};
 use super::report::StopVerdict;
 use super::spans::{Axis, Span, SpanKind};
-use super::timeline::{self, Copies, Lane, TimeExplanation};
+use super::timeline::{self, CopiedRange, Lane, TimeExplanation};
 use super::{NodeDetails, Overview};
 use crate::CoverageLevel;
 
@@ -164,7 +164,7 @@ fn lane(lane: &Lane, axis: Axis) -> String {
     axis.columns(COLUMNS).map(|times| column(times).map_or('·', |(_, glyph)| glyph)).collect()
 }
 
-fn copies_row(copies: &[Copies], axis: Axis) -> String {
+fn copies_row(copies: &[CopiedRange], axis: Axis) -> String {
     let glyphs = [
         (CoverageLevel::Missing.as_str(), '✖'),
         (CoverageLevel::SingleCopy.as_str(), '1'),

@@ -54,7 +54,7 @@ pub struct Lane {
 /// A time range in which the copies do not change.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Copies {
+pub struct CopiedRange {
     /// First millisecond.
     pub from: i64,
     /// First millisecond after it.
@@ -96,7 +96,7 @@ pub struct TimeExplanation {
     /// The nodes that a query would ask, without those that have nothing of this time.
     pub answerers: Vec<Answerer>,
     /// The copies at this time.
-    pub copies: Copies,
+    pub copies: CopiedRange,
     /// The warnings that the result would have.
     pub warnings: Vec<String>,
     /// Events near this time on the axis, newest first.
@@ -111,7 +111,7 @@ pub struct Timeline {
     /// Shared buckets, and then the nodes by zone and name.
     pub lanes: Vec<Lane>,
     /// The whole axis, in time order.
-    pub copies: Vec<Copies>,
+    pub copies: Vec<CopiedRange>,
     /// In time order.
     pub marks: Vec<EventMark>,
     /// The time of the request.
@@ -142,7 +142,7 @@ impl Timeline {
         let weak = uncovered(input, (axis.start, end.min(input.now_ms)));
         let mut copies = Vec::from_iter(axis.columns(COLUMNS).map(|column| copies(&lanes, &weak, column)));
         copies.dedup_by(|next, last| {
-            let is_same = Copies { from: last.from, until: last.until, ..next.clone() } == *last;
+            let is_same = CopiedRange { from: last.from, until: last.until, ..next.clone() } == *last;
             last.until = if is_same { next.until } else { last.until };
             is_same
         });
@@ -187,7 +187,7 @@ fn gossiped(m: &Member, input: &StatusInput<'_>) -> Option<Span> {
     })
 }
 
-fn copies(lanes: &[Lane], weak: &[UncoveredRange], (from, until): (i64, i64)) -> Copies {
+fn copies(lanes: &[Lane], weak: &[UncoveredRange], (from, until): (i64, i64)) -> CopiedRange {
     let has = |lane: &Lane, kinds: &[SpanKind]| {
         lane.spans.iter().any(|span| kinds.contains(&span.kind) && span.overlaps(from, until))
     };
@@ -208,7 +208,7 @@ fn copies(lanes: &[Lane], weak: &[UncoveredRange], (from, until): (i64, i64)) ->
         || nodes == 0
         || lanes.iter().any(|lane| has(lane, &[SpanKind::Head, SpanKind::Blocks]));
     let (cover, cause) = if is_known { (cover.as_str(), cause) } else { (UNKNOWN, None) };
-    Copies { from, until, cover, in_bucket, nodes, cause }
+    CopiedRange { from, until, cover, in_bucket, nodes, cause }
 }
 
 fn marks(events: &[&Event], axis: Axis) -> Vec<EventMark> {
