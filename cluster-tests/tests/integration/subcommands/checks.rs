@@ -101,7 +101,7 @@ fn the_wait_for_a_node_prints_one_line() {
     let waiting = shell(dir.path(), &format!("{line} --wait=2m >out 2>&1")).spawn();
     let _node = spec.start();
     assert!(waiting.unwrap().wait().unwrap().success());
-    assert_eq!(output(dir.path(), "cat out"), "Koios is Ready.\n");
+    assert_eq!(std::fs::read_to_string(dir.path().join("out")).unwrap(), "Koios is Ready.\n");
 }
 
 #[test]

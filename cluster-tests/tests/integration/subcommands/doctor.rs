@@ -1,12 +1,12 @@
 //! `koios doctor` names planted faults, before a start and in a running cluster, and leaves nothing behind.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use koios_cluster_tests::{NodeSpec, free_ports, peers, scratch, until};
 use serde_json::Value;
 
-use super::{TIMEOUT, output, rewriting_proxy, run, write};
+use super::{TIMEOUT, rewriting_proxy, run, write};
 
 /// `koios doctor --json` with the flags of a node.
 fn doctor(spec: &NodeSpec) -> String {
@@ -15,6 +15,15 @@ fn doctor(spec: &NodeSpec) -> String {
         "$K doctor --json {}",
         Vec::from_iter(command.get_args().map(|arg| arg.to_string_lossy())).join(" ")
     )
+}
+
+/// All files and directories, but those of the node `seed`.
+fn paths_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let paths = entries.filter(|entry| entry.file_name() != "seed").map(|entry| entry.path());
+    let mut all = Vec::from_iter(paths.flat_map(|path| [paths_below(&path), vec![path]].concat()));
+    all.sort();
+    all
 }
 
 /// The failures, each as `subject node: message. fix`. The exit status must fit them.
@@ -50,10 +59,9 @@ async fn six_planted_faults_are_named_with_their_fixes() {
     write(dir, "bucket.yml", "{type: FILESYSTEM, config: {directory: bucket}}");
     std::fs::create_dir(dir.join("bucket")).unwrap();
     let sound = NodeSpec::new("n", dir).arg(bucket);
-    let listing = "find . -path ./seed -prune -o -print";
-    let before = output(dir, listing);
+    let before = paths_below(dir);
     assert_named(&failures(dir, &doctor(&sound.clone().join(&seed.spec))), &[]);
-    assert_eq!(output(dir, listing), before);
+    assert_eq!(paths_below(dir), before);
 
     let _taken = TcpListener::bind(sound.http()).unwrap();
     let wrong_clock =
@@ -104,7 +112,11 @@ async fn each_node_of_a_running_cluster_checks_itself() {
         |line: &str| Vec::from_iter(failures(dir, line).into_iter().filter(|f| !f.starts_with("cluster :")));
     assert_named(&of_nodes(&line), &[("alertmanagers n2:", "takes no alerts")]);
     assert_named(&of_nodes(&doctor(&first.spec)), &[("alertmanagers n2:", "takes no alerts")]);
-    assert_eq!(output(dir, "find bucket -type f -path '*doctor*'"), "");
+    let in_bucket = paths_below(&dir.join("bucket"));
+    assert!(
+        !in_bucket.iter().any(|path| path.is_file() && path.to_string_lossy().contains("doctor")),
+        "{in_bucket:?}"
+    );
     second.kill();
     assert_named(&of_nodes(&line), &[("cluster n2:", "not checked")]);
 }

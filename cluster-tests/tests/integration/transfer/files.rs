@@ -69,6 +69,16 @@ async fn three_nodes_take_the_history_of_a_tenant(is_shared: bool) {
     }
     let (_, blocks) = nodes[0].api().get("/api/v1/blocks", &[]).await.unwrap();
     assert_has(&blocks, &["\"tenant_id\":\"shop\""]);
+    // Gossip needs a moment to tell the others that the blocks have second copies.
+    for node in &nodes[1..] {
+        until("the copies are known", TIMEOUT, async || {
+            let all = node.api().data("/api/v1/cluster/nodes", &[]).await?;
+            let single = &all["nodes"][0]["head"]["sole"];
+            let is_recent = |range: &Value| range["from"].as_i64() > Some(end * 1000);
+            single.as_array().unwrap().iter().all(is_recent).then_some(()).ok_or_else(|| single.to_string())
+        })
+        .await;
+    }
     nodes[0].kill();
     assert_eq!(until("a complete answer", TIMEOUT, || count(&nodes[1], "shop", end)).await, "12900");
     let exported = run(dir, &format!("export --url={} --tenant=shop --end={end}", nodes[2].spec.http()), 0);

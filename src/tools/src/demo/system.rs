@@ -73,8 +73,10 @@ mod tests {
 
     #[test]
     fn a_child_ends_with_its_parent() {
-        let start = || end_with_this_thread(Command::new("sleep").arg("600")).spawn();
+        let start = || end_with_this_thread(Command::new("sh").stdin(std::process::Stdio::piped())).spawn();
         let mut child = std::thread::spawn(start).join().unwrap().unwrap();
+        // The shell waits for commands while this is open.
+        let _input = child.stdin.take();
         assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGKILL));
     }
 }
