@@ -59,6 +59,8 @@ scenario(
     [single, first].forEach(({ child }) => child.kill("SIGKILL"));
     await open(queryPath({ expr: "app_orders_total", tab: "graph", range_input: "10m" }));
     await sees("may be incomplete", page.locator(".origin"));
+    assert.equal(await page.locator(".notice", { hasText: single.grpc }).count(), 1);
+    await page.locator(".origin > summary").click();
     await sees(single.grpc, page.locator(".origin"));
     await inspect("query-incomplete");
     second.child.kill("SIGKILL");
