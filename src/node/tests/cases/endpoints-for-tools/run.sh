@@ -3,7 +3,7 @@
 
 start config.yml; sleep 6; bad=0
 get() { # get PATH CONDITION-IN-PYTHON: of the answer d
-    printf '%s: ' "$1"; curl -s "$URL$1" | tee "$T/out" | head -c 150 | tr '\n' ' '
+    printf '%s: ' "$1"; curl -s "$URL$1" >"$T/out"; head -c 150 "$T/out" | tr '\n' ' '
     python3 -c "import json,sys; d = json.load(open(sys.argv[1])); sys.exit(not ($2))" "$T/out" 2>/dev/null && echo ' ok' || { echo ' WRONG'; bad=1; }
 }
 get /api/v1/scrape_pools 'd["status"] == "success" and d["data"] == {"scrapePools": ["app", "node"]}'
