@@ -41,6 +41,8 @@ impl Banner {
                 cluster,
                 zone,
                 url = http,
+                query = format_args!("{http}/api/v1/query"),
+                status = format_args!("{http}/cluster"),
                 write,
                 otlp,
                 data,
