@@ -3,12 +3,11 @@
 //! - What was freed goes back to the system within seconds. glibc keeps it otherwise, because a little that
 //!   is still in use follows it, and because each thread may have a heap of its own.
 //! - A reserve of address space. When the system refuses memory, the reserve is released and the allocation
-//!   is tried again. Requests are then refused until the reserve is whole, so the process does not end
+//!   is tried again. Requests are then refused until the reserve is back, so the process does not end
 //!   because of them. This helps with resource limits and without overcommitment. When a control group has no
 //!   memory left, the kernel ends the process without refusing any.
 //!
-//! `unsafe` is needed because an allocator is an unsafe trait, and to call glibc. The functions of glibc have
-//! no preconditions.
+//! `unsafe` is needed because an allocator is an unsafe trait, and to call the C library.
 
 #![allow(unsafe_code)]
 
@@ -18,11 +17,12 @@ use std::time::Duration;
 
 use crate::Tasks;
 
-/// Size of the reserve, bytes. It is never touched, so it takes no memory.
-const RESERVE: Layout = match Layout::from_size_align(32 << 20, 4096) {
-    Ok(layout) => layout,
-    Err(_) => panic!("invalid layout"),
-};
+/// Size of a piece of the reserve, bytes. It is never touched, so it takes no memory.
+const PIECE: usize = 4 << 20;
+/// Pieces of the whole reserve, and those that are enough to take requests again. Heaps keep the address space that they
+/// have once taken, so the whole may never fit again.
+const PIECES: usize = 8;
+const PIECES_MIN: usize = 3;
 /// Larger allocations are returned to the system as soon as they are freed, bytes. The HTTP client replaces its
 /// read buffer of up to 408 KiB for many responses, and would get fresh pages each time.
 #[cfg(target_env = "gnu")]
@@ -37,8 +37,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Time between two looks at the memory of the process.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-static RESERVED: AtomicPtr<u8> = AtomicPtr::new(std::ptr::null_mut());
-/// The reserve was needed and is not whole yet.
+/// The pieces are mapped directly. From `malloc` they could be part of one heap, and of no use to the others when freed.
+static RESERVED: [AtomicPtr<libc::c_void>; PIECES] = [const { AtomicPtr::new(std::ptr::null_mut()) }; PIECES];
+/// The reserve was needed and is not restored yet.
 static SHORT: AtomicBool = AtomicBool::new(false);
 /// Memory is short, so free memory should go back to the system at once.
 static WANTED: AtomicBool = AtomicBool::new(false);
@@ -83,14 +84,13 @@ unsafe impl GlobalAlloc for ReserveAllocator {
 /// Releases the reserve and tries again until other threads have freed enough, or the time is up.
 #[cold]
 fn retry(allocate: impl Fn() -> *mut u8) -> *mut u8 {
-    SHORT.store(true, Ordering::Relaxed);
-    let reserve = RESERVED.swap(std::ptr::null_mut(), Ordering::AcqRel);
-    if !reserve.is_null() {
-        // SAFETY: the pointer came from `System.alloc` with this layout, and only one thread can have taken
-        // it.
-        unsafe { System.dealloc(reserve, RESERVE) };
-    }
     for _ in 0..RETRIES {
+        SHORT.store(true, Ordering::Relaxed);
+        let pieces = RESERVED.iter().map(|piece| piece.swap(std::ptr::null_mut(), Ordering::AcqRel));
+        for piece in pieces.filter(|piece| !piece.is_null()) {
+            // SAFETY: the pointer came from `mmap` with this size, and only one thread can have taken it.
+            unsafe { libc::munmap(piece, PIECE) };
+        }
         let new = allocate();
         if !new.is_null() {
             return new;
@@ -138,15 +138,23 @@ pub fn start_trimming(tasks: &Tasks) {
 }
 
 fn restore_reserve() {
-    if !RESERVED.load(Ordering::Acquire).is_null() {
-        return;
+    for piece in RESERVED.iter().filter(|piece| piece.load(Ordering::Acquire).is_null()) {
+        // Only writable memory counts against the limit of the data size.
+        let (rights, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: the system chooses the address, so no other mapping is replaced.
+        let mapped = unsafe { libc::mmap(std::ptr::null_mut(), PIECE, rights, kind, -1, 0) };
+        if mapped == libc::MAP_FAILED {
+            break;
+        }
+        piece.store(mapped, Ordering::Release);
     }
-    // SAFETY: the layout has a size.
-    let reserve = unsafe { System.alloc(RESERVE) };
-    if !reserve.is_null() {
-        RESERVED.store(reserve, Ordering::Release);
+    if reserved_pieces() >= PIECES_MIN {
         SHORT.store(false, Ordering::Relaxed);
     }
+}
+
+fn reserved_pieces() -> usize {
+    RESERVED.iter().filter(|piece| !piece.load(Ordering::Acquire).is_null()).count()
 }
 
 #[cfg(target_env = "gnu")]
@@ -248,7 +256,7 @@ mod tests {
             ReserveAllocator.dealloc(a, Layout::from_size_align(2 << 20, 64).unwrap());
         }
         restore_reserve();
-        assert!(!RESERVED.load(Ordering::Relaxed).is_null() && !is_short());
+        assert!(reserved_pieces() == PIECES && !is_short());
         let refusals = std::cell::Cell::new(2);
         let granted = retry(|| match refusals.get() {
             0 => std::ptr::dangling_mut(),
@@ -257,7 +265,7 @@ mod tests {
                 std::ptr::null_mut()
             }
         });
-        assert!(!granted.is_null() && is_short() && RESERVED.load(Ordering::Relaxed).is_null());
+        assert!(!granted.is_null() && is_short() && reserved_pieces() == 0);
         restore_reserve();
         assert!(!is_short());
     }
