@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use koios_cluster::gossip::gossip_keys::NodeState;
 use koios_cluster::ownership::replica_placement::RING_GRACE_MS;
 use koios_cluster::view::cluster_view::{ClusterView, Liveness, Member};
+use koios_cluster::view::departure::Departure;
 
 /// How long a vote is held for a node that has the permission but does not begin to stop, nanoseconds.
 pub const HELD_NS: u64 = 180_000_000_000;
@@ -88,6 +89,15 @@ pub fn leaving_node<'a>(view: &'a ClusterView, asker: &str) -> Option<&'a str> {
             && stage(view, &m.name, m.generation) == DepartureStage::Leaves
     };
     view.members.values().find(leaves).map(|m| m.name.as_str())
+}
+
+/// Whether a node that was refused should let another one go first, without asking again. If many nodes are told to stop
+/// together, the votes for all of them would grow with the square of the cluster. It asks when all wait, to find that out.
+pub fn is_behind_another(view: &ClusterView) -> bool {
+    let waits = |m: &std::sync::Arc<Member>| m.record.departure == Departure::Waits;
+    let mut ready = view.peers().filter(|m| m.is_ready());
+    !ready.clone().all(waits)
+        && (leaving_node(view, &view.me).is_some() || ready.any(|m| m.name < view.me && waits(m)))
 }
 
 /// All nodes whose votes count: those that should be in the cluster, including dead ones until they are forgotten.

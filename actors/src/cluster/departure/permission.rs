@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use koios_cluster::view::departure::Departure;
 use koios_peer::CallError;
-use koios_placement::stop_permission::{Vote, VoteIntent, VoteOutcome, VoteRequest, VoteRound, voters};
+use koios_placement::stop_permission::{
+    Vote, VoteIntent, VoteOutcome, VoteRequest, VoteRound, is_behind_another, voters,
+};
 
 use super::{DepartureState, VoteCall};
 
@@ -139,7 +141,10 @@ impl DepartureState {
             if !view.peers().any(|m| m.is_ready()) {
                 return false;
             }
-            let answer = self.request_permission(self.returns.load(Ordering::Acquire)).await;
+            let answer = match &last {
+                Some(held @ StopAnswer::Held(_)) if is_behind_another(&view) => held.clone(),
+                _ => self.request_permission(self.returns.load(Ordering::Acquire)).await,
+            };
             let limit = match &answer {
                 StopAnswer::Granted => return true,
                 StopAnswer::AllStop => {

@@ -267,3 +267,19 @@ fn an_older_version_has_no_vote() {
     round.remove_voter();
     assert_eq!(round.outcome(), VoteOutcome::Granted);
 }
+
+#[test]
+fn only_the_first_of_those_that_wait_asks_again() {
+    let is_behind = |me: &str, waiting: &[&str]| {
+        let members = ["a", "b", "c"].map(|name| {
+            let mut member = koios_cluster::testing::member(name, "z", 1);
+            member.record.departure =
+                if waiting.contains(&name) { Departure::Waits } else { Departure::Stays };
+            member
+        });
+        is_behind_another(&koios_cluster::testing::view_of(me, members))
+    };
+    assert!(!is_behind("a", &["a", "b"]) && is_behind("b", &["a", "b"]));
+    assert!(!is_behind("b", &["b"]));
+    assert!(!is_behind("b", &["a", "b", "c"]), "nobody would remain");
+}
