@@ -58,9 +58,7 @@ pub(super) fn build(expr: &Expr, params: &QueryParams) -> Result<(PlanNode, Vec<
     let timeline = Timeline::new(params.start_ms, params.end_ms, step);
     b.check_steps(&timeline)?;
     let root = b.node(expr, &timeline)?;
-    if params.is_instant() {
-        series_order::mark(&root, &mut b.selects);
-    }
+    series_order::mark(&root, params.is_instant(), &mut b.selects);
     Ok((root, b.selects))
 }
 

@@ -272,7 +272,15 @@ fn unordered_series_give_what_sorted_ones_give() {
         let n = &mut Numbers(seed << 32);
         let store = store(n, [5, 60][seed as usize % 2]);
         for _ in 0..40 {
-            let arg = n.pick(&["many", "(one)", "delta(many[1m])", "{id=\"1\"}", "many offset 1m"]);
+            let arg = n.pick(&[
+                "many",
+                "(one)",
+                "delta(many[1m])",
+                "{id=\"1\"}",
+                "many offset 1m",
+                "many @ 60",
+                "delta({id=\"1\"}[1m])",
+            ]);
             let by = n.pick(&["", "by (ns)", "by (pod, Zone)", "without (id, pod)", "by (__name__)"]);
             let on = n.pick(&["on (pod)", "on (ns)", "on (pod, id)", "ignoring (node)"]);
             let query = match n.below(6) {
@@ -280,13 +288,21 @@ fn unordered_series_give_what_sorted_ones_give() {
                 3 => format!("{}({}, {arg})", n.pick(&["topk", "bottomk"]), 1 + n.below(4)),
                 _ => format!("one {} {on} {arg}", n.pick(&["and", "unless", "/", "<"])),
             };
-            let params = params(n);
-            let plan = plan(&query, &QueryParams { end_ms: params.start_ms, step_ms: 0, ..params });
-            let want = shown(listed(&store, &plan));
-            assert_eq!(pruned(&store, &plan, &count), want, "{query}, seed {seed}");
-            unordered += plan.selects().iter().filter(|select| select.is_unordered).count();
-            errors += usize::from(want.starts_with("Err"));
+            // These show the order of the groups.
+            let query = match n.below(4) {
+                0 => format!("limitk(2, {query})"),
+                1 => format!("topk(1, last_over_time(({query})[1m:20s]))"),
+                _ => query,
+            };
+            let range = params(n);
+            for params in [QueryParams { end_ms: range.start_ms, step_ms: 0, ..range.clone() }, range] {
+                let plan = plan(&query, &params);
+                let want = shown(listed(&store, &plan));
+                assert_eq!(pruned(&store, &plan, &count), want, "{query}, seed {seed}");
+                unordered += plan.selects().iter().filter(|select| select.is_unordered).count();
+                errors += usize::from(want.starts_with("Err"));
+            }
         }
     }
-    assert!(unordered > 1200 && errors > 50, "{unordered} unordered selects, {errors} errors");
+    assert!(unordered > 1800 && errors > 50, "{unordered} unordered selects, {errors} errors");
 }
