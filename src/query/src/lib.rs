@@ -4,7 +4,7 @@
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
 //! `leases` says which nodes need not be asked. Levels beside and above are reached through `traits`.
 //!
-//! Refuses PromQL semantics (crate `promql`), block formats and JSON.
+//! PromQL semantics are in the crate `promql`, and block formats in `block`.
 //!
 //! Invariants: a response is complete or names what is missing and why; the same query over settled data gives the same bits
 //! on every node; a partial response is never presented as complete.

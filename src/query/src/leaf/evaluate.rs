@@ -79,7 +79,9 @@ impl HeldCopies {
         mut series: Vec<SeriesChunks>,
         stop: &CancelFlag,
     ) -> Result<CopyAnswer, QueryError> {
-        let reader = SampleReader { tenants: self.request.tenant.clone(), ..SampleReader::default() };
+        let counted_by = self.plan.selects()[self.request.what.input].counted_by().map(<[String]>::to_vec);
+        let reader =
+            SampleReader { tenants: self.request.tenant.clone(), counted_by, ..SampleReader::default() };
         let mut sets: Vec<Box<dyn SeriesSet>> = Vec::new();
         match HeadSeries::new(head, &reader) {
             Ok(head) => sets.push(Box::new(head)),

@@ -72,36 +72,46 @@ impl Grouping {
         }
         let per_set = (1 << self.bits) / triples(self.ring.len());
         let has_weights = self.ring.iter().any(|node| node.weight != self.ring[0].weight);
-        let mut scores = vec![0; self.ring.len()];
+        let mut nodes = Vec::from_iter((0..).zip(&self.ring));
+        nodes.sort_by_key(|(_, node)| node.zone);
+        let zones = Vec::from_iter(nodes.chunk_by(|a, b| a.1.zone == b.1.zone));
         let group = |hash: u64| {
             let key = series_key_of_hash("", hash);
-            for (score, node) in scores.iter_mut().zip(&self.ring) {
+            let score = |node: &RingNode| {
                 // Positive floats are ordered as their bits are. With equal weights the logarithm changes no order.
                 let drawn = score_hash(&node.name, key);
-                *score = if has_weights { weighted_score(drawn, node.weight).to_bits() } else { drawn };
-            }
-            let [a, b, c] = self.owners(&scores);
+                if has_weights { weighted_score(drawn, node.weight).to_bits() } else { drawn }
+            };
+            let [a, b, c] = owners(&zones, score);
             ((a + pairs(b) + triples(c)) * per_set + ((group_of(hash, 16) * per_set) >> 16)) as u16
         };
         hashes.map(group).collect()
     }
+}
 
-    /// The positions of the best nodes, ascending. Those of different zones are preferred, as by `koios_cluster::owners`.
-    fn owners(&self, scores: &[u64]) -> [usize; FACTOR_MAX] {
-        let mut chosen = [0; FACTOR_MAX];
-        for count in 0..FACTOR_MAX {
-            let (taken, mut best) = (&chosen[..count], (0, 0));
-            for (at, (score, node)) in scores.iter().zip(&self.ring).enumerate() {
-                let is_free = !taken.contains(&at);
-                let is_in_new_zone = taken.iter().all(|other| self.ring[*other].zone != node.zone);
-                let rank = u64::from(is_free) << 63 | u64::from(is_in_new_zone) << 62 | score >> 2;
-                best = best.max((rank, at));
-            }
-            chosen[count] = best.1;
+/// The positions of the best nodes, ascending. The best of each zone is preferred, as by `koios_cluster::owners`.
+///
+/// Nodes are compared without branches, which could not be predicted. A rank is one bit for the best of a zone, the
+/// score, and a byte for the position.
+#[inline]
+fn owners(zones: &[&[(u8, &RingNode)]], score: impl Fn(&RingNode) -> u64) -> [usize; FACTOR_MAX] {
+    let mut best = [0u64; FACTOR_MAX];
+    let mut offer = |mut rank: u64| {
+        for kept in &mut best {
+            (*kept, rank) = (rank.max(*kept), rank.min(*kept));
         }
-        chosen.sort_unstable();
-        chosen
+    };
+    for zone in zones {
+        let mut first = 0;
+        for (at, node) in *zone {
+            let rank = (score(node) >> 9 << 8) | u64::from(*at);
+            offer(rank.min(first));
+            first = rank.max(first);
+        }
+        offer(1 << 63 | first);
     }
+    let [a, b, c] = best.map(|rank| usize::from(rank as u8));
+    [a.min(b).min(c), a.max(b).min(a.min(b).max(c)), a.max(b).max(c)]
 }
 
 #[cfg(test)]

@@ -80,24 +80,22 @@ impl HeadView {
             let reader = self.isolation.read();
             let (mut series, mut copies) = (Vec::new(), Vec::new());
             let mut health: Option<Vec<u32>> = None;
-            let done = self.for_each_matching(matchers, &mut |index, ordinal| {
-                let indexed = &index.series[ordinal as usize];
-                let Some(cell) = index.cell(indexed.cell) else { return Ok(()) };
-                let state = cell.lock();
-                let Some(mut times) = state.times(window, reader.sees) else { return Ok(()) };
-                let digest = if with_digests && indexed.slot == ReplicaSlot::PUSHED {
-                    self.digest(&state, window, reader.sees, &mut scratch)
-                } else {
-                    None
-                };
-                drop(state);
-                // Of several copies of the series `up`, the healthiest counts, whatever its slot.
+            let done = self.for_each_piece(matchers, &mut |index, piece| {
                 let health = health.get_or_insert_with(|| index.having("__name__", "up").to_vec());
-                if health.binary_search(&ordinal).is_ok() {
-                    times = Times::Unknown;
-                }
-                series.push(Found { id: indexed.id, ordinal });
-                copies.push(SeriesCopy { hash: indexed.hash, slot: indexed.slot, times, digest });
+                index.lock_each(piece.iter().map(|o| (*o, *o as usize)), |ordinal, indexed, state| {
+                    let Some(mut times) = state.times(window, reader.sees) else { return };
+                    let digest = if with_digests && indexed.slot == ReplicaSlot::PUSHED {
+                        self.digest(state, window, reader.sees, &mut scratch)
+                    } else {
+                        None
+                    };
+                    // Of several copies of the series `up`, the healthiest counts, whatever its slot.
+                    if health.binary_search(&ordinal).is_ok() {
+                        times = Times::Unknown;
+                    }
+                    series.push(Found { id: indexed.id, ordinal });
+                    copies.push(SeriesCopy { hash: indexed.hash, slot: indexed.slot, times, digest });
+                });
                 Ok(())
             });
             if matches!(done, Ok(Ok(()))) {
@@ -165,17 +163,18 @@ impl FoundSeries {
             // A renumbering moves the label lists.
             labels.take_if(|(epoch, _)| *epoch != index.epoch);
             let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
-            for (i, found) in series.iter().enumerate() {
-                let at = piece * PIECE + i;
-                let Some(ordinal) = wanted(at).then(|| found.place(&index)).flatten() else { continue };
-                let indexed = &index.series[ordinal];
-                let Some(cell) = index.cell(indexed.cell) else { continue };
+            let chosen = (piece * PIECE..).zip(series).filter(|(at, _)| wanted(*at));
+            let mut failure = None;
+            let places = chosen.filter_map(|(at, found)| Some((at, found.place(&index)?)));
+            index.lock_each(places, |at, indexed, state| {
                 let first = out.chunks.len();
-                self.chunks(&cell.lock(), reader.sees, self.copies[at].times, &mut open, &mut out.chunks)?;
-                if out.chunks.len() > first {
-                    out.push(table, indexed.run, indexed.hash, indexed.slot, first);
+                match self.chunks(state, reader.sees, self.copies[at].times, &mut open, &mut out.chunks) {
+                    Ok(()) if out.chunks.len() == first => {}
+                    Ok(()) => out.push(table, indexed.run, indexed.hash, indexed.slot, first),
+                    Err(e) => failure = Some(e),
                 }
-            }
+            });
+            failure.map_or(Ok(()), Err)?;
             open.fill_in(&mut out.chunks);
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 
+use super::index::{HeadIndex, IndexedSeries};
 use super::series::SeriesState;
 
 /// Series that `for_each_locked` locks at a time.
@@ -32,5 +33,25 @@ pub(crate) fn for_each_locked<'a>(
             at += 1;
         }
         locked.clear();
+    }
+}
+
+impl HeadIndex {
+    /// Calls `visit` with the series at each ordinal, under its lock, and with the tag beside the ordinal. Removed series are
+    /// left out.
+    #[inline]
+    pub(super) fn lock_each<T: Copy>(
+        &self,
+        ordinals: impl Iterator<Item = (T, usize)>,
+        mut visit: impl FnMut(T, &IndexedSeries, &SeriesState),
+    ) {
+        let mut cells = Vec::with_capacity(ordinals.size_hint().1.unwrap_or(0));
+        let series = ordinals.map(|(tag, ordinal)| (tag, &self.series[ordinal]));
+        cells.extend(series.filter_map(|(tag, series)| Some((tag, series, self.cell(series.cell)?))));
+        // These loads overlap. Behind the lock of each series, they would wait for memory one after the other.
+        std::hint::black_box(cells.iter().filter(|(.., cell)| cell.is_locked()).count());
+        for_each_locked(cells.iter().map(|(.., cell)| *cell), |at, state| {
+            visit(cells[at].0, cells[at].1, state)
+        });
     }
 }

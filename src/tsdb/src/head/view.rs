@@ -16,7 +16,6 @@ use super::changes::HeadChanges;
 use super::exemplars::ExemplarRing;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::Isolation;
-use super::locking::for_each_locked;
 use super::open_chunk::OpenChunkCopies;
 use super::series::ChunkRule;
 use super::stats::{Counters, HeadStats, series_by_value};
@@ -126,14 +125,9 @@ impl HeadView {
                     return Ok(());
                 }
                 let table = table.get_or_insert_with(|| index.pairs.clone());
-                let piece = piece.iter().map(|o| &index.series[*o as usize]);
-                let mut cells = Vec::with_capacity(piece.len());
-                cells.extend(piece.filter_map(|series| Some((series, index.cell(series.cell)?))));
-                // These loads overlap. Behind the lock of each series, they would wait for memory one after the other.
-                std::hint::black_box(cells.iter().filter(|(_, cell)| cell.is_locked()).count());
                 let (series_from, mut chunks_end, mut failure) = (out.series.len(), out.chunks.len(), None);
-                for_each_locked(cells.iter().map(|(_, cell)| *cell), |at, state| {
-                    let (series, first) = (cells[at].0, out.chunks.len());
+                index.lock_each(piece.iter().map(|o| ((), *o as usize)), |(), series, state| {
+                    let first = out.chunks.len();
                     match state.read_with(mint, maxt, reader.sees, rule, &mut copies, &mut out.chunks) {
                         Ok(()) if out.chunks.len() == first => {}
                         Ok(()) => out.push(table, series.run, series.hash, series.slot, first),
@@ -236,7 +230,7 @@ impl HeadView {
     }
 
     /// Like `for_each_matching`, with all ordinals that are read under one lock. Some may be of removed series.
-    fn for_each_piece(
+    pub(super) fn for_each_piece(
         &self,
         matchers: &[Matcher],
         visit: &mut impl FnMut(&HeadIndex, &[u32]) -> Result<(), TsdbError>,
