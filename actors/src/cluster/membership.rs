@@ -21,6 +21,7 @@ use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
 use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
 use koios_model::Clock;
+use koios_runtime::until_tick;
 use koios_store::CatalogueView;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -230,7 +231,7 @@ impl Actor for Membership {
 }
 
 fn again(ctx: &mut Context<Membership>) {
-    ctx.run_later(ROUND, |me, ctx| {
+    ctx.run_later(until_tick(ROUND), |me, ctx| {
         me.publish(None);
         again(ctx);
     });

@@ -13,7 +13,7 @@ use koios_cluster::view::removed_nodes::RemovedNode;
 use koios_cluster::{ClusterError, ClusterView, Gossip, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_model::timestamp::rfc3339;
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use parking_lot::Mutex;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl NodeRemoval {
         self.gossip.update_record(|r| r.copies.get_or_insert_default().removed = removed);
         tasks.supervise("node-removal", self.clone(), |removal| async move {
             loop {
-                tokio::time::sleep(FOLLOW_INTERVAL).await;
+                next_tick(FOLLOW_INTERVAL).await;
                 removal.follow();
             }
         });

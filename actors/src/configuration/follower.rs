@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use koios_cluster::view::configuration::{Followed, choose, followed_by_others};
 use koios_cluster::{ClusterView, ConfigurationSource, Member};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, Ticker};
 
 use super::calls::{FetchConfiguration, FetchRequest, OfferedRevision};
 use super::content::read_answer;
@@ -46,8 +46,7 @@ struct ConfigFollower {
 impl ConfigFollower {
     async fn run(mut self) {
         let views = self.setup.gossip.subscribe();
-        let mut ticker = tokio::time::interval(ROUND_INTERVAL);
-        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticker = Ticker::new(ROUND_INTERVAL);
         loop {
             ticker.tick().await;
             if views.has_changed().is_err() {

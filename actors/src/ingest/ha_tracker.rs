@@ -13,7 +13,7 @@ use koios_model::Clock;
 use koios_remote::ha_pairs::Sender;
 use koios_remote::ha_pairs::election::Election;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, WriteBackend};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::{MetricWriter, Registry};
 use tokio::sync::Mutex;
 
@@ -51,7 +51,7 @@ impl HaElections {
         let elections = Arc::new(self);
         tasks.supervise("ha-tracker", elections.clone(), |elections| async move {
             loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                next_tick(CHECK_INTERVAL).await;
                 elections.check().await;
             }
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix::{Context, Handler, Message};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use koios_scheduler::ComputePool;
 use koios_tsdb::{CheckpointJob, TsdbError};
 
@@ -30,7 +30,7 @@ impl Handler<BoundedMessage<BeginSnapshot>> for ShardActor {
 pub fn start(tasks: &Tasks, router: &ShardRouter, pool: &ComputePool) {
     tasks.supervise("snapshots", (router.clone(), pool.clone()), |(router, pool)| async move {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
             for shard in router.shards() {
                 write_if_due(shard, &pool).await;
             }

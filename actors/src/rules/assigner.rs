@@ -18,6 +18,7 @@ use actix::{
 use koios_cluster::Member;
 use koios_peer::Report;
 use koios_rules::assignment::{ClusterGroups, GroupsReport, Progress};
+use koios_runtime::until_tick;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
@@ -94,7 +95,7 @@ impl RuleAssigner {
         let ring = views.borrow_and_update().ring_hash();
         let pause = async move {
             let changed = async { views.wait_for(|view| view.ring_hash() != ring).await.is_ok() };
-            tokio::time::timeout(ASSIGN_INTERVAL, changed).await != Ok(false)
+            tokio::time::timeout(until_tick(ASSIGN_INTERVAL), changed).await != Ok(false)
         };
         ctx.wait(self.assign().map(|(), me, ctx| {
             ctx.spawn(pause.into_actor(me).map(|has_gossip, me, ctx| {

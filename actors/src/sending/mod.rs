@@ -17,7 +17,7 @@ use koios_config::Config;
 use koios_model::Clock;
 use koios_peer::{PeerCalls, PeerClients, Report};
 use koios_query::Querier;
-use koios_runtime::{TaskHandle, Tasks};
+use koios_runtime::{TaskHandle, Tasks, next_tick};
 use koios_sender::request::HttpReceiver;
 use koios_sender::{ArrivalLog, Process, Queue, QueueStatus, Session, Trouble};
 use koios_telemetry::Registry;
@@ -253,7 +253,7 @@ impl RemoteWriteQueues {
                     trouble.map(|Trouble { cause, advice }| Problem { is_failing: false, cause, advice });
                 self.problems.set("remote write", problem);
             }
-            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+            next_tick(MAINTENANCE_INTERVAL).await;
         }
     }
 }

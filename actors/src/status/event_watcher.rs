@@ -13,7 +13,7 @@ use koios_cluster::view::events::{EventDetails, EventKind, EventLog, diff, obser
 use koios_cluster::{ClusterView, Gossip};
 use koios_model::BlockId;
 use koios_peer::PeerClients;
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, Ticker};
 use koios_store::CatalogueView;
 use tokio::sync::{Mutex, watch};
 
@@ -85,7 +85,7 @@ impl EventWatcher {
 
     async fn run(&self, seen: &mut LastObservation) {
         let mut views = self.gossip.subscribe();
-        let mut ticker = tokio::time::interval(CHECK_INTERVAL);
+        let mut ticker = Ticker::new(CHECK_INTERVAL);
         loop {
             tokio::select! {
                 changed = views.changed() => {

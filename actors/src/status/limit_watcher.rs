@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use koios_cluster::{Gossip, NodeProblems, Problem};
 use koios_model::{METRIC_NAME, RequestMemory};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, Ticker};
 use koios_tsdb::SeriesLimit;
 use tokio::sync::Mutex;
 
@@ -106,7 +106,7 @@ impl LimitWatcher {
         let state = (Arc::new(self), Arc::new(Mutex::new(Findings::default())));
         tasks.supervise("limit-watcher", state, |(watcher, findings)| async move {
             let mut findings = findings.lock().await;
-            let mut ticker = tokio::time::interval(CHECK_INTERVAL);
+            let mut ticker = Ticker::new(CHECK_INTERVAL);
             loop {
                 ticker.tick().await;
                 watcher.check_series(&mut findings.fullness).await;

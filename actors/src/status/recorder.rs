@@ -11,7 +11,7 @@ use std::time::Duration;
 use koios_compact::disk_usage::used_and_available_bytes;
 use koios_model::atomic_file;
 use koios_peer::Report;
-use koios_runtime::free_memory::FreeMemory;
+use koios_runtime::{free_memory::FreeMemory, until_tick};
 use koios_status::overview::events::{Event, EventLevel, HEALTH};
 use koios_status::overview::load::{INTERVAL_MS, Load, Totals};
 use koios_status::{HealthLevel, health, with_status_input};
@@ -88,7 +88,7 @@ async fn record_events(reporter: Arc<NodeReporter>) {
         }
         match &mut reader {
             Some(open) => {
-                if matches!(tokio::time::timeout(CHECK_INTERVAL, open.next()).await, Ok(None)) {
+                if matches!(tokio::time::timeout(until_tick(CHECK_INTERVAL), open.next()).await, Ok(None)) {
                     reader = None;
                 }
             }

@@ -24,6 +24,7 @@ use koios_peer::{PeerCalls, PeerClients};
 use koios_placement::block_unload::{BlockUnload, UnloadAction};
 use koios_placement::block_warmup::{BlockWarmup, WarmupInput};
 use koios_query::coordinator::fragment_plan::{block_owners, nodes_on_bucket};
+use koios_runtime::until_tick;
 use koios_store::{BlockPool, CatalogueView};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -246,7 +247,7 @@ impl Handler<RoundDue> for BlockLoader {
 
     fn handle(&mut self, _: RoundDue, ctx: &mut Context<Self>) {
         self.update(ctx);
-        ctx.notify_later(RoundDue, ROUND);
+        ctx.notify_later(RoundDue, until_tick(ROUND));
     }
 }
 

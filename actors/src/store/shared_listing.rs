@@ -14,7 +14,7 @@ use std::time::Duration;
 use koios_cluster::{ClusterView, Gossip, Member, pause_factor, ranked};
 use koios_objstore::BucketAccess;
 use koios_peer::{CallRefusal, PeerCalls, PeerClients, Report};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, until_tick};
 use koios_store::PeerListing;
 use serde::{Deserialize, Serialize};
 
@@ -164,7 +164,7 @@ impl SharedListing {
             self.update_role(&view);
             if self.follow_news(&view, &mut seen).await {
                 tokio::time::sleep(ROUND_MIN * pause_factor(view.members.len())).await;
-            } else if let Ok(Err(_)) = tokio::time::timeout(ROUND_MAX, views.changed()).await {
+            } else if let Ok(Err(_)) = tokio::time::timeout(until_tick(ROUND_MAX), views.changed()).await {
                 return;
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use koios_cluster::{NodeProblems, Problem};
 use koios_model::decode_text;
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use koios_tenant::{LimitTable, Tenancy};
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ impl LimitFiles {
                 problems
                     .set("tenant limits", error.map(|cause| Problem { is_failing: false, cause, advice }));
             }
-            tokio::time::sleep(READ_INTERVAL).await;
+            next_tick(READ_INTERVAL).await;
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use koios_cluster::{Gossip, Member, NodeProblems, Problem};
 use koios_peer::{PeerCalls, PeerClients, Report};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::MetricWriter;
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,7 @@ impl UsageExchange {
     async fn run(self) {
         let mut last: BTreeMap<(String, u64), PeerUsage> = BTreeMap::new();
         loop {
-            tokio::time::sleep(EXCHANGE_INTERVAL).await;
+            next_tick(EXCHANGE_INTERVAL).await;
             let view = self.gossip.view();
             let mut before = std::mem::take(&mut last);
             let peers = view.peers().filter(|m| m.can_answer());

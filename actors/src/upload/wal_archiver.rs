@@ -18,6 +18,7 @@ use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS};
 use koios_config::WalArchiveMode;
 use koios_objstore::ObjstoreError;
 use koios_placement::wal_recovery::{RecoveryDecision, RecoveryVerdict, ResumeAction, WalId, resume_action};
+use koios_runtime::until_tick;
 use koios_tsdb::{WalFile, WalSyncer};
 use tokio::sync::Mutex;
 
@@ -123,7 +124,7 @@ impl Actor for WalArchiver {
 
 fn schedule_archive(me: &WalArchiver, ctx: &mut Context<WalArchiver>) {
     let every = Duration::from_millis((me.setup.interval_ms / 4).max(1) as u64).min(CHECK_INTERVAL);
-    ctx.run_later(every, |me, ctx| {
+    ctx.run_later(until_tick(every), |me, ctx| {
         let (setup, state) = (me.setup.clone(), me.state.clone());
         let work =
             me.setup.storage.net.spawn(async move { setup.archive_if_due(&mut *state.lock().await).await });

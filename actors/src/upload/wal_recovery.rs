@@ -24,7 +24,7 @@ use koios_placement::wal_recovery::{
     ArchivedWalState, RANK_NS, RecoveryAction, RecoveryCommit, RecoveryDecision, RecoveryVerdict,
     RecoveryWatcher, SILENCE_NS, WalId,
 };
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use koios_tsdb::{Shard, ShardOptions, cut_block};
 use tokio::sync::Mutex;
 
@@ -154,7 +154,7 @@ impl WalRecovery {
                     tracing::warn!(err = %why, "could not check for archived WALs of dead nodes, will retry");
                 }
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
         }
     }
 

@@ -8,7 +8,7 @@ use koios_cluster::NodeProblems;
 use koios_model::Clock;
 use koios_model::duration::format_duration;
 use koios_query::{PreparedQuery, Querier, QueryError, QueryRequest, QueryResponse, QueryTrace};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::Instrument;
@@ -92,7 +92,7 @@ impl Frontend {
             state,
             |(cache, memory, versions, leases, problems)| async move {
                 loop {
-                    tokio::time::sleep(EXPIRY_INTERVAL).await;
+                    next_tick(EXPIRY_INTERVAL).await;
                     cache.expire(cache.memory_bytes() > 0 && memory.available() < MEMORY_LOW);
                     versions.expire(&leases);
                     problems.set("result cache", cache.problem());

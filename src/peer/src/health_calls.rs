@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use koios_cluster::{ClusterView, HealthReport, Member, Problem};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, Ticker};
 use koios_scheduler::QueueLength;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -151,8 +151,7 @@ pub fn start(tasks: &Tasks, peers: Arc<PeerClients>, views: watch::Receiver<Arc<
 async fn follow_views(peers: Arc<PeerClients>, mut views: watch::Receiver<Arc<ClusterView>>) {
     let (mut tasks, mut called) = (JoinSet::new(), HashMap::new());
     let (mut suspicions, mut turn) = (Suspicions::default(), 0);
-    let mut turns = tokio::time::interval(TURN);
-    turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut turns = Ticker::new(TURN);
     let mut view = views.borrow_and_update().clone();
     let connecting = Arc::new(Semaphore::new(CONNECTING_MAX));
     update_tasks(&peers, &view, &connecting, &mut tasks, &mut called);

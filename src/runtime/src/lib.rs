@@ -1,10 +1,12 @@
-//! What all asynchronous parts of a node share: supervised tasks, pauses between attempts, and the memory of the
-//! process.
+//! What all asynchronous parts of a node share: supervised tasks, pauses between attempts, common times for loops,
+//! and the memory of the process.
 
 pub mod allocator;
 mod backoff;
 pub mod free_memory;
 mod tasks;
+mod ticks;
 
 pub use backoff::Backoff;
 pub use tasks::{Instance, TaskHandle, TaskStatus, Tasks};
+pub use ticks::{Ticker, next_tick, until_tick};

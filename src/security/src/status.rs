@@ -11,7 +11,7 @@ use koios_cluster::{ClusterView, Gossip, NodeProblems, Problem};
 use koios_config::{Credential, Transport};
 use koios_model::timestamp::rfc3339;
 use koios_peer::{PeerCalls, Raw, api_calls};
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, next_tick};
 use koios_telemetry::{MetricWriter, Registry};
 use koios_tls::Certificate;
 use serde_json::{Value, json};
@@ -90,7 +90,7 @@ impl NodeSecurity {
                 all.iter().filter(|line| round.is_multiple_of(REPEAT_ROUNDS) || !logged.contains(*line));
             new.for_each(|line| tracing::warn!("{line}"));
             logged = all;
-            tokio::time::sleep(REVIEW_INTERVAL).await;
+            next_tick(REVIEW_INTERVAL).await;
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use koios_config::TracingConfig;
+use koios_runtime::until_tick;
 use koios_telemetry::MetricWriter;
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::error::OTelSdkResult;
@@ -67,7 +68,7 @@ impl SpanQueue {
     pub async fn run(self: Arc<Self>) {
         let mut is_failing = false;
         loop {
-            tokio::time::sleep(if is_failing { RETRY_PAUSE } else { INTERVAL }).await;
+            tokio::time::sleep(if is_failing { RETRY_PAUSE } else { until_tick(INTERVAL) }).await;
             match self.send_all().await {
                 Ok(0) => {}
                 Ok(_) => is_failing = false,

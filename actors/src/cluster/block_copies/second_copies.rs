@@ -21,7 +21,7 @@ use koios_cluster::view::removed_nodes::CopyBacklog;
 use koios_cluster::{ClusterView, Gossip, Member, TimeRange};
 use koios_model::timestamp::rfc3339;
 use koios_objstore::block_transfer::fetch_block;
-use koios_runtime::{Backoff, Tasks};
+use koios_runtime::{Backoff, Tasks, until_tick};
 use koios_store::{BucketIssue, CatalogueView};
 use koios_tsdb::cut_block;
 
@@ -142,7 +142,7 @@ impl SecondCopies {
             self.pass.blocks.clear();
             self.is_zone_safe = true;
             self.publish_backlog(None);
-            return CHECK_INTERVAL;
+            return until_tick(CHECK_INTERVAL);
         };
         match self.step(&due, me, &to).await {
             Ok(pause) => pause,

@@ -18,6 +18,7 @@ use koios_config::{GlobalConfig, ScrapeConfig};
 use koios_kubernetes::operator::{OperatorObjects, OperatorOptions};
 use koios_model::Labels;
 use koios_notifier::Notifier;
+use koios_runtime::until_tick;
 use koios_scrape::{TargetCache, TargetGroup, group_list};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -305,7 +306,7 @@ impl Actor for Discovery {
 }
 
 fn again(ctx: &mut Context<Discovery>) {
-    ctx.run_later(CHECK_INTERVAL, |me, ctx| {
+    ctx.run_later(until_tick(CHECK_INTERVAL), |me, ctx| {
         me.poll(false);
         again(ctx);
     });

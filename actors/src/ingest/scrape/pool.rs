@@ -21,6 +21,7 @@ use koios_model::{Clock, ReplicaSlot};
 use koios_placement::ScrapeHandover;
 use koios_placement::scrape_balancer::{HeldSlot, SlotAssignments};
 use koios_placement::scrape_handover::{HandoverAction, HandoverTarget};
+use koios_runtime::until_tick;
 use koios_scrape::fetcher::DirectFetch;
 use koios_scrape::{Fetcher, IngestSettings, Target, TargetSet};
 use tokio::runtime::Handle;
@@ -280,7 +281,7 @@ impl Actor for ScrapePool {
 }
 
 fn follow(ctx: &mut Context<ScrapePool>) {
-    ctx.run_later(FOLLOW, |me, ctx| {
+    ctx.run_later(until_tick(FOLLOW), |me, ctx| {
         me.report_load();
         if me.apply_handover() || me.is_outdated() {
             me.reconcile();

@@ -15,9 +15,7 @@ use chitchat::{
 use super::GossipOptions;
 use super::heartbeats::HeartbeatTracker;
 use crate::error::ClusterError;
-use crate::gossip::gossip_keys::{
-    NodeRecord, PROCESS, REQUIRED, drop_oversized, parse_process, process_pair,
-};
+use crate::gossip::gossip_keys::{NodeRecord, PROCESS, drop_oversized, parse_process, process_pair};
 use crate::gossip::transport::{SealedTransport, TransportStats};
 
 /// Last known state of a gossip identity, with its version.
@@ -91,8 +89,8 @@ pub async fn spawn(
         },
         marked_for_deletion_grace_period: grace,
         catchup_callback: None,
-        // A node stays invisible until peers have its required keys.
-        extra_liveness_predicate: Some(Box::new(|state| REQUIRED.iter().all(|k| state.get(k).is_some()))),
+        // After each change chitchat copies the states that satisfy this, for a channel that nothing here reads.
+        extra_liveness_predicate: Some(Box::new(|_| false)),
         protocol_version: ProtocolVersion::V1,
     };
     let pairs = own_pairs(record, o.generation).0.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();

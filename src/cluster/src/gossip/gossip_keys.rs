@@ -44,9 +44,6 @@ const COPIES: &str = "f";
 /// Generation of the process. It stays the same when the process gossips under a new chitchat identity.
 pub const PROCESS: &str = "g";
 
-/// Keys without which peers cannot use a node.
-pub const REQUIRED: [&str; 3] = [ROLES, ADDRESSES, STATE];
-
 /// The roles of a node, as bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeRoles(u8);

@@ -21,8 +21,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ChitchatId};
-use koios_runtime::Backoff;
+use koios_runtime::{Backoff, until_tick};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::engine::{IdentityState, own_pairs, spawn};
 use super::heartbeats::{DuplicateNode, HeartbeatTracker, SILENT_MAX};
@@ -156,16 +157,21 @@ impl GossipTask {
 
     /// Runs until the service is dropped.
     pub async fn run(&mut self) {
-        let mut ticker = tokio::time::interval(ROUND);
-        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut due = Instant::now();
         let mut greetings: Vec<(SocketAddr, u32)> = Vec::new();
         let mut ended: TaskResult = Box::pin(self.handle.termination_watcher());
         let mut round: u64 = 0;
         self.health_round = 0;
         loop {
-            let mut has_own_news = false;
+            let (mut has_own_news, stride) = (false, self.stride());
+            // Rounds without work are left out, because waking costs more than their work would.
+            let is_quiet = greetings.is_empty() && self.introductions == 0;
+            let mut step = 1;
             tokio::select! {
-                _ = ticker.tick() => {}
+                () = tokio::time::sleep_until(due) => {
+                    step = if is_quiet { stride } else { 1 };
+                    due = Instant::now() + until_tick(ROUND * step as u32);
+                }
                 changed = self.channels.record_rx.changed() => {
                     if changed.is_err() {
                         return;
@@ -183,8 +189,8 @@ impl GossipTask {
                     ended = Box::pin(self.handle.termination_watcher());
                 }
             }
-            round += 1;
-            self.note_round();
+            round += step - round % step;
+            self.note_round(stride);
             if round.is_multiple_of(2) {
                 greetings.retain_mut(|(seed, left)| {
                     let _ = self.handle.gossip(*seed);
@@ -197,7 +203,6 @@ impl GossipTask {
                 let count = self.fewer(INTRODUCED);
                 self.introductions -= u32::from(self.sync_peers(turn * count, count) > 0);
             }
-            let stride = u64::from(pause_factor(self.heard.len())).min(self.rounds_in(1));
             if has_own_news || round.is_multiple_of(stride) || round.is_multiple_of(BOOK_ROUNDS) {
                 self.write_own_keys().await;
                 self.listen(round).await;
@@ -244,10 +249,17 @@ impl GossipTask {
         count.div_ceil(pause_factor(self.heard.len()) as usize)
     }
 
+    /// Rounds between two looks at chitchat's state. It divides `NEWS_ROUNDS`, and is at most an interval.
+    fn stride(&self) -> u64 {
+        let most = u64::from(2 * pause_factor(self.heard.len()) - 1).min(self.rounds_in(1));
+        [5, 2].into_iter().find(|stride| *stride <= most).unwrap_or(1)
+    }
+
     /// Notices when this task cannot run in time. Heartbeats are then late too, and that says nothing about the peers.
-    fn note_round(&mut self) {
+    fn note_round(&mut self, stride: u64) {
         let now_ns = self.options.clock.mono_ns();
-        if now_ns.saturating_sub(std::mem::replace(&mut self.round_ns, now_ns)) > LATE_NS {
+        let late_ns = LATE_NS + (stride - 1) * ROUND.as_nanos() as u64;
+        if now_ns.saturating_sub(std::mem::replace(&mut self.round_ns, now_ns)) > late_ns {
             self.overloaded_until_ns = now_ns + (self.options.interval * SILENT_MAX).as_nanos() as u64;
         }
     }

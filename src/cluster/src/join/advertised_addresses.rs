@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_runtime::Tasks;
+use koios_runtime::{Tasks, Ticker};
 
 use super::own_addresses::{KnownAddresses, choose, is_private};
 use super::received_calls::Callers;
@@ -144,8 +144,7 @@ impl AddressWatcher {
 
     async fn run(self) {
         let Self { listening, seeds, gossip, ring, callers } = self;
-        let mut ticker = tokio::time::interval(INTERVAL);
-        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticker = Ticker::new(INTERVAL);
         let mut found = Vec::new();
         let mut better = None;
         for round in 0u32.. {

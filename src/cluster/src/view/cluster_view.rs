@@ -4,6 +4,7 @@
 //! truth, and may decide nothing but which nodes are asked.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -135,14 +136,8 @@ impl ClusterView {
         let mut text = String::new();
         for m in self.members.values().filter(|m| m.is_ready()) {
             let r = &m.record;
-            text.push_str(&format!(
-                "{}\n{}\n{}\n{}\n{}\n",
-                m.name,
-                m.generation,
-                r.zone,
-                r.weight,
-                r.roles.names().join(",")
-            ));
+            let roles = r.roles.names().join(",");
+            let _ = writeln!(text, "{}\n{}\n{}\n{}\n{roles}", m.name, m.generation, r.zone, r.weight);
         }
         xxh64(text.as_bytes(), 0)
     }

@@ -20,6 +20,7 @@ use koios_proto::DESCRIPTORS;
 use koios_proto::peer::peer_server::PeerServer;
 use koios_query::Querier;
 use koios_query::thanos::thanos_query::QueryService;
+use koios_runtime::next_tick;
 use koios_store::storeapi::ApiSources;
 use koios_store::storeapi::api_resources::ApiResourceService;
 use koios_store::storeapi::info::InfoService;
@@ -171,7 +172,7 @@ async fn report_health(reporter: HealthReporter, readiness: Arc<AtomicU8>) {
             }
             shown = Some(is_ready);
         }
-        tokio::time::sleep(HEALTH_INTERVAL).await;
+        next_tick(HEALTH_INTERVAL).await;
     }
 }
 
