@@ -218,3 +218,12 @@ scenario(
   },
   { node: single },
 );
+
+scenario(
+  "the time axis of the cluster has labels west of UTC",
+  async ({ page, open, sees }) => {
+    await open("cluster?range=1h");
+    await sees(/^\d\d:\d[05]$/, page.locator(".lanes .grid"));
+  },
+  { timezoneId: "America/Los_Angeles" },
+);

@@ -67,12 +67,15 @@ export function ticks(axis: Axis, count: number, timeZone: string): Tick[] {
   const least = (axis.end - axis.start) / count;
   const step = STEPS.find((step) => step >= least) ?? Math.ceil(least / DAY_MS) * DAY_MS;
   const offset = (time: number) => Date.parse(`${formatTime(time / 1000, timeZone).replace(" ", "T")}Z`) - time;
-  for (let local = Math.floor(axis.start / step) * step; local < axis.end + DAY_MS; local += step) {
-    const time = local - offset(local);
+  const first = Math.floor((axis.start + offset(axis.start)) / step) * step;
+  for (let local = first; local < axis.end + DAY_MS; local += step) {
+    // The first offset may be that of the other side of a change to or from summer time.
+    const time = local - offset(local - offset(local));
     const day = step < 7 * DAY_MS ? { weekday: "short" as const } : { month: "short" as const };
     const date = () => new Date(time).toLocaleDateString("en-GB", { timeZone, day: "numeric", ...day });
     const text = formatTime(time / 1000, timeZone);
-    add(time, step > 90 * DAY_MS ? text.slice(0, 7) : local % DAY_MS ? text.slice(11, 16) : date(), 0);
+    // Times that a change to summer time skips fall on earlier labels, and find no room there.
+    add(time, step > 90 * DAY_MS ? text.slice(0, 7) : local % DAY_MS ? text.slice(11, 16) : date(), 0.5);
   }
   return found;
 }
