@@ -153,7 +153,7 @@ function DataTile({ of: { holdings } }: { of: Overview }) {
     ? ["may be missing", "bad" as const]
     : has("single")
       ? [has("covered") ? "partly 1 copy" : "1 copy", "warn" as const]
-      : [has("covered") ? "complete" : "none yet"];
+      : [has("unknown") ? "partly not known" : has("covered") ? "complete" : "none yet"];
   const age = rough(holdings.axis.end - (holdings.axis.isLogarithmic ? oldest : holdings.axis.start));
   return (
     <Tile title="Data" value={value} tone={tone}>
