@@ -75,7 +75,7 @@ export function CompactionCard({ of: { compaction, holdings }, isOfNode }: { of:
       ) : (
         <p className="dim">{whyNone}</p>
       )}
-      {omittedGroups > 0 && <p className="dim">{plural(omittedGroups, "further group")} are not listed.</p>}
+      {omittedGroups > 0 && <p className="dim">Not listed: {plural(omittedGroups, "further group")}.</p>}
       {results.length > 0 && (
         <>
           <h3>Last results and changes of leader</h3>
