@@ -14,6 +14,8 @@ use crate::tidy::{files, report, root};
 const PAGE_WORDS_MAX: usize = 1500;
 /// Folders of `docs` whose pages are read from top to bottom.
 const GUIDES: [&str; 4] = ["start", "migrate", "use", "operate"];
+/// Folders of `docs` whose pages are for looking things up, and may have any length.
+const REFERENCES: [&str; 2] = ["reference", "internals/formats"];
 
 #[test]
 #[ignore = "needs root, prometheus, promtool, prometheus-alertmanager, prometheus-node-exporter, openssl, curl, python3"]
@@ -101,7 +103,22 @@ fn links_lead_to_files_and_headings_that_exist() {
 }
 
 #[test]
-fn guides_are_short_and_in_the_index() {
+fn pages_are_short_unless_they_are_references() {
+    let pages = pages();
+    let docs = root().join("docs");
+    let is_reference = |page: &Path| REFERENCES.iter().any(|folder| page.starts_with(docs.join(folder)));
+    let mut broken = Vec::new();
+    for (page, text) in pages.iter().filter(|(page, _)| page.starts_with(&docs) && !is_reference(page)) {
+        let words = text.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count();
+        if words > PAGE_WORDS_MAX {
+            broken.push(format!("{}: {words} words, at most {PAGE_WORDS_MAX}", page.display()));
+        }
+    }
+    report(broken);
+}
+
+#[test]
+fn guides_are_in_the_index() {
     let pages = pages();
     let docs = root().join("docs");
     let index = docs.join("README.md");
@@ -109,11 +126,7 @@ fn guides_are_short_and_in_the_index() {
     let is_guide =
         |page: &Path| GUIDES.iter().any(|folder| page.parent() == Some(docs.join(folder).as_path()));
     let mut broken = Vec::new();
-    for (page, text) in pages.iter().filter(|(page, _)| is_guide(page)) {
-        let words = text.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count();
-        if words > PAGE_WORDS_MAX {
-            broken.push(format!("{}: {words} words, at most {PAGE_WORDS_MAX}", page.display()));
-        }
+    for page in pages.keys().filter(|page| is_guide(page)) {
         if !listed.contains(page) {
             broken.push(format!("{}: docs/README.md does not list it", page.display()));
         }
