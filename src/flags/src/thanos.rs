@@ -1,6 +1,6 @@
 //! The flags of `thanos sidecar`, `store`, `query` and `query-frontend`, with hidden and older ones that charts still set.
 
-use super::table::Program::{Query, QueryFrontend, Receive, Rule, Sidecar, Store};
+use super::table::Program::{Query, QueryFrontend, Receive, Rule, Sidecar, Store, Web};
 use super::table::Treatment::{NoEffect, Own, Protects, Renamed};
 use super::table::{FlagGroup, Program};
 
@@ -127,7 +127,7 @@ pub const FLAGS: &[FlagGroup] = &[
         Own,
     ),
     (&[Query], "query.max-concurrent=", Renamed("query.max-concurrency")),
-    (&[Query], "web.external-prefix=", Renamed("web.route-prefix")),
+    (&[Query, Web], "web.external-prefix=", Renamed("web.route-prefix")),
     (
         &[Query],
         "query.tenant-certificate-field=",
