@@ -7,7 +7,7 @@ use crate::error::ConfigErrors;
 use crate::oauth2::{OAuth2, oauth2};
 use crate::reader::section_reader::{Ctx, Section, secret_list};
 use crate::reader::yaml::{YamlEntry, YamlSpan};
-use crate::secrets::secret::{MaskedUrl, Secret, mask_url};
+use crate::secrets::secret::{MaskedUrl, Secret, mask_query, mask_url};
 
 /// A secret that is given inline or as the path of a file. The file is read at each use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -312,13 +312,14 @@ pub(crate) fn url(s: &mut Section<'_>, name: &'static str) -> Option<MaskedUrl> 
 }
 
 fn url_with_scheme(s: &mut Section<'_>, name: &'static str, schemes: &[&str]) -> Option<MaskedUrl> {
-    let written = s.text(name).filter(|t| mask_url(&t.text).is_some());
-    if let Some(with_password) = written {
-        s.ctx.mark_url_secret(with_password.span);
+    let written = s.text(name).filter(|t| mask_url(&t.text).is_some() || t.text.contains('?'));
+    if let Some(with_secret) = written {
+        s.ctx.mark_url_secret(with_secret.span);
     }
     s.parsed(name, 1208, |text| {
         // Without its scheme, the place of the password in a URL is not known.
         let shown = mask_url(text).unwrap_or_else(|| text.rsplit('@').next().unwrap_or_default().to_owned());
+        let shown = mask_query(&shown);
         let rest = text
             .split_once("://")
             .filter(|(scheme, _)| schemes.iter().any(|s| s.eq_ignore_ascii_case(scheme)));

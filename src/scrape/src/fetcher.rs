@@ -86,7 +86,7 @@ impl Fetcher {
         let deadline = Duration::from_millis(timeout_ms.max(1) as u64);
         let body = match tokio::time::timeout(deadline, self.get(target)).await {
             Ok(body) => body,
-            Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url.to_string()).into()),
+            Err(_) => Err(format!("Get {:?}: context deadline exceeded", target.url.with_query()).into()),
         };
         let seconds = self.clock.mono_ns().saturating_sub(start) as f64 / 1e9;
         FetchResult { body, seconds }
@@ -105,7 +105,7 @@ impl Fetcher {
         if let Some(text) = self.direct.as_ref().and_then(|direct| direct(target)) {
             return Ok(Page { bytes: text.await?, format: ExpositionFormat::Text });
         }
-        let transport = |why: String| format!("Get {:?}: {why}", target.url.to_string());
+        let transport = |why: String| format!("Get {:?}: {why}", target.url.with_query());
         let request = self
             .client(target)
             .request(Method::GET, target.url.reveal())

@@ -83,7 +83,8 @@ impl HttpSdClient {
 
     /// Converts the groups to target groups of a job.
     pub fn targets(&self, groups: &[StaticGroup]) -> Vec<TargetGroup> {
-        let url = self.config.url.to_string();
+        // Relabelling reads the label, and the source tells the groups of two URLs apart.
+        let url = self.config.url.with_query();
         let named = |(i, g): (usize, &StaticGroup)| group(format!("{url}:{i}"), g, Some((URL, &url)));
         groups.iter().enumerate().map(named).collect()
     }

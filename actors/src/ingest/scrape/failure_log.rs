@@ -32,7 +32,7 @@ impl FailureLog {
         let line = json!({
             "time": rfc3339(now_ms),
             "level": "ERROR",
-            "msg": error,
+            "msg": error.replace(&target.url.with_query(), &target.url.to_string()),
             "job_name": target.job,
             "target": target.url.to_string(),
         });

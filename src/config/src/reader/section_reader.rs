@@ -121,7 +121,7 @@ impl<'a> Ctx<'a> {
         self.secrets.borrow().clone()
     }
 
-    /// Records the position of a URL with a password.
+    /// Records the position of a URL with a password or a query.
     pub(crate) fn mark_url_secret(&self, span: YamlSpan) {
         self.urls.borrow_mut().push(span);
     }

@@ -36,7 +36,7 @@ impl fmt::Display for Secret {
     }
 }
 
-/// A URL that is printed without its password.
+/// A URL that is printed without its password and without the values of its query.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct MaskedUrl(String);
 
@@ -51,6 +51,12 @@ impl MaskedUrl {
         &self.0
     }
 
+    /// The URL with its query and without its password: for what is told apart by its URL, and for the labels and fields
+    /// in which Prometheus has the query.
+    pub fn with_query(&self) -> String {
+        mask_url(&self.0).unwrap_or_else(|| self.0.clone())
+    }
+
     /// Whether the URL is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -59,7 +65,7 @@ impl MaskedUrl {
 
 impl fmt::Display for MaskedUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(mask_url(&self.0).as_deref().unwrap_or(&self.0))
+        f.write_str(&mask_query(&self.with_query()))
     }
 }
 
@@ -86,6 +92,25 @@ pub(crate) fn mask_url(text: &str) -> Option<String> {
     Some([&text[..password.start], Secret::MASK, &text[password.end..]].concat())
 }
 
+/// Parameters that say which target of an exporter, or which database, a URL is for.
+const SHOWN_PARAMETERS: [&str; 3] = ["db", "module", "target"];
+
+/// Masks the values in the query of a URL. Services call their keys `token`, `sig`, `code` or `p`, so every value counts
+/// as one unless it is known not to be. Digests and `has_secret` go by `mask_url` alone, as those of released nodes do.
+pub(crate) fn mask_query(url: &str) -> String {
+    let Some((before, query)) = url.split_once('?') else { return url.to_owned() };
+    let mask = |pair: &str| match pair.split_once('=') {
+        Some((name, _)) if SHOWN_PARAMETERS.contains(&name) => pair.to_owned(),
+        // A value that is empty or begins with `=` is the padding of a key without a name.
+        Some((name, value)) if !value.is_empty() && !value.starts_with('=') => {
+            format!("{name}={}", Secret::MASK)
+        }
+        _ if pair.is_empty() => String::new(),
+        _ => Secret::MASK.to_owned(),
+    };
+    format!("{before}?{}", Vec::from_iter(query.split('&').map(mask)).join("&"))
+}
+
 /// Masks the password of a target's address, `user:password@host` or a URL. `None` if it has none.
 pub fn mask_address(address: &str) -> Option<String> {
     if !address.contains('@') {
@@ -106,6 +131,20 @@ mod tests {
         let s = Secret::new("hunter2");
         assert_eq!(format!("{s} {s:?}"), "<secret> <secret>");
         assert_eq!(s.reveal(), "hunter2");
+    }
+
+    #[test]
+    fn values_in_the_query_are_masked() {
+        for (url, want) in [
+            ("http://h/w?token=a&db=b&p=c=", "http://h/w?token=<secret>&db=b&p=<secret>"),
+            ("http://h/w?abc&abc=&abc==", "http://h/w?<secret>&<secret>&<secret>"),
+            ("http://u:p?q@h/w?k=1", "http://u:<secret>@h/w?k=<secret>"),
+            ("http://h/w?", "http://h/w?"),
+        ] {
+            assert_eq!(MaskedUrl::new(url).to_string(), want);
+            assert_eq!(mask_query(want), want);
+        }
+        assert_eq!(MaskedUrl::new("http://u:p@h/?k=1").with_query(), "http://u:<secret>@h/?k=1");
     }
 
     #[test]

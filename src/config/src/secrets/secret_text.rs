@@ -68,6 +68,9 @@ pub(crate) fn secret_words(text: &str) -> Vec<String> {
         found.extend(
             line.split_whitespace().filter_map(|word| Some(&word[url_password(word)?])).flat_map(words),
         );
+        let queries = line.split_whitespace().filter_map(|word| word.split_once("://")?.1.split_once('?'));
+        let pairs = queries.flat_map(|(_, query)| query.split('&'));
+        found.extend(pairs.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value)).flat_map(words));
         let is_open = is_secret && line.trim_end().trim_end_matches(['|', '>', '-', ' ']).ends_with(':');
         open = open.or(is_open.then_some(indent));
     }

@@ -183,3 +183,18 @@ fn hostile_yaml_is_bounded() {
     let many: String = (0..5000).map(|i| format!("k{i}: 1\n")).collect();
     assert_eq!(parse(&many, "").unwrap_err().0.len(), 200);
 }
+
+#[test]
+fn queries_of_urls_are_not_shown_unless_they_are_labels() {
+    let text = "global: {external_labels: {site: 'http://a/?k=kept'}}
+remote_write: [{url: 'http://a/w?token=hunter2'}]
+remote_read: [{url: 'http://a/r?p=hunter2', proxy_url: 'http://p/?key=hunter2'}]
+scrape_configs:
+- job_name: a
+  http_sd_configs: [{url: 'http://a/sd?code=hunter2'}]
+  oauth2: {client_id: a, token_url: 'http://a/t?sig=hunter2'}
+";
+    let c = parse(text, "x.yml").unwrap();
+    let shown = format!("{} {:?} {:?}", c.redacted_yaml(), c.remote_write, c.remote_read);
+    assert!(!shown.contains("hunter2") && c.redacted_yaml().contains("?k=kept"), "{shown}");
+}

@@ -50,7 +50,7 @@ impl Queue {
     /// a password, and its position among the entries that are equal so far.
     pub fn ids(entries: &[RemoteWriteConfig]) -> Vec<u64> {
         let key = |entry: &RemoteWriteConfig| {
-            let name = entry.name.clone().unwrap_or_else(|| entry.url.to_string());
+            let name = entry.name.clone().unwrap_or_else(|| entry.url.with_query());
             format!("{}\n{name}", entry.tenant.as_deref().unwrap_or_default())
         };
         let keys = Vec::from_iter(entries.iter().map(key));
