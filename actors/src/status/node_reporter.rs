@@ -130,13 +130,16 @@ impl NodeReporter {
             let history = self.load.lock();
             (history.load(now_ms), history.graphs(), history.disk_forecast())
         };
+        let (may_stop, ready_peers) = koios_status::with_status_input(querier, now_ms, |input| {
+            let peers = koios_status::safe_to_stop::ready_peers(input).map(|m| m.name.clone());
+            (MayStop::of(input, vote_holder), Vec::from_iter(peers))
+        });
         NodeReport {
             load,
             graphs,
             disk_forecast,
-            may_stop: koios_status::with_status_input(querier, now_ms, |input| {
-                MayStop::of(input, vote_holder)
-            }),
+            may_stop,
+            ready_peers,
             problems: problems
                 .iter()
                 .map(|problem| format!("{}: {}", problem.cause, problem.advice))

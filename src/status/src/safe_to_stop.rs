@@ -1,8 +1,8 @@
 //! Whether this node may stop now. Pure.
 //!
 //! It may if, while it is away, every response that is complete now stays complete, pushed data reaches its quorum,
-//! and other nodes scrape and answer queries. An orderly shutdown uploads the head, so data in a bucket that a ready
-//! peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If none takes copies, or the
+//! and other nodes scrape and answer queries. An orderly shutdown uploads the head, so data in a working bucket that a
+//! ready peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If none takes copies, or the
 //! node says that it will be back with its disk, they are away together with the node. Which of several nodes may
 //! stop first is not decided here, but by a vote (`koios_placement::stop_permission`).
 
@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use koios_cluster::view::departure::Departure;
 use koios_cluster::{ClusterView, Liveness, Member};
+use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_store::BucketIssue;
 
@@ -27,13 +28,18 @@ pub fn reasons_to_return(input: &StatusInput<'_>) -> Vec<String> {
     reasons_to_wait(input, true)
 }
 
+/// The other nodes on which the answer relies.
+pub fn ready_peers<'a>(input: &'a StatusInput<'_>) -> impl Iterator<Item = &'a Arc<Member>> {
+    input.view.peers().filter(|m| m.is_ready() && !input.is_unreached(m))
+}
+
 fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
     let view = input.view;
     let Some(me) = view.local_member() else {
         return vec!["this node has not joined the cluster yet; wait until it is ready".to_owned()];
     };
     let mut out = Vec::new();
-    let others: Vec<&Arc<Member>> = view.peers().filter(|m| m.is_ready() && !input.is_unreached(m)).collect();
+    let others: Vec<&Arc<Member>> = ready_peers(input).collect();
     if others.is_empty() {
         out.push(
             "no other node is ready, so scraping and queries would stop. Start another node first (--join)"
@@ -48,9 +54,12 @@ fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
     }
     if let Err(why) = quorum(input, &|m| m.name != view.me) {
         out.push(format!(
-            "remote write would be refused: {} of {} nodes would take writes, {} in {} zones are needed; bring the \
+            "remote write would be refused: {} of {} nodes would take writes, {} in {} are needed; bring the \
              missing nodes back first",
-            why.usable, why.ring, why.quorum, why.zones_needed
+            why.usable,
+            why.ring,
+            why.quorum,
+            counted(why.zones_needed, "zone")
         ));
     }
     let copies = |m: &Member| m.record.departure != Departure::Unsupported;
@@ -75,13 +84,16 @@ pub fn held(view: &ClusterView, by: &str) -> String {
 /// Time ranges that would be missing from responses in addition to those missing anyway.
 fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Member>]) -> Vec<String> {
     let shared = others.iter().any(|m| m.record.bucket == me.record.bucket && m.record.roles.has("store"));
-    if let Some(notice) = input.catalogue.status().notices().get(&BucketIssue::Moving).filter(|_| shared) {
+    let notices = input.catalogue.status().notices();
+    if let Some(notice) = notices.get(&BucketIssue::Moving).filter(|_| shared) {
         return vec![format!("{}. Wait and try again", notice.cause)];
     }
-    if shared && input.catalogue.was_read() {
+    // While the bucket fails, the upload of the head cannot be relied on, so other nodes must have the data.
+    let failure = notices.get(&BucketIssue::Write).or(notices.get(&BucketIssue::Read)).filter(|_| shared);
+    if shared && input.catalogue.was_read() && failure.is_none() {
         return Vec::new();
     }
-    if shared {
+    if shared && !input.catalogue.was_read() {
         return vec![
             "the bucket has not been read yet, so an upload of the head may fail. Wait and try again"
                 .to_owned(),
@@ -106,6 +118,10 @@ fn newly_missing(input: &StatusInput<'_>, me: &Arc<Member>, others: &[&Arc<Membe
                 word(g.until)
             )
         })
+        .map(|text| match failure {
+            Some(notice) => format!("{text}, and {}", notice.cause),
+            None => text,
+        })
         .collect()
 }
 
@@ -118,8 +134,9 @@ fn as_absent(input: &StatusInput<'_>, me: &Member) -> AbsentNode {
 
 /// The text when the node may stop.
 pub fn safe_text(view: &ClusterView) -> String {
-    let others = view.peers().filter(|m| m.is_ready()).count();
-    format!("yes: {} can be stopped; {others} other ready nodes serve queries and writes", view.me)
+    let count = view.peers().filter(|m| m.is_ready()).count();
+    let (others, serve) = (counted(count, "other ready node"), if count == 1 { "serves" } else { "serve" });
+    format!("yes: {} can be stopped; {others} {serve} queries and writes", view.me)
 }
 
 #[cfg(test)]

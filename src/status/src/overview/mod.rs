@@ -96,7 +96,7 @@ impl Overview {
             history.read(|events| Timeline::new(input, reports, events, &filter, &request.timeline));
         holdings.lanes.retain(|lane| lane.is_bucket || is_shown(&lane.name));
         Self {
-            nodes: members.map(|m| (m.name.clone(), details(m, reports, only.is_some()))).collect(),
+            nodes: members.map(|m| (m.name.clone(), details(input, m, reports, only.is_some()))).collect(),
             holdings,
             compaction: history.read(|events| Compaction::new(input.view, reports, events, only)),
             history: history.read(|events| filter.list(events)),
@@ -104,7 +104,7 @@ impl Overview {
     }
 }
 
-fn details(m: &Member, reports: &Reports, has_actors: bool) -> NodeDetails {
+fn details(input: &StatusInput<'_>, m: &Member, reports: &Reports, has_actors: bool) -> NodeDetails {
     let Some(report) = reports.of(m) else {
         return NodeDetails { no_report: Some(reports.why_none(m)), ..NodeDetails::default() };
     };
@@ -113,7 +113,7 @@ fn details(m: &Member, reports: &Reports, has_actors: bool) -> NodeDetails {
         load: report.load.clone(),
         graphs: report.graphs.clone(),
         disk_forecast: report.disk_forecast,
-        may_stop: report.may_stop.clone(),
+        may_stop: report.checked_may_stop(input),
         problems: report.problems.clone(),
         restarts: report.actors.iter().map(|actor| actor.restarts).sum(),
         actors: if has_actors { report.actors.clone() } else { Vec::new() },

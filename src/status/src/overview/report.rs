@@ -3,7 +3,7 @@
 //! Every field has a default, so that nodes of different versions can read each other's reports.
 
 use koios_cluster::NodeState;
-use koios_placement::stop_permission::leaving_node;
+use koios_placement::stop_permission::{leaving_node, voters};
 use serde::{Deserialize, Serialize};
 
 use super::compaction::{CompactionGroup, GroupList};
@@ -51,6 +51,8 @@ pub struct NodeReport {
     pub disk_forecast: Option<DiskForecast>,
     /// Whether the node may stop now.
     pub may_stop: Option<MayStop>,
+    /// The peers that the node took for ready when it decided `may_stop`.
+    pub ready_peers: Vec<String>,
     /// Each problem of the node, with the fix.
     pub problems: Vec<String>,
     /// Its actors and loops.
@@ -66,6 +68,23 @@ pub struct NodeReport {
     /// Whether the report was derived from the metrics of a version without reports.
     #[serde(skip)]
     pub is_partial: bool,
+}
+
+impl NodeReport {
+    /// `may_stop` as the node with this input shows it. Nodes notice a failure at different times, and a report is some
+    /// seconds old, so a yes may rely on a peer that is already shown as missing.
+    pub(super) fn checked_may_stop(&self, input: &StatusInput<'_>) -> Option<MayStop> {
+        let answer = self.may_stop.clone()?;
+        let mut peers = self.ready_peers.iter().filter_map(|name| input.view.members.get(name));
+        let gone = peers.find(|m| !m.is_ready() || input.is_unreached(m));
+        Some(gone.filter(|_| answer.verdict != StopVerdict::No).map_or(answer, |m| MayStop {
+            verdict: StopVerdict::No,
+            reasons: vec![format!(
+                "it still relies on {}, which is not ready; look again in a moment",
+                m.name
+            )],
+        }))
+    }
 }
 
 /// A shared bucket, as one node sees it.
@@ -129,6 +148,11 @@ impl MayStop {
         let mut reasons = safe_to_stop::blocking_reasons(input);
         let first = leaving_node(view, &view.me).or(holder).filter(|name| *name != view.me);
         reasons.extend(first.map(|name| safe_to_stop::held(view, name)));
+        let voters = voters(view, input.now_ms);
+        if 2 * voters.iter().filter(|m| m.is_alive() && !input.is_unreached(m)).count() <= voters.len() {
+            reasons
+                .push("too few nodes respond to agree on it; bring the missing nodes back first".to_owned());
+        }
         if !reasons.is_empty() {
             return Some(Self { verdict: StopVerdict::No, reasons });
         }

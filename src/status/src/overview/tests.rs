@@ -189,6 +189,33 @@ fn a_node_may_stop_unless_it_is_needed_or_another_goes_first() {
 }
 
 #[test]
+fn a_yes_that_relies_on_a_dead_node_is_shown_as_no() {
+    let mut c = Cluster::new();
+    let report = NodeReport {
+        may_stop: Some(MayStop { verdict: StopVerdict::Yes, reasons: Vec::new() }),
+        ready_peers: vec!["a".into(), "c".into()],
+        ..NodeReport::default()
+    };
+    let shown = |c: &Cluster| report.checked_may_stop(&quiet(&c.view, &c.catalogue, NOW)).unwrap();
+    assert_eq!(shown(&c).verdict, StopVerdict::Yes);
+    c.kill("c");
+    assert_eq!(shown(&c).verdict, StopVerdict::No);
+    assert!(shown(&c).reasons[0].contains("relies on c"));
+}
+
+#[test]
+fn a_node_without_a_majority_may_not_stop() {
+    let mut c = Cluster::new();
+    c.view = view("a", ["a", "b", "c", "d"].map(|name| member(name, "shared")).into());
+    let mut lacks_votes = |dead| {
+        c.kill(dead);
+        let answer = MayStop::of(&quiet(&c.view, &c.catalogue, NOW), None).unwrap();
+        answer.reasons.iter().any(|reason| reason.starts_with("too few nodes respond"))
+    };
+    assert_eq!([lacks_votes("d"), lacks_votes("c")], [false, true]);
+}
+
+#[test]
 fn the_metrics_of_a_released_node_are_a_report() {
     let metrics = "# HELP koios_safe_to_stop Whether 1\nkoios_safe_to_stop 1\nprometheus_tsdb_head_series 12\n\
         prometheus_tsdb_head_series_created_total 99\nprometheus_rule_group_rules{rule_group=\"a b\"} 7\n\
