@@ -164,7 +164,7 @@ impl Retries {
             return Err(error.advise("When that is mended, run the same command again"));
         }
         self.count += 1;
-        reporter.note(&error.advise("Trying again").to_string());
+        reporter.note(&error.advise(&format!("Trying again, {} of {RETRIES_MAX}", self.count)).to_string());
         tokio::time::sleep(self.backoff.next_pause()).await;
         Ok(())
     }
