@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use koios_compact::bucket_plan::{BlockState, CompactionStep};
 use koios_compact::coordination::lease::LeaseHeartbeat;
 use koios_model::duration::format_duration;
+use koios_model::format::counted;
 use koios_status::overview::compaction::{Backlog, CompactionGroup, GroupState};
 use koios_status::overview::events::{COMPACTION, Event, EventLevel};
 use parking_lot::Mutex;
@@ -162,7 +163,7 @@ impl CompactionActivity {
 
     /// Records what a run has done, if anything.
     pub(super) fn tell_result(&self, run: &Run, at: i64, did: &WorkReport) {
-        let blocks = |count: usize| if count == 1 { "1 block".to_owned() } else { format!("{count} blocks") };
+        let blocks = |count: usize| counted(count, "block");
         let done = [
             ("merged", did.merged),
             ("downsampled", did.coarse[0] + did.coarse[1]),

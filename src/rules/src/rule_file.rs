@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use koios_model::format::counted;
 use koios_model::{METRIC_NAME, Matcher};
 use koios_promql::parse;
 use koios_template::Template;
@@ -229,7 +230,7 @@ fn check_groups(file: &str, raw: Vec<RawGroup>, dialect: Dialect) -> Result<Vec<
     }
     if errors.len() > ERRORS_SHOWN {
         let more = errors.drain(ERRORS_SHOWN..).count();
-        errors.push(format!("and {more} more errors"));
+        errors.push(format!("and {}", counted(more, "more error")));
     }
     if errors.is_empty() { Ok(groups) } else { Err(errors.join("\n")) }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use koios_cluster::ownership::replica_placement;
 use koios_cluster::view::known_targets::UnscrapedTarget;
 use koios_cluster::{ClusterView, Member, Notice, Problem};
+use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 
 use super::StatusInput;
@@ -248,8 +249,12 @@ fn writes(input: &StatusInput<'_>) -> impl Iterator<Item = HealthIssue> + use<> 
     refused.into_iter().map(|why| HealthIssue {
         level: HealthLevel::Broken,
         cause: format!(
-            "remote write is refused: {} of {} nodes in {} zones take writes, {} in {} zones are needed",
-            why.usable, why.ring, why.zones, why.quorum, why.zones_needed
+            "remote write is refused: {} of {} nodes in {} take writes, {} in {} are needed",
+            why.usable,
+            why.ring,
+            counted(why.zones, "zone"),
+            why.quorum,
+            counted(why.zones_needed, "zone")
         ),
         advice: "start the missing nodes".to_owned(),
     })

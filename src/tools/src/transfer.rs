@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use koios_model::Labels;
+use koios_model::format::counted;
 use koios_transfer::export::Export;
 use koios_transfer::import::{Import, ImportInput};
 use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress, TransferError};
@@ -157,7 +158,7 @@ impl ImportArgs {
         let samples = Import { input, selection, target, state_file: self.state_file }
             .run(&Terminal::default())
             .await?;
-        println!("{samples} samples imported");
+        println!("{} imported", counted(samples, "sample"));
         Ok(true)
     }
 }
@@ -173,7 +174,7 @@ impl ExportArgs {
             result => result?,
         };
         counts.left_out().inspect(|text| eprintln!("koios: warning: {text}"));
-        eprintln!("{} samples exported", counts.samples);
+        eprintln!("{} exported", counted(counts.samples, "sample"));
         Ok(true)
     }
 }

@@ -3,6 +3,7 @@
 //! A window is read completely before the sink gets any of it, so a failed request is simply repeated. Windows grow while
 //! they have little data, and shrink when they have much or the server refuses them.
 
+use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_remote::import::{AHEAD_MS_MAX, TIME_MS_MIN};
 
@@ -133,7 +134,7 @@ impl ServerCopy<'_> {
 
 /// The text behind the progress bar, when all is done until the time `t`.
 pub(crate) fn progress_text(state: &State, t: i64) -> String {
-    format!("{} samples until {}", state.counts.samples, rfc3339(t))
+    format!("{} until {}", counted(state.counts.samples, "sample"), rfc3339(t))
 }
 
 #[cfg(test)]

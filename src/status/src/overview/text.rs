@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use koios_model::duration::format_duration;
+use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 
 use super::compaction::{CompactionGroup, GroupState};
@@ -296,8 +297,8 @@ impl Overview {
     /// The events.
     pub fn events_text(&self) -> String {
         let more = self.history.total - self.history.events.len();
-        let more =
-            (more > 0).then(|| format!("and {more} older ones; ask with ?limit={}", self.history.total));
+        let more = (more > 0)
+            .then(|| format!("and {}; ask with ?limit={}", counted(more, "older one"), self.history.total));
         section("events, newest first", self.history.events.iter().map(event_line).chain(more))
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use koios_cluster::{Liveness, Member};
 use koios_model::duration::format_duration;
+use koios_model::format::counted;
 use serde::Serialize;
 
 use super::collector::Reports;
@@ -273,8 +274,7 @@ fn sources(asked: &NodeFragments, lane: &Lane, lanes: &[Lane], time: i64) -> Vec
     if !own_blocks.is_empty() {
         reads.push(format!("its blocks ({own_blocks})"));
     } else if !asked.blocks.is_empty() {
-        let count = asked.blocks.len();
-        let blocks = if count == 1 { "1 block".to_owned() } else { format!("{count} blocks") };
+        let blocks = counted(asked.blocks.len(), "block");
         let resolutions = in_buckets.find(|text| !text.is_empty()).map(|text| format!(" ({text})"));
         reads.push(format!("{blocks} of the bucket{}", resolutions.unwrap_or_default()));
     } else if asked.whole_bucket && !spans(lane, SpanKind::Loaded).is_empty() {

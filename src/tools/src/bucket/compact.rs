@@ -26,6 +26,7 @@ use koios_compact::coordination::lease::TTL_MS;
 use koios_compact::merge_budget::MergeBudget;
 use koios_compact::resumable_merge::SEGMENT_BYTES;
 use koios_model::duration::parse_duration;
+use koios_model::format::counted;
 use koios_model::size::{format_size, parse_size};
 use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
 use koios_objstore::Bucket;
@@ -196,7 +197,10 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         for step in &steps {
             write_line(out, &step.to_string())?;
         }
-        return write_line(out, &format!("{} steps for {} blocks", steps.len(), snapshot.blocks.len()));
+        return write_line(
+            out,
+            &format!("{} for {}", counted(steps.len(), "step"), counted(snapshot.blocks.len(), "block")),
+        );
     }
     let start = clock.mono_ns();
     let stop = Arc::new(AtomicBool::new(false));
@@ -239,7 +243,10 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
     let (read, written) = (format_size(report.bytes_read), format_size(report.bytes_written));
     write_line(
         out,
-        &format!("{before} blocks before, {left} after, in {seconds:.1}s; read {read}, wrote {written}"),
+        &format!(
+            "{} before, {left} after, in {seconds:.1}s; read {read}, wrote {written}",
+            counted(before, "block")
+        ),
     )
 }
 
@@ -259,14 +266,22 @@ fn lease_manager(command: &str, bucket: &Bucket, clock: &Arc<dyn Clock>) -> Arc<
 fn write_summary(out: &mut dyn Write, report: &WorkReport, cleaned: usize) -> ToolResult {
     write_line(
         out,
-        &format!("{} compactions of {} blocks, {} samples", report.merges, report.merged, report.samples),
+        &format!(
+            "{} of {}, {}",
+            counted(report.merges, "compaction"),
+            counted(report.merged, "block"),
+            counted(report.samples, "sample")
+        ),
     )?;
     let [five, hour] = report.coarse;
-    write_line(out, &format!("{} blocks downsampled: {five} to 5m, {hour} to 1h", five + hour))?;
+    write_line(out, &format!("{} downsampled: {five} to 5m, {hour} to 1h", counted(five + hour, "block")))?;
     let WorkReport { marked, deleted, .. } = report;
     write_line(
         out,
-        &format!("{marked} marked for deletion, {deleted} deleted, {cleaned} partial uploads removed"),
+        &format!(
+            "{marked} marked for deletion, {deleted} deleted, {} removed",
+            counted(cleaned, "partial upload")
+        ),
     )?;
     report.passed_over.iter().try_for_each(|(id, why)| write_line(out, &format!("skipped {id}: {why}")))
 }

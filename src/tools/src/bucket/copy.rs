@@ -11,6 +11,7 @@ use clap::Args;
 use koios_block::meta::ThanosMeta;
 use koios_block::{Block, list_blocks};
 use koios_model::duration::parse_duration;
+use koios_model::format::counted;
 use koios_model::{BlockId, Clock};
 use koios_objstore::{Bucket, block_transfer};
 use koios_store::block_visibility::TOMBSTONES;
@@ -160,7 +161,9 @@ async fn replicate_once(
         upload_checked(to, &dir, id, out).await?;
         copied += 1;
     }
-    write_line(out, &format!("{copied} blocks copied, {} were there", chosen.len() - copied))
+    let there = chosen.len() - copied;
+    let were = if there == 1 { "was" } else { "were" };
+    write_line(out, &format!("{} copied, {there} {were} there", counted(copied, "block")))
 }
 
 async fn upload_checked(bucket: &Bucket, dir: &Path, id: BlockId, out: &mut dyn Write) -> ToolResult {
@@ -193,5 +196,5 @@ pub(super) async fn upload(args: &UploadArgs, clock: &dyn Clock, out: &mut dyn W
             uploaded += 1;
         }
     }
-    write_line(out, &format!("{uploaded} blocks uploaded"))
+    write_line(out, &format!("{} uploaded", counted(uploaded, "block")))
 }

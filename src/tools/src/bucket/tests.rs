@@ -105,7 +105,7 @@ async fn what_is_wrong_is_named() {
     }
     assert!(!output.contains(&id(3).to_string()), "other labels are another group: {output}");
     let (done, output) = ran(dir.path(), &["verify", &format!("--id={}", id(3))]).await;
-    assert_eq!((done, output.as_str()), (Ok(()), "1 blocks verified, no issues\n"));
+    assert_eq!((done, output.as_str()), (Ok(()), "1 block verified, no issues\n"));
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn parts_of_compaction_are_shown_before_they_are_done() {
     let (done, output) =
         ran(dir.path(), &[&delete[..], &["--no-dry-run", "--delete-delay=0s"]].concat()).await;
     assert!(
-        done.is_ok() && output.contains("1 compactions of 1 blocks, 2 samples") && !there(4),
+        done.is_ok() && output.contains("1 compaction of 1 block, 2 samples") && !there(4),
         "{done:?} {output}"
     );
     let (done, output) = ran(dir.path(), &["downsample", "--no-dry-run"]).await;
@@ -175,8 +175,8 @@ async fn chosen_blocks_are_copied_uploaded_and_expired() {
         other.path().join("bucket")
     );
     let replicate = ["replicate", &to, "--single-run", "--matcher=cluster=\"us\""];
-    assert!(ran(dir.path(), &replicate).await.1.ends_with("1 blocks copied, 0 were there\n"));
-    assert_eq!(ran(dir.path(), &replicate).await.1, "0 blocks copied, 1 were there\n");
+    assert!(ran(dir.path(), &replicate).await.1.ends_with("1 block copied, 0 were there\n"));
+    assert_eq!(ran(dir.path(), &replicate).await.1, "0 blocks copied, 1 was there\n");
     assert_eq!(ids(other.path(), "--exclude-delete").await, format!("{}\n", id(3)));
 
     let path = format!("--path={}", dir.path().join("bucket").display());

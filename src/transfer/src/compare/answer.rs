@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use koios_model::Labels;
-use koios_model::format::float_json;
+use koios_model::format::{counted, float_json};
 use koios_model::timestamp::rfc3339;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
@@ -84,7 +84,7 @@ fn point_text(point: Option<&Point>) -> String {
         Some(Point::Text(text)) => format!("{text:?}"),
         Some(Point::Histogram(h)) => {
             let (count, sum) = (float_json(h.count.0), float_json(h.sum.0));
-            format!("a histogram with count {count}, sum {sum} and {} buckets", h.buckets.len())
+            format!("a histogram with count {count}, sum {sum} and {}", counted(h.buckets.len(), "bucket"))
         }
     }
 }

@@ -5,6 +5,7 @@
 //! `lines` contains the same as text for a terminal.
 
 use actix_web::{HttpResponse, web};
+use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_query::{QueryOptions, QueryRequest};
 use koios_status::{PlanExplanation, explain};
@@ -70,7 +71,7 @@ fn to_sentences(e: &PlanExplanation) -> Vec<String> {
             parts.push("its own data".to_owned());
         }
         if !a.blocks.is_empty() {
-            parts.push(format!("{} blocks", a.blocks.len()));
+            parts.push(counted(a.blocks.len(), "block"));
         }
         if a.whole_bucket {
             parts.push("its bucket".to_owned());
