@@ -21,6 +21,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 pub use overrides::{ConfigOverrides, parse_label};
+pub use program::tools_help;
 use table::{PeerFlag, Program, Treatment};
 pub use unused::unused_flags;
 
@@ -44,6 +45,7 @@ pub struct CommandLine {
 /// All flags that are unknown or that protect something Koios cannot protect.
 pub fn accept(mut args: Vec<OsString>, command: &clap::Command) -> Result<CommandLine, String> {
     let mut rest = args.split_off(args.len().min(1));
+    program::drop_promtool_switches(&mut rest);
     let Some(program) = program::take_program(&mut rest, command)? else {
         return Ok(CommandLine { args: [args, rest].concat(), notes: Vec::new(), is_of_thanos: false });
     };

@@ -78,6 +78,10 @@ const EARLY_FLAGS: &str = "--log.level --log.format --tracing.config --tracing.c
     --auto-gomemlimit.ratio --objstore.config --objstore.config-file";
 const EARLY_SWITCH: &str = "--enable-auto-gomemlimit";
 
+const PROMTOOL_COMMANDS: &str = "check debug promql test tsdb";
+/// The features that promtool needs to read experimental PromQL.
+const PROMQL_FEATURES: &str = "promql-binop-fill-modifiers promql-duration-expr promql-experimental-functions promql-extended-range-selectors";
+
 const REWRITE: &str = "`tools bucket rewrite` is not taken, because Thanos keeps the old block beside the new one, and Koios \
     replaces it. To delete series, use `koios bucket rewrite --match=SELECTOR`; blocks cannot be relabelled. See \
     docs/migrate/thanos-command-lines.md";
@@ -115,6 +119,47 @@ fn word_positions(texts: &[String]) -> Vec<usize> {
     positions
 }
 
+/// The words of the commands that follow `tools`.
+fn tools() -> Vec<&'static str> {
+    PROGRAMS.iter().filter_map(|row| row.1.strip_prefix("tools ")).collect()
+}
+
+/// The help of `koios tools`, if the arguments ask for it. It is no subcommand, so clap has none.
+pub fn tools_help(args: &[OsString]) -> Option<String> {
+    let texts = Vec::from_iter(args.iter().skip(1).map(|arg| arg.to_str().unwrap_or_default()));
+    let (help, words): (Vec<&str>, Vec<&str>) =
+        texts.into_iter().partition(|text| ["help", "-h", "--help", "--help-long"].contains(text));
+    (!help.is_empty() && matches!(words[..], ["tools"] | ["tools", "bucket"])).then(|| {
+        format!(
+            "Run a tool with the command line of Thanos. Each has its own --help\n\n\
+             Usage: koios tools <COMMAND>\n\nCommands:\n  {}",
+            tools().join("\n  ")
+        )
+    })
+}
+
+/// Removes the flags with which promtool enables what is always enabled here. It takes them anywhere in a command.
+pub(crate) fn drop_promtool_switches(args: &mut Vec<OsString>) {
+    let is_on = |list: &str| list.split(',').all(|name| PROMQL_FEATURES.split(' ').any(|on| on == name));
+    let (mut kept, mut rest) = (Vec::new(), args.iter().peekable());
+    while let Some(arg) = rest.next() {
+        let text = arg.to_str().unwrap_or_default();
+        let is_switch = text == "--experimental"
+            || text.strip_prefix("--enable-feature=").is_some_and(is_on)
+            || (text == "--enable-feature"
+                && rest.next_if(|list| list.to_str().is_some_and(is_on)).is_some());
+        if !is_switch {
+            kept.push(arg.clone());
+        }
+    }
+    let is_command = |first: &OsString| PROMTOOL_COMMANDS.split(' ').any(|name| first == name);
+    // `query` alone is the Querier of Thanos.
+    let is_query = matches!(&kept[..], [first, next, ..] if first == "query" && !next.as_encoded_bytes().starts_with(b"-"));
+    if is_query || kept.first().is_some_and(is_command) {
+        *args = kept;
+    }
+}
+
 /// Whether a word after `koios query` is a flag that the subcommand of that name does not have.
 fn is_of_thanos_query(word: &str, command: &clap::Command) -> bool {
     let own = command.find_subcommand("query").into_iter().flat_map(clap::Command::get_arguments);
@@ -136,11 +181,10 @@ pub(crate) fn take_program(
     let words = Vec::from_iter(positions.iter().map(|at| &*texts[*at]));
     let named = |(_, name, _): &&(Program, &str, &str)| words.starts_with(&Vec::from_iter(name.split(' ')));
     let Some(&(program, name, _)) = PROGRAMS[1..].iter().find(named) else {
-        let tools = Vec::from_iter(PROGRAMS.iter().filter_map(|row| row.1.strip_prefix("tools ")));
         return match words[..] {
             ["tools", "bucket", "rewrite", ..] => Err(REWRITE.to_owned()),
             ["tools", ..] => {
-                Err(format!("`koios tools` takes these commands of Thanos: {}", tools.join(", ")))
+                Err(format!("`koios tools` takes these commands of Thanos: {}", tools().join(", ")))
             }
             _ => Ok((positions.first() != Some(&0)).then_some(Program::Prometheus)),
         };

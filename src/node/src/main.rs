@@ -26,6 +26,10 @@ static ALLOCATOR: koios_runtime::allocator::ReserveAllocator = koios_runtime::al
 
 fn main() -> ExitCode {
     let args = Vec::from_iter(std::env::args_os());
+    if let Some(help) = koios_flags::tools_help(&args) {
+        println!("{help}");
+        return ExitCode::SUCCESS;
+    }
     let definition = koios_tools::help::arrange(cli::Cli::command(), &args);
     let cli = match parse(args, &definition) {
         Ok(cli) => cli,

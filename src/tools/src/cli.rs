@@ -188,9 +188,6 @@ pub enum ClusterCommand {
 pub enum PromqlCommand {
     /// Print an expression in the standard layout.
     Format {
-        /// Has no effect. promtool needs it.
-        #[arg(long = "experimental", hide = true)]
-        _experimental: bool,
         /// PromQL. Default: standard input.
         expr: Option<String>,
     },

@@ -42,7 +42,7 @@ fn dispatch(command: Command, program: &Program<'_>) -> ExitCode {
         Command::Demo(args) => run_async(demo::run(&args)),
         Command::Doctor(args) => run_async(doctor::run(args, program)),
         Command::Debug { what, client } => run_async(debug_bundle::run(what, &client)),
-        Command::Promql { what: PromqlCommand::Format { expr, .. } } => exit_code(format_promql(expr)),
+        Command::Promql { what: PromqlCommand::Format { expr } } => exit_code(format_promql(expr)),
         Command::Check { what: CheckCommand::Metrics(args) } => check::metrics::run(&args),
         Command::Check { what: CheckCommand::ServiceDiscovery(args) } => {
             run_async(check::discovery::run(&args))

@@ -44,6 +44,23 @@ fn usual_command_lines_of_prometheus_are_accepted() {
 }
 
 #[test]
+fn the_switches_of_promtool_may_stand_anywhere_and_tools_has_a_help() {
+    for (line, want) in [
+        ("--experimental promql format up", "promql format up"),
+        ("promql format --experimental up", "promql format up"),
+        ("--enable-feature=promql-experimental-functions check rules a", "check rules a"),
+        ("test rules --enable-feature promql-duration-expr a", "test rules a"),
+        ("--enable-feature=promql-duration-expr", "--enable-feature=promql-duration-expr"),
+    ] {
+        assert_eq!(read(&format!("koios {line}")).unwrap().0, format!("koios {want}"));
+    }
+    let has_help =
+        |line: &str| koios_flags::tools_help(&Vec::from_iter(line.split(' ').map(OsString::from))).is_some();
+    assert!(["koios tools --help", "koios tools bucket -h", "koios help tools"].into_iter().all(has_help));
+    assert!(!["koios tools", "koios tools bucket ls --help", "koios --help"].into_iter().any(has_help));
+}
+
+#[test]
 fn all_faults_are_reported_at_once() {
     let faults = read("koios --grpc-client-tls-min-version=1.3 --storage.pth=x --colour").unwrap_err();
     assert_eq!(faults.lines().count(), 3, "{faults}");
