@@ -196,6 +196,33 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{alertname="KoiosRemoteWriteSamplesRejected",job="koios"}', value: 1}]
 
+  - name: KoiosRemoteWriteQueueBehind
+    interval: 1m
+    input_series:
+      - *node
+      - {series: 'koios_remote_write_queue_delay_seconds{job="koios",instance="a",remote_name="q"}', values: 5x29 600x59 5x240}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosRemoteWriteQueueBehind",job="koios"}', value: 1}]
+
+  - name: KoiosRemoteWriteQueueFailing
+    interval: 1m
+    input_series:
+      - *node
+      - {series: 'prometheus_remote_storage_samples_failed_total{job="koios",instance="a",remote_name="q"}', values: 5x29 6+1x59 65x240}
+      - {series: 'prometheus_remote_storage_samples_total{job="koios",instance="a",remote_name="q"}', values: 10+2x330}
+      - {series: 'prometheus_remote_storage_samples_failed_total{job="other",instance="a",remote_name="q"}', values: 5x29 6+1x59 65x240}
+      - {series: 'prometheus_remote_storage_samples_total{job="other",instance="a",remote_name="q"}', values: 10+2x330}
+    promql_expr_test:
+      - *before
+      - *after
+      - expr: *firing
+        eval_time: 80m
+        exp_samples: [{labels: '{alertname="KoiosRemoteWriteQueueFailing",job="koios"}', value: 1}]
+
   - name: KoiosUploadsFailing
     interval: 1m
     input_series:

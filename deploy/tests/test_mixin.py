@@ -54,6 +54,7 @@ class Mixin(unittest.TestCase):
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
             "rule_files": [str(file) for file in RULE_FILES],
             "alerting": {"alertmanagers": [{"static_configs": [{"targets": [closed]}]}]},
+            "remote_write": [{"url": f"http://{closed}"}],
             "scrape_configs": [{
                 "job_name": "any-name",
                 "static_configs": [{"targets": [LOCAL, "127.0.0.1:9190"]}],

@@ -132,6 +132,26 @@ groups:
           summary: Koios rejects received samples.
           description: '{{ $labels.instance }} rejects samples as {{ $labels.reason }}.'
           runbook: docs/operate/runbooks/KoiosRemoteWriteSamplesRejected.md
+      - alert: KoiosRemoteWriteQueueBehind
+        expr: min by (cluster, namespace, job, remote_name, url) (koios_remote_write_queue_delay_seconds) > 300
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: A remote write queue of Koios is behind.
+          description: 'The queue {{ $labels.remote_name }} to {{ $labels.url }} is {{ $value | humanizeDuration }} behind.'
+          runbook: docs/operate/runbooks/KoiosRemoteWriteQueueBehind.md
+      - alert: KoiosRemoteWriteQueueFailing
+        expr: |-
+          sum by (cluster, namespace, job, remote_name, url) (
+            rate(prometheus_remote_storage_samples_failed_total[5m]) and on (cluster, namespace, job, instance) koios_build_info
+          )
+          / sum by (cluster, namespace, job, remote_name, url) (rate(prometheus_remote_storage_samples_total[5m])) > 0.01
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: A receiver refuses samples that Koios sends.
+          description: '{{ $labels.url }} refuses {{ $value | humanizePercentage }} of the samples of the queue {{ $labels.remote_name }}.'
+          runbook: docs/operate/runbooks/KoiosRemoteWriteQueueFailing.md
   - name: koios-storage
     rules:
       - alert: KoiosUploadsFailing
