@@ -17,7 +17,7 @@ use actix::{
 };
 use koios_cluster::Member;
 use koios_peer::Report;
-use koios_rules::assignment::{ClusterGroups, GroupsReport, Progress};
+use koios_rules::assignment::{ClusterGroups, GroupProgress, GroupsReport};
 use koios_runtime::until_tick;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -180,7 +180,7 @@ impl NodeRules {
         ProgressReport(GroupsReport::new(known.revision, &known.groups, &self.progress(), false))
     }
 
-    fn progress(&self) -> BTreeMap<u64, Progress> {
+    fn progress(&self) -> BTreeMap<u64, GroupProgress> {
         self.running.load().iter().filter_map(|(key, g)| Some((*key, g.status.borrow().progress?))).collect()
     }
 

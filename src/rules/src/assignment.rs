@@ -24,7 +24,7 @@ const RELOAD_NS: u64 = 3_000_000_000;
 
 /// The last evaluation of a group that had all data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Progress {
+pub struct GroupProgress {
     /// Its evaluation time, Unix milliseconds.
     #[serde(rename = "t")]
     pub t_ms: i64,
@@ -47,7 +47,7 @@ pub struct GroupsReport {
     #[serde(default)]
     pub short_keys: Option<BTreeMap<u64, u64>>,
     /// By short key.
-    pub progress: BTreeMap<u64, Progress>,
+    pub progress: BTreeMap<u64, GroupProgress>,
     /// The groups that were stored through the API. They come with `versions`.
     #[serde(default)]
     pub stored: Option<StoredRules>,
@@ -58,7 +58,7 @@ impl GroupsReport {
     pub fn new(
         revision: u64,
         groups: &[Arc<LoadedGroup>],
-        progress: &BTreeMap<u64, Progress>,
+        progress: &BTreeMap<u64, GroupProgress>,
         with_versions: bool,
     ) -> Self {
         Self {
@@ -81,7 +81,7 @@ pub struct GroupAssignment {
     /// The owner has a newer version.
     pub is_outdated: bool,
     /// The last evaluation by any node.
-    pub progress: Option<Progress>,
+    pub progress: Option<GroupProgress>,
     /// The peers that know the group only by its short key.
     pub by_short_key: BTreeSet<String>,
 }
@@ -138,9 +138,9 @@ impl PeerGroups {
     }
 
     /// Takes out the progress of the last report, by the keys of this node.
-    fn take_progress(&mut self) -> BTreeMap<u64, Progress> {
+    fn take_progress(&mut self) -> BTreeMap<u64, GroupProgress> {
         let Some(matched) = &self.matched else { return BTreeMap::new() };
-        let by_key = |(short_key, progress): (u64, Progress)| {
+        let by_key = |(short_key, progress): (u64, GroupProgress)| {
             matched
                 .short_keys
                 .range((short_key, 0)..=(short_key, u64::MAX))
@@ -154,7 +154,7 @@ impl PeerGroups {
 #[derive(Default)]
 pub struct ClusterGroups {
     peers: BTreeMap<String, PeerGroups>,
-    progress: BTreeMap<u64, Progress>,
+    progress: BTreeMap<u64, GroupProgress>,
     /// The last assignment, without progress. Ranking the nodes for each group is too much work for every second.
     assigned: Vec<GroupAssignment>,
     /// The ring hash and the answering peers for which `assigned` holds.
@@ -195,9 +195,9 @@ impl ClusterGroups {
     }
 
     /// Takes the progress of groups, by key. A time in the future is from a wrong clock, and would hide later ones.
-    pub fn record_progress(&mut self, progress: BTreeMap<u64, Progress>, now_ms: i64) {
+    pub fn record_progress(&mut self, progress: BTreeMap<u64, GroupProgress>, now_ms: i64) {
         for (key, new) in progress {
-            let new = Progress { t_ms: new.t_ms.clamp(0, now_ms.max(0)), ..new };
+            let new = GroupProgress { t_ms: new.t_ms.clamp(0, now_ms.max(0)), ..new };
             self.progress.entry(key).and_modify(|known| *known = new.max(*known)).or_insert(new);
         }
     }
@@ -230,7 +230,7 @@ impl ClusterGroups {
             self.basis = Some(basis);
         }
         let with_progress = |a: &GroupAssignment| {
-            let is_recent = |p: &Progress| now_ms - p.t_ms < MISSED_KEPT_MS + a.loaded.interval_ms;
+            let is_recent = |p: &GroupProgress| now_ms - p.t_ms < MISSED_KEPT_MS + a.loaded.interval_ms;
             GroupAssignment {
                 progress: self.progress.get(&a.loaded.key).copied().filter(is_recent),
                 ..a.clone()

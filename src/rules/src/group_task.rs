@@ -7,7 +7,7 @@ use koios_model::Clock;
 use tokio::sync::watch;
 
 use crate::alert_state::Notification;
-use crate::assignment::{GroupAssignment, Progress};
+use crate::assignment::{GroupAssignment, GroupProgress};
 use crate::backend::{RuleBackend, RuleOptions};
 use crate::group_runner::GroupRunner;
 use crate::retrying_backend::RetryingBackend;
@@ -133,7 +133,7 @@ impl GroupTask {
             s.rules = self.runner.status();
             (s.started_ms, s.seconds) = (Some(started_ms), (clock.mono_ns() - start_ns) as f64 / 1e9);
             s.progress =
-                is_whole.then_some(Progress { t_ms, schedule_hash: self.schedule_hash }).or(s.progress);
+                is_whole.then_some(GroupProgress { t_ms, schedule_hash: self.schedule_hash }).or(s.progress);
             s.iterations += 1 + skipped;
             s.iterations_missed += skipped;
             s.evaluations += group.rules.len() as u64;

@@ -8,7 +8,7 @@ use koios_model::timestamp::rfc3339;
 use serde_json::{Value, json};
 
 use crate::alert_state::Alert;
-use crate::assignment::Progress;
+use crate::assignment::GroupProgress;
 use crate::backend::RuleFailure;
 use crate::partial_response::PartialStrategy;
 use crate::rule::Rule;
@@ -52,7 +52,7 @@ pub struct GroupStatus {
     /// Its duration.
     pub seconds: f64,
     /// The last evaluation that had all data.
-    pub progress: Option<Progress>,
+    pub progress: Option<GroupProgress>,
     /// Scheduled evaluations of the group.
     pub iterations: u64,
     /// Those that were skipped.

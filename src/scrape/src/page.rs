@@ -11,12 +11,12 @@ use crate::parse::ExpositionFormat;
 const SPARE_MAX: usize = 16;
 const SPARE_BYTES_MAX: usize = 16 << 20;
 
-pub(crate) static SPARE_BUFFERS: SpareBuffers = SpareBuffers(Mutex::new(Vec::new()));
+pub(crate) static SPARE_BUFFERS: PageBuffers = PageBuffers(Mutex::new(Vec::new()));
 
 /// Buffers that no page uses.
-pub(crate) struct SpareBuffers(Mutex<Vec<Vec<u8>>>);
+pub(crate) struct PageBuffers(Mutex<Vec<Vec<u8>>>);
 
-impl SpareBuffers {
+impl PageBuffers {
     /// The buffer that was used last, because it is most likely in the processor's cache.
     pub fn take(&self) -> Vec<u8> {
         self.0.lock().pop().unwrap_or_default()
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn spare_buffers_are_used_again_within_their_bounds() {
         let kept = |bytes: usize| {
-            let spare = SpareBuffers(Mutex::default());
+            let spare = PageBuffers(Mutex::default());
             (0..100).for_each(|_| spare.put(Vec::with_capacity(bytes)));
             (0..100).filter(|_| spare.take().capacity() >= bytes).count()
         };

@@ -21,7 +21,7 @@ use koios_model::SystemClock;
 use serde_json::{Value, json};
 
 use crate::ToolResult;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 /// Minimum and maximum number of series. They limit duration and memory of a run.
 const SERIES: std::ops::RangeInclusive<usize> = 1000..=1_000_000;
@@ -114,14 +114,14 @@ fn measure(version: &str, series: usize, samples: usize, length: peers::BenchDur
     let profile = if cfg!(debug_assertions) { " (debug build: slow, do not compare)" } else { "" };
     println!("koios {version}{profile}, {series} series of Kubernetes pods with 10 labels: 30 % constant,");
     println!("50 % counters, 10 % whole gauges, 10 % noisy floats. Smaller is better everywhere.\n");
-    let progress = Progress::new("measuring the engines", None);
+    let progress = ProgressLine::new("measuring the engines", None);
     let inside = engines::measure(&*clock, series, samples)?;
     drop(progress);
     println!("one process, one thread, {samples} samples per series");
     inside.iter().for_each(Row::print);
 
     let peers::BenchDuration { seconds, interval } = length;
-    let progress = Progress::new("measuring whole processes", None);
+    let progress = ProgressLine::new("measuring whole processes", None);
     let beside = peers::run(&clock, series, length)?;
     drop(progress);
     let peers = if beside.peers.is_empty() {

@@ -12,7 +12,7 @@ use koios_model::SystemClock;
 
 use crate::ToolResult;
 use crate::client::ClientArgs;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +37,9 @@ pub(crate) async fn probe(args: &ProbeArgs, path: &str) -> ToolResult<bool> {
         let response = client.get(&args.url, path, &[], RESPONSE_TIMEOUT).await;
         match response {
             Err(why) if Some(Duration::from_nanos(clock.mono_ns() - start_ns)) < args.wait => {
-                progress.get_or_insert_with(|| Progress::new("waiting", None)).set_message(why.to_string());
+                progress
+                    .get_or_insert_with(|| ProgressLine::new("waiting", None))
+                    .set_message(why.to_string());
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             last => break last?,

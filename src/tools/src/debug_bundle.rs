@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::ToolResult;
 use crate::client::{ClientArgs, ToolClient};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::times::NOW_MS;
 
 /// Time for one response, beyond the length of a profile.
@@ -101,7 +101,7 @@ pub(crate) async fn run(
     let directory = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
     tempfile::tempfile_in(directory).map_err(cannot_write)?;
 
-    let progress = Progress::new("collecting", None);
+    let progress = ProgressLine::new("collecting", None);
     progress.set_message(format!("the CPU profiles take {seconds} s"));
     let of_nodes = join_all(nodes.iter().map(|node| node_files(&client, &url, node, seconds)));
     let (mut entries, of_nodes) = join(cluster_files(&client, &url), of_nodes).await;

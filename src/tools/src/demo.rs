@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ToolResult;
 use crate::client::{ClientArgs, ToolClient};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use directory::DemoDirectory;
 use nodes::DemoNode;
 use shop::{SCRAPE_MS, Shop};
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &DemoArgs) -> ToolResult<bool> {
 
 /// Dropping this future cleans up: first the nodes, then their directory.
 async fn demo(args: &DemoArgs) -> ToolResult {
-    let progress = Progress::new("starting three nodes", None);
+    let progress = ProgressLine::new("starting three nodes", None);
     let directory = DemoDirectory::create()?;
     let shop = Shop::new(SystemClock::shared().now_ms());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;

@@ -22,7 +22,7 @@ use koios_peer::api_calls::DoctorChecks;
 use koios_peer::{CallRefusal, PeerCalls, Raw};
 
 use crate::client::ClientArgs;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::{Program, ToolResult};
 use finding::Finding;
 
@@ -127,7 +127,7 @@ pub(crate) async fn run(args: DoctorArgs, program: &Program<'_>) -> ToolResult<b
     let line = [OsString::from("koios")].into_iter().chain(node_flags).collect();
     // Before the bar, because a wrong flag ends the process.
     let subject = args.url.ok_or_else(|| (program.doctor_setup)(line));
-    let progress = Progress::new("checking", None);
+    let progress = ProgressLine::new("checking", None);
     let findings = match subject {
         Ok(url) => cluster::check(&args.client.open(true)?, &url).await?,
         Err(Ok(setup)) if machine::is_running(&setup) => {

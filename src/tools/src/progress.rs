@@ -5,10 +5,10 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 /// A bar with the time that is left, or a spinner where the size of the work is not known. It is erased when dropped.
-pub struct Progress(ProgressBar);
+pub struct ProgressLine(ProgressBar);
 
-impl Progress {
-    /// Starts to show `what`. `total` is the size of the work, in the unit of [`Progress::set_done`].
+impl ProgressLine {
+    /// Starts to show `what`. `total` is the size of the work, in the unit of [`ProgressLine::set_done`].
     pub fn new(what: &str, total: Option<u64>) -> Self {
         let (bar, template) = match total {
             Some(total) => (ProgressBar::new(total), "{prefix} {bar:30} {percent:>3}% {eta} left {wide_msg}"),

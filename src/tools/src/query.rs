@@ -16,7 +16,7 @@ use crate::ToolResult;
 use crate::client::{ClientArgs, error_message, has_port};
 use crate::commands::RESPONSE_TIMEOUT;
 use crate::output::{printable, terminal_width};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::times::{NOW_MS, api_time, time};
 
 /// Range without `--start`, and the number of steps without `--step`, as in promtool.
@@ -217,7 +217,7 @@ pub(crate) async fn run(args: QueryArgs) -> ToolResult<bool> {
     let request = args.what.request(format)?;
     let (client, url) = (args.client.open(true)?, request.url.unwrap_or(args.url));
     // With a pipe, the next program may be writing to the terminal.
-    let progress = width.map(|_| Progress::new("waiting for the answer", None));
+    let progress = width.map(|_| ProgressLine::new("waiting for the answer", None));
     let response = client.request(Method::GET, &url, &request.path, &request.params, RESPONSE_TIMEOUT).await;
     drop(progress);
     let (status, text) = response?;

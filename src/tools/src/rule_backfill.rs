@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::ToolResult;
 use crate::client::{ClientArgs, ToolClient};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 /// Timeout for one part.
 const PART_TIMEOUT: Duration = Duration::from_secs(600);
@@ -101,7 +101,7 @@ impl BackfillArgs {
             );
         }
         for name in names.iter().filter(|_| !self.dry_run) {
-            let (progress, mut written) = (Progress::new(name, Some(parts.len() as u64)), 0);
+            let (progress, mut written) = (ProgressLine::new(name, Some(parts.len() as u64)), 0);
             for part in &parts {
                 progress.begin_step(format!(
                     "at {}, {} written",

@@ -8,7 +8,7 @@ use reqwest::{Method, StatusCode};
 
 use crate::ToolResult;
 use crate::client::ClientArgs;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 /// Timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,7 +84,7 @@ async fn ask(args: &SafeToStopArgs, client: &ClientArgs) -> ToolResult<(bool, St
         let begin_waiting = || {
             // A log, such as that of a pod, shows no bar, and should say why the command waits.
             println!("{}", text.trim_end());
-            Progress::new("waiting", None)
+            ProgressLine::new("waiting", None)
         };
         progress.get_or_insert_with(begin_waiting).set_message(text.clone());
         tokio::time::sleep(RETRY_INTERVAL).await;

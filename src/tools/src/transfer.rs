@@ -15,7 +15,7 @@ use koios_transfer::{GivenTime, Reporter, Selection, ServerAddress, TransferErro
 pub use self::compare::CompareArgs;
 use crate::ToolResult;
 use crate::client::{ClientArgs, has_port, node_url, read_config};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 #[derive(Args, Debug)]
 pub struct ImportArgs {
@@ -181,13 +181,13 @@ impl ExportArgs {
 
 /// Shows the bar of the current step.
 #[derive(Default)]
-struct Terminal(RefCell<Option<Progress>>);
+struct Terminal(RefCell<Option<ProgressLine>>);
 
 impl Reporter for Terminal {
     fn begin(&self, what: &str, total: Option<u64>, done: u64) {
         // The earlier bar is erased first.
         self.0.take();
-        self.0.borrow_mut().insert(Progress::new(what, total)).resume_at(done);
+        self.0.borrow_mut().insert(ProgressLine::new(what, total)).resume_at(done);
     }
 
     fn advance(&self, done: u64, message: String) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use koios_cluster::{ClusterView, Liveness, Member, NodeRecord, NodeState};
-use koios_rules::assignment::{ClusterGroups, GroupAssignment, GroupsReport, Progress};
+use koios_rules::assignment::{ClusterGroups, GroupAssignment, GroupProgress, GroupsReport};
 use koios_rules::rule_set::GroupDefaults;
 use koios_rules::{LoadedGroup, RuleSet, RuleText};
 
@@ -25,7 +25,7 @@ fn groups(files: &[[&str; 2]], modified_ms: i64) -> Groups {
 /// The report of a node that has evaluated each group, with its key as the hash of the schedule.
 fn report(groups: &Groups) -> GroupsReport {
     let progress =
-        BTreeMap::from_iter(groups.iter().map(|g| (g.key, Progress { t_ms: 0, schedule_hash: g.key })));
+        BTreeMap::from_iter(groups.iter().map(|g| (g.key, GroupProgress { t_ms: 0, schedule_hash: g.key })));
     GroupsReport::new(1, groups, &progress, true)
 }
 
@@ -117,7 +117,7 @@ fn owners_follow_each_change_between_two_assignments() {
     assert!((100..200).contains(&share), "{share}");
     assert!(cluster.is_reloading(&old, SECOND_NS) && !cluster.is_reloading(&old, 5 * SECOND_NS));
 
-    let progress = Progress { t_ms: 7000, schedule_hash: 1 };
+    let progress = GroupProgress { t_ms: 7000, schedule_hash: 1 };
     cluster.record_answer(
         &b,
         GroupsReport::new(1, &old, &BTreeMap::from([(old[5].key, progress)]), false),

@@ -37,7 +37,7 @@ use tokio::runtime::Handle;
 use crate::ToolResult;
 use crate::bucket::selector::SelectorArgs;
 use crate::bucket::{self, BucketArgs};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::write_line;
 
 /// Maximum number of steps in the output.
@@ -224,7 +224,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         by: leases.owner.clone(),
         stop,
     };
-    let progress = Progress::new("compacting", Some(steps.len() as u64));
+    let progress = ProgressLine::new("compacting", Some(steps.len() as u64));
     let before = snapshot.blocks.len();
     let done = run_groups(&policy, &context, &leases, snapshot, &progress).await;
     signal.abort();
@@ -292,7 +292,7 @@ async fn run_groups(
     context: &WorkerContext,
     leases: &Arc<LeaseManager>,
     snapshot: BucketSnapshot,
-    progress: &Progress,
+    progress: &ProgressLine,
 ) -> ToolResult<(WorkReport, usize)> {
     let (mut report, mut left) = (WorkReport::default(), 0);
     for (family, blocks) in policy.groups(snapshot.blocks.into_values()) {

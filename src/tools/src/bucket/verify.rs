@@ -16,7 +16,7 @@ use koios_objstore::{Bucket, block_transfer};
 
 use super::ListedBlock;
 use crate::ToolResult;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::write_line;
 
 /// Writes one line per problem.
@@ -32,7 +32,7 @@ pub(super) async fn run(
 ) -> ToolResult {
     let mut issues: Vec<String> =
         damaged.into_iter().map(|(id, why)| format!("damaged {id}: {why}")).collect();
-    let progress = Progress::new("verifying", Some(found.len() as u64));
+    let progress = ProgressLine::new("verifying", Some(found.len() as u64));
     for block in found {
         progress.begin_step(block.meta.ulid.to_string());
         if let Err(why) = verify_block(bucket, scratch, block.meta.ulid).await {

@@ -12,7 +12,7 @@ use koios_scrape::{Target, TargetSet};
 use serde_json::{Value, json};
 
 use crate::ToolResult;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 #[derive(clap::Args, Debug)]
 pub struct DiscoveryArgs {
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: &DiscoveryArgs) -> ToolResult<bool> {
     };
     let mut job = ScrapeConfig::clone(job);
     job.limits.keep_dropped_targets = 0;
-    let progress = Progress::new("waiting for targets", None);
+    let progress = ProgressLine::new("waiting for targets", None);
     let (groups, problems) = discover_once(&job, &SystemClock::shared(), args.timeout).await;
     drop(progress);
     let found = TargetSet::from_groups(&job, &groups);

@@ -12,14 +12,14 @@ use serde_json::Value;
 use crate::ToolResult;
 use crate::client::ClientArgs;
 use crate::output::printable;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 
 /// Longer than the timeout of queries, so that the node's own error arrives.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// `data` of the response. Its warnings go to standard error.
 async fn fetch(client: &ClientArgs, url: &str, path: &str, params: &[(&str, String)]) -> ToolResult<Value> {
-    let progress = Progress::new("waiting for the node", None);
+    let progress = ProgressLine::new("waiting for the node", None);
     let (status, text) = client.open(true)?.request(Method::GET, url, path, params, RESPONSE_TIMEOUT).await?;
     drop(progress);
     let mut response: Value = serde_json::from_str(&text).unwrap_or_default();
