@@ -35,6 +35,13 @@ async fn says(api: &Api, text: &str) -> Result<(), String> {
     if shown.contains(text) { Ok(()) } else { Err(format!("{text:?} is not in {shown}")) }
 }
 
+/// The parts in which a node finds the configuration of `other` different from its own.
+async fn differences(node: &Node, other: &str) -> Result<String, String> {
+    let data = node.api().data("/api/v1/cluster", &[]).await?;
+    let others = data["configuration"]["others"].as_array().ok_or("no comparison")?;
+    Ok(others.iter().filter(|o| o["node"] == other).map(|o| o["differs"].to_string()).collect())
+}
+
 /// Checks that exactly these targets of a job are up, by the value of a label.
 async fn up(api: &Api, job: &str, label: &str, expected: &[&str]) -> Result<(), String> {
     let targets = api.data("/api/v1/targets", &[("state", "active")]).await?;
@@ -99,6 +106,16 @@ async fn a_node_without_a_file_follows_keeps_and_passes_on() {
     fs::write(&file, configuration(&first, "- job_name: new\n")).expect("a change");
     reload(&a).await;
     until("b has the change", TIMEOUT, || has(&b, "job_name: new")).await;
+    // b may fetch the change before gossip has told that a has it as a file. c learns of it by gossip alone.
+    until("gossip has told the change", TIMEOUT, || async {
+        let (at_b, at_c) = (differences(&b, "a").await?, differences(&c, "a").await?);
+        if at_b.is_empty() && at_c.contains("job new") {
+            Ok(())
+        } else {
+            Err(format!("b: {at_b}; c: {at_c}"))
+        }
+    })
+    .await;
     // The configuration survives the node that had the file, and reaches new nodes.
     a.kill();
     let d = NodeSpec::new("d", root.path()).join(&b.spec).start();

@@ -77,10 +77,24 @@ async fn series_alerts_and_api_are_those_of_prometheus() {
     let prometheus = peers::prometheus(&dir.path().join("prometheus"), &config);
     let (nodes, theirs) = (cluster(&config, 3).await, Api::new(([127, 0, 0, 1], prometheus.port).into()));
     until_equal(1.0, async || theirs.number("count(up)", now()).await).await;
-    let (ours, end) = (nodes[2].api(), now() + 2.0 + seconds as f64);
+    let ours = nodes[2].api();
+    // Two nodes take the configuration from the first, so being ready does not mean that they scrape and evaluate.
+    until_equal(1.0, async || ours.number("count(up)", now()).await).await;
+    for api in [&ours, &theirs] {
+        until("all groups are evaluated", TIMEOUT, || async {
+            let data = api.data("/api/v1/rules", &[]).await?;
+            let rules = list(&data["groups"]).flat_map(|group| list(&group["rules"]));
+            let evaluated = rules.filter(|rule| rule["health"] == "ok").count();
+            if evaluated == 30 { Ok(()) } else { Err(format!("{evaluated} of 30 rules")) }
+        })
+        .await;
+    }
+    let end = now() + 2.0 + seconds as f64;
     let _target = tokio::spawn(serve(target, (now() + 2.0, end)));
     for api in [&ours, &theirs] {
-        let query = format!("min(timestamp(r:range0)) > {}", end + 10.0);
+        // Each group has its own owner, and may be later than the others.
+        let latest = Vec::from_iter((0..6).map(|n| format!("(min(timestamp(r:range{n})) > {})", end + 10.0)));
+        let query = latest.join(" and ");
         until("the end", TIMEOUT + Duration::from_secs(seconds), || async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             api.number(&query, now()).await
