@@ -80,7 +80,8 @@ const EARLY_SWITCH: &str = "--enable-auto-gomemlimit";
 
 const PROMTOOL_COMMANDS: &str = "check debug promql test tsdb";
 /// The features that promtool needs to read experimental PromQL.
-const PROMQL_FEATURES: &str = "promql-binop-fill-modifiers promql-duration-expr promql-experimental-functions promql-extended-range-selectors";
+const PROMQL_FEATURES: &str = "promql-binop-fill-modifiers promql-duration-expr promql-experimental-functions \
+    promql-extended-range-selectors";
 
 const REWRITE: &str = "`tools bucket rewrite` is not taken, because Thanos keeps the old block beside the new one, and Koios \
     replaces it. To delete series, use `koios bucket rewrite --match=SELECTOR`; blocks cannot be relabelled. See \
@@ -141,7 +142,7 @@ pub fn tools_help(args: &[OsString]) -> Option<String> {
 /// Removes the flags with which promtool enables what is always enabled here. It takes them anywhere in a command.
 pub(crate) fn drop_promtool_switches(args: &mut Vec<OsString>) {
     let is_on = |list: &str| list.split(',').all(|name| PROMQL_FEATURES.split(' ').any(|on| on == name));
-    let (mut kept, mut rest) = (Vec::new(), args.iter().peekable());
+    let (mut kept, mut rest) = (Vec::<OsString>::new(), args.iter().peekable());
     while let Some(arg) = rest.next() {
         let text = arg.to_str().unwrap_or_default();
         let is_switch = text == "--experimental"
@@ -154,7 +155,7 @@ pub(crate) fn drop_promtool_switches(args: &mut Vec<OsString>) {
     }
     let is_command = |first: &OsString| PROMTOOL_COMMANDS.split(' ').any(|name| first == name);
     // `query` alone is the Querier of Thanos.
-    let is_query = matches!(&kept[..], [first, next, ..] if first == "query" && !next.as_encoded_bytes().starts_with(b"-"));
+    let is_query = kept.len() > 1 && kept[0] == "query" && !kept[1].as_encoded_bytes().starts_with(b"-");
     if is_query || kept.first().is_some_and(is_command) {
         *args = kept;
     }

@@ -2,9 +2,9 @@
 //!
 //! It may if, while it is away, every response that is complete now stays complete, pushed data reaches its quorum,
 //! and other nodes scrape and answer queries. An orderly shutdown uploads the head, so data in a working bucket that a
-//! ready peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If none takes copies, or the
-//! node says that it will be back with its disk, they are away together with the node. Which of several nodes may
-//! stop first is not decided here, but by a vote (`koios_placement::stop_permission`).
+//! ready peer also reads is safe. Blocks in a node's own bucket are copied to nodes that stay. If none takes copies,
+//! or the node says that it will be back with its disk, they are away together with the node. Which of several nodes
+//! may stop first is not decided here, but by a vote (`koios_placement::stop_permission`).
 
 use std::sync::Arc;
 

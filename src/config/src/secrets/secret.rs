@@ -51,8 +51,8 @@ impl MaskedUrl {
         &self.0
     }
 
-    /// The URL with its query and without its password: for what is told apart by its URL, and for the labels and fields
-    /// in which Prometheus has the query.
+    /// The URL with its query and without its password: for what is told apart by its URL, and for the labels
+    /// and fields in which Prometheus has the query.
     pub fn with_query(&self) -> String {
         mask_url(&self.0).unwrap_or_else(|| self.0.clone())
     }
@@ -95,8 +95,9 @@ pub(crate) fn mask_url(text: &str) -> Option<String> {
 /// Parameters that say which target of an exporter, or which database, a URL is for.
 const SHOWN_PARAMETERS: [&str; 3] = ["db", "module", "target"];
 
-/// Masks the values in the query of a URL. Services call their keys `token`, `sig`, `code` or `p`, so every value counts
-/// as one unless it is known not to be. Digests and `has_secret` go by `mask_url` alone, as those of released nodes do.
+/// Masks the values in the query of a URL. Services call their keys `token`, `sig`, `code` or `p`, so every
+/// value counts as one unless it is known not to be. Digests and `has_secret` go by `mask_url` alone, as those of
+/// released nodes do.
 pub(crate) fn mask_query(url: &str) -> String {
     let Some((before, query)) = url.split_once('?') else { return url.to_owned() };
     let mask = |pair: &str| match pair.split_once('=') {
