@@ -30,7 +30,7 @@ pub fn reasons_to_return(input: &StatusInput<'_>) -> Vec<String> {
 
 /// The other nodes on which the answer relies.
 pub fn ready_peers<'a>(input: &'a StatusInput<'_>) -> impl Iterator<Item = &'a Arc<Member>> {
-    input.view.peers().filter(|m| m.is_ready() && !input.is_unreached(m))
+    input.view.peers().filter(move |m| m.is_ready() && !input.is_unreached(m))
 }
 
 fn reasons_to_wait(input: &StatusInput<'_>, returns: bool) -> Vec<String> {
