@@ -18,7 +18,7 @@ use actix::{Actor, AsyncContext, Context, Handler, Message};
 use arc_swap::ArcSwap;
 use koios_cluster::gossip::gossip_keys::{HeadSummary, SKEW_MS, TimeRange};
 use koios_cluster::ownership::ownership_freeze::FREEZE_NS;
-use koios_cluster::ownership::replica_placement::{survives_zone_loss, write_ring};
+use koios_cluster::ownership::replica_placement::{FACTOR_MAX, survives_zone_loss, write_ring};
 use koios_cluster::{ClusterView, Gossip, LostRanges, NodeState, OwnershipFreeze, UnreplicatedTracker};
 use koios_model::Clock;
 use koios_runtime::until_tick;
@@ -73,6 +73,8 @@ pub struct MembershipSetup {
 pub struct Membership {
     setup: MembershipSetup,
     freeze: OwnershipFreeze,
+    /// Whether this node has known a target while it was ready.
+    has_targets: bool,
     _exit_guard: ExitGuard,
 }
 
@@ -83,6 +85,7 @@ impl Membership {
         runtime.start_actor(&mailbox, "control", move |exit_guard| Self {
             setup: setup.clone(),
             freeze: OwnershipFreeze::default().with_settle_time(setup.settled_ns),
+            has_targets: false,
             _exit_guard: exit_guard,
         });
         mailbox
@@ -103,7 +106,9 @@ impl Membership {
         let warming = warmup_state.warming.load(Ordering::Relaxed);
         let catalogue = self.setup.catalogue.view.load_full();
         // The member list does not have the new state yet: it follows what is published here.
-        let published = state.unwrap_or_else(|| self.setup.gossip.record().state);
+        let record = self.setup.gossip.record();
+        let published = state.unwrap_or(record.state);
+        self.has_targets |= published == NodeState::Ready && record.targets != Some(0);
         let mut head = self.head_summary(&view, &catalogue, published == NodeState::Ready);
         if warmup_state.held_by_others.load(Ordering::Relaxed) {
             let HeadSummary { holes, lost_alone, .. } = head;
@@ -152,6 +157,9 @@ impl Membership {
     /// Number of other nodes that share the scraping, and how many of them count as peers in other zones. The
     /// first is 0 while some target has no second owner. The second is 0 while some target has no second
     /// owner in another zone, or while remote write may acknowledge samples with all copies in one zone.
+    ///
+    /// Each decrease makes this node copy its head. Without targets it only has samples that a quorum has stored, so
+    /// the loss of one peer among many does not count.
     fn peer_counts(&self, view: &ClusterView) -> (usize, usize) {
         let Some(me) = view.local_member().filter(|_| self.setup.replicas > 1) else { return (0, 0) };
         let ready = view.ready_members("scrape");
@@ -159,7 +167,8 @@ impl Membership {
         let far = ready.iter().filter(|m| m.record.zone != me.record.zone).count();
         let outlives = survives_zone_loss(&write_ring(view, self.setup.clock.now_ms()));
         let lone = view.known.lone();
-        (if lone.node { 0 } else { near }, if outlives && !lone.zone { far } else { 0 })
+        let most = if self.has_targets { usize::MAX } else { FACTOR_MAX };
+        (if lone.node { 0 } else { near.min(most) }, if outlives && !lone.zone { far.min(most) } else { 0 })
     }
 
     /// Updates the time ranges that have no copy elsewhere, given the number of `others` that have copies.
