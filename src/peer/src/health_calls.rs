@@ -7,7 +7,7 @@
 //! the call, that counts as an answer too.
 //!
 //! Limits: for each peer one call at a time and one a second; a timeout of `TIMEOUT`, or `EJECTED_TIMEOUT` for an
-//! ejected peer. New and ejected peers share `CONNECTING_MAX` places.
+//! ejected peer, and more in an overloaded cluster (`ResponseTime`). New and ejected peers share `CONNECTING_MAX` places.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::channels::PEERS_MAX;
-use crate::health_schedule::{Suspicions, peer_in_turn};
+use crate::health_schedule::{ResponseTime, Suspicions, peer_in_turn};
 use crate::reports::{KnownVersion, ReportChanges};
 use crate::{NodeReports, PeerCalls, PeerClients, Report};
 
@@ -94,6 +94,7 @@ pub(crate) struct HealthExchange {
     named: Arc<Mutex<BTreeSet<String>>>,
     /// By the name of each living peer.
     triggers: Arc<Mutex<HashMap<String, Arc<CallTrigger>>>>,
+    response_time: Arc<Mutex<ResponseTime>>,
 }
 
 /// Makes the task of a peer call it.
@@ -186,6 +187,7 @@ fn update_tasks(
     called: &mut HashMap<CalledPeer, AbortHandle>,
 ) {
     peers.reports().set_members(view);
+    peers.health.response_time.lock().set_members(view.members.len());
     let others: HashMap<CalledPeer, &Arc<Member>> =
         view.living_peers().map(|m| ((m.name.clone(), m.generation, m.record.rpc), m)).collect();
     let mut triggers = peers.health.triggers.lock();
@@ -207,7 +209,10 @@ fn take_turn(peers: &PeerClients, view: &ClusterView, turn: u64, suspicions: &mu
     let exchanges = |m: &&Arc<Member>| peers.reports().has_reports(m) && !ejected.contains(&m.name);
     let others = Vec::from_iter(view.living_peers().filter(exchanges));
     let own = others.partition_point(|m| m.name < view.me);
-    if let Some(place) = peer_in_turn(own, others.len() + 1, turn) {
+    let slowdown = u64::from(peers.health.response_time.lock().slowdown());
+    if turn.is_multiple_of(slowdown)
+        && let Some(place) = peer_in_turn(own, others.len() + 1, turn / slowdown)
+    {
         peers.health.trigger(&others[place - usize::from(place > own)].name, true);
     }
     let named = std::mem::take(&mut *peers.health.named.lock());
@@ -259,11 +264,14 @@ async fn call_when_due(
 async fn call(peers: &PeerClients, member: &Member, is_turn: bool) -> Option<Duration> {
     let (name, generation, addr) = (&member.name, member.generation, member.record.rpc);
     let (reach, reports) = (peers.reachability(), peers.reports());
-    let timeout = if reach.is_ejected(name, generation) { EJECTED_TIMEOUT } else { TIMEOUT };
+    let least = if reach.is_ejected(name, generation) { EJECTED_TIMEOUT } else { TIMEOUT };
+    let timeout = least.max(TIMEOUT * peers.health.response_time.lock().slowdown());
+    let sent_ns = peers.clock.mono_ns();
     let versions = reports.versions(name, if is_turn { PEERS_MAX } else { 1 });
     match peers.check(member, HealthRequest { versions, unreachable: reach.ejected() }, timeout).await {
         Ok(response) => {
             reach.record_success(name, generation);
+            peers.health.response_time.lock().record(peers.clock.mono_ns().saturating_sub(sent_ns));
             let Some(response) = response else { return Some(INTERVAL) };
             reports.apply(response.reports);
             if reports.has_reports(member) {

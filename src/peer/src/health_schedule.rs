@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use koios_cluster::ClusterView;
+use koios_cluster::{ClusterView, pause_factor};
 
 /// For this long after others have named a peer as unreachable, that is no news. Nanoseconds.
 const NAMED_NS: u64 = 10_000_000_000;
@@ -17,6 +17,11 @@ const NAMED_NS: u64 = 10_000_000_000;
 const INFORMED_MAX: usize = 16;
 /// A node that has ejected more peers than this calls none at once: the fault is known by then, or is its own.
 const EJECTED_MAX: usize = 3;
+
+/// For each such time that answers take on average, a timeout grows by its usual length. Nanoseconds.
+const SLOW_NS: u64 = 50_000_000;
+/// Two failures must follow each other within `reachability::KEPT_NS` to count together.
+const SLOWDOWN_MAX: u32 = 5;
 
 /// The place of the node that the one at `own` calls in this turn, among `nodes` nodes. `None` without peers.
 pub(crate) fn peer_in_turn(own: usize, nodes: usize, turn: u64) -> Option<usize> {
@@ -28,6 +33,34 @@ pub(crate) fn peer_in_turn(own: usize, nodes: usize, turn: u64) -> Option<usize>
 fn mixed(number: u64) -> u64 {
     let product = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (product ^ (product >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+}
+
+/// How long the peers have lately taken to answer.
+///
+/// On overloaded machines all answers are late. Ejections would then cause more calls and new connections, and keep a
+/// large cluster overloaded. So there the timeout follows the answers, as in Lifeguard (Dadgar and others, 2018).
+#[derive(Debug, Default)]
+pub(crate) struct ResponseTime {
+    /// Moving average, nanoseconds.
+    mean_ns: u64,
+    members: usize,
+}
+
+impl ResponseTime {
+    pub fn set_members(&mut self, members: usize) {
+        self.members = members;
+    }
+
+    /// Takes the duration of a call that was answered.
+    pub fn record(&mut self, took_ns: u64) {
+        self.mean_ns = self.mean_ns - self.mean_ns / 8 + took_ns / 8;
+    }
+
+    /// By how much timeouts and the pauses between turns are lengthened. Always 1 in a small cluster.
+    pub fn slowdown(&self) -> u32 {
+        let most = (2 * pause_factor(self.members) - 1).min(SLOWDOWN_MAX);
+        (self.mean_ns / SLOW_NS + 1).min(most.into()) as u32
+    }
 }
 
 /// What this node and its peers have found out about unreachable nodes.
@@ -106,6 +139,17 @@ mod tests {
             suspicions.update(&view, names[..count].iter().cloned().collect(), BTreeSet::new(), 0).len()
         });
         assert_eq!(calls.sum::<usize>(), EJECTED_MAX * INFORMED_MAX);
+    }
+
+    #[test]
+    fn late_answers_slow_down_only_a_large_cluster_and_only_while_they_last() {
+        let mut time = ResponseTime::default();
+        let mut after = |members, took_ms: u64| {
+            time.set_members(members);
+            (0..40).for_each(|_| time.record(took_ms * 1_000_000));
+            time.slowdown()
+        };
+        assert_eq!([after(3, 900), after(30, 900), after(100, 900), after(100, 2)], [1, 3, 5, 1]);
     }
 
     #[test]
