@@ -262,8 +262,15 @@ pub async fn handshake(
     )
     .await
     // A node that is paused or overloaded accepts connections too, and may answer later.
-    .map_err(|_| connect("it accepts the connection, but does not respond within 3s".into()))?
-    .map_err(|e| stranger(&e.to_string()))?;
+    .map_err(|_| connect("it accepts the connection, but does not respond within 3s".into()))?;
+    let line = match line {
+        Ok(line) if !line.is_empty() => line,
+        Err(e) if e.kind() == std::io::ErrorKind::InvalidData => {
+            return Err(stranger("it uses another protocol"));
+        }
+        // So does a node that has too many callers, or that stops.
+        _ => return Err(connect("it closes the connection without a response, and may be busy".into())),
+    };
     let answer: HandshakeResponse =
         serde_json::from_str(&line).map_err(|_| stranger("it uses another protocol"))?;
     verify_response(addr, &answer, &nonce, keys)?;
@@ -415,6 +422,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let keys = KeyRing::new("prod", &[]);
         assert!(handshake(listener.local_addr().unwrap(), "s", &me(), &keys).await.unwrap_err().may_heal());
+    }
+
+    #[tokio::test]
+    async fn a_seed_that_closes_the_connection_is_asked_again() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (addr, caller, keys) = (listener.local_addr().unwrap(), me(), KeyRing::new("prod", &[]));
+        let close = async { drop(listener.accept().await) };
+        let (result, ()) = tokio::join!(handshake(addr, "s", &caller, &keys), close);
+        assert!(result.unwrap_err().may_heal());
     }
 
     #[tokio::test]
