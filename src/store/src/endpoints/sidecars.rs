@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use tonic::Code;
 
@@ -19,6 +19,8 @@ use crate::storeapi::{PeerAccess, SIDECAR_HEADER, SidecarSource};
 
 /// Time limit for the answer of a node.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// Nodes that are asked at a time. Each needs a new connection, and all of a large cluster would make each other late.
+const PROBES_MAX: usize = 16;
 
 /// A node of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,10 +91,15 @@ impl SidecarRegistry {
     pub async fn update_peers(&self, nodes: Vec<ClusterPeer>) -> (bool, bool) {
         let (mut changed, strangers) = self.merge_peers(nodes);
         let access = self.access.lock().clone();
-        let probes = join_all(strangers.into_iter().map(|node| async {
-            let has = probe_sidecar(&node, access.clone()).await;
-            (node, has)
-        }));
+        let probe = |node: ClusterPeer| {
+            let access = access.clone();
+            async move {
+                let has = probe_sidecar(&node, access).await;
+                (node, has)
+            }
+        };
+        let probes = stream::iter(Vec::from_iter(strangers.into_iter().map(probe)));
+        let probes = probes.buffer_unordered(PROBES_MAX).collect::<Vec<_>>();
         let mut all = true;
         for (node, has) in probes.await {
             let Some(has) = has else {
