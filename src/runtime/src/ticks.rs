@@ -34,6 +34,11 @@ impl Ticker {
         Self { interval, next: Instant::now() }
     }
 
+    /// Sets the interval that follows the next tick.
+    pub fn set_interval(&mut self, interval: Duration) {
+        self.interval = interval;
+    }
+
     /// Waits for the next tick. Ticks that were missed count as one. Dropping the future loses none.
     pub async fn tick(&mut self) {
         tokio::time::sleep_until(self.next).await;

@@ -21,9 +21,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ChitchatId};
-use koios_runtime::{Backoff, until_tick};
+use koios_runtime::{Backoff, Ticker};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 
 use super::engine::{IdentityState, own_pairs, spawn};
 use super::heartbeats::{DuplicateNode, HeartbeatTracker, SILENT_MAX};
@@ -157,7 +156,7 @@ impl GossipTask {
 
     /// Runs until the service is dropped.
     pub async fn run(&mut self) {
-        let mut due = Instant::now();
+        let mut ticker = Ticker::new(ROUND);
         let mut greetings: Vec<(SocketAddr, u32)> = Vec::new();
         let mut ended: TaskResult = Box::pin(self.handle.termination_watcher());
         let mut round: u64 = 0;
@@ -165,13 +164,11 @@ impl GossipTask {
         loop {
             let (mut has_own_news, stride) = (false, self.stride());
             // Rounds without work are left out, because waking costs more than their work would.
-            let is_quiet = greetings.is_empty() && self.introductions == 0;
+            let rounds = if greetings.is_empty() && self.introductions == 0 { stride } else { 1 };
+            ticker.set_interval(ROUND * rounds as u32);
             let mut step = 1;
             tokio::select! {
-                () = tokio::time::sleep_until(due) => {
-                    step = if is_quiet { stride } else { 1 };
-                    due = Instant::now() + until_tick(ROUND * step as u32);
-                }
+                () = ticker.tick() => step = rounds,
                 changed = self.channels.record_rx.changed() => {
                     if changed.is_err() {
                         return;
