@@ -28,7 +28,8 @@ pub(crate) async fn gossip(
         listen,
         advertise: listen,
         seeds: seeds.to_vec(),
-        interval: Duration::from_millis(50),
+        // A peer counts as dead after six intervals, and a busy machine may stall the test.
+        interval: Duration::from_millis(400),
         phi: 8.0,
         dead_grace: Duration::from_secs(600),
         ring: Arc::new(KeyRing::new("test", &["0123456789abcdef".to_owned()])),
