@@ -143,7 +143,8 @@ async fn wait_for_graphs(client: &ToolClient, nodes: &mut [DemoNode]) -> ToolRes
             }
             let body = client.get(&nodes[at].http, "/api/v1/query", &params, RESPONSE_TIMEOUT).await;
             let response: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
-            if response["data"]["result"][0].is_object() {
+            // A node warns until it has met the others, whose WALs it finds in the bucket.
+            if response["data"]["result"][0].is_object() && response["warnings"].is_null() {
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
