@@ -137,7 +137,10 @@ fn what_is_bad_stops_nothing() {
     let said = String::from_utf8(compact(root.path(), &["--delete-delay=0s"]).stdout).unwrap();
     assert!(checker.end() > 0);
     let name = names[5].to_string_lossy();
-    assert!(said.contains(&format!("skipped {name}")) && said.contains("1 partial upload removed"), "{said}");
+    assert!(
+        said.contains(&format!("skipped {name}")) && said.contains("1 partial uploads removed"),
+        "{said}"
+    );
     assert!(!half.exists() && bad.join("no-compact-mark.json").exists() && bad.join("meta.json").exists());
     assert!(blocks(root.path()).len() < 20, "{said}");
     let again = String::from_utf8(compact(root.path(), &["--dry-run"]).stdout).unwrap();

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use koios_auth::file_value::FileReader;
 use koios_model::SystemClock;
-use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_tls::{Authority, Certificate, NodeName, Revocations, generate_key, random_token};
 
@@ -136,8 +135,8 @@ pub(crate) fn run(CertsArgs { dir, what }: CertsArgs) -> ToolResult {
             let next = authority.map(|step| replace_authority(&dir, step)).transpose()?;
             nodes.iter().try_for_each(|node| issue(&dir, &node.path, &node.name, &node.hosts, valid_for))?;
             println!(
-                "{} renewed; copy each directory to its node. {}",
-                counted(nodes.len(), "certificate"),
+                "{} directories renewed; copy them to their nodes. {}",
+                nodes.len(),
                 next.unwrap_or("No restart is needed")
             );
             Ok(())

@@ -8,7 +8,6 @@ use std::process::ExitCode;
 
 use koios_client::HttpClient;
 use koios_config::{Config, expand_globs};
-use koios_model::format::counted;
 use koios_scrape::target::ADDRESS;
 use koios_scrape::{FileDiscovery, TargetSet, static_groups};
 
@@ -22,7 +21,7 @@ pub fn run(files: &[PathBuf]) -> ExitCode {
             Ok(config) => {
                 let (found, faults) = named_files(&config);
                 let state = if faults.is_empty() { "ok, " } else { "" };
-                println!("{}: {state}{}", file.display(), counted(config.scrape_configs.len(), "scrape job"));
+                println!("{}: {state}{} scrape jobs", file.display(), config.scrape_configs.len());
                 let notes = unsupported_config::unsupported_settings(&config);
                 found.iter().chain(&notes).for_each(|line| println!("  {line}"));
                 faults.iter().for_each(|fault| eprintln!("error: {fault}"));
@@ -62,7 +61,7 @@ fn named_files(config: &Config) -> (Vec<String>, Vec<String>) {
         match koios_rules::read_rule_file(&path) {
             Ok(groups) => {
                 let rules: usize = groups.iter().map(|g| g.rules.len()).sum();
-                found.push(format!("{}: ok, {}", path.display(), counted(rules, "rule")));
+                found.push(format!("{}: ok, {rules} rules", path.display()));
                 let ignored =
                     koios_model::read_text(&path).ok().and_then(|text| koios_rules::ignored_documents(&text));
                 found.extend(ignored.map(|why| format!("warning: {}: {why}", path.display())));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use koios_model::SystemClock;
 use koios_model::duration::format_duration;
-use koios_model::format::counted;
 use koios_model::timestamp::rfc3339;
 use koios_rules::backfill::PART_MS;
 use serde_json::Value;
@@ -95,23 +94,18 @@ impl BackfillArgs {
             let seconds = ((clock.mono_ns() - start_ns) * parts.len() as u64).div_ceil(1_000_000_000);
             let time = format_duration(seconds as i64 * 1000);
             println!(
-                "{name}: estimate: {series} series, {}, {}, {time} of queries",
-                counted(format!("{samples:.0}"), "sample"),
-                counted(parts.len(), "block")
+                "{name}: estimate: {series} series, {samples:.0} samples, {} blocks, {time} of queries",
+                parts.len()
             );
         }
         for name in names.iter().filter(|_| !self.dry_run) {
             let (progress, mut written) = (ProgressLine::new(name, Some(parts.len() as u64)), 0);
             for part in &parts {
-                progress.begin_step(format!(
-                    "at {}, {} written",
-                    rfc3339(part.start),
-                    counted(written, "sample")
-                ));
+                progress.begin_step(format!("at {}, {written} samples written", rfc3339(part.start)));
                 written += self.fill(&client, name, part, false).await?.1;
             }
             drop(progress);
-            println!("{name}: until {}: {} written", rfc3339(self.end), counted(written, "sample"));
+            println!("{name}: until {}: {written} samples written", rfc3339(self.end));
         }
         Ok(())
     }

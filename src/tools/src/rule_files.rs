@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use clap::Args;
 use koios_model::Regexp;
-use koios_model::format::counted;
 use koios_rules::lint::{duplicate_rules, without_unknown_fields};
 use koios_rules::unit_test::run_selected;
 use koios_rules::{RuleText, UnitReport, read_rules};
@@ -63,9 +62,9 @@ pub fn check(args: &CheckRulesArgs) -> ExitCode {
             continue;
         };
         println!(
-            "{}: ok, {} found",
+            "{}: ok, {} rules found",
             path.display(),
-            counted(groups.iter().map(|g| g.rules.len()).sum::<usize>(), "rule")
+            groups.iter().map(|g| g.rules.len()).sum::<usize>()
         );
         for (name, labels) in
             duplicate_rules(&groups).iter().filter(|_| args.lint.iter().all(|l| l != "none"))

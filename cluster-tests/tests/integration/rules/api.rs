@@ -182,7 +182,7 @@ fn commands_have_the_exit_codes_of_promtool() {
         ("check rules --lint-fatal twice", 3, "duplicate rule a"),
         ("check rules --lint=none --lint-fatal twice", 0, "2 rules found"),
         ("check rules --lint-fatal twice foreign", 1, "namespace"),
-        ("check rules --ignore-unknown-fields foreign", 0, "1 rule found"),
+        ("check rules --ignore-unknown-fields foreign", 0, "1 rules found"),
         ("test rules --run=^go --diff tests", 0, "1 passed, 0 failed"),
         ("test rules --junit=out tests", 1, "1 passed, 1 failed"),
     ] {

@@ -26,7 +26,6 @@ use koios_compact::coordination::lease::TTL_MS;
 use koios_compact::merge_budget::MergeBudget;
 use koios_compact::resumable_merge::SEGMENT_BYTES;
 use koios_model::duration::parse_duration;
-use koios_model::format::counted;
 use koios_model::size::{format_size, parse_size};
 use koios_model::{BlockId, Clock, RequestMemory, SystemClock};
 use koios_objstore::Bucket;
@@ -197,10 +196,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
         for step in &steps {
             write_line(out, &step.to_string())?;
         }
-        return write_line(
-            out,
-            &format!("{} for {}", counted(steps.len(), "step"), counted(snapshot.blocks.len(), "block")),
-        );
+        return write_line(out, &format!("{} steps for {} blocks", steps.len(), snapshot.blocks.len()));
     }
     let start = clock.mono_ns();
     let stop = Arc::new(AtomicBool::new(false));
@@ -243,10 +239,7 @@ async fn run_job(job: CompactRun, bucket: Bucket, clock: Arc<dyn Clock>, out: &m
     let (read, written) = (format_size(report.bytes_read), format_size(report.bytes_written));
     write_line(
         out,
-        &format!(
-            "{} before, {left} after, in {seconds:.1}s; read {read}, wrote {written}",
-            counted(before, "block")
-        ),
+        &format!("{before} blocks before, {left} after, in {seconds:.1}s; read {read}, wrote {written}"),
     )
 }
 
@@ -266,22 +259,14 @@ fn lease_manager(command: &str, bucket: &Bucket, clock: &Arc<dyn Clock>) -> Arc<
 fn write_summary(out: &mut dyn Write, report: &WorkReport, cleaned: usize) -> ToolResult {
     write_line(
         out,
-        &format!(
-            "{} of {}, {}",
-            counted(report.merges, "compaction"),
-            counted(report.merged, "block"),
-            counted(report.samples, "sample")
-        ),
+        &format!("{} compactions of {} blocks, {} samples", report.merges, report.merged, report.samples),
     )?;
     let [five, hour] = report.coarse;
-    write_line(out, &format!("{} downsampled: {five} to 5m, {hour} to 1h", counted(five + hour, "block")))?;
+    write_line(out, &format!("{} blocks downsampled: {five} to 5m, {hour} to 1h", five + hour))?;
     let WorkReport { marked, deleted, .. } = report;
     write_line(
         out,
-        &format!(
-            "{marked} marked for deletion, {deleted} deleted, {} removed",
-            counted(cleaned, "partial upload")
-        ),
+        &format!("{marked} marked for deletion, {deleted} deleted, {cleaned} partial uploads removed"),
     )?;
     report.passed_over.iter().try_for_each(|(id, why)| write_line(out, &format!("skipped {id}: {why}")))
 }

@@ -105,7 +105,7 @@ async fn what_is_wrong_is_named() {
     }
     assert!(!output.contains(&id(3).to_string()), "other labels are another group: {output}");
     let (done, output) = ran(dir.path(), &["verify", &format!("--id={}", id(3))]).await;
-    assert_eq!((done, output.as_str()), (Ok(()), "1 block verified, no issues\n"));
+    assert_eq!((done, output.as_str()), (Ok(()), "1 blocks verified, no issues\n"));
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn parts_of_compaction_are_shown_before_they_are_done() {
     let (done, output) =
         ran(dir.path(), &[&delete[..], &["--no-dry-run", "--delete-delay=0s"]].concat()).await;
     assert!(
-        done.is_ok() && output.contains("1 compaction of 1 block, 2 samples") && !there(4),
+        done.is_ok() && output.contains("1 compactions of 1 blocks, 2 samples") && !there(4),
         "{done:?} {output}"
     );
     let (done, output) = ran(dir.path(), &["downsample", "--no-dry-run"]).await;

@@ -11,7 +11,6 @@ use std::path::Path;
 
 use koios_block::{Block, BlockMeta};
 use koios_model::BlockId;
-use koios_model::format::counted;
 use koios_objstore::{Bucket, block_transfer};
 
 use super::ListedBlock;
@@ -47,8 +46,8 @@ pub(super) async fn run(
         write_line(out, issue)?;
     }
     match issues.len() {
-        0 => write_line(out, &format!("{} verified, no issues", counted(found.len(), "block"))),
-        n => Err(format!("{} in {}", counted(n, "issue"), counted(found.len(), "block")).into()),
+        0 => write_line(out, &format!("{} blocks verified, no issues", found.len())),
+        n => Err(format!("{n} issues in {} blocks", found.len()).into()),
     }
 }
 
