@@ -173,7 +173,7 @@ impl ClusterJoin {
             if silent.is_empty() {
                 return;
             }
-            tokio::time::sleep(RETRY_INTERVAL * pause_factor(view.members.len())).await;
+            tokio::time::sleep(view.paced(RETRY_INTERVAL)).await;
         }
     }
 

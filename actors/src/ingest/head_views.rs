@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use koios_chunk::{Chunk, InternedList, SeriesChunks, Window};
+use koios_chunk::{Chunk, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::metadata::MetricMetadata;
 use koios_model::{Labels, Matcher, TextSet};
-use koios_query::traits::{FoundCopies, FoundSeries};
+use koios_query::FoundSeries;
 use koios_query::{HeadError, HeadReader};
 use koios_sender::ArrivalLog;
 use koios_tsdb::{self as tsdb, HeadStats, HeadView, SeriesExemplars};
@@ -174,7 +174,7 @@ impl HeadReader for HeadViews {
         keep: &dyn Fn(&Labels) -> bool,
     ) -> Result<Vec<SeriesChunks>, HeadError> {
         let window = Window { mint, maxt, newest_at: None };
-        Ok(self.all()?.iter().flat_map(|view| view.find(matchers, &window).labels(keep)).collect())
+        Ok(tsdb::FoundSeries::new(self.all()?, matchers, window).labels(keep))
     }
 
     fn matching(&self, matchers: &[Matcher]) -> usize {
@@ -185,11 +185,8 @@ impl HeadReader for HeadViews {
         self.all().map_or(0, |views| views.iter().map(|v| v.matching_at_most(matchers)).sum())
     }
 
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
-        let found: Vec<tsdb::FoundSeries> =
-            self.all()?.iter().map(|v| v.find_with_digests(matchers, window)).collect();
-        let copies = found.iter().flat_map(|f| f.copies()).copied().collect();
-        Ok((Arc::new(FoundInShards(found)), copies))
+    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<Box<dyn FoundSeries>, HeadError> {
+        Ok(Box::new(FoundInShards(tsdb::FoundSeries::new(self.all()?, matchers, *window))))
     }
 
     fn changes(&self, mint: i64, maxt: i64) -> Option<Vec<(i64, i64, u64)>> {
@@ -217,16 +214,32 @@ impl HeadReader for HeadViews {
     }
 }
 
-/// Series found in all shards, in the order of the shards.
-struct FoundInShards(Vec<tsdb::FoundSeries>);
+/// Series found in all shards.
+struct FoundInShards(tsdb::FoundSeries);
 
 impl FoundSeries for FoundInShards {
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
-        let (mut list, mut before) = (InternedList::default(), 0);
-        for shard in &self.0 {
-            shard.read(&|at| wanted(before + at), &mut list).map_err(|e| HeadError::Read(e.into()))?;
-            before += shard.copies().len();
-        }
-        Ok(list)
+    fn hashes(&self) -> &[u64] {
+        self.0.hashes()
+    }
+
+    fn has_digests(&self) -> bool {
+        self.0.has_only_pushed_slot()
+    }
+
+    fn classes(&self, key: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {
+        self.0.classes(key, class_of)
+    }
+
+    fn describe(
+        &self,
+        wanted: &dyn Fn(usize) -> bool,
+        detail: CopyDetail,
+        visit: &mut dyn FnMut(usize, SeriesCopy),
+    ) {
+        self.0.describe(wanted, detail, visit);
+    }
+
+    fn read(&self, wanted: &dyn Fn(usize) -> Option<Times>) -> Result<InternedList, HeadError> {
+        self.0.read(wanted).map_err(|e| HeadError::Read(e.into()))
     }
 }

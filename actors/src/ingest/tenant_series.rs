@@ -13,6 +13,7 @@ use koios_placement::tenant_shard::tenant_shard;
 use koios_remote::tenant_write::push_except;
 use koios_remote::{PushBatch, PushError, PushOutcome, PushRejectReason, PushSeries, WriteBackend};
 use koios_tenant::{Resource, STORED_LABEL, Tenancy};
+use koios_tsdb::FoundSeries;
 use tokio::sync::{Mutex, watch};
 
 use super::distributor::unavailable;
@@ -87,8 +88,14 @@ impl SeriesLimitedPush {
             let mut hashes = HashSet::new();
             for view in views {
                 let (mint, maxt) = view.time_range();
-                let found = view.find(&matchers, &Window { mint, maxt, newest_at: None });
-                hashes.extend(found.copies().iter().map(|copy| copy.hash));
+                let found = FoundSeries::new(vec![view], &matchers, Window { mint, maxt, newest_at: None });
+                hashes.extend(
+                    found
+                        .hashes()
+                        .iter()
+                        .zip(found.with_samples())
+                        .filter_map(|(hash, has)| has.then_some(hash)),
+                );
             }
             hashes
         });

@@ -1,6 +1,6 @@
 //! RuleAssigner: learns which rule groups the peers know and how far they are, and gives the groups their owners.
 //!
-//! The actor does so every second, when the ring changes, and for the message `AssignGroups`; one assignment runs at a
+//! The actor does so every second (less often in a large cluster), when the ring changes, and for the message `AssignGroups`; one assignment runs at a
 //! time. Progress comes with the reports of the peers. A peer is called when its list of groups or its stored rules
 //! have changed, for some seconds after this node's have, and always if it has no report. A node that has no rules and
 //! takes none through the API calls no peer. Nodes of versions without rules do not respond, and so own nothing.
@@ -92,10 +92,11 @@ impl RuleAssigner {
     /// Assigns now, and again after each interval or change of the ring, until gossip ends.
     fn assign_regularly(&mut self, ctx: &mut Context<Self>) {
         let mut views = self.rules.gossip.subscribe();
-        let ring = views.borrow_and_update().ring_hash();
+        let view = views.borrow_and_update().clone();
+        let (ring, interval) = (view.ring_hash(), view.paced(ASSIGN_INTERVAL));
         let pause = async move {
             let changed = async { views.wait_for(|view| view.ring_hash() != ring).await.is_ok() };
-            tokio::time::timeout(until_tick(ASSIGN_INTERVAL), changed).await != Ok(false)
+            tokio::time::timeout(until_tick(interval), changed).await != Ok(false)
         };
         ctx.wait(self.assign().map(|(), me, ctx| {
             ctx.spawn(pause.into_actor(me).map(|has_gossip, me, ctx| {

@@ -88,7 +88,10 @@ async fn record_events(reporter: Arc<NodeReporter>) {
         }
         match &mut reader {
             Some(open) => {
-                if matches!(tokio::time::timeout(until_tick(CHECK_INTERVAL), open.next()).await, Ok(None)) {
+                if matches!(
+                    tokio::time::timeout(until_tick(view.paced(CHECK_INTERVAL)), open.next()).await,
+                    Ok(None)
+                ) {
                     reader = None;
                 }
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use koios_cluster::{Gossip, Member, NodeProblems, Problem, pause_factor};
+use koios_cluster::{Gossip, Member, NodeProblems, Problem};
 use koios_runtime::Tasks;
 use koios_store::endpoints::sidecars::ClusterPeer;
 use koios_store::endpoints::{CHECK_INTERVAL, EndpointSet};
@@ -39,7 +39,7 @@ pub fn start(
                 let have_all_reported = endpoints.update_peers(peers.clone()).await;
                 reported = have_all_reported.then_some(peers);
             }
-            tokio::time::sleep(POLL_INTERVAL * pause_factor(gossip.view().members.len())).await;
+            tokio::time::sleep(gossip.view().paced(POLL_INTERVAL)).await;
             if reported.is_some() && views.changed().await.is_err() {
                 return;
             }

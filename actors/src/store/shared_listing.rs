@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use koios_cluster::{ClusterView, Gossip, Member, pause_factor, ranked};
+use koios_cluster::{ClusterView, Gossip, Member, ranked};
 use koios_objstore::BucketAccess;
 use koios_peer::{CallRefusal, PeerCalls, PeerClients, Report};
 use koios_runtime::{Tasks, until_tick};
@@ -163,8 +163,10 @@ impl SharedListing {
             }
             self.update_role(&view);
             if self.follow_news(&view, &mut seen).await {
-                tokio::time::sleep(ROUND_MIN * pause_factor(view.members.len())).await;
-            } else if let Ok(Err(_)) = tokio::time::timeout(until_tick(ROUND_MAX), views.changed()).await {
+                tokio::time::sleep(view.paced(ROUND_MIN)).await;
+            } else if let Ok(Err(_)) =
+                tokio::time::timeout(until_tick(view.paced(ROUND_MAX)), views.changed()).await
+            {
                 return;
             }
         }

@@ -154,7 +154,7 @@ impl WalRecovery {
                     tracing::warn!(err = %why, "could not check for archived WALs of dead nodes, will retry");
                 }
             }
-            next_tick(CHECK_INTERVAL).await;
+            next_tick((self.view)().paced(CHECK_INTERVAL)).await;
         }
     }
 

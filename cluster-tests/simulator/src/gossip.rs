@@ -244,6 +244,6 @@ impl Process {
         members.insert(own.name.clone(), own);
         let seq = self.view.seq + 1;
         let (me, cluster, known) = (self.name().to_owned(), "sim".into(), self.learner.known());
-        self.view = Arc::new(ClusterView { seq, me, cluster, members, known, notices: Vec::new() });
+        self.view = Arc::new(ClusterView { seq, me, cluster, members, known, ..ClusterView::default() });
     }
 }

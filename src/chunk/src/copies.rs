@@ -51,6 +51,17 @@ pub struct SeriesCopy {
     pub digest: Option<NonZeroU64>,
 }
 
+/// The parts of a `SeriesCopy` that are asked for. Each takes time to find out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyDetail {
+    /// Only its times.
+    Times,
+    /// Only its digest. The copy may have no sample within the window, if a chunk overlaps that.
+    Digest,
+    /// Both.
+    All,
+}
+
 impl Times {
     /// The part within a window of regular samples from `from` to `last`. `None` when the window has no samples.
     /// `earlier` returns whether there may be samples in a time range before `from`.

@@ -31,7 +31,7 @@ mod xor_iter;
 
 pub use aggregate::Aggregate;
 pub use chunk::{Chunk, ChunkError, Encoding, SeriesChunks, first_time, read_samples, sample_count};
-pub use copies::{SeriesCopy, Times, Window};
+pub use copies::{CopyDetail, SeriesCopy, Times, Window};
 pub use encode_columns::{encode, encode_floats, encode_xor};
 pub use histogram::{
     Coder, FloatCoder, HistogramAppender, HistogramIter, IntCoder, IntHistogram, REDUCIBLE_SCHEMAS,

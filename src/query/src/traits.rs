@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use koios_chunk::{Chunk, InternedList, InternedSeries, SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{Chunk, InternedList, SeriesChunks, Window};
 use koios_model::{Labels, Matcher, MemoryUse, TextSet};
 use koios_promql::{HelperTask, HelperThreads, QueryControl};
 use koios_scheduler::{LightQuery, QueryClass};
 use tokio::runtime::Handle;
 
+use crate::found_series::{FoundSeries, SelectedSeries};
 use crate::request::error::QueryError;
 
 /// Why the head cannot answer.
@@ -67,21 +68,12 @@ pub trait HeadReader: Send + Sync + 'static {
         usize::MAX
     }
 
-    /// Matching series that have samples within a window. A head that does not know the times of its samples returns
-    /// all matching series.
+    /// Matching series, of which the samples within a window are compared and read.
     ///
     /// # Errors
     /// When the head cannot answer.
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
-        let found = self.select(matchers, window.mint, window.maxt, &mut |_| true)?;
-        let copy = |s: &InternedSeries| SeriesCopy {
-            hash: s.hash,
-            slot: s.slot,
-            times: Times::Unknown,
-            digest: None,
-        };
-        let copies = found.series.iter().map(copy).collect();
-        Ok((Arc::new(found), copies))
+    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<Box<dyn FoundSeries>, HeadError> {
+        Ok(Box::new(SelectedSeries::new(self.select(matchers, window.mint, window.maxt, &mut |_| true)?)))
     }
 
     /// Start, end and token of the changes of samples in `[mint, maxt]`: while the tokens for a time stay the same, so do
@@ -113,25 +105,6 @@ pub trait HeadReader: Send + Sync + 'static {
         maxt: i64,
     ) -> Result<TextSet, HeadError>;
 }
-
-/// Matching series of a head, found once and read as often as needed.
-pub trait FoundSeries: Send + Sync {
-    /// Labels and chunks of the series at wanted positions, at least as new as when they were found.
-    ///
-    /// # Errors
-    /// When the head cannot answer.
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError>;
-}
-
-impl FoundSeries for InternedList {
-    fn read(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, HeadError> {
-        let series = self.series.iter().enumerate().filter(|(at, _)| wanted(*at)).map(|(_, s)| *s).collect();
-        Ok(InternedList { series, ..self.clone() })
-    }
-}
-
-/// Series by position, and what is known of each without reading it.
-pub type FoundCopies = (Arc<dyn FoundSeries>, Vec<SeriesCopy>);
 
 /// The pool for CPU work.
 #[async_trait]

@@ -166,7 +166,7 @@ impl Deletions {
         }
         let mut next_ns = 0;
         loop {
-            tokio::time::sleep(EXCHANGE_INTERVAL).await;
+            koios_runtime::next_tick(self.setup.gossip.view().paced(EXCHANGE_INTERVAL)).await;
             self.request_lists(&mut seen).await;
             let is_due = clock.mono_ns() >= next_ns && !self.log.lock().unfinished().is_empty();
             if is_due && self.apply_unfinished(&cutting.lock().await).await.is_err() {

@@ -4,7 +4,7 @@
 //! Owns the configuration of the crate. Bounds: those of `gossip_keys`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use chitchat::{
@@ -17,6 +17,7 @@ use super::heartbeats::HeartbeatTracker;
 use crate::error::ClusterError;
 use crate::gossip::gossip_keys::{NodeRecord, PROCESS, drop_oversized, parse_process, process_pair};
 use crate::gossip::transport::{SealedTransport, TransportStats};
+use crate::view::cluster_view::Member;
 
 /// Last known state of a gossip identity, with its version.
 pub struct IdentityState {
@@ -24,6 +25,8 @@ pub struct IdentityState {
     pub record: Option<NodeRecord>,
     pub process: u64,
     pub live: bool,
+    /// The member while it is alive. Views share it, so that they are built and compared quickly.
+    pub alive: OnceLock<Arc<Member>>,
 }
 
 /// Reads what has changed since the last call. With `keeps_all`, identities that chitchat does not know are kept.
@@ -44,7 +47,10 @@ pub fn listen(
         if heard.get(id).is_none_or(|h| h.version < version || (h.version > version && !keeps_all)) {
             let process = state.get(PROCESS).and_then(parse_process).unwrap_or(id.generation_id);
             let record = NodeRecord::decode(|k| state.get(k));
-            heard.insert(id.clone(), IdentityState { version, record, process, live: false });
+            heard.insert(
+                id.clone(),
+                IdentityState { version, record, process, live: false, alive: OnceLock::new() },
+            );
             has_changed = true;
         }
     }

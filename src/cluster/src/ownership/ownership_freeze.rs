@@ -24,16 +24,20 @@ pub const SETTLED_NS: u64 = 120_000_000_000;
 const CHECKS_MAX: usize = 64;
 
 type PeerSet = BTreeSet<(String, u64)>;
+type PeerNames = Arc<BTreeSet<String>>;
 
 /// Follows the views of this node.
 #[derive(Debug, Default)]
 pub struct OwnershipFreeze {
-    looks: VecDeque<(u64, BTreeSet<String>)>,
+    looks: VecDeque<(u64, PeerNames)>,
+    /// That of the last view. While it stays the same, so do `ready` and `peers`.
+    ring_hash: Option<u64>,
     ready: PeerSet,
+    peers: PeerNames,
     changed_ns: Option<u64>,
     kept: Option<Arc<ClusterView>>,
     /// The peers from before the loss, while ownership is frozen.
-    frozen: Option<BTreeSet<String>>,
+    frozen: Option<PeerNames>,
     /// Replaces `SETTLED_NS` when set.
     settled_ns: Option<u64>,
 }
@@ -48,14 +52,18 @@ impl OwnershipFreeze {
     /// Takes the view at monotonic `now_ns` and returns the one that decides ownership: `view` itself, or the last one
     /// from before the loss. Call it at least every few seconds.
     pub fn update(&mut self, now_ns: u64, view: &Arc<ClusterView>) -> Arc<ClusterView> {
-        let ready: PeerSet =
-            view.members.values().filter(|m| m.is_ready()).map(|m| (m.name.clone(), m.generation)).collect();
-        let peers: BTreeSet<String> =
-            ready.iter().filter(|(n, _)| *n != view.me).map(|(n, _)| n.clone()).collect();
-        if ready != self.ready || self.changed_ns.is_none() {
-            self.ready = ready;
-            self.changed_ns = Some(now_ns);
+        if self.ring_hash != Some(view.ring_hash()) {
+            self.ring_hash = Some(view.ring_hash());
+            let ready =
+                view.members.values().filter(|m| m.is_ready()).map(|m| (m.name.clone(), m.generation));
+            let ready: PeerSet = ready.collect();
+            if ready != self.ready || self.changed_ns.is_none() {
+                self.peers =
+                    Arc::new(ready.iter().map(|(n, _)| n.clone()).filter(|n| *n != view.me).collect());
+                (self.ready, self.changed_ns) = (ready, Some(now_ns));
+            }
         }
+        let peers = self.peers.clone();
         while self.looks.front().is_some_and(|(t, _)| now_ns.saturating_sub(*t) > LOSS_WINDOW_NS) {
             self.looks.pop_front();
         }
@@ -66,7 +74,7 @@ impl OwnershipFreeze {
             view.members.get(n).is_some_and(leaves)
         };
         let is_there = |n: &&String| peers.contains(*n) || says_goodbye(n);
-        let lost_half = most.is_some_and(|m| 2 * m.iter().filter(is_there).count() < m.len());
+        let lost_half = most.is_some_and(|m| *m != peers && 2 * m.iter().filter(is_there).count() < m.len());
         let is_back = |before: &BTreeSet<String>| 2 * before.intersection(&peers).count() >= before.len();
         match &self.frozen {
             None if lost_half && self.kept.is_some() => self.frozen = most.cloned(),

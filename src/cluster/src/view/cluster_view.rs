@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use xxhash_rust::xxh64::xxh64;
 
@@ -97,6 +98,18 @@ pub struct ClusterView {
     pub known: Arc<KnownTargets>,
     /// Notices about this node's own place in the cluster.
     pub notices: Vec<Notice>,
+    /// The result of `ring_hash`.
+    pub known_ring_hash: KnownRingHash,
+}
+
+/// Computed at its first use, after which the members must not change. A clone of a view computes it again.
+#[derive(Debug, Default)]
+pub struct KnownRingHash(OnceLock<u64>);
+
+impl Clone for KnownRingHash {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 /// By how much a node lengthens the pauses of work that grows with the number of `members`, such as building a view.
@@ -133,6 +146,15 @@ impl ClusterView {
 
     /// Hash of (name, generation, zone, weight) of all ready nodes: equal hashes mean equal ownership.
     pub fn ring_hash(&self) -> u64 {
+        *self.known_ring_hash.0.get_or_init(|| self.hash_ready_members())
+    }
+
+    /// The interval of a loop that looks at every member, given that in a small cluster.
+    pub fn paced(&self, interval: Duration) -> Duration {
+        interval * pause_factor(self.members.len())
+    }
+
+    fn hash_ready_members(&self) -> u64 {
         let mut text = String::new();
         for m in self.members.values().filter(|m| m.is_ready()) {
             let r = &m.record;

@@ -4,8 +4,8 @@
 //! `fragment_scheduler` decides which node is asked for what in each round. Here the requests are sent, within the
 //! timeout of the query.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -94,7 +94,6 @@ struct Fetch<'a> {
     form: SeriesForm,
     /// The work for the head of this node.
     own_work: HeadWork,
-    ring_hash: OnceLock<u64>,
     budget: &'a FetchBudget,
     /// How much time is left.
     left: &'a (dyn Fn() -> Duration + Sync),
@@ -128,7 +127,6 @@ impl Coordinator {
             } else {
                 self.local_querier.head_work(&head, &select.matchers)
             },
-            ring_hash: OnceLock::new(),
             budget,
             left,
         };
@@ -206,8 +204,7 @@ impl Coordinator {
             }
             scope.timeout = left();
         }
-        let ring_hash = *fetch.ring_hash.get_or_init(|| view.ring_hash());
-        self.select_at(node, ring_hash, scope, matchers, labels_only, budget).await
+        self.select_at(node, view.ring_hash(), scope, matchers, labels_only, budget).await
     }
 
     /// Runs `merge`, on the compute pool unless the change of thread would cost more.

@@ -7,7 +7,7 @@ use hashbrown::{HashMap, HashSet};
 use koios_chunk::{InternedList, SeriesChunks};
 use koios_promql::SeriesSet;
 
-use crate::leaf::head_copies::{HeldCopies, declined};
+use crate::leaf::head_copies::{ChosenCopies, HeldCopies, declined};
 use crate::request::copies::{CopyAnswer, CopyChunks, ReadForm, ReadOrder};
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentResponse;
@@ -25,23 +25,17 @@ impl HeldCopies {
         limits: &FragmentLimits,
         stop: &CancelFlag,
     ) -> Result<CopyAnswer, QueryError> {
-        let (mut is_chosen, in_head) = (self.by_position(&order.listed), self.in_head());
-        for (is_chosen, group) in is_chosen.iter_mut().zip(&self.groups) {
-            *is_chosen |= order.groups.has((*group).into());
-        }
-        let merged = if order.form == ReadForm::Rows {
-            self.merged_series(&order, &is_chosen)
-        } else {
-            HashSet::new()
-        };
-        let is_merged = |at: usize| merged.contains(&self.copies[at].hash);
-        let head = self.read_head(&|at| is_chosen[at] && !is_merged(at))?;
+        let chosen = self.choose(&order.groups, &order.listed);
+        let merged =
+            if order.form == ReadForm::Rows { self.merged_series(&order, &chosen) } else { HashSet::new() };
+        let is_merged = |at: usize| !merged.is_empty() && merged.contains(&self.hash(at));
+        let head = self.read_head(&chosen, |at| !is_merged(at))?;
         let mut series = Vec::new();
         if !merged.is_empty() {
-            series = sorted_list(self.read_head(&|at| is_chosen[at] && is_merged(at))?, &self.memory)?;
+            series = sorted_list(self.read_head(&chosen, is_merged)?, &self.memory)?;
         }
-        let blocks = std::mem::take(&mut self.in_blocks).into_iter().zip(&is_chosen[in_head..]);
-        series.extend(blocks.filter_map(|(series, is_chosen)| is_chosen.then_some(series)));
+        let blocks = (self.in_head()..).zip(std::mem::take(&mut self.in_blocks));
+        series.extend(blocks.filter_map(|(at, series)| chosen.has(at).then_some(series)));
         add_copies(&mut series, order.additions)?;
 
         let mut size = FragmentSize::default();
@@ -62,12 +56,12 @@ impl HeldCopies {
     }
 
     /// The hashes of the chosen series that are more than one copy in the head.
-    fn merged_series(&self, order: &ReadOrder, is_chosen: &[bool]) -> HashSet<u64> {
-        let hash = |at: usize| is_chosen[at].then(|| self.copies[at].hash);
-        let mut merged: HashSet<u64> = (self.in_head()..self.copies.len()).filter_map(hash).collect();
+    fn merged_series(&self, order: &ReadOrder, chosen: &ChosenCopies) -> HashSet<u64> {
+        let hash = |at: usize| chosen.has(at).then(|| self.hash(at));
+        let mut merged: HashSet<u64> = (self.in_head()..self.len()).filter_map(hash).collect();
         merged.extend(order.additions.iter().map(|copy| copy.hash));
         let mut before = None;
-        let listed = self.listed.iter().filter_map(|at| hash(*at as usize));
+        let listed = self.listed.iter().filter_map(|(at, _)| hash(*at as usize));
         merged.extend(listed.filter(|hash| before.replace(*hash) == Some(*hash)));
         merged
     }

@@ -8,11 +8,12 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use koios_chunk::{InternedList, SeriesChunks, SeriesCopy, Times};
-use koios_model::{BlockId, Matcher, MemoryUse, cooperative};
+use koios_chunk::{CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times};
+use koios_model::{BlockId, Matcher, MemoryUse, ReplicaSlot, cooperative};
 use koios_promql::{QueryPlan, parse};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::found_series::{FoundSeries, SelectedSeries};
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::copies::{
     CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy,
@@ -23,29 +24,29 @@ use crate::request::fragment::{FragmentRequest, SeriesForm};
 use crate::request::fragment_limits::{chunk_memory_bytes, memory_bytes};
 use crate::request::pushdown::{PushdownRequest, window};
 use crate::stats::count;
-use crate::traits::{CancelFlag, FoundSeries, run_cancellable};
+use crate::traits::{CancelFlag, run_cancellable};
 
-/// Memory for a copy that was found and listed, without its samples, bytes.
-const COPY_BYTES: u64 = 128;
-/// Copies whose groups are computed before other work may run.
-const GROUPED_AT_ONCE: usize = 4096;
+/// Memory for a copy that was found, and what listing it adds, without its samples. Bytes.
+const FOUND_BYTES: u64 = 40;
+const LISTED_BYTES: u64 = 80;
 
-/// The copies that this node has for a request.
+/// The copies that this node has for a request. Their positions are those in the head, and then those in `in_blocks`.
 pub(crate) struct HeldCopies {
     pub(super) request: Arc<PushdownRequest>,
     pub(super) plan: QueryPlan,
     matchers: Vec<Matcher>,
-    /// Those of the head, then those in blocks.
-    pub(super) copies: Vec<SeriesCopy>,
-    found: Arc<dyn FoundSeries>,
-    /// The series of the last `copies`, in label order.
+    found: Box<dyn FoundSeries>,
+    /// In label order.
     pub(super) in_blocks: Vec<SeriesChunks>,
+    /// The description of each of `in_blocks`.
+    block_copies: Vec<SeriesCopy>,
     /// The blocks that these were read from.
     blocks: Vec<BlockId>,
-    /// The group of each of `copies`; empty if they were not summarized.
-    pub(super) groups: Vec<u16>,
-    /// The positions in `copies` of the list that was sent.
-    pub(super) listed: Vec<u32>,
+    /// The group of each copy that had samples; empty if they were not summarized.
+    groups: Vec<Option<u16>>,
+    /// For each copy of the list that was sent: its position, and that of its kind.
+    pub(super) listed: Vec<(u32, u32)>,
+    kinds: Vec<CopyKind>,
     pub(super) memory: Arc<MemoryUse>,
 }
 
@@ -130,12 +131,13 @@ impl LocalQuerier {
             request: request.clone(),
             plan,
             matchers,
-            copies: Vec::new(),
-            found: Arc::new(InternedList::default()),
+            found: Box::<SelectedSeries>::default(),
             in_blocks,
+            block_copies: Vec::new(),
             blocks,
             groups: Vec::new(),
             listed: Vec::new(),
+            kinds: Vec::new(),
             memory: Arc::new(self.memory.request()),
         })
     }
@@ -152,12 +154,12 @@ impl HeldCopies {
             CopyStep::Find(grouping) => {
                 self.find(querier)?;
                 // Scraped series have no digest outside the first slot, and no two copies of them are equal.
-                match grouping.filter(|_| self.copies.iter().all(|copy| copy.digest.is_some())) {
-                    Some(grouping) => CopyAnswer::Groups(self.summarize(&grouping)),
-                    None => CopyAnswer::List(self.list(None)),
+                match grouping.filter(|_| self.found.has_digests()) {
+                    Some(grouping) => CopyAnswer::Groups(self.summarize(&grouping)?),
+                    None => CopyAnswer::List(self.list(None)?),
                 }
             }
-            CopyStep::List(groups) => CopyAnswer::List(self.list(Some(&groups))),
+            CopyStep::List(groups) => CopyAnswer::List(self.list(Some(&groups))?),
             CopyStep::Send(listed) => CopyAnswer::Chunks(self.chunks(&listed)?),
             CopyStep::Read(order) => self.read(order, &querier.limits, stop)?,
         })
@@ -166,7 +168,7 @@ impl HeldCopies {
     /// Finds the copies in the head, and makes one copy of all that the blocks have of a series and slot.
     fn find(&mut self, querier: &LocalQuerier) -> Result<(), QueryError> {
         let window = window(&self.plan.selects()[self.request.what.input], self.request.params.lookback_ms);
-        (self.found, self.copies) = querier.head.find(&self.matchers, &window).map_err(declined)?;
+        self.found = querier.head.find(&self.matchers, &window).map_err(declined)?;
         self.in_blocks.sort_by(|a, b| (&a.labels, a.slot).cmp(&(&b.labels, b.slot)));
         self.in_blocks.dedup_by(|later, first| {
             let is_same = later.slot == first.slot && later.labels == first.labels;
@@ -182,41 +184,74 @@ impl HeldCopies {
             series.chunks.dedup();
             let digest = series.chunks.iter().fold(2, |digest, chunk| xxh3_64_with_seed(&chunk.data, digest));
             let (hash, digest) = (series.labels.hash64(), NonZeroU64::new(digest));
-            self.copies.push(SeriesCopy { hash, slot: series.slot, times: Times::Unknown, digest });
+            self.block_copies.push(SeriesCopy { hash, slot: series.slot, times: Times::Unknown, digest });
         }
-        if self.copies.iter().any(|copy| copy.slot.is_foreign()) {
-            return Err(declined("another producer wrote some of it"));
-        }
-        Ok(self.memory.add(COPY_BYTES * self.copies.len() as u64)?)
+        check_slots(self.block_copies.iter().map(|copy| copy.slot))?;
+        Ok(self.memory.add(FOUND_BYTES * self.len() as u64)?)
+    }
+
+    /// Number of all copies.
+    pub(super) fn len(&self) -> usize {
+        self.in_head() + self.block_copies.len()
     }
 
     /// Number of the copies in the head.
     pub(super) fn in_head(&self) -> usize {
-        self.copies.len() - self.in_blocks.len()
+        self.found.hashes().len()
     }
 
-    fn summarize(&mut self, grouping: &Grouping) -> CopyGroups {
-        for part in self.copies.chunks(GROUPED_AT_ONCE) {
-            cooperative::yield_now();
-            self.groups.extend(grouping.groups(part.iter().map(|copy| copy.hash)));
-        }
-        let mut groups = vec![(0u32, 0u64); 1 << grouping.bits()];
-        for (copy, group) in self.copies.iter().zip(&self.groups) {
-            let (count, sum) = &mut groups[usize::from(*group)];
+    /// The hash of the series at a position.
+    pub(super) fn hash(&self, at: usize) -> u64 {
+        self.found.hashes().get(at).copied().unwrap_or_else(|| self.block_copies[at - self.in_head()].hash)
+    }
+
+    /// As `FoundSeries::describe`, for all copies.
+    fn describe(
+        &self,
+        wanted: &dyn Fn(usize) -> bool,
+        detail: CopyDetail,
+        visit: &mut dyn FnMut(usize, SeriesCopy),
+    ) {
+        self.found.describe(wanted, detail, visit);
+        let in_blocks = (self.in_head()..).zip(&self.block_copies);
+        in_blocks.filter(|(at, _)| wanted(*at)).for_each(|(at, copy)| visit(at, *copy));
+    }
+
+    fn summarize(&mut self, grouping: &Grouping) -> Result<CopyGroups, QueryError> {
+        let mut groups =
+            grouping.groups(self.found.hashes(), |key, class_of| self.found.classes(key, class_of));
+        groups
+            .extend(grouping.compute_groups(&Vec::from_iter(self.block_copies.iter().map(|copy| copy.hash))));
+        let mut summary = CopyGroups { has_head: false, groups: vec![(0, 0); 1 << grouping.bits()] };
+        let (in_head, mut is_damaged, mut summarized) = (self.in_head(), false, vec![None; groups.len()]);
+        self.describe(&|_| true, CopyDetail::Digest, &mut |at, copy| {
+            let (count, sum) = &mut summary.groups[usize::from(groups[at])];
+            summarized[at] = Some(groups[at]);
             let words = [copy.hash, copy.digest.map_or(0, NonZeroU64::get)].map(u64::to_le_bytes);
             *count += 1;
             *sum = sum.wrapping_add(xxh3_64_with_seed(words.as_flattened(), copy.slot.0.into()));
-        }
-        CopyGroups { has_head: self.in_head() > 0, groups }
+            summary.has_head |= at < in_head;
+            is_damaged |= copy.digest.is_none();
+        });
+        self.groups = summarized;
+        if is_damaged { Err(declined("a chunk of the head does not decode")) } else { Ok(summary) }
+    }
+
+    /// Whether the copy at a position was summarized in one of these groups.
+    #[inline]
+    fn is_in(&self, groups: &CopyBits, at: usize) -> bool {
+        self.groups.get(at).copied().flatten().is_some_and(|group| groups.has(group.into()))
     }
 
     /// Lists the copies of some groups, or all.
-    fn list(&mut self, groups: Option<&CopyBits>) -> CopyList {
-        let (mut kinds, mut numbers, mut all) = (Vec::<CopyKind>::new(), HashMap::new(), Vec::new());
+    fn list(&mut self, groups: Option<&CopyBits>) -> Result<CopyList, QueryError> {
+        let (mut kinds, mut numbers) = (Vec::<CopyKind>::new(), HashMap::new());
         let (in_head, mut number) = (self.in_head(), 0);
-        let is_wanted =
-            |at: usize| groups.is_none_or(|set| self.groups.get(at).is_some_and(|g| set.has((*g).into())));
-        for (at, copy) in self.copies.iter().enumerate().filter(|(at, _)| is_wanted(*at)) {
+        let is_wanted = |at: usize| groups.is_none_or(|set| self.is_in(set, at));
+        let count = (0..self.len()).filter(|at| is_wanted(*at)).count();
+        self.memory.add(LISTED_BYTES * count as u64)?;
+        let mut all = Vec::with_capacity(count);
+        self.describe(&is_wanted, CopyDetail::All, &mut |at, copy| {
             let kind = CopyKind { slot: copy.slot, times: copy.times, is_in_blocks: at >= in_head };
             // The series of one target are usually next to each other.
             if kinds.get(number as usize) != Some(&kind) {
@@ -226,42 +261,71 @@ impl HeldCopies {
                 });
             }
             all.push((copy.hash, copy.digest.map_or(0, NonZeroU64::get), number, at as u32));
-        }
+        });
+        check_slots(kinds.iter().map(|kind| kind.slot))?;
         cooperative::yield_now();
         all.sort_unstable_by_key(|copy| copy.0);
-        self.listed = all.iter().map(|copy| copy.3).collect();
-        CopyList {
-            copies: all
-                .into_iter()
-                .map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind })
-                .collect(),
-            kinds,
+        (self.listed, self.kinds) = (all.iter().map(|copy| (copy.3, copy.2)).collect(), kinds.clone());
+        let copies =
+            all.into_iter().map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind }).collect();
+        Ok(CopyList { copies, kinds })
+    }
+
+    /// The copies of these groups, and these listed ones.
+    pub(super) fn choose(&self, groups: &CopyBits, listed: &CopyBits) -> ChosenCopies {
+        let mut chosen = Vec::from_iter(
+            (0..self.len()).map(|at| if self.is_in(groups, at) { IN_GROUP } else { NOT_CHOSEN }),
+        );
+        for (_, (at, kind)) in self.listed.iter().enumerate().filter(|(n, _)| listed.has(*n)) {
+            chosen[*at as usize] = *kind;
         }
+        ChosenCopies(chosen)
     }
 
-    /// For each copy, whether it is one of these listed ones.
-    pub(super) fn by_position(&self, listed: &CopyBits) -> Vec<bool> {
-        let mut is_chosen = vec![false; self.copies.len()];
-        self.listed.iter().enumerate().for_each(|(n, at)| is_chosen[*at as usize] = listed.has(n));
-        is_chosen
-    }
-
-    /// The copies in the head at the positions that are wanted.
-    pub(super) fn read_head(&self, wanted: &dyn Fn(usize) -> bool) -> Result<InternedList, QueryError> {
-        let list = self.found.read(wanted).map_err(declined)?;
+    /// Those of the chosen copies in the head whose positions are wanted.
+    pub(super) fn read_head(
+        &self,
+        chosen: &ChosenCopies,
+        wanted: impl Fn(usize) -> bool,
+    ) -> Result<InternedList, QueryError> {
+        let times =
+            |at: usize| self.kinds.get(chosen.0[at] as usize).map_or(Times::Unknown, |kind| kind.times);
+        let list =
+            self.found.read(&|at| (chosen.has(at) && wanted(at)).then(|| times(at))).map_err(declined)?;
         self.memory.add(chunk_memory_bytes(&list.chunks))?;
         Ok(list)
     }
 
     fn chunks(&self, listed: &CopyBits) -> Result<Vec<CopyChunks>, QueryError> {
-        let (is_chosen, in_head) = (self.by_position(listed), self.in_head());
-        let head = self.read_head(&|at| is_chosen[at])?;
+        let chosen = self.choose(&CopyBits::default(), listed);
+        let head = self.read_head(&chosen, |_| true)?;
         let of_head = head.series.iter().map(|s| (s.hash, s.slot, head.chunks_of(s)));
-        let blocks = (in_head..).zip(&self.in_blocks).filter(|(at, _)| is_chosen[*at]);
-        let of_blocks = blocks.map(|(at, s)| (self.copies[at].hash, s.slot, &s.chunks[..]));
+        let blocks = (self.in_head()..).zip(&self.in_blocks).filter(|(at, _)| chosen.has(*at));
+        let of_blocks = blocks.map(|(at, s)| (self.hash(at), s.slot, &s.chunks[..]));
         Ok(of_head
             .chain(of_blocks)
             .map(|(hash, slot, chunks)| CopyChunks { hash, slot, chunks: chunks.to_vec() })
             .collect())
+    }
+}
+
+/// For each position of a copy: the position of the kind with which it was listed, `IN_GROUP` or `NOT_CHOSEN`.
+pub(super) struct ChosenCopies(Vec<u32>);
+
+const NOT_CHOSEN: u32 = u32::MAX;
+const IN_GROUP: u32 = u32::MAX - 1;
+
+impl ChosenCopies {
+    #[inline]
+    pub(super) fn has(&self, at: usize) -> bool {
+        self.0[at] != NOT_CHOSEN
+    }
+}
+
+fn check_slots(mut slots: impl Iterator<Item = ReplicaSlot>) -> Result<(), QueryError> {
+    if slots.any(ReplicaSlot::is_foreign) {
+        Err(declined("another producer wrote some of it"))
+    } else {
+        Ok(())
     }
 }

@@ -4,19 +4,23 @@
 //! nodes that have a part of a group have all of it. So in a ring with more nodes than copies, only series that the ring
 //! gives to the same three nodes are in one group.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use koios_cluster::Member;
 use koios_cluster::ownership::replica_placement::{FACTOR_MAX, series_key_of_hash};
 use koios_cluster::ownership::{score_hash, weighted_score};
+use koios_model::cooperative;
 
 use crate::request::copies::{GROUP_BITS_MAX, group_of};
 
 /// A larger ring has more sets of three nodes than there can be groups.
 const RING_MAX: usize = 74;
+/// Series whose groups are computed before other work may run.
+const UNYIELDING: usize = 4096;
 
 /// What the placement of series knows of a node.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Hash)]
 pub(crate) struct RingNode {
     pub name: String,
     /// Equal for the nodes of one zone.
@@ -65,17 +69,21 @@ impl Grouping {
         &self.ring
     }
 
-    /// The group of each hash.
-    pub(crate) fn groups(&self, hashes: impl Iterator<Item = u64>) -> Vec<u16> {
+    /// The group of each of `hashes`. `classes` gets a function of a hash and a number that stands for it, and returns its
+    /// result for each of them.
+    pub(crate) fn groups(
+        &self,
+        hashes: &[u64],
+        classes: impl FnOnce(u64, &dyn Fn(u64) -> u16) -> Vec<u16>,
+    ) -> Vec<u16> {
         if self.ring.is_empty() {
-            return hashes.map(|hash| group_of(hash, self.bits) as u16).collect();
+            return hashes.iter().map(|hash| group_of(*hash, self.bits) as u16).collect();
         }
-        let per_set = (1 << self.bits) / triples(self.ring.len());
         let has_weights = self.ring.iter().any(|node| node.weight != self.ring[0].weight);
         let mut nodes = Vec::from_iter((0..).zip(&self.ring));
         nodes.sort_by_key(|(_, node)| node.zone);
         let zones = Vec::from_iter(nodes.chunk_by(|a, b| a.1.zone == b.1.zone));
-        let group = |hash: u64| {
+        let set_of_nodes = |hash: u64| {
             let key = series_key_of_hash("", hash);
             let score = |node: &RingNode| {
                 // Positive floats are ordered as their bits are. With equal weights the logarithm changes no order.
@@ -83,9 +91,23 @@ impl Grouping {
                 if has_weights { weighted_score(drawn, node.weight).to_bits() } else { drawn }
             };
             let [a, b, c] = owners(&zones, score);
-            ((a + pairs(b) + triples(c)) * per_set + ((group_of(hash, 16) * per_set) >> 16)) as u16
+            (a + pairs(b) + triples(c)) as u16
         };
-        hashes.map(group).collect()
+        let per_set = (1 << self.bits) / triples(self.ring.len());
+        let mut groups =
+            classes(BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.ring), &set_of_nodes);
+        for (group, hash) in groups.iter_mut().zip(hashes) {
+            *group = (usize::from(*group) * per_set + ((group_of(*hash, 16) * per_set) >> 16)) as u16;
+        }
+        groups
+    }
+
+    /// The same where no classes are remembered.
+    pub(crate) fn compute_groups(&self, hashes: &[u64]) -> Vec<u16> {
+        self.groups(hashes, |_, class_of| {
+            let parts = hashes.chunks(UNYIELDING).inspect(|_| cooperative::yield_now());
+            parts.flatten().copied().map(class_of).collect()
+        })
     }
 }
 
@@ -130,7 +152,9 @@ mod tests {
             let ring = Vec::from_iter((0..nodes).map(node).map(Arc::new));
             let hashes = || (0..3000u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let mut nodes_of_group = BTreeMap::new();
-            for (hash, group) in hashes().zip(Grouping::for_ring(12, &ring).unwrap().groups(hashes())) {
+            for (hash, group) in
+                hashes().zip(Grouping::for_ring(12, &ring).unwrap().compute_groups(&Vec::from_iter(hashes())))
+            {
                 let placed = place_series(&ring, series_key_of_hash("", hash), &|_| true).unwrap().nodes;
                 let names = BTreeSet::from_iter(placed.iter().map(|m| m.name.clone()));
                 assert!(group < 1 << 12);

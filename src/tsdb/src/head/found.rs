@@ -1,31 +1,38 @@
-//! The result of finding series by matchers, which can then be read several times and in parts.
+//! The result of finding series by matchers, which can then be described and read several times and in parts.
 //!
 //! Holds series references, so it survives a renumbering of the index. A series that was removed meanwhile is
-//! left out: its samples are in a block by then. `read` agrees with what `copies` returned before: a series
-//! without regular samples is cut at the end that `copies` reported.
+//! left out: its samples are in a block by then. `read` agrees with what `describe` returned before: a series
+//! that has ceased to be regular is cut at the end that was reported.
 
-use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::Arc;
 
-use koios_chunk::{Chunk, ChunkError, InternedList, SeriesChunks, SeriesCopy, Times, Window};
+use koios_chunk::{Chunk, ChunkError, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::label_table::LabelTable;
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot, cooperative};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::digest;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::VisibleBatches;
 use super::open_chunk::OpenChunkCopies;
 use super::series::{SeriesState, push_clipped};
 use super::view::{HeadView, PIECE};
 use crate::error::TsdbError;
-use crate::types::HeadValue;
 
-/// Series of one shard that satisfied the matchers.
+/// Series of some shards that satisfied the matchers, with or without samples. Each has a position.
 pub struct FoundSeries {
-    view: Arc<HeadView>,
     window: Window,
+    shards: Vec<FoundInShard>,
     series: Vec<Found>,
-    copies: Vec<SeriesCopy>,
+    hashes: Vec<u64>,
+    has_only_pushed_slot: bool,
+}
+
+struct FoundInShard {
+    view: Arc<HeadView>,
+    /// That of the index when the series were found.
+    epoch: u64,
+    positions: Range<usize>,
 }
 
 struct Found {
@@ -57,138 +64,185 @@ impl HeadView {
         };
         matchers.iter().filter_map(bound).min().unwrap_or(index.series.len())
     }
+}
 
-    /// Finds the series that satisfy all matchers and have samples in a window, with the times of their
-    /// samples.
-    pub fn find(self: &Arc<Self>, matchers: &[Matcher], window: &Window) -> FoundSeries {
-        self.find_series(matchers, window, false)
+impl FoundSeries {
+    /// Finds the series that satisfy all matchers. Looks only at the index.
+    pub fn new(views: Vec<Arc<HeadView>>, matchers: &[Matcher], window: Window) -> Self {
+        let (mut shards, mut series, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut has_only_pushed_slot = true;
+        for view in views {
+            let (first, mut epoch) = (series.len(), 0);
+            loop {
+                let done = view.for_each_piece(matchers, &mut |index, piece| {
+                    epoch = index.epoch;
+                    let indexed = piece.iter().map(|ordinal| (*ordinal, &index.series[*ordinal as usize]));
+                    for (ordinal, indexed) in indexed.filter(|(_, s)| s.cell != NO_CELL) {
+                        series.push(Found { id: indexed.id, ordinal });
+                        hashes.push(indexed.hash);
+                        has_only_pushed_slot &= indexed.slot == ReplicaSlot::PUSHED;
+                    }
+                    Ok(())
+                });
+                if matches!(done, Ok(Ok(()))) {
+                    break;
+                }
+                series.truncate(first);
+                hashes.truncate(first);
+            }
+            shards.push(FoundInShard { view, epoch, positions: first..series.len() });
+        }
+        Self { window, shards, series, hashes, has_only_pushed_slot }
     }
 
-    /// Like `find`, with the digests of series that may have been pushed.
-    pub fn find_with_digests(self: &Arc<Self>, matchers: &[Matcher], window: &Window) -> FoundSeries {
-        self.find_series(matchers, window, true)
+    /// `Labels::hash64` of each series.
+    pub fn hashes(&self) -> &[u64] {
+        &self.hashes
     }
 
-    fn find_series(
-        self: &Arc<Self>,
-        matchers: &[Matcher],
-        window: &Window,
-        with_digests: bool,
-    ) -> FoundSeries {
-        let mut scratch = Vec::new();
-        loop {
-            let reader = self.isolation.read();
-            let (mut series, mut copies) = (Vec::new(), Vec::new());
-            let mut health: Option<Vec<u32>> = None;
-            let done = self.for_each_piece(matchers, &mut |index, piece| {
-                let health = health.get_or_insert_with(|| index.having("__name__", "up").to_vec());
-                index.lock_each(piece.iter().map(|o| (*o, *o as usize)), |ordinal, indexed, state| {
-                    let Some(mut times) = state.times(window, reader.sees) else { return };
-                    let digest = if with_digests && indexed.slot == ReplicaSlot::PUSHED {
-                        self.digest(state, window, reader.sees, &mut scratch)
-                    } else {
-                        None
+    /// Whether all series are in the slot of pushed ones, which alone has digests.
+    pub fn has_only_pushed_slot(&self) -> bool {
+        self.has_only_pushed_slot
+    }
+
+    /// The result of `class_of` for the hash of each series. The head remembers it for the next call with this `key`.
+    pub fn classes(&self, key: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {
+        let mut classes = Vec::with_capacity(self.series.len());
+        for shard in &self.shards {
+            let Some(last) = self.series[shard.positions.clone()].last() else { continue };
+            let table = shard.view.classes.table(key, shard.epoch, last.ordinal as usize + 1);
+            for piece in shard.pieces() {
+                classes.extend(
+                    piece.map(|at| table.get_or(self.series[at].ordinal, || class_of(self.hashes[at]))),
+                );
+            }
+        }
+        classes
+    }
+
+    /// Calls `visit` with the position and the description of each wanted series that has samples in the window.
+    pub fn describe(
+        &self,
+        wanted: &dyn Fn(usize) -> bool,
+        detail: CopyDetail,
+        visit: &mut dyn FnMut(usize, SeriesCopy),
+    ) {
+        let window = &self.window;
+        for shard in &self.shards {
+            let (view, mut health) = (&shard.view, None);
+            let (reader, settings) = (view.isolation.read(), (view.rule(), view.encodings.start_timestamps));
+            for piece in shard.pieces() {
+                let index = view.index.read();
+                let health = health.get_or_insert_with(|| health_series(&index, detail));
+                let places = piece
+                    .filter(|at| wanted(*at))
+                    .filter_map(|at| Some((at, self.series[at].place(&index)?)));
+                index.lock_each(places, SeriesState::prefetch_state, |at, indexed, state| {
+                    let times = match detail {
+                        CopyDetail::Digest => {
+                            state.has_visible(window, reader.sees).then_some(Times::Unknown)
+                        }
+                        _ => state.times(window, reader.sees),
                     };
+                    let Some(mut times) = times else { return };
                     // Of several copies of the series `up`, the healthiest counts, whatever its slot.
-                    if health.binary_search(&ordinal).is_ok() {
+                    if health.binary_search(&indexed.id).is_ok() {
                         times = Times::Unknown;
                     }
-                    series.push(Found { id: indexed.id, ordinal });
-                    copies.push(SeriesCopy { hash: indexed.hash, slot: indexed.slot, times, digest });
+                    let has_digest = detail != CopyDetail::Times && indexed.slot == ReplicaSlot::PUSHED;
+                    let digest =
+                        has_digest.then(|| digest::of_series(state, window, reader.sees, settings)).flatten();
+                    visit(at, SeriesCopy { hash: indexed.hash, slot: indexed.slot, times, digest });
                 });
-                Ok(())
-            });
-            if matches!(done, Ok(Ok(()))) {
-                return FoundSeries { view: self.clone(), window: *window, series, copies };
             }
         }
     }
 
-    /// Hashes the newest sample if the query uses no other, else the chunks as they are stored. So equal samples in
-    /// different chunks have different digests, which only costs time.
-    fn digest(
-        &self,
-        series: &SeriesState,
-        window: &Window,
-        sees: VisibleBatches,
-        scratch: &mut Vec<u8>,
-    ) -> Option<NonZeroU64> {
-        // Only the chunks have the start timestamps.
-        if let Some(first_evaluation) = window.newest_at
-            && !self.encodings.start_timestamps
-            && let Some((t, HeadValue::Float(v))) = series.last()
-            && t <= first_evaluation.min(series.visible_until(sees))
-        {
-            return NonZeroU64::new(xxh3_64_with_seed([t.to_le_bytes(), v.to_le_bytes()].as_flattened(), 0));
-        }
-        let mut digest = 1;
-        let add = |data: &[u8]| digest = xxh3_64_with_seed(data, digest);
-        series.visit_data((window.mint, window.maxt), sees, self.rule(), scratch, add).ok()?;
-        NonZeroU64::new(digest)
-    }
-}
-
-impl FoundSeries {
-    /// Time range and replica slot of each series. Its position here is the position for `read`.
-    pub fn copies(&self) -> &[SeriesCopy] {
-        &self.copies
+    /// For each position, whether the series has samples in the window.
+    pub fn with_samples(&self) -> Vec<bool> {
+        let mut has_samples = vec![false; self.series.len()];
+        self.describe(&|_| true, CopyDetail::Times, &mut |at, _| has_samples[at] = true);
+        has_samples
     }
 
-    /// Labels and slots of the series for which `keep` is true, without chunks.
+    /// Labels and slots of the series with samples for which `keep` is true, without chunks.
     pub fn labels(&self, keep: &dyn Fn(&Labels) -> bool) -> Vec<SeriesChunks> {
-        let mut out = Vec::with_capacity(self.series.len());
-        for series in self.series.chunks(PIECE) {
-            cooperative::yield_now();
-            let index = self.view.index.read();
-            for indexed in series.iter().filter_map(|found| index.series.get(found.place(&index)?)) {
-                let labels = index.labels(indexed);
-                if keep(&labels) {
-                    out.push(SeriesChunks { labels, slot: indexed.slot, chunks: Vec::new() });
+        let (has_samples, mut out) = (self.with_samples(), Vec::new());
+        for shard in &self.shards {
+            for piece in shard.pieces() {
+                let index = shard.view.index.read();
+                let places =
+                    piece.filter(|at| has_samples[*at]).filter_map(|at| self.series[at].place(&index));
+                for indexed in places.map(|place| &index.series[place]) {
+                    let labels = index.labels(indexed);
+                    if keep(&labels) {
+                        out.push(SeriesChunks { labels, slot: indexed.slot, chunks: Vec::new() });
+                    }
                 }
             }
         }
         out
     }
 
-    /// Adds the series whose positions are wanted to `out`.
+    /// The series for whose positions `wanted` returns the times that were reported.
     ///
     /// # Errors
     /// `TsdbError::Chunk` when a chunk of the head does not decode.
-    pub fn read(&self, wanted: &dyn Fn(usize) -> bool, out: &mut InternedList) -> Result<(), TsdbError> {
-        let reader = self.view.isolation.read();
-        let (mut open, mut labels): (_, Option<(u64, Arc<LabelTable>)>) = (OpenChunkCopies::default(), None);
-        for (piece, series) in self.series.chunks(PIECE).enumerate() {
-            cooperative::yield_now();
-            let index = self.view.index.read();
-            // A renumbering moves the label lists.
-            labels.take_if(|(epoch, _)| *epoch != index.epoch);
-            let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
-            let chosen = (piece * PIECE..).zip(series).filter(|(at, _)| wanted(*at));
-            let mut failure = None;
-            let places = chosen.filter_map(|(at, found)| Some((at, found.place(&index)?)));
-            index.lock_each(places, |at, indexed, state| {
-                let first = out.chunks.len();
-                match self.chunks(state, reader.sees, self.copies[at].times, &mut open, &mut out.chunks) {
-                    Ok(()) if out.chunks.len() == first => {}
-                    Ok(()) => out.push(table, indexed.run, indexed.hash, indexed.slot, first),
-                    Err(e) => failure = Some(e),
-                }
-            });
-            failure.map_or(Ok(()), Err)?;
-            open.fill_in(&mut out.chunks);
+    pub fn read(&self, wanted: &dyn Fn(usize) -> Option<Times>) -> Result<InternedList, TsdbError> {
+        let (mut out, mut open) = (InternedList::default(), OpenChunkCopies::default());
+        for shard in &self.shards {
+            let reader = shard.view.isolation.read();
+            let mut labels: Option<(u64, Arc<LabelTable>)> = None;
+            for piece in shard.pieces() {
+                let index = shard.view.index.read();
+                // A renumbering moves the label lists.
+                labels.take_if(|(epoch, _)| *epoch != index.epoch);
+                let (_, table) = labels.get_or_insert_with(|| (index.epoch, index.pairs.clone()));
+                let mut failure = None;
+                let places = piece.filter_map(|at| Some((wanted(at)?, self.series[at].place(&index)?)));
+                index.lock_each(places, SeriesState::prefetch, |times, indexed, state| {
+                    let first = out.chunks.len();
+                    match shard.chunks(state, &self.window, reader.sees, times, &mut open, &mut out.chunks) {
+                        Ok(()) if out.chunks.len() == first => {}
+                        Ok(()) => out.push(table, indexed.run, indexed.hash, indexed.slot, first),
+                        Err(e) => failure = Some(e),
+                    }
+                });
+                failure.map_or(Ok(()), Err)?;
+                open.fill_in(&mut out.chunks);
+            }
         }
-        Ok(())
+        Ok(out)
+    }
+}
+
+/// The ascending references of the series named `up`, where the times of copies decide between them.
+fn health_series(index: &HeadIndex, detail: CopyDetail) -> Vec<u64> {
+    let ordinals = if detail == CopyDetail::All { index.having("__name__", "up") } else { &[] };
+    ordinals.iter().map(|ordinal| index.series[*ordinal as usize].id).collect()
+}
+
+impl FoundInShard {
+    /// The positions in runs that are read while the index lock is held once. Other work may run between them.
+    fn pieces(&self) -> impl Iterator<Item = Range<usize>> {
+        let end = self.positions.end;
+        self.positions.clone().step_by(PIECE).map(move |from| {
+            cooperative::yield_now();
+            from..end.min(from + PIECE)
+        })
     }
 
+    #[inline]
     fn chunks(
         &self,
         series: &SeriesState,
+        &Window { mint, maxt, .. }: &Window,
         sees: VisibleBatches,
         times: Times,
         open: &mut OpenChunkCopies,
         out: &mut Vec<Chunk>,
     ) -> Result<(), ChunkError> {
-        let (Window { mint, maxt, .. }, rule) = (self.window, self.view.rule());
+        let rule = self.view.rule();
         match times {
             Times::Regular { first, last, .. } if !series.is_regular_since(first) => {
                 let mut whole = Vec::new();
@@ -202,6 +256,7 @@ impl FoundSeries {
 
 impl Found {
     /// The series' current position in the index.
+    #[inline]
     fn place(&self, index: &HeadIndex) -> Option<usize> {
         let is_here = |at: usize| index.series.get(at).is_some_and(|s| s.id == self.id && s.cell != NO_CELL);
         let at = self.ordinal as usize;

@@ -4,14 +4,16 @@
 //! - Samples: `series` has the chunks of one series. `open_chunk`, `closed_chunk`, `out_of_order`, `regular`
 //!   and `repack` are parts of it, and `spill` moves closed chunks to disk. `locking` visits many series.
 //! - Reading: `isolation` decides which batches a reader sees, `view` and `found` run selects, and `label_values`
-//!   lists label names and values.
+//!   lists label names and values. `digest` and `classes` serve the comparison of copies between nodes.
 //! - `changes`, `exemplars`, `stats` and `totals`.
 //!
 //! There is one writer, the shard, and any number of readers. The writer takes the lock of a series for one
 //! sample at a time. It takes the index lock only to add or remove series, a few at a time.
 
 mod changes;
+mod classes;
 pub(crate) mod closed_chunk;
+mod digest;
 pub(crate) mod exemplars;
 mod found;
 pub(crate) mod index;

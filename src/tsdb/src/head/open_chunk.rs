@@ -6,6 +6,8 @@
 //! block range ends. A new chunk also begins where the encoding requires it, and with every change between
 //! floats and histograms. Invariant: an open chunk has at least one sample.
 
+use std::cell::Cell;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use koios_chunk::{
     Chunk, ChunkError, Coder, Encoding, FloatCoder, HistogramAppender, IntCoder, Xor2Appender, XorAppender,
 };
 
+use super::digest;
 use super::series::{ChunkRule, range_end};
 use crate::types::HeadValue;
 
@@ -44,6 +47,8 @@ pub(crate) struct OpenChunk {
     pub(crate) min_time: i64,
     /// A sample at or after this time opens a new chunk.
     pub(crate) next_at: i64,
+    /// `digest::of_open_chunk`, kept up to date for the usual encoding. A restored chunk has none until it is asked for.
+    digest: Cell<Option<NonZeroU64>>,
 }
 
 impl std::fmt::Debug for OpenChunk {
@@ -53,6 +58,10 @@ impl std::fmt::Debug for OpenChunk {
 }
 
 impl OpenChunk {
+    fn new(samples: OpenSamples, min_time: i64, next_at: i64) -> Self {
+        Self { samples, min_time, next_at, digest: Cell::new(None) }
+    }
+
     pub(crate) fn of_float(t: i64, v: f64, start: i64, rule: ChunkRule) -> Self {
         let samples = if rule.xor2 || start != 0 {
             let mut xor2 = Box::<Xor2Appender>::default();
@@ -63,7 +72,8 @@ impl OpenChunk {
             xor.append(t, v);
             OpenSamples::Xor(xor)
         };
-        Self { samples, min_time: t, next_at: range_end(t, rule.range_ms) }
+        let digest = matches!(samples, OpenSamples::Xor(_)).then(|| digest::add_float(digest::EMPTY, t, v));
+        Self { digest: digest.into(), ..Self::new(samples, t, range_end(t, rule.range_ms)) }
     }
 
     /// Appends a float. Returns false when the chunk is full, holds histograms, or cannot hold the start timestamp.
@@ -79,7 +89,10 @@ impl OpenChunk {
         }
         let fits = t < self.next_at && count < rule.samples * 2 && bytes <= CHUNK_BYTES_MAX;
         match &mut self.samples {
-            OpenSamples::Xor(a) if fits => a.append(t, v),
+            OpenSamples::Xor(a) if fits => {
+                a.append(t, v);
+                self.digest.set(self.digest.get().map(|before| digest::add_float(before, t, v)));
+            }
             OpenSamples::Xor2(a) if fits => a.append(t, v, start),
             _ => {}
         }
@@ -122,7 +135,7 @@ impl OpenChunk {
             }
             other => return Err(ChunkError::Unsupported(other)),
         };
-        let open = Self { samples, min_time: chunk.min_time, next_at };
+        let open = Self::new(samples, chunk.min_time, next_at);
         if open.count() == 0 || open.last_time() != chunk.max_time {
             return Err(ChunkError::Damaged { sample: 0, what: "open chunk does not end when it should" });
         }
@@ -133,7 +146,7 @@ impl OpenChunk {
     pub(crate) fn from_state(chunk: &Chunk, next_at: i64, state: &[u8]) -> Option<Self> {
         let state = Some(state).filter(|_| chunk.encoding == Encoding::Xor)?;
         let samples = OpenSamples::Xor(XorAppender::from_state(&chunk.data, chunk.max_time, state)?);
-        Some(Self { samples, min_time: chunk.min_time, next_at })
+        Some(Self::new(samples, chunk.min_time, next_at))
     }
 
     /// Appends the state of the encoder, if the chunk is of the usual encoding.
@@ -190,14 +203,18 @@ impl OpenChunk {
         }
     }
 
-    /// Replaces the content of `out` by the data of `to_chunk`.
+    /// As `digest::of_open_chunk`, usually without reading the data.
+    ///
+    /// # Errors
+    /// `ChunkError` when the chunk does not decode.
     #[inline]
-    pub(crate) fn copy_data(&self, out: &mut Vec<u8>) {
-        out.clear();
-        match &self.samples {
-            OpenSamples::Xor(a) => a.copy_to(out),
-            _ => out.extend_from_slice(&self.to_chunk().data),
+    pub(crate) fn digest(&self) -> Result<NonZeroU64, ChunkError> {
+        if let Some(known) = self.digest.get() {
+            return Ok(known);
         }
+        let digest = digest::of_open_chunk(&self.to_chunk())?;
+        self.digest.set(matches!(self.samples, OpenSamples::Xor(_)).then_some(digest));
+        Ok(digest)
     }
 
     pub(crate) fn to_chunk(&self) -> Chunk {
@@ -278,7 +295,7 @@ fn append_as<C: OpenHistogramKind>(
     let stored = (rule.histograms_st || start != 0).then_some(start);
     let new = |app, planned| {
         let samples = C::wrap(OpenHistogram { app, planned });
-        Some(OpenChunk { samples, min_time: t, next_at: range_end(t, rule.range_ms) })
+        Some(OpenChunk::new(samples, t, range_end(t, rule.range_ms)))
     };
     let Some(open) = before else { return new(HistogramAppender::first(None, t, v, stored), false) };
     let min_time = open.min_time;

@@ -5,11 +5,14 @@
 //! strictly over all chunks; a series with samples has an open chunk, whose last sample is newer than all
 //! out-of-order samples; no chunk crosses a boundary of the block range.
 
+use std::num::NonZeroU64;
+
 use koios_chunk::{Chunk, ChunkError, Times, Window};
 use koios_model::is_stale;
 use parking_lot::Mutex;
 
 use super::closed_chunk::{ClosedChunk, MappedFile, MappedRange};
+use super::digest;
 use super::isolation::VisibleBatches;
 use super::open_chunk::{OpenChunk, OpenChunkCopies, OpenSamples};
 use super::out_of_order::{BatchVisibility, OutOfOrderSamples};
@@ -133,6 +136,12 @@ impl SeriesState {
         }
     }
 
+    /// Loads the series itself into the processor's cache, without the data of its chunks.
+    #[inline]
+    pub(crate) fn prefetch_state(&self) {
+        std::hint::black_box((self.last_time(), self.last_batch, self.late.is_some()));
+    }
+
     /// Appends a sample that is newer than all others. Returns the number of chunks that were opened, 0 or 1.
     #[inline]
     pub(crate) fn append(&mut self, t: i64, v: f64, start: i64, rule: ChunkRule) -> usize {
@@ -209,20 +218,23 @@ impl SeriesState {
 
     /// Whether a chunk overlaps `mint..=maxt`.
     pub(crate) fn has_between(&self, mint: i64, maxt: i64) -> bool {
-        self.closed.iter().any(|c| c.overlaps(mint, maxt))
-            || self.open.as_ref().is_some_and(|o| o.min_time <= maxt && mint <= o.last_time())
+        self.open.as_ref().is_some_and(|o| o.min_time <= maxt && mint <= o.last_time())
+            || self.closed.iter().any(|c| c.overlaps(mint, maxt))
             || self.late.as_ref().is_some_and(|l| l.overlaps(mint, maxt))
+    }
+
+    /// Whether a chunk overlaps a window, and a sample from its start on is visible.
+    #[inline]
+    pub(crate) fn has_visible(&self, window: &Window, sees: VisibleBatches) -> bool {
+        self.last_time().is_some_and(|last| last.min(self.visible_until(sees)) >= window.mint)
+            && self.has_between(window.mint, window.maxt)
     }
 
     /// Times of the series' samples within a window, without those of batches that are not visible. `None` without
     /// samples.
     pub(crate) fn times(&self, window: &Window, sees: VisibleBatches) -> Option<Times> {
-        let until = self.visible_until(sees);
-        let last = self.last_time()?;
-        let visible = last.min(until);
-        if visible < window.mint || !self.has_between(window.mint, window.maxt) {
-            return None;
-        }
+        let last = self.last_time().filter(|_| self.has_visible(window, sees))?;
+        let visible = last.min(self.visible_until(sees));
         if self.late.as_ref().is_some_and(|l| l.overlaps(window.mint, window.maxt)) {
             return Some(Times::Unknown);
         }
@@ -349,33 +361,35 @@ impl SeriesState {
         Ok(())
     }
 
-    /// Passes on the data of the chunks that `read` returns, usually without an allocation.
+    /// The digest of the chunks that `read` returns, usually without an allocation.
     ///
     /// # Errors
     /// As `read`.
     #[inline]
-    pub(crate) fn visit_data(
+    pub(crate) fn digest(
         &self,
-        (mint, maxt): (i64, i64),
+        mint: i64,
+        maxt: i64,
         sees: VisibleBatches,
         rule: ChunkRule,
-        scratch: &mut Vec<u8>,
-        mut visit: impl FnMut(&[u8]),
-    ) -> Result<(), ChunkError> {
+    ) -> Result<NonZeroU64, ChunkError> {
+        let Some(open) = &self.open else { return Ok(digest::EMPTY) };
         if self.late.is_some() || !sees.contains(self.last_batch) {
             let mut chunks = Vec::new();
             self.read(mint, maxt, sees, rule, &mut chunks)?;
-            chunks.iter().for_each(|chunk| visit(&chunk.data));
-        } else if let Some(open) = &self.open {
-            if mint < open.min_time {
-                self.closed.iter().filter(|c| c.overlaps(mint, maxt)).for_each(|c| visit(c.data()));
-            }
-            if open.min_time <= maxt && mint <= open.last_time() {
-                open.copy_data(scratch);
-                visit(scratch);
-            }
+            // A chunk that was opened by a batch that is not visible does not count.
+            let newest_time = open.last_time().min(self.visible_until(sees));
+            let newest = chunks.pop_if(|c| c.max_time >= newest_time);
+            let first = newest.map_or(Ok(digest::EMPTY), |c| digest::of_open_chunk(&c))?;
+            return Ok(chunks.iter().fold(first, |before, c| digest::add_bytes(before, &c.data)));
         }
-        Ok(())
+        let first =
+            if open.min_time <= maxt && mint <= open.last_time() { open.digest()? } else { digest::EMPTY };
+        let closed = if mint < open.min_time { &self.closed[..] } else { &[] };
+        Ok(closed
+            .iter()
+            .filter(|c| c.overlaps(mint, maxt))
+            .fold(first, |before, c| digest::add_bytes(before, c.data())))
     }
 
     fn read_in_order(

@@ -13,11 +13,12 @@ use koios_model::{Labels, Matcher, ReplicaSlot, cooperative};
 use parking_lot::{Mutex, RwLock};
 
 use super::changes::HeadChanges;
+use super::classes::KnownClasses;
 use super::exemplars::ExemplarRing;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::Isolation;
 use super::open_chunk::OpenChunkCopies;
-use super::series::ChunkRule;
+use super::series::{ChunkRule, SeriesState};
 use super::stats::{Counters, HeadStats, series_by_value};
 use super::totals::HeadTotals;
 use crate::encodings::HeadEncodings;
@@ -42,6 +43,7 @@ pub struct HeadView {
     /// Held while a checkpoint is written, because two would use the same temporary file.
     pub(crate) checkpointing: Mutex<()>,
     pub(crate) changes: Mutex<HeadChanges>,
+    pub(super) classes: KnownClasses,
     pub(crate) index: RwLock<HeadIndex>,
     pub(crate) isolation: Isolation,
     pub(crate) counters: Counters,
@@ -70,6 +72,7 @@ impl HeadView {
             deletions: AtomicU64::new(0),
             checkpointing: Mutex::default(),
             changes: Mutex::default(),
+            classes: KnownClasses::default(),
             index,
             isolation,
             counters,
@@ -126,14 +129,18 @@ impl HeadView {
                 }
                 let table = table.get_or_insert_with(|| index.pairs.clone());
                 let (series_from, mut chunks_end, mut failure) = (out.series.len(), out.chunks.len(), None);
-                index.lock_each(piece.iter().map(|o| ((), *o as usize)), |(), series, state| {
-                    let first = out.chunks.len();
-                    match state.read_with(mint, maxt, reader.sees, rule, &mut copies, &mut out.chunks) {
-                        Ok(()) if out.chunks.len() == first => {}
-                        Ok(()) => out.push(table, series.run, series.hash, series.slot, first),
-                        Err(e) => failure = Some(e),
-                    }
-                });
+                index.lock_each(
+                    piece.iter().map(|o| ((), *o as usize)),
+                    SeriesState::prefetch,
+                    |(), series, state| {
+                        let first = out.chunks.len();
+                        match state.read_with(mint, maxt, reader.sees, rule, &mut copies, &mut out.chunks) {
+                            Ok(()) if out.chunks.len() == first => {}
+                            Ok(()) => out.push(table, series.run, series.hash, series.slot, first),
+                            Err(e) => failure = Some(e),
+                        }
+                    },
+                );
                 copies.fill_in(&mut out.chunks);
                 failure.map_or(Ok(()), Err)?;
                 let refused =

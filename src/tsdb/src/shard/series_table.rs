@@ -120,7 +120,7 @@ impl SeriesTable {
         append: impl FnMut(usize, &mut SeriesState),
     ) {
         let cells = samples.iter().map(|(cell, ..)| *cell as usize);
-        for_each_locked(cells.map(|cell| self.pages[cell / PAGE].cell(cell)), append);
+        for_each_locked(cells.map(|cell| self.pages[cell / PAGE].cell(cell)), SeriesState::prefetch, append);
     }
 
     /// The cells that are in use.

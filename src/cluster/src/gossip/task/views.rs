@@ -68,7 +68,7 @@ impl GossipTask {
             let Some(m) = self.member(id, h, is_live, now) else { continue };
             let rank = (m.is_alive(), id.generation_id);
             if members.get(&m.name).is_none_or(|(best, old)| rank > (old.is_alive(), *best)) {
-                members.insert(m.name.clone(), (id.generation_id, Arc::new(m)));
+                members.insert(m.name.clone(), (id.generation_id, m));
             }
         }
         for (m, generation) in self.members_by_record(&me, now, now_ns) {
@@ -123,6 +123,7 @@ impl GossipTask {
                 members,
                 known,
                 notices,
+                ..ClusterView::default()
             });
             true
         });
@@ -201,24 +202,23 @@ impl GossipTask {
         });
     }
 
-    fn member(&mut self, id: &ChitchatId, h: &IdentityState, is_live: bool, now: i64) -> Option<Member> {
-        let name = id.node_id.to_string();
-        let key = (name.clone(), id.generation_id);
-        let liveness = if is_live {
-            self.dead_since.remove(&key);
-            Liveness::Alive
-        } else {
-            Liveness::Dead { since: *self.dead_since.entry(key).or_insert(now) }
+    fn member(&mut self, id: &ChitchatId, h: &IdentityState, is_live: bool, now: i64) -> Option<Arc<Member>> {
+        let (name, record) = (&*id.node_id, h.record.as_ref()?);
+        let member = |liveness, record| {
+            let (generation, gossip) = (h.process, id.gossip_advertise_addr);
+            Arc::new(Member { name: name.to_owned(), generation, gossip, liveness, record })
         };
-        let record = h.record.clone()?;
-        let first_hand = is_live || self.book.was_seen_alive(&name);
-        let record = if first_hand { record } else { record.from_peer_book() };
-        let (generation, gossip) = (h.process, id.gossip_advertise_addr);
-        let member = Member { name, generation, gossip, liveness, record };
+        let key = (name.to_owned(), id.generation_id);
+        if is_live {
+            self.dead_since.remove(&key);
+            return Some(h.alive.get_or_init(|| member(Liveness::Alive, record.clone())).clone());
+        }
+        let liveness = Liveness::Dead { since: *self.dead_since.entry(key).or_insert(now) };
         // A joining node is first known, then alive: it must not appear as dead in between.
-        let known_before =
-            || self.book.iter().any(|(n, p)| *n == member.name && p.generation >= member.generation);
-        (is_live || known_before()).then_some(member)
+        self.book.iter().find(|(n, p)| *n == name && p.generation >= h.process)?;
+        let record =
+            if self.book.was_seen_alive(name) { record.clone() } else { record.clone().from_peer_book() };
+        Some(member(liveness, record))
     }
 
     /// Applies the removed nodes that this node lists. The peer book remembers them, so that they stay out of the view

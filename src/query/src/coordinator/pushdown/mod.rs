@@ -34,6 +34,8 @@ use rounds::{Attempt, Setback};
 
 /// With fewer series in the whole cluster, fetching all copies costs less than a second request to each node.
 const SERIES_MIN: usize = 200;
+/// The same where this node has a copy of every pushed series, so that one request is usually enough.
+const SERIES_MIN_ALL_HERE: usize = 40;
 /// A select that seemed to be small is given up at this many series for each head and block.
 const SMALL_SERIES_MAX: u64 = 1000;
 /// Up to this many series are counted in the head without a change of thread.
@@ -131,8 +133,9 @@ impl Coordinator {
             trace: QueryTrace::default(),
             ..select.clone()
         };
+        let series_min = if holders.others < FACTOR_MAX { SERIES_MIN_ALL_HERE } else { SERIES_MIN };
         // A few series in blocks may have many samples, and no copies have to be compared.
-        if series < SERIES_MIN && holders.others > 0 {
+        if series < series_min && holders.others > 0 {
             match fetch(&small).await {
                 Err(QueryError::Limit(_)) if series_max < select.series_max => {
                     series = 8 * series_max as usize

@@ -90,18 +90,6 @@ impl HeadReader for Head {
         Ok(self.series.iter().filter(wanted).take_while(|s| add(&s.chunks)).cloned().collect())
     }
 
-    /// Like the real head, with digests for the first slot, but without times.
-    fn find(&self, matchers: &[Matcher], window: &Window) -> Result<FoundCopies, HeadError> {
-        let found = self.select(matchers, window.mint, window.maxt, &mut |_| true)?;
-        let copy = |s: &InternedSeries| {
-            let digest = found.chunks_of(s).iter().fold(1, |digest, c| xxh3_64_with_seed(&c.data, digest));
-            let digest = NonZeroU64::new(digest).filter(|_| s.slot == ReplicaSlot::PUSHED);
-            SeriesCopy { hash: s.hash, slot: s.slot, times: Times::Unknown, digest }
-        };
-        let copies = found.series.iter().map(copy).collect();
-        Ok((Arc::new(found), copies))
-    }
-
     fn label_names(
         &self,
         matchers: &[Matcher],

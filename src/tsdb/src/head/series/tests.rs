@@ -55,19 +55,45 @@ fn batches_hide_until_committed() {
     assert!(s.older.is_none());
 }
 
-#[test]
-fn the_data_that_is_visited_is_that_which_is_read() {
+/// The samples from 0 to `count`, each in a batch of its own. That with the number `odd` has another value.
+fn counting(count: i64, odd: i64) -> SeriesState {
     let mut s = SeriesState::default();
-    for i in 0..300 {
+    for i in 0..count {
         s.begin_batch(i as u64 + 1, u64::MAX);
-        s.append(i * 15_000, i as f64, 0, RULE);
+        s.append(i * 15_000, if i == odd { -1.0 } else { i as f64 }, 0, RULE);
     }
-    for sees in [VisibleBatches::ALL, VisibleBatches::upto(299)] {
-        for (from, to) in [(0, 299), (130, 140), (239, 240), (290, 400), (300, 400)] {
-            let (range, mut read, mut visited) = ((from * 15_000, to * 15_000), Vec::new(), Vec::new());
-            s.read(range.0, range.1, sees, RULE, &mut read).unwrap();
-            s.visit_data(range, sees, RULE, &mut Vec::new(), |data| visited.push(data.to_vec())).unwrap();
-            assert_eq!(visited, Vec::from_iter(read.iter().map(|chunk| chunk.data.to_vec())));
+    s
+}
+
+#[test]
+fn digests_are_equal_where_the_same_chunks_are_read() {
+    let restored = |count| {
+        let (whole, mut s, mut chunks, mut state) =
+            (counting(count, -1), SeriesState::default(), Vec::new(), Vec::new());
+        whole.put_open_state(&mut state);
+        let next_at = whole.all_chunks(&mut chunks);
+        s.restore(chunks, next_at, &state, RULE, None).unwrap();
+        s
+    };
+    let (mut asked, mut never_asked) = (restored(299), restored(299));
+    asked.digest(0, i64::MAX, VisibleBatches::ALL, RULE).unwrap();
+    for s in [&mut asked, &mut never_asked] {
+        s.append(299 * 15_000, 299.0, 0, RULE);
+    }
+    let all = VisibleBatches::ALL;
+    let mut copies = vec![(asked, all), (never_asked, all), (counting(301, -1), VisibleBatches::upto(300))];
+    copies.extend(
+        [(299, -1), (300, -1), (300, 135), (300, 250), (300, 299)].map(|(n, odd)| (counting(n, odd), all)),
+    );
+    for (from, to) in [(0, 299), (130, 140), (239, 240), (290, 400), (300, 400)] {
+        let seen = Vec::from_iter(copies.iter().map(|(s, sees)| {
+            let (mint, maxt, mut read) = (from * 15_000, to * 15_000, Vec::new());
+            s.read(mint, maxt, *sees, RULE, &mut read).unwrap();
+            read.retain(|chunk| chunk.overlaps(mint, maxt));
+            (s.digest(mint, maxt, *sees, RULE).unwrap(), read)
+        }));
+        for (n, (digest, read)) in seen.iter().enumerate().filter(|(_, (_, read))| !read.is_empty()) {
+            assert_eq!(*digest == seen[0].0, *read == seen[0].1, "copy {n} from {from} to {to}");
         }
     }
 }

@@ -1,0 +1,58 @@
+//! Hashes the samples of a series, so that nodes can tell that their copies are equal without reading them.
+//!
+//! Closed chunks are hashed as they are stored. An open XOR chunk is hashed sample by sample, so that an append can keep its
+//! digest up to date. Equal samples in other chunks have another digest, which only costs time.
+
+use std::num::NonZeroU64;
+
+use koios_chunk::{Chunk, ChunkError, Encoding, Window, XorIter};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::isolation::VisibleBatches;
+use super::series::{ChunkRule, SeriesState};
+use crate::types::HeadValue;
+
+/// The digest of no samples.
+pub(super) const EMPTY: NonZeroU64 = NonZeroU64::MIN;
+
+/// The digest of `bytes` after what has the digest `before`.
+#[inline]
+pub(super) fn add_bytes(before: NonZeroU64, bytes: &[u8]) -> NonZeroU64 {
+    NonZeroU64::new(xxh3_64_with_seed(bytes, before.get())).unwrap_or(NonZeroU64::MAX)
+}
+
+/// The same for a sample.
+#[inline]
+pub(super) fn add_float(before: NonZeroU64, t: i64, v: f64) -> NonZeroU64 {
+    add_bytes(before, [t.to_le_bytes(), v.to_le_bytes()].as_flattened())
+}
+
+/// The digest of the newest chunk of a series.
+///
+/// # Errors
+/// `ChunkError` when the chunk does not decode.
+pub(super) fn of_open_chunk(chunk: &Chunk) -> Result<NonZeroU64, ChunkError> {
+    if chunk.encoding != Encoding::Xor {
+        return Ok(add_bytes(EMPTY, &chunk.data));
+    }
+    XorIter::new(&chunk.data)?.try_fold(EMPTY, |before, sample| sample.map(|s| add_float(before, s.t, s.v)))
+}
+
+/// The digest of what a query uses of a series: of its newest sample if it uses no other, else of whole chunks. With
+/// `has_starts` it may use start timestamps, which only the chunks have. `None` if a chunk does not decode.
+#[inline]
+pub(super) fn of_series(
+    series: &SeriesState,
+    window: &Window,
+    sees: VisibleBatches,
+    (rule, has_starts): (ChunkRule, bool),
+) -> Option<NonZeroU64> {
+    if let Some(first_evaluation) = window.newest_at
+        && !has_starts
+        && series.last_time()? <= first_evaluation.min(series.visible_until(sees))
+        && let Some((t, HeadValue::Float(v))) = series.last()
+    {
+        return Some(add_float(NonZeroU64::MAX, t, v));
+    }
+    series.digest(window.mint, window.maxt, sees, rule).ok()
+}
