@@ -123,13 +123,15 @@ impl std::ops::Index<usize> for LabelTable {
 /// Finds the pair of one name in many lists of one table.
 ///
 /// Series that are read together mostly have the same names, so it first looks where the last list had the name. If the
-/// pairs there are the same too, it reads no text.
+/// pairs there are the same too, or share their names, it reads no text.
 #[derive(Clone, Debug)]
 pub struct NameFinder<'a> {
     name: &'a str,
     /// Where the name was in the last list, or where it would have been.
     at: usize,
     last: LastFound,
+    /// The addresses of the names before and at `at` in the last list.
+    names: [Option<usize>; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +144,7 @@ enum LastFound {
 impl<'a> NameFinder<'a> {
     /// A finder for this name. It must always be used with the same table.
     pub fn new(name: &'a str) -> Self {
-        Self { name, at: 0, last: LastFound::Between(None, None) }
+        Self { name, at: 0, last: LastFound::Between(None, None), names: [None; 2] }
     }
 
     /// The pair with the name among `pairs`, which are in label order.
@@ -167,12 +169,16 @@ impl<'a> NameFinder<'a> {
     }
 
     fn search(&mut self, table: &LabelTable, pairs: &[PairId]) -> Option<PairId> {
-        let name = self.name;
-        let has_name = |id: &PairId| table.text(*id).0 == name;
-        let found = self.guess(pairs).filter(has_name).or_else(|| {
-            self.at = pairs.partition_point(|&id| table.text(id).0 < name);
-            self.guess(pairs).filter(has_name)
-        });
+        let names = |(before, after)| {
+            [before, after].map(|id: Option<PairId>| Some(table.text(id?).0.as_ptr().addr()))
+        };
+        let found = if names(self.neighbours(pairs)) == self.names {
+            self.guess(pairs).filter(|_| matches!(self.last, LastFound::Pair(_)))
+        } else {
+            self.at = pairs.partition_point(|&id| table.text(id).0 < self.name);
+            self.names = names(self.neighbours(pairs));
+            self.guess(pairs).filter(|id| table.text(*id).0 == self.name)
+        };
         let (before, after) = self.neighbours(pairs);
         self.last = found.map_or(LastFound::Between(before, after), LastFound::Pair);
         found
@@ -190,8 +196,10 @@ mod tests {
         #[test]
         fn a_finder_finds_what_a_search_finds(sets in vec(btree_map(0..5u32, 0..2u32, 0..5), 0..40), name in 0..6u32) {
             let mut table = LabelTable::default();
+            let shared = Vec::from_iter((0..5).map(|name| Arc::<str>::from(name.to_string())));
             for id in 0..10 {
-                table.push(LabelPair { name: (id / 2).to_string().into(), value: id.to_string().into() });
+                let name = if id < 8 { shared[id / 2].clone() } else { "4".into() };
+                table.push(LabelPair { name, value: id.to_string().into() });
             }
             let text = name.to_string();
             let mut finder = NameFinder::new(&text);

@@ -22,6 +22,8 @@ const BATCH_SAMPLES: usize = 10_000;
 const BATCH_NS: u64 = 500_000_000;
 /// Rules whose last evaluation took less than this many seconds run together, so that their requests to a peer are one batch.
 const LIGHT_SECONDS: f64 = 0.05;
+/// Rules that ran together have waited for each other, so up to this many of them share the time that they took.
+const SHARING_RULES_MAX: usize = 4;
 const LIGHT_RULES_MAX: usize = 16;
 
 /// A group at one evaluation time.
@@ -52,11 +54,14 @@ struct RuleRunner {
     series: HashSet<Labels>,
     alerting: AlertingState,
     outcome: Option<RuleOutcome>,
+    /// Number of the other rules that ran together with its last evaluation.
+    ran_beside: usize,
 }
 
 impl RuleRunner {
     fn is_light(&self) -> bool {
-        self.outcome.as_ref().is_some_and(|o| o.error.is_none() && o.seconds < LIGHT_SECONDS)
+        let seconds_max = LIGHT_SECONDS * SHARING_RULES_MAX.min(1 + self.ran_beside) as f64;
+        self.outcome.as_ref().is_some_and(|o| o.error.is_none() && o.seconds < seconds_max)
     }
 
     /// Returns the samples and staleness markers to write. A rule that fails has none.
@@ -140,6 +145,7 @@ impl GroupRunner {
                     rule,
                     series: HashSet::new(),
                     alerting: AlertingState::default(),
+                    ran_beside: 0,
                     outcome: None,
                 },
             });
@@ -217,6 +223,7 @@ async fn evaluate_batch(e: Evaluation<'_>, rules: &mut [RuleRunner], shared: &mu
         let rest = &mut rules[parts.len()..];
         let light = rest.iter().take(LIGHT_RULES_MAX).take_while(|r| r.is_light()).count();
         let count = light.max(e.options.concurrency).clamp(1, rest.len());
+        rest[..count].iter_mut().for_each(|rule| rule.ran_beside = count - 1);
         for samples in futures::future::join_all(rest[..count].iter_mut().map(|r| r.evaluate(e))).await {
             parts.push(batch.len()..batch.len() + samples.len());
             batch.extend(samples);

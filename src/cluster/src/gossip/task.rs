@@ -100,6 +100,8 @@ pub struct GossipTask {
     crowded: bool,
     /// Version of this node's keys after the last write here.
     own_version: u64,
+    /// The record of that write, if all its values fitted.
+    written: Option<NodeRecord>,
     introductions: u32,
     /// Until then, peers stay in the view that a restarted engine has not heard of yet; monotonic nanoseconds.
     kept_until_ns: u64,
@@ -148,6 +150,7 @@ impl GossipTask {
             past: 0,
             crowded: false,
             own_version: 0,
+            written: None,
             introductions: INTRODUCTIONS,
             kept_until_ns: 0,
             backoff: Backoff::new(2 * RESTART_PAUSE, RESTART_PAUSE_MAX),
@@ -394,11 +397,17 @@ impl GossipTask {
     /// key whose version has not grown.
     async fn write_own_keys(&mut self) {
         let record = self.channels.record_rx.borrow_and_update().clone();
+        let left = self.own_version;
+        if self.written.as_ref() == Some(&record)
+            && self.handle.with_chitchat(|c| c.self_node_state().max_version()).await == left
+        {
+            return;
+        }
         let (pairs, blocked) = own_pairs(&record, self.options.generation);
         if blocked > 0 {
             self.health.blocked.fetch_add(blocked, Ordering::Relaxed);
         }
-        let left = self.own_version;
+        self.written = (blocked == 0).then_some(record);
         self.own_version = self
             .handle
             .with_chitchat(|c| {

@@ -87,7 +87,9 @@ impl CopyReply {
                 w.number(u64::from(*has_head));
                 w.list(groups, |w, (copies, digest)| {
                     w.number(u64::from(*copies));
-                    w.word(*digest);
+                    if *copies > 0 {
+                        w.word(*digest);
+                    }
                 });
             }
             CopyAnswer::List(list) => {
@@ -125,7 +127,10 @@ impl CopyReply {
         let moved = r.list(|r| r.text()?.parse::<BlockId>().ok())?;
         let answer = match r.number::<u8>()? {
             kind @ (0 | 1) => {
-                let groups = r.list(|r| Some((r.number()?, r.word()?)))?;
+                let groups = r.list(|r| match r.number()? {
+                    0 => Some((0, 0)),
+                    copies => Some((copies, r.word()?)),
+                })?;
                 CopyAnswer::Groups(CopyGroups { has_head: kind == 1, groups })
             }
             2 => CopyAnswer::List(read_list(r)?),

@@ -21,6 +21,8 @@ const SORTED_COPIES: usize = 24;
 pub(super) struct Wishes {
     /// The holder that reads what it has. Without one, equal copies are divided evenly.
     pub preferred: Option<usize>,
+    /// The holder that reads only what no other one has.
+    pub spared: Option<usize>,
     /// Whether all needed copies of a series have to meet on one holder.
     pub gathers: bool,
 }
@@ -53,7 +55,7 @@ struct Candidate<'a> {
 
 /// Gives each group that is equal on all holders that have any of it to one of them. Returns the groups of each holder,
 /// and those that differ. All summaries that have groups must have the same number.
-pub(super) fn choose_groups(summaries: &[CopyGroups], preferred: Option<usize>) -> (Vec<CopyBits>, CopyBits) {
+pub(super) fn choose_groups(summaries: &[CopyGroups], wishes: Wishes) -> (Vec<CopyBits>, CopyBits) {
     let (mut chosen, mut differing, mut holders) =
         (vec![CopyBits::default(); summaries.len()], CopyBits::default(), Vec::new());
     for g in 0..summaries.iter().map(|s| s.groups.len()).max().unwrap_or(0) {
@@ -62,8 +64,11 @@ pub(super) fn choose_groups(summaries: &[CopyGroups], preferred: Option<usize>) 
         holders.extend((0..summaries.len()).filter(|holder| summary(*holder).is_some()));
         let Some(&first) = holders.first() else { continue };
         if holders.iter().all(|holder| summary(*holder) == summary(first)) {
-            chosen[preferred.filter(|own| holders.contains(own)).unwrap_or(holders[g % holders.len()])]
-                .set(g);
+            if holders.len() > 1 {
+                holders.retain(|holder| Some(*holder) != wishes.spared);
+            }
+            let preferred = wishes.preferred.filter(|own| holders.contains(own));
+            chosen[preferred.unwrap_or(holders[g % holders.len()])].set(g);
         } else {
             differing.set(g);
         }
@@ -126,7 +131,7 @@ impl CopyChoice {
         };
         // The first candidate is always needed.
         if classes == 1 {
-            let one = pick(copies, 0, hash, wishes.preferred);
+            let one = pick(copies, 0, hash, wishes);
             return self.read[one.holder].set(one.at);
         }
         let needed = || (0..copies.len()).filter(|at| copies[*at].class == Some(*at));
@@ -136,10 +141,10 @@ impl CopyChoice {
             (copies[*class].kind.is_in_blocks, holders, Reverse(*class))
         };
         let largest = needed().max_by_key(weight).unwrap_or(0);
-        let evaluator = twice.unwrap_or(pick(copies, largest, hash, wishes.preferred).holder);
+        let evaluator = twice.unwrap_or(pick(copies, largest, hash, wishes).holder);
         for class in needed() {
-            let one =
-                pick(copies, class, hash, if wishes.gathers { Some(evaluator) } else { wishes.preferred });
+            let preferred = if wishes.gathers { Some(evaluator) } else { wishes.preferred };
+            let one = pick(copies, class, hash, Wishes { preferred, ..wishes });
             if wishes.gathers && one.holder != evaluator {
                 self.send[one.holder].set(one.at);
                 self.evaluators.insert(hash, evaluator);
@@ -183,11 +188,12 @@ fn classify(window: &Window, copies: &mut [Candidate<'_>], keeps_all: bool) -> u
 }
 
 /// One copy of a class: that of the preferred holder, or else one that depends on the series.
-fn pick<'a>(copies: &[Candidate<'a>], class: usize, hash: u64, preferred: Option<usize>) -> Candidate<'a> {
+fn pick<'a>(copies: &[Candidate<'a>], class: usize, hash: u64, wishes: Wishes) -> Candidate<'a> {
     let members = || copies.iter().filter(|copy| copy.class == Some(class));
+    let unspared = || members().filter(|copy| Some(copy.holder) != wishes.spared);
     // The low bits of the hash choose the shard of blocks, and the high ones the group.
-    let by_hash = || members().nth((usize::from((hash >> 16) as u16) * members().count()) >> 16);
-    *members().find(|copy| Some(copy.holder) == preferred).or_else(by_hash).unwrap_or(&copies[class])
+    let by_hash = || unspared().nth((usize::from((hash >> 16) as u16) * unspared().count()) >> 16);
+    *members().find(|copy| Some(copy.holder) == wishes.preferred).or_else(by_hash).unwrap_or(&copies[class])
 }
 
 /// Whether a query sees the same in `copy` alone as in both.
@@ -316,7 +322,8 @@ mod tests {
             contents in proptest::collection::vec(scraped(), 1..4),
             placed in proptest::collection::vec((0usize..3, 0usize..4, proptest::bool::weighted(0.2)), 1..6),
             (mint, width, more, newest) in (0i64..60, 0i64..20, 0i64..20, any::<bool>()),
-            (hash, preferred, gathers) in (any::<u64>(), proptest::option::of(0usize..4), any::<bool>()),
+            (hash, gathers) in (any::<u64>(), any::<bool>()),
+            (preferred, spared) in (proptest::option::of(0usize..4), proptest::option::of(0usize..4)),
         ) {
             let window = Window { mint, maxt: mint + width + more, newest_at: newest.then_some(mint + width) };
             let (mut listed, mut held) = (vec![Vec::new(); 4], vec![Vec::new(); 4]);
@@ -330,7 +337,7 @@ mod tests {
                 held[holder].push(contents[number].clone());
             }
             let lists: Vec<CopyList> = listed.into_iter().map(list).collect();
-            let choice = choose_copies(&window, &lists, Wishes { preferred, gathers });
+            let choice = choose_copies(&window, &lists, Wishes { preferred, spared, gathers });
             let mut chosen = Vec::new();
             for (holder, copies) in held.iter().enumerate() {
                 let is_chosen = |at: &usize| choice.read[holder].has(*at) || choice.send[holder].has(*at);
@@ -346,7 +353,7 @@ mod tests {
     }
 
     const WINDOW: Window = Window { mint: 0, maxt: 100, newest_at: None };
-    const EVENLY: Wishes = Wishes { preferred: None, gathers: true };
+    const EVENLY: Wishes = Wishes { preferred: None, spared: None, gathers: true };
 
     fn kind(slot: u8, last: i64) -> CopyKind {
         let times = Times::Regular { first: 0, last, step: 10, more: false };
@@ -369,8 +376,9 @@ mod tests {
         assert!(counts(&choice.read).iter().all(|n| (900..1100).contains(n)), "{:?}", counts(&choice.read));
         assert_eq!((choice.series, counts(&choice.read).iter().sum::<usize>()), (6000, 6000));
         assert_eq!(counts(&choice.send), [0, 1, 0, 0, 0, 0]);
-        let own = choose_copies(&WINDOW, &lists, Wishes { preferred: Some(2), gathers: true });
-        assert_eq!(counts(&own.read)[2], 3000);
+        let own = choose_copies(&WINDOW, &lists, Wishes { preferred: Some(2), ..EVENLY });
+        let spared = choose_copies(&WINDOW, &lists, Wishes { spared: Some(3), ..EVENLY });
+        assert_eq!((counts(&own.read)[2], counts(&spared.read)[3]), (3000, 0));
     }
 
     #[test]
@@ -391,11 +399,13 @@ mod tests {
         let a = summary([(2, 7), (2, 8), (1, 9), (0, 0), (0, 0)]);
         let b = summary([(2, 7), (2, 8), (1, 5), (3, 4), (0, 0)]);
         let all = [a, CopyGroups::default(), b];
-        let (chosen, differing) = choose_groups(&all, None);
+        let (chosen, differing) = choose_groups(&all, EVENLY);
         assert_eq!(
             (positions(&chosen), positions(&[differing])),
             (vec![vec![0], vec![], vec![1, 3]], vec![vec![2]])
         );
-        assert_eq!(positions(&choose_groups(&all, Some(0)).0), [vec![0, 1], vec![], vec![3]]);
+        for wishes in [Wishes { preferred: Some(0), ..EVENLY }, Wishes { spared: Some(2), ..EVENLY }] {
+            assert_eq!(positions(&choose_groups(&all, wishes).0), [vec![0, 1], vec![], vec![3]]);
+        }
     }
 }

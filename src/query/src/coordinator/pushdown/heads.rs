@@ -23,6 +23,8 @@ use crate::traits::run_on_pool;
 const GROUP_SERIES: usize = 32;
 /// With up to this many copies on all nodes, this node evaluates those that it has itself: that costs less than asking.
 const UNDIVIDED_COPIES_MAX: usize = 30_000;
+/// With this many holders, asking them is about as much work as the share of one. So this node takes none.
+const SPARED_HOLDERS_MIN: usize = 8;
 
 /// The result of an attempt.
 pub(super) enum ReadCopies {
@@ -118,15 +120,19 @@ impl Attempt<'_> {
         // Every row or chunk of a series ends up here anyway.
         let is_reduced = wants_rows && self.holders.nodes[0].1.what.partial;
         let is_divided = is_reduced && listed + summarized > UNDIVIDED_COPIES_MAX;
-        let preferred = (0..lists.len()).find(|at| !is_divided && self.is_own(*at));
-        let wishes = Wishes { preferred, gathers: wants_rows };
+        let own = (0..lists.len()).find(|at| self.is_own(*at));
+        let wishes = Wishes {
+            preferred: own.filter(|_| !is_divided),
+            spared: own.filter(|_| is_divided && lists.len() >= SPARED_HOLDERS_MIN),
+            gathers: wants_rows,
+        };
         let has_only_shards =
             self.holders.has_shards && self.holders.others == 0 && summaries.iter().all(|s| !s.has_head);
         let (groups, differing) = match listed {
             0 if has_only_shards => {
                 (summaries.iter().map(|s| groups_with_copies(s).collect()).collect(), CopyBits::default())
             }
-            0 => choose_groups(&summaries, preferred),
+            0 => choose_groups(&summaries, wishes),
             _ => (vec![CopyBits::default(); lists.len()], (0..1 << bits).collect()),
         };
         let read_there = |(summary, groups): (&CopyGroups, &CopyBits)| {

@@ -32,11 +32,11 @@ use heads::ReadCopies;
 use holders::{HolderInput, Holders};
 use rounds::{Attempt, Setback};
 
-/// With fewer series in the whole cluster, fetching all copies costs less than a second request to each node.
-const SERIES_MIN: usize = 200;
-/// The same where this node has a copy of every pushed series, so that one request is usually enough.
+/// With fewer series in the whole cluster for each other holder, fetching all copies costs less than a second request to each.
+const SERIES_PER_HOLDER_MIN: usize = 50;
+/// Where this node has a copy of every pushed series, one request is usually enough, and this many series pay for it.
 const SERIES_MIN_ALL_HERE: usize = 40;
-/// A select that seemed to be small is given up at this many series for each head and block.
+/// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
 const SMALL_SERIES_MAX: u64 = 1000;
 /// Up to this many series are counted in the head without a change of thread.
 const QUICK_SERIES_MAX: usize = 20_000;
@@ -127,13 +127,16 @@ impl Coordinator {
             return fetch(select).await.map(FetchedInput::Series);
         };
         let mut series = self.matching_here(select).await * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
-        let series_max = SMALL_SERIES_MAX * (1 + holders.blocks.len() as u64);
+        let series_min = match holders.others {
+            0..FACTOR_MAX => SERIES_MIN_ALL_HERE,
+            others => SERIES_PER_HOLDER_MIN * others,
+        };
+        let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
         let small = SelectParams {
             series_max: series_max.min(select.series_max),
             trace: QueryTrace::default(),
             ..select.clone()
         };
-        let series_min = if holders.others < FACTOR_MAX { SERIES_MIN_ALL_HERE } else { SERIES_MIN };
         // A few series in blocks may have many samples, and no copies have to be compared.
         if series < series_min && holders.others > 0 {
             match fetch(&small).await {
