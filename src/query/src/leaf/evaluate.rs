@@ -7,7 +7,8 @@ use hashbrown::{HashMap, HashSet};
 use koios_chunk::{InternedList, SeriesChunks};
 use koios_promql::SeriesSet;
 
-use crate::leaf::head_copies::{ChosenCopies, HeldCopies, declined};
+use crate::leaf::chosen_copies::ChosenCopies;
+use crate::leaf::head_copies::{HeldCopies, declined};
 use crate::request::copies::{CopyAnswer, CopyChunks, ReadForm, ReadOrder};
 use crate::request::error::QueryError;
 use crate::request::fragment::FragmentResponse;

@@ -7,46 +7,42 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use hashbrown::HashMap;
-use koios_chunk::{CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times};
-use koios_model::{BlockId, Matcher, MemoryUse, ReplicaSlot, cooperative};
+use koios_chunk::{SeriesChunks, SeriesCopy, Times};
+use koios_model::{BlockId, Matcher, MemoryUse, cooperative};
 use koios_promql::{QueryPlan, parse};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::found_series::{FoundSeries, SelectedSeries};
+use crate::leaf::described_copies::check_slots;
 use crate::leaf::local_querier::LocalQuerier;
-use crate::request::copies::{
-    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy,
-};
-use crate::request::copy_groups::Grouping;
+use crate::request::copies::{CopyAnswer, CopyKind, CopyReply, CopyStep};
 use crate::request::error::QueryError;
 use crate::request::fragment::{FragmentRequest, SeriesForm};
-use crate::request::fragment_limits::{chunk_memory_bytes, memory_bytes};
+use crate::request::fragment_limits::memory_bytes;
 use crate::request::pushdown::{PushdownRequest, window};
 use crate::stats::count;
 use crate::traits::{CancelFlag, run_cancellable};
 
-/// Memory for a copy that was found, and what listing it adds, without its samples. Bytes.
+/// Memory for a copy that was found, without its samples, bytes.
 const FOUND_BYTES: u64 = 40;
-const LISTED_BYTES: u64 = 80;
 
 /// The copies that this node has for a request. Their positions are those in the head, and then those in `in_blocks`.
 pub(crate) struct HeldCopies {
     pub(super) request: Arc<PushdownRequest>,
     pub(super) plan: QueryPlan,
     matchers: Vec<Matcher>,
-    found: Box<dyn FoundSeries>,
+    pub(super) found: Box<dyn FoundSeries>,
     /// In label order.
     pub(super) in_blocks: Vec<SeriesChunks>,
     /// The description of each of `in_blocks`.
-    block_copies: Vec<SeriesCopy>,
+    pub(super) block_copies: Vec<SeriesCopy>,
     /// The blocks that these were read from.
     blocks: Vec<BlockId>,
     /// The group of each copy that had samples; empty if they were not summarized.
-    groups: Vec<Option<u16>>,
+    pub(super) groups: Vec<Option<u16>>,
     /// For each copy of the list that was sent: its position, and that of its kind.
     pub(super) listed: Vec<(u32, u32)>,
-    kinds: Vec<CopyKind>,
+    pub(super) kinds: Vec<CopyKind>,
     pub(super) memory: Arc<MemoryUse>,
 }
 
@@ -203,129 +199,5 @@ impl HeldCopies {
     /// The hash of the series at a position.
     pub(super) fn hash(&self, at: usize) -> u64 {
         self.found.hashes().get(at).copied().unwrap_or_else(|| self.block_copies[at - self.in_head()].hash)
-    }
-
-    /// As `FoundSeries::describe`, for all copies.
-    fn describe(
-        &self,
-        wanted: &dyn Fn(usize) -> bool,
-        detail: CopyDetail,
-        visit: &mut dyn FnMut(usize, SeriesCopy),
-    ) {
-        self.found.describe(wanted, detail, visit);
-        let in_blocks = (self.in_head()..).zip(&self.block_copies);
-        in_blocks.filter(|(at, _)| wanted(*at)).for_each(|(at, copy)| visit(at, *copy));
-    }
-
-    fn summarize(&mut self, grouping: &Grouping) -> Result<CopyGroups, QueryError> {
-        let mut groups =
-            grouping.groups(self.found.hashes(), |key, class_of| self.found.classes(key, class_of));
-        groups
-            .extend(grouping.compute_groups(&Vec::from_iter(self.block_copies.iter().map(|copy| copy.hash))));
-        let mut summary = CopyGroups { has_head: false, groups: vec![(0, 0); 1 << grouping.bits()] };
-        let (in_head, mut is_damaged, mut summarized) = (self.in_head(), false, vec![None; groups.len()]);
-        self.describe(&|_| true, CopyDetail::Digest, &mut |at, copy| {
-            let (count, sum) = &mut summary.groups[usize::from(groups[at])];
-            summarized[at] = Some(groups[at]);
-            let words = [copy.hash, copy.digest.map_or(0, NonZeroU64::get)].map(u64::to_le_bytes);
-            *count += 1;
-            *sum = sum.wrapping_add(xxh3_64_with_seed(words.as_flattened(), copy.slot.0.into()));
-            summary.has_head |= at < in_head;
-            is_damaged |= copy.digest.is_none();
-        });
-        self.groups = summarized;
-        if is_damaged { Err(declined("a chunk of the head does not decode")) } else { Ok(summary) }
-    }
-
-    /// Whether the copy at a position was summarized in one of these groups.
-    #[inline]
-    fn is_in(&self, groups: &CopyBits, at: usize) -> bool {
-        self.groups.get(at).copied().flatten().is_some_and(|group| groups.has(group.into()))
-    }
-
-    /// Lists the copies of some groups, or all.
-    fn list(&mut self, groups: Option<&CopyBits>) -> Result<CopyList, QueryError> {
-        let (mut kinds, mut numbers) = (Vec::<CopyKind>::new(), HashMap::new());
-        let (in_head, mut number) = (self.in_head(), 0);
-        let is_wanted = |at: usize| groups.is_none_or(|set| self.is_in(set, at));
-        let count = (0..self.len()).filter(|at| is_wanted(*at)).count();
-        self.memory.add(LISTED_BYTES * count as u64)?;
-        let mut all = Vec::with_capacity(count);
-        self.describe(&is_wanted, CopyDetail::All, &mut |at, copy| {
-            let kind = CopyKind { slot: copy.slot, times: copy.times, is_in_blocks: at >= in_head };
-            // The series of one target are usually next to each other.
-            if kinds.get(number as usize) != Some(&kind) {
-                number = *numbers.entry(kind).or_insert_with(|| {
-                    kinds.push(kind);
-                    kinds.len() as u32 - 1
-                });
-            }
-            all.push((copy.hash, copy.digest.map_or(0, NonZeroU64::get), number, at as u32));
-        });
-        check_slots(kinds.iter().map(|kind| kind.slot))?;
-        cooperative::yield_now();
-        all.sort_unstable_by_key(|copy| copy.0);
-        (self.listed, self.kinds) = (all.iter().map(|copy| (copy.3, copy.2)).collect(), kinds.clone());
-        let copies =
-            all.into_iter().map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind }).collect();
-        Ok(CopyList { copies, kinds })
-    }
-
-    /// The copies of these groups, and these listed ones.
-    pub(super) fn choose(&self, groups: &CopyBits, listed: &CopyBits) -> ChosenCopies {
-        let mut chosen = Vec::from_iter(
-            (0..self.len()).map(|at| if self.is_in(groups, at) { IN_GROUP } else { NOT_CHOSEN }),
-        );
-        for (_, (at, kind)) in self.listed.iter().enumerate().filter(|(n, _)| listed.has(*n)) {
-            chosen[*at as usize] = *kind;
-        }
-        ChosenCopies(chosen)
-    }
-
-    /// Those of the chosen copies in the head whose positions are wanted.
-    pub(super) fn read_head(
-        &self,
-        chosen: &ChosenCopies,
-        wanted: impl Fn(usize) -> bool,
-    ) -> Result<InternedList, QueryError> {
-        let times =
-            |at: usize| self.kinds.get(chosen.0[at] as usize).map_or(Times::Unknown, |kind| kind.times);
-        let list =
-            self.found.read(&|at| (chosen.has(at) && wanted(at)).then(|| times(at))).map_err(declined)?;
-        self.memory.add(chunk_memory_bytes(&list.chunks))?;
-        Ok(list)
-    }
-
-    fn chunks(&self, listed: &CopyBits) -> Result<Vec<CopyChunks>, QueryError> {
-        let chosen = self.choose(&CopyBits::default(), listed);
-        let head = self.read_head(&chosen, |_| true)?;
-        let of_head = head.series.iter().map(|s| (s.hash, s.slot, head.chunks_of(s)));
-        let blocks = (self.in_head()..).zip(&self.in_blocks).filter(|(at, _)| chosen.has(*at));
-        let of_blocks = blocks.map(|(at, s)| (self.hash(at), s.slot, &s.chunks[..]));
-        Ok(of_head
-            .chain(of_blocks)
-            .map(|(hash, slot, chunks)| CopyChunks { hash, slot, chunks: chunks.to_vec() })
-            .collect())
-    }
-}
-
-/// For each position of a copy: the position of the kind with which it was listed, `IN_GROUP` or `NOT_CHOSEN`.
-pub(super) struct ChosenCopies(Vec<u32>);
-
-const NOT_CHOSEN: u32 = u32::MAX;
-const IN_GROUP: u32 = u32::MAX - 1;
-
-impl ChosenCopies {
-    #[inline]
-    pub(super) fn has(&self, at: usize) -> bool {
-        self.0[at] != NOT_CHOSEN
-    }
-}
-
-fn check_slots(mut slots: impl Iterator<Item = ReplicaSlot>) -> Result<(), QueryError> {
-    if slots.any(ReplicaSlot::is_foreign) {
-        Err(declined("another producer wrote some of it"))
-    } else {
-        Ok(())
     }
 }

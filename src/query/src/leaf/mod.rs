@@ -1,9 +1,12 @@
 //! The leaf: answers requests from the data that this node can read, for peers and for its own coordinator.
 //!
 //! Owns the reading of the head and of blocks (`local_querier`, `fragment_reader`), the evaluation of parts of queries
-//! (`evaluate`, `head_copies`), and their gRPC side (`query_server`, `head_server`, `small_selects`).
+//! (`head_copies`, `described_copies`, `chosen_copies`, `evaluate`), and
+//! their gRPC side (`query_server`, `head_server`, `small_selects`).
 //! Asks no other node.
 
+mod chosen_copies;
+mod described_copies;
 mod evaluate;
 mod fragment_reader;
 pub(crate) mod head_copies;

@@ -4,6 +4,7 @@ mod common;
 mod crash;
 mod cycle;
 mod delete;
+mod digests;
 mod exemplars;
 mod faults;
 mod foreign;

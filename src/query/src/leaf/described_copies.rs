@@ -1,0 +1,94 @@
+//! What a holder tells the coordinator of its copies: a summary of each group, or a list.
+
+use std::num::NonZeroU64;
+
+use hashbrown::HashMap;
+use koios_chunk::{CopyDetail, SeriesCopy};
+use koios_model::{ReplicaSlot, cooperative};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::leaf::head_copies::{HeldCopies, declined};
+use crate::request::copies::{CopyBits, CopyGroups, CopyKind, CopyList, ListedCopy};
+use crate::request::copy_groups::Grouping;
+use crate::request::error::QueryError;
+
+/// Memory that listing a copy takes, bytes.
+const LISTED_BYTES: u64 = 80;
+
+impl HeldCopies {
+    /// As `FoundSeries::describe`, for all copies.
+    fn describe(
+        &self,
+        wanted: &dyn Fn(usize) -> bool,
+        detail: CopyDetail,
+        visit: &mut dyn FnMut(usize, SeriesCopy),
+    ) {
+        self.found.describe(wanted, detail, visit);
+        let in_blocks = (self.in_head()..).zip(&self.block_copies);
+        in_blocks.filter(|(at, _)| wanted(*at)).for_each(|(at, copy)| visit(at, *copy));
+    }
+
+    /// Summarizes all copies, which must have digests.
+    pub(super) fn summarize(&mut self, grouping: &Grouping) -> Result<CopyGroups, QueryError> {
+        let mut groups =
+            grouping.groups(self.found.hashes(), |key, class_of| self.found.classes(key, class_of));
+        groups
+            .extend(grouping.compute_groups(&Vec::from_iter(self.block_copies.iter().map(|copy| copy.hash))));
+        let mut summary = CopyGroups { has_head: false, groups: vec![(0, 0); 1 << grouping.bits()] };
+        let (in_head, mut is_damaged, mut summarized) = (self.in_head(), false, vec![None; groups.len()]);
+        self.describe(&|_| true, CopyDetail::Digest, &mut |at, copy| {
+            let (count, sum) = &mut summary.groups[usize::from(groups[at])];
+            summarized[at] = Some(groups[at]);
+            let words = [copy.hash, copy.digest.map_or(0, NonZeroU64::get)].map(u64::to_le_bytes);
+            *count += 1;
+            *sum = sum.wrapping_add(xxh3_64_with_seed(words.as_flattened(), copy.slot.0.into()));
+            summary.has_head |= at < in_head;
+            is_damaged |= copy.digest.is_none();
+        });
+        self.groups = summarized;
+        if is_damaged { Err(declined("a chunk of the head does not decode")) } else { Ok(summary) }
+    }
+
+    /// Whether the copy at a position was summarized in one of these groups.
+    #[inline]
+    pub(super) fn is_in(&self, groups: &CopyBits, at: usize) -> bool {
+        self.groups.get(at).copied().flatten().is_some_and(|group| groups.has(group.into()))
+    }
+
+    /// Lists the copies of some groups, or all.
+    pub(super) fn list(&mut self, groups: Option<&CopyBits>) -> Result<CopyList, QueryError> {
+        let (mut kinds, mut numbers) = (Vec::<CopyKind>::new(), HashMap::new());
+        let (in_head, mut number) = (self.in_head(), 0);
+        let is_wanted = |at: usize| groups.is_none_or(|set| self.is_in(set, at));
+        let count = (0..self.len()).filter(|at| is_wanted(*at)).count();
+        self.memory.add(LISTED_BYTES * count as u64)?;
+        let mut all = Vec::with_capacity(count);
+        self.describe(&is_wanted, CopyDetail::All, &mut |at, copy| {
+            let kind = CopyKind { slot: copy.slot, times: copy.times, is_in_blocks: at >= in_head };
+            // The series of one target are usually next to each other.
+            if kinds.get(number as usize) != Some(&kind) {
+                number = *numbers.entry(kind).or_insert_with(|| {
+                    kinds.push(kind);
+                    kinds.len() as u32 - 1
+                });
+            }
+            all.push((copy.hash, copy.digest.map_or(0, NonZeroU64::get), number, at as u32));
+        });
+        check_slots(kinds.iter().map(|kind| kind.slot))?;
+        cooperative::yield_now();
+        all.sort_unstable_by_key(|copy| copy.0);
+        (self.listed, self.kinds) = (all.iter().map(|copy| (copy.3, copy.2)).collect(), kinds.clone());
+        let copies =
+            all.into_iter().map(|(hash, digest, kind, _)| ListedCopy { hash, digest, kind }).collect();
+        Ok(CopyList { copies, kinds })
+    }
+}
+
+/// Fails if another producer wrote any of the slots.
+pub(super) fn check_slots(mut slots: impl Iterator<Item = ReplicaSlot>) -> Result<(), QueryError> {
+    if slots.any(ReplicaSlot::is_foreign) {
+        Err(declined("another producer wrote some of it"))
+    } else {
+        Ok(())
+    }
+}

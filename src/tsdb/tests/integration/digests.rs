@@ -1,0 +1,115 @@
+//! Two heads that get the same changes, or miss some: their digests are equal only where their samples are.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::path::Path;
+
+use koios_chunk::{CopyDetail, Times, Window};
+use koios_model::Matcher;
+use koios_tsdb::{FoundSeries, Shard};
+use proptest::prelude::*;
+
+use crate::common::{batch, entry, open_late};
+
+const SERIES: usize = 3;
+const LATE_MS: i64 = 1_000_000;
+
+#[derive(Clone, Debug)]
+enum Change {
+    /// A sample of each series, this many steps before the newest time.
+    Append(i64),
+    Delete(i64),
+    Truncate(i64),
+}
+
+fn change() -> impl Strategy<Value = Change> {
+    prop_oneof![
+        24 => Just(Change::Append(0)),
+        2 => (1i64..9).prop_map(Change::Append),
+        1 => (0i64..9).prop_map(Change::Delete),
+        1 => (5i64..20).prop_map(Change::Truncate),
+    ]
+}
+
+fn apply(shard: &mut Shard, change: &Change, now: i64) {
+    match *change {
+        Change::Append(back) => {
+            let t = now - back * 100;
+            shard.append(&batch((0..SERIES).map(|n| entry(n, t, ((t / 300) as f64).into())))).unwrap();
+        }
+        Change::Delete(back) => {
+            shard.delete(&[vec![Matcher::equal("job", "job1")]], now - back * 100, now - back * 50).unwrap();
+        }
+        Change::Truncate(back) => {
+            shard.truncate(now - back * 100).unwrap();
+        }
+    }
+}
+
+/// The digest and the samples of each series, by its hash.
+fn copies(shard: &Shard, window: Window) -> BTreeMap<u64, (NonZeroU64, Vec<(i64, u64)>)> {
+    let (found, mut copies) = (FoundSeries::new(vec![shard.view()], &[], window), BTreeMap::new());
+    found.describe(&|_| true, CopyDetail::Digest, &mut |_, copy| {
+        copies.insert(copy.hash, (copy.digest.unwrap(), Vec::new()));
+    });
+    for series in found.read(&|_| Some(Times::Unknown)).unwrap().into_series() {
+        let samples = series.read(window.mint, window.maxt).unwrap();
+        let copy = copies.get_mut(&series.labels.hash64()).expect("what is read was described");
+        copy.1.extend(samples.iter().map(|s| (s.t, s.v.to_bits())));
+    }
+    copies
+}
+
+fn restart(mut shard: Shard, dir: &Path) -> Shard {
+    shard.begin_checkpoint().unwrap().run().unwrap();
+    drop(shard);
+    open_late(dir, LATE_MS)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn equal_digests_mean_equal_samples_also_after_a_restart(
+        changes in proptest::collection::vec((change(), proptest::bool::weighted(0.03)), 20..60),
+        restarts_at in 0usize..40,
+    ) {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (mut a, mut b) = (open_late(dirs[0].path(), LATE_MS), open_late(dirs[1].path(), LATE_MS));
+        let mut has_missed = false;
+        for (step, (change, is_missed)) in changes.iter().enumerate() {
+            let now = 10_000 + step as i64 * 100;
+            apply(&mut a, change, now);
+            if !is_missed {
+                apply(&mut b, change, now);
+            }
+            if step == restarts_at {
+                b = restart(b, dirs[1].path());
+            }
+            has_missed |= is_missed;
+            for (from, to) in [(0, 0), (300, 0), (1500, 700), (9000, 0)] {
+                let window = Window { mint: now - from, maxt: now - to, newest_at: None };
+                let (of_a, of_b) = (copies(&a, window), copies(&b, window));
+                prop_assert!(has_missed || of_a == of_b, "step {step}, {window:?}");
+                for (hash, (digest, samples)) in &of_a {
+                    let equal = of_b.get(hash).filter(|other| other.0 == *digest);
+                    prop_assert!(equal.is_none_or(|other| other.1 == *samples), "step {step}, {window:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn the_class_of_a_series_is_computed_once_for_each_function() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut shard = open_late(dir.path(), LATE_MS);
+    apply(&mut shard, &Change::Append(0), 0);
+    let window = Window { mint: 0, maxt: 0, newest_at: None };
+    let classes = |matchers: &[Matcher], key, class| {
+        FoundSeries::new(vec![shard.view()], matchers, window).classes(key, &|_| class)
+    };
+    assert_eq!(classes(&[Matcher::equal("job", "job1")], 1, 7), [7]);
+    assert_eq!(classes(&[], 1, 8), [8, 7, 8]);
+    assert_eq!(classes(&[], 2, 9), [9; SERIES]);
+}
