@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use koios_block::meta::ThanosMeta;
 use koios_block::{BlockMeta, BlockMetaExtras, BlockWriter};
-use koios_chunk::{Chunk, InternedList, InternedSeries, SeriesChunks, SeriesCopy, Times, Window, encode_xor};
+use koios_chunk::{Chunk, InternedList, SeriesChunks, encode_xor};
 use koios_cluster::{ClusterView, KeyRing, Member, Reachability, TimeRange};
 use koios_model::clock::SystemClock;
 use koios_model::{BlockId, Clock, Labels, Matcher, ReplicaSlot, SampleColumns};
@@ -23,7 +23,7 @@ use koios_proto::peer as pb;
 use koios_proto::peer::peer_server::Peer;
 use koios_query::QueryServer;
 use koios_query::request::fragment::SeriesForm;
-use koios_query::traits::{CpuPool, FoundCopies, HeadError, HeadReader};
+use koios_query::traits::{CpuPool, HeadError, HeadReader};
 use koios_query::{
     Coordinator, FragmentLimits, Hedger, LocalQuerier, MissingRange, QueryError, SelectParams,
 };
@@ -31,7 +31,6 @@ use koios_scheduler::request_admission::RequestAdmission;
 use koios_store::endpoints::EndpointSet;
 use koios_store::{BlockPool, CatalogueView};
 use tonic::{Request, Response, Status};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The external label of the cluster.
 pub const OWN_LABEL: (&str, &str) = ("region", "north");
