@@ -32,8 +32,10 @@ use heads::ReadCopies;
 use holders::{HolderInput, Holders};
 use rounds::{Attempt, Setback};
 
-/// With fewer series in the whole cluster for each other holder, fetching all copies costs less than a second request to each.
-const SERIES_PER_HOLDER_MIN: usize = 50;
+/// With fewer series in the whole cluster, in all or for each other holder, fetching all copies costs less than a second
+/// request to each node.
+const SERIES_MIN: usize = 200;
+const SERIES_PER_HOLDER_MIN: usize = 25;
 /// Where this node has a copy of every pushed series, one request is usually enough, and this many series pay for it.
 const SERIES_MIN_ALL_HERE: usize = 40;
 /// A select that seemed to be small is given up at this many series for each head and block, or more in a large cluster.
@@ -129,7 +131,7 @@ impl Coordinator {
         let mut series = self.matching_here(select).await * (holders.others + 1).max(FACTOR_MAX) / FACTOR_MAX;
         let series_min = match holders.others {
             0..FACTOR_MAX => SERIES_MIN_ALL_HERE,
-            others => SERIES_PER_HOLDER_MIN * others,
+            others => SERIES_MIN.max(SERIES_PER_HOLDER_MIN * others),
         };
         let series_max = SMALL_SERIES_MAX.max(2 * series_min as u64) * (1 + holders.blocks.len() as u64);
         let small = SelectParams {
