@@ -2,7 +2,7 @@
 //!
 //! Data flows one way: HTTP, rules and the adapters to Thanos (`thanos`) call the coordinator (`coordinator`), which asks the
 //! leaves (`leaf`) of all nodes. What they exchange is in `request`; how chunks become samples is in `samples`.
-//! `leases` says which nodes need not be asked. Levels beside and above are reached through `traits` and `found_series`.
+//! `leases` says which nodes need not be asked. Levels beside and above are reached through `traits`.
 //!
 //! PromQL semantics are in the crate `promql`, and block formats in `block`.
 //!
@@ -10,7 +10,6 @@
 //! on every node; a partial response is never presented as complete.
 
 pub mod coordinator;
-mod found_series;
 pub mod leaf;
 pub mod leases;
 pub mod request;
@@ -30,7 +29,6 @@ pub use coordinator::querier::{
 };
 pub use coordinator::remote_read::ReadSelect;
 pub use coordinator::select::Coordinator;
-pub use found_series::FoundSeries;
 pub use koios_store::SeriesShard;
 pub use leaf::local_querier::LocalQuerier;
 pub use leaf::query_server::QueryServer;
@@ -45,4 +43,4 @@ pub use request::select_params::SelectParams;
 pub use samples::replica_labels::ReplicaLabels;
 pub use samples::sample_reader::SampleReader;
 pub use stats::{CoordinatorStats, ServedStats};
-pub use traits::{CpuPool, HeadError, HeadReader, QueryAdmission, QueryPermit};
+pub use traits::{CpuPool, FoundSeries, HeadError, HeadReader, QueryAdmission, QueryPermit};

@@ -3,6 +3,8 @@
 //! Owns small traits only. `node` implements them with the head, the compute pool and the limit on concurrent
 //! queries.
 
+mod found_series;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,7 +15,8 @@ use koios_promql::{HelperTask, HelperThreads, QueryControl};
 use koios_scheduler::{LightQuery, QueryClass};
 use tokio::runtime::Handle;
 
-use crate::found_series::{FoundSeries, SelectedSeries};
+pub use self::found_series::FoundSeries;
+pub(crate) use self::found_series::SelectedSeries;
 use crate::request::error::QueryError;
 
 /// Why the head cannot answer.

@@ -12,7 +12,6 @@ use koios_model::{BlockId, Matcher, MemoryUse, cooperative};
 use koios_promql::{QueryPlan, parse};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::found_series::{FoundSeries, SelectedSeries};
 use crate::leaf::described_copies::check_slots;
 use crate::leaf::local_querier::LocalQuerier;
 use crate::request::copies::{CopyAnswer, CopyKind, CopyReply, CopyStep};
@@ -21,7 +20,7 @@ use crate::request::fragment::{FragmentRequest, SeriesForm};
 use crate::request::fragment_limits::memory_bytes;
 use crate::request::pushdown::{PushdownRequest, window};
 use crate::stats::count;
-use crate::traits::{CancelFlag, run_cancellable};
+use crate::traits::{CancelFlag, FoundSeries, SelectedSeries, run_cancellable};
 
 /// Memory for a copy that was found, without its samples, bytes.
 const FOUND_BYTES: u64 = 40;
