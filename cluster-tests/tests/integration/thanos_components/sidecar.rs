@@ -41,7 +41,9 @@ async fn a_sidecar_writes_and_reloads_the_configuration_and_uploads_what_was_lef
 
     // An earlier sidecar has linked this block, and the Prometheus has deleted its own since.
     let series = [(Labels::from_pairs([("__name__", "a")]), samples(480, |_| 7.0))];
-    write_foreign_block(&at("later/thanos/upload"), &[("site", "north")], series);
+    write_foreign_block(&at("staged/thanos/upload"), &[("site", "north")], series);
+    // The running sidecar would remove a block that is still being written.
+    fs::rename(at("staged"), at("later")).expect("the directory");
     let _prometheus = prometheus_at(port, &at("later"), &at("prometheus.yml"), &["--web.enable-lifecycle"]);
     until_equal(1, async || Ok(bucket_content::blocks(&at("bucket")))).await;
 
