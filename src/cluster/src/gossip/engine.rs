@@ -19,6 +19,9 @@ use crate::gossip::gossip_keys::{NodeRecord, PROCESS, drop_oversized, parse_proc
 use crate::gossip::transport::{SealedTransport, TransportStats};
 use crate::view::cluster_view::Member;
 
+/// By how much the version of an emptied state is raised: more than its owner can have written meanwhile.
+const EMPTIED_VERSION_STEP: u64 = 1 << 32;
+
 /// Last known state of a gossip identity, with its version.
 pub struct IdentityState {
     pub version: u64,
@@ -65,6 +68,28 @@ pub fn listen(
         has_changed |= std::mem::replace(&mut h.live, live) != live;
     }
     has_changed
+}
+
+/// Drops the keys of silent identities whose node lives under a later one.
+///
+/// A node that has just started takes every identity for a recent one, and sends its keys in each exchange with the peers
+/// that have stopped listing it. In a rolling restart that is most of gossip. If the owner is alive after all, it sees the
+/// higher version and writes its keys again.
+pub fn empty_replaced(c: &mut Chitchat, heard: &HashMap<ChitchatId, IdentityState>) {
+    let mut living: HashMap<&str, u64> = HashMap::new();
+    for (id, _) in heard.iter().filter(|(_, h)| h.live) {
+        let generation = living.entry(&id.node_id).or_default();
+        *generation = id.generation_id.max(*generation);
+    }
+    for (id, _) in heard.iter().filter(|(_, h)| !h.live && h.record.is_some()) {
+        if living.get(&*id.node_id).is_some_and(|generation| *generation > id.generation_id)
+            && id != c.self_chitchat_id()
+            && let Some(state) = c.node_state(id)
+            && let Some(version) = state.max_version().checked_add(EMPTIED_VERSION_STEP)
+        {
+            c.reset_node_state_if_update(id, std::iter::empty(), version, state.last_gc_version());
+        }
+    }
 }
 
 /// The key/value pairs that this node publishes, within the bounds of gossip, and how many values were held back.

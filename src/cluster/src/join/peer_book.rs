@@ -174,6 +174,11 @@ impl PeerBook {
         Some(record.clone().subtract_lost(&ranges(&p.lost), &ranges(&p.lost_sole)))
     }
 
+    /// A peer by its name.
+    pub fn get(&self, name: &str) -> Option<&KnownPeer> {
+        self.peers.get(name)
+    }
+
     /// All known peers with their names.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &KnownPeer)> {
         self.peers.iter()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chitchat::ChitchatId;
 
 use super::{BOOK_ROUNDS, GossipChannels, GossipTask};
-use crate::gossip::engine::{IdentityState, listen};
+use crate::gossip::engine::{IdentityState, empty_replaced, listen};
 use crate::gossip::gossip_keys::NodeRecord;
 use crate::gossip::heartbeats::DuplicateNode;
 use crate::gossip::peer_record::PeerRecord;
@@ -32,6 +32,9 @@ impl GossipTask {
         let keeps_all = now_ns < self.kept_until_ns;
         let has_news =
             self.handle.with_chitchat(|c| listen(c, heard, heartbeats, interval, now_ns, keeps_all)).await;
+        if has_news {
+            self.handle.with_chitchat(|c| empty_replaced(c, &self.heard)).await;
+        }
         if has_news || round >= self.health_round {
             self.health_round = round + self.rounds_in(1);
             self.update_health(now_ns);
@@ -77,9 +80,11 @@ impl GossipTask {
                 members.insert(m.name.clone(), (generation, Arc::new(m)));
             }
         }
+        let with_record = heard.iter().filter(|(_, h)| !h.live && h.record.is_some());
+        let silent = BTreeSet::from_iter(with_record.map(|(id, _)| (&*id.node_id, id.generation_id)));
         let peer_record = &self.peer_record;
         self.dead_since.retain(|(name, generation), _| {
-            heard.keys().any(|id| id.generation_id == *generation && *id.node_id == **name)
+            silent.contains(&(name.as_str(), *generation))
                 || peer_record.get(name).is_some_and(|(t, _)| t.generation == *generation)
         });
         self.heard = heard;
@@ -215,7 +220,7 @@ impl GossipTask {
         }
         let liveness = Liveness::Dead { since: *self.dead_since.entry(key).or_insert(now) };
         // A joining node is first known, then alive: it must not appear as dead in between.
-        self.book.iter().find(|(n, p)| *n == name && p.generation >= h.process)?;
+        self.book.get(name).filter(|p| p.generation >= h.process)?;
         let record =
             if self.book.was_seen_alive(name) { record.clone() } else { record.clone().from_peer_book() };
         Some(member(liveness, record))

@@ -127,3 +127,57 @@ async fn a_copy_of_a_thousand_states_is_cheap_enough_for_every_round() {
     assert!(nodes > 1_000 && bytes > 1_600_000);
     assert!(took < Duration::from_millis(250), "a quarter of a second of every second: {took:?}");
 }
+
+/// The number of keys that a member knows of an identity.
+async fn keys_of(member: &ChitchatHandle, name: &str, generation: u64) -> Option<usize> {
+    let is_meant = |id: &ChitchatId| &*id.node_id == name && id.generation_id == generation;
+    let count = |(_, state): (_, &NodeState)| state.key_values().count();
+    member.with_chitchat(|c| c.node_states().iter().find(|(id, _)| is_meant(id)).map(count)).await
+}
+
+async fn until_keys(member: &ChitchatHandle, name: &str, generation: u64, ok: fn(usize) -> bool) -> bool {
+    for _ in 0..20 {
+        if keys_of(member, name, generation).await.is_some_and(ok) {
+            return true;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+    false
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_member_is_not_sent_the_keys_of_replaced_processes() {
+    let support = TestNetwork::new(INTERVAL);
+    let (a, b, seed) = pair(&support).await;
+    drop(b);
+    let (_b, _) = support.node("b", 2, &[seed]).await;
+    until(&a, "b again", |v| v.members["b"].generation == 2 && ready(v) == 2).await;
+    let began = Watch::start();
+    for turn in 0.. {
+        let new = bare(&format!("new-{turn}"), (1, seed), ProtocolVersion::V1, &sealed(), Vec::new()).await;
+        let knows_b = until_keys(&new, "b", 2, |keys| keys > 0).await;
+        let of_replaced = keys_of(&new, "b", 1).await;
+        new.shutdown().await.unwrap();
+        if knows_b && of_replaced == Some(0) {
+            break;
+        }
+        assert!(began.elapsed() < TIMEOUT, "it still gets {of_replaced:?} keys");
+    }
+    assert!(a.view().members["b"].is_ready());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_living_node_whose_keys_a_peer_has_dropped_writes_them_again() {
+    let support = TestNetwork::new(INTERVAL);
+    let (_a, seed) = support.node("a", 1, &[]).await;
+    let peer = bare("peer", (1, seed), ProtocolVersion::V1, &sealed(), pairs()).await;
+    let (id, began) = (ChitchatId::new("a", 1, seed), Watch::start());
+    for drops_them in [true, false] {
+        while !until_keys(&peer, "a", 1, |keys| keys > pairs().len()).await {
+            assert!(began.elapsed() < TIMEOUT, "only {:?} keys", keys_of(&peer, "a", 1).await);
+        }
+        if drops_them {
+            peer.with_chitchat(|c| c.reset_node_state_if_update(&id, std::iter::empty(), 1 << 32, 0)).await;
+        }
+    }
+}
