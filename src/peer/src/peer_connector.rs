@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::CoalescingStream;
+
 /// A connection, encrypted or not.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -48,10 +50,11 @@ impl Dialer {
         endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let (dialer, connector) = (self.clone(), connector.clone());
             async move {
-                match connector {
-                    Some(connector) => connector.connect(&dialer).await.map(TokioIo::new),
-                    None => dialer.dial().await.map(TokioIo::new),
-                }
+                let stream = match connector {
+                    Some(connector) => connector.connect(&dialer).await,
+                    None => dialer.dial().await,
+                };
+                stream.map(CoalescingStream::new).map(TokioIo::new)
             }
         }))
     }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use koios_actors::actix_ext::NodeRuntime;
 use koios_http::Readiness;
-use koios_peer::PeerService;
 use koios_peer::cancelled_calls::accept_cancelled;
+use koios_peer::{CoalescingStream, PeerService};
 use koios_proto::DESCRIPTORS;
 use koios_proto::peer::peer_server::PeerServer;
 use koios_query::Querier;
@@ -155,8 +155,9 @@ async fn handshake(
     accepted: mpsc::Sender<TaggedStream<GrpcConnection>>,
 ) {
     let addresses = stream.stream.connect_info();
-    if let Some(stream) = security.accept_grpc(Box::new(stream), first, addresses).await {
-        let _ = accepted.send(stream).await;
+    if let Some(TaggedStream { stream, tag }) = security.accept_grpc(Box::new(stream), first, addresses).await
+    {
+        let _ = accepted.send(TaggedStream { stream: Box::new(CoalescingStream::new(stream)), tag }).await;
     }
 }
 
