@@ -47,7 +47,7 @@ pub(crate) struct OpenChunk {
     pub(crate) min_time: i64,
     /// A sample at or after this time opens a new chunk.
     pub(crate) next_at: i64,
-    /// `digest::of_open_chunk`, kept up to date for the usual encoding. A restored chunk has none until it is asked for.
+    /// `digest::of_open_chunk`, kept up to date for the usual encoding once it was asked for. Most series never are.
     digest: Cell<Option<NonZeroU64>>,
 }
 
@@ -62,7 +62,8 @@ impl OpenChunk {
         Self { samples, min_time, next_at, digest: Cell::new(None) }
     }
 
-    pub(crate) fn of_float(t: i64, v: f64, start: i64, rule: ChunkRule) -> Self {
+    /// A chunk with one float. It keeps its digest if the one `before` did.
+    pub(crate) fn of_float(before: Option<&Self>, t: i64, v: f64, start: i64, rule: ChunkRule) -> Self {
         let samples = if rule.xor2 || start != 0 {
             let mut xor2 = Box::<Xor2Appender>::default();
             xor2.append(t, v, start);
@@ -72,7 +73,9 @@ impl OpenChunk {
             xor.append(t, v);
             OpenSamples::Xor(xor)
         };
-        let digest = matches!(samples, OpenSamples::Xor(_)).then(|| digest::add_float(digest::EMPTY, t, v));
+        let is_kept =
+            before.is_some_and(|c| c.digest.get().is_some()) && matches!(samples, OpenSamples::Xor(_));
+        let digest = is_kept.then(|| digest::add_float(digest::EMPTY, t, v));
         Self { digest: digest.into(), ..Self::new(samples, t, range_end(t, rule.range_ms)) }
     }
 

@@ -55,7 +55,7 @@ pub(crate) fn encode_chunks(samples: &[TimedValue], rule: ChunkRule) -> Vec<Chun
         let next = match v.split_start() {
             (HeadValue::Float(f), start) => {
                 let fits = open.as_mut().is_some_and(|o| o.append_float(*t, *f, start, rule));
-                (!fits).then(|| OpenChunk::of_float(*t, *f, start, rule))
+                (!fits).then(|| OpenChunk::of_float(None, *t, *f, start, rule))
             }
             _ => OpenChunk::append_histogram(open.as_mut(), *t, v, rule),
         };

@@ -155,8 +155,9 @@ impl SeriesState {
         {
             return 0;
         }
+        let next = OpenChunk::of_float(self.open.as_ref(), t, v, start, rule);
         self.close_open();
-        self.open = Some(OpenChunk::of_float(t, v, start, rule));
+        self.open = Some(next);
         1
     }
 
