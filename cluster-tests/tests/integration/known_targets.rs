@@ -174,3 +174,46 @@ async fn targets_stay_with_the_node_that_knows_them_and_are_missed_without_it() 
     .await;
     drop(a);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_targets_begin_only_on_their_owners_also_if_just_one_node_gets_them() {
+    let root = scratch();
+    let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
+    let file = |name: &str| root.path().join(format!("{name}.yml"));
+    // With this interval, a slot that began on another node would stay there until the end.
+    let write = |name: &str, jobs: &[(&str, u8)]| {
+        write_config(&file(name), exporter.addr, jobs);
+        let text = std::fs::read_to_string(file(name)).expect("configuration");
+        std::fs::write(file(name), text.replace("interval: 1s", "interval: 1d")).expect("configuration");
+    };
+    let spec = |name: &str| {
+        std::fs::write(file(name), "scrape_configs: [{job_name: none}]").expect("configuration");
+        NodeSpec::new(name, root.path()).config(&file(name)).arg("--web.enable-lifecycle")
+    };
+    let first = spec("a");
+    let nodes = [first.start(), spec("b").join(&first).start(), spec("c").join(&first).start()];
+    for n in &nodes {
+        let api = n.api();
+        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
+    }
+    let have_slots = async |wanted: usize| {
+        let mut slots = 0.0;
+        for n in &nodes {
+            let all = n.api().metrics().await?.into_iter();
+            slots += all
+                .filter(|(name, _)| name.starts_with("koios_scrape_replica_slots{"))
+                .map(|(_, n)| n)
+                .sum::<f64>();
+        }
+        if slots == wanted as f64 { Ok(()) } else { Err(format!("{slots} slots")) }
+    };
+    for n in &nodes {
+        write(&n.spec.name, &[("all", 1)]);
+        reload(n).await;
+    }
+    until("two slots for each target", TIMEOUT, || have_slots(2 * SHOPS)).await;
+    nothing_lingers(&nodes.each_ref()).await.expect("no other node began");
+    write("a", &[("all", 1), ("one", 1)]);
+    reload(&nodes[0]).await;
+    until("one slot for each target of one node", TIMEOUT, || have_slots(3 * SHOPS)).await;
+}

@@ -174,7 +174,9 @@ impl ScrapeHandover {
         for t in targets {
             intervals.insert(t.key, t.interval_ms);
             // The view's data about this node itself can be slightly outdated.
-            let knows = |m: &&Arc<Member>| m.name == view.me || view.known.may_own(&m.name, t.key);
+            let knows = |m: &&Arc<Member>| {
+                m.name == view.me || view.known.may_own_soon(&m.name, t.key, t.interval_ms)
+            };
             let candidates: Vec<_> = ready.iter().filter(knows).cloned().collect();
             for (i, m) in among(&candidates, t.key, replicas).iter().enumerate() {
                 let slot = ReplicaSlot(i as u8);

@@ -6,6 +6,7 @@
 //! Pure.
 
 mod learner;
+mod own_history;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use xxhash_rust::xxh64::xxh64;
 use crate::view::cluster_view::{ClusterView, Member};
 
 pub use learner::{TargetFetch, TargetLearner};
+use own_history::EarlierTargets;
 
 /// Maximum number of targets per node that peers learn. As text that many fit into one message.
 pub const TARGETS_MAX: usize = 900_000;
@@ -120,6 +122,8 @@ pub struct KnownTargets {
     nodes: BTreeMap<String, NodeTargets>,
     unscraped: Vec<UnscrapedTarget>,
     lone: SingleOwnerTargets,
+    /// Without them, no target is new.
+    earlier: Option<EarlierTargets>,
 }
 
 /// Whether any target of this node has no second possible owner.
@@ -141,6 +145,11 @@ impl KnownTargets {
     /// Whether a node may own a target. True if nothing is known of the node: then it runs an older version.
     pub fn may_own(&self, node: &str, key: u64) -> bool {
         self.nodes.get(node).is_none_or(|n| n.keys.contains(key))
+    }
+
+    /// Like `may_own`, for a target of this node. One that is new here is probably reaching the other node too.
+    pub fn may_own_soon(&self, node: &str, key: u64, interval_ms: i64) -> bool {
+        self.may_own(node, key) || self.earlier.as_ref().is_some_and(|e| e.is_new(key, interval_ms))
     }
 
     /// Whether a node has published that it knows a target.

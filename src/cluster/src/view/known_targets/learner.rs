@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::own_history::OwnHistory;
 use super::{KnownTargets, NodeTargets, SingleOwnerTargets, TargetKeys};
 use crate::view::cluster_view::{ClusterView, Member};
 
@@ -58,6 +59,7 @@ impl PeerTargets {
 #[derive(Debug, Default)]
 pub struct TargetLearner {
     own: VecDeque<Arc<TargetKeys>>,
+    history: OwnHistory,
     /// Targets that this node knew and dropped. They do not count as missing just because a dead node knew them too.
     dropped: BTreeSet<u64>,
     peers: BTreeMap<String, PeerTargets>,
@@ -154,7 +156,8 @@ impl TargetLearner {
         };
         let basis: Vec<_> = nodes.iter().map(line).collect();
         if basis != self.basis {
-            let mut known = KnownTargets { nodes, unscraped: Vec::new(), lone: self.known.lone };
+            let mut known =
+                KnownTargets { nodes, unscraped: Vec::new(), lone: self.known.lone, earlier: None };
             known.find_unscraped(view, &self.dropped);
             self.lone.0 = known.find_lone(view);
             (self.basis, self.known) = (basis, Arc::new(known));
@@ -163,8 +166,14 @@ impl TargetLearner {
         let since = (*lone != SingleOwnerTargets::default()).then(|| since_ns.unwrap_or(now_ns));
         *since_ns = since;
         let lone = if since.is_none_or(|t| now_ns >= t + LONE_NS) { *lone } else { self.known.lone };
-        if lone != self.known.lone {
-            self.known = Arc::new(KnownTargets { lone, ..KnownTargets::clone(&self.known) });
+        // What a node finds at its start is not new to its peers.
+        if self.peers.is_empty() || !view.local_member().is_some_and(|me| me.is_ready()) {
+            self.history = OwnHistory::default();
+        }
+        let own = self.own();
+        let earlier = Some(self.history.update(now_ns, own));
+        if lone != self.known.lone || earlier != self.known.earlier {
+            self.known = Arc::new(KnownTargets { lone, earlier, ..KnownTargets::clone(&self.known) });
         }
     }
 }

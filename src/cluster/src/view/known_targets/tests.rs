@@ -87,6 +87,23 @@ fn the_last_set_of_a_peer_counts_for_a_while_and_never_that_of_another_process()
     assert!(!l.known().may_own("x", 1));
 }
 
+#[test]
+fn a_new_target_is_expected_to_reach_the_peers_for_some_seconds() {
+    let (mut l, v) = (TargetLearner::default(), view(&[("x", Some(0))]));
+    let by_interval =
+        |l: &TargetLearner, key| [1_000, 5_000, 60_000].map(|ms| l.known().may_own_soon("x", key, ms));
+    l.set_own(keys(&[1]));
+    l.update(0, &v);
+    assert_eq!(by_interval(&l, 1), [false; 3], "it was there at the start");
+    let new = [false, true, true];
+    assert_eq!(by_interval(&l, 2), new, "a pool may have it before the learner");
+    l.set_own(keys(&[1, 2]));
+    for (second, expected) in [(1, new), (5, new), (6, [false, false, true]), (16, [false; 3])] {
+        l.update(second * S, &v);
+        assert_eq!(by_interval(&l, 2), expected, "after {second} s");
+    }
+}
+
 /// This node knows the targets 1 and 2, and its peer `x` knows 2, 3 and 4.
 fn with_a_peer() -> (TargetLearner, ClusterView) {
     let mut l = TargetLearner::default();
