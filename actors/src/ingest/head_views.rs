@@ -230,6 +230,10 @@ impl FoundSeries for FoundInShards {
         self.0.classes(key, class_of)
     }
 
+    fn targets(&self) -> Vec<u16> {
+        self.0.targets()
+    }
+
     fn describe(
         &self,
         wanted: &dyn Fn(usize) -> bool,

@@ -204,3 +204,35 @@ async fn a_late_sample_a_histogram_or_a_dead_node_does_not_fetch_all_copies() {
     expect(samples, all as f64 + 2.0, all + 1).await;
     expect("histogram_sum(sum by (n) (written))", 6.0, all + 1).await;
 }
+
+#[tokio::test]
+async fn the_copies_of_scraped_series_are_compared_by_target() {
+    const MANY: usize = 30;
+    const EACH: usize = 150;
+    let (dir, mut targets) = (scratch(), Vec::new());
+    for i in 0..MANY {
+        targets.push(Exporter::start(&format!("t{i}"), Behaviour::Series(EACH)).await);
+    }
+    let list = Vec::from_iter(targets.iter().map(|t| format!("'{}'", t.addr))).join(", ");
+    let config = dir.path().join("koios.yml");
+    let job = format!("{{job_name: probes, scrape_interval: 2s, static_configs: [{{targets: [{list}]}}]}}");
+    std::fs::write(&config, format!("scrape_configs: [{job}]")).expect("configuration");
+    let spec = |name| NodeSpec::new(name, dir.path()).config(&config);
+    let first = spec("n0");
+    let nodes = [first.start(), spec("n1").join(&first).start(), spec("n2").join(&first).start()];
+    let (api, peer) = (nodes[0].api(), nodes[1].api());
+    let sent = || peer.metric("koios_peer_bytes_total{direction=\"sent\"}");
+    // `up` is always listed. A list of all the peer's copies would take about 11 bytes for each series.
+    let query =
+        r#"sum(count_over_time(probe_value[4s])) + count(last_over_time({__name__=~"up|probe_value"}[4s]))"#;
+    let is_cheap = async || {
+        let before = sent().await?;
+        let (value, all) = (api.number(query, now() - 2.0).await?, (MANY * EACH) as f64);
+        match sent().await? - before {
+            bytes if value == 3.0 * all + MANY as f64 && bytes < 4.0 * all => Ok(()),
+            bytes => Err(format!("{value} for {bytes} bytes")),
+        }
+    };
+    until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
+    until("each series counts once without a list of all", TIMEOUT, is_cheap).await;
+}

@@ -25,8 +25,8 @@ impl HeldCopies {
         chosen: &ChosenCopies,
         wanted: impl Fn(usize) -> bool,
     ) -> Result<InternedList, QueryError> {
-        let times =
-            |at: usize| self.kinds.get(chosen.0[at] as usize).map_or(Times::Unknown, |kind| kind.times);
+        let listed = |at: usize| self.kinds.get(chosen.0[at] as usize).map(|kind| kind.times);
+        let times = |at: usize| listed(at).or_else(|| self.times.get(at).copied()).unwrap_or(Times::Unknown);
         let list =
             self.found.read(&|at| (chosen.has(at) && wanted(at)).then(|| times(at))).map_err(declined)?;
         self.memory.add(chunk_memory_bytes(&list.chunks))?;

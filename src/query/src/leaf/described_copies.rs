@@ -3,13 +3,13 @@
 use std::num::NonZeroU64;
 
 use hashbrown::HashMap;
-use koios_chunk::{CopyDetail, SeriesCopy};
+use koios_chunk::{CopyDetail, SeriesCopy, Times};
 use koios_model::{ReplicaSlot, cooperative};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::leaf::head_copies::{HeldCopies, declined};
-use crate::request::copies::{CopyBits, CopyGroups, CopyKind, CopyList, ListedCopy};
+use crate::request::copies::{CopyBits, CopyKind, CopyList, ListedCopy};
 use crate::request::copy_groups::Grouping;
+use crate::request::copy_summary::{CopyGroups, GroupSummary, TargetGroups};
 use crate::request::error::QueryError;
 
 /// Memory that listing a copy takes, bytes.
@@ -34,19 +34,32 @@ impl HeldCopies {
             grouping.groups(self.found.hashes(), |key, class_of| self.found.classes(key, class_of));
         groups
             .extend(grouping.compute_groups(&Vec::from_iter(self.block_copies.iter().map(|copy| copy.hash))));
-        let mut summary = CopyGroups { has_head: false, groups: vec![(0, 0); 1 << grouping.bits()] };
+        let empty = |group: u16| GroupSummary::empty(group, Some(ReplicaSlot::PUSHED));
+        let all = (0..=u16::MAX).take(1 << grouping.bits()).map(empty).collect();
+        let mut summary = CopyGroups { groups: all, ..CopyGroups::default() };
         let (in_head, mut is_damaged, mut summarized) = (self.in_head(), false, vec![None; groups.len()]);
         self.describe(&|_| true, CopyDetail::Digest, &mut |at, copy| {
-            let (count, sum) = &mut summary.groups[usize::from(groups[at])];
+            summary.groups[usize::from(groups[at])].add_samples(&copy);
             summarized[at] = Some(groups[at]);
-            let words = [copy.hash, copy.digest.map_or(0, NonZeroU64::get)].map(u64::to_le_bytes);
-            *count += 1;
-            *sum = sum.wrapping_add(xxh3_64_with_seed(words.as_flattened(), copy.slot.0.into()));
             summary.has_head |= at < in_head;
             is_damaged |= copy.digest.is_none();
         });
         self.groups = summarized;
+        summary.groups.retain(|group| group.copies > 0);
         if is_damaged { Err(declined("a chunk of the head does not decode")) } else { Ok(summary) }
+    }
+
+    /// Summarizes the copies in the head by their targets and times. There must be no others.
+    pub(super) fn summarize_targets(&mut self) -> Result<CopyGroups, QueryError> {
+        let (targets, window, mut summary) = (self.found.targets(), self.window(), TargetGroups::default());
+        self.memory.add((size_of::<Times>() * targets.len()) as u64)?;
+        (self.groups, self.times) = (vec![None; targets.len()], vec![Times::Unknown; targets.len()]);
+        self.found.describe(&|_| true, CopyDetail::Times, &mut |at, copy| {
+            (self.groups[at], self.times[at]) = (Some(summary.add(&window, targets[at], &copy)), copy.times);
+        });
+        let summary = summary.finish();
+        check_slots(summary.groups.iter().filter_map(|group| group.slot))?;
+        Ok(summary)
     }
 
     /// Whether the copy at a position was summarized in one of these groups.

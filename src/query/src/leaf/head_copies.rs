@@ -7,7 +7,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use koios_chunk::{SeriesChunks, SeriesCopy, Times};
+use koios_chunk::{SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::{BlockId, Matcher, MemoryUse, cooperative};
 use koios_promql::{QueryPlan, parse};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -39,6 +39,8 @@ pub(crate) struct HeldCopies {
     blocks: Vec<BlockId>,
     /// The group of each copy that had samples; empty if they were not summarized.
     pub(super) groups: Vec<Option<u16>>,
+    /// The times of each copy, if they were summarized by these.
+    pub(super) times: Vec<Times>,
     /// For each copy of the list that was sent: its position, and that of its kind.
     pub(super) listed: Vec<(u32, u32)>,
     pub(super) kinds: Vec<CopyKind>,
@@ -62,8 +64,8 @@ impl LocalQuerier {
     ) -> (Option<HeldCopies>, T) {
         let work = async {
             let mut held = match (held, &step) {
-                (None, CopyStep::Find(_)) => self.read_block_copies(request).await?,
-                (None, _) | (_, CopyStep::Find(_)) => return Err(declined("the steps are out of order")),
+                (None, CopyStep::Find { .. }) => self.read_block_copies(request).await?,
+                (None, _) | (_, CopyStep::Find { .. }) => return Err(declined("the steps are out of order")),
                 (Some(held), _) => held,
             };
             let querier = self.clone();
@@ -131,6 +133,7 @@ impl LocalQuerier {
             block_copies: Vec::new(),
             blocks,
             groups: Vec::new(),
+            times: Vec::new(),
             listed: Vec::new(),
             kinds: Vec::new(),
             memory: Arc::new(self.memory.request()),
@@ -146,12 +149,14 @@ impl HeldCopies {
         stop: &CancelFlag,
     ) -> Result<CopyAnswer, QueryError> {
         Ok(match step {
-            CopyStep::Find(grouping) => {
+            CopyStep::Find { pushed, by_target } => {
                 self.find(querier)?;
-                // Scraped series have no digest outside the first slot, and no two copies of them are equal.
-                match grouping.filter(|_| self.found.has_digests()) {
-                    Some(grouping) => CopyAnswer::Groups(self.summarize(&grouping)?),
-                    None => CopyAnswer::List(self.list(None)?),
+                match (self.found.has_digests(), pushed) {
+                    (true, Some(grouping)) => CopyAnswer::Groups(self.summarize(&grouping)?),
+                    (false, _) if by_target && self.in_blocks.is_empty() => {
+                        CopyAnswer::Groups(self.summarize_targets()?)
+                    }
+                    _ => CopyAnswer::List(self.list(None)?),
                 }
             }
             CopyStep::List(groups) => CopyAnswer::List(self.list(Some(&groups))?),
@@ -162,8 +167,7 @@ impl HeldCopies {
 
     /// Finds the copies in the head, and makes one copy of all that the blocks have of a series and slot.
     fn find(&mut self, querier: &LocalQuerier) -> Result<(), QueryError> {
-        let window = window(&self.plan.selects()[self.request.what.input], self.request.params.lookback_ms);
-        self.found = querier.head.find(&self.matchers, &window).map_err(declined)?;
+        self.found = querier.head.find(&self.matchers, &self.window()).map_err(declined)?;
         self.in_blocks.sort_by(|a, b| (&a.labels, a.slot).cmp(&(&b.labels, b.slot)));
         self.in_blocks.dedup_by(|later, first| {
             let is_same = later.slot == first.slot && later.labels == first.labels;
@@ -183,6 +187,10 @@ impl HeldCopies {
         }
         check_slots(self.block_copies.iter().map(|copy| copy.slot))?;
         Ok(self.memory.add(FOUND_BYTES * self.len() as u64)?)
+    }
+
+    pub(super) fn window(&self) -> Window {
+        window(&self.plan.selects()[self.request.what.input], self.request.params.lookback_ms)
     }
 
     /// Number of all copies.

@@ -2,13 +2,14 @@
 //!
 //! A **copy** here is what one node has of one series and slot, either in its head or in blocks. Series are told apart
 //! by the hash of their labels, so no labels travel before the result. A **group** is some series that are compared
-//! together (`copy_groups`).
+//! together (`copy_groups`, `copy_summary`).
 
 use koios_chunk::{Chunk, Times};
 use koios_model::{BlockId, ReplicaSlot};
 use koios_promql::PushdownRows;
 
 use crate::request::copy_groups::Grouping;
+use crate::request::copy_summary::CopyGroups;
 use crate::request::fragment::FragmentResponse;
 
 /// There are at most two to the power of this many groups.
@@ -22,8 +23,13 @@ pub(crate) fn group_of(hash: u64, bits: u8) -> usize {
 /// What a holder is asked to do next.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CopyStep {
-    /// The first step: find the copies. They are summarized in these groups, or else listed.
-    Find(Option<Grouping>),
+    /// The first step: find the copies. They are summarized if possible, or else listed.
+    Find {
+        /// The groups for pushed series.
+        pushed: Option<Grouping>,
+        /// Whether scraped series are summarized by target.
+        by_target: bool,
+    },
     /// List the copies of these groups.
     List(CopyBits),
     /// Send the chunks of these listed copies.
@@ -77,15 +83,6 @@ pub(crate) enum CopyAnswer {
     Indivisible,
     /// Why this node does not take part.
     Declined(String),
-}
-
-/// A summary of all copies of a holder.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CopyGroups {
-    /// Whether any of them is in the head.
-    pub has_head: bool,
-    /// For each group the number of its copies, and the sum of hashes over their series, slots and digests.
-    pub groups: Vec<(u32, u64)>,
 }
 
 /// Copies one by one, ascending by hash.

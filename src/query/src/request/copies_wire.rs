@@ -6,10 +6,11 @@ use koios_promql::{PushdownRows, WireReader, WireWriter};
 use tonic::codegen::Bytes;
 
 use crate::request::copies::{
-    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy,
-    ReadForm, ReadOrder,
+    CopyAnswer, CopyBits, CopyChunks, CopyKind, CopyList, CopyReply, CopyStep, ListedCopy, ReadForm,
+    ReadOrder,
 };
 use crate::request::copy_groups::{Grouping, RingNode};
+use crate::request::copy_summary::{CopyGroups, GroupSummary};
 use crate::request::fragment::FragmentResponse;
 
 /// Size of the frames in which a step or a reply travels, bytes.
@@ -28,9 +29,9 @@ impl CopyStep {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut w = WireWriter::default();
         match self {
-            Self::Find(None) => w.number(0),
-            Self::Find(Some(grouping)) => {
-                w.0.extend([1, grouping.bits()]);
+            Self::Find { pushed: None, by_target } => w.0.extend([6, u8::from(*by_target)]),
+            Self::Find { pushed: Some(grouping), by_target } => {
+                w.0.extend([7, u8::from(*by_target), grouping.bits()]);
                 w.list(grouping.ring(), |w, node| {
                     w.bytes(node.name.as_bytes());
                     w.number(node.zone.into());
@@ -57,12 +58,13 @@ impl CopyStep {
         let r = &mut WireReader::new(&whole);
         let bits = |r: &mut WireReader<'_>| r.bytes().map(|bytes| CopyBits(bytes.to_vec()));
         Some(match r.number::<u8>()? {
-            0 => Self::Find(None),
-            1 => {
+            6 => Self::Find { by_target: r.number::<u8>()? == 1, pushed: None },
+            7 => {
+                let by_target = r.number::<u8>()? == 1;
                 let node = |r: &mut WireReader<'_>| {
                     Some(RingNode { name: r.text()?, zone: r.number()?, weight: r.number()? })
                 };
-                Self::Find(Some(Grouping::new(r.number()?, r.list(node)?)?))
+                Self::Find { by_target, pushed: Some(Grouping::new(r.number()?, r.list(node)?)?) }
             }
             2 => Self::List(bits(r)?),
             3 => Self::Send(bits(r)?),
@@ -83,13 +85,13 @@ impl CopyReply {
         let w = &mut bytes;
         w.list(&self.moved, |w, id| w.bytes(id.to_string().as_bytes()));
         match &self.answer {
-            CopyAnswer::Groups(CopyGroups { has_head, groups }) => {
-                w.number(u64::from(*has_head));
-                w.list(groups, |w, (copies, digest)| {
-                    w.number(u64::from(*copies));
-                    if *copies > 0 {
-                        w.word(*digest);
-                    }
+            CopyAnswer::Groups(CopyGroups { has_head, by_target, groups }) => {
+                w.0.extend([*has_head, *by_target].map(u8::from));
+                w.list(groups, |w, summary| {
+                    w.number(summary.group.into());
+                    w.number(summary.copies.into());
+                    w.word(summary.digest);
+                    w.number(summary.slot.map_or(0, |slot| 1 + u64::from(slot.0)));
                 });
             }
             CopyAnswer::List(list) => {
@@ -127,11 +129,13 @@ impl CopyReply {
         let moved = r.list(|r| r.text()?.parse::<BlockId>().ok())?;
         let answer = match r.number::<u8>()? {
             kind @ (0 | 1) => {
-                let groups = r.list(|r| match r.number()? {
-                    0 => Some((0, 0)),
-                    copies => Some((copies, r.word()?)),
+                let by_target = r.number::<u8>()? == 1;
+                let groups = r.list(|r| {
+                    let (group, copies, digest) = (r.number()?, r.number()?, r.word()?);
+                    let slot = r.number::<u16>()?.checked_sub(1).and_then(|slot| slot.try_into().ok());
+                    Some(GroupSummary { group, copies, digest, slot: slot.map(ReplicaSlot) })
                 })?;
-                CopyAnswer::Groups(CopyGroups { has_head: kind == 1, groups })
+                CopyAnswer::Groups(CopyGroups { has_head: kind == 1, by_target, groups })
             }
             2 => CopyAnswer::List(read_list(r)?),
             3 => CopyAnswer::Chunks(read_copies(r, &whole)?),
@@ -249,7 +253,7 @@ mod tests {
         };
         let ring = ["a", "b", "c"].map(|name| RingNode { name: name.into(), zone: 1, weight: 300 });
         let finds = [None, Grouping::new(GROUP_BITS_MAX, Vec::new()), Grouping::new(2, ring.into())]
-            .map(CopyStep::Find);
+            .map(|pushed| CopyStep::Find { pushed, by_target: true });
         let others =
             [CopyStep::List(bits()), CopyStep::Send(bits()), read(ReadForm::Rows), read(ReadForm::Chunks)];
         for step in finds.into_iter().chain(others) {
@@ -257,7 +261,7 @@ mod tests {
             assert!((0..message.len()).all(|len| CopyStep::decode(message[..len].to_vec()).is_none()));
             assert_eq!(CopyStep::decode(message), Some(step));
         }
-        assert_eq!(CopyStep::decode(vec![1, GROUP_BITS_MAX + 1, 0]), None);
+        assert_eq!(CopyStep::decode(vec![7, 0, GROUP_BITS_MAX + 1, 0]), None);
     }
 
     #[test]
@@ -278,8 +282,14 @@ mod tests {
             encoded: vec![9],
         };
         let series = vec![SeriesChunks { labels: labels("s"), slot: ReplicaSlot(0), chunks: chunks() }];
+        let groups = [None, Some(ReplicaSlot(0))].map(|slot| GroupSummary {
+            group: 700,
+            copies: 300,
+            digest: 5,
+            slot,
+        });
         for answer in [
-            CopyAnswer::Groups(CopyGroups { has_head: true, groups: vec![(300, 5), (0, 0)] }),
+            CopyAnswer::Groups(CopyGroups { has_head: true, by_target: true, groups: groups.into() }),
             list([4, 5], 1),
             CopyAnswer::Chunks(copies()),
             CopyAnswer::Rows(vec![PushdownRows {

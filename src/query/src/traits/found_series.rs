@@ -21,6 +21,11 @@ pub trait FoundSeries: Send + Sync {
         self.hashes().iter().copied().map(class_of).collect()
     }
 
+    /// For each series a number that is equal for those of one scrape target, on all nodes.
+    fn targets(&self) -> Vec<u16> {
+        vec![0; self.hashes().len()]
+    }
+
     /// Calls `visit` with the position and the description of each wanted series that has samples. It must be quick: the
     /// series cannot be written meanwhile.
     fn describe(

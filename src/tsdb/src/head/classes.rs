@@ -1,4 +1,4 @@
-//! Remembers one costly function of the hash of each series, such as the nodes that it is placed on.
+//! Remembers one costly function of each series, such as the nodes that it is placed on.
 //!
 //! Takes two bytes for each series of a shard, from the first use on. Another function or a renumbering replaces all.
 

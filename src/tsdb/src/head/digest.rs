@@ -1,7 +1,7 @@
 //! Hashes the samples of a series, so that nodes can tell that their copies are equal without reading them.
 //!
-//! Closed chunks are hashed as they are stored. An open XOR chunk is hashed sample by sample, so that an append can keep its
-//! digest up to date. Equal samples in other chunks have another digest, which only costs time.
+//! Closed chunks are hashed as they are stored. An open XOR chunk is hashed sample by sample, so that an append can keep a
+//! digest up to date that was asked for. Equal samples in other chunks have another digest, which only costs time.
 
 use std::num::NonZeroU64;
 

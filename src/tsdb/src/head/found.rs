@@ -10,7 +10,9 @@ use std::sync::Arc;
 use koios_chunk::{Chunk, ChunkError, CopyDetail, InternedList, SeriesChunks, SeriesCopy, Times, Window};
 use koios_model::label_table::LabelTable;
 use koios_model::{Labels, MatchType, Matcher, ReplicaSlot, cooperative};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::classes::KnownClasses;
 use super::digest;
 use super::index::{HeadIndex, NO_CELL};
 use super::isolation::VisibleBatches;
@@ -107,14 +109,36 @@ impl FoundSeries {
 
     /// The result of `class_of` for the hash of each series. The head remembers it for the next call with this `key`.
     pub fn classes(&self, key: u64, class_of: &dyn Fn(u64) -> u16) -> Vec<u16> {
+        self.remembered(|view| &view.classes, key, |_, at| class_of(self.hashes[at]))
+    }
+
+    /// A hash of the labels `instance` and `job` of each series, which is the same on all nodes.
+    pub fn targets(&self) -> Vec<u16> {
+        let target = |index: &HeadIndex, at: usize| {
+            let pairs =
+                self.series[at].place(index).map_or(&[][..], |place| index.pairs_of(&index.series[place]));
+            let of_target = pairs
+                .iter()
+                .map(|pair| index.pairs.text(*pair))
+                .filter(|(name, _)| matches!(*name, "instance" | "job"));
+            of_target.fold(0, |hash, (_, value)| xxh3_64_with_seed(value.as_bytes(), hash)) as u16
+        };
+        self.remembered(|view| &view.targets, 0, target)
+    }
+
+    fn remembered(
+        &self,
+        known: fn(&HeadView) -> &KnownClasses,
+        key: u64,
+        compute: impl Fn(&HeadIndex, usize) -> u16,
+    ) -> Vec<u16> {
         let mut classes = Vec::with_capacity(self.series.len());
         for shard in &self.shards {
             let Some(last) = self.series[shard.positions.clone()].last() else { continue };
-            let table = shard.view.classes.table(key, shard.epoch, last.ordinal as usize + 1);
+            let table = known(&shard.view).table(key, shard.epoch, last.ordinal as usize + 1);
             for piece in shard.pieces() {
-                classes.extend(
-                    piece.map(|at| table.get_or(self.series[at].ordinal, || class_of(self.hashes[at]))),
-                );
+                let index = shard.view.index.read();
+                classes.extend(piece.map(|at| table.get_or(self.series[at].ordinal, || compute(&index, at))));
             }
         }
         classes
@@ -218,7 +242,7 @@ impl FoundSeries {
 
 /// The ascending references of the series named `up`, where the times of copies decide between them.
 fn health_series(index: &HeadIndex, detail: CopyDetail) -> Vec<u64> {
-    let ordinals = if detail == CopyDetail::All { index.having("__name__", "up") } else { &[] };
+    let ordinals = if detail == CopyDetail::Digest { &[] } else { index.having("__name__", "up") };
     ordinals.iter().map(|ordinal| index.series[*ordinal as usize].id).collect()
 }
 

@@ -112,4 +112,8 @@ fn the_class_of_a_series_is_computed_once_for_each_function() {
     assert_eq!(classes(&[Matcher::equal("job", "job1")], 1, 7), [7]);
     assert_eq!(classes(&[], 1, 8), [8, 7, 8]);
     assert_eq!(classes(&[], 2, 9), [9; SERIES]);
+    let targets = |matchers: &[Matcher]| FoundSeries::new(vec![shard.view()], matchers, window).targets();
+    let (one, all) = (targets(&[Matcher::equal("job", "job1")]), targets(&[]));
+    assert!(all[1] == one[0] && all[0] != one[0], "{all:?}");
+    assert_eq!(classes(&[], 2, 5), [9; SERIES], "targets are kept beside them");
 }

@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use koios_chunk::{Times, Window};
 use koios_model::cooperative;
 
-use crate::request::copies::{CopyBits, CopyGroups, CopyKind, CopyList, group_of};
+use crate::request::copies::{CopyBits, CopyKind, CopyList, group_of};
 
 /// About this many copies are sorted at a time, which is fastest.
 const SORTED_COPIES: usize = 24;
@@ -51,29 +51,6 @@ struct Candidate<'a> {
     kind: &'a CopyKind,
     /// The position of the first needed candidate that equals this one. `None` if it is covered.
     class: Option<usize>,
-}
-
-/// Gives each group that is equal on all holders that have any of it to one of them. Returns the groups of each holder,
-/// and those that differ. All summaries that have groups must have the same number.
-pub(super) fn choose_groups(summaries: &[CopyGroups], wishes: Wishes) -> (Vec<CopyBits>, CopyBits) {
-    let (mut chosen, mut differing, mut holders) =
-        (vec![CopyBits::default(); summaries.len()], CopyBits::default(), Vec::new());
-    for g in 0..summaries.iter().map(|s| s.groups.len()).max().unwrap_or(0) {
-        let summary = |holder: usize| summaries[holder].groups.get(g).filter(|(copies, _)| *copies > 0);
-        holders.clear();
-        holders.extend((0..summaries.len()).filter(|holder| summary(*holder).is_some()));
-        let Some(&first) = holders.first() else { continue };
-        if holders.iter().all(|holder| summary(*holder) == summary(first)) {
-            if holders.len() > 1 {
-                holders.retain(|holder| Some(*holder) != wishes.spared);
-            }
-            let preferred = wishes.preferred.filter(|own| holders.contains(own));
-            chosen[preferred.unwrap_or(holders[g % holders.len()])].set(g);
-        } else {
-            differing.set(g);
-        }
-    }
-    (chosen, differing)
 }
 
 /// Decides on the copies that were listed.
@@ -231,11 +208,14 @@ fn covers(window: &Window, copy: &CopyKind, other: &CopyKind) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
+    use koios_chunk::SeriesCopy;
     use koios_model::ReplicaSlot;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::coordinator::pushdown::group_choice::GroupChoice;
     use crate::request::copies::ListedCopy;
+    use crate::request::copy_summary::TargetGroups;
 
     /// What a head would tell of samples at these times; `None` is a staleness marker.
     fn times_of(samples: &BTreeMap<i64, Option<u8>>, window: &Window) -> Option<Times> {
@@ -350,6 +330,35 @@ mod tests {
             prop_assert!(is_as_wished);
             prop_assert_eq!(choice.evaluators.get(&hash), readers.first().filter(|_| is_sent));
         }
+
+        /// The same for two series of a target, whose slots often have the same times.
+        #[test]
+        fn a_target_that_is_read_as_a_group_shows_what_all_copies_show(
+            contents in proptest::collection::vec(scraped(), 1..4),
+            placed in proptest::collection::btree_map((0usize..3, 0u64..2, proptest::bool::weighted(0.1)), (0usize..3, proptest::bool::weighted(0.2)), 1..7),
+            slots in prop_oneof![Just([2u8, 0, 1]), any::<[u8; 3]>()],
+            (mint, width, more, newest) in (0i64..60, 0i64..20, 0i64..20, any::<bool>()),
+        ) {
+            let window = Window { mint, maxt: mint + width + more, newest_at: newest.then_some(mint + width) };
+            let (mut summaries, mut held) = ([(); 3].map(|()| TargetGroups::default()), Vec::new());
+            for ((holder, hash, has_moved), (content, differs)) in placed {
+                let slot = (slots[holder] % 3 + u8::from(has_moved)) % 3;
+                let samples = &contents[if differs { content } else { hash as usize } % contents.len()].1;
+                let samples = BTreeMap::from_iter(samples.iter().map(|(t, v)| (*t, v.map(|v| v ^ holder as u8))));
+                let Some(times) = times_of(&samples, &window) else { continue };
+                let copy = SeriesCopy { hash, slot: ReplicaSlot(slot), times, digest: None };
+                held.push((hash, holder, usize::from(summaries[holder].add(&window, 7, &copy)), (slot, samples)));
+            }
+            let choice = GroupChoice::new(&summaries.map(TargetGroups::finish), EVENLY);
+            for series in 0..2 {
+                let copies = || held.iter().filter(|copy| copy.0 == series);
+                let read = Vec::from_iter(copies().filter(|copy| choice.read[copy.1].has(copy.2)).map(|copy| copy.3.clone()));
+                let listed = copies().filter(|copy| choice.differing.has(copy.2)).count();
+                prop_assert!([(1, 0), (0, copies().count())].contains(&(read.len(), listed)));
+                let all = Vec::from_iter(copies().map(|copy| copy.3.clone()));
+                prop_assert!(read.is_empty() || seen(&merged(&read), &window) == seen(&merged(&all), &window));
+            }
+        }
     }
 
     const WINDOW: Window = Window { mint: 0, maxt: 100, newest_at: None };
@@ -391,21 +400,5 @@ mod tests {
         assert_eq!((positions(&choice.send), choice.evaluators[&3]), (vec![vec![2], vec![]], 1));
         let collision = list(vec![(5, 7, kind(0, 100)), (5, 7, kind(0, 100))]);
         assert_eq!(positions(&choose_copies(&WINDOW, &[collision], EVENLY).read), [[0, 1]]);
-    }
-
-    #[test]
-    fn groups_are_read_once_where_all_their_holders_agree() {
-        let summary = |groups: [(u32, u64); 5]| CopyGroups { has_head: true, groups: groups.into() };
-        let a = summary([(2, 7), (2, 8), (1, 9), (0, 0), (0, 0)]);
-        let b = summary([(2, 7), (2, 8), (1, 5), (3, 4), (0, 0)]);
-        let all = [a, CopyGroups::default(), b];
-        let (chosen, differing) = choose_groups(&all, EVENLY);
-        assert_eq!(
-            (positions(&chosen), positions(&[differing])),
-            (vec![vec![0], vec![], vec![1, 3]], vec![vec![2]])
-        );
-        for wishes in [Wishes { preferred: Some(0), ..EVENLY }, Wishes { spared: Some(2), ..EVENLY }] {
-            assert_eq!(positions(&choose_groups(&all, wishes).0), [vec![0, 1], vec![], vec![3]]);
-        }
     }
 }

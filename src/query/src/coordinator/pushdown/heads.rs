@@ -10,17 +10,21 @@
 use koios_chunk::Window;
 use koios_promql::PushdownRows;
 
-use super::copy_choice::{CopyChoice, Wishes, choose_copies, choose_groups};
+use super::copy_choice::{CopyChoice, Wishes, choose_copies};
+use super::group_choice::GroupChoice;
 use super::rounds::{Attempt, Link, Setback};
 use crate::request::copies::{
-    CopyAnswer, CopyBits, CopyChunks, CopyGroups, CopyList, CopyStep, GROUP_BITS_MAX, ReadForm, ReadOrder,
+    CopyAnswer, CopyChunks, CopyList, CopyStep, GROUP_BITS_MAX, ReadForm, ReadOrder,
 };
+use crate::request::copy_summary::CopyGroups;
 use crate::request::fragment::FragmentResponse;
 use crate::request::query_trace::SourceCost;
 use crate::traits::run_on_pool;
 
 /// Series in a group. A write in progress makes few of such groups differ, and their summaries are small.
 const GROUP_SERIES: usize = 32;
+/// Fewer scraped series are listed at once, because nearly always some of their groups have to be listed in one more step.
+const BY_TARGET_SERIES_MIN: usize = 2000;
 /// With up to this many copies on all nodes, this node evaluates those that it has itself: that costs less than asking.
 const UNDIVIDED_COPIES_MAX: usize = 30_000;
 /// With this many holders, asking them is about as much work as the share of one. So this node takes none.
@@ -34,10 +38,7 @@ pub(super) enum ReadCopies {
 
 /// What was learned about the copies of all holders.
 struct Comparison {
-    /// For each holder the groups that it reads.
-    groups: Vec<CopyBits>,
-    /// Number of copies that are read in these groups.
-    in_groups: u64,
+    groups: GroupChoice,
     /// For each holder its copies in the other groups.
     lists: Vec<CopyList>,
     wishes: Wishes,
@@ -52,7 +53,7 @@ impl Attempt<'_> {
         wants_rows: bool,
     ) -> Result<ReadCopies, Setback> {
         let links = &mut Vec::from_iter(self.holders.nodes.iter().map(|_| Link::default()));
-        let Comparison { groups, in_groups, lists, wishes } = self.compare(links, series, wants_rows).await?;
+        let Comparison { groups, lists, wishes } = self.compare(links, series, wants_rows).await?;
         let choice = if lists.iter().all(|list| list.copies.is_empty()) {
             CopyChoice::new(lists.len())
         } else {
@@ -61,11 +62,11 @@ impl Attempt<'_> {
                 .await
                 .map_err(Setback::declined)?
         };
-        if in_groups + choice.series > self.select.series_max {
+        if groups.copies + choice.series > self.select.series_max {
             return Err(Setback::declined("there may be too many series"));
         }
         let additions = self.fetch_additions(links, &choice).await?;
-        let reads = groups.into_iter().zip(choice.read).zip(additions);
+        let reads = groups.read.into_iter().zip(choice.read).zip(additions);
         let orders: Vec<ReadOrder> = reads
             .map(|((groups, listed), additions)| ReadOrder {
                 groups,
@@ -100,13 +101,12 @@ impl Attempt<'_> {
         wants_rows: bool,
     ) -> Result<Comparison, Setback> {
         let bits = ((series / GROUP_SERIES).max(1).ilog2() as u8).min(GROUP_BITS_MAX);
-        let find = CopyStep::Find(self.holders.grouping(self.view, bits));
+        let by_target = series >= BY_TARGET_SERIES_MIN && !self.holders.has_shards;
+        let find = CopyStep::Find { pushed: self.holders.grouping(self.view, bits), by_target };
         let (mut summaries, mut lists) = (Vec::new(), Vec::new());
         for answer in self.round(links, vec![Some(find); self.holders.nodes.len()], false).await? {
             let (summary, list) = match answer {
-                Some(CopyAnswer::Groups(summary)) if summary.groups.len() == 1 << bits => {
-                    (summary, CopyList::default())
-                }
+                Some(CopyAnswer::Groups(summary)) => (summary, CopyList::default()),
                 Some(CopyAnswer::List(list)) => (CopyGroups::default(), list),
                 _ => return Err(Setback::unexpected()),
             };
@@ -115,7 +115,7 @@ impl Attempt<'_> {
         }
         let listed: usize = lists.iter().map(|list| list.copies.len()).sum();
         let counted =
-            |summary: &CopyGroups| summary.groups.iter().map(|group| group.0 as usize).sum::<usize>();
+            |summary: &CopyGroups| summary.groups.iter().map(|group| group.copies as usize).sum::<usize>();
         let summarized: usize = summaries.iter().map(counted).sum();
         // Every row or chunk of a series ends up here anyway.
         let is_reduced = wants_rows && self.holders.nodes[0].1.what.partial;
@@ -128,22 +128,18 @@ impl Attempt<'_> {
         };
         let has_only_shards =
             self.holders.has_shards && self.holders.others == 0 && summaries.iter().all(|s| !s.has_head);
-        let (groups, differing) = match listed {
-            0 if has_only_shards => {
-                (summaries.iter().map(|s| groups_with_copies(s).collect()).collect(), CopyBits::default())
-            }
-            0 => choose_groups(&summaries, wishes),
-            _ => (vec![CopyBits::default(); lists.len()], (0..1 << bits).collect()),
+        let groups = match listed {
+            0 if has_only_shards => GroupChoice::all_read(&summaries),
+            0 => GroupChoice::new(&summaries, wishes),
+            _ => GroupChoice::all_listed(&summaries),
         };
-        let read_there = |(summary, groups): (&CopyGroups, &CopyBits)| {
-            groups_with_copies(summary)
-                .filter(|g| groups.has(*g))
-                .map(|g| u64::from(summary.groups[g].0))
-                .sum::<u64>()
-        };
-        let in_groups = summaries.iter().zip(&groups).map(read_there).sum();
         let step = |s: &CopyGroups| {
-            groups_with_copies(s).any(|g| differing.has(g)).then(|| CopyStep::List(differing.clone()))
+            let has_copies = s.groups.iter().filter(|summary| summary.copies > 0);
+            let mut own = has_copies
+                .map(|summary| usize::from(summary.group))
+                .filter(|g| groups.differing.has(*g))
+                .peekable();
+            own.peek().is_some().then(|| CopyStep::List(own.collect()))
         };
         let answers = self.round(links, summaries.iter().map(step).collect(), false).await?;
         for (list, answer) in lists.iter_mut().zip(answers) {
@@ -153,7 +149,7 @@ impl Attempt<'_> {
                 None => {}
             }
         }
-        Ok(Comparison { groups, in_groups, lists, wishes })
+        Ok(Comparison { groups, lists, wishes })
     }
 
     /// Step 3. Returns the additions for each holder.
@@ -204,8 +200,4 @@ impl Attempt<'_> {
         }
         Ok(if as_rows { ReadCopies::Rows(rows) } else { ReadCopies::Series(responses) })
     }
-}
-
-fn groups_with_copies(summary: &CopyGroups) -> impl Iterator<Item = usize> + '_ {
-    summary.groups.iter().enumerate().filter(|(_, (copies, _))| *copies > 0).map(|(g, _)| g)
 }

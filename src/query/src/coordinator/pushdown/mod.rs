@@ -6,6 +6,7 @@
 //! attempt. After any other failure all copies are fetched, as for a small select.
 
 mod copy_choice;
+mod group_choice;
 mod head_client;
 mod heads;
 mod holders;

@@ -102,7 +102,7 @@ impl Attempt<'_> {
 
     /// How long holders are waited for at least, as in a select. Only finding series in a head is quick.
     fn patience(&self, steps: &[Option<CopyStep>]) -> Duration {
-        let is_finding = steps.iter().all(|step| matches!(step, Some(CopyStep::Find(_))));
+        let is_finding = steps.iter().all(|step| matches!(step, Some(CopyStep::Find { .. })));
         let has_blocks =
             self.holders.nodes.iter().any(|(_, r)| r.scope.whole_bucket || !r.scope.blocks.is_empty());
         let quick = self.coordinator.hedger.head_timeout();
