@@ -131,8 +131,8 @@ async fn a_copy_of_a_thousand_states_is_cheap_enough_for_every_round() {
 /// The number of keys that a member knows of an identity.
 async fn keys_of(member: &ChitchatHandle, name: &str, generation: u64) -> Option<usize> {
     let is_meant = |id: &ChitchatId| &*id.node_id == name && id.generation_id == generation;
-    let count = |(_, state): (_, &NodeState)| state.key_values().count();
-    member.with_chitchat(|c| c.node_states().iter().find(|(id, _)| is_meant(id)).map(count)).await
+    let count = |state: &NodeState| state.key_values().count();
+    member.with_chitchat(|c| c.node_states().values().find(|s| is_meant(s.chitchat_id())).map(count)).await
 }
 
 async fn until_keys(member: &ChitchatHandle, name: &str, generation: u64, ok: fn(usize) -> bool) -> bool {
