@@ -112,7 +112,7 @@ impl ConfigFollower {
         }
         let is_tentative = followed.is_some()
             && self.last_unconfigured_round.is_some_and(|round| self.round - round <= TENTATIVE_ROUNDS);
-        let of_others = followed_by_others(view).filter(|_| is_tentative);
+        let of_others = is_tentative.then(|| followed_by_older_nodes(view)).flatten();
         let Some(wanted) = of_others.or_else(|| choose(view, followed.as_ref())) else {
             if self.knows_that_no_node_is_configured(view) {
                 let _ = self.loader.ask(ScrapeOwnNodes, LOAD_TIMEOUT).await;
@@ -206,6 +206,13 @@ impl ConfigFollower {
             }
         }
     }
+}
+
+/// A younger node may have made its first choice just as blindly, and two such nodes would follow each other.
+fn followed_by_older_nodes(view: &ClusterView) -> Option<u64> {
+    let (own, mut older) = (view.local_member()?.generation, view.clone());
+    older.members.retain(|_, member| member.generation < own);
+    followed_by_others(&older)
 }
 
 fn has_file(member: &Member) -> bool {
