@@ -180,40 +180,48 @@ async fn new_targets_begin_only_on_their_owners_also_if_just_one_node_gets_them(
     let root = scratch();
     let exporter = Exporter::start("shop", Behaviour::Series(1)).await;
     let file = |name: &str| root.path().join(format!("{name}.yml"));
-    // With this interval, a slot that began on another node would stay there until the end.
-    let write = |name: &str, jobs: &[(&str, u8)]| {
-        write_config(&file(name), exporter.addr, jobs);
+    // With an interval of a day, a slot that began on another node would stay there until the end.
+    let write = |name: &str, new_jobs: &[(&str, u8)]| {
+        write_config(&file(name), exporter.addr, &[new_jobs, &[("old", 1)]].concat());
         let text = std::fs::read_to_string(file(name)).expect("configuration");
-        std::fs::write(file(name), text.replace("interval: 1s", "interval: 1d")).expect("configuration");
+        let text = text.replacen(
+            "  static_configs",
+            "  scrape_interval: 1d
+  static_configs",
+            new_jobs.len(),
+        );
+        std::fs::write(file(name), text).expect("configuration");
     };
     let spec = |name: &str| {
-        std::fs::write(file(name), "scrape_configs: [{job_name: none}]").expect("configuration");
+        write(name, &[]);
         NodeSpec::new(name, root.path()).config(&file(name)).arg("--web.enable-lifecycle")
     };
     let first = spec("a");
     let nodes = [first.start(), spec("b").join(&first).start(), spec("c").join(&first).start()];
-    for n in &nodes {
-        let api = n.api();
-        until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
-    }
     let have_slots = async |wanted: usize| {
-        let mut slots = 0.0;
+        let mut slots = Vec::new();
         for n in &nodes {
             let all = n.api().metrics().await?.into_iter();
-            slots += all
-                .filter(|(name, _)| name.starts_with("koios_scrape_replica_slots{"))
-                .map(|(_, n)| n)
-                .sum::<f64>();
+            slots.push(
+                all.filter(|(name, _)| name.starts_with("koios_scrape_replica_slots{"))
+                    .map(|(_, n)| n as usize)
+                    .sum(),
+            );
         }
-        if slots == wanted as f64 { Ok(()) } else { Err(format!("{slots} slots")) }
+        if !slots.contains(&0) && slots.iter().sum::<usize>() == wanted {
+            Ok(())
+        } else {
+            Err(format!("{slots:?} slots"))
+        }
     };
+    until("the three nodes share the old job", TIMEOUT, || have_slots(2 * SHOPS)).await;
     for n in &nodes {
         write(&n.spec.name, &[("all", 1)]);
         reload(n).await;
     }
-    until("two slots for each target", TIMEOUT, || have_slots(2 * SHOPS)).await;
-    nothing_lingers(&nodes.each_ref()).await.expect("no other node began");
+    until("two slots for each new target", TIMEOUT, || have_slots(4 * SHOPS)).await;
+    until("no other node began", TIMEOUT, || async { nothing_lingers(&nodes.each_ref()).await }).await;
     write("a", &[("all", 1), ("one", 1)]);
     reload(&nodes[0]).await;
-    until("one slot for each target of one node", TIMEOUT, || have_slots(3 * SHOPS)).await;
+    until("one slot for each target of one node", TIMEOUT, || have_slots(5 * SHOPS)).await;
 }

@@ -222,17 +222,18 @@ async fn the_copies_of_scraped_series_are_compared_by_target() {
     let nodes = [first.start(), spec("n1").join(&first).start(), spec("n2").join(&first).start()];
     let (api, peer) = (nodes[0].api(), nodes[1].api());
     let sent = || peer.metric("koios_peer_bytes_total{direction=\"sent\"}");
-    // `up` is always listed. A list of all the peer's copies would take about 11 bytes for each series.
-    let query =
-        r#"sum(count_over_time(probe_value[4s])) + count(last_over_time({__name__=~"up|probe_value"}[4s]))"#;
+    let (query, all) = ("sum(count_over_time(probe_value[4s]))", (MANY * EACH) as f64);
+    // A list of the peer's copies would take about 11 bytes for each series.
     let is_cheap = async || {
         let before = sent().await?;
-        let (value, all) = (api.number(query, now() - 2.0).await?, (MANY * EACH) as f64);
+        let value = api.number(query, now() - 2.0).await?;
         match sent().await? - before {
-            bytes if value == 3.0 * all + MANY as f64 && bytes < 4.0 * all => Ok(()),
+            bytes if value == 2.0 * all && bytes < 2.0 * all => Ok(()),
             bytes => Err(format!("{value} for {bytes} bytes")),
         }
     };
     until("three ready nodes", TIMEOUT, || api.all_ready(3)).await;
     until("each series counts once without a list of all", TIMEOUT, is_cheap).await;
+    let with_listed = r#"count(last_over_time({__name__=~"up|probe_value"}[20s]))"#;
+    assert_eq!(api.number(with_listed, now() - 2.0).await, Ok(all + MANY as f64));
 }
