@@ -186,8 +186,7 @@ async fn new_targets_begin_only_on_their_owners_also_if_just_one_node_gets_them(
         let text = std::fs::read_to_string(file(name)).expect("configuration");
         let text = text.replacen(
             "  static_configs",
-            "  scrape_interval: 1d
-  static_configs",
+            "  scrape_interval: 1d\n  static_configs",
             new_jobs.len(),
         );
         std::fs::write(file(name), text).expect("configuration");
