@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::own_history::OwnHistory;
+use super::own_history::{EarlierTargets, OwnHistory};
 use super::{KnownTargets, NodeTargets, SingleOwnerTargets, TargetKeys};
 use crate::view::cluster_view::{ClusterView, Member};
 
@@ -60,6 +60,8 @@ impl PeerTargets {
 pub struct TargetLearner {
     own: VecDeque<Arc<TargetKeys>>,
     history: OwnHistory,
+    /// Whether this node has been ready with a list of each ready peer.
+    has_started: bool,
     /// Targets that this node knew and dropped. They do not count as missing just because a dead node knew them too.
     dropped: BTreeSet<u64>,
     peers: BTreeMap<String, PeerTargets>,
@@ -140,6 +142,23 @@ impl TargetLearner {
         self.known.clone()
     }
 
+    /// What a node finds at its start is not new to its peers. But until it has their lists it cannot tell, so all is new.
+    fn earlier_targets(&mut self, now_ns: u64, view: &ClusterView) -> EarlierTargets {
+        let is_ready = |name: &str| view.members.get(name).is_some_and(|m| m.is_ready());
+        let is_awaited = |p: &PeerTargets| {
+            p.keys.is_empty() && p.open_ns.is_some_and(|since| now_ns.saturating_sub(since) <= TRUSTED_NS)
+        };
+        if !self.has_started && self.peers.iter().any(|(name, peer)| is_ready(name) && is_awaited(peer)) {
+            return EarlierTargets::default();
+        }
+        if !self.has_started || self.peers.is_empty() {
+            self.history = OwnHistory::default();
+        }
+        self.has_started |= is_ready(&view.me);
+        let own = self.own();
+        self.history.update(now_ns, own)
+    }
+
     fn rebuild(&mut self, now_ns: u64, view: &ClusterView) {
         let mut nodes: BTreeMap<String, NodeTargets> = BTreeMap::new();
         for (name, peer) in &self.peers {
@@ -166,12 +185,7 @@ impl TargetLearner {
         let since = (*lone != SingleOwnerTargets::default()).then(|| since_ns.unwrap_or(now_ns));
         *since_ns = since;
         let lone = if since.is_none_or(|t| now_ns >= t + LONE_NS) { *lone } else { self.known.lone };
-        // What a node finds at its start is not new to its peers.
-        if self.peers.is_empty() || !view.local_member().is_some_and(|me| me.is_ready()) {
-            self.history = OwnHistory::default();
-        }
-        let own = self.own();
-        let earlier = Some(self.history.update(now_ns, own));
+        let earlier = Some(self.earlier_targets(now_ns, view));
         if lone != self.known.lone || earlier != self.known.earlier {
             self.known = Arc::new(KnownTargets { lone, earlier, ..KnownTargets::clone(&self.known) });
         }

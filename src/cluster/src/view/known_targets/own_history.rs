@@ -13,7 +13,7 @@ use super::TargetKeys;
 const PERIODS_MS: [i64; 2] = [5_000, 15_000];
 
 /// The targets that this node had each of `PERIODS_MS` ago.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct EarlierTargets([Arc<TargetKeys>; 2]);
 
 impl EarlierTargets {

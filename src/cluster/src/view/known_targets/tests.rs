@@ -104,6 +104,26 @@ fn a_new_target_is_expected_to_reach_the_peers_for_some_seconds() {
     }
 }
 
+#[test]
+fn a_starting_node_is_not_alone_with_its_targets_until_it_has_the_lists_of_its_peers() {
+    let other = keys(&[1, 3]);
+    let v = view(&[("x", Some(other.digest()))]);
+    let shared = |l: &TargetLearner| [1, 2].map(|key| l.known().may_own_soon("x", key, 15_000));
+    for (answers, second, expected) in [(true, 2, [true, false]), (false, 11, [false, false])] {
+        let mut l = TargetLearner::default();
+        l.set_own(keys(&[1, 2]));
+        l.update(0, &v);
+        assert_eq!(shared(&l), [true, true]);
+        if answers {
+            l.record_targets("x", other.clone());
+        }
+        l.update(second * S, &v);
+        assert_eq!(shared(&l), expected);
+        l.update(12 * S, &view(&[("x", Some(other.digest())), ("y", Some(77))]));
+        assert!(!l.known().may_own_soon("y", 2, 15_000), "a later peer takes nothing that it may not know");
+    }
+}
+
 /// This node knows the targets 1 and 2, and its peer `x` knows 2, 3 and 4.
 fn with_a_peer() -> (TargetLearner, ClusterView) {
     let mut l = TargetLearner::default();
