@@ -184,11 +184,8 @@ async fn new_targets_begin_only_on_their_owners_also_if_just_one_node_gets_them(
     let write = |name: &str, new_jobs: &[(&str, u8)]| {
         write_config(&file(name), exporter.addr, &[new_jobs, &[("old", 1)]].concat());
         let text = std::fs::read_to_string(file(name)).expect("configuration");
-        let text = text.replacen(
-            "  static_configs",
-            "  scrape_interval: 1d\n  static_configs",
-            new_jobs.len(),
-        );
+        let text =
+            text.replacen("  static_configs", "  scrape_interval: 1d\n  static_configs", new_jobs.len());
         std::fs::write(file(name), text).expect("configuration");
     };
     let spec = |name: &str| {
